@@ -14,17 +14,17 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tracing::warn;
 
-use crate::applier::LogApplier;
-use crate::control::Peer;
-use crate::halt::Halt;
-use crate::heartbeats::Heartbeats;
-use crate::leader::{Leader, LeaderContact};
 use crate::log::Log;
-use crate::machine::Raft;
-use crate::peers::Peers;
+use crate::net::peers::Peers;
+use crate::net::transfer::{Download, Uploads};
+use crate::protocol::control::Peer;
+use crate::protocol::halt::Halt;
+use crate::protocol::types::Types;
+use crate::raft::applier::LogApplier;
+use crate::raft::heartbeats::Heartbeats;
+use crate::raft::leader::{Leader, LeaderContact};
+use crate::raft::machine::Raft;
 use crate::reads::{self, Reads};
-use crate::transfer::{Download, Uploads};
-use crate::types::Types;
 
 /// The status of a member, as seen by the local member.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use openraft::errors::{ClientWriteError, RaftError};
 
-use crate::types::Types;
+use crate::protocol::types::Types;
 
 /// The reason why a member rejected or could not complete a request.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -1,104 +1,82 @@
 //! Raft replication for kvd, built on openraft. All members store the same data. The leader executes writes, and a
 //! write is committed once a quorum has it on disk.
 //!
-//! Each Raft entry holds a batch of any number of store commits; `applier` decides when a batch takes effect. The Raft log
-//! is the store's own journal. No openraft type is sent over the network or written to disk.
+//! Each Raft entry holds a batch of any number of store commits; `raft::applier` decides when a batch takes effect. The
+//! Raft log is the store's own journal. No openraft type is sent over the network or written to disk.
 //!
 //! ```text
 //!  leader     commits -> batch -> local log, fsync     \  quorum -> visible -> responses, watches
 //!                           '---> follower logs, fsync /
 //!  follower   log, fsync -> committed -> applied -> visible
 //! ```
+//!
+//! Each module imports only from the modules below it in this table.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `host/` | The connections, the timer and the heartbeats that the replicas of a node share |
+//! | `start` | Starts a member |
+//! | `operations/` | Requests of other members, leadership transfers, catching up and log compaction |
+//! | `placement/` | Replica moves and zones |
+//! | `health/` | Alarms, and the task that repairs the group |
+//! | `membership/` | Forming a cluster, and adding and removing members |
+//! | `offline/` | Bootstrapping, checking, salvaging and rewinding a data directory |
+//! | `cluster` | [`Cluster`], the state of a running member |
+//! | `reads/` | Linearizable reads |
+//! | `net/` | Connections and requests between members |
+//! | `raft/` | Proposing and applying entries, and the leadership |
+//! | `log/` | The Raft log and the hard state |
+//! | `clock/` | The cluster's time, by which keys expire |
+//! | `error` | [`ClusterError`] |
+//! | `protocol/` | The data that members replicate, store and exchange |
+//! | `runtime/` | Timers, throttling and blocking work |
 
-mod access;
-mod acknowledgements;
-mod applier;
-mod bootstrap;
-mod catch_up;
-mod changes;
-mod checksums;
 mod clock;
 mod cluster;
-mod coalescer;
-mod compaction;
-mod control;
-mod disk_reader;
-mod divergence;
-mod entry;
 mod error;
-mod followers;
-mod formation;
-mod frame;
-mod halt;
 mod health;
-mod health_query;
-mod heartbeats;
 mod host;
-mod joining;
-mod layout;
-mod leader;
-mod levels;
-mod link;
-mod load;
 mod log;
-mod machine;
-mod member_log;
 mod membership;
-mod moves;
-mod network;
-mod node_requests;
+mod net;
 mod offline;
-mod offload;
-mod past;
-mod peer_clocks;
-mod peer_pool;
-mod peers;
-mod proposer;
-mod raft_config;
-mod read_quorum;
+mod operations;
+mod placement;
+mod protocol;
+mod raft;
 mod reads;
-mod records;
-mod refusals;
-mod requests;
-pub mod rpc;
+mod runtime;
 mod start;
-mod supervisor;
-mod throttle;
-mod ticks;
-mod timekeeper;
-mod transfer;
-mod types;
-mod wire;
-mod zones;
 
-pub use access::access_change;
-pub use applier::OnTokens;
-pub use bootstrap::{Recovered, bootstrap, bootstrap_nodes, partitions_of, recover};
 pub use cluster::{Cluster, MemberInfo};
-pub use control::{Peer, Records, Tokens};
 pub use error::ClusterError;
-pub use formation::{FormationStep, NodeState, Obstacle, Probe, Survey};
-pub use frame::{receive, send};
-pub use halt::Halt;
-pub use health_query::HealthUnknown;
+pub use health::query::HealthUnknown;
+pub use health::refusals::store_refusals;
 pub use host::Host;
-pub use joining::join;
-pub use layout::Layout;
-pub use leader::Leader;
-pub use link::{Client, Duplex, Incoming, Links, Outgoing, Purpose};
-pub use moves::{LeaderStep, OwnStep, ReplicaStatus, leader_step, own_step};
-pub use node_requests::{NodeRequest, NodeResponse};
+pub use membership::formation::{FormationStep, NodeState, Obstacle, Probe, Survey};
+pub use membership::joining::join;
+pub use membership::node_requests::{NodeRequest, NodeResponse};
+pub use net::frame::{receive, send};
+pub use net::link::{Client, Duplex, Incoming, Links, Outgoing, Purpose};
+pub use net::peer_pool::PeerPool;
+pub use net::peers::{Kind, ResponseFuture, Transport};
+pub use net::rpc;
+pub use offline::bootstrap::{Recovered, bootstrap, bootstrap_nodes, partitions_of, recover};
+pub use offline::past::{Moment, Past, RewindTarget, Rewound};
 pub use offline::{CheckedMember, SalvagedMember, check, salvage};
-pub use past::{Moment, Past, RewindTarget, Rewound};
-pub use peer_pool::PeerPool;
-pub use peers::{Kind, ResponseFuture, Transport};
-pub use raft_config::Settings;
-pub use read_quorum::ReadQuorum;
+pub use operations::read_quorum::ReadQuorum;
+pub use operations::records::LeadershipGuard;
+pub use operations::requests::no_replica;
+pub use placement::moves::{LeaderStep, OwnStep, ReplicaStatus, leader_step, own_step};
+pub use placement::zones::zone_change;
+pub use protocol::access::access_change;
+pub use protocol::control::{Peer, Records, Tokens};
+pub use protocol::halt::Halt;
+pub use protocol::layout::Layout;
+pub use protocol::wire::{Alarm, Health, TermReport};
+pub use raft::applier::OnTokens;
+pub use raft::config::Settings;
+pub use raft::leader::Leader;
 pub use reads::Reads;
-pub use records::LeadershipGuard;
-pub use refusals::store_refusals;
-pub use requests::no_replica;
-pub use throttle::Throttle;
-pub use ticks::next_tick;
-pub use wire::{Alarm, Health, TermReport};
-pub use zones::zone_change;
+pub use runtime::throttle::Throttle;
+pub use runtime::ticks::next_tick;

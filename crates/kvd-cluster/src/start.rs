@@ -11,21 +11,22 @@ use kvd_types::Revision;
 use tokio::sync::{Semaphore, watch};
 use tracing::Instrument as _;
 
-use crate::applier::{LogApplier, OnTokens};
 use crate::cluster::{Cluster, Tasks};
-use crate::control::{ClusterMetadata, LogPosition};
-use crate::heartbeats::Heartbeats;
-use crate::leader::{self, LeaderContact};
-use crate::load::Load;
+use crate::health::supervisor;
 use crate::log::{Log, SharedThread, Store};
-use crate::machine::{LatestSnapshot, Machine, Raft};
-use crate::member_log::MemberLog;
-use crate::network::Network;
-use crate::peers::{Peers, Transport};
-use crate::raft_config::{Settings, raft_config};
+use crate::net::network::Network;
+use crate::net::peers::{Peers, Transport};
+use crate::net::transfer::Uploads;
+use crate::protocol::control::{ClusterMetadata, LogPosition};
+use crate::raft::applier::{LogApplier, OnTokens};
+use crate::raft::config::{Settings, raft_config};
+use crate::raft::heartbeats::Heartbeats;
+use crate::raft::leader::{self, LeaderContact};
+use crate::raft::machine::{LatestSnapshot, Machine, Raft};
+use crate::raft::member_log::MemberLog;
+use crate::raft::{levels, proposer};
 use crate::reads::{self, Reads};
-use crate::transfer::Uploads;
-use crate::{levels, proposer, supervisor};
+use crate::runtime::load::Load;
 
 /// The resources of a node that a partition's replica uses.
 pub(crate) struct Hosted<'a> {

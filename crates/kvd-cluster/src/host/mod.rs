@@ -28,15 +28,15 @@ use tracing::warn;
 
 use self::transport::{NodePool, Recipient, ReplicaTransport};
 use crate::cluster::Cluster;
-use crate::control::SHARING_LEVEL;
-use crate::link::{Duplex, Links};
-use crate::load::Load;
 use crate::log::SharedThread;
-use crate::raft_config::Settings;
-use crate::requests::no_replica;
-use crate::rpc;
+use crate::net::link::{Duplex, Links};
+use crate::net::rpc;
+use crate::operations::requests::no_replica;
+use crate::protocol::control::SHARING_LEVEL;
+use crate::raft::config::Settings;
+use crate::runtime::load::Load;
+use crate::runtime::ticks::next_tick;
 use crate::start::Hosted;
-use crate::ticks::next_tick;
 
 /// The interval between attempts to create the shared journal, for example on a full disk.
 const JOURNAL_RETRY: Duration = Duration::from_secs(10);

@@ -12,9 +12,9 @@ use minicbor::{Decode, Encode};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::transport::NodePool;
+use crate::clock::peer_clocks::wall_ms;
 use crate::cluster::{Cluster, matched_index};
-use crate::control::{LogPosition, from_bytes, to_bytes};
-use crate::peer_clocks::wall_ms;
+use crate::protocol::control::{LogPosition, from_bytes, to_bytes};
 
 /// The entry of one group in a node heartbeat.
 #[derive(Clone, Copy, Encode, Decode)]

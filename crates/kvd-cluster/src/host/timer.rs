@@ -15,7 +15,7 @@ use tokio::task::{JoinSet, unconstrained};
 use super::quiescence::{self, Outgoing};
 use super::{Host, locked};
 use crate::cluster::Cluster;
-use crate::ticks::next_tick;
+use crate::runtime::ticks::next_tick;
 
 /// The number of heartbeats per election timeout.
 const HEARTBEATS: u32 = 5;

@@ -16,11 +16,11 @@ use tokio::sync::{Mutex as AsyncMutex, oneshot, watch};
 use tokio::time::timeout;
 
 use super::locked;
-use crate::control::{Peer, SHARING_LEVEL};
-use crate::link::{Links, Purpose};
-use crate::peer_pool::{BACKOFF, LATE_MAX, PeerPool};
-use crate::peers::{Kind, ResponseFuture, Transport};
-use crate::rpc::{Flush, RpcConnection};
+use crate::net::link::{Links, Purpose};
+use crate::net::peer_pool::{BACKOFF, LATE_MAX, PeerPool};
+use crate::net::peers::{Kind, ResponseFuture, Transport};
+use crate::net::rpc::{Flush, RpcConnection};
+use crate::protocol::control::{Peer, SHARING_LEVEL};
 
 /// Requests of this size use the connection for snapshots, so that they do not delay the entries of other partitions.
 const LARGE_BYTES: usize = 256 << 10;

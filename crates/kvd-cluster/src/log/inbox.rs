@@ -11,7 +11,7 @@ use kvd_types::Revision;
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
-use crate::types::Types;
+use crate::protocol::types::Types;
 
 pub(crate) enum Command {
     /// Appends entries, each with its disk space reservation if it already has one.

@@ -13,9 +13,9 @@ use tokio::sync::oneshot;
 
 use super::inbox::Command;
 use super::{Log, READ_BYTES, ended};
-use crate::control::{LogPosition, WireVote, to_bytes};
-use crate::entry::to_log;
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::protocol::control::{LogPosition, WireVote, to_bytes};
+use crate::protocol::entry::to_log;
+use crate::protocol::types::{Entry, LogId, Types, Vote};
 
 pub(super) fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {

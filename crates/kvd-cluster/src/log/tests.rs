@@ -17,10 +17,10 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
 
 use super::{Log, SharedThread};
-use crate::bootstrap::join;
-use crate::control::{HardState, LogPosition, WireVote, from_bytes};
 use crate::log::Store;
-use crate::types::{Entry, LogId, Outcome, StoredMembership, Types, Vote};
+use crate::offline::bootstrap::join;
+use crate::protocol::control::{HardState, LogPosition, WireVote, from_bytes};
+use crate::protocol::types::{Entry, LogId, Outcome, StoredMembership, Types, Vote};
 
 /// A stub store for testing the log on its own.
 struct Alone;
@@ -233,7 +233,7 @@ async fn votes_after_power_cuts() -> [Option<WireVote>; 10] {
     let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 1 << 16, policy: Policy::Off };
     std::array::from_fn(|seed| {
         let disk: Arc<dyn Disk> = Arc::new(disk.after_power_cut(seed as u64));
-        let writer = crate::bootstrap::log(&disk, options, 1).unwrap();
+        let writer = crate::offline::bootstrap::log(&disk, options, 1).unwrap();
         let hard_state: HardState = from_bytes(writer.hard_state().unwrap()).unwrap();
         assert_eq!(hard_state.id, 1);
         hard_state.vote
@@ -258,7 +258,7 @@ fn a_replica_that_starts_on_a_full_disk_resumes_without_a_command() {
     join(&disk, options, 1, 1).unwrap().close(1).unwrap();
     simulated.set_capacity(simulated.used());
 
-    let writer = crate::bootstrap::log(&disk, options, 1).unwrap();
+    let writer = crate::offline::bootstrap::log(&disk, options, 1).unwrap();
     assert!(writer.room().is_full());
     let thread = SharedThread::start().unwrap();
     let log = Log::start(writer, disk, None, 1 << 20, Box::new(Alone), Some((0, &thread))).unwrap();

@@ -18,7 +18,7 @@ use tracing::{Span, error, info, warn};
 
 use super::Log;
 use super::inbox::{Command, Inbox};
-use crate::types::Types;
+use crate::protocol::types::Types;
 
 /// The interval between write attempts while the disk is full.
 pub(super) const RETRY: Duration = Duration::from_millis(100);

@@ -1,0 +1,19 @@
+//! Connections and requests between members.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `frame` | Message framing |
+//! | `link` | TLS connections, authenticated by the cluster secret |
+//! | `network` | openraft's network traits |
+//! | `peer_pool` | One connection for each member and kind of request |
+//! | `peers` | Sends requests, and records what the responses reveal |
+//! | `rpc` | Multiplexed calls between the nodes of a partitioned store |
+//! | `transfer` | Snapshot transfers |
+
+pub(crate) mod frame;
+pub(crate) mod link;
+pub(crate) mod network;
+pub(crate) mod peer_pool;
+pub(crate) mod peers;
+pub mod rpc;
+pub(crate) mod transfer;

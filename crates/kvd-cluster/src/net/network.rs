@@ -1,0 +1,298 @@
+//! openraft's network. It ignores the timeouts that openraft suggests: they are as short as a heartbeat interval, and a late
+//! response is still useful.
+//!
+//! openraft abandons a heartbeat after one interval, which a long round trip exceeds. So the exchange continues in a task, and
+//! its result answers the next heartbeat. openraft then overestimates how recently it heard from a follower. So no read may rely
+//! on its ReadIndex, and lease reads also check `followers`.
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use openraft::OptionalSend;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::SnapshotOf;
+use tokio::task::JoinHandle;
+
+use crate::log::Log;
+use crate::net::peers::{Kind, Peers};
+use crate::protocol::control::{LogPosition, Peer, WireVote};
+use crate::protocol::types::{Types, Vote, payload_bytes};
+use crate::protocol::wire::{Append, Candidate, PeerRequest, ResponseBody, Transfer};
+use crate::raft::applier::LogApplier;
+use crate::raft::followers::Follower;
+use crate::raft::machine::SnapshotSource;
+use crate::runtime::load::Load;
+use crate::runtime::offload::offload_if_large;
+
+/// The slowest link that is supported: 1 MiB a second.
+const LINK_BYTES_PER_MS: usize = 1 << 10;
+
+/// The timeout of a snapshot request. It is long because followers of older versions respond only after downloading the
+/// entire snapshot, and a retry would start a second download.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How long a busy node may wait before it announces a commit to followers.
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(50);
+
+#[derive(Clone)]
+pub(crate) struct Network {
+    pub(crate) peers: Peers,
+    pub(crate) applier: Arc<LogApplier>,
+    pub(crate) log: Log,
+    /// The load of the node, if this member is a replica of a partition.
+    pub(crate) load: Option<Arc<Load>>,
+    pub(crate) election_timeout: Duration,
+    /// The earliest time at which this member may start an election. Before that, the leader may still hold a lease
+    /// that this member granted before restarting.
+    pub(crate) campaigns_from: Instant,
+}
+
+/// openraft's client for one member.
+pub(crate) struct Client {
+    link: Link,
+    /// The heartbeat in flight.
+    heartbeat: Option<JoinHandle<io::Result<AppendEntriesResponse<Types>>>>,
+}
+
+#[derive(Clone)]
+struct Link {
+    network: Network,
+    to: u64,
+    peer: Peer,
+    kind: Kind,
+}
+
+impl Network {
+    fn client(&self, to: u64, peer: &Peer, kind: Kind) -> Client {
+        Client { link: Link { network: self.clone(), to, peer: peer.clone(), kind }, heartbeat: None }
+    }
+
+    fn pause(&self) -> Duration {
+        self.election_timeout / 10
+    }
+}
+
+impl Link {
+    async fn request(&self, kind: Kind, request: PeerRequest, within: Duration) -> io::Result<ResponseBody> {
+        self.network.peers.request((self.to, &self.peer), kind, &request, within).await
+    }
+
+    /// Sends a request over the heartbeat connection. openraft issues votes and leadership transfers through its
+    /// replication client, whose connection would make them wait for the follower's disk.
+    async fn request_urgently(&self, request: PeerRequest) -> io::Result<ResponseBody> {
+        self.request(Kind::Heartbeat, request, self.network.election_timeout).await
+    }
+
+    /// Returns the ID of the member at the follower's address if that member runs on an outdated data directory. This
+    /// happens if the follower has lost log entries, or if a member that it replaced has restarted.
+    fn outdated_id(&self) -> Option<u64> {
+        let members = self.network.applier.members();
+        self.network.peers.followers.with(self.to, |follower| {
+            let replaced = follower.displaced_by.filter(|id| *id < self.to && members.peer(*id).is_none());
+            replaced.or((follower.has_lost_log && follower.displaced_by.is_none()).then_some(self.to))
+        })
+    }
+
+    /// Closes the connections to the follower's address if a different voter responded there. Reconnecting resolves the
+    /// host name again, in case the DNS record was stale.
+    fn reconnect_if_misdirected(&self) {
+        let members = self.network.applier.members();
+        let peers = &self.network.peers;
+        let is_elsewhere = |id: &mut u64| members.votes(*id) && members.peer(*id) != Some(&self.peer);
+        if peers.followers.with(self.to, |follower| follower.displaced_by.take_if(is_elsewhere)).is_some() {
+            peers.transport.reconnect(&self.peer);
+        }
+    }
+
+    /// Delays a request that only announces a commit, while the node is busy. Returns whether the request is no longer needed,
+    /// because the next entry carries the commit index too.
+    async fn is_superseded(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
+        let Network { peers, log, load, .. } = &self.network;
+        let is_busy = load.as_ref().is_some_and(|load| load.is_high());
+        let Some(previous) = rpc.prev_log_id else { return false };
+        if !is_busy || !rpc.entries.is_empty() {
+            return false;
+        }
+
+        // openraft takes the result for a sign of life, so the follower must have just acknowledged all entries.
+        let term = WireVote::from(&rpc.vote).term;
+        let is_current = |follower: &mut Follower| {
+            follower.has_acknowledged(term, previous.index()) && follower.holds_lease(term, COMMIT_DELAY_MAX)
+        };
+        peers.followers.with(self.to, is_current)
+            && tokio::time::timeout(COMMIT_DELAY_MAX, log.wait_beyond(previous.index())).await.is_ok()
+    }
+
+    /// Sends entries, but fails as soon as they are to be purged. openraft would otherwise postpone the purge for as long as a
+    /// slow follower stays behind. After the error, it sends a snapshot.
+    async fn append_unless_purged(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+        let Some(first) = rpc.entries.first().map(|entry| entry.log_id.index()) else { return self.append(rpc).await };
+        tokio::select! {
+            biased;
+            () = self.network.log.wait_cut_off(first) => Err(io::Error::other("the follower needs purged entries")),
+            response = self.append(rpc) => response,
+        }
+    }
+
+    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+        let Network { peers, applier, election_timeout, .. } = &self.network;
+        if let Some(id) = self.outdated_id() {
+            return Err(self.request_urgently(PeerRequest::Rejoin(id)).await?.into_error());
+        }
+        self.reconnect_if_misdirected();
+
+        // `reads` requires that no follower makes a commit visible before the leader does.
+        let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
+        let visible = applier.wait_applied(committed, self.network.pause()).await;
+        let bytes = rpc.entries.iter().map(payload_bytes).sum();
+        let mut append = offload_if_large(bytes, || Append::new(&rpc, visible));
+        let is_heartbeat = self.kind == Kind::Heartbeat;
+        append.is_heartbeat = is_heartbeat.then_some(true);
+        append.has_quorum = applier.current_leadership().map(|_| true);
+
+        let term = WireVote::from(&rpc.vote).term;
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous).map_or(0, |id| id.index());
+        // Determine whether the follower has already acknowledged the previous entry, which is always true for a
+        // heartbeat. Check before sending, because an acknowledgement on another connection could arrive before a
+        // legitimate conflict response.
+        let is_acknowledged = |index| peers.followers.with(self.to, |follower| follower.has_acknowledged(term, index));
+        let was_acknowledged = previous.is_some_and(|id| is_heartbeat || is_acknowledged(id.index()));
+
+        let within = 2 * *election_timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64);
+        let sent = Instant::now();
+        let response = self.request(self.kind, PeerRequest::Append(append), within).await?.into_appended()?;
+
+        match &response {
+            AppendEntriesResponse::Success => {
+                peers.followers.with(self.to, |follower| follower.acknowledge(term, last, sent));
+            }
+            AppendEntriesResponse::Conflict if was_acknowledged => {
+                peers.followers.note_lost_log(self.to);
+                return Err(io::Error::other("the follower has lost entries that it had acknowledged"));
+            }
+            _ => {}
+        }
+        Ok(response)
+    }
+}
+
+impl Client {
+    async fn heartbeat(&mut self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+        let previous = match &mut self.heartbeat {
+            Some(task) => task.await.ok().and_then(Result::ok),
+            None => None,
+        };
+
+        // Always send a new heartbeat, even if openraft is given the response to the previous heartbeat.
+        let link = self.link.clone();
+        let task = self.heartbeat.insert(tokio::spawn(async move { link.append(rpc).await }));
+        if let Some(response) = previous {
+            return Ok(response);
+        }
+        let result = task.await;
+        self.heartbeat = None;
+        result?
+    }
+}
+
+fn unreachable(error: &io::Error) -> Unreachable<Types> {
+    Unreachable::from_string(error)
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: u64, node: &Peer) -> Client {
+        self.client(target, node, Kind::Log)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Client {
+        self.client(target, node, Kind::Heartbeat)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> Client {
+        self.client(target, node, Kind::Snapshot)
+    }
+}
+
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = SnapshotSource;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let result = match self.link.kind {
+            Kind::Heartbeat => self.heartbeat(rpc).await,
+            _ if self.link.is_superseded(&rpc).await => Ok(AppendEntriesResponse::Success),
+            _ => self.link.append_unless_purged(rpc).await,
+        };
+        result.map_err(|error| unreachable(&error).into())
+    }
+
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let response = self.link.request_urgently(PeerRequest::Vote(Candidate::new(&rpc))).await;
+        response.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if Instant::now() < self.link.network.campaigns_from {
+            return Err(
+                unreachable(&io::Error::other("this member has just started, and does not campaign yet")).into()
+            );
+        }
+
+        let response = self.link.request_urgently(PeerRequest::PreVote(Candidate::new(&rpc))).await;
+        response.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
+    }
+
+    /// Asks the follower to download a snapshot. openraft repeats the request until the follower has restarted with it.
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, SnapshotSource>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let vote = WireVote::from(&vote);
+        let needed = snapshot.meta.last_log_id.as_ref().map(LogPosition::from);
+        let request = PeerRequest::Fetch(vote, needed, self.link.network.applier.members().peer(vote.member).cloned());
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            response = self.link.request(Kind::Snapshot, request, SNAPSHOT_TIMEOUT) => match response {
+                Ok(ResponseBody::HigherVote(vote)) => Ok(SnapshotResponse::new(vote.into())),
+                Ok(other) => Err(unreachable(&other.into_error()).into()),
+                Err(error) => Err(unreachable(&error).into()),
+            },
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        match self.link.request_urgently(PeerRequest::TransferLeadership(Transfer::new(&req))).await {
+            Ok(ResponseBody::Done) => Ok(Ok(())),
+            Ok(other) => Err(unreachable(&other.into_error()).into()),
+            Err(error) => Err(unreachable(&error).into()),
+        }
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(self.link.network.pause())))
+    }
+}

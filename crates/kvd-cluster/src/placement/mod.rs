@@ -1,0 +1,9 @@
+//! Moves the replicas of partitions towards the desired placement, which `protocol::layout` computes.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `moves` | The next step of a node or a partition's leader |
+//! | `zones` | The zones of the members |
+
+pub(crate) mod moves;
+pub(crate) mod zones;

@@ -1,0 +1,448 @@
+//! The CBOR messages that members exchange. Log entries use the journal's encoding.
+
+mod entry_bytes;
+
+use std::collections::BTreeMap;
+use std::io;
+
+use kvd_journal::{Encoded, GatherBuffer};
+use minicbor::{Decode, Encode};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+
+use crate::protocol::control::{LogPosition, Peer, Tokens, WireVote};
+use crate::protocol::entry::{from_encoded, to_log};
+use crate::protocol::types::{Entry, LogId, Types};
+
+/// A request to another member.
+#[derive(Encode, Decode)]
+pub(crate) enum PeerRequest {
+    #[n(0)]
+    Append(#[n(0)] Append),
+    #[n(1)]
+    Vote(#[n(0)] Candidate),
+    /// A Raft pre-vote request, which asks whether a vote would be granted.
+    #[n(2)]
+    PreVote(#[n(0)] Candidate),
+    #[n(3)]
+    TransferLeadership(#[n(0)] Transfer),
+    /// Asks a follower to download the latest snapshot, unless it has applied the given entry, because the entries it
+    /// needs were purged. The address is the leader's, which may have joined while the follower was down. Older
+    /// versions send only the vote.
+    #[n(4)]
+    Fetch(#[n(0)] WireVote, #[n(1)] Option<LogPosition>, #[n(2)] Option<Peer>),
+    /// Requests a part of a snapshot file.
+    #[n(5)]
+    Part(#[n(0)] Part),
+    /// Requests an ID for a joining member.
+    #[n(6)]
+    AllocateId,
+    /// Asks the leader to add the sender, which has a snapshot and is accepting requests.
+    #[n(7)]
+    Enter(#[n(0)] Enter),
+    /// Asks the leader to replicate token changes.
+    #[n(8)]
+    Tokens(#[n(0)] Tokens),
+    /// Requests the latest term in which the member has voted. See `reads`.
+    #[n(9)]
+    Word,
+    /// Requests the leader's read index.
+    #[n(10)]
+    ReadIndex(#[n(0)] TermReport),
+    /// Requests the health of the Raft group from its leader.
+    #[n(12)]
+    Health,
+    /// Notifies the member with this ID that its data directory is outdated and that it must rejoin under a new ID.
+    #[n(11)]
+    Rejoin(#[n(0)] u64),
+}
+
+/// A member's own status, which it sends in response to a heartbeat and with an error.
+#[derive(Clone, Default, Encode, Decode)]
+pub(crate) struct Status {
+    #[n(0)]
+    pub(crate) problem: Option<Problem>,
+    /// The settings that must be equal on all members.
+    #[n(1)]
+    pub(crate) settings: BTreeMap<String, String>,
+    #[n(2)]
+    pub(crate) checksum: Option<Checksum>,
+}
+
+/// The state of a Raft group, as its leader sees it. It changes only when a member's condition does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Health {
+    /// The number of voting members.
+    #[n(0)]
+    pub voters: u32,
+    /// The number of voters that are reachable and up to date, including the leader.
+    #[n(1)]
+    pub current: u32,
+    #[n(2)]
+    pub alarms: Vec<Alarm>,
+    /// Why the group refuses writes. `None` from an older leader.
+    #[n(3)]
+    pub refusals: Option<Vec<Alarm>>,
+}
+
+/// A problem of one member.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Alarm {
+    /// The member's ID in its Raft group.
+    #[n(0)]
+    pub member: u64,
+    /// The member's peer address.
+    #[n(1)]
+    pub address: String,
+    /// A stable name for the kind of problem, such as `unreachable`.
+    #[n(2)]
+    pub code: String,
+    /// A description of the problem and its remedy.
+    #[n(3)]
+    pub detail: String,
+}
+
+/// The code and the detail of an [`Alarm`].
+#[derive(Clone, Encode, Decode)]
+pub(crate) struct Problem {
+    #[n(0)]
+    pub(crate) code: String,
+    #[n(1)]
+    pub(crate) detail: String,
+}
+
+/// The checksum of a member's store at the checkpoint with this index.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(crate) struct Checksum {
+    #[n(0)]
+    pub(crate) index: u64,
+    #[n(1)]
+    pub(crate) value: u64,
+}
+
+/// The latest term in which a member has voted.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub struct TermReport {
+    #[n(0)]
+    pub(crate) member: u64,
+    #[n(1)]
+    pub(crate) term: u64,
+}
+
+/// The read index: the state that is visible to readers on the leader.
+#[derive(Encode, Decode)]
+pub(crate) struct ReadIndex {
+    #[n(0)]
+    pub(crate) revision: u64,
+    /// The time that the leader's readers use for expiry, in ms since the Unix epoch.
+    #[n(1)]
+    pub(crate) now_ms: u64,
+    /// The index of the last applied entry, which may change tokens rather than keys.
+    #[n(2)]
+    pub(crate) index: u64,
+}
+
+#[derive(Encode, Decode)]
+pub(crate) struct Enter {
+    #[n(0)]
+    pub(crate) id: u64,
+    #[n(1)]
+    pub(crate) peer: Peer,
+    /// The sender's feature level.
+    #[n(2)]
+    #[cbor(default)]
+    pub(crate) level: u32,
+}
+
+/// A Raft AppendEntries request. Without entries, it is a heartbeat.
+#[derive(Encode, Decode)]
+pub(crate) struct Append {
+    #[n(0)]
+    vote: WireVote,
+    /// The entry that precedes `entries` in the leader's log.
+    #[n(1)]
+    before: Option<LogPosition>,
+    #[n(2)]
+    committed: Option<LogPosition>,
+    #[n(3)]
+    entries: Vec<WireEntry>,
+    /// True if the leader does not take the response as proof that entries are on disk. Older versions omit it.
+    #[n(4)]
+    pub(crate) is_heartbeat: Option<bool>,
+    /// True if a quorum follows the sender. Older versions omit it.
+    #[n(5)]
+    pub(crate) has_quorum: Option<bool>,
+}
+
+#[derive(Encode, Decode)]
+struct WireEntry {
+    #[n(0)]
+    at: LogPosition,
+    #[cbor(n(1), with = "entry_bytes")]
+    bytes: GatherBuffer,
+}
+
+#[derive(Encode, Decode)]
+pub(crate) struct Candidate {
+    #[n(0)]
+    vote: WireVote,
+    #[n(1)]
+    last: Option<LogPosition>,
+    /// Whether the election is part of a leadership transfer.
+    #[n(2)]
+    is_asked_for: bool,
+}
+
+#[derive(Encode, Decode)]
+pub(crate) struct Transfer {
+    #[n(0)]
+    from: WireVote,
+    #[n(1)]
+    to: u64,
+    #[n(2)]
+    last: Option<LogPosition>,
+}
+
+/// A request for a range of a snapshot file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Part {
+    /// The snapshot's last log index, or 0 for the latest snapshot.
+    #[n(0)]
+    pub(crate) index: u64,
+    #[n(1)]
+    pub(crate) offset: u64,
+    /// The size that the receiver wants. Older versions ignore it.
+    #[n(2)]
+    pub(crate) bytes: Option<u64>,
+}
+
+/// A response, with the responder's ID, system clock, feature level and status.
+#[derive(Encode, Decode)]
+pub(crate) struct PeerResponse {
+    #[n(0)]
+    pub(crate) member: u64,
+    #[n(1)]
+    pub(crate) wall_ms: u64,
+    #[n(2)]
+    pub(crate) what: ResponseBody,
+    /// The responder's feature level (see [`LEVEL`](crate::protocol::control::LEVEL)). 0 from the earliest version.
+    #[n(3)]
+    #[cbor(default)]
+    pub(crate) level: u32,
+    #[n(4)]
+    pub(crate) status: Option<Status>,
+}
+
+#[derive(Encode, Decode)]
+pub(crate) enum ResponseBody {
+    #[n(0)]
+    Done,
+    /// Only the entries up to this one were appended.
+    #[n(1)]
+    DoneUpTo(#[n(0)] Option<LogPosition>),
+    /// The follower's log does not contain the entry that precedes the new entries.
+    #[n(2)]
+    Conflict,
+    /// The responder has a higher vote: another member is the leader or a candidate.
+    #[n(3)]
+    HigherVote(#[n(0)] WireVote),
+    #[n(4)]
+    Voted(#[n(0)] Voted),
+    #[n(5)]
+    Part(#[n(0)] FilePart),
+    /// The request failed with this message.
+    #[n(6)]
+    Refused(#[n(0)] String),
+    #[n(7)]
+    Named(#[n(0)] AllocatedId),
+    /// A redirect to the leader at this address.
+    #[n(8)]
+    Redirect(#[n(0)] Peer),
+    /// The requester has been removed from the cluster.
+    #[n(9)]
+    Removed,
+    /// The latest term in which the responder has voted.
+    #[n(10)]
+    Word(#[n(0)] u64),
+    #[n(11)]
+    ReadIndex(#[n(0)] ReadIndex),
+    /// The responder is not the leader, or not yet.
+    #[n(12)]
+    NotLeader,
+    /// The health of the Raft group, or `None` if the responder is not the leader.
+    #[n(13)]
+    Health(#[n(0)] Option<Health>),
+}
+
+#[derive(Encode, Decode)]
+pub(crate) struct AllocatedId {
+    #[n(0)]
+    pub(crate) id: u64,
+    #[n(1)]
+    pub(crate) epoch: u32,
+}
+
+#[derive(Encode, Decode)]
+pub(crate) struct Voted {
+    #[n(0)]
+    vote: WireVote,
+    #[n(1)]
+    is_granted: bool,
+    #[n(2)]
+    last: Option<LogPosition>,
+}
+
+#[derive(Encode, Decode)]
+pub(crate) struct FilePart {
+    /// The snapshot's last entry.
+    #[n(0)]
+    pub(crate) at: LogPosition,
+    /// The size of the entire file.
+    #[n(1)]
+    pub(crate) file_bytes: u64,
+    #[cbor(n(2), with = "minicbor::bytes")]
+    pub(crate) bytes: Vec<u8>,
+    /// In the first part, the snapshot's `ClusterMetadata::term_ends`.
+    #[n(3)]
+    pub(crate) term_ends: Option<Vec<LogPosition>>,
+}
+
+fn at(id: Option<&LogId>) -> Option<LogPosition> {
+    id.map(LogPosition::from)
+}
+
+impl PeerRequest {
+    /// Returns the size of the entries that the request carries.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        if let PeerRequest::Append(append) = self { append.bytes() } else { 0 }
+    }
+
+    /// Encodes the request without copying the large values of its entries, which every follower would need once more.
+    pub(crate) fn gather(&self) -> GatherBuffer {
+        let entries = if let PeerRequest::Append(append) = self { &append.entries[..] } else { &[] };
+        entry_bytes::gather(self, entries.iter().flat_map(|entry| entry.bytes.shared_parts()))
+    }
+}
+
+impl Append {
+    /// Builds the request, capping the commit index at `visible`, the last entry that is visible on the leader.
+    pub(crate) fn new(request: &AppendEntriesRequest<Types>, visible: LogPosition) -> Append {
+        let to_wire =
+            |entry: &Entry| WireEntry { at: LogPosition::from(&entry.log_id), bytes: to_log(entry).encoded.gather() };
+        Append {
+            vote: WireVote::from(&request.vote),
+            before: at(request.prev_log_id.as_ref()),
+            committed: at(request.leader_commit.as_ref())
+                .map(|committed| if committed.index < visible.index { committed } else { visible }),
+            entries: request.entries.iter().map(to_wire).collect(),
+            is_heartbeat: None,
+            has_quorum: None,
+        }
+    }
+
+    /// Returns the total size of the entries.
+    pub(crate) fn bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.bytes.len()).sum()
+    }
+
+    /// Decodes the entries. Fails if one is damaged or needs a newer version.
+    pub(crate) fn into_request(self) -> io::Result<AppendEntriesRequest<Types>> {
+        let entry = |WireEntry { at, bytes }: WireEntry| {
+            let invalid_data = |what| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {what}", at.index));
+            from_encoded(at, Encoded::parse(&bytes.into_bytes()).map_err(invalid_data)?)
+        };
+        Ok(AppendEntriesRequest {
+            vote: self.vote.into(),
+            prev_log_id: self.before.map(LogId::from),
+            entries: self.entries.into_iter().map(entry).collect::<io::Result<_>>()?,
+            leader_commit: self.committed.map(LogId::from),
+        })
+    }
+}
+
+impl Candidate {
+    pub(crate) fn new(request: &VoteRequest<Types>) -> Candidate {
+        let VoteRequest { vote, last_log_id, leadership_transfer } = request;
+        Candidate { vote: WireVote::from(vote), last: at(last_log_id.as_ref()), is_asked_for: *leadership_transfer }
+    }
+
+    /// Returns the candidate's member ID.
+    pub(crate) fn id(&self) -> u64 {
+        self.vote.member
+    }
+
+    /// Returns whether the election is part of a leadership transfer.
+    pub(crate) fn is_asked_for(&self) -> bool {
+        self.is_asked_for
+    }
+
+    pub(crate) fn into_request(self) -> VoteRequest<Types> {
+        let mut request = VoteRequest::new(self.vote.into(), self.last.map(LogId::from));
+        request.leadership_transfer = self.is_asked_for;
+        request
+    }
+}
+
+impl Transfer {
+    pub(crate) fn new(request: &TransferLeaderRequest<Types>) -> Transfer {
+        let from = request.from_leader();
+        let to = request.to_node_id();
+        let last = request.last_log_id();
+        Transfer { from: WireVote::from(from), to: *to, last: at(last) }
+    }
+
+    pub(crate) fn into_request(self) -> TransferLeaderRequest<Types> {
+        TransferLeaderRequest::new(self.from.into(), self.to, self.last.map(LogId::from))
+    }
+}
+
+impl From<AppendEntriesResponse<Types>> for ResponseBody {
+    fn from(response: AppendEntriesResponse<Types>) -> ResponseBody {
+        match response {
+            AppendEntriesResponse::Success => ResponseBody::Done,
+            AppendEntriesResponse::PartialSuccess(last) => ResponseBody::DoneUpTo(at(last.as_ref())),
+            AppendEntriesResponse::Conflict => ResponseBody::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => ResponseBody::HigherVote(WireVote::from(&vote)),
+        }
+    }
+}
+
+impl From<VoteResponse<Types>> for ResponseBody {
+    fn from(VoteResponse { vote, vote_granted, last_log_id }: VoteResponse<Types>) -> ResponseBody {
+        let last = at(last_log_id.as_ref());
+        ResponseBody::Voted(Voted { vote: WireVote::from(&vote), is_granted: vote_granted, last })
+    }
+}
+
+impl ResponseBody {
+    /// Converts to an AppendEntries response. Fails on an error or on any other type of response.
+    pub(crate) fn into_appended(self) -> io::Result<AppendEntriesResponse<Types>> {
+        Ok(match self {
+            ResponseBody::Done => AppendEntriesResponse::Success,
+            ResponseBody::DoneUpTo(last) => AppendEntriesResponse::PartialSuccess(last.map(LogId::from)),
+            ResponseBody::Conflict => AppendEntriesResponse::Conflict,
+            ResponseBody::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+            other => return Err(other.into_error()),
+        })
+    }
+
+    /// Converts to a vote response. Fails on an error or on any other type of response.
+    pub(crate) fn into_voted(self) -> io::Result<VoteResponse<Types>> {
+        match self {
+            ResponseBody::Voted(Voted { vote, is_granted, last }) => {
+                Ok(VoteResponse { vote: vote.into(), vote_granted: is_granted, last_log_id: last.map(LogId::from) })
+            }
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Converts an error response, or a response of an unexpected type, into an error.
+    pub(crate) fn into_error(self) -> io::Error {
+        match self {
+            ResponseBody::Refused(reason) => io::Error::other(reason),
+            _ => io::Error::new(io::ErrorKind::InvalidData, "a member sent an unexpected type of response"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

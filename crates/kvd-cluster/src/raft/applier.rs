@@ -1,0 +1,493 @@
+//! Applies committed Raft entries to the store, and switches the store between leader and follower mode. A switch
+//! always happens between two log entries.
+//!
+//! A leader executes writes first and replicates them afterwards in batches. A follower applies the writes from the
+//! log.
+//!
+//! A **leadership** starts with a dedicated entry, whose index is the leadership ID. Every member ignores a batch from
+//! an earlier leadership period. A batch from the current leadership period that does not start at the next revision
+//! proves that this member's store differs from the leader's, and halts the member.
+//!
+//! | Entry | On the leader | On a follower |
+//! |---|---|---|
+//! | starts a leadership period | uncommitted writes are discarded | |
+//! | batch of the current leadership period | its writes, already executed, become visible | its writes are applied |
+
+mod proposals;
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use kvd_engine::{Batch, Engine, NotApplied, Worker};
+use kvd_failpoints::failpoint;
+use kvd_journal::SharedState;
+use kvd_types::{Now, Revision};
+use minicbor::bytes::ByteVec;
+use openraft::EntryPayload;
+use tokio::sync::watch;
+use tracing::{Span, error, info};
+
+use crate::clock::peer_clocks::Clocks;
+use crate::clock::timekeeper::Timekeeper;
+use crate::protocol::access;
+use crate::protocol::control::{
+    COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members,
+    RaftBatch, Tokens, apply_mark,
+};
+use crate::protocol::divergence::check_opening;
+use crate::protocol::halt::Halt;
+use crate::protocol::layout::Layout;
+use crate::protocol::types::{Entry, Outcome, Proposal};
+use crate::raft::checksums::Checksums;
+
+/// A period during which this member is the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Leadership {
+    /// The leadership ID, which is the index of the log entry that started the leadership.
+    pub(crate) number: u64,
+    /// The term in which this member was elected.
+    pub(crate) term: u64,
+    pub(crate) began: Instant,
+}
+
+/// The last applied log entry, and the revision that is visible to readers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VisibleState {
+    pub(crate) at: LogPosition,
+    pub(crate) revision: u64,
+}
+
+/// Applies the Raft log to the store and tracks this member's leadership.
+pub(crate) struct LogApplier {
+    engine: Engine,
+    pub(crate) time: Timekeeper,
+    pub(crate) checksums: Checksums,
+    state: Mutex<State>,
+    /// Notified when an entry is applied or leadership ends. Used with the `state` mutex.
+    progress: Condvar,
+    /// This member's current leadership period, or `None` on a follower.
+    leadership: watch::Sender<Option<Leadership>>,
+    /// Counts the changes of `leadership` and `members`.
+    generation: AtomicU64,
+    visible: watch::Sender<VisibleState>,
+    members: watch::Sender<Arc<Members>>,
+    layout: watch::Sender<Option<Arc<Layout>>>,
+    /// The feature level that all members support.
+    pub(crate) levels: watch::Sender<u32>,
+    on_tokens: OnTokens,
+    /// Counts unfinished leader operations: each [`LeadershipGuard`](crate::LeadershipGuard) holds a clone.
+    pub(crate) unfinished: Arc<()>,
+    /// The tracing span that adds the partition to log lines.
+    pub(crate) span: Span,
+}
+
+/// A callback that receives all accumulated token changes whenever one is added.
+pub type OnTokens = Box<dyn Fn(&Tokens) + Send + Sync>;
+
+struct State {
+    worker: Worker,
+    /// The index of the last applied entry. `revision` is the last commit up to that entry.
+    index: u64,
+    revision: u64,
+    /// The index of the last entry whose commits were ignored, or 0.
+    last_ignored: u64,
+    metadata: ClusterMetadata,
+    /// The random number that identifies the entry with which this member proposed to start its leadership.
+    awaited: Option<u64>,
+    /// Set while this member is the leader.
+    leader: Option<LeaderState>,
+    is_ending: bool,
+    /// The number of threads that wait on `progress`. If it is 0, the system call to notify them is skipped.
+    waiting: usize,
+}
+
+/// State that exists only on the leader.
+struct LeaderState {
+    leadership_id: u64,
+    /// The commits that are being replicated.
+    sealed: Vec<Batch>,
+}
+
+fn allow_features(engine: &Engine, level: u32) {
+    engine.allow_databases(level >= DATABASES_LEVEL);
+    engine.allow_collections(level >= COLLECTIONS_LEVEL);
+}
+
+impl LogApplier {
+    pub(crate) fn new(
+        engine: Engine,
+        clocks: Arc<Clocks>,
+        at: Revision,
+        shared: &SharedState,
+        metadata: ClusterMetadata,
+        on_tokens: OnTokens,
+    ) -> LogApplier {
+        on_tokens(&metadata.tokens);
+        engine.set_read_only(access::mode_in(&metadata.tokens));
+        allow_features(&engine, metadata.level);
+        if let Some(opening) = metadata.opening {
+            engine.begin_timeline(shared.revision, opening.random as u32);
+        }
+
+        let levels = watch::Sender::new(metadata.level);
+        let worker = engine.worker();
+        let revision = shared.revision.0;
+        let visible = VisibleState { at: LogPosition { term: metadata.term, index: at.0 }, revision };
+        let visible = watch::Sender::new(visible);
+        let members = watch::Sender::new(Arc::new(metadata.members.clone()));
+        let layout = watch::Sender::new(metadata.layout.clone().map(Arc::new));
+        let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (metadata.now_ms, metadata.until_ms));
+
+        let state = State {
+            worker,
+            index: at.0,
+            revision,
+            last_ignored: 0,
+            metadata,
+            awaited: None,
+            leader: None,
+            is_ending: false,
+            waiting: 0,
+        };
+        let state = Mutex::new(state);
+        let leadership = watch::Sender::new(None);
+        LogApplier {
+            engine,
+            time,
+            checksums: Checksums::default(),
+            state,
+            progress: Condvar::new(),
+            leadership,
+            generation: AtomicU64::new(0),
+            visible,
+            members,
+            layout,
+            levels,
+            on_tokens,
+            unfinished: Arc::default(),
+            span: Span::current(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the index of the last applied entry.
+    pub(crate) fn applied(&self) -> u64 {
+        self.state().index
+    }
+
+    /// Returns the replicated entry with this name: a token, a setting or a zone.
+    pub(crate) fn token(&self, name: &str) -> Option<String> {
+        self.state().metadata.tokens.get(name)?.clone()
+    }
+
+    /// Returns the index of the last entry whose commits were ignored because a deposed leader made them, or 0.
+    pub(crate) fn last_ignored(&self) -> u64 {
+        self.state().last_ignored
+    }
+
+    /// Returns the feature level that all members support.
+    pub(crate) fn level(&self) -> u32 {
+        self.state().metadata.level
+    }
+
+    pub(crate) fn voters_count(&self) -> usize {
+        self.members.borrow().voters_count()
+    }
+
+    /// Returns the index of the last applied entry and the cluster metadata at that index.
+    pub(crate) fn metadata(&self) -> (u64, ClusterMetadata) {
+        let state = self.state();
+        (state.index, state.metadata.clone())
+    }
+
+    /// Applies the next committed entry. An error means that the store cannot continue, for example because it has
+    /// diverged.
+    pub(crate) fn apply(&self, entry: &Entry) -> io::Result<Outcome> {
+        let mut state = self.state();
+        let at = LogPosition::from(&entry.log_id);
+        let outcome = match &entry.payload {
+            EntryPayload::Blank => Outcome::Done,
+            EntryPayload::Membership(membership) => {
+                state.metadata.members = Members::from(membership);
+                state.metadata.members_at = Some(at);
+                self.members.send_replace(Arc::new(state.metadata.members.clone()));
+                self.next_generation();
+                self.change_layout(&mut state.metadata, |_| {});
+                Outcome::Done
+            }
+            EntryPayload::Normal(proposal) => match ControlEntry::of(&proposal.encoded)? {
+                ControlEntry::StartLeadership(awaited, previous) => {
+                    check_opening(state.metadata.opening, previous).map_err(io::Error::other)?;
+                    self.begin_leadership(&mut state, at, awaited)?
+                }
+                ControlEntry::Round(batch) => self.apply_batch(&mut state, batch, &[], proposal)?,
+                ControlEntry::MarkedBatch(batch, marks) => self.apply_batch(&mut state, batch, &marks, proposal)?,
+                ControlEntry::AllocateId => Outcome::Done,
+                ControlEntry::Checkpoint => {
+                    self.checksums.start(&self.engine, at.index, state.revision);
+                    Outcome::Done
+                }
+                ControlEntry::Places(placement) => {
+                    self.change_layout(&mut state.metadata, |layout| layout.places = placement)
+                }
+                ControlEntry::Leaves(id) => {
+                    self.change_layout(&mut state.metadata, |layout| layout.leaving.extend([id]))
+                }
+                ControlEntry::Tokens(tokens) => {
+                    state.metadata.tokens.extend(tokens);
+                    self.engine.set_read_only(access::mode_in(&state.metadata.tokens));
+                    (self.on_tokens)(&state.metadata.tokens);
+                    Outcome::Done
+                }
+                ControlEntry::Level(level) => {
+                    state.metadata.level = state.metadata.level.max(level);
+                    allow_features(&self.engine, state.metadata.level);
+                    self.levels.send_replace(state.metadata.level);
+                    info!(parent: &self.span, level, "all members support a new feature level");
+                    Outcome::Done
+                }
+                #[cfg(feature = "next")]
+                ControlEntry::MadeUp => {
+                    info!("applied a test entry of the next version");
+                    Outcome::Done
+                }
+                ControlEntry::Blank | ControlEntry::Members(_) => {
+                    return Err(io::Error::other(
+                        "the entry's payload does not match \
+                     its type",
+                    ));
+                }
+            },
+        };
+
+        let last_index = std::mem::replace(&mut state.index, at.index);
+        state.metadata.enter_term(at.term, last_index);
+        let visible = VisibleState { at, revision: state.revision };
+
+        if state.waiting > 0 {
+            self.progress.notify_all();
+        }
+        drop(state);
+        self.visible.send_replace(visible);
+        Ok(outcome)
+    }
+
+    fn change_layout(&self, metadata: &mut ClusterMetadata, change: impl FnOnce(&mut Layout)) -> Outcome {
+        let Some(layout) = &mut metadata.layout else { return Outcome::Void };
+        change(layout);
+        layout.leaving.retain(|id| metadata.members.peer(*id).is_some());
+        self.layout.send_replace(Some(Arc::new(layout.clone())));
+        Outcome::Done
+    }
+
+    /// Returns the desired replica placement, or `None` if the cluster has no partitions.
+    pub(crate) fn layout(&self) -> Option<Arc<Layout>> {
+        self.layout.borrow().clone()
+    }
+
+    fn begin_leadership(&self, state: &mut State, at: LogPosition, awaited: u64) -> io::Result<Outcome> {
+        self.end_leadership(state)?;
+
+        let leadership_id = at.index;
+        state.metadata.leadership_id = leadership_id;
+        state.metadata.opening = Some(LeadershipStart { index: leadership_id, random: awaited });
+        self.engine.begin_timeline(Revision(state.revision), awaited as u32);
+
+        // The previous leader's last time grant may not have expired yet. In that case the proposer waits and retries.
+        if state.awaited.take_if(|random| *random == awaited).is_some() && !state.is_ending && self.time.may_lead() {
+            self.time.lead();
+            state.leader = Some(LeaderState { leadership_id, sealed: Vec::new() });
+            self.engine.become_leader();
+            self.set_leadership(Some(Leadership { number: leadership_id, term: at.term, began: Instant::now() }));
+            info!(parent: &self.span, leadership = leadership_id, revision = state.revision, "this member is now the leader");
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn apply_batch(
+        &self,
+        state: &mut State,
+        batch: RaftBatch,
+        marks: &[ByteVec],
+        proposal: &Proposal,
+    ) -> io::Result<Outcome> {
+        // A deposed leader's batch may arrive after its successor's first entry.
+        if batch.leadership_id < state.metadata.leadership_id {
+            state.last_ignored = state.index + 1;
+            return Ok(Outcome::Void);
+        }
+
+        if batch.leadership_id != state.metadata.leadership_id || batch.first != state.revision + 1 {
+            let revision = state.revision;
+            let leader_revision = batch.first - 1;
+            return Err(Halt::diverged(format!(
+                "it is at revision {revision}, but the leader was at revision {leader_revision} at the same position in the log"
+            )));
+        }
+
+        marks.iter().try_for_each(|mark| apply_mark(&mut state.metadata.records, mark))?;
+        if let Some(leader) = state.leader.as_mut().filter(|leader| leader.leadership_id == batch.leadership_id) {
+            if leader.sealed.last().is_some_and(|newest| newest.revision.0 == batch.last) {
+                self.engine.publish_committed(std::mem::take(&mut leader.sealed));
+            }
+        } else {
+            // The batch is not from a leadership period that this member currently holds, so apply its commits.
+            self.end_leadership(state)?;
+            for commit in proposal.encoded.commits() {
+                // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is
+                // the same on every member.
+                let time_ms = commit.time_ms.or(Some(batch.now_ms));
+                let applied = self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
+                applied.map_err(|error| diverged(commit.revision, &error))?;
+            }
+            // Advance the clock only after applying, so that readers see the time and the data change together.
+            self.engine.tick_to(Now::at(batch.now_ms));
+            self.engine.publish_committed(self.engine.seal().1);
+            self.engine.limit_follower_memory(&mut state.worker);
+        }
+
+        state.revision = batch.last;
+        state.metadata.now_ms = batch.now_ms;
+        state.metadata.until_ms = batch.until_ms;
+        self.time.applied(batch.now_ms, batch.until_ms);
+        Ok(Outcome::Done)
+    }
+
+    /// Ends this member's leadership, if any, and rolls the store back to the committed state.
+    fn end_leadership(&self, state: &mut State) -> io::Result<()> {
+        let Some(leader) = state.leader.take() else { return Ok(()) };
+        self.set_leadership(None);
+        self.time.follow();
+        failpoint!(UncommittedKept, return Ok(()));
+
+        self.engine.discard_uncommitted(&mut state.worker, &leader.sealed);
+        // If a batch was split into several entries, some may be committed but not yet visible. Apply those again.
+        for batch in leader.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
+            let time_ms = batch.encoded().time_ms();
+            let applied = self.engine.apply_at(&mut state.worker, batch.revision, time_ms, &batch.effects());
+            applied.map_err(|error| diverged(batch.revision, &error))?;
+        }
+
+        self.engine.publish_committed(self.engine.seal().1);
+        let leadership = leader.leadership_id;
+        let revision = state.revision;
+        info!(parent: &self.span, leadership, revision, "this member is no longer the leader");
+        Ok(())
+    }
+
+    /// Returns the control entry that starts a leadership period, and remembers its random number to recognize the entry
+    /// later.
+    pub(crate) fn prepare_leadership(&self, awaited: u64) -> ControlEntry {
+        let mut state = self.state();
+        state.awaited = Some(awaited);
+        ControlEntry::StartLeadership(awaited, state.metadata.opening)
+    }
+
+    /// Returns this member's current leadership period, or `None` on a follower.
+    pub(crate) fn current_leadership(&self) -> Option<Leadership> {
+        *self.leadership.borrow()
+    }
+
+    fn set_leadership(&self, leadership: Option<Leadership>) {
+        self.leadership.send_replace(leadership);
+        self.next_generation();
+    }
+
+    fn next_generation(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst); // SeqCst: pairs with the load in `generation`
+    }
+
+    /// Returns a number that changes after the leadership or the membership has changed, and before the store does.
+    #[inline]
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst) // SeqCst: pairs with the increment in `next_generation`
+    }
+
+    /// Subscribes to changes of this member's leadership.
+    pub(crate) fn watch_leadership(&self) -> watch::Receiver<Option<Leadership>> {
+        self.leadership.subscribe()
+    }
+
+    /// Waits until `revision` is visible to readers on this member.
+    pub(crate) async fn wait_visible(&self, revision: Revision) {
+        // Cannot fail, because `self` holds the sender.
+        let _ = self.visible.subscribe().wait_for(|visible| visible.revision >= revision.0).await;
+    }
+
+    /// Waits up to `within` for the entry at `index`, if given, to be applied. Returns the last applied entry.
+    pub(crate) async fn wait_applied(&self, index: Option<u64>, within: Duration) -> LogPosition {
+        if let Some(index) = index.filter(|index| self.last_applied().index < *index) {
+            let _ =
+                tokio::time::timeout(within, self.visible.subscribe().wait_for(|visible| visible.at.index >= index))
+                    .await;
+        }
+        self.last_applied()
+    }
+
+    pub(crate) fn last_applied(&self) -> LogPosition {
+        self.visible.borrow().at
+    }
+
+    /// Subscribes to changes of the last applied entry and the visible revision.
+    pub(crate) fn visible(&self) -> watch::Receiver<VisibleState> {
+        self.visible.subscribe()
+    }
+
+    /// Returns the membership as of the last applied entry.
+    pub(crate) fn members(&self) -> Arc<Members> {
+        Arc::clone(&self.members.borrow())
+    }
+
+    /// Steps down as leader, for example after losing the quorum.
+    pub(crate) fn step_down(&self) {
+        let mut state = self.state();
+        state.awaited = None;
+        if let Err(error) = self.end_leadership(&mut state) {
+            error!(parent: &self.span, "{error}");
+        }
+        drop(state);
+        self.progress.notify_all();
+    }
+
+    pub(crate) fn is_ending(&self) -> bool {
+        self.state().is_ending
+    }
+
+    /// Shuts the applier down and wakes all waiters.
+    pub(crate) fn shutdown(&self) {
+        self.state().is_ending = true;
+        self.checksums.end();
+        self.step_down();
+        // Wake the tasks that wait for a leadership change.
+        self.set_leadership(None);
+    }
+
+    /// Waits until `commit` is committed, and returns the applied index and the shared state for a snapshot. Unlike
+    /// [`kvd_engine::ReplicatedLog::wait_committed`], it does not wait for the local fsync.
+    pub(crate) fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
+        let mut state = self.state();
+        while state.revision < commit.0 {
+            // On a follower no writes are in flight, so do not wait for a commit that the store lacks.
+            if state.is_ending || state.leader.is_none() && self.engine.last() < commit {
+                return None;
+            }
+            state.waiting += 1;
+            state = self.progress.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state.waiting -= 1;
+        }
+
+        let shared = SharedState { revision: Revision(state.revision), note: state.metadata.to_bytes() };
+        Some((Revision(state.index), shared))
+    }
+}
+
+fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
+    let reason = format!("commit {revision} of the log cannot be applied: {error}");
+    // The other errors also occur in a store that is closing, and a restart fixes them.
+    if *error == NotApplied::Diverged { Halt::diverged(reason) } else { io::Error::other(reason) }
+}

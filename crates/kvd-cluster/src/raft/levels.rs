@@ -1,0 +1,151 @@
+//! Negotiates the cluster's feature level. A new kind of log entry is written only once every member, including any
+//! that is down, can read it. The leader commits the lowest level that the members report.
+//!
+//! A partition's level never exceeds the level of the node group. Any node can coordinate a request for the partition or
+//! receive its next replica, so all nodes must understand its data.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::protocol::control::{ControlEntry, LEVEL};
+use crate::protocol::types::Proposal;
+use crate::raft::applier::LogApplier;
+use crate::raft::heartbeats::Heartbeats;
+use crate::raft::machine::Raft;
+use crate::runtime::ticks::next_tick;
+
+/// How often the leader rechecks the feature levels without being notified.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The feature level that each member last reported.
+#[derive(Default)]
+pub(crate) struct Levels(watch::Sender<BTreeMap<u64, u32>>);
+
+impl Levels {
+    pub(crate) fn note(&self, member: u64, level: u32) {
+        self.0.send_if_modified(|levels| levels.insert(member, level) != Some(level));
+    }
+
+    pub(crate) fn of(&self, member: u64) -> Option<u32> {
+        self.0.borrow().get(&member).copied()
+    }
+
+    /// Returns the `members` that have reported a level below `level`.
+    fn below(&self, members: impl Iterator<Item = u64>, level: u32) -> Vec<u64> {
+        members.filter(|member| self.of(*member).is_some_and(|reported| reported < level)).collect()
+    }
+
+    /// Returns the highest level that all `members` support, or 0 if any of them has not reported one.
+    fn of_all(&self, mut members: impl Iterator<Item = u64>) -> u32 {
+        let levels = self.0.borrow();
+        members.try_fold(LEVEL, |least, member| Some(least.min(*levels.get(&member)?))).unwrap_or(0)
+    }
+}
+
+/// While this member is the leader, raises the cluster's feature level whenever all members support a higher one. Runs
+/// until shutdown. `limit` is the level of the node group, if this cluster is a partition.
+pub(crate) async fn agree(
+    applier: Arc<LogApplier>,
+    raft: Raft,
+    heartbeats: Arc<Heartbeats>,
+    levels: Arc<Levels>,
+    local_id: u64,
+    limit: Option<watch::Receiver<u32>>,
+) {
+    let unlimited = watch::Sender::new(LEVEL);
+    let mut limit = limit.unwrap_or_else(|| unlimited.subscribe());
+    let mut leaderships = applier.watch_leadership();
+    let mut reports = levels.0.subscribe();
+    let mut warned_about = Vec::new();
+
+    loop {
+        let metadata = applier.metadata().1;
+        let older = levels.below(metadata.members.ids(), metadata.level);
+        if older != warned_about && !older.is_empty() {
+            warn!(
+                ?older,
+                "these members were downgraded to an older kvd and may stop replicating; install this version on \
+                 them"
+            );
+        }
+        warned_about = older;
+
+        let common_level =
+            levels.of_all(metadata.members.ids().filter(|id| *id != local_id)).min(*limit.borrow_and_update());
+        if leaderships.borrow_and_update().is_some() && common_level > metadata.level {
+            for entry in level_entries(common_level) {
+                heartbeats.prepare_write().await;
+                if let Err(error) = raft.client_write(Proposal::new(entry.entry([]), None)).await {
+                    // The next leader will retry.
+                    warn!("cannot commit the new feature level: {error}");
+                }
+            }
+        }
+
+        let changed = tokio::select! {
+            changed = leaderships.changed() => changed.is_ok(),
+            changed = reports.changed() => changed.is_ok(),
+            changed = limit.changed() => changed.is_ok(),
+            // Poll too, because members may have been removed or there may have been no leader.
+            () = next_tick(POLL_INTERVAL) => true,
+        };
+        if !changed || applier.is_ending() {
+            return;
+        }
+    }
+}
+
+#[cfg(not(feature = "next"))]
+fn level_entries(level: u32) -> [ControlEntry; 1] {
+    [ControlEntry::Level(level)]
+}
+
+#[cfg(feature = "next")]
+fn level_entries(level: u32) -> Vec<ControlEntry> {
+    let made_up = (level == LEVEL).then_some(ControlEntry::MadeUp);
+    [ControlEntry::Level(level)].into_iter().chain(made_up).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_engine::{Config, Engine};
+    use kvd_journal::{LogEntry, SharedState};
+    use kvd_testkit::collections::random_edits;
+    use kvd_types::{Command, Database, Error, Key, Kind, Revision, Set};
+
+    use super::*;
+    use crate::protocol::control::{COLLECTIONS_LEVEL, ClusterMetadata, DATABASES_LEVEL};
+    use crate::protocol::entry::from_log;
+
+    #[test]
+    fn databases_and_collections_accept_writes_once_all_members_support_them() {
+        let engine = Engine::open(Config::default());
+        let shared = SharedState { revision: Revision(0), note: ClusterMetadata::default().to_bytes() };
+        let applier = LogApplier::new(
+            engine.clone(),
+            Arc::default(),
+            Revision(0),
+            &shared,
+            ClusterMetadata::default(),
+            Box::new(|_| {}),
+        );
+        let set = Command::Set(Set::new(Key::empty().in_database(Database::new(1).unwrap()), "v"));
+        let push = random_edits(Key::empty(), Kind::List, 1, 0);
+
+        for level in 1..=COLLECTIONS_LEVEL {
+            let refusal = (level <= DATABASES_LEVEL).then_some(Error::OlderMember);
+            assert_eq!(engine.execute(&mut engine.worker(), &set).err(), refusal);
+            assert_eq!(engine.execute(&mut engine.worker(), &push), Err(Error::CollectionsUnsupported));
+
+            let entry =
+                LogEntry { index: Revision(level.into()), term: 1, encoded: ControlEntry::Level(level).entry([]) };
+            applier.apply(&from_log(entry).unwrap()).unwrap();
+        }
+
+        engine.execute(&mut engine.worker(), &push).unwrap();
+    }
+}
