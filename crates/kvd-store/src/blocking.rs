@@ -30,11 +30,13 @@ pub(crate) fn with_guard<F: Future>(
 /// that the work can stop early. Fails if the work panics.
 pub async fn run<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'static) -> Result<T, StoreError> {
     let waiter = Waiter::default();
-    let (awaited, kept) = (waiter.awaited(), KEPT.try_with(Option::clone).ok());
+    let awaited = waiter.awaited();
+    let kept = KEPT.try_with(Option::clone).ok();
     let work = move || {
         let _kept = kept;
         work(awaited)
     };
+
     tokio::task::spawn_blocking(work).await.map_err(|error| {
         error!(%error, "a request failed");
         StoreError::Internal

@@ -17,6 +17,7 @@ pub fn explain_damage(error: Error, dir: &Path) -> anyhow::Error {
         Error::NoMember { .. } => "the member has no intact snapshot".to_owned(),
         _ => return error.into(),
     };
+
     let path = quoted(dir);
     if let Some((node, _)) = replica_of(dir) {
         let node = quoted(&node);
@@ -27,6 +28,7 @@ If other nodes have this partition, move {path} out of the data directory and st
 If this is the last copy, `kvd salvage {path} NEW-DIR` saves its keys as a standalone store"
         );
     }
+
     if matches!(&error, Error::Missing { file, .. } if file.contains("shared-journal")) {
         return anyhow!(
             "{finding}. Nothing was changed.
@@ -34,18 +36,22 @@ Move {path} back to {PARTITIONS_DIR}/NUMBER in its node's data directory, and re
 Otherwise, `kvd salvage {path} NEW-DIR` saves the earlier writes as a standalone store"
         );
     }
+
     let is_node = dir.join(PARTITIONS_DIR).is_dir();
     // Return the original error unless the directory is known to belong to a cluster member or a node.
     if !is_node && !RealDisk::open(dir).and_then(|disk| kvd_journal::is_member(&disk)).unwrap_or(false) {
         return error.into();
     }
-    let secret = match dir.join(SECRET_FILE).exists() {
-        true => format!(", copy its {SECRET_FILE} into a new empty directory of the same name,"),
-        false => String::new(),
+
+    let secret = if dir.join(SECRET_FILE).exists() {
+        format!(", copy its {SECRET_FILE} into a new empty directory of the same name,")
+    } else {
+        String::new()
     };
-    let last_copy = match is_node {
-        true => format!("`kvd salvage {}/NUMBER NEW-DIR` saves one partition", quoted(&dir.join(PARTITIONS_DIR))),
-        false => format!("`kvd salvage {path} NEW-DIR` saves its keys"),
+    let last_copy = if is_node {
+        format!("`kvd salvage {}/NUMBER NEW-DIR` saves one partition", quoted(&dir.join(PARTITIONS_DIR)))
+    } else {
+        format!("`kvd salvage {path} NEW-DIR` saves its keys")
     };
     anyhow!(
         "{finding}. Nothing was changed. Do not restore a cluster member from an older copy of its directory.

@@ -38,7 +38,7 @@ impl FileChanges {
     /// Starts to watch the files of a configuration. Call this before reading them, so that no change is missed.
     pub fn new(config: &Config) -> FileChanges {
         let paths = vec![
-            config.file.clone().filter(|_| !config.cluster.nodes.is_empty()),
+            if config.cluster.nodes.is_empty() { None } else { config.file.clone() },
             config.tls.cert.clone(),
             config.tls.key.clone(),
             config.tls.client_ca.clone(),

@@ -31,13 +31,17 @@ impl OfflineExport {
     /// Writes the keys of a store. `progress` receives the number of keys in the export so far.
     pub fn add(&mut self, engine: &Engine, to: &mut dyn Write, progress: &mut dyn FnMut(u64)) -> anyhow::Result<()> {
         let mut exporter = Exporter::new(engine, engine.view()?, self.export.clone(), &Buffers::default());
-        let (waiter, mut text, mut previous) = (Waiter::default(), Vec::new(), None);
+        let waiter = Waiter::default();
+        let mut text = Vec::new();
+        let mut previous = None;
+
         let encoder = self.encoder.get_or_insert_with(|| {
             // Partitions share no revision, so their header is that of a sorted export, which has none. Any later
             // partition may have collections.
             let header = Export { sorted: self.is_partitioned, ..self.export.clone() };
             ExportEncoder::begin(&header, engine.revision(), self.is_partitioned || exporter.has_collections, &mut text)
         });
+
         loop {
             let (records, is_last) = exporter.records(WRITE_BYTES, &waiter.awaited())?;
             for (key, record) in records {
@@ -46,6 +50,7 @@ impl OfflineExport {
                 self.keys += u64::from(starts_key);
                 previous = Some(key);
             }
+
             to.write_all(&std::mem::take(&mut text))?;
             progress(self.keys);
             if is_last {

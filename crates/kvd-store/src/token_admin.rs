@@ -40,6 +40,7 @@ pub async fn check_token_file(store: &Store, auth: &Auth) {
     if store.group().is_none() {
         return;
     }
+
     let mut ticks = every(CHECK_PERIOD);
     let (mut seen, mut checked) = (None, None);
     loop {
@@ -49,6 +50,7 @@ pub async fn check_token_file(store: &Store, auth: &Auth) {
         if seen.replace(version) != Some(version) || checked == seen {
             continue;
         }
+
         if auth.current().requires_auth() {
             store.sync().await;
         }
@@ -56,6 +58,7 @@ pub async fn check_token_file(store: &Store, auth: &Auth) {
         if auth.current().version != version {
             continue;
         }
+
         let compare = move |_| stale_file_warning(authenticator.file.as_deref()?, authenticator.tokens.as_ref()?.all());
         if let Ok(warning) = blocking::run(compare).await {
             checked = seen;
@@ -72,6 +75,7 @@ pub async fn create_tokens(store: &Store, auth: &Auth, text: &[u8]) -> Result<()
     let member = member(store)?;
     let text = decode_utf8(text).map_err(|error| StoreError::BadTokens(error.to_string()))?;
     let tokens = parse_tokens(&text).map_err(|error| StoreError::BadTokens(format!("{error:#}")))?;
+
     let authenticator = auth.current();
     if !authenticator.requires_auth() {
         let why = "this cluster does not require tokens: set security.tokens on all members first";
@@ -80,6 +84,7 @@ pub async fn create_tokens(store: &Store, auth: &Auth, text: &[u8]) -> Result<()
     if let Some(token) = tokens.iter().find(|token| authenticator.has_name(token.name.as_bytes())) {
         return Err(StoreError::BadTokens(format!("a token named {} already exists", token.name)));
     }
+
     change(store, member, created(&tokens)).await
 }
 
@@ -89,6 +94,7 @@ pub async fn revoke_token(store: &Store, auth: &Auth, name: &str) -> Result<(), 
     let authenticator = auth.current();
     let named = |token: &Token| token.name == name;
     let tokens = || authenticator.tokens.iter().flat_map(Tokens::all);
+
     if !tokens().any(named) {
         return Err(StoreError::BadTokens(format!("there is no token named {name}")));
     }
@@ -97,6 +103,7 @@ pub async fn revoke_token(store: &Store, auth: &Auth, name: &str) -> Result<(), 
             "cannot revoke {name}: it is the only token, so no client could authenticate"
         )));
     }
+
     change(store, member, revoked(name)).await
 }
 

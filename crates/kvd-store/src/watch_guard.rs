@@ -65,7 +65,8 @@ impl Guards {
 
     /// Creates the guard of a new watch.
     pub fn add(&self, principal: &Rc<Principal>) -> Rc<Guard> {
-        let (auth, principal) = (Rc::clone(&self.auth), Rc::clone(principal));
+        let auth = Rc::clone(&self.auth);
+        let principal = Rc::clone(principal);
         let (checked, reason, waker) = Default::default();
         let guard = Rc::new(Guard { auth, principal, checked, reason, waker });
         self.guards.borrow_mut().push(Rc::downgrade(&guard));
@@ -80,18 +81,23 @@ impl Guards {
         if self.next_sync.get().is_none_or(|due| now < due) {
             return;
         }
+
         let needs_quorum = |guard: &&Weak<Guard>| guard.upgrade().is_some_and(|guard| guard.needs_quorum(store));
         let dependent: Vec<_> = guards.iter().filter(needs_quorum).cloned().collect();
         if dependent.is_empty() {
             return;
         }
+
         self.next_sync.set(None);
         let election_timeout = store.group().map_or(Duration::ZERO, |group| group.member.cluster().election_timeout());
         let limit = SYNC_TIMEOUT.max(3 * election_timeout);
-        let (store, next_sync) = (store.clone(), Rc::clone(&self.next_sync));
+        let store = store.clone();
+        let next_sync = Rc::clone(&self.next_sync);
         tokio::task::spawn_local(async move {
             if !is_in_sync(&store, limit).await {
-                dependent.iter().filter_map(Weak::upgrade).for_each(|guard| guard.end(NO_QUORUM));
+                for guard in dependent.iter().filter_map(Weak::upgrade) {
+                    guard.end(NO_QUORUM);
+                }
             }
             next_sync.set(Some(now + SYNC_PERIOD));
         });

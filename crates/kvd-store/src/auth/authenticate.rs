@@ -45,7 +45,7 @@ pub struct Authenticator {
     /// The path of tokens.toml, if that file is meant to have all tokens.
     pub file: Option<PathBuf>,
     /// The tokens from the local file.
-    own: Option<Arc<Tokens>>,
+    file_tokens: Option<Arc<Tokens>>,
     /// The effective tokens, including the cluster's replicated changes. `None` if authentication is off.
     pub(crate) tokens: Option<Tokens>,
 }
@@ -83,8 +83,8 @@ impl Auth {
             version: self.current().version + 1,
             hosts: Arc::clone(&base.hosts),
             file: base.file.clone(),
-            own: base.own.clone(),
-            tokens: base.own.as_ref().map(|own| own.effective(replicated)),
+            file_tokens: base.file_tokens.clone(),
+            tokens: base.file_tokens.as_ref().map(|tokens| tokens.effective(replicated)),
         }));
     }
 
@@ -137,8 +137,9 @@ impl Authenticator {
             (Some(path), None) => (Some(Tokens::read(path).context("security.tokens")?), Some(path.clone())),
             (None, _) => (None, None),
         };
-        let own = tokens.clone().map(Arc::new);
-        Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file, own, tokens })
+
+        let file_tokens = tokens.clone().map(Arc::new);
+        Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file, file_tokens, tokens })
     }
 
     /// Returns whether clients must authenticate.
@@ -156,7 +157,7 @@ impl Authenticator {
 
     /// Authenticates a client whose certificate contains the name of a token.
     pub fn find_by_certificate(&self, names: &[String], now: Instant) -> Option<Authentication> {
-        let tokens = self.tokens.as_ref().filter(|_| !names.is_empty())?;
+        let tokens = self.tokens.as_ref()?;
         names.iter().find_map(|name| self.find_by_hash(&tokens.named(name)?.hash, now))
     }
 

@@ -44,8 +44,10 @@ impl AuthFailures {
         if by_address.len() >= ADDRESSES_MAX {
             by_address.retain(|_, failure| !failure.is_due(now));
         }
-        let has_room = by_address.len() < ADDRESSES_MAX || by_address.contains_key(&address);
-        by_address.entry(address.filter(|_| has_room)).or_default().add(now)
+
+        let has_space = by_address.len() < ADDRESSES_MAX || by_address.contains_key(&address);
+        let key = if has_space { address } else { None };
+        by_address.entry(key).or_default().add(now)
     }
 }
 
@@ -80,22 +82,29 @@ mod tests {
 
     #[test]
     fn failures_are_logged_immediately_then_once_a_minute() {
-        let (failures, begin) = (AuthFailures::default(), Instant::now());
-        let tell = |host: u32, s| {
+        let failures = AuthFailures::default();
+        let start = Instant::now();
+        let count_to_log = |host: u32, s| {
             let address = IpAddr::V4(Ipv4Addr::from_bits(host));
-            failures.count_to_log(Some(address), begin + Duration::from_secs(s))
+            failures.count_to_log(Some(address), start + Duration::from_secs(s))
         };
-        assert_eq!((tell(1, 0), tell(1, 1), tell(2, 1), tell(1, 59)), (Some(1), None, Some(1), None));
-        assert_eq!(tell(1, 60), Some(3));
+
+        assert_eq!(
+            (count_to_log(1, 0), count_to_log(1, 1), count_to_log(2, 1), count_to_log(1, 59)),
+            (Some(1), None, Some(1), None)
+        );
+        assert_eq!(count_to_log(1, 60), Some(3));
+
         // Failures from many addresses must not exhaust memory or flood the log.
-        let logged_at = (0..100_000).filter(|host| tell(100 + host, 61).is_some()).count();
+        let logged_at = (0..100_000).filter(|host| count_to_log(100 + host, 61).is_some()).count();
         assert!(logged_at <= ADDRESSES_MAX, "{logged_at}");
         assert!(failures.by_address.lock().unwrap().len() <= ADDRESSES_MAX + 1);
     }
 
     #[test]
     fn repeated_failures_are_summed() {
-        let (mut failures, begin) = (RepeatedFailure::default(), Instant::now());
+        let mut failures = RepeatedFailure::default();
+        let begin = Instant::now();
         // Simulate ten failures per second for just over three minutes.
         let lines: Vec<(u64, u64)> = (0..1_850)
             .filter_map(|n| {
@@ -103,6 +112,7 @@ mod tests {
             })
             .collect();
         assert_eq!(lines, [(0, 1), (60, 600), (120, 600), (180, 600)]);
+
         // After an hour without failures, the next one is logged immediately.
         assert_eq!(failures.add(begin + 60 * LOG_INTERVAL), Some(50));
     }

@@ -92,7 +92,9 @@ impl Backend {
         if let Some((node, show)) = self.node.clone().map(|node| (node, Arc::clone(&show))) {
             blocking::detached(move || node.open(&*show).map(|()| node))?.await??.start(listeners);
         }
-        let (config, Some(member)) = (&self.config, &self.member) else { return Ok(None) };
+
+        let config = &self.config;
+        let Some(member) = &self.member else { return Ok(None) };
         let entering = async {
             if !config.cluster.join.is_empty() {
                 if !member.cluster().is_voter() {
@@ -102,6 +104,7 @@ impl Backend {
                 entered.context("this server has the cluster's data, but is not a member yet")?;
                 finish_rejoin(config)?;
             }
+
             member.wait_until_counted().await;
             if let Some(node) = &self.node {
                 node.become_ready().await;
@@ -109,6 +112,7 @@ impl Backend {
             self.wait_until_formed(member, &*show).await?;
             Ok(None)
         };
+
         tokio::select! {
             biased;
             departure = Departure::of(member) => match departure {
@@ -140,7 +144,9 @@ impl Backend {
     /// Ends the requests that would otherwise delay shutdown: watches, and waits for snapshots.
     pub fn begin_shutdown(&self) {
         self.storage.begin_shutdown();
-        self.member.iter().for_each(|member| member.end_watches());
+        if let Some(member) = &self.member {
+            member.end_watches();
+        }
     }
 
     /// Closes the store and stops its threads. Returns the first error, starting with `served`, and logs the others.
@@ -148,9 +154,12 @@ impl Backend {
         let Some(threads) = locked(&self.threads).take() else { return served };
         let stop_replication = || {
             let replicas = self.node.as_ref().map_or(Ok(()), |node| node.shutdown());
-            self.member.iter().for_each(|member| member.shutdown());
+            if let Some(member) = &self.member {
+                member.shutdown();
+            }
             replicas
         };
+
         // Stopping a member blocks on its runtime, which is not allowed on the caller's runtime thread.
         let on_thread = || std::thread::scope(|scope| scope.spawn(stop_replication).join());
         threads.stop(served, || on_thread().map_err(|_| anyhow!("the member panicked"))?)

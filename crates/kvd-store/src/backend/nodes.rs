@@ -47,13 +47,14 @@ impl Backend {
                 let state = if member.is_forming() { NodeState::Forming } else { NodeState::Formed };
                 return NodeResponse::Probe(Probe { process: *PROCESS_ID, state });
             }
-            NodeRequest::Drain => match member.cluster().peer().filter(|_| !member.is_forming()) {
-                Some(own) => NodeRequest::MayStop(own.address),
-                None => return NodeResponse::Done,
+            NodeRequest::Drain => match member.cluster().peer() {
+                Some(peer) if !member.is_forming() => NodeRequest::MayStop(peer.address),
+                _ => return NodeResponse::Done,
             },
             NodeRequest::Withdraw => return self.withdraw(),
             other => other,
         };
+
         match (member.leader(), &request) {
             (Leader::Local, NodeRequest::MayStop(address)) => self.permit_stop(member, address).await,
             (Leader::Local, NodeRequest::Shrink(nodes)) => self.shrink(member, nodes).await,
@@ -70,7 +71,8 @@ impl Backend {
     }
 
     async fn permit_stop(&self, member: &Member, address: &str) -> NodeResponse {
-        let (health, now) = (self.health().await, Instant::now());
+        let health = self.health().await;
+        let now = Instant::now();
         let mut permits = locked(&self.stop_permits);
         permits.observe(member.leadership(), now);
         permits
@@ -80,40 +82,47 @@ impl Backend {
 
     /// Takes one step towards a cluster that has only `nodes`.
     async fn shrink(&self, member: &Member, nodes: &[String]) -> NodeResponse {
-        let (members, voters) = (member.cluster().members(), voters(member.cluster()));
+        let members = member.cluster().members();
+        let voters = voters(member.cluster());
         let is_surplus = |address: &str| nodes.iter().all(|node| node != address);
+
         // The leader goes last, so that the leadership changes at most once.
         let surplus = members
             .iter()
-            .filter(|one| is_surplus(&one.address))
-            .min_by_key(|one| (!self.is_leaving(one), one.is_leader));
+            .filter(|info| is_surplus(&info.address))
+            .min_by_key(|info| (!self.is_leaving(info), info.is_leader));
         let Some(next) = surplus else { return NodeResponse::Done };
+
         if let Some(unknown) = nodes.iter().find(|node| !voters.contains(node)) {
             return NodeResponse::Refused(format!(
                 "{unknown} is not a voter of the cluster, whose voters are {}. Correct the list of nodes",
                 voters.join(", ")
             ));
         }
-        let surplus = members.iter().filter(|one| is_surplus(&one.address));
-        if let Err(shortage) = self.check_capacity_without(&surplus.clone().map(|one| one.id).collect()) {
+
+        let surplus = members.iter().filter(|info| is_surplus(&info.address));
+        if let Err(shortage) = self.check_capacity_without(&surplus.clone().map(|info| info.id).collect()) {
             return NodeResponse::Refused(shortage);
         }
 
         let withdrawals =
-            surplus.map(|one| timeout(PERIOD * 4, NodeRequest::Withdraw.send(member.links(), &one.address)));
+            surplus.map(|info| timeout(PERIOD * 4, NodeRequest::Withdraw.send(member.links(), &info.address)));
         // A node that does not respond has no clients to lose.
         if join_all(withdrawals).await.iter().any(|response| matches!(response, Ok(Ok(NodeResponse::Wait(_))))) {
             return NodeResponse::Wait(WITHDRAWING.to_owned());
         }
+
         if self.is_leaving(next) {
             return NodeResponse::Wait(format!("moving the replicas of {}", next.address));
         }
         if let Some(alarm) = endangering_alarm(&self.health().await, is_surplus) {
             return NodeResponse::Wait(format!("waiting for {} to clear", describe(alarm)));
         }
-        let removed = match members.iter().find(|one| one.address == nodes[0]).filter(|_| next.is_leader) {
-            Some(successor) => changes::transfer_to(Some(member), successor.id).await,
-            None => self.start_removal(next.id).await,
+
+        let successor = members.iter().find(|info| info.address == nodes[0]);
+        let removed = match successor {
+            Some(successor) if next.is_leader => changes::transfer_to(Some(member), successor.id).await,
+            _ => self.start_removal(next.id).await,
         };
         NodeResponse::Wait(match removed {
             Ok(()) => format!("removing {}", next.address),
@@ -150,27 +159,33 @@ impl Backend {
     /// of a node that has returned at another address.
     pub async fn maintain(&self) -> Infallible {
         let Some(member) = &self.member else { return pending().await };
-        let (cluster, mut ticks, mut absent_since) = (member.cluster(), every(PERIOD), BTreeMap::new());
+        let cluster = member.cluster();
+        let mut ticks = every(PERIOD);
+        let mut absent_since = BTreeMap::new();
         let zone = Some(&*self.config.cluster.zone).filter(|zone| !zone.is_empty());
+
         loop {
             ticks.tick().await;
             locked(&self.stop_permits).observe(member.leadership(), Instant::now());
-            if let Some(own) = cluster.peer().filter(|_| cluster.zones().get(&cluster.id()).map(String::as_str) != zone)
-                && let Err(error) = member.change_tokens(zone_change(&own.address, zone)).await
+            if let Some(peer) = cluster.peer()
+                && cluster.zones().get(&cluster.id()).map(String::as_str) != zone
+                && let Err(error) = member.change_tokens(zone_change(&peer.address, zone)).await
             {
                 debug!("cannot publish this node's zone yet: {error}");
             }
-            let is_absent = |one: &MemberInfo| {
-                let is_silent = one.last_contact.is_none_or(|silence| silence > 2 * cluster.election_timeout());
+
+            let is_absent = |info: &MemberInfo| {
+                let is_silent = info.last_contact.is_none_or(|silence| silence > 2 * cluster.election_timeout());
                 cluster.is_leader()
-                    && !one.is_leader
+                    && !info.is_leader
                     && is_silent
-                    && !cluster.is_listed(&one.address)
-                    && !self.is_leaving(one)
+                    && !cluster.is_listed(&info.address)
+                    && !self.is_leaving(info)
             };
             let absent = cluster.members().into_iter().filter(is_absent);
-            absent_since =
-                absent.map(|one| (one.id, absent_since.get(&one.id).copied().unwrap_or_else(Instant::now))).collect();
+            absent_since = absent
+                .map(|info| (info.id, absent_since.get(&info.id).copied().unwrap_or_else(Instant::now)))
+                .collect();
             if let Some((id, _)) = absent_since.iter().find(|(_, since)| since.elapsed() >= UNLISTED_TIMEOUT) {
                 match self.remove_member(*id).await {
                     Ok(()) => info!(member = id, "removing a member that is unreachable and not in cluster.nodes"),
@@ -209,15 +224,19 @@ impl Backend {
         if self.withdrawn_since().is_some() {
             return Err(StoreError::Loading("this node is about to be removed from its cluster".to_owned()));
         }
+        let Some(member) = &self.member else { return Ok(()) };
         // Relaxed: the flag guards no other data.
-        let Some(member) = self.member.as_ref().filter(|_| !self.is_synced.load(Ordering::Relaxed)) else {
+        if self.is_synced.load(Ordering::Relaxed) {
             return Ok(());
-        };
+        }
+
         let mut groups = vec![Some(Arc::clone(member.cluster()))];
         if let Some(node) = &self.node {
-            let places = (0..).zip(node.planned_places()).filter(|(_, place)| place.contains(&member.cluster().id()));
-            groups.extend(places.map(|(partition, _)| self.raft_group(Some(partition))));
+            let assigned =
+                (0..).zip(node.planned_places()).filter(|(_, node_ids)| node_ids.contains(&member.cluster().id()));
+            groups.extend(assigned.map(|(partition, _)| self.raft_group(Some(partition))));
         }
+
         let is_current = async |group: Option<Arc<Cluster>>| match group.filter(|group| group.is_voter()) {
             Some(group) => {
                 group.is_leader() || matches!(timeout(CATCH_UP_TIMEOUT, group.reads().catch_up()).await, Ok(Ok(())))
@@ -227,6 +246,7 @@ impl Backend {
         if join_all(groups.into_iter().map(is_current)).await.contains(&false) {
             return Err(StoreError::Loading("this node is catching up with the cluster".to_owned()));
         }
+
         self.is_synced.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
         Ok(())
     }

@@ -48,6 +48,7 @@ impl Backend {
         if config.cluster.nodes.is_empty() {
             return Backend::open_directory(config, hooks);
         }
+
         if stays_removed(config)? {
             let state = "this node was removed from its cluster. Stop it, or restart it to join again";
             warn!("{state}");
@@ -56,27 +57,31 @@ impl Backend {
                 std::thread::park();
             }
         }
-        match is_member_directory(config)? {
-            true => Backend::open_directory(config, hooks),
+
+        if is_member_directory(config)? {
+            Backend::open_directory(config, hooks)
+        } else if is_rejoining(&config.data_dir) {
             // This node knows that its cluster exists, so it must not help to create another one.
-            false if is_rejoining(&config.data_dir) => {
-                Backend::open_directory(&as_node(config, &locate(config, NodeState::Formed, hooks.show)?), hooks)
-            }
-            false => {
-                let create = |address: &str| match Partitions::new(config.cluster.partitions) {
-                    Some(partitions) => init_first_node(config, address, partitions),
-                    None => init_cluster(config, address),
-                };
-                Backend::open_directory(&form(config, hooks.show, create)?, hooks)
-            }
+            Backend::open_directory(&as_node(config, &locate(config, NodeState::Formed, hooks.show)?), hooks)
+        } else {
+            let create = |address: &str| match Partitions::new(config.cluster.partitions) {
+                Some(partitions) => init_first_node(config, address, partitions),
+                None => init_cluster(config, address),
+            };
+            Backend::open_directory(&form(config, hooks.show, create)?, hooks)
         }
     }
 
     fn open_directory(config: &Config, hooks: OpenHooks<'_>) -> anyhow::Result<Backend> {
         let OpenHooks { buffers, show, on_tokens, wait_for_network } = hooks;
+
         // Start the clock before the data is loaded, which can take a while.
-        let (clock, begun, progress) = (Clock::start(), Instant::now(), Progress::new(show));
-        let (engine, dir) = (engine_config(config, buffers)?, config.data_dir.display());
+        let clock = Clock::start();
+        let started = Instant::now();
+        let progress = Progress::new(show);
+        let engine = engine_config(config, buffers)?;
+        let dir = config.data_dir.display();
+
         let Some(durability) = config.durability else {
             return Ok(Backend::standalone(
                 config,
@@ -84,12 +89,14 @@ impl Backend {
                 Vec::new(),
             ));
         };
+
         let mut options = options(&engine, durability)?;
         if config.data_dir.join(PARTITIONS_DIR).exists() {
             options.segment_bytes = NODES_SEGMENT_BYTES;
         }
         let disk = open_timed_disk(&config.data_dir)?;
         let joins = !config.cluster.join.is_empty();
+
         let open_member = |joins, clock: Clock| {
             let opener = MemberOpener {
                 config,
@@ -105,16 +112,19 @@ impl Backend {
             let config = config_of(&member, config, show).inspect_err(|_| member.shutdown())?;
             Backend::of_member(config, Arc::new(storage), member)
         };
+
         if !has_file(&*disk, ".journal")? {
             if joins {
                 return open_member(true, clock);
             }
             refuse_wiped_member(config)?;
         }
+
         let recovered = recover_engine(&engine, &disk, options, (clock.start_ms, config.workers), &progress);
         if let Err(Error::Replicated { .. }) = recovered {
             return open_member(false, clock);
         }
+
         // Treat a store that was never written to like an empty directory, because a system service creates such a store as
         // soon as it is installed.
         let is_unused = recovered.as_ref().is_ok_and(|(engine, _)| engine.revision() == Revision(0));
@@ -127,6 +137,7 @@ impl Backend {
             remove_unused(&*disk).with_context(|| format!("cannot empty {dir}"))?;
             return open_member(true, clock);
         }
+
         ensure!(
             config.cluster.address.is_none() || recovered.is_err(),
             "{dir} does not belong to a cluster member: run `kvd cluster init` to create a cluster from it, or use --join \
@@ -136,19 +147,21 @@ impl Backend {
             config.cluster.partitions == 0 || recovered.is_err(),
             "--partitions (cluster.partitions) needs a cluster: list its nodes with --nodes, or run `kvd cluster init` first"
         );
-        let what = match &recovered {
+
+        let context = match &recovered {
             Err(Error::MemoryFull { .. }) => format!("--max-memory (memory.max) is too small for the data in {dir}"),
             _ => format!("the data in {dir}"),
         };
-        let (engine, report) = recovered.map_err(|error| explain_damage(error, &config.data_dir)).context(what)?;
+        let (engine, report) = recovered.map_err(|error| explain_damage(error, &config.data_dir)).context(context)?;
         if is_forming(config) {
             // From now on, the directory has a standalone server's data, which a later formation must not remove.
             finish_forming(config)?;
         }
+
         let access_file = AccessFile::load(&config.data_dir, &engine)?;
         let storage =
             Storage { written_ms: report.now_ms, access_file, ..Storage::new(config, engine, clock, buffers.clone()) };
-        let warnings = log_recovery(&report, &storage, begun.elapsed());
+        let warnings = log_recovery(&report, &storage, started.elapsed());
         Ok(Backend::standalone(config, storage, warnings))
     }
 
@@ -163,8 +176,10 @@ impl Backend {
 
     fn of_member(config: Config, storage: Arc<Storage>, member: Member) -> anyhow::Result<Backend> {
         let node = Node::new(&config, &storage, &member).inspect_err(|_| member.shutdown())?;
-        let ((keys, bytes), revision) = (storage.loaded, storage.engine.revision().0);
+        let (keys, bytes) = storage.loaded;
+        let revision = storage.engine.revision().0;
         info!(keys, bytes, revision, "loaded the latest snapshot; applying the log next");
+
         let is_ignored = config.durability.is_some_and(|durability| durability.fsync != Fsync::default());
         let warning =
             is_ignored.then(|| "storage.fsync is ignored, because it only applies to a standalone server".to_owned());
@@ -181,18 +196,21 @@ fn config_of(member: &Member, config: &Config, show: &dyn Fn(&str)) -> anyhow::R
         return Ok(config.clone());
     }
     let state = if member.is_forming() { NodeState::Forming } else { NodeState::Formed };
-    let known = member.cluster().peer().map(|peer| peer.address).or_else(|| config.cluster.address.clone());
-    Ok(as_node(config, &known.map_or_else(|| locate(config, state, show), Ok)?))
+
+    let address = member.cluster().peer().map(|peer| peer.address).or_else(|| config.cluster.address.clone());
+    Ok(as_node(config, &address.map_or_else(|| locate(config, state, show), Ok)?))
 }
 
 /// Returns whether a listed node has a member's data. Otherwise, removes the files of an interrupted start. Fails if the
 /// directory has the data of a standalone server.
 fn is_member_directory(config: &Config) -> anyhow::Result<bool> {
-    let (disk, dir) = (open_timed_disk(&config.data_dir)?, config.data_dir.display());
+    let disk = open_timed_disk(&config.data_dir)?;
+    let dir = config.data_dir.display();
     let has_snapshot = has_file(&*disk, ".snapshot")?;
     if !has_file(&*disk, ".journal")? {
         return Ok(has_snapshot);
     }
+
     let engine = engine_config(config, &Buffers::default())?;
     let options = options(&engine, config.durability.context("a cluster member requires on-disk storage")?)?;
     match Engine::recover(engine, Arc::clone(&disk), options, wall_ms(), 1, &|_| {}) {
@@ -210,6 +228,7 @@ fn is_member_directory(config: &Config) -> anyhow::Result<bool> {
              address, and start it again. To join without that data, use an empty --data-dir"
         ),
     }
+
     remove_unused(&*disk).map(|()| false).with_context(|| format!("cannot empty {dir}"))
 }
 

@@ -65,10 +65,12 @@ impl Backend {
             let alarm = || Some(StoreError::Unhealthy(member?.cluster().own_alarm()?.detail));
             storage.journal_problem().or_else(alarm).map_or(Ok(()), Err)
         };
+
         check(&self.storage, self.member())?;
         for replica in self.replicas() {
             check(&replica.storage, Some(&replica.member)).map_err(|error| error.in_partition(replica.number))?;
         }
+
         if self.member().is_some_and(|member| member.leader() == Leader::Unknown) {
             return Err(StoreError::NoLeader);
         }
@@ -84,7 +86,8 @@ impl Backend {
             groups[0].refusals.clear();
             groups.extend(node.partition_health());
         }
-        let (zones, members) = (member.cluster().zones(), member.cluster().members());
+        let zones = member.cluster().zones();
+        let members = member.cluster().members();
         let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
         let places = self.node.iter().flat_map(|node| node.layout().places.clone());
         groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(places)));
@@ -109,7 +112,10 @@ impl Backend {
     /// Returns how many followers have every acknowledged write. A partitioned store reports 0, because its Raft groups may
     /// differ in size.
     pub fn guaranteed_followers(&self) -> usize {
-        self.member().filter(|_| self.node.is_none()).map_or(0, |member| member.cluster().quorum_followers())
+        match self.member() {
+            Some(member) if self.node.is_none() => member.cluster().quorum_followers(),
+            _ => 0,
+        }
     }
 
     /// Transfers leadership to member `id`.
@@ -149,26 +155,39 @@ impl Backend {
 
     /// Waits for requested snapshots, and returns their revisions.
     pub async fn wait_for_snapshots(&self, requested: RequestedSnapshots) -> Result<StoreRevision, StoreError> {
-        let (mut own, mut revisions) = (Revision(0), Revisions::default());
+        let mut whole_revision = Revision(0);
+        let mut revisions = Revisions::default();
         for (storage, ticket) in requested.0 {
             match (storage.wait_for_snapshot(ticket).await, storage.partition) {
-                (made, None) => own = made?,
+                (result, None) => whole_revision = result?,
                 (Ok(revision), Some(partition)) => drop(revisions.0.insert(partition.number, revision)),
                 // The replica has moved to another node.
                 (Err(_), _) if storage.is_stopping() && !self.storage.is_stopping() => {}
                 (Err(error), Some(partition)) => return Err(error.in_partition(partition.number)),
             }
         }
-        Ok(if self.node.is_some() { StoreRevision::Partitions(revisions) } else { StoreRevision::Whole(own) })
+
+        Ok(if self.node.is_some() {
+            StoreRevision::Partitions(revisions)
+        } else {
+            StoreRevision::Whole(whole_revision)
+        })
     }
 
     /// Returns the status of the last snapshot, and whether one is in progress. A node reports a replica whose snapshot failed,
     /// or else the replica with the oldest snapshot.
     pub fn last_snapshot(&self) -> (SnapshotStatus, bool) {
-        let (replicas, own) = (self.replicas(), &self.storage.snapshots);
-        let all = replicas.iter().map(|replica| &replica.storage.snapshots);
-        let last = all.clone().map(SnapshotRequests::last).min_by_key(|last| (last.failure.is_none(), last.made_ms));
-        (last.unwrap_or_else(|| own.last()), all.chain([own]).any(SnapshotRequests::is_in_progress))
+        let replicas = self.replicas();
+        let node_requests = &self.storage.snapshots;
+        let replica_requests = replicas.iter().map(|replica| &replica.storage.snapshots);
+        let last = replica_requests
+            .clone()
+            .map(SnapshotRequests::last)
+            .min_by_key(|last| (last.failure.is_none(), last.made_ms));
+        (
+            last.unwrap_or_else(|| node_requests.last()),
+            replica_requests.chain([node_requests]).any(SnapshotRequests::is_in_progress),
+        )
     }
 
     fn replicas(&self) -> Vec<Arc<Replica>> {

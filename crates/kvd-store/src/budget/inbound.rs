@@ -107,6 +107,7 @@ impl Reserved<'_> {
             // Usually the old and new sizes are both zero. Skip the write to the shared counter.
             return true;
         }
+
         let used = &self.budget.used;
         if let Some(more) = bytes.checked_sub(self.bytes).filter(|more| *more > 0) {
             let before = used.fetch_add(more, Ordering::Relaxed); // Relaxed: the counter publishes no other data.
@@ -125,6 +126,7 @@ impl Reserved<'_> {
             used.fetch_sub(self.bytes - bytes, Ordering::Relaxed); // Relaxed: the count guards no other data
             self.budget.buffers.remove((self.bytes - bytes) as u64);
         }
+
         self.bytes = bytes;
         true
     }
@@ -145,8 +147,11 @@ mod tests {
 
     #[test]
     fn allowances_are_part_of_the_budget() {
-        let (bytes_max, buffers) = (ALLOWANCES_SHARE * 2 * ALLOWANCE_BYTES, Buffers::default());
-        let (budget, allowance) = (Budget::new(bytes_max, 2, buffers.clone()), Allowance::default());
+        let bytes_max = ALLOWANCES_SHARE * 2 * ALLOWANCE_BYTES;
+        let buffers = Buffers::default();
+        let budget = Budget::new(bytes_max, 2, buffers.clone());
+        let allowance = Allowance::default();
+
         let mut short = budget.allow(&allowance, ALLOWANCE_BYTES as u64 - 1).unwrap();
         assert!(short.grow(1_000));
         assert_eq!(buffers.bytes(), 0, "the shared counter is unchanged");
@@ -154,9 +159,11 @@ mod tests {
         drop(short);
         assert!(budget.allow(&allowance, ALLOWANCE_BYTES as u64).is_some());
 
-        let (mut one, mut other) = (budget.reserve(), budget.reserve());
-        assert!(one.resize(bytes_max - 2 * ALLOWANCE_BYTES) && !other.resize(1));
-        assert!(one.resize(bytes_max), "a single body may use the entire budget");
+        let mut first = budget.reserve();
+        let mut second = budget.reserve();
+        assert!(first.resize(bytes_max - 2 * ALLOWANCE_BYTES) && !second.resize(1));
+        assert!(first.resize(bytes_max), "a single body may use the entire budget");
+
         budget.set_bytes_max(bytes_max - 1);
         assert!(budget.allow(&allowance, 1).is_none(), "a small budget has no per-worker allowances");
     }

@@ -125,6 +125,7 @@ impl Outbound {
     fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
         let mut state = locked(&self.state);
         let result = change(&mut state);
+
         while let Some(Waiter { account, bytes, granted }) = state.next_waiter() {
             let mut reservation = Reservation { account, bytes: 0 };
             reservation.resize(&mut state, bytes);
@@ -134,6 +135,7 @@ impl Outbound {
                 unwanted.resize(&mut state, 0);
             }
         }
+
         self.is_full.store(state.used >= state.limit, Ordering::Relaxed); // Relaxed: the flag is only a hint.
         result
     }
@@ -147,6 +149,7 @@ impl State {
             self.is_turn_of_newest = !self.is_turn_of_newest;
             return Some(waiter);
         }
+
         // Avoid a deadlock. A pipelining connection can wait for memory while it holds reservations for later
         // responses. If such connections hold all reserved memory, none would ever be released, so let the largest
         // holder proceed.
@@ -157,6 +160,7 @@ impl State {
         if holders.iter().map(|account| account.bytes()).sum::<usize>() < self.used {
             return None;
         }
+
         let (largest, _) = self.waiters.iter().enumerate().max_by_key(|(_, waiter)| waiter.account.bytes())?;
         self.waiters.remove(largest)
     }
@@ -317,7 +321,8 @@ impl Claims {
 
     fn refuse(&self, bytes: usize) {
         let claimed = &mut *locked(&self.0);
-        (claimed.bytes, claimed.is_refused) = (claimed.bytes + bytes, true);
+        claimed.bytes += bytes;
+        claimed.is_refused = true;
     }
 
     /// If any claim was refused, returns the total bytes requested, including the refused claims.
@@ -402,7 +407,8 @@ mod tests {
     #[test]
     fn refused_read_is_retried_when_memory_is_freed() {
         let (outbound, buffers) = budget();
-        let (stalled, reader) = (outbound.account(), outbound.account());
+        let stalled = outbound.account();
+        let reader = outbound.account();
         let response = stalled.track(vec![0; 2 * LIMIT].into());
         assert!(!stalled.blocks_others(), "a single slow client may keep a response of any size");
         assert!(reader.bounded(async || claim(FREE_BYTES)).now_or_never().is_some(), "small reads never wait");
@@ -420,7 +426,8 @@ mod tests {
     #[test]
     fn only_large_uncommitted_writes_wait() {
         let (outbound, _) = budget();
-        let (held, writer) = (outbound.account().charge(LIMIT), outbound.account());
+        let held = outbound.account().charge(LIMIT);
+        let writer = outbound.account();
         assert!(writer.bounded(async || admit(FREE_BYTES - 1)).now_or_never().unwrap().0);
         let (cancelled, _) = writer.bounded(async || (admit(LIMIT), take_refusal())).now_or_never().unwrap();
         assert_eq!(cancelled, (false, Some(LIMIT)));
@@ -448,7 +455,8 @@ mod tests {
     #[test]
     fn waiters_holding_the_whole_budget_do_not_deadlock() {
         let (outbound, _) = budget();
-        let (small, large) = (outbound.account(), outbound.account());
+        let small = outbound.account();
+        let large = outbound.account();
         let _held = (small.charge(LIMIT / 2), large.charge(LIMIT));
         let mut first = pin!(small.reserve(LIMIT));
         assert!(first.as_mut().now_or_never().is_none());

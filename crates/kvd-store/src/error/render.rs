@@ -35,7 +35,7 @@ impl From<StoreError> for Problem {
             StoreError::TransactionBusy => Problem::transaction_busy(),
             StoreError::TransactionEnded => Problem::transaction_ended(),
             StoreError::TransactionsFull(exceeded) => Problem::transactions_full(exceeded),
-            StoreError::OtherDatabase(own, other) => Problem::other_database(own, other),
+            StoreError::OtherDatabase(bound, other) => Problem::other_database(bound, other),
             StoreError::KeysLocked => Problem::keys_held(),
             StoreError::DecisionUnknown => Problem::decision_unknown(),
             StoreError::OlderNode => Problem::older_node(),

@@ -38,6 +38,7 @@ impl AccessFile {
             if mode.is_none() {
                 engine.sync().map_err(io::Error::other)?;
             }
+
             let path = dir.join(READ_ONLY_FILE);
             match &mode {
                 Some(mode) => {
@@ -52,6 +53,7 @@ impl AccessFile {
             }
             sync_dir(dir)?;
         }
+
         engine.set_read_only(mode);
         Ok(())
     }

@@ -73,7 +73,9 @@ impl Maintenance {
     /// Runs one pass, and returns whether more work remains.
     pub(super) fn pass(&mut self) -> bool {
         self.remove_expired_keys();
-        let (storage, engine, now) = (&*self.storage, &self.storage.engine, Instant::now());
+        let storage = &*self.storage;
+        let engine = &self.storage.engine;
+        let now = Instant::now();
         self.clock_jumps.log_jump(storage);
         storage.transactions.sweep(now);
         if now.duration_since(self.forgot_lists) >= LIST_IDLE {
@@ -98,7 +100,10 @@ impl Maintenance {
     }
 
     fn remove_expired_keys(&mut self) {
-        let (storage, engine, mut lag_ms) = (&*self.storage, &self.storage.engine, 0);
+        let storage = &*self.storage;
+        let engine = &self.storage.engine;
+
+        let mut lag_ms = 0;
         for _ in 0..SWEEPS {
             storage.clock.tick(engine);
             lag_ms = engine.sweep(&mut self.worker, SWEEP_SEGMENTS).max(lag_ms);
@@ -121,14 +126,15 @@ fn pause(engine: &Engine, clock: &Clock, stop: &Stop, wait: Duration) -> bool {
         if stop.is_set() {
             return false;
         }
-        let left = until.saturating_duration_since(Instant::now());
+        let remaining = until.saturating_duration_since(Instant::now());
         clock.tick(engine);
-        if left.is_zero() {
+        if remaining.is_zero() {
             return true;
         }
+
         // In a cluster, the leader's proposer advances the clock.
         let uses_ttl = !clock.is_shared && (clock.is_needed() || engine.has_expiries());
-        std::thread::park_timeout(if uses_ttl { left.min(TICK) } else { left });
+        std::thread::park_timeout(if uses_ttl { remaining.min(TICK) } else { remaining });
     }
 }
 
@@ -144,6 +150,7 @@ impl ClockJumpLog {
         if by_ms < CLOCK_JUMP_LOG_MS {
             return;
         }
+
         let direction = if offset_ms > self.0 { "ahead" } else { "back" };
         self.0 = offset_ms;
         let by = roughly(by_ms);
@@ -151,6 +158,7 @@ impl ClockJumpLog {
             "the system clock was set {direction} by {by}: relative TTLs are unaffected, and absolute expiry \
              times follow the new time"
         );
+
         if engine.has_outdated_times() {
             storage.snapshots.request();
         }

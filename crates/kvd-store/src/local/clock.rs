@@ -28,7 +28,7 @@ pub(crate) const SKEW_WARNING_MS: u64 = 60_000;
 pub struct Clock {
     /// The system time at the starting point, in milliseconds since 1970.
     pub(crate) start_ms: u64,
-    begun: Duration,
+    start_boot_time: Duration,
     /// Set once a command uses a TTL. From then on the store's time is updated frequently.
     is_needed: AtomicBool,
     /// The thread that updates the store's time. It is woken when `is_needed` is first set.
@@ -39,8 +39,14 @@ pub struct Clock {
 
 impl Clock {
     pub fn start() -> Clock {
-        let (begun, start_ms) = read_both_clocks();
-        Clock { start_ms, begun, is_needed: AtomicBool::new(false), ticker: OnceLock::new(), is_shared: false }
+        let (start_boot_time, start_ms) = read_both_clocks();
+        Clock {
+            start_ms,
+            start_boot_time,
+            is_needed: AtomicBool::new(false),
+            ticker: OnceLock::new(),
+            is_shared: false,
+        }
     }
 
     /// Converts this into a cluster member's clock, which measures time but does not update the store.
@@ -92,7 +98,7 @@ impl Clock {
     }
 
     fn elapsed_ms_at(&self, boot_time: Duration) -> u64 {
-        let elapsed = boot_time.saturating_sub(self.begun).as_millis();
+        let elapsed = boot_time.saturating_sub(self.start_boot_time).as_millis();
         self.start_ms.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 }
@@ -135,8 +141,8 @@ mod tests {
 
     #[test]
     fn durations_use_the_largest_unit() {
-        let told = [900, 59_999, 119_999, 7_200_000, 172_799_999, 364 * 86_400_000].map(roughly);
-        assert_eq!(told, ["900 ms", "59 seconds", "119 seconds", "2 hours", "47 hours", "364 days"]);
+        let formatted = [900, 59_999, 119_999, 7_200_000, 172_799_999, 364 * 86_400_000].map(roughly);
+        assert_eq!(formatted, ["900 ms", "59 seconds", "119 seconds", "2 hours", "47 hours", "364 days"]);
     }
 
     #[test]

@@ -44,17 +44,13 @@ fn scan_and_delete(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done:
     // Either position alone finds all remaining keys, so each page can use the faster way of listing.
     let (mut cursor, mut after) = (None, None);
     loop {
-        let (prefix, limit, values) = (prefix.borrow(), BATCH_KEYS, ListValues::None);
-        let list = match engine.has_ordered_index(worker, prefix.database(), engine.revision()) {
-            true => Command::ListSorted(ListSorted {
-                prefix,
-                delimiter: None,
-                limit,
-                after: after.take(),
-                rest: None,
-                values,
-            }),
-            false => Command::List(List { prefix, limit, cursor, values }),
+        let prefix = prefix.borrow();
+        let limit = BATCH_KEYS;
+        let values = ListValues::None;
+        let list = if engine.has_ordered_index(worker, prefix.database(), engine.revision()) {
+            Command::ListSorted(ListSorted { prefix, delimiter: None, limit, after: after.take(), rest: None, values })
+        } else {
+            Command::List(List { prefix, limit, cursor, values })
         };
         let (revision, items, is_last) = match engine.execute(worker, &list)? {
             Reply::Page(page) => {
@@ -68,6 +64,7 @@ fn scan_and_delete(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done:
             other => unreachable!("expected a page in reply to a list: {other:?}"),
         };
         done.revision = done.revision.max(revision);
+
         let deletes: Vec<Delete<'_>> = items.into_iter().map(|item| Delete::new(item.key)).collect();
         if !deletes.is_empty() {
             match engine.execute_internal(worker, &Command::MultiDelete { deletes, require_all: false })? {
@@ -79,6 +76,7 @@ fn scan_and_delete(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done:
                 other => unreachable!("unexpected reply to a multi-key delete: {other:?}"),
             }
         }
+
         if is_last {
             return Ok(());
         }

@@ -85,11 +85,12 @@ impl Source {
     /// the keys with a prefix.
     fn new(engine: &Engine, worker: &mut Worker, view: &View, export: &Export<'_>) -> Source {
         let prefix = &export.prefix;
-        match export.sorted
-            || !prefix.is_empty() && engine.has_ordered_index(worker, prefix.database(), view.revision())
-        {
-            false => Source::Index { page: Vec::new().into_iter(), next: Some(None) },
-            true => Source::Sorted { keys: Vec::new().into_iter(), next: Some(None) },
+        let is_sorted =
+            export.sorted || !prefix.is_empty() && engine.has_ordered_index(worker, prefix.database(), view.revision());
+        if is_sorted {
+            Source::Sorted { keys: Vec::new().into_iter(), next: Some(None) }
+        } else {
+            Source::Index { page: Vec::new().into_iter(), next: Some(None) }
         }
     }
 }
@@ -97,10 +98,12 @@ impl Source {
 impl Exporter {
     pub fn new(engine: &Engine, view: View, export: Export<'static>, buffers: &Buffers) -> Exporter {
         let source = Source::new(engine, &mut engine.worker(), &view, &export);
+
         let totals = engine.stats().totals;
         let all_bytes = totals.key_bytes as usize + totals.keys as usize * KEY_OVERHEAD_BYTES;
         let share = engine.memory_limit().map_or(u64::MAX, |(max, _)| max / LIMIT_SHARE);
         let sorted_bytes = SORTED_BYTES_MIN.max(all_bytes / SORTED_SHARE).min(share as usize).max(SORTED_BYTES_FLOOR);
+
         let held = Counted::new(buffers, 0);
         let has_collections = totals.collections > 0;
         Exporter {
@@ -122,31 +125,38 @@ impl Exporter {
     /// Fails if the exported revision was discarded, the index was reordered, or the caller stopped waiting.
     pub fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {
         let mut worker = self.engine.worker();
-        let mut to = Vec::new();
-        let begin = |to: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.revision, self.has_collections, to);
-        let mut text = self.text.take().unwrap_or_else(|| begin(&mut to));
-        while to.len() < CHUNK_BYTES {
+        let mut buffer = Vec::new();
+        let begin =
+            |buffer: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.revision, self.has_collections, buffer);
+        let mut text = self.text.take().unwrap_or_else(|| begin(&mut buffer));
+
+        while buffer.len() < CHUNK_BYTES {
             let Some((record, starts_key)) = self.next_record(&mut worker, awaited)? else {
-                text.end(&mut to);
-                return Ok(Chunk { text: to, rest: None });
+                text.end(&mut buffer);
+                return Ok(Chunk { text: buffer, rest: None });
             };
-            text.add(record, starts_key, &mut to);
+            text.add(record, starts_key, &mut buffer);
         }
+
         self.text = Some(text);
         self.held.set(self.held_bytes());
-        Ok(Chunk { text: to, rest: Some(self) })
+        Ok(Chunk { text: buffer, rest: Some(self) })
     }
 
     /// Returns about `bytes_max` bytes of records with their keys, and whether they are the last. A node uses this to
     /// merge the exports of partitions.
     pub(crate) fn records(&mut self, bytes_max: usize, awaited: &Awaited) -> Result<(Vec<Keyed>, bool), Error> {
-        let (mut worker, mut records, mut bytes) = (self.engine.worker(), Vec::new(), 0);
+        let mut worker = self.engine.worker();
+        let mut records = Vec::new();
+        let mut bytes = 0;
+
         while bytes < bytes_max {
             let Some((record, _)) = self.next_record(&mut worker, awaited)? else { return Ok((records, true)) };
             let key = self.current.as_ref().expect("a record belongs to the current key").0.clone();
             bytes += bytes_of(&key) + record.len();
             records.push((key, record));
         }
+
         self.held.set(self.held_bytes());
         Ok((records, false))
     }
@@ -198,11 +208,13 @@ impl Exporter {
                     if let Some(item) = page.next() {
                         return Ok(Some(item));
                     }
+
                     let Some(cursor) = *next else { return Ok(None) };
                     let values = ListValues::Full;
                     let list = List { prefix: self.export.prefix.borrow(), limit: PAGE_VALUES, cursor, values };
                     let found = list_while(awaited, &self.view, &self.engine, worker, &list)?;
-                    (*page, *next) = (found.items.into_iter(), found.cursor.map(Some));
+                    *page = found.items.into_iter();
+                    *next = found.cursor.map(Some);
                 }
                 Source::Sorted { keys, next } => {
                     if let Some(key) = keys.as_slice().first() {
@@ -215,11 +227,14 @@ impl Exporter {
                             _ => continue,
                         }
                     }
+
                     let Some(after) = next.clone() else { return Ok(None) };
-                    let (database, revision) = (self.export.prefix.database(), self.view.revision());
-                    let (sorted, has_more) = match self.engine.has_ordered_index(worker, database, revision) {
-                        true => self.indexed(worker, after)?,
-                        false => self.sorted(worker, awaited, after.as_ref())?,
+                    let database = self.export.prefix.database();
+                    let revision = self.view.revision();
+                    let (sorted, has_more) = if self.engine.has_ordered_index(worker, database, revision) {
+                        self.indexed(worker, after)?
+                    } else {
+                        self.sorted(worker, awaited, after.as_ref())?
                     };
                     let next = has_more.then(|| sorted.last().cloned());
                     self.source = Source::Sorted { keys: sorted.into_iter(), next };
@@ -230,7 +245,8 @@ impl Exporter {
 
     /// Reads the next batch of keys from the ordered index. The second result says whether more keys follow.
     fn indexed(&self, worker: &mut Worker, after: Option<Key<'static>>) -> Result<(Vec<Key<'static>>, bool), Error> {
-        let (prefix, values) = (self.export.prefix.borrow(), ListValues::None);
+        let prefix = self.export.prefix.borrow();
+        let values = ListValues::None;
         let list = ListSorted { prefix, delimiter: None, limit: PAGE_VALUES, after, rest: None, values };
         let page = self.view.list_sorted(&self.engine, worker, &list)?;
         Ok((page.items.into_iter().map(|item| item.key).collect(), page.after.is_some()))
@@ -243,26 +259,33 @@ impl Exporter {
         awaited: &Awaited,
         after: Option<&Key<'static>>,
     ) -> Result<(Vec<Key<'static>>, bool), Error> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         let mut rest: Option<Key<'static>> = None;
         let mut cursor = None;
+
         loop {
             let list =
                 List { prefix: self.export.prefix.borrow(), limit: PAGE_ITEMS, cursor, values: ListValues::None };
             let page = match list_while(awaited, &self.view, &self.engine, worker, &list) {
                 // The index was reordered. That does not affect the sort order, so just restart the scan.
                 Err(Error::StaleCursor) => {
-                    (keys, bytes, rest, cursor) = (Vec::new(), 0, None, None);
+                    keys = Vec::new();
+                    bytes = 0;
+                    rest = None;
+                    cursor = None;
                     continue;
                 }
                 page => page?,
             };
+
             for PageItem { key, .. } in page.items {
                 if after.is_none_or(|after| key > *after) && rest.as_ref().is_none_or(|rest| key < *rest) {
                     bytes += bytes_of(&key);
                     keys.push(key);
                 }
             }
+
             if bytes > self.sorted_bytes {
                 // The sort buffer is full. Drop the upper half of the keys, which a later pass will collect.
                 let half = keys.len() / 2;
@@ -272,6 +295,7 @@ impl Exporter {
                 bytes = keys.iter().map(bytes_of).sum();
             }
             self.held.set(bytes);
+
             cursor = page.cursor;
             if cursor.is_none() {
                 keys.sort_unstable();
@@ -320,21 +344,25 @@ mod tests {
 
     #[test]
     fn abandoned_export_stops_and_frees_its_memory() {
-        let (engine, buffers) = (Engine::open(Config::default()), Buffers::default());
+        let engine = Engine::open(Config::default());
+        let buffers = Buffers::default();
         let mut worker = engine.worker();
         for n in 0..100_000 {
             let key = Key::new(format!("key:{n}").into_bytes()).unwrap();
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
+
         let begin = |sorted| {
             let export = Export { prefix: Key::empty(), all_databases: false, sorted, format: Format::Json };
             Exporter::new(&engine, engine.view().unwrap(), export, &buffers)
         };
         let waiter = Waiter::default();
         let awaited = waiter.awaited();
-        let piece = begin(true).next_chunk(&awaited).unwrap();
+
+        let chunk = begin(true).next_chunk(&awaited).unwrap();
         assert!(buffers.bytes() > 1 << 20, "sorted keys are retained and counted between chunks");
-        drop((piece, waiter));
+
+        drop((chunk, waiter));
         for sorted in [false, true] {
             assert_eq!(begin(sorted).next_chunk(&awaited).map(|_| ()), Err(Error::Abandoned), "sorted: {sorted}");
             assert_eq!(buffers.bytes(), 0);
@@ -344,15 +372,18 @@ mod tests {
     #[test]
     fn longest_keys_are_sorted_with_a_small_memory_limit() {
         let engine = Engine::open(Config { memory_bytes_max: 1 << 20, ..Config::default() });
-        let (mut worker, buffers) = (engine.worker(), Buffers::default());
+        let mut worker = engine.worker();
+        let buffers = Buffers::default();
         for begin in [b'd', b'a', b'c', b'b'] {
             let key = Key::new(vec![begin; KEY_BYTES_CEILING]).unwrap();
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
+
         let export = Export { prefix: Key::empty(), all_databases: false, sorted: true, format: Format::Json };
         let mut exporter = Exporter::new(&engine, engine.view().unwrap(), export, &buffers);
         let waiter = Waiter::default();
         let awaited = waiter.awaited();
+
         let next = || exporter.next(&mut worker, &awaited).unwrap().map(|item| item.key.as_bytes()[0]);
         assert_eq!(std::iter::from_fn(next).collect::<Vec<_>>(), b"abcd");
     }

@@ -25,8 +25,10 @@ pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> any
     let gather = if durability.fsync == Fsync::Always { Duration::ZERO } else { DELAY_MAX };
 
     let (engine, clock) = (&storage.engine, &storage.clock);
-    let (mut was_full, mut released) = (false, Instant::now());
-    let (mut last, mut group) = (Flushed::default(), GroupCommit::default());
+    let mut was_full = false;
+    let mut released = Instant::now();
+    let mut last = Flushed::default();
+    let mut group = GroupCommit::default();
     loop {
         let until_due = |due_ms: u64| Duration::from_millis(due_ms.saturating_sub(clock.elapsed_ms()));
         let timeout = last.due_ms.map_or(idle, until_due).min(idle);
@@ -34,24 +36,27 @@ pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> any
         let is_idle = !is_woken && timeout == idle;
         if is_woken
             && gather.is_zero()
-            && let Some((commits, patience)) = group.wanted()
+            && let Some((commits, gather_timeout)) = group.wanted()
         {
-            group.waited(engine.sleep_until_many_commits(commits, patience));
+            group.waited(engine.sleep_until_many_commits(commits, gather_timeout));
         }
-        let begun = Instant::now();
+
+        let started = Instant::now();
         // Update the clock first, so that the journal records the current system time.
         clock.tick(engine);
         let flushed = engine.flush(clock.elapsed_ms()).map(|flushed| last = flushed);
-        group.ended(last.commits, begun.elapsed());
+        group.ended(last.commits, started.elapsed());
         let done = if is_idle { flushed.and_then(|()| engine.mark(clock.elapsed_ms())) } else { flushed };
         if let Err(error) = done {
             error!("{error}. Reads continue, but writes are rejected until kvd is restarted");
             return Ok(());
         }
+
         if is_idle && released.elapsed() >= IDLE {
             released = Instant::now();
             kvd_alloc::flush_thread_cache();
         }
+
         let pause = engine.durability().and_then(|durability| durability.pause);
         let is_full = pause.is_some();
         match pause {
@@ -62,6 +67,7 @@ pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> any
             _ => {}
         }
         was_full = is_full;
+
         let wait = if is_woken { gather } else { Duration::ZERO };
         if stop.wait(wait) {
             return Ok(());

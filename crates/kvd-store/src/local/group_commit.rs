@@ -20,7 +20,8 @@ pub(crate) struct GroupCommit {
 impl GroupCommit {
     /// Records a completed flush.
     pub(crate) fn ended(&mut self, commits: usize, took: Duration) {
-        (self.commits, self.took) = (commits, took);
+        self.commits = commits;
+        self.took = took;
     }
 
     /// Returns how many commits to wait for (seven eighths of the previous flush) and for how long. Returns `None` if
@@ -50,10 +51,10 @@ mod tests {
         let mut group = GroupCommit::default();
         let mut wait = || {
             group.ended(commits, sync);
-            let (wanted, patience) = group.wanted()?;
+            let (wanted, timeout) = group.wanted()?;
             assert!(wanted <= commits && wanted * 8 >= commits * 7);
             group.waited(are_there);
-            Some(patience)
+            Some(timeout)
         };
         (0..6).map_while(|_| wait()).collect()
     }

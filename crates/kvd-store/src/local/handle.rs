@@ -40,7 +40,8 @@ struct Call {
 
 impl Local {
     pub fn new(storage: &Arc<Storage>) -> Local {
-        let (worker, storage) = (RefCell::new(storage.engine.worker()), Arc::clone(storage));
+        let worker = RefCell::new(storage.engine.worker());
+        let storage = Arc::clone(storage);
         Local { storage, worker, waiters: VisibilityWaiters::default(), optimistic: Cell::default() }
     }
 
@@ -79,6 +80,7 @@ impl Local {
             self.with_worker(|worker| worker.count_rejected(&command));
             return Err(exceeded.into());
         }
+
         // A request on a replica holds latches, and a long request builds a large result. Neither may wait for response
         // memory after it has written.
         let reserves_first = self.storage.partition.is_some() || matches!(command, CommandRef::Long(_));
@@ -93,6 +95,7 @@ impl Local {
                 None
             },
         };
+
         let executed = match command {
             CommandRef::Brief(command) => {
                 self.with_worker(|worker| execute(&self.storage, worker, &call, command, Scope::Brief))
@@ -104,12 +107,14 @@ impl Local {
         if !matches!(executed, Ok(Executed { result: Err(Error::TooLong), .. })) {
             return executed;
         }
+
         Box::pin(async {
             // A long read uses the visible data, so the client's earlier writes must become visible first.
             self.wait_visible(call.unacknowledged).await?;
             if let (Some(hook), CommandRef::Brief(command)) = (cx.before_long_run, command) {
                 hook.prepare(command).await;
             }
+
             // The first attempt has already reserved the memory for the response.
             let is_reserved = call.claims.is_some();
             let call = Call { unacknowledged: Position::NONE, claims: None, ..call };
@@ -191,6 +196,7 @@ fn execute(
     {
         return Err(StoreError::NoResponseMemory);
     }
+
     storage.tick_for(slice::from_ref(command));
     let result = worker.as_writer(call.writer.clone(), |worker| {
         Ok::<_, StoreError>(match call.transaction {
@@ -208,6 +214,7 @@ fn execute(
             Some(key) => storage.transactions.lease(key, slice::from_ref(command))?.execute(engine, worker, command),
         })
     })?;
+
     let is_reserved = call.claims.is_some() || storage.partition.is_some() && !is_read(command);
     let receipt = Receipt { position: worker.position(), ..call.receipt };
     Ok(Executed { result, receipt, is_reserved, partitions: None })

@@ -28,7 +28,9 @@ impl Helper {
         storage: &Arc<Storage>,
         run: impl FnOnce(&Arc<Storage>, &Stop) -> anyhow::Result<()> + Send + 'static,
     ) -> anyhow::Result<Helper> {
-        let (storage, stop, span) = (Arc::clone(storage), Arc::new(Stop::default()), Span::current());
+        let storage = Arc::clone(storage);
+        let stop = Arc::new(Stop::default());
+        let span = Span::current();
         let signal = Arc::clone(&stop);
         let thread =
             thread::Builder::new().name(format!("kvd-{name}")).spawn(move || span.in_scope(|| run(&storage, &signal)));
@@ -56,8 +58,10 @@ impl Stop {
     /// Waits for up to `timeout`, and returns whether the thread must stop.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
         let until = Instant::now() + timeout;
-        while let Some(left) = until.checked_duration_since(Instant::now()).filter(|_| !self.is_set()) {
-            thread::park_timeout(left);
+        while let Some(remaining) = until.checked_duration_since(Instant::now())
+            && !self.is_set()
+        {
+            thread::park_timeout(remaining);
         }
         self.is_set()
     }

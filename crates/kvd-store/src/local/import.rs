@@ -18,22 +18,27 @@ pub(crate) fn import_batch(
 ) -> (Result<ImportAnswer, Error>, Position) {
     // Update the clock first, because a store without TTLs updates it rarely.
     storage.tick();
-    let (engine, wall_ms) = (&storage.engine, storage.engine.now().wall_ms());
+    let engine = &storage.engine;
+    let wall_ms = storage.engine.now().wall_ms();
     commands.retain(|command| is_change(command) || expiry_of(command).is_none_or(|at_ms| at_ms > wall_ms));
+
     let mut worker = engine.worker();
     worker.set_request_bytes(request_bytes);
-    let (mut counts, mut position) =
-        (ImportAnswer { revision: engine.revision(), ..ImportAnswer::default() }, Position::NONE);
+    let mut counts = ImportAnswer { revision: engine.revision(), ..ImportAnswer::default() };
+    let mut position = Position::NONE;
+
     let mut commands = commands.into_iter().peekable();
     while let Some(mut command) = commands.next() {
         if matches!(command, Command::Set(_)) {
             let following = std::iter::from_fn(|| commands.next_if(|next| matches!(next, Command::Set(_))));
             // Use a transaction because a multi-set rejects duplicate keys. In an import, the last occurrence of a key wins.
-            let (commands, on_failure) = ([command].into_iter().chain(following).collect(), OnFailure::Continue);
+            let commands = [command].into_iter().chain(following).collect();
+            let on_failure = OnFailure::Continue;
             command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
         }
-        let counted =
-            count(worker.as_writer(writer.clone(), |worker| engine.execute_internal(worker, &command)), &mut counts);
+
+        let result = worker.as_writer(writer.clone(), |worker| engine.execute_internal(worker, &command));
+        let counted = count(result, &mut counts);
         position = position.and(worker.position());
         if let Err(error) = counted {
             return (Err(error), position);

@@ -38,7 +38,8 @@ impl Indexer {
 }
 
 fn run(storage: &Arc<Storage>, stop: &Stop) -> anyhow::Result<()> {
-    let (engine, mut worker) = (&storage.engine, storage.engine.worker());
+    let engine = &storage.engine;
+    let mut worker = storage.engine.worker();
     while engine.maintain_ordered_indexes(&mut worker, || !stop.is_set())
         && !stop.wait(PERIOD)
         && engine.has_ordered_index_work(&mut worker)

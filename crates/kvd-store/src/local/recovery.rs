@@ -24,6 +24,7 @@ pub(crate) fn recover_engine(
         let config = kvd_engine::Config { history_loaded, ..config.clone() };
         Engine::recover(config, Arc::clone(disk), options, now_ms, threads, &|loading| progress.report(loading))
     };
+
     match recover(config.history > 0) {
         Err(error @ Error::MemoryFull { .. }) if config.history > 0 => {
             warn!("{error}. Retrying without older versions of keys, so the history starts empty");
@@ -36,9 +37,12 @@ pub(crate) fn recover_engine(
 /// Logs the result of recovery, and returns the warnings for the user who starts the server.
 pub(crate) fn log_recovery(report: &Report, storage: &Storage, took: Duration) -> Vec<String> {
     let took_ms = took.as_millis() as u64;
-    let ((keys, bytes), revision) = (storage.loaded, storage.engine.revision().0);
-    let (snapshot, batches) = (report.snapshot.map(|revision| revision.0), report.batches);
+    let (keys, bytes) = storage.loaded;
+    let revision = storage.engine.revision().0;
+    let snapshot = report.snapshot.map(|revision| revision.0);
+    let batches = report.batches;
     info!(keys, bytes, revision, snapshot, batches, took_ms, "loaded the data");
+
     let mut warnings = Vec::new();
     for (file, what) in &report.snapshots_damaged {
         warnings.push(format!("{file} is damaged, but no data is lost"));
@@ -47,8 +51,11 @@ pub(crate) fn log_recovery(report: &Report, storage: &Storage, took: Duration) -
              journal"
         );
     }
+
     if let Some(cut) = &report.cut {
-        let (file, offset, bytes) = (&cut.file, cut.offset, cut.bytes);
+        let file = &cut.file;
+        let offset = cut.offset;
+        let bytes = cut.bytes;
         warnings.push(format!("the last {bytes} bytes of the journal were incomplete and were truncated"));
         warn!(
             file,
@@ -60,6 +67,7 @@ pub(crate) fn log_recovery(report: &Report, storage: &Storage, took: Duration) -
     } else if !report.clean {
         info!("kvd was not shut down cleanly, but the journal is intact");
     }
+
     let has_lost_history = report.has_history && storage.engine.history_versions() == 0;
     let lost_history = "older versions of keys were not loaded because history.versions is 0, and the next snapshots will \
         delete them";

@@ -67,6 +67,7 @@ impl SharedMaintenance {
             has_more: false,
             span: Span::current(),
         })));
+
         let mut stores = locked(&self.stores);
         stores.retain(|store| Arc::strong_count(store) > 1);
         stores.push(Arc::clone(&maintained));
@@ -80,7 +81,8 @@ impl SharedMaintenance {
 
 fn run(stores: &Stores, stop: &Stop) -> anyhow::Result<()> {
     loop {
-        let (stores, now) = (locked(stores).clone(), Instant::now());
+        let stores = locked(stores).clone();
+        let now = Instant::now();
         let waits = stores.iter().filter_map(|store| Some(locked(store).as_mut()?.maintain(now)));
         if stop.wait(waits.min().unwrap_or(CHECK_PERIOD)) {
             return Ok(());
@@ -102,12 +104,16 @@ impl Maintained {
         {
             self.used = now;
         }
+
         let is_idle = now - self.used >= IDLE_PERIOD;
-        if self.has_more || now - self.passed >= if is_idle { IDLE_PERIOD } else { PERIOD } {
+        let period = if is_idle { IDLE_PERIOD } else { PERIOD };
+        if self.has_more || now - self.passed >= period {
             let _span = self.span.clone().entered();
-            (self.has_more, self.passed) = (self.maintenance.pass(), now);
+            self.has_more = self.maintenance.pass();
+            self.passed = now;
             self.start_snapshot_if_due();
         }
+
         match (self.has_more, is_idle) {
             (true, _) => Duration::ZERO,
             (false, false) => PERIOD,
@@ -122,6 +128,7 @@ impl Maintained {
         if let Some(Err(error)) = self.snapshot.take().map(|thread| thread.stop(|| {})) {
             error!("{error:#}");
         }
+
         if !locked(&self.snapshotter).is_due(&self.storage) && !self.storage.snapshots.is_requested() {
             return;
         }

@@ -32,8 +32,8 @@ pub struct SnapshotRequests {
 /// Sequence numbers of snapshot requests, starting at 1.
 #[derive(Default)]
 struct Tickets {
-    asked: u64,
-    begun: u64,
+    requested: u64,
+    started: u64,
     /// The latest request for a throttled snapshot.
     paced: u64,
 }
@@ -57,7 +57,8 @@ impl Default for SnapshotRequests {
     fn default() -> SnapshotRequests {
         let outcome =
             SnapshotStatus { ticket: 0, is_in_progress: false, is_ending: false, made_ms: wall_ms(), failure: None };
-        let (is_asked, is_outgrown) = (Condvar::new(), AtomicBool::new(false));
+        let is_asked = Condvar::new();
+        let is_outgrown = AtomicBool::new(false);
         SnapshotRequests { tickets: Mutex::default(), is_asked, outcome: watch::Sender::new(outcome), is_outgrown }
     }
 }
@@ -76,7 +77,7 @@ impl SnapshotRequests {
     /// Returns whether a request is waiting for a snapshot to start.
     pub(crate) fn is_requested(&self) -> bool {
         let tickets = locked(&self.tickets);
-        tickets.asked > tickets.begun
+        tickets.requested > tickets.started
     }
 
     pub(crate) fn is_paced(&self, ticket: u64) -> bool {
@@ -85,12 +86,13 @@ impl SnapshotRequests {
 
     fn next_ticket(&self, is_paced: bool) -> u64 {
         let mut tickets = locked(&self.tickets);
-        tickets.asked += 1;
-        let ticket = tickets.asked;
+        tickets.requested += 1;
+        let ticket = tickets.requested;
         if is_paced {
             tickets.paced = ticket;
         }
         drop(tickets);
+
         self.is_asked.notify_all();
         ticket
     }
@@ -140,32 +142,38 @@ impl SnapshotRequests {
 
     /// Waits up to `timeout` for a new request, and returns the latest request number.
     pub fn wait(&self, timeout: Duration) -> Option<u64> {
-        let waited =
-            self.is_asked.wait_timeout_while(locked(&self.tickets), timeout, |tickets| tickets.asked == tickets.begun);
+        let waited = self
+            .is_asked
+            .wait_timeout_while(locked(&self.tickets), timeout, |tickets| tickets.requested == tickets.started);
         let mut tickets = waited.unwrap_or_else(PoisonError::into_inner).0;
-        let is_new = tickets.asked > tickets.begun;
-        tickets.begun = tickets.asked;
-        is_new.then_some(tickets.begun)
+
+        let is_new = tickets.requested > tickets.started;
+        tickets.started = tickets.requested;
+        is_new.then_some(tickets.started)
     }
 
     /// Runs `make`, and publishes its progress and result to waiters.
     pub(crate) fn while_made(
         &self,
-        asked: Option<u64>,
+        ticket: Option<u64>,
         make: impl FnOnce() -> Result<Option<SnapshotResult>, Error>,
     ) -> Result<Option<SnapshotResult>, Error> {
         self.outcome.send_modify(|outcome| outcome.is_in_progress = true);
-        let made = make();
+        let result = make();
+
         self.outcome.send_modify(|outcome| {
             outcome.is_in_progress = false;
-            outcome.ticket = asked.unwrap_or(outcome.ticket);
-            match &made {
-                Ok(Some(_)) => (outcome.made_ms, outcome.failure) = (wall_ms(), None),
+            outcome.ticket = ticket.unwrap_or(outcome.ticket);
+            match &result {
+                Ok(Some(_)) => {
+                    outcome.made_ms = wall_ms();
+                    outcome.failure = None;
+                }
                 Ok(None) => outcome.failure = Some(STOPPED.to_owned()),
                 Err(error) => outcome.failure = Some(error.to_string()),
             }
         });
-        made
+        result
     }
 }
 
@@ -175,15 +183,18 @@ mod tests {
 
     #[tokio::test]
     async fn shutdown_releases_snapshot_waiters() {
-        let asked = SnapshotRequests::default();
-        let (before, after) = (asked.request(), asked.request());
-        asked.while_made(Some(before), || Err(Error::Closed)).unwrap_err();
-        asked.end_waiting();
+        let requests = SnapshotRequests::default();
+        let before = requests.request();
+        let after = requests.request();
+
+        requests.while_made(Some(before), || Err(Error::Closed)).unwrap_err();
+        requests.end_waiting();
+
         assert_eq!(
-            asked.wait_for_result(before).await,
+            requests.wait_for_result(before).await,
             Err(Error::Closed.to_string()),
             "a completed request keeps its result"
         );
-        assert_eq!(asked.wait_for_result(after).await, Err(STOPPED.to_owned()));
+        assert_eq!(requests.wait_for_result(after).await, Err(STOPPED.to_owned()));
     }
 }

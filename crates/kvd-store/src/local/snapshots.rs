@@ -43,12 +43,12 @@ pub(crate) type OnSnapshot = Box<dyn Fn() -> io::Result<()> + Send>;
 /// final snapshot could not replace them.
 pub(super) fn run(storage: &Storage, mut snapshotter: Snapshotter, stop: &Stop) -> anyhow::Result<()> {
     loop {
-        let asked = storage.snapshots.wait(snapshotter.check_interval(storage));
+        let ticket = storage.snapshots.wait(snapshotter.check_interval(storage));
         if stop.is_set() {
-            return snapshotter.finish(storage, asked);
+            return snapshotter.finish(storage, ticket);
         }
-        if snapshotter.is_due(storage) || asked.is_some() {
-            snapshotter.take(storage, asked, Some(stop));
+        if snapshotter.is_due(storage) || ticket.is_some() {
+            snapshotter.take(storage, ticket, Some(stop));
         }
     }
 }
@@ -89,6 +89,7 @@ impl Snapshotter {
         // The replicas of a node share its disk, and are assumed to have about the same size.
         let stores = storage.partition.as_ref().map_or(1, |partition| u64::from(partition.of.count()));
         let free_bytes_min = FREE_BYTES_MIN + FREE_SPACE_FACTOR * stores * storage.engine.snapshot_bytes();
+
         let purged = storage.engine.retain_files(Retention { since_ms, free_bytes_min });
         let failure = purged.as_ref().err().map(Error::to_string);
         match purged {
@@ -127,7 +128,7 @@ impl Snapshotter {
     }
 
     /// Takes a final snapshot if the next start needs one.
-    pub(super) fn finish(&mut self, storage: &Storage, asked: Option<u64>) -> anyhow::Result<()> {
+    pub(super) fn finish(&mut self, storage: &Storage, ticket: Option<u64>) -> anyhow::Result<()> {
         storage.engine.leave_disk_budget();
         // Data from a lost file now exists only in memory.
         let lost = storage.engine.lost_file();
@@ -138,64 +139,78 @@ impl Snapshotter {
             }
             None => return Ok(()),
         }
-        self.take(storage, asked, None);
-        match self.last_failure.as_ref().filter(|_| lost.is_some()) {
-            Some(failure) => Err(anyhow!(
+
+        self.take(storage, ticket, None);
+        match self.last_failure.as_ref() {
+            Some(failure) if lost.is_some() => Err(anyhow!(
                 "files needed for the next start are missing, and the snapshot to replace them failed, so data can be lost: \
                  {failure}"
             )),
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 
-    /// Takes a snapshot, for the request `asked` if there is one. Without `stop`, it runs at full speed and to its end.
-    pub(super) fn take(&mut self, storage: &Storage, asked: Option<u64>, stop: Option<&Stop>) {
-        let (engine, due_bytes) = (&storage.engine, journal_bytes(&storage.engine));
+    /// Takes a snapshot, for the request `ticket` if there is one. Without `stop`, it runs at full speed and to its
+    /// end.
+    pub(super) fn take(&mut self, storage: &Storage, ticket: Option<u64>, stop: Option<&Stop>) {
+        let engine = &storage.engine;
+        let due_bytes = journal_bytes(&storage.engine);
+
         // Throttle the snapshots of replicas, because those on one node become due at about the same time.
-        let is_paced = storage.partition.is_some() && asked.is_none_or(|ticket| storage.snapshots.is_paced(ticket));
+        let is_paced = storage.partition.is_some() && ticket.is_none_or(|ticket| storage.snapshots.is_paced(ticket));
         let turn = storage.snapshot_lock.take(!is_paced || stop.is_none() || !may_throttle(storage, due_bytes));
-        let (pace, begun) = (is_paced.then(Throttle::begin), Instant::now());
+        let pace = is_paced.then(Throttle::begin);
+        let started = Instant::now();
+
         let may_continue = || {
             stop.is_none_or(|stop| {
-                let pace =
-                    pace.as_ref().filter(|_| may_throttle(storage, due_bytes) && !storage.snapshot_lock.is_urgent());
-                pace.map_or_else(std::thread::yield_now, Throttle::pause);
+                match &pace {
+                    Some(pace) if may_throttle(storage, due_bytes) && !storage.snapshot_lock.is_urgent() => {
+                        pace.pause()
+                    }
+                    _ => std::thread::yield_now(),
+                }
                 !stop.is_set()
             })
         };
+
         let make = || {
-            let made = self
+            let result = self
                 .schedule
                 .take_snapshot(engine, &mut engine.worker(), &may_continue, &|| storage.clock.elapsed_ms());
             drop(turn);
-            if let Ok(Some(_)) = made {
-                SNAPSHOTS.record(micros(begun.elapsed()), 1);
+            if let Ok(Some(_)) = result {
+                SNAPSHOTS.record(micros(started.elapsed()), 1);
             }
             // On a full disk, a purge may free the space for the next attempt.
-            if matches!(made, Ok(Some(_)) | Err(Error::DiskFull { .. })) {
+            if matches!(result, Ok(Some(_)) | Err(Error::DiskFull { .. })) {
                 self.finish_purge(engine);
             }
-            made
+            result
         };
-        let made = storage.snapshots.while_made(asked, make);
+
+        let result = storage.snapshots.while_made(ticket, make);
         kvd_alloc::flush_thread_cache();
-        let failure = made.as_ref().err().map(Error::to_string);
-        let is_known = failure == self.last_failure;
+
+        let failure = result.as_ref().err().map(Error::to_string);
+        let is_repeated = failure == self.last_failure;
         self.last_failure = failure;
-        match made {
-            Ok(Some(made)) => {
-                let (took_ms, removed) = (begun.elapsed().as_millis() as u64, made.purged.removed.len());
-                info!(revision = made.revision.0, took_ms, removed, "took a snapshot");
-                for (file, what) in made.purged.damaged {
+        match result {
+            Ok(Some(snapshot)) => {
+                let took_ms = started.elapsed().as_millis() as u64;
+                let removed = snapshot.purged.removed.len();
+                info!(revision = snapshot.revision.0, took_ms, removed, "took a snapshot");
+                for (file, what) in snapshot.purged.damaged {
                     warn!("{file}: {what}; no data is lost, and two newer snapshots will replace the file");
                 }
             }
             Ok(None) => {}
-            Err(_) if is_known && asked.is_none() => {}
+            Err(_) if is_repeated && ticket.is_none() => {}
             // This member lost leadership and discarded uncommitted changes that the snapshot included.
             Err(Error::LeadershipChanged) => info!("cannot take a snapshot: the leader has changed"),
             Err(error) => warn!("cannot take a snapshot: {error}"),
         }
+
         if self.last_failure.is_some() && engine.has_outdated_times() {
             warn!("{OUTDATED}: until a snapshot succeeds, keys can expire too early or too late after a restart");
         }

@@ -190,13 +190,20 @@ impl Storage {
 
     /// Returns the statistics of this store. The fields that describe the process are left empty.
     pub fn stats(&self) -> StatsAnswer {
-        let (engine, stats) = (&self.engine, self.engine.stats());
-        let (operations, totals) = (&stats.operations, &stats.totals);
-        let others = Database::all().zip(&stats.databases).skip(1).filter(|(_, held)| held.keys > 0);
-        let databases = others.map(|(database, held)| {
-            let (keys, expires, key_bytes, value_bytes) = (held.keys, held.expires, held.key_bytes, held.value_bytes);
+        let engine = &self.engine;
+        let stats = self.engine.stats();
+        let operations = &stats.operations;
+        let totals = &stats.totals;
+
+        let others = Database::all().zip(&stats.databases).skip(1).filter(|(_, usage)| usage.keys > 0);
+        let databases = others.map(|(database, usage)| {
+            let keys = usage.keys;
+            let expires = usage.expires;
+            let key_bytes = usage.key_bytes;
+            let value_bytes = usage.value_bytes;
             (database.number(), DatabaseStats { keys, expires, key_bytes, value_bytes })
         });
+
         StatsAnswer {
             keys: totals.keys,
             expires: totals.expiring,

@@ -31,6 +31,7 @@ impl Threads {
     ) -> anyhow::Result<Threads> {
         // Update the clock before the first request, because TTLs count from the store's current time.
         storage.tick();
+
         let background = Helper::start("background", storage, background::run)?;
         let flusher = match durability {
             Some(_) if storage.clock.is_shared => None,
@@ -47,6 +48,7 @@ impl Threads {
         let watch_loader = has_journal
             .then(|| Helper::start("watches", storage, |storage, stop| watch_loader::run(storage, stop)))
             .transpose()?;
+
         Ok(Threads {
             storage: Arc::clone(storage),
             background,
@@ -65,6 +67,7 @@ impl Threads {
     ) -> anyhow::Result<()> {
         let Storage { engine, clock, snapshots, .. } = &*self.storage;
         engine.close();
+
         let stop_flusher = |flusher: Helper| {
             flusher.stop(|| engine.wake_flusher())?;
             if engine.durability().is_none() {
@@ -82,6 +85,7 @@ impl Threads {
             self.watch_loader.map_or(Ok(()), |thread| thread.stop(|| {})),
             self.background.stop(|| {}),
         ];
+
         let stats = engine.stats();
         info!(keys = stats.totals.keys, revision = stats.revision.0, "stopped");
         ends.into_iter().fold(served, |before, end| match (before, end) {

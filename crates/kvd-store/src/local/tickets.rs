@@ -38,31 +38,40 @@ impl Tickets {
         leadership: u64,
         block: impl FnOnce() -> BlockedClient,
     ) -> Arc<BlockedClient> {
-        let (mut places, now) = (locked(&self.0), Instant::now());
+        let mut places = locked(&self.0);
+        let now = Instant::now();
+
         // An expired place can only hold up clients that poll, so they remove it.
-        let is_stale = |place: &Place| place.leadership != leadership || now - place.renewed > LEASE;
+        let is_stale = |entry: &Place| entry.leadership != leadership || now - entry.renewed > LEASE;
         if places.swept.is_none_or(|swept| now - swept > LEASE / 4)
             || places.by_ticket.get(&ticket).is_some_and(is_stale)
         {
             places.swept = Some(now);
-            places.by_ticket.extract_if(|_, place| is_stale(place)).for_each(|(_, place)| place.queued.leave(false));
+            for (_, entry) in places.by_ticket.extract_if(|_, entry| is_stale(entry)) {
+                entry.queued.leave(false);
+            }
         }
-        let place = places.by_ticket.entry(ticket).or_insert_with(|| Place {
+
+        let entry = places.by_ticket.entry(ticket).or_insert_with(|| Place {
             queued: Arc::new(block()),
             leadership,
             renewed: now,
         });
-        place.renewed = now;
-        Arc::clone(&place.queued)
+        entry.renewed = now;
+        Arc::clone(&entry.queued)
     }
 
     /// Ends a client's turn, in which its command has found nothing.
     pub fn found_nothing(&self, ticket: u64) {
-        locked(&self.0).by_ticket.get(&ticket).into_iter().for_each(|place| place.queued.found_nothing());
+        if let Some(entry) = locked(&self.0).by_ticket.get(&ticket) {
+            entry.queued.found_nothing();
+        }
     }
 
     /// Removes a client from the queues. `is_served` says whether its command has succeeded.
     pub fn leave(&self, ticket: u64, is_served: bool) {
-        locked(&self.0).by_ticket.remove(&ticket).into_iter().for_each(|place| place.queued.leave(is_served));
+        if let Some(entry) = locked(&self.0).by_ticket.remove(&ticket) {
+            entry.queued.leave(is_served);
+        }
     }
 }

@@ -84,7 +84,7 @@ struct Open {
     kind: Kind,
     /// The only database that the transaction may access. `None` allows all.
     database: Option<Database>,
-    begun: Instant,
+    started: Instant,
     /// The transaction's memory usage.
     bytes: usize,
     /// Set if the transaction exports a partition. An export lasts as long as its client reads, so the maximum age does
@@ -176,7 +176,7 @@ impl Transactions {
                 engine.update().map(|update| (update.revision(), update.position(), Kind::ReadWrite(update)))
             }
         };
-        let begun = begin().or_else(|error| match error {
+        let started = begin().or_else(|error| match error {
             Error::TooManyTransactions { .. } => {
                 // Some transactions may have timed out since the last sweep.
                 self.sweep(Instant::now());
@@ -184,9 +184,10 @@ impl Transactions {
             }
             other => Err(other),
         });
-        let (revision, position, kind) = begun?;
+        let (revision, position, kind) = started?;
+
         let now = Instant::now();
-        let open = Open { kind, database, begun: now, bytes: OVERHEAD_BYTES, exporter: None };
+        let open = Open { kind, database, started: now, bytes: OVERHEAD_BYTES, exporter: None };
         let mut table = locked(&self.table);
         table.bytes += open.bytes;
         table.open.insert(name, Slot::Idle { open, since: now });
@@ -198,16 +199,14 @@ impl Transactions {
     pub fn lease(self: &Arc<Self>, name: TransactionKey, commands: &[Command<'_>]) -> Result<Lease, StoreError> {
         let bytes = commands.iter().map(remembered_bytes).sum();
         let lease = self.lease_from(&mut locked(&self.table), name, bytes)?;
+
         let mut used = commands.iter().flat_map(|command| database::of_command(command).iter());
-        match lease
-            .open
-            .as_ref()
-            .and_then(|open| open.database)
-            .and_then(|own| Some((own, used.find(|one| *one != own)?)))
+        if let Some(bound) = lease.open.as_ref().and_then(|open| open.database)
+            && let Some(other) = used.find(|database| *database != bound)
         {
-            Some((own, other)) => Err(StoreError::OtherDatabase(own, other)),
-            None => Ok(lease),
+            return Err(StoreError::OtherDatabase(bound, other));
         }
+        Ok(lease)
     }
 
     fn lease_from(
@@ -222,12 +221,14 @@ impl Transactions {
             if bytes > 0 && table.bytes + bytes > self.bytes_max {
                 let actual = Some((table.bytes + bytes) as u64);
                 table.open.insert(name, Slot::Idle { open, since: Instant::now() });
-                let (limit, max) = (Limit::TransactionsBytes, self.bytes_max as u64);
+                let limit = Limit::TransactionsBytes;
+                let max = self.bytes_max as u64;
                 return Err(StoreError::TransactionsFull(LimitExceeded { limit, max, actual, item: None }));
             }
             table.bytes += bytes;
             open.bytes += bytes;
         }
+
         let bytes = open.bytes;
         Ok(Lease { transactions: Arc::clone(self), name, open: Some(open), bytes })
     }
@@ -262,9 +263,11 @@ impl Transactions {
         // Drop these after unlocking, because each one releases its read snapshot in the engine.
         let overdue: Vec<Slot> = overdue.map(|(_, slot)| slot).collect();
         table.bytes -= overdue.iter().map(Slot::bytes).sum::<usize>();
+
         while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
             table.forget_oldest();
         }
+
         self.notify_if_empty(&table);
         drop(table);
         drop(overdue);
@@ -300,7 +303,7 @@ impl Transactions {
 
     fn is_overdue(&self, open: &Open, since: Instant, now: Instant) -> bool {
         now.duration_since(since) > self.idle_timeout
-            || open.exporter.is_none() && now.duration_since(open.begun) > self.age_max
+            || open.exporter.is_none() && now.duration_since(open.started) > self.age_max
     }
 
     /// Retains an outcome for a client that retries its commit. The newest outcome is kept even if it exceeds the
@@ -359,6 +362,7 @@ impl Lease {
         let Command::Transaction(Transaction { commands, .. }) = command else {
             return open.kind.execute(engine, worker, command);
         };
+
         // This is a write followed by a read for its response. The pair is atomic, because the lease is exclusive and
         // the read changes nothing.
         let mut replies = Vec::with_capacity(commands.len());
@@ -379,6 +383,7 @@ impl Lease {
                 (result, worker.position())
             }
         };
+
         let outcome = Arc::new(Outcome { result, position });
         // Store the outcome before the lease is dropped, so that a concurrent retry finds either a busy transaction or
         // the outcome.

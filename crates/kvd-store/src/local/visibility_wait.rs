@@ -26,6 +26,7 @@ impl VisibilityWaiters {
                 self.first_ended.notified().await;
                 continue;
             }
+
             self.has_first.set(true);
             let _first = First(self);
             return engine.reached(position).await;
@@ -93,17 +94,19 @@ mod tests {
         let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 1 << 16, policy: Policy::Always };
         let disk = SimDisk::new();
         let (engine, _) = Engine::recover(Config::default(), Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap();
-        let answers = VisibilityWaiters::default();
-        let ask = |position| Asked(Box::pin(answers.wait_visible(&engine, position)), Arc::default());
+        let waiters = VisibilityWaiters::default();
+        let ask = |position| Asked(Box::pin(waiters.wait_visible(&engine, position)), Arc::default());
 
         let position = set(&engine);
         let [mut gone, mut first, mut next] = [position; 3].map(ask);
-        for asked in [&mut gone, &mut first, &mut next] {
-            assert_eq!(asked.poll(), Poll::Pending);
+        for waiter in [&mut gone, &mut first, &mut next] {
+            assert_eq!(waiter.poll(), Poll::Pending);
         }
+
         drop(gone);
         assert_eq!((first.woken(), next.woken()), (1, 1), "another waiter must take over");
         assert_eq!((first.poll(), next.poll()), (Poll::Pending, Poll::Pending));
+
         engine.flush(1).unwrap();
         assert_eq!((first.woken(), next.woken()), (2, 1), "a sync wakes the thread once");
         assert_eq!(first.poll(), Poll::Ready(Ok(())));
@@ -113,6 +116,7 @@ mod tests {
         let position = set(&engine);
         let [mut first, mut next] = [position; 2].map(ask);
         assert_eq!((first.poll(), next.poll()), (Poll::Pending, Poll::Pending));
+
         disk.fail(Call::Sync, 0, std::io::ErrorKind::Other);
         engine.flush(2).unwrap_err();
         assert_eq!(first.poll(), Poll::Ready(Err(Error::OutcomeUnknown)));

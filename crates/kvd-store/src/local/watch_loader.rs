@@ -24,6 +24,7 @@ impl Wake for Unparker {
 
 pub(super) fn run(storage: &Storage, stop: &Stop) -> anyhow::Result<()> {
     let waker = Waker::from(Arc::new(Unparker(thread::current())));
+
     while !stop.is_set() {
         match storage.engine.load_for_watches(&waker) {
             Ok(true) => {}

@@ -33,13 +33,15 @@ pub(crate) async fn read_only(store: &Rc<Partitioned>) -> Result<Option<ReadOnly
 /// Sets the access mode of each partition, and waits for the cross-partition writes that the previous mode admitted.
 pub(crate) async fn set_read_only(
     store: &Rc<Partitioned>,
-    who: WirePrincipal,
+    principal: WirePrincipal,
     mode: Option<&ReadOnly>,
 ) -> Result<(), StoreError> {
-    let (partitions, rpc) = (0..store.node.partitions.count(), SetAccess(mode.map(ReadOnly::encode)));
+    let partitions = 0..store.node.partitions.count();
+    let rpc = SetAccess(mode.map(ReadOnly::encode));
     let results = join_all(partitions.clone().map(|partition| store.call(partition, &rpc))).await;
     results.into_iter().collect::<Result<(), _>>()?;
-    Box::pin(store.with_partitions_locked(who, partitions, None, async || ())).await.map(drop)
+
+    Box::pin(store.with_partitions_locked(principal, partitions, None, async || ())).await.map(drop)
 }
 
 impl Rpc for GetAccess {

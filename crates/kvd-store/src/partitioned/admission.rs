@@ -66,8 +66,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stuck_requests_delay_others_for_a_limited_time() {
-        let (admission, begun) = (Admission::default(), Instant::now());
-        let (stuck, quick) = (pin!(pending()), pin!(async { begun.elapsed() }));
+        let admission = Admission::default();
+        let started = Instant::now();
+        let stuck = pin!(pending());
+        let quick = pin!(async { started.elapsed() });
+
         let waited = tokio::select! {
             biased;
             () = admission.run(Weight(IN_FLIGHT_MAX), stuck) => unreachable!("the request never ends"),
@@ -78,8 +81,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn request_without_a_leader_does_not_count() {
-        let (admission, begun) = (Admission::default(), Instant::now());
-        let (stuck, quick) = (pin!(pending()), pin!(async { begun.elapsed() }));
+        let admission = Admission::default();
+        let started = Instant::now();
+        let stuck = pin!(pending());
+        let quick = pin!(async { started.elapsed() });
+
         let waited = tokio::select! {
             biased;
             () = admission.run(Weight::of(&Map::default(), 0..256), stuck) => unreachable!("the request never ends"),

@@ -43,7 +43,8 @@ impl<B: Batch> Batcher<B> {
 
     /// Queues a request. The receiver fails if the node does not answer it.
     pub(super) fn submit(&self, item: B::Item) -> oneshot::Receiver<B::Reply> {
-        let ((waiter, reply), mut queue) = (oneshot::channel(), self.queue.borrow_mut());
+        let (waiter, reply) = oneshot::channel();
+        let mut queue = self.queue.borrow_mut();
         if !self.is_late.get() {
             if queue.is_empty() {
                 self.arrived.notify_one();
@@ -68,7 +69,8 @@ impl<B: Batch> Batcher<B> {
 
             let count = self.queue.borrow().len().min(B::ITEMS_MAX);
             let (items, mut waiters): (Vec<_>, Vec<_>) = self.queue.borrow_mut().drain(..count).unzip();
-            let (request, sent) = (encode_request(Group::Nodes, &B::of(items)), Instant::now());
+            let request = encode_request(Group::Nodes, &B::of(items));
+            let sent = Instant::now();
             let replies = tokio::select! {
                 biased;
                 replies = call::<B>(&pool, &address, request) => replies,

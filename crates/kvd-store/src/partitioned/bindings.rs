@@ -57,7 +57,7 @@ pub(crate) struct Binding {
     batch: Option<u64>,
     /// When a keepalive was last sent to all subtransactions.
     touched: Instant,
-    begun: Instant,
+    started: Instant,
     used: Instant,
 }
 
@@ -78,32 +78,36 @@ impl Bindings {
         database: Option<Database>,
         limits: &Limits,
     ) -> Result<(), Error> {
-        let (mut table, now) = (locked(&self.0), Instant::now());
+        let mut table = locked(&self.0);
+        let now = Instant::now();
         if table.open.len() >= limits.transactions_max {
             table.open.retain(|_, binding| !binding.is_overdue(limits, now));
         }
         if table.open.len() >= limits.transactions_max {
             return Err(Error::TooManyTransactions { max: limits.transactions_max });
         }
+
         let (first, parts, is_committing, batch) = Default::default();
         table.open.insert(
             name,
-            Binding { mode, database, first, parts, is_committing, batch, touched: now, begun: now, used: now },
+            Binding { mode, database, first, parts, is_committing, batch, touched: now, started: now, used: now },
         );
         Ok(())
     }
 
-    /// Marks a transaction as used and returns its state, or fails if it is not open. Adds the subtransaction `begun`,
-    /// unless the transaction cannot grow or already has one in that partition.
+    /// Marks a transaction as used and returns its state, or fails if it is not open. Adds the subtransaction
+    /// `new_part`, unless the transaction cannot grow or already has one in that partition.
     pub(crate) fn used(
         &self,
         name: TransactionKey,
-        begun: Option<(Placed, WireId)>,
+        new_part: Option<(Placed, WireId)>,
         limits: &Limits,
     ) -> Result<Binding, StoreError> {
         let mut table = locked(&self.0);
         let binding = table.used(name, limits)?;
-        if let Some((placed, id)) = begun.filter(|_| binding.may_grow()) {
+        if let Some((placed, id)) = new_part
+            && binding.may_grow()
+        {
             binding.parts.entry(placed.1).or_insert(id);
             binding.first.get_or_insert(placed);
         }
@@ -130,9 +134,11 @@ impl Bindings {
     /// Returns whether to send a keepalive to all subtransactions now. They need one because a request reaches only
     /// some of them.
     pub(crate) fn is_to_touch(&self, name: TransactionKey, limits: &Limits) -> bool {
-        let (mut table, now) = (locked(&self.0), Instant::now());
-        let is_due =
-            |one: &&mut Binding| one.parts.len() > 1 && now - one.touched > limits.transaction_idle_timeout / 10;
+        let mut table = locked(&self.0);
+        let now = Instant::now();
+        let is_due = |binding: &&mut Binding| {
+            binding.parts.len() > 1 && now - binding.touched > limits.transaction_idle_timeout / 10
+        };
         table.open.get_mut(&name).filter(is_due).map(|binding| binding.touched = now).is_some()
     }
 
@@ -140,9 +146,10 @@ impl Bindings {
     /// not open, unless this repeats an earlier commit.
     pub(crate) fn end(&self, name: TransactionKey, commits: bool, limits: &Limits) -> Result<Ending, StoreError> {
         let mut table = locked(&self.0);
-        if let Some(outcome) = table.outcomes.get(&name).filter(|_| commits) {
+        if commits && let Some(outcome) = table.outcomes.get(&name) {
             return Ok(Ending::Ended(outcome.clone()));
         }
+
         let binding = table.used(name, limits)?;
         if commits && binding.batch.is_some() {
             let detail = "a batch in this transaction is still running or was interrupted; wait for its response, \
@@ -153,6 +160,7 @@ impl Bindings {
             binding.is_committing = commits && binding.parts.len() > 1;
             return Ok(Ending::At(binding.parts.clone()));
         }
+
         let outcome = Ok(Revision(0));
         table.ended(name, commits.then(|| outcome.clone()));
         Ok(Ending::Ended(outcome))
@@ -183,7 +191,7 @@ impl Binding {
 
     fn is_overdue(&self, limits: &Limits, now: Instant) -> bool {
         now.duration_since(self.used) > limits.transaction_idle_timeout
-            || now.duration_since(self.begun) > limits.transaction_age_max
+            || now.duration_since(self.started) > limits.transaction_age_max
     }
 }
 
@@ -201,7 +209,11 @@ impl Table {
 
     fn ended(&mut self, name: TransactionKey, outcome: Option<Outcome>) {
         self.open.remove(&name);
-        let Some(outcome) = outcome.filter(|_| !self.outcomes.contains_key(&name)) else { return };
+        let Some(outcome) = outcome else { return };
+        if self.outcomes.contains_key(&name) {
+            return;
+        }
+
         self.outcome_bytes += bytes_of(&outcome);
         self.outcomes.insert(name, outcome);
         self.ended.push_back((Instant::now(), name));
@@ -229,7 +241,8 @@ mod tests {
 
     #[test]
     fn commit_is_rejected_while_a_batch_writes() {
-        let (bindings, limits) = (Bindings::default(), Limits::DEFAULT);
+        let bindings = Bindings::default();
+        let limits = Limits::DEFAULT;
         let name = TransactionKey { id: TransactionId(1), owner: Owner::default() };
         bindings.begin(name, Mode::ReadWrite, None, &limits).unwrap();
         bindings.set_writing(name, (7, true), &limits).unwrap();
@@ -240,7 +253,8 @@ mod tests {
 
     #[test]
     fn open_transactions_and_outcomes_are_bounded_and_expire() {
-        let (bindings, limits) = (Bindings::default(), Limits { transactions_max: 1, ..Limits::DEFAULT });
+        let bindings = Bindings::default();
+        let limits = Limits { transactions_max: 1, ..Limits::DEFAULT };
         let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
         let begin = |number| bindings.begin(name(number), Mode::ReadWrite, None, &limits);
         let commits = |number| bindings.end(name(number), true, &limits).is_ok();

@@ -52,5 +52,5 @@ pub(crate) fn check_removal(node: &Node, removed: &BTreeSet<u64>) -> Result<(), 
 
 /// Returns the total size of the partitions that `places` assigns to node `id`.
 fn placed_bytes(id: u64, places: &[Vec<u64>], sizes: &[u64]) -> u64 {
-    places.iter().zip(sizes).filter(|(place, _)| place.contains(&id)).map(|(_, bytes)| bytes).sum()
+    places.iter().zip(sizes).filter(|(node_ids, _)| node_ids.contains(&id)).map(|(_, bytes)| bytes).sum()
 }

@@ -69,6 +69,7 @@ impl KeyChange {
             events::of_patch(&effect, |name| names.push(name.to_owned()));
             collection = Some((kind as u8, names));
         }
+
         let (key, event) = match effect {
             Effect::Put { key, .. } | Effect::Patch { key, .. } => (key, Event::Set),
             Effect::Delete { key, reason: Reason::Asked } => (key, Event::Deleted),
@@ -88,9 +89,12 @@ impl KeyChange {
             // The first edit stands for the omitted edits, without which the patch would be a change of the expiry.
             let mut edits = Vec::new();
             Edit::Cut { rank: 0, count: 0 }.encode(&mut edits);
-            names.iter().for_each(|name| Edit::Event(name).encode(&mut edits));
+            for name in &names {
+                Edit::Event(name).encode(&mut edits);
+            }
             return Effect::Patch { key, kind, base: Some(Revision(0)), edits: edits.into(), expires_at_ms: None };
         }
+
         match event {
             Event::Set => Effect::Put { key, value: Bytes::new(), content_type: None, expires_at_ms: None },
             Event::Deleted => Effect::Delete { key, reason: Reason::Asked },
@@ -114,27 +118,30 @@ impl Rpc for NextChanges {
 impl Handler for NextChanges {
     async fn run(&self, at: &Target<'_>) -> Option<Changes> {
         let replica = &at.served?.replica;
-        let (engine, mut changes) = (replica.engine(), Vec::new());
-        let Some(mut place) = self.0 else {
+        let engine = replica.engine();
+        let mut changes = Vec::new();
+        let Some(mut revision) = self.0 else {
             return Some(Changes { place: engine.revision().0, changes: Some(changes) });
         };
-        let commits = match next_commits(replica, Revision(place), Instant::now() + POLL_TIMEOUT).await {
+
+        let commits = match next_commits(replica, Revision(revision), Instant::now() + POLL_TIMEOUT).await {
             NextCommits::Commits(commits) => commits,
             NextCommits::Behind => Vec::new(),
             NextCommits::Gone(_) => return Some(Changes { place: engine.revision().0, changes: None }),
             NextCommits::Closed => return None,
         };
+
         let mut bytes = 0;
         for commit in commits {
             let mut cursor = EffectCursor::default();
             while let Some(effect) = commit.next_effect(&mut cursor, |_| true) {
                 changes.extend(KeyChange::of(effect).inspect(|change| bytes += change.key.0.len()));
             }
-            place = commit.revision().0;
+            revision = commit.revision().0;
             if bytes >= RESPONSE_BYTES {
                 break;
             }
         }
-        Some(Changes { place, changes: Some(changes) })
+        Some(Changes { place: revision, changes: Some(changes) })
     }
 }

@@ -27,7 +27,8 @@ impl Partitioned {
     /// Executes an authorized command across its partitions. The result has already passed their barriers.
     pub async fn execute(self: &Rc<Self>, cx: &Context<'_>, command: &Command<'_>) -> Result<Executed, StoreError> {
         cx.limits.check(command)?;
-        let ran = match (Change::clear(command), cx.transaction) {
+
+        let cross_result = match (Change::clear(command), cx.transaction) {
             (Some(change), _) => {
                 let (deleted, written) = self.delete_all(cx, 0..self.node.partitions.count(), change).await?;
                 let outcome = Ok(Ok(Reply::Cleared { revision: written.highest(), deleted }));
@@ -35,17 +36,20 @@ impl Partitioned {
             }
             (None, Some(id)) => Box::pin(self.execute_in_transaction(cx, id, command)).await?,
             (None, None) => {
-                let intent = match is_read(command) {
-                    true if self.node.reads_of(cx.reads, 2)?.is_local() => Intent::LocalRead,
-                    true => Intent::Read,
-                    false if cx.needs_revisions => Intent::WriteWithRevisions,
-                    false => Intent::Write,
+                let intent = if is_read(command) {
+                    if self.node.reads_of(cx.reads, 2)?.is_local() { Intent::LocalRead } else { Intent::Read }
+                } else if cx.needs_revisions {
+                    Intent::WriteWithRevisions
+                } else {
+                    Intent::Write
                 };
                 let (runnable, keys) = Runnable::new(&self.node, command.clone().into_owned(), cx.needs_values);
                 runnable.across(self, (WirePrincipal::of(cx.principal), cx.writer), keys, intent).await?
             }
         };
-        let (revisions, CrossResult { outcome, now, written, .. }) = (ran.revisions(), ran);
+
+        let revisions = cross_result.revisions();
+        let CrossResult { outcome, now, written, .. } = cross_result;
         let versions =
             PartitionVersions { now, revisions, written, partitions: self.node.partitions, epoch: self.node.epoch };
         let mut result = outcome?;
@@ -57,6 +61,7 @@ impl Partitioned {
                 fill_in_revision(reply, command.single_key().map(|key| versions.of(key).1).unwrap_or_default());
             }
         }
+
         let receipt = Receipt { position: Position::NONE, leadership: None, reads: cx.reads };
         Ok(Executed { result, receipt, is_reserved: cx.transaction.is_none(), partitions: Some(Box::new(versions)) })
     }
@@ -69,12 +74,15 @@ impl Partitioned {
         run: impl AsyncFnMut(Arc<SuppliedKeys>) -> (T, Option<WriteSet>),
     ) -> Result<T, StoreError> {
         let mut keys = RequestedKeys::new(self.node.partitions);
-        parts.iter().for_each(|part| keys.add(part, true));
+        for part in parts {
+            keys.add(part, true);
+        }
         cx.limits.check_batch_items(keys.parts.values().map(|request| request.keys.len()).sum())?;
         if keys.parts.is_empty() {
             // No key is valid. Add a placeholder, because a transaction needs at least one partition.
             keys.add(&Access::Get(Database::ZERO, &[b""]), false);
         }
+
         let intent = if parts.iter().any(Access::writes) { Intent::Write } else { Intent::Read };
         Ok(self.run_cross_partition((WirePrincipal::of(cx.principal), cx.writer), keys, intent, run).await?.outcome)
     }
@@ -89,6 +97,7 @@ impl Partitioned {
         if !self.node.supports_prepared_locks() {
             return Err(StoreError::OlderNode);
         }
+
         let deleting = self.with_partitions_locked(
             WirePrincipal::of(cx.principal),
             partitions.clone(),
@@ -102,8 +111,9 @@ impl Partitioned {
                  report its count. Do not send it again"
             )));
         }
-        let revisions = applied.iter().map(|(partition, one)| (*partition, Revision(one.revision))).collect();
-        Ok((applied.values().map(|one| one.deleted).sum(), Revisions(revisions)))
+
+        let revisions = applied.iter().map(|(partition, part)| (*partition, Revision(part.revision))).collect();
+        Ok((applied.values().map(|part| part.deleted).sum(), Revisions(revisions)))
     }
 
     /// Executes a command in an open transaction: reads its keys in the subtransactions, and buffers its writes there.
@@ -116,8 +126,9 @@ impl Partitioned {
         if !self.node.supports_prepared_locks() {
             return Err(StoreError::OlderNode);
         }
-        let (principal, (runnable, keys)) =
-            (cx.principal, Runnable::new(&self.node, command.clone().into_owned(), &|_| true));
+
+        let principal = cx.principal;
+        let (runnable, keys) = Runnable::new(&self.node, command.clone().into_owned(), &|_| true);
         let call = async |partition: u16, id, order| {
             self.call(partition, &SubtransactionRequest { id, who: WirePrincipal::of(principal), order }).await
         };
@@ -132,20 +143,22 @@ impl Partitioned {
         let (ids, found): (PerPartition<WireId>, PerPartition<ReadResult>) =
             join_all(reading).await.into_iter().collect::<Result<_, _>>()?;
         cx.limits.check_reply_bytes(found.values().map(ReadResult::bytes).sum())?;
+
         let read_set = ReadSet::new(&keys, found);
-        let (outcome, write_set) = runnable.run(read_set.given.clone()).await;
+        let (outcome, write_set) = runnable.run(read_set.supplied.clone()).await;
         let mut writes = PerPartition::<Vec<_>>::new();
         for (key, entry) in write_set.into_iter().flat_map(|write_set| write_set.writes) {
             writes.entry(self.node.partitions.of(key.as_bytes())).or_default().push(Written::of_entry(
                 key,
                 entry,
-                read_set.given.now,
+                read_set.supplied.now,
             ));
         }
-        let mut ran = read_set.ran(outcome);
+        let mut cross_result = read_set.into_result(outcome);
         if writes.is_empty() {
-            return Ok(ran);
+            return Ok(cross_result);
         }
+
         let batch = getrandom::u64().expect("the random source worked at startup");
         transactions::set_writing(self, principal, id, (batch, true)).await?;
         let writing = writes
@@ -162,8 +175,11 @@ impl Partitioned {
             let message = format!("the transaction has ended, and none of its writes were applied: {error}");
             return Err(StoreError::TransactionEnded.explained(message));
         }
+
         // As in a single partition, a write has no revision before the commit.
-        ran.read.0.values_mut().for_each(|revision| *revision = Revision(0));
-        Ok(ran)
+        for revision in cross_result.read.0.values_mut() {
+            *revision = Revision(0);
+        }
+        Ok(cross_result)
     }
 }

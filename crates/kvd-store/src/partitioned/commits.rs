@@ -90,7 +90,8 @@ impl Rpc for Newest {
 
 impl Handler for Newest {
     async fn run(&self, at: &Target<'_>) -> Option<RpcResult<u64>> {
-        let (receipt, revision) = (at.group.receipt(), at.storage().engine.revision());
+        let receipt = at.group.receipt();
+        let revision = at.storage().engine.revision();
         at.unless_moved(at.group.barrier(receipt).await.map(|()| revision.0))
     }
 }
@@ -115,8 +116,11 @@ impl Handler for Commits {
         if self.waits && replica.member.leader() == Leader::Unknown {
             return None;
         }
+
         let until = Instant::now() + if self.waits { WAIT } else { Duration::ZERO };
-        let (mut events, mut bytes, mut after) = (Vec::new(), 0, Revision(self.after));
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let mut after = Revision(self.after);
         loop {
             let commits = match next_commits(&replica, after, until).await {
                 NextCommits::Commits(commits) => commits,
@@ -125,15 +129,19 @@ impl Handler for Commits {
                 NextCommits::Gone(_) => Vec::new(),
                 NextCommits::Behind | NextCommits::Closed => return None,
             };
+
             let is_all = commits.len() < COMMITS_AT_ONCE;
             let mut is_done = commits.is_empty();
             for commit in commits {
-                let (revision, engine) = (commit.revision(), replica.engine());
+                let revision = commit.revision();
+                let engine = replica.engine();
                 let size = commit.bytes() as usize + self.paged_bytes(engine, &commit);
                 let event = if size < LONG_WORK_BYTES {
                     self.event(engine, &commit)
                 } else {
-                    let (request, filter, engine) = (self.clone(), self.filter(), engine.clone());
+                    let request = self.clone();
+                    let filter = self.filter();
+                    let engine = engine.clone();
                     let is_shown =
                         commit.next_effect(&mut EffectCursor::default(), |key| filter.matches(key)).is_some();
                     if is_shown && !outbound::claim(outbound::encoded_bytes(size)) {
@@ -141,6 +149,7 @@ impl Handler for Commits {
                     }
                     blocking::run(move |_| request.event(&engine, &commit)).await.ok()?
                 };
+
                 let Some(event) = event else {
                     // If this poll has passed other commits, the next poll reports the missing string.
                     let is_first = after.0 == self.after;
@@ -150,13 +159,15 @@ impl Handler for Commits {
                         self.response(replica.engine(), events, after)
                     });
                 };
-                (after, bytes) = (revision, bytes + event.len());
+                after = revision;
+                bytes += event.len();
                 events.extend((!event.is_empty()).then(|| (revision.0, event.into())));
                 if bytes >= ANSWER_BYTES {
                     is_done = true;
                     break;
                 }
             }
+
             if is_done || is_all && (bytes > 0 || self.as_import.is_some()) || Instant::now() >= until {
                 return Some(self.response(replica.engine(), events, after));
             }
@@ -207,7 +218,7 @@ impl Commits {
     /// Converts `Records` to `Events`. Fails if an older node has omitted the other databases.
     fn checked(&self, polled: Polled) -> Result<Polled, StoreError> {
         match polled {
-            Polled::Records(events, place, timelines) => Ok(Polled::Events(events, place, timelines)),
+            Polled::Records(events, position, timelines) => Ok(Polled::Events(events, position, timelines)),
             Polled::Events(..) if self.as_import.is_some() => Err(StoreError::OlderNode),
             polled => Ok(polled),
         }
@@ -219,8 +230,9 @@ impl Commits {
 
     /// Returns the total length of the paged strings in a commit's event.
     fn paged_bytes(&self, engine: &Engine, commit: &Change) -> usize {
-        let (filter, mut place) = (self.filter(), EffectCursor::default());
-        let effects = std::iter::from_fn(|| commit.next_effect(&mut place, |key| filter.matches(key)));
+        let filter = self.filter();
+        let mut cursor = EffectCursor::default();
+        let effects = std::iter::from_fn(|| commit.next_effect(&mut cursor, |key| filter.matches(key)));
         effects
             .filter(is_paged)
             .filter_map(|patch| engine.patched_string(&patch, commit.revision()))
@@ -237,8 +249,10 @@ impl Commits {
             .with_all_types(self.all_types == Some(true))
             .with_import_format(self.as_import.is_some())
             .in_partition(self.partition);
-        let (mut place, mut event) = (EffectCursor::default(), Vec::new());
-        while let Some(mut effect) = commit.next_effect(&mut place, |key| filter.matches(key)) {
+
+        let mut cursor = EffectCursor::default();
+        let mut event = Vec::new();
+        while let Some(mut effect) = commit.next_effect(&mut cursor, |key| filter.matches(key)) {
             if self.as_import.is_none() && !filter.has_database_of(&effect) {
                 continue;
             }
@@ -329,7 +343,9 @@ impl MergedWatch {
             after: self.place.0[index].revision.0,
             ..self.request.clone()
         };
-        let (store, account) = (Rc::clone(&self.store), Arc::clone(account));
+        let store = Rc::clone(&self.store);
+        let account = Arc::clone(account);
+
         async move {
             let (polled, claims) = account.bounded(async || poll_replicas(&store, &request).await).await;
             if syncs && matches!(&polled, Ok(Polled::Events(events, ..)) if !events.is_empty()) {
@@ -380,10 +396,11 @@ async fn poll_replicas(store: &Rc<Partitioned>, request: &Commits) -> Result<Pol
         Polled::Gone(oldest) => oldest,
         events => return request.checked(events),
     };
+
     let request = Commits { waits: false, ..request.clone() };
     for (_, polled) in store.call_all_nodes(&request, async |at| request.run(at).await).await {
         match polled {
-            Polled::Gone(own) => oldest = oldest.min(own),
+            Polled::Gone(node_oldest) => oldest = oldest.min(node_oldest),
             events => return request.checked(events),
         }
     }

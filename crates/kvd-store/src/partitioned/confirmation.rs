@@ -94,8 +94,9 @@ impl RoleCache {
     }
 
     pub(super) fn get(&self) -> Role {
-        let (generation, mut cached) = (self.cluster().read_generation(), self.cached.borrow_mut());
-        cached.take_if(|(known, _)| *known != generation);
+        let generation = self.cluster().read_generation();
+        let mut cached = self.cached.borrow_mut();
+        cached.take_if(|(cached_generation, _)| *cached_generation != generation);
         cached.get_or_insert_with(|| (generation, self.load())).1.clone()
     }
 
@@ -112,10 +113,15 @@ impl RoleCache {
     /// Asks the fastest follower for its term. Returns `None` if no single follower can confirm a read.
     pub(super) fn request_report(&self, leadership: &Leadership) -> Option<Receiver<TermReport>> {
         let Confirmations { node, count, .. } = &*self.confirmations;
-        let fastest =
-            leadership.partners.iter().min_by_key(|partner| partner.latency()).filter(|_| node.batches_reads())?;
+        let fastest = leadership.partners.iter().min_by_key(|partner| partner.latency())?;
+        if !node.batches_reads() {
+            return None;
+        }
+
         if count.replace(count.get().wrapping_add(1)).is_multiple_of(PROBE_PERIOD) {
-            leadership.partners.iter().for_each(|partner| drop(partner.submit(self.partition)));
+            for partner in &leadership.partners {
+                drop(partner.submit(self.partition));
+            }
         }
         Some(fastest.submit(self.partition))
     }

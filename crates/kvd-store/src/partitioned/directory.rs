@@ -79,8 +79,8 @@ pub fn is_replica_complete(path: &Path) -> io::Result<bool> {
 
 /// Creates an empty replica directory, replacing any existing one.
 pub(crate) fn create(path: &Path) -> anyhow::Result<Arc<dyn Disk>> {
-    let made = remove(path).and_then(|()| path.parent().into_iter().chain([path]).try_for_each(make));
-    made.with_context(|| format!("cannot create {}", path.display()))?;
+    let created = remove(path).and_then(|()| path.parent().into_iter().chain([path]).try_for_each(make));
+    created.with_context(|| format!("cannot create {}", path.display()))?;
     Ok(open_timed_disk(path)?)
 }
 
@@ -91,10 +91,11 @@ fn make(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Ok(()) if geteuid().is_root() => {
             let owner = parent.metadata()?;
-            let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+            let user = Uid::from_raw(owner.uid());
+            let group = Gid::from_raw(owner.gid());
             chownat(CWD, path, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
         }
-        made => made?,
+        created => created?,
     }
     parent.sync_all()
 }
@@ -121,15 +122,19 @@ pub(crate) fn set_aside(path: &Path) -> io::Result<PathBuf> {
 /// Initializes an unused data directory as the first node, with the cluster address `address`. Fails if the directory
 /// has data.
 pub fn init_first_node(config: &Config, address: &str, partitions: Partitions) -> anyhow::Result<()> {
-    let (dir, buffers, peer) = (config.data_dir.display(), Buffers::default(), Peer { address: address.to_owned() });
+    let dir = config.data_dir.display();
+    let buffers = Buffers::default();
+    let peer = Peer { address: address.to_owned() };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
-    let own = engine_config(config, &buffers)?;
-    let (own, options) = settings(config, partitions, own.epoch, &buffers)?;
-    let engine = match Engine::recover(own.clone(), Arc::clone(&disk), options, wall_ms(), 1, &|_| {}) {
+    let base_config = engine_config(config, &buffers)?;
+    let (node_config, options) = settings(config, partitions, base_config.epoch, &buffers)?;
+
+    let engine = match Engine::recover(node_config.clone(), Arc::clone(&disk), options, wall_ms(), 1, &|_| {}) {
         Err(Error::Replicated { .. }) => bail!("{dir} already belongs to a cluster member: start it with `kvd start`"),
         recovered => recovered.with_context(|| format!("the data in {dir}"))?.0,
     };
-    let (of_nodes, is_unused) = (engine.epoch(), engine.revision() == Revision(0));
+    let node_epoch = engine.epoch();
+    let is_unused = engine.revision() == Revision(0);
     engine.close();
     engine.finish(wall_ms())?;
     drop(engine);
@@ -138,10 +143,12 @@ pub fn init_first_node(config: &Config, address: &str, partitions: Partitions) -
         "{dir} contains data, but a partitioned store must start empty. Use another --data-dir, and copy the data \
          with `kvcli export --db all` and `kvcli import`"
     );
+
     for partition in 0..partitions.count() {
-        let (engine, options) = settings(config, partitions, replica_epoch(of_nodes, partition), &buffers)?;
+        let (engine, options) = settings(config, partitions, replica_epoch(node_epoch, partition), &buffers)?;
         kvd_cluster::bootstrap(&create(&path(config, partition))?, engine, options, peer.clone(), wall_ms())?;
     }
+
     // Create the node group last, so that an interrupted command can be repeated.
-    Ok(kvd_cluster::bootstrap_nodes(partitions, &disk, own, options, peer, wall_ms())?)
+    Ok(kvd_cluster::bootstrap_nodes(partitions, &disk, node_config, options, peer, wall_ms())?)
 }

@@ -23,13 +23,16 @@ impl Report {
     /// replaces all TLS listeners, and an advertised plaintext address replaces all plaintext listeners.
     pub(crate) fn set_endpoints(&mut self, node: &str, listeners: &[Address], advertised: &[Advertised]) {
         let endpoint = |listener: &Address| {
-            let (address, is_tls) = (listener.tcp()?, matches!(listener, Address::Tls(_)));
-            if let Some(Advertised { host, port, .. }) = advertised.iter().find(|one| one.is_tls == is_tls) {
+            let address = listener.tcp()?;
+            let is_tls = matches!(listener, Address::Tls(_));
+            if let Some(Advertised { host, port, .. }) = advertised.iter().find(|candidate| candidate.is_tls == is_tls)
+            {
                 return Some(Endpoint { host: host.clone(), port: *port, is_tls, is_loopback: false });
             }
             let host = if address.ip().is_unspecified() { host_of(node).to_owned() } else { address.ip().to_string() };
             Some(Endpoint { is_loopback: is_loopback(&host), host, port: address.port(), is_tls })
         };
+
         let endpoints: Vec<_> = listeners.iter().filter_map(endpoint).collect();
         self.resp = endpoints.first().map(|first| (first.host.clone(), first.port));
         self.endpoints = Some(endpoints);
@@ -44,24 +47,29 @@ impl Viewpoint<'_> {
             // An older node reports one address, and does not say whether it uses TLS.
             return report.resp.clone().filter(|(host, _)| !is_loopback(host) || shares_machine());
         };
-        let usable = endpoints.iter().filter(|one| one.is_tls == self.is_tls && (!one.is_loopback || shares_machine()));
+
+        let usable = endpoints
+            .iter()
+            .filter(|endpoint| endpoint.is_tls == self.is_tls && (!endpoint.is_loopback || shares_machine()));
         // If the node is on several networks, prefer the address closest to the one that the client connected to,
         // because the client can most likely reach that network.
-        let best =
-            usable.min_by_key(|one| distance(one.host.parse().ok(), self.listener.map(|listener| listener.ip())));
-        let connected =
-            || self.listener.filter(|_| node == self.node).map(|own| (own.ip().to_canonical().to_string(), own.port()));
+        let best = usable
+            .min_by_key(|endpoint| distance(endpoint.host.parse().ok(), self.listener.map(|listener| listener.ip())));
+        let connected = || {
+            let listener = self.listener?;
+            (node == self.node).then(|| (listener.ip().to_canonical().to_string(), listener.port()))
+        };
         best.map(|best| (best.host.clone(), best.port)).or_else(connected)
     }
 }
 
 /// Returns the number of bits after the common prefix of two IP addresses. A smaller result means that they are closer.
-fn distance(one: Option<IpAddr>, other: Option<IpAddr>) -> u32 {
+fn distance(left: Option<IpAddr>, right: Option<IpAddr>) -> u32 {
     let bits = |ip| match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
         IpAddr::V6(ip) => ip.to_bits(),
     };
-    one.zip(other).map_or(u128::BITS, |(one, other)| u128::BITS - (bits(one) ^ bits(other)).leading_zeros())
+    left.zip(right).map_or(u128::BITS, |(left, right)| u128::BITS - (bits(left) ^ bits(right)).leading_zeros())
 }
 
 fn host_of(address: &str) -> &str {
@@ -85,8 +93,8 @@ mod tests {
     const THERE: &str = "10.0.0.2:7490";
 
     fn report(node: &str, listen: &str, advertise: &str) -> Report {
-        let listen: Vec<_> = listen.split_whitespace().map(|one| one.parse().unwrap()).collect();
-        let advertise: Vec<_> = advertise.split_whitespace().map(|one| one.to_owned().try_into().unwrap()).collect();
+        let listen: Vec<_> = listen.split_whitespace().map(|word| word.parse().unwrap()).collect();
+        let advertise: Vec<_> = advertise.split_whitespace().map(|word| word.to_owned().try_into().unwrap()).collect();
         let mut report = Report::default();
         report.set_endpoints(node, &listen, &advertise);
         report
@@ -94,7 +102,8 @@ mod tests {
 
     /// Returns the address announced for `node` to a client connected to this listener of `HERE`.
     fn announced(listener: &str, node: &str, report: &Report) -> String {
-        let (is_tls, listener) = (listener.starts_with("tls:"), listener.parse::<Address>().unwrap().tcp());
+        let is_tls = listener.starts_with("tls:");
+        let listener = listener.parse::<Address>().unwrap().tcp();
         let viewpoint = Viewpoint { node: HERE, is_tls, is_local: listener.unwrap().ip().is_loopback(), listener };
         viewpoint.address_of(node, report).map_or("none".to_owned(), |(host, port)| format!("{host}:{port}"))
     }
@@ -102,6 +111,7 @@ mod tests {
     #[test]
     fn the_announced_address_fits_the_connection() {
         let usual = "127.0.0.1:1 tls:0.0.0.0:2";
+
         for (listener, node, listen, advertise, expected) in [
             ("tls:10.0.0.1:2", THERE, usual, "", "10.0.0.2:2"),
             ("tls:127.0.0.1:2", THERE, usual, "", "10.0.0.2:2"),

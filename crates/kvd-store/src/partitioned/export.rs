@@ -48,26 +48,30 @@ impl MergedExport {
         cx: &Context<'_>,
         export: Export<'static>,
     ) -> Result<MergedExport, StoreError> {
-        let (partitions, who) = (store.node.spanned_by(&export.prefix), WirePrincipal::of(cx.principal));
+        let partitions = store.node.spanned_by(&export.prefix);
+        let principal = WirePrincipal::of(cx.principal);
         let request = OpenExport {
             prefix: WireKey(export.prefix.clone()),
             all_databases: export.all_databases,
             sorted: export.sorted,
             is_cbor: export.format == Format::Cbor,
             reads: store.node.reads_of(cx.reads, partitions.len())?,
-            who: Some(who.clone()),
+            who: Some(principal.clone()),
             is_held: partitions.len() > 1 && store.node.supports_prepared_locks() && !cx.reads.is_local(),
         };
+
         let (revisions, databases, has_collections, open) = Default::default();
         let merged = MergedExport { export, revisions, databases, has_collections, store: Rc::clone(store), open };
+
         let open = async || merged.open(partitions.clone(), &request).await;
-        let opened = match request.is_held {
-            true => match Box::pin(store.with_partitions_locked(who, partitions.clone(), None, open)).await {
+        let opened = if request.is_held {
+            match Box::pin(store.with_partitions_locked(principal, partitions.clone(), None, open)).await {
                 Ok((opened, _)) => opened,
                 Err(StoreError::DecisionUnknown) => Err(StoreError::NoLeader),
                 Err(error) => Err(error),
-            },
-            false => open().await,
+            }
+        } else {
+            open().await
         };
         match opened {
             Ok((revisions, databases)) => Ok(MergedExport { revisions, databases, ..merged }),
@@ -89,6 +93,7 @@ impl MergedExport {
                 self.hold(true).await;
             }
         };
+
         tokio::select! {
             written = self.write(send, is_cancelled) => written,
             never = keeping_alive => never,
@@ -106,7 +111,10 @@ impl MergedExport {
         self.hold(false).await;
         self.open.borrow_mut().clear();
         let opened = join_all(partitions.clone().map(|partition| self.store.call(partition, open))).await;
-        let (mut revisions, mut used, mut failure) = (Revisions::default(), Databases::default(), None);
+
+        let mut revisions = Revisions::default();
+        let mut used = Databases::default();
+        let mut failure = None;
         for (partition, opened) in partitions.zip(opened) {
             match opened {
                 Ok(opened) => {
@@ -122,24 +130,28 @@ impl MergedExport {
     }
 
     async fn write(&self, send: impl AsyncFn(Vec<u8>), is_cancelled: impl Fn() -> bool) -> Result<(), StoreError> {
-        let (export, revision) = (&self.export, self.revisions.highest());
-        let mut to = Vec::new();
-        let mut text = ExportEncoder::begin(export, revision, self.has_collections.get(), &mut to);
+        let export = &self.export;
+        let revision = self.revisions.highest();
+        let mut buffer = Vec::new();
+        let mut encoder = ExportEncoder::begin(export, revision, self.has_collections.get(), &mut buffer);
         let mut last_key = None;
         let partitions: Vec<u16> = self.open.borrow().keys().copied().collect();
+
         for merged in partitions.chunks(if export.sorted { partitions.len() } else { 1 }) {
             let bytes = RECORDS_BYTES / merged.len();
             let firsts = join_all(merged.iter().map(|partition| self.next(*partition, bytes))).await;
             let mut sources = firsts.into_iter().collect::<Result<Vec<_>, _>>()?;
+
             // A min-heap with the next record of each partition.
             let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
             let mut heads: BinaryHeap<Reverse<(Record, usize)>> = heads.collect();
             while let Some(Reverse(((key, record), at))) = heads.pop() {
-                text.add(record.into(), last_key.as_ref() != Some(&key), &mut to);
+                encoder.add(record.into(), last_key.as_ref() != Some(&key), &mut buffer);
                 last_key = Some(key);
-                if to.len() >= FRAME_BYTES {
-                    send(std::mem::take(&mut to)).await;
+                if buffer.len() >= FRAME_BYTES {
+                    send(std::mem::take(&mut buffer)).await;
                 }
+
                 // Check for a disconnect only between requests, because a partition's export cannot be closed while it
                 // is being read.
                 if is_cancelled() {
@@ -151,8 +163,9 @@ impl MergedExport {
                 heads.extend(sources[at].next().map(|record| Reverse((record, at))));
             }
         }
-        text.end(&mut to);
-        send(to).await;
+
+        encoder.end(&mut buffer);
+        send(buffer).await;
         Ok(())
     }
 

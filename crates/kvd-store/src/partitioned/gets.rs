@@ -95,7 +95,9 @@ fn read_strings(
 ) -> Option<()> {
     let accept = |at, found: Option<Found<'_>>| {
         let is_plain = found.is_none_or(|found| found.collection().is_none() && found.value().len() <= bytes_max);
-        found.into_iter().filter(|_| is_plain).for_each(|found| take(at, found));
+        if is_plain && let Some(found) = found {
+            take(at, found);
+        }
         is_plain
     };
     local.with_worker(|worker| local.engine().try_get_many(worker, database, keys, accept)).then_some(())
@@ -115,12 +117,14 @@ impl Gets<'_> {
         read: impl FnOnce(&Local) -> Option<R>,
     ) -> Option<(R, Option<Unconfirmed>)> {
         let served = self.0.served(partition)?;
-        let (role, local) = (served.role.get(), &served.handle.local);
+        let role = served.role.get();
+        let local = &served.handle.local;
         if let Reads::Local(revision) = reads {
             let is_usable =
                 role.is_voter && served.role.cluster().term_report().is_some() && revision <= local.engine().revision();
             return is_usable.then(|| Some((read(local)?, None))).flatten();
         }
+
         let leadership = role.leadership?;
         let result = read_unlocked(&leadership, keys, || read(local))?;
         Some((result, Some(Unconfirmed::new(served, leadership, reads))))
@@ -128,7 +132,8 @@ impl Gets<'_> {
 
     /// Executes an authorized GET on this node. Returns its reply, and the epoch and the time for formatting it.
     pub(crate) async fn get(self, key: &Key<'_>, reads: Reads) -> Option<(Reply, Epoch, Now)> {
-        let (partition, command) = (self.0.node.partitions.of(key.as_bytes()), Command::Get { key: key.borrow() });
+        let partition = self.0.node.partitions.of(key.as_bytes());
+        let command = Command::Get { key: key.borrow() };
         let (result, unconfirmed) = self.read_here(partition, &[key.as_bytes()], reads, |local| {
             let reply = local.with_worker(|worker| local.engine().execute_brief(worker, &command));
             Some((reply.ok()?, local.engine().epoch(), local.storage.now()))
@@ -147,43 +152,54 @@ impl Gets<'_> {
         keys: &[&[u8]],
         reads: Reads,
     ) -> Option<Vec<Option<Bytes>>> {
-        let mut places: Vec<(u16, usize)> = keys.iter().map(|key| self.0.node.partitions.of(key)).zip(0..).collect();
-        places.sort_unstable();
-        let groups = || places.chunk_by(|one, other| one.0 == other.0);
+        let mut by_partition: Vec<(u16, usize)> =
+            keys.iter().map(|key| self.0.node.partitions.of(key)).zip(0..).collect();
+        by_partition.sort_unstable();
+        let groups = || by_partition.chunk_by(|left, right| left.0 == right.0);
+
         let is_here = |partition| {
             let map = self.0.node.map.load();
             let has_replica =
-                || map.report(&self.0.node.address).is_some_and(|own| own.replicas.contains_key(&partition));
+                || map.report(&self.0.node.address).is_some_and(|report| report.replicas.contains_key(&partition));
             map.leader(partition) == Some(&self.0.node.address) || reads.is_local() && has_replica()
         };
+
         // Give up early if possible. GETs that were read before a later failure count twice in the statistics.
         let may_forward = !self.0.node.config.cluster.redirect && self.0.node.batches_reads();
         if !may_forward && !groups().all(|group| is_here(group[0].0)) {
             return None;
         }
-        let (mut got, mut unconfirmed, mut forwarded) = (vec![None; keys.len()], Vec::new(), Vec::new());
-        let mut own_keys = [&[][..]; KEYS_MAX];
+
+        let mut results = vec![None; keys.len()];
+        let mut unconfirmed = Vec::new();
+        let mut forwarded = Vec::new();
+        let mut group_keys = [&[][..]; KEYS_MAX];
         for group in groups() {
-            let (partition, own_keys) = (group[0].0, &mut own_keys[..group.len()]);
-            own_keys.iter_mut().zip(group).for_each(|(key, (_, at))| *key = keys[*at]);
+            let partition = group[0].0;
+            let group_keys = &mut group_keys[..group.len()];
+            for (key, (_, at)) in group_keys.iter_mut().zip(group) {
+                *key = keys[*at];
+            }
+
             if may_forward && !is_here(partition) {
-                forwarded.push((group, self.forward_gets(principal, partition, database, own_keys)?));
+                forwarded.push((group, self.forward_gets(principal, partition, database, group_keys)?));
                 continue;
             }
-            let take = |at: usize, found: Found<'_>| got[group[at].1] = Some(found.entry().value);
-            let read = |local: &Local| read_strings(local, (database, own_keys), usize::MAX, take);
-            unconfirmed.extend(self.read_here(partition, own_keys, reads, read)?.1);
+            let take = |at: usize, found: Found<'_>| results[group[at].1] = Some(found.entry().value);
+            let read = |local: &Local| read_strings(local, (database, group_keys), usize::MAX, take);
+            unconfirmed.extend(self.read_here(partition, group_keys, reads, read)?.1);
         }
+
         for unconfirmed in unconfirmed {
             unconfirmed.confirm(reads).await.then_some(())?;
         }
         for (group, values) in forwarded {
             let values = values.await.ok().filter(|values| values.len() == group.len())?;
             for ((_, at), value) in group.iter().zip(values) {
-                got[*at] = value.map(|value| Vec::from(value).into());
+                results[*at] = value.map(|value| Vec::from(value).into());
             }
         }
-        Some(got)
+        Some(results)
     }
 
     fn forward_gets(
@@ -194,7 +210,8 @@ impl Gets<'_> {
         keys: &[&[u8]],
     ) -> Option<Receiver<Values>> {
         let map = self.0.node.map.load();
-        let has_replica = map.report(&self.0.node.address).is_some_and(|own| own.replicas.contains_key(&partition));
+        let has_replica =
+            map.report(&self.0.node.address).is_some_and(|report| report.replicas.contains_key(&partition));
         let served = has_replica.then(|| self.0.served(partition)).flatten();
         Some(self.0.forwarded_gets.to(map.leader(partition)?).submit(PartitionGets {
             who: WirePrincipal::of(principal),
@@ -207,15 +224,20 @@ impl Gets<'_> {
 
     /// Executes another node's GETs, if this node leads their partition and all values are short strings.
     fn read_for_node(self, gets: &PartitionGets) -> Option<(Values, Option<Unconfirmed>)> {
-        let (served, database) = (self.0.served(gets.partition)?, Database::new(gets.database)?);
-        let (leadership, keys) = (served.role.get().leadership?, Vec::from_iter(gets.keys.iter().map(|key| &key[..])));
+        let served = self.0.served(gets.partition)?;
+        let database = Database::new(gets.database)?;
+        let leadership = served.role.get().leadership?;
+        let keys = Vec::from_iter(gets.keys.iter().map(|key| &key[..]));
+
         // The sender may have missed the revocation of the client's token.
         gets.who.resolve(&self.0.auth).check_permission(&Access::Get(database, &keys)).ok()?;
+
         let mut values = vec![None; keys.len()];
         let take = |at: usize, found: Found<'_>| values[at] = Some(found.value().to_vec().into());
         read_unlocked(&leadership, &keys, || {
             read_strings(&served.handle.local, (database, &keys), FORWARDED_BYTES_MAX, take)
         })?;
+
         let is_confirmed = served.role.cluster().confirms(&leadership.quorum, gets.report);
         Some((values, (!is_confirmed).then(|| Unconfirmed::new(served, leadership, Reads::Linearizable))))
     }

@@ -38,6 +38,7 @@ fn types(kind: Kind) -> Types {
     fn of<W: Rpc<Response: Debug> + Debug>() -> Types {
         Types { kind: W::KIND, request: check::<W>, response: check::<W::Response> }
     }
+
     match kind {
         Kind::Report => of::<node_rpcs::NextReport>(),
         Kind::IsMember => of::<node_rpcs::IsMember>(),
@@ -118,7 +119,9 @@ fn message_encoding_is_stable() {
         checks.insert(format!("{kind:?} request"), request);
         checks.insert(format!("{kind:?} response"), response);
     }
-    let (cases, mut failures) = (cases(), Vec::new());
+
+    let cases = cases();
+    let mut failures = Vec::new();
     for label in checks.keys().filter(|label| cases.iter().all(|case| case.label != label.as_str())) {
         failures.push(format!("{label}: add a message with this label to golden.txt"));
     }
@@ -147,7 +150,8 @@ fn older_node_ignores_the_health_field() {
     struct OlderLead(#[n(0)] u64, #[n(1)] Vec<Listed>);
 
     let bytes = from_hex("83 05 81 8306 63613a31 f5 83 03 02 81 84 01 6161 6163 6164");
-    let (newer, older): (Lead, OlderLead) = (minicbor::decode(&bytes).unwrap(), minicbor::decode(&bytes).unwrap());
+    let newer: Lead = minicbor::decode(&bytes).unwrap();
+    let older: OlderLead = minicbor::decode(&bytes).unwrap();
     assert!(newer.health.is_some());
     assert_eq!((older.0, older.1), (newer.term, newer.members));
 }

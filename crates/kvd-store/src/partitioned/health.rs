@@ -13,8 +13,10 @@ impl Node {
     /// Returns the health of every partition. Alarms identify members by node ID, because operators do not know the
     /// member IDs inside a partition's Raft group.
     pub(crate) fn partition_health(&self) -> Vec<GroupHealth> {
-        let (map, addresses) = (self.map.load_full(), self.addresses());
+        let map = self.map.load_full();
+        let addresses = self.addresses();
         let node_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
+
         // Use the balanced layout, because the stored layout is updated shortly after a node joins. Until then, the
         // store must not be reported as fully replicated.
         let places = self.planned_places();
@@ -23,14 +25,15 @@ impl Node {
             let reported = lead
                 .ok_or(HealthUnknown::NoLeader)
                 .and_then(|lead| lead.health.as_ref().ok_or(HealthUnknown::OldLeader));
-            let own = self.replica(partition).and_then(|replica| replica.member.cluster().own_alarm());
-            let mut group = GroupHealth::new(reported, own.as_ref());
+            let local_alarm = self.replica(partition).and_then(|replica| replica.member.cluster().own_alarm());
+            let mut group = GroupHealth::new(reported, local_alarm.as_ref());
+
             for address in wanted.iter().filter_map(|id| addresses.get(id)) {
                 // If a node's data was wiped, the partition's leader still lists its replica, so check the node's own
                 // report too.
                 let is_gone = map.report(address).is_some_and(|report| !report.replicas.contains_key(&partition));
                 let is_missing = lead.is_some_and(|lead| {
-                    is_gone || !lead.members.iter().any(|one| one.votes && one.address == *address)
+                    is_gone || !lead.members.iter().any(|member| member.votes && member.address == *address)
                 });
                 if is_missing && group.alarms.iter().all(|alarm| alarm.address.as_ref() != Some(address)) {
                     let mut alarm = HealthAlarm::new("replica-missing", REPLICA_MISSING);
@@ -38,8 +41,10 @@ impl Node {
                     group.alarms.push(alarm);
                 }
             }
+
             for alarm in group.alarms.iter_mut().chain(&mut group.refusals) {
-                (alarm.partition, alarm.member) = (Some(partition), alarm.address.as_deref().and_then(node_at));
+                alarm.partition = Some(partition);
+                alarm.member = alarm.address.as_deref().and_then(node_at);
             }
             group
         };

@@ -43,19 +43,23 @@ pub(crate) async fn import_partitions(
     commands: Vec<Command<'static>>,
     (counts, revisions): (&mut ImportAnswer, &mut Revisions),
 ) -> Result<(), StoreError> {
-    let (partitions, who, writer) =
-        (store.node.partitions, WirePrincipal::of(cx.principal), cx.writer.map(str::to_owned));
+    let partitions = store.node.partitions;
+    let principal = WirePrincipal::of(cx.principal);
+    let writer = cx.writer.map(str::to_owned);
+
     let splitting = blocking::run(move |_| {
         let mut shares = BTreeMap::<u16, Sets>::new();
         for command in &commands {
             let mut partition = 0;
             command.each_key(&mut |key| partition = partitions.of(key.as_bytes()));
-            let share = shares.entry(partition).or_insert_with(|| Sets(Vec::new(), Some(who.clone()), writer.clone()));
+            let share =
+                shares.entry(partition).or_insert_with(|| Sets(Vec::new(), Some(principal.clone()), writer.clone()));
             share.0.push(Packed(pack(command).into()));
         }
         shares
     });
     let shares = splitting.await?;
+
     let results = join_all(shares.iter().map(|(partition, share)| store.call(*partition, share))).await;
     for (partition, result) in shares.keys().zip(results) {
         let Wire(share) = result.map_err(|error| {
@@ -85,7 +89,10 @@ impl Rpc for Sets {
 impl Handler for Sets {
     async fn run(&self, at: &Target<'_>) -> Option<Self::Response> {
         at.group.wait_for_clock().await;
-        let (receipt, storage, items) = (at.group.receipt(), Arc::clone(at.storage()), self.0.clone());
+        let receipt = at.group.receipt();
+        let storage = Arc::clone(at.storage());
+        let items = self.0.clone();
+
         let importing = async {
             at.check(self.1.as_ref())?;
             let writer = Writer::of_client(self.2.as_deref());

@@ -77,6 +77,7 @@ pub(crate) async fn list_partitions(
         Command::ListSorted(ListSorted { prefix, delimiter, limit, values, .. }) => (prefix, delimiter, limit, values),
         other => unreachable!("expected a list command: {other:?}"),
     };
+
     let partitions = store.node.spanned_by(&prefix);
     let request = Page {
         prefix: WireKey(prefix),
@@ -90,14 +91,15 @@ pub(crate) async fn list_partitions(
         has_values: values == ListValues::Full,
         reads: store.node.reads_of(cx.reads, partitions.len())?,
     };
+
     let (items, prefixes, revisions) = Default::default();
     let mut page = PageBuilder { store, request, items, prefixes, bytes: 0, revisions };
-    let cursor = match is_sorted {
-        true => page.merge(partitions, cursor).await?,
-        false => page.one_by_one(partitions, cursor).await?,
-    };
+    let cursor =
+        if is_sorted { page.merge(partitions, cursor).await? } else { page.one_by_one(partitions, cursor).await? };
+
     let PageBuilder { request, items, prefixes, bytes, revisions, .. } = page;
-    let (prefixes, cursor) = (request.delimiter.map(|_| prefixes), cursor.map(|cursor| cursor.to_string()));
+    let prefixes = request.delimiter.map(|_| prefixes);
+    let cursor = cursor.map(|cursor| cursor.to_string());
     let page = Listing::from_items(revisions.highest(), items, prefixes, cursor);
     Ok(MergedPage { page, revisions, bytes })
 }
@@ -105,7 +107,8 @@ pub(crate) async fn list_partitions(
 impl PageBuilder<'_> {
     /// Fills the page from one partition after another. Returns the next cursor, or `None` at the end.
     async fn one_by_one(&mut self, all: Range<u16>, mut from: ListCursor) -> Result<Option<ListCursor>, StoreError> {
-        let (until, first) = (Instant::now() + PAGE_TIME, from.partition.unwrap_or(0).max(all.start));
+        let until = Instant::now() + PAGE_TIME;
+        let first = from.partition.unwrap_or(0).max(all.start);
         for partition in first..all.end {
             if partition > first && (self.remaining() == 0 || Instant::now() >= until) {
                 return Ok(Some(ListCursor { partition: Some(partition), ..ListCursor::default() }));
@@ -119,19 +122,23 @@ impl PageBuilder<'_> {
 
     /// Fills the page by merging these partitions in key order. Returns the next cursor, or `None` at the end.
     async fn merge(&mut self, partitions: Range<u16>, from: ListCursor) -> Result<Option<ListCursor>, StoreError> {
-        let (count, mut after) = (partitions.len(), from.after);
+        let count = partitions.len();
+        let mut after = from.after;
         let rests = from.rests.into_iter().chain(std::iter::repeat(None));
         let source = |(partition, rest)| Source { partition, names: VecDeque::new(), rest, is_last: false };
         let mut sources: Vec<Source> = partitions.zip(rests).map(source).collect();
         let mut limit = 2 * self.remaining() / count + SPARE_NAMES;
+
         while self.remaining() > 0 {
             if sources.iter().any(Source::is_used_up) {
-                let (after, bytes_max) = (after.clone().map(WireKey), (PAGE_BYTES - self.bytes) / count);
+                let after = after.clone().map(WireKey);
+                let bytes_max = (PAGE_BYTES - self.bytes) / count;
                 let request = Page { after, limit: limit.min(self.remaining()), bytes_max, ..self.request.clone() };
                 self.refill(&mut sources, &request).await?;
                 // Double the limit, because a partition that needs another request may hold most of the keys.
                 limit = self.request.limit.min(2 * limit);
             }
+
             let heads = sources.iter().filter_map(|source| source.names.front());
             let Some(next) = heads.map(|(name, _)| name).min().cloned() else { break };
             // Remove the name from every source, because a common prefix can occur in several partitions.
@@ -146,6 +153,7 @@ impl PageBuilder<'_> {
             self.bytes += next.len();
             after = Some(next);
         }
+
         let continues = sources.iter().any(|source| !source.is_last || !source.names.is_empty());
         Ok(continues.then(|| ListCursor {
             partition: None,
@@ -161,18 +169,22 @@ impl PageBuilder<'_> {
             let request = Page { rest: source.rest, ..request.clone() };
             let Part { page: Wire(Listing { page, types, .. }), rest, is_last } =
                 store.call(source.partition, &request).await?;
+
             // Normalize the database, so that local and remote results compare consistently.
             let name = |key: Key<'static>| key.in_database(request.prefix.0.database());
             let items = page.items.into_iter().zip(types).map(|item| (name(item.0.key.clone()), Some(item)));
             let prefixes = page.prefixes.into_iter().flatten().map(|prefix| (name(prefix), None));
             let mut names: Vec<_> = items.chain(prefixes).collect();
-            names.sort_by(|(one, _), (other, _)| one.cmp(other));
-            (source.names, source.rest, source.is_last) = (names.into(), rest, is_last);
+            names.sort_by(|(left, _), (right, _)| left.cmp(right));
+
+            source.names = names.into();
+            source.rest = rest;
+            source.is_last = is_last;
             Ok::<_, StoreError>((source.partition, page.revision))
         };
-        self.revisions
-            .0
-            .extend(try_join_all(sources.iter_mut().filter(|source| source.is_used_up()).map(refill)).await?);
+
+        let used_up = sources.iter_mut().filter(|source| source.is_used_up());
+        self.revisions.0.extend(try_join_all(used_up.map(refill)).await?);
         Ok(())
     }
 

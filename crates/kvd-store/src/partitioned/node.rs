@@ -98,6 +98,7 @@ impl Node {
         let Some(layout) = cluster.layout() else { return Ok(None) };
         let partitions = u16::try_from(layout.places.len()).ok().and_then(Partitions::new);
         let partitions = partitions.context("the store has more partitions than this version of kvd supports")?;
+
         Ok(Some(Arc::new(Node {
             partitions,
             address: member.address(config)?,
@@ -132,6 +133,7 @@ impl Node {
     pub fn open(&self, show: &dyn Fn(&str)) -> anyhow::Result<()> {
         let disk = open_timed_disk(&self.config.data_dir)?;
         let redo = Redo::read(&*disk).with_context(|| format!("the data in {}", self.config.data_dir.display()))?;
+
         for partition in 0..self.partitions.count() {
             let path = directory::path(&self.config, partition);
             if !directory::is_replica_complete(&path).with_context(|| format!("cannot read {}", path.display()))? {
@@ -146,6 +148,7 @@ impl Node {
                     format!("cannot start partition {partition}. {advice}")
                 })?;
         }
+
         self.host.share_journal(disk, directory::shared_file_bytes(self.partitions));
         Ok(())
     }
@@ -162,16 +165,29 @@ impl Node {
     /// Loads a replica from disk, which takes time proportional to its size. A node that is already serving passes `pace` to
     /// throttle the loading.
     fn load_replica(&self, number: u16, pace: Option<Throttle>) -> anyhow::Result<Replica> {
-        let (config, partitions, _span) = (&self.config, self.partitions, span(number).entered());
-        let (path, epoch, buffers) = (directory::path(config, number), self.epoch_of(number), Buffers::default());
+        let config = &self.config;
+        let partitions = self.partitions;
+        let _span = span(number).entered();
+
+        let path = directory::path(config, number);
+        let epoch = self.epoch_of(number);
+        let buffers = Buffers::default();
         let (mut engine, options) = directory::settings(config, partitions, epoch, &buffers)?;
         let durability = config.durability.context("a cluster member requires on-disk storage")?;
         // One replica can need the node's entire memory.
         engine.memory_bytes_max = self.memory_bytes_max();
         engine.memory_pool = Some(self.memory.clone());
-        let (disk, clock) = (open_timed_disk(&path)?, Clock::start());
+
+        let disk = open_timed_disk(&path)?;
+        let clock = Clock::start();
         let threads = if pace.is_some() { 1 } else { config.workers };
-        let pause = |_| pace.iter().filter(|_| !self.is_stopping()).for_each(Throttle::pause);
+        let pause = |_| {
+            if let Some(pace) = &pace
+                && !self.is_stopping()
+            {
+                pace.pause();
+            }
+        };
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.start_ms, threads, &pause);
         let opened = opened.map_err(|error| explain_damage(error, &path));
         let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
@@ -183,6 +199,7 @@ impl Node {
         // openraft reserves 700 KiB per group that it never touches. In reused pages, that memory would stay resident.
         kvd_alloc::release_all_unused();
         let cluster = self.runtime.block_on(self.host.start_replica(number, opened, disk, settings))?;
+
         let storage = Storage {
             partition: Some(Partition { number, of: partitions }),
             disk_budget: Arc::clone(&self.storage.disk_budget),
@@ -228,14 +245,17 @@ impl Node {
         let mut tasks = std::mem::take(&mut *locked(&self.tasks));
         self.runtime.block_on(tasks.shutdown());
         *self.has_ended.write().unwrap_or_else(PoisonError::into_inner) = true;
+
         let closed = std::thread::scope(|scope| {
-            let closing: Vec<_> =
-                (0..self.partitions.count()).map(|one| scope.spawn(move || self.close_replica(one))).collect();
+            let closing: Vec<_> = (0..self.partitions.count())
+                .map(|partition| scope.spawn(move || self.close_replica(partition)))
+                .collect();
             closing
                 .into_iter()
                 .map(|closed| closed.join().expect("closing a replica does not panic"))
                 .fold(Ok(()), Result::and)
         });
+
         self.host.stop();
         closed.and(self.maintenance.stop())
     }

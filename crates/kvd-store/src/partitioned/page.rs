@@ -72,7 +72,10 @@ impl Handler for Page {
         let reading = async {
             at.check(self.who.as_ref())?;
             at.group.wait_for_revision(self.reads).await?;
-            let (receipt, request, engine) = (at.group.receipt(), self.clone(), at.storage().engine.clone());
+            let receipt = at.group.receipt();
+            let request = self.clone();
+            let engine = at.storage().engine.clone();
+
             let store = StoreContext { epoch: engine.epoch(), now: at.storage().now() };
             let part = blocking::run(move |awaited| request.read(&engine, store, awaited)).await??;
             at.group.barrier(Receipt { reads: self.reads, ..receipt }).await.map(|()| part)
@@ -88,21 +91,27 @@ impl Page {
             (true, false) => ListValues::Meta,
             (false, false) => ListValues::None,
         };
+
         let mut worker = engine.worker();
         // Every replica numbers its lists from 0. Offset the IDs by a per-replica value, so that an ID from another
         // replica matches no list here.
-        let own = u64::from(engine.cursor_at(&mut worker, 0).epoch.0);
-        let (database, rest) = (self.prefix.0.database(), self.rest.and_then(|rest| rest.checked_sub(own)));
-        let (delimiter, after) = (self.delimiter.map(|key| key.0), self.after.map(|key| key.0.in_database(database)));
+        let id_offset = u64::from(engine.cursor_at(&mut worker, 0).epoch.0);
+        let database = self.prefix.0.database();
+        let rest = self.rest.and_then(|rest| rest.checked_sub(id_offset));
+        let delimiter = self.delimiter.map(|key| key.0);
+        let after = self.after.map(|key| key.0.in_database(database));
         let list = ListSorted { prefix: self.prefix.0, delimiter, limit: self.limit, after, rest, values };
+
         worker.scan_while(awaited);
         worker.keep_shown_names();
         let reply = engine.execute(&mut worker, &Command::ListSorted(list));
         let Reply::SortedPage(mut page) = reply? else {
             unreachable!("ListSorted returns SortedPage");
         };
+
         let is_cut = cut(&mut page, self.has_values, self.bytes_max);
-        let (rest, is_last) = (page.rest.map(|rest| rest + own), page.after.is_none() && !is_cut);
+        let rest = page.rest.map(|rest| rest + id_offset);
+        let is_last = page.after.is_none() && !is_cut;
         Ok(Part { page: Wire(Listing::of_partition(store, values, page)), rest, is_last })
     }
 }

@@ -23,18 +23,21 @@ use crate::util::{every, locked};
 /// Runs until the task is aborted.
 async fn run(node: Arc<Node>) {
     let listening = async {
-        let (mut tasks, mut listened, mut turns) = (JoinSet::new(), BTreeMap::new(), every(REPORT_PERIOD));
+        let mut tasks = JoinSet::new();
+        let mut listened = BTreeMap::new();
+        let mut ticks = every(REPORT_PERIOD);
         loop {
-            turns.tick().await;
+            ticks.tick().await;
             listen(&node, &mut tasks, &mut listened);
             node.record_own_report();
             node.bindings.sweep(&node.config.limits, Instant::now());
         }
     };
+
     let planning = async {
-        let mut turns = every(REPORT_PERIOD);
+        let mut ticks = every(REPORT_PERIOD);
         loop {
-            turns.tick().await;
+            ticks.tick().await;
             if node.cluster.is_leader()
                 && let Err(error) = plan(&node).await
             {
@@ -42,6 +45,7 @@ async fn run(node: Arc<Node>) {
             }
         }
     };
+
     tokio::join!(listening, planning).0
 }
 
@@ -66,19 +70,24 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Polls another node for reports and updates the map, until the task is aborted.
 async fn poll_reports(node: Arc<Node>, address: String) {
-    let (calls, mut turns) = (RpcPool::new(node.links.clone()), interval(PAUSE));
-    let (mut seen, mut until) = (None, Instant::now() + REPORT_TIMEOUT);
+    let calls = RpcPool::new(node.links.clone());
+    let mut ticks = interval(PAUSE);
+    let mut seen = None;
+    let mut until = Instant::now() + REPORT_TIMEOUT;
+
     loop {
-        turns.tick().await;
-        turns.reset();
+        ticks.tick().await;
+        ticks.reset();
         match timeout_at(until, next_report(&calls, &address, seen)).await {
             Ok(Some(report)) => {
-                (seen, until) = (Some(report.version), Instant::now() + REPORT_TIMEOUT);
+                seen = Some(report.version);
+                until = Instant::now() + REPORT_TIMEOUT;
                 node.record_report(&address, Some(report));
             }
             Ok(None) if Instant::now() < until => seen = None,
             _ => {
-                (seen, until) = (None, Instant::now() + REPORT_TIMEOUT);
+                seen = None;
+                until = Instant::now() + REPORT_TIMEOUT;
                 node.record_report(&address, None);
                 calls.forget(&address);
             }
@@ -97,7 +106,8 @@ async fn next_report(calls: &RpcPool, address: &str, seen: Option<u64>) -> Optio
 
 /// Returns the nodes that are eligible for replicas: voters that are not leaving.
 pub(crate) fn staying(node: &Node) -> BTreeSet<u64> {
-    let (layout, addresses) = (node.layout(), node.addresses());
+    let layout = node.layout();
+    let addresses = node.addresses();
     let voters = node.cluster.members().into_iter().filter(|member| member.is_voter).map(|member| member.id);
     voters.filter(|id| addresses.contains_key(id) && !layout.leaving.contains(id)).collect()
 }
@@ -107,21 +117,27 @@ async fn plan(node: &Node) -> Result<(), ClusterError> {
     if node.cluster.members().iter().any(|member| !member.is_voter) {
         return Ok(());
     }
-    let (layout, staying) = (node.layout(), staying(node));
+
+    let layout = node.layout();
+    let staying = staying(node);
     let places = layout.balanced(&staying, &node.cluster.zones());
     if places != layout.places {
         info!(nodes = staying.len(), "rebalancing replicas");
         return node.cluster.set_placement(places).await;
     }
-    let (map, addresses) = (node.map.load_full(), node.addresses());
+
+    let map = node.map.load_full();
+    let addresses = node.addresses();
     let holds_nothing = |address: &String| {
         let is_without = |partition| {
-            map.leader_report(partition).is_some_and(|(_, lead)| lead.members.iter().all(|one| one.address != *address))
+            map.leader_report(partition)
+                .is_some_and(|(_, lead)| lead.members.iter().all(|member| member.address != *address))
         };
         // A running node deletes its replicas before it is removed.
         (0..node.partitions.count()).all(is_without)
             && map.report(address).is_none_or(|report| report.replicas.is_empty())
     };
+
     let may_go =
         |id: &u64| !places.iter().flatten().any(|placed| placed == id) && addresses.get(id).is_none_or(holds_nothing);
     match layout.leaving.iter().copied().find(may_go) {

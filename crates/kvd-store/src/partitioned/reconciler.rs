@@ -52,12 +52,15 @@ pub(crate) async fn run(node: Arc<Node>, partition: u16) {
         backoff_until: Instant::now(),
         awaited: None,
     };
+
     let stepping = async {
         let mut logged = None;
         loop {
             let layout = node.layout();
             let failure = reconciler.step().await.err().map(|error| format!("{error:#}"));
-            if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
+            if failure != logged
+                && let Some(failure) = &failure
+            {
                 warn!(partition, "{failure}");
             }
             logged = failure;
@@ -74,6 +77,7 @@ async fn pause(node: &Node, partition: u16, is_due: impl Fn() -> bool) {
         let replica = node.replica(partition).filter(|replica| replica.member.cluster().is_quiescent());
         replica.map(|replica| replica.engine().revision())
     };
+
     let before = resting_at();
     for _ in 0..QUIESCENT_PERIODS {
         next_tick(REPORT_PERIOD).await;
@@ -92,6 +96,7 @@ async fn report(node: &Node, partition: u16) {
             leaders.mark_unchanged();
         }
         node.set_holding(partition, node.replica(partition).map(|replica| replica.holding()));
+
         let changed = async {
             if let Some(leaders) = &mut leaders
                 && leaders.changed().await.is_ok()
@@ -114,9 +119,11 @@ impl ReplicaReconciler {
     }
 
     async fn next_step(&mut self) -> anyhow::Result<()> {
-        let (node, partition) = (Arc::clone(&self.node), self.partition);
+        let node = Arc::clone(&self.node);
+        let partition = self.partition;
         let path = directory::path(&node.config, partition);
         let replica = node.replica(partition);
+
         if let Some(halt) = replica.as_ref().and_then(|replica| replica.member.cluster().halt()) {
             drop(replica);
             return self.handle_halt(&halt).await;
@@ -129,7 +136,9 @@ impl ReplicaReconciler {
             None if directory::is_replica_complete(&path)? => return self.open().await,
             _ => {}
         }
-        let (map, addresses) = (node.map.load_full(), node.addresses());
+
+        let map = node.map.load_full();
+        let addresses = node.addresses();
         let layout = node.layout();
         let wanted: Vec<&str> =
             layout.places[usize::from(partition)].iter().filter_map(|id| Some(&**addresses.get(id)?)).collect();
@@ -139,6 +148,7 @@ impl ReplicaReconciler {
             let is_whole = wanted.len() == layout.places[usize::from(partition)].len();
             return if is_whole { self.lead(replica, &wanted, &map).await } else { Ok(()) };
         }
+
         let (Some(leader), Some((_, lead))) = (map.leader(partition), map.leader_report(partition)) else {
             return Ok(());
         };
@@ -170,6 +180,7 @@ impl ReplicaReconciler {
                 path.display()
             );
         }
+
         self.close().await?;
         self.blocking(move |_| {
             let target = directory::set_aside(&path)?;
@@ -184,8 +195,8 @@ impl ReplicaReconciler {
     }
 
     async fn lead(&mut self, replica: &Replica, wanted: &[&str], map: &Map) -> anyhow::Result<()> {
-        let (cluster, is_ready) =
-            (replica.member.cluster(), |address: &str| map.report(address).is_some_and(|node| node.is_ready));
+        let cluster = replica.member.cluster();
+        let is_ready = |address: &str| map.report(address).is_some_and(|node| node.is_ready);
         match leader_step(&cluster.members(), wanted, is_ready) {
             Some(LeaderStep::Remove(id)) => cluster.remove(id).await.context("cannot remove a surplus replica")?,
             Some(LeaderStep::TransferLeadership(id)) if Instant::now() >= self.backoff_until => {
@@ -196,6 +207,7 @@ impl ReplicaReconciler {
                 if next.is_none_or(|next| next.revision < awaited) {
                     return Ok(());
                 }
+
                 let is_done = replica.transfer_leadership(Some(id), self.transfer_timeout).await;
                 self.backoff_until = Instant::now() + BACKOFF_FACTOR * self.transfer_timeout;
                 self.transfer_timeout =
@@ -221,20 +233,24 @@ impl ReplicaReconciler {
         let _turn = node.copying.acquire().await?;
         // The layout and the leader may have changed while waiting for the permit.
         let is_wanted = self.is_wanted_now().await;
-        let Some(leader) = node.map.load_full().leader(partition).filter(|_| is_wanted).map(str::to_owned) else {
+        let Some(leader) = node.map.load_full().leader(partition).map(str::to_owned) else { return Ok(()) };
+        if !is_wanted {
             return Ok(());
-        };
+        }
+
         let renewed = send_rpc(node, &node.calls, &leader, Group::Partition(partition), &NewSnapshot).await;
         if let Ok(RpcOutcome::Done(Err(why))) = renewed {
             warn!("copying an older snapshot, because the leader cannot take a new one: {why}");
         }
+
         let copying = leader.clone();
         // The copy does blocking disk writes between requests, which would stall the other Raft groups on this runtime.
         self.blocking(move |node| {
             let (_, options) =
                 directory::settings(&node.config, node.partitions, node.epoch_of(partition), &Buffers::default())?;
             let disk = directory::create(&directory::path(&node.config, partition))?;
-            let (transport, members) = (Arc::new(PeerPool::new(node.links.clone(), Some(partition))), [copying]);
+            let transport = Arc::new(PeerPool::new(node.links.clone(), Some(partition)));
+            let members = [copying];
             let pace = Throttle::begin();
             let joining = kvd_cluster::join(transport, &members, &disk, options, wall_ms(), || pace.pause());
             node.runtime.block_on(async {
@@ -245,16 +261,21 @@ impl ReplicaReconciler {
             })
         })
         .await?;
+
         self.open().await?;
         self.enter(&leader).await
     }
 
     async fn enter(&self, leader: &str) -> anyhow::Result<()> {
-        let (true, Some(replica)) = (self.is_wanted_now().await, self.node.replica(self.partition)) else {
+        let is_wanted = self.is_wanted_now().await;
+        let Some(replica) = self.node.replica(self.partition) else { return Ok(()) };
+        if !is_wanted {
             return Ok(());
-        };
-        let (member, peer, leader) =
-            (&replica.member, Peer { address: self.node.address.clone() }, [leader.to_owned()]);
+        }
+
+        let member = &replica.member;
+        let peer = Peer { address: self.node.address.clone() };
+        let leader = [leader.to_owned()];
         tokio::select! {
             entered = member.cluster().join_as_voter(peer, &leader) => entered.context("the replica is not a member yet")?,
             // The leader has purged the log entries that follow the copy, and has sent a snapshot instead.
@@ -265,17 +286,21 @@ impl ReplicaReconciler {
     }
 
     async fn drop_replica(&self, id: u64, leader: &str) -> anyhow::Result<()> {
-        let (node, partition, question) = (&self.node, self.partition, IsMember(id));
+        let node = &self.node;
+        let partition = self.partition;
+        let question = IsMember(id);
         let is_out = || async {
             matches!(
                 send_rpc(node, &node.calls, leader, Group::Partition(partition), &question).await,
                 Ok(RpcOutcome::Done(false))
             )
         };
+
         // Confirm with the leader, because the report may predate the replica becoming a voter.
         if !is_out().await {
             return Ok(());
         }
+
         self.close().await?;
         if is_out().await {
             self.blocking(move |node| Ok(directory::remove(&directory::path(&node.config, partition))?)).await?;

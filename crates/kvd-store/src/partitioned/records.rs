@@ -104,13 +104,18 @@ impl OpenExport {
     async fn open(&self, at: &Target<'_>) -> Result<OpenedExport, StoreError> {
         at.check(self.who.as_ref())?;
         at.group.wait_for_revision(self.reads).await?;
-        let (receipt, Storage { engine, transactions, buffers, .. }) = (at.group.receipt(), &**at.storage());
+        let receipt = at.group.receipt();
+        let Storage { engine, transactions, buffers, .. } = &**at.storage();
         let view = engine.view()?;
         at.group.barrier(Receipt { reads: self.reads, ..receipt }).await?;
+
         let name = transactions.begin(engine, Mode::ReadOnly, None, Owner::default())?.name;
-        let (prefix, format) = (self.prefix.0.clone(), if self.is_cbor { Format::Cbor } else { Format::Json });
+        let prefix = self.prefix.0.clone();
+        let format = if self.is_cbor { Format::Cbor } else { Format::Json };
         let export = Export { prefix, all_databases: self.all_databases, sorted: self.sorted, format };
-        let (revision, databases) = (view.revision().0, at.storage().used_databases().iter().map(Database::number));
+        let revision = view.revision().0;
+        let databases = at.storage().used_databases().iter().map(Database::number);
+
         let exporter = Box::new(Exporter::new(engine, view, export, buffers));
         let has_collections = Some(exporter.has_collections);
         *transactions.lease(name, &[])?.exporter() = Some(exporter);
@@ -130,7 +135,8 @@ impl Rpc for Records {
 
 impl Handler for Records {
     async fn run(&self, at: &Target<'_>) -> Option<Self::Response> {
-        let (lease, bytes_max) = (at.storage().transactions.lease(subtransaction_key(self.0), &[]), self.1);
+        let lease = at.storage().transactions.lease(subtransaction_key(self.0), &[]);
+        let bytes_max = self.1;
         let reading = blocking::run(move |awaited| {
             let mut lease = lease?;
             let read = lease.exporter().as_mut().ok_or(StoreError::TransactionEnded)?.records(bytes_max, &awaited);
@@ -138,6 +144,7 @@ impl Handler for Records {
             if !matches!(read, Ok((_, false))) {
                 lease.end();
             }
+
             let (records, is_last) = read?;
             Ok((records.into_iter().map(|(key, record)| (WireKey(key), record.into())).collect(), is_last))
         });
@@ -152,7 +159,8 @@ impl Rpc for KeepAlive {
 
 impl Handler for KeepAlive {
     async fn run(&self, at: &Target<'_>) -> Option<RpcResult<()>> {
-        let (transactions, key) = (&at.storage().transactions, subtransaction_key(self.id));
+        let transactions = &at.storage().transactions;
+        let key = subtransaction_key(self.id);
         transactions.touch(key);
         at.unless_moved(if self.is_needed { Ok(()) } else { transactions.roll_back(key) })
     }

@@ -76,21 +76,28 @@ impl Replica {
 
     /// Returns this replica's entry for the node's status report.
     pub(crate) fn holding(&self) -> Holding {
-        let (stats, cluster) = (self.engine().stats(), self.member.cluster());
-        let lead = cluster.health().filter(|_| self.member.leader() == Leader::Local).map(|health| {
-            let members = cluster.members().into_iter();
-            let members = members.map(|about| Listed { id: about.id, address: about.address, votes: about.is_voter });
-            Lead { term: cluster.term(), members: members.collect(), health: Some(health) }
-        });
+        let stats = self.engine().stats();
+        let cluster = self.member.cluster();
+        let lead = match cluster.health() {
+            Some(health) if self.member.leader() == Leader::Local => {
+                let members = cluster.members().into_iter();
+                let members = members.map(|info| Listed { id: info.id, address: info.address, votes: info.is_voter });
+                Some(Lead { term: cluster.term(), members: members.collect(), health: Some(health) })
+            }
+            _ => None,
+        };
+
         let bytes = stats.totals.key_bytes + stats.totals.value_bytes;
         Holding { lead, revision: stats.revision.0, keys: stats.totals.keys, bytes }
     }
 
     /// Returns the cross-partition transaction state, or `None` unless this replica is the leader.
     pub(crate) fn participant_state(&self) -> Option<Arc<ParticipantState>> {
-        let (cluster, mut state) = (self.member.cluster(), locked(&self.participant_state));
+        let cluster = self.member.cluster();
+        let mut state = locked(&self.participant_state);
         let leadership = cluster.leadership_id();
         state.take_if(|state| Some(state.leadership()) != leadership).inspect(|ended| ended.end());
+
         if state.is_none() && leadership.is_some() {
             let (leadership, records) = cluster.records()?;
             let unreadable = |why: &_| {
@@ -121,24 +128,27 @@ impl Replica {
     /// Transfers leadership to member `to`, or to any member. New requests wait in the meantime, so that no write is in
     /// flight when the leader changes.
     ///
-    /// Returns `false` if this replica remains the leader, because requests did not finish within `patience`, a
+    /// Returns `false` if this replica remains the leader, because requests did not finish within `wait_timeout`, a
     /// transaction is open, or the target is behind.
-    pub async fn transfer_leadership(&self, to: Option<u64>, patience: Duration) -> bool {
-        let (member, transactions) = (&self.member, &self.storage.transactions);
+    pub async fn transfer_leadership(&self, to: Option<u64>, wait_timeout: Duration) -> bool {
+        let member = &self.member;
+        let transactions = &self.storage.transactions;
         if !member.cluster().is_leader() {
             return false;
         }
+
         let _opening = self.opening.write().await;
         // A stopping node transfers leadership even if transactions are still open.
-        if timeout(patience, transactions.wait_until_none_open()).await.is_err() && to.is_some() {
+        if timeout(wait_timeout, transactions.wait_until_none_open()).await.is_err() && to.is_some() {
             return false;
         }
-        let alone = timeout(patience, member.admission.write()).await;
-        let is_asked = match to {
-            Some(to) => alone.is_ok() && transactions.open() == 0 && member.cluster().transfer(to).await.is_ok(),
+
+        let exclusive = timeout(wait_timeout, member.admission.write()).await;
+        let is_requested = match to {
+            Some(to) => exclusive.is_ok() && transactions.open() == 0 && member.cluster().transfer(to).await.is_ok(),
             None => member.cluster().transfer_leadership().await,
         };
-        is_asked && timeout(ELECTION, member.wait_leader_change(None)).await.is_ok()
+        is_requested && timeout(ELECTION, member.wait_leader_change(None)).await.is_ok()
     }
 
     pub fn is_closed(&self) -> bool {
@@ -158,7 +168,9 @@ impl Replica {
         let _span = span(self.number).entered();
         self.is_closed.store(true, Ordering::Release); // Release: pairs with the load in `is_closed`
         self.closing.notify_waiters();
-        locked(&self.participant_state).iter().for_each(|state| state.end());
+        if let Some(state) = &*locked(&self.participant_state) {
+            state.end();
+        }
         self.storage.begin_shutdown();
         self.maintenance.close(|| self.member.shutdown())
     }

@@ -167,6 +167,7 @@ impl Partitioned {
                 }
                 _ => return Err(StoreError::NoResponseMemory),
             };
+
             // Follow one redirect, because a former leader knows its successor before any report shows it.
             for _ in 0..2 {
                 let Some(address) = leader.take().filter(|address| *address != self.node.address) else { break };
@@ -182,6 +183,7 @@ impl Partitioned {
                     Err(_) => {}
                 }
             }
+
             if Instant::now() >= until {
                 break Failed::NoLeader;
             }
@@ -197,9 +199,10 @@ impl Partitioned {
         rpc: &W,
         local: &impl AsyncFn(&Target<'_>) -> Option<W::Response>,
     ) -> Result<W::Response, Failed> {
-        let outcome = match address == self.node.address {
-            true => self.run_here(Group::Nodes, rpc, local).await,
-            false => send_rpc(&self.node, &self.pool, address, Group::Nodes, rpc).await?,
+        let outcome = if address == self.node.address {
+            self.run_here(Group::Nodes, rpc, local).await
+        } else {
+            send_rpc(&self.node, &self.pool, address, Group::Nodes, rpc).await?
         };
         match outcome {
             RpcOutcome::Done(done) => Ok(done),
@@ -236,12 +239,14 @@ impl Partitioned {
         if let Some(served) = kept.filter(|served| !served.replica.is_closed()) {
             return Some(served);
         }
+
         let replica = self.node.replica(partition)?;
         let role = Rc::new(RoleCache::new(&replica, &self.confirmations));
         let handle =
             Replicated::new(self.worker, &replica.storage, &replica.member).confirmed_by(Rc::clone(&role) as _);
         let served = Rc::new(Served { replica, handle: Rc::new(handle), role });
         self.replicas.borrow_mut()[usize::from(partition)] = Rc::downgrade(&served);
+
         let kept = Rc::clone(&served);
         tokio::task::spawn_local(async move { kept.replica.closed().await });
         Some(served)
@@ -266,18 +271,25 @@ impl Partitioned {
             group: served.as_ref().map_or(&self.nodes, |served| &served.handle),
             served: served.as_ref(),
         };
-        let (member, replica, needs) = (&at.group.member, at.served.map(|served| &served.replica), rpc.needs());
+
+        let member = &at.group.member;
+        let replica = at.served.map(|served| &served.replica);
+        let needs = rpc.needs();
         // Until a new replica is a voter, its data may be as old as its snapshot.
         if replica.is_some() && needs == RpcTarget::Any && !member.cluster().is_voter() {
             return RpcOutcome::Elsewhere(None);
         }
+
         let (mut _admitted, mut latch) = (None, None);
         if needs != RpcTarget::Any {
             if member.leader() == Leader::Unknown {
                 let _ = timeout(ELECTION, member.remote_leader(false)).await;
             }
+
             let mut is_admitted = true;
-            if let Some(replica) = replica.filter(|_| needs != RpcTarget::TransferableLeader) {
+            if let Some(replica) = replica
+                && needs != RpcTarget::TransferableLeader
+            {
                 // Take the latch before the admission lock. Releasing a prepared lock also needs the admission lock, so
                 // this request must not hold that lock while it waits for the latch.
                 let locks = if needs == RpcTarget::LeaderAfterLocks { LockSet::Whole } else { rpc.locks() };
@@ -288,12 +300,14 @@ impl Partitioned {
                 }
                 _admitted = Some(replica.admit(needs).await);
             }
+
             match member.leader() {
                 Leader::Local if is_admitted => {}
                 Leader::Remote(peer) => return RpcOutcome::Elsewhere(Some(peer.address)),
                 Leader::Local | Leader::Unknown => return RpcOutcome::Elsewhere(None),
             }
         }
+
         let done = blocking::with_guard(latch.map(|latch| Arc::new(latch) as _), run(&at)).await;
         done.map_or(RpcOutcome::Elsewhere(None), RpcOutcome::Done)
     }
@@ -312,6 +326,7 @@ impl Partitioned {
         if rest.position() == rest.input().len() {
             return Ok(encode_cbor(&running.await));
         }
+
         let bytes_max = rest.decode()?;
         // Only limit the encoded response of a read. Rejecting the response of a completed write would make the caller
         // execute the write again.
@@ -339,6 +354,7 @@ pub(crate) async fn send_rpc<W: Rpc>(
         if is_capped {
             request.extend(encode_cbor(&(claimed + capped::FIRST_BYTES_MAX)));
         }
+
         let response = exchange(node, pool, address, request).await?;
         let outcome = minicbor::decode(&response).map_err(|_| Failed::OutcomeUnknown)?;
         let needed = match outcome {
@@ -346,6 +362,7 @@ pub(crate) async fn send_rpc<W: Rpc>(
             _ if rpc.repetition() == Repetition::Read => response.len(),
             _ => return Ok(outcome),
         };
+
         if is_capped && !outbound::claim(needed.saturating_sub(claimed)) {
             return Ok(RpcOutcome::TooLarge(needed));
         }
@@ -363,6 +380,7 @@ async fn exchange(node: &Node, pool: &RpcPool, address: &str, request: Vec<u8>) 
         () = &mut lost => return Err(Failed::NoLeader),
         connection = pool.connection(address) => connection.map_err(|_| Failed::NoLeader)?,
     };
+
     let pending = connection.call(request).ok_or(Failed::NoLeader)?;
     tokio::select! {
         biased;

@@ -15,6 +15,7 @@ impl Partitioned {
     pub async fn stats(self: &Rc<Self>) -> StatsAnswer {
         let mut whole = self.node.storage.stats();
         let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node.partitions.count().into()];
+
         for (address, figured) in self.call_all_nodes(&Figures, async |at| Figures.run(at).await).await {
             for Figured { partition, stats } in figured {
                 let Ok(stats) = StatsAnswer::decode(Format::Cbor, &stats) else { continue };
@@ -29,8 +30,14 @@ impl Partitioned {
                 }
             }
         }
-        newest.iter().flatten().for_each(|stats| add_sizes(&mut whole, stats));
-        self.node.own_stats().iter().for_each(|stats| add_memory(&mut whole, stats));
+
+        for stats in newest.iter().flatten() {
+            add_sizes(&mut whole, stats);
+        }
+        for stats in self.node.own_stats().iter() {
+            add_memory(&mut whole, stats);
+        }
+
         let missing = newest.iter().filter(|stats| stats.is_none()).count();
         if missing > 0 {
             whole.durability.error =
@@ -43,7 +50,9 @@ impl Partitioned {
     /// respond.
     pub async fn let_nodes_catch_up(self: &Rc<Self>) {
         let reached = self.call_all_nodes(&CatchUp, async |at| CatchUp.run(at).await).await;
-        for missed in self.node.addresses().into_values().filter(|node| reached.iter().all(|(one, ())| one != node)) {
+        for missed in
+            self.node.addresses().into_values().filter(|node| reached.iter().all(|(address, ())| address != node))
+        {
             warn!("the node at {missed} is unreachable: it will apply this token or setting change when it returns");
         }
     }
@@ -73,21 +82,29 @@ impl Node {
 
     /// Returns the reported and the desired placement of all replicas.
     pub fn places(&self) -> PartitionsAnswer {
-        let (map, layout, addresses) = (self.map.load_full(), self.layout(), self.addresses());
+        let map = self.map.load_full();
+        let layout = self.layout();
+        let addresses = self.addresses();
         let id_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
+
         let partitions = (0..self.partitions.count()).zip(&layout.places).map(|(number, wanted)| {
             let holders =
                 map.reachable().filter_map(|(address, report)| Some((address, report.replicas.get(&number)?)));
             let newest =
                 holders.clone().map(|(_, held)| held).max_by_key(|held| held.revision).cloned().unwrap_or_default();
             let mut replicas: Vec<u64> = match map.leader_report(number) {
-                Some((_, lead)) => {
-                    lead.members.iter().filter(|one| one.votes).filter_map(|one| id_at(&one.address)).collect()
-                }
+                Some((_, lead)) => lead
+                    .members
+                    .iter()
+                    .filter(|member| member.votes)
+                    .filter_map(|member| id_at(&member.address))
+                    .collect(),
                 None => holders.filter_map(|(address, _)| id_at(address)).collect(),
             };
             replicas.sort_unstable();
-            let (slots, leader) = (self.partitions.slots(number), map.leader(number).and_then(id_at));
+
+            let slots = self.partitions.slots(number);
+            let leader = map.leader(number).and_then(id_at);
             PartitionPlace {
                 number,
                 slots: [*slots.start(), *slots.end()],
@@ -100,6 +117,7 @@ impl Node {
                 bytes: newest.bytes,
             }
         });
+
         let nodes = self.cluster.members().into_iter().map(|member| {
             let report = addresses.get(&member.id).and_then(|address| map.report(address));
             let held = || report.into_iter().flat_map(|report| report.replicas.values());
@@ -113,53 +131,55 @@ impl Node {
                 address: member.address,
             }
         });
+
         PartitionsAnswer { nodes: nodes.collect(), partitions: partitions.collect() }
     }
 }
 
 /// Adds the operations that a replica has counted since it was opened.
-fn add_counters(sum: &mut StatsAnswer, one: &StatsAnswer) {
-    sum.ops.get += one.ops.get;
-    sum.ops.set += one.ops.set;
-    sum.ops.delete += one.ops.delete;
-    sum.ops.total += one.ops.total;
-    sum.hits += one.hits;
-    sum.misses += one.misses;
-    sum.delete_misses += one.delete_misses;
-    sum.rejected += one.rejected;
-    sum.expired += one.expired;
-    sum.evicted += one.evicted;
-    sum.transactions += one.transactions;
-    sum.expiry_lag_ms = sum.expiry_lag_ms.max(one.expiry_lag_ms);
+fn add_counters(sum: &mut StatsAnswer, part: &StatsAnswer) {
+    sum.ops.get += part.ops.get;
+    sum.ops.set += part.ops.set;
+    sum.ops.delete += part.ops.delete;
+    sum.ops.total += part.ops.total;
+    sum.hits += part.hits;
+    sum.misses += part.misses;
+    sum.delete_misses += part.delete_misses;
+    sum.rejected += part.rejected;
+    sum.expired += part.expired;
+    sum.evicted += part.evicted;
+    sum.transactions += part.transactions;
+    sum.expiry_lag_ms = sum.expiry_lag_ms.max(part.expiry_lag_ms);
 }
 
-fn add_sizes(sum: &mut StatsAnswer, one: &StatsAnswer) {
-    sum.keys += one.keys;
-    sum.expires += one.expires;
-    sum.key_bytes += one.key_bytes;
-    sum.value_bytes += one.value_bytes;
-    sum.revision = sum.revision.max(one.revision);
-    sum.durability.revision_durable = sum.durability.revision_durable.max(one.durability.revision_durable);
-    sum.durability.snapshot_revision = sum.durability.snapshot_revision.max(one.durability.snapshot_revision);
-    for (number, one) in &one.databases {
+fn add_sizes(sum: &mut StatsAnswer, part: &StatsAnswer) {
+    sum.keys += part.keys;
+    sum.expires += part.expires;
+    sum.key_bytes += part.key_bytes;
+    sum.value_bytes += part.value_bytes;
+    sum.revision = sum.revision.max(part.revision);
+    sum.durability.revision_durable = sum.durability.revision_durable.max(part.durability.revision_durable);
+    sum.durability.snapshot_revision = sum.durability.snapshot_revision.max(part.durability.snapshot_revision);
+
+    for (number, part) in &part.databases {
         let sum = sum.databases.entry(*number).or_default();
-        sum.keys += one.keys;
-        sum.expires += one.expires;
-        sum.key_bytes += one.key_bytes;
-        sum.value_bytes += one.value_bytes;
+        sum.keys += part.keys;
+        sum.expires += part.expires;
+        sum.key_bytes += part.key_bytes;
+        sum.value_bytes += part.value_bytes;
     }
 }
 
 /// Adds a replica's memory and disk usage.
-fn add_memory(sum: &mut StatsAnswer, one: &StatsAnswer) {
-    sum.memory.used += one.memory.used;
-    sum.memory.index += one.memory.index;
-    sum.memory.history += one.memory.history;
-    sum.memory.retired += one.memory.retired;
-    sum.memory.buffers += one.memory.buffers;
-    sum.watch.retained_bytes += one.watch.retained_bytes;
-    sum.durability.journal_bytes += one.durability.journal_bytes;
-    sum.durability.loaded_keys += one.durability.loaded_keys;
-    sum.durability.loaded_bytes += one.durability.loaded_bytes;
-    sum.durability.error = sum.durability.error.take().or_else(|| one.durability.error.clone());
+fn add_memory(sum: &mut StatsAnswer, part: &StatsAnswer) {
+    sum.memory.used += part.memory.used;
+    sum.memory.index += part.memory.index;
+    sum.memory.history += part.memory.history;
+    sum.memory.retired += part.memory.retired;
+    sum.memory.buffers += part.memory.buffers;
+    sum.watch.retained_bytes += part.watch.retained_bytes;
+    sum.durability.journal_bytes += part.durability.journal_bytes;
+    sum.durability.loaded_keys += part.durability.loaded_keys;
+    sum.durability.loaded_bytes += part.durability.loaded_bytes;
+    sum.durability.error = sum.durability.error.take().or_else(|| part.durability.error.clone());
 }

@@ -93,6 +93,7 @@ impl Written {
             Command::Delete(delete) => return Written(WireKey(delete.key), None, None),
             other => unreachable!("a transaction buffers only sets, expiries and deletes: {other:?}"),
         };
+
         let (lives, expiry) = match ttl {
             Ttl::Default => (WireTtl::AsConfigured, None),
             Ttl::Keep => (WireTtl::AsBefore, None),
@@ -113,6 +114,7 @@ impl Written {
             WireTtl::For(ms) => Ttl::Ms(ms),
             WireTtl::AsSaid => value.expires_at_ms.map_or(Ttl::None, Ttl::At),
         };
+
         if is_expiry == Some(true) {
             let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
             return Command::Modify(Modify { key, rule, condition: Condition::Always });
@@ -124,11 +126,13 @@ impl Written {
 /// Commits a cross-partition transaction. All its subtransactions end, whatever the outcome.
 pub(crate) async fn commit_parts(
     store: &Rc<Partitioned>,
-    who: &WirePrincipal,
+    principal: &WirePrincipal,
     parts: PerPartition<WireId>,
 ) -> Result<Revision, StoreError> {
     let take = async |(partition, id)| {
-        store.call(partition, &SubtransactionRequest { id, who: who.clone(), order: SubtransactionOp::Take }).await
+        store
+            .call(partition, &SubtransactionRequest { id, who: principal.clone(), order: SubtransactionOp::Take })
+            .await
     };
     // Do not return a retryable error, because a repeated commit would find no subtransactions.
     let ended = |error: StoreError| match &*error.code() {
@@ -136,10 +140,11 @@ pub(crate) async fn commit_parts(
             .explained(format!("the transaction has ended without a commit; begin another. {}", error)),
         _ => error,
     };
-    let (mut checks, mut commands) = (Vec::new(), Vec::new());
-    for SubtransactionResponse { read, written, .. } in
-        join_all(parts.into_iter().map(take)).await.into_iter().collect::<Result<Vec<_>, _>>().map_err(ended)?
-    {
+
+    let mut checks = Vec::new();
+    let mut commands = Vec::new();
+    let responses = join_all(parts.into_iter().map(take)).await.into_iter().collect::<Result<Vec<_>, _>>();
+    for SubtransactionResponse { read, written, .. } in responses.map_err(ended)? {
         let condition = |read: Option<u64>| read.map_or(Condition::Absent, |at| Condition::Revision(Revision(at)));
         checks.extend(read.into_iter().map(|(WireKey(key), read)| Check { key, condition: condition(read) }));
         commands.extend(written.into_iter().map(Written::into_command));
@@ -147,14 +152,16 @@ pub(crate) async fn commit_parts(
     if checks.is_empty() && commands.is_empty() {
         return Ok(Revision(0));
     }
+
     let intent = if commands.is_empty() { Intent::Read } else { Intent::WriteWithRevisions };
     let keys: Vec<Key<'static>> = checks.iter().map(|check| check.key.clone()).collect();
     let whole = Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort };
     let (runnable, wanted) = Runnable::new(&store.node, Command::Transaction(whole), &|_| true);
-    let ran = runnable.across(store, (who.clone(), None), wanted, intent).await;
-    let ran = ran.map_err(ended)?;
-    let revision = ran.revisions().highest();
-    ran.outcome?.map(|_| revision).map_err(|error| {
+    let result = runnable.across(store, (principal.clone(), None), wanted, intent).await;
+    let result = result.map_err(ended)?;
+
+    let revision = result.revisions().highest();
+    result.outcome?.map(|_| revision).map_err(|error| {
         StoreError::from(match error {
             Error::PreconditionFailed { failures, .. } => {
                 Error::Conflict { keys: failures.iter().map(|failure| keys[failure.index].clone()).collect() }
@@ -194,7 +201,8 @@ impl SubtransactionRequest {
                     Condition::Revision(revision) => (WireKey(key), Some(revision.0)),
                     _ => (WireKey(key), None),
                 };
-                let (read, written) = (checks.into_iter().map(read), writes.into_iter().map(Written::of_command));
+                let read = checks.into_iter().map(read);
+                let written = writes.into_iter().map(Written::of_command);
                 return Ok(SubtransactionResponse {
                     read: read.collect(),
                     written: written.collect(),
@@ -202,16 +210,21 @@ impl SubtransactionRequest {
                 });
             }
         };
+
         at.group.wait_for_clock().await;
         let mut lease = storage.transactions.lease(subtransaction_key(self.id), &commands)?;
-        let (engine, limits, order) = (storage.engine.clone(), storage.limits.clone(), self.order.clone());
+        let engine = storage.engine.clone();
+        let limits = storage.limits.clone();
+        let order = self.order.clone();
         let running = blocking::run(move |_| {
-            let (mut worker, now) = (engine.worker(), engine.now());
+            let mut worker = engine.worker();
+            let now = engine.now();
             let mut found = ReadResult { now_ms: Some(now.wall_ms()), ..ReadResult::default() };
             let SubtransactionOp::Read(want) = order else {
                 commands.iter().try_for_each(|command| lease.execute(&engine, &mut worker, command).map(drop))?;
                 return Ok(found);
             };
+
             let read =
                 |key: &Key<'static>| match lease.execute(&engine, &mut worker, &Command::Peek { key: key.clone() })? {
                     Reply::Got { entry, revision } => {

@@ -71,7 +71,9 @@ impl Ticket {
 
     async fn poll(&self, timeout_ms: u16) -> Result<bool, StoreError> {
         if !self.is_queued.replace(true) {
-            let ((returned, request), store, partition) = (oneshot::channel(), Rc::clone(&self.store), self.partition);
+            let (returned, request) = oneshot::channel();
+            let store = Rc::clone(&self.store);
+            let partition = self.partition;
             self.returned.set(Some(returned));
             tokio::task::spawn_local(async move {
                 if let Ok(request) = request.await
@@ -81,6 +83,7 @@ impl Ticket {
                 }
             });
         }
+
         let keys = self.keys.iter().cloned().map(WireKey).collect();
         let request = AwaitTurn { ticket: self.id, keys, kind: self.kind as u8, timeout_ms };
         self.store.try_call(self.partition, &request).await
@@ -125,11 +128,16 @@ impl Rpc for AwaitTurn {
 
 impl Handler for AwaitTurn {
     async fn run(&self, at: &Target<'_>) -> Option<bool> {
-        let (storage, leadership) = (at.storage(), at.group.member.leadership()?);
-        let Some(kind) = CollectionKind::from_number(self.kind).filter(|_| !self.keys.is_empty()) else {
-            storage.tickets.leave(self.ticket, false);
-            return Some(false);
+        let storage = at.storage();
+        let leadership = at.group.member.leadership()?;
+        let kind = match CollectionKind::from_number(self.kind) {
+            Some(kind) if !self.keys.is_empty() => kind,
+            _ => {
+                storage.tickets.leave(self.ticket, false);
+                return Some(false);
+            }
         };
+
         let block = || storage.engine.block(self.keys.iter().map(|key| key.0.clone()).collect(), kind);
         let queued = storage.tickets.renew(self.ticket, leadership, block);
         let turn = poll_fn(|context| queued.poll_turn(context));

@@ -118,6 +118,7 @@ async fn call_coordinator<T>(
         store.nodes.wait_read_index().await?;
     }
     let (_, address) = coordinator().ok_or(StoreError::TransactionEnded)?;
+
     // Boxed, because the future of an RPC that calls other partitions is large.
     match Box::pin(store.call_node(&address, rpc, &async |at| rpc.run(at).await)).await {
         Ok(done) => done.map_err(|WireError(error)| error),
@@ -130,8 +131,8 @@ async fn call_coordinator<T>(
 }
 
 /// Authorizes the client, and returns the lookup key of its transaction.
-fn name_of(at: &Target<'_>, who: &WirePrincipal, WireId(id): WireId) -> Result<TransactionKey, StoreError> {
-    let principal = who.resolve(&at.store.auth);
+fn name_of(at: &Target<'_>, sender: &WirePrincipal, WireId(id): WireId) -> Result<TransactionKey, StoreError> {
+    let principal = sender.resolve(&at.store.auth);
     principal.authorize(&Access::Transaction)?;
     Ok(TransactionKey { id, owner: principal.owner() })
 }
@@ -154,8 +155,11 @@ impl Handler for Bind {
 
 impl Bind {
     async fn bound(&self, at: &Target<'_>) -> Result<Option<(u16, WireId)>, StoreError> {
-        let (bindings, limits, store) = (&at.store.node.bindings, &at.storage().limits, at.store);
+        let bindings = &at.store.node.bindings;
+        let limits = &at.storage().limits;
+        let store = at.store;
         let name = name_of(at, &self.who, self.id)?;
+
         self.batch.into_iter().try_for_each(|batch| bindings.set_writing(name, batch, limits))?;
         let mut binding = bindings.used(name, None, limits)?;
         if bindings.is_to_touch(name, limits) {
@@ -163,22 +167,24 @@ impl Bind {
             let touch = async |(partition, id)| store.call(partition, &KeepAlive { id, is_needed: true }).await;
             join_all(binding.parts.clone().into_iter().map(touch)).await;
         }
+
         let Some((WireKey(key), partition)) = self.placed.clone() else { return Ok(binding.parts.pop_first()) };
         if !binding.parts.contains_key(&partition) && binding.may_grow() {
             if !binding.parts.is_empty() && !store.node.supports_prepared_locks() {
                 return Err(StoreError::OlderNode);
             }
-            let begun = begin_at(store, &binding, partition).await?;
-            let now = bindings.used(name, Some(((key.clone(), partition), begun)), limits);
+            let part_id = begin_at(store, &binding, partition).await?;
+            let updated = bindings.used(name, Some(((key.clone(), partition), part_id)), limits);
             // Roll back the new subtransaction if a concurrent request has started another one or ended the
             // transaction.
-            if !now.as_ref().is_ok_and(|now| now.parts.get(&partition) == Some(&begun))
-                && let Err(error) = end_at(store, &self.who, (partition, begun), false).await
+            if !updated.as_ref().is_ok_and(|updated| updated.parts.get(&partition) == Some(&part_id))
+                && let Err(error) = end_at(store, &self.who, (partition, part_id), false).await
             {
                 debug!("cannot roll back an unused subtransaction, which will time out instead: {}", error);
             }
-            binding = now?;
+            binding = updated?;
         }
+
         match (binding.parts.get(&partition), binding.first) {
             (Some(id), _) => Ok(Some((partition, *id))),
             (None, first) => {
@@ -204,7 +210,8 @@ impl Rpc for EndTransaction {
 
 impl Handler for EndTransaction {
     async fn run(&self, at: &Target<'_>) -> Option<RpcResult<u64>> {
-        let (bindings, limits) = (&at.store.node.bindings, &at.storage().limits);
+        let bindings = &at.store.node.bindings;
+        let limits = &at.storage().limits;
         let ending = async {
             let name = name_of(at, &self.who, self.id)?;
             let outcome = match bindings.end(name, self.commits, limits)? {
@@ -215,6 +222,7 @@ impl Handler for EndTransaction {
                     end_at(at.store, &self.who, part, self.commits).await
                 }
             };
+
             match outcome.as_ref().err().map(StoreError::code).as_deref() {
                 // Keep the transaction open, because a retry may get a definite outcome from the partition.
                 Some("tx-busy" | "no-leader" | "outcome-unknown") => {}
@@ -242,6 +250,7 @@ impl EndTransaction {
             at.store.node.bindings.ended(name, Some(outcome.clone()));
             return outcome;
         }
+
         at.store.node.bindings.ended(name, None);
         // Ignore failures. An unreachable subtransaction times out, and can no longer be committed.
         join_all(parts.into_iter().map(|part| end_at(at.store, &self.who, part, false))).await;
@@ -271,25 +280,31 @@ async fn begin_at(
 /// Commits or rolls back a subtransaction. A rollback returns revision 0.
 async fn end_at(
     store: &Rc<Partitioned>,
-    who: &WirePrincipal,
+    principal: &WirePrincipal,
     (partition, id): (u16, WireId),
     commits: bool,
 ) -> Result<Revision, StoreError> {
-    let (group, key) = (Group::Partition(partition), subtransaction_key(id));
+    let group = Group::Partition(partition);
+    let key = subtransaction_key(id);
     let local = async |at: &Target<'_>| {
         let ended = async {
             if !commits {
                 return at.storage().transactions.roll_back(key).map(|()| Revision(0));
             }
-            at.check(Some(who))?;
+            at.check(Some(principal))?;
             at.group.commit(key).await
         };
         at.unless_moved(ended.await)
     };
-    let decode = |response: ForwardedResponse| match commits {
-        true => response.message().map(|CommitAnswer { revision }| revision),
-        false => response.check().map(|()| Revision(0)),
+
+    let decode = |response: ForwardedResponse| {
+        if commits {
+            response.message().map(|CommitAnswer { revision }| revision)
+        } else {
+            response.check().map(|()| Revision(0))
+        }
     };
-    let request = if commits { Forwarded::commit(id.0, who) } else { Forwarded::roll_back(id.0) };
+
+    let request = if commits { Forwarded::commit(id.0, principal) } else { Forwarded::roll_back(id.0) };
     store.deliver(group, &request, local, decode).await?
 }

@@ -12,7 +12,8 @@ use crate::error::StoreError;
 impl Replicated {
     /// Returns the access mode, after a quorum has confirmed that this member leads.
     pub(crate) async fn read_only(&self) -> Result<Option<Arc<ReadOnly>>, StoreError> {
-        let (receipt, mode) = (self.receipt(), self.local.engine().read_only());
+        let receipt = self.receipt();
+        let mode = self.local.engine().read_only();
         self.barrier(receipt).await.map(|()| mode)
     }
 

@@ -47,10 +47,13 @@ pub fn init_cluster(config: &Config, address: &str) -> anyhow::Result<()> {
         !config.data_dir.join(crate::data_dir::READ_ONLY_FILE).exists(),
         "the store is read-only, and a new cluster would not keep that mode: run `kvcli access read-write` first"
     );
+
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let engine = engine_config(config, &Buffers::default())?;
     let durability = config.durability.context("a cluster member requires on-disk storage")?;
-    let (options, peer) = (options(&engine, durability)?, Peer { address: address.to_owned() });
+    let options = options(&engine, durability)?;
+    let peer = Peer { address: address.to_owned() };
+
     match kvd_cluster::bootstrap(&disk, engine, options, peer, wall_ms()) {
         Err(Error::Replicated { location }) => {
             bail!("{location} already belongs to a cluster member: start it with `kvd start`")
@@ -66,7 +69,8 @@ pub fn recover_cluster(config: &Config, from: &Path, address: &str) -> anyhow::R
     let new: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let engine = engine_config(config, &Buffers::default())?;
     let durability = config.durability.context("a cluster member requires on-disk storage")?;
-    let (options, peer) = (options(&engine, durability)?, Peer { address: address.to_owned() });
+    let options = options(&engine, durability)?;
+    let peer = Peer { address: address.to_owned() };
     let recovered = kvd_cluster::recover(&old, &new, engine, options, peer, wall_ms());
     recovered.map_err(|error| explain_damage(error, from)).with_context(|| format!("the data in {}", from.display()))
 }
@@ -96,10 +100,13 @@ impl MemberOpener<'_> {
     /// leftovers of an interrupted start.
     pub(crate) fn open(self, now_ms: u64, joins: bool, report: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Member> {
         let MemberOpener { config, engine, disk, options, on_tokens, show, wait_for_network } = self;
-        let (links, runtime) = (cluster_secret::links(config)?, member::runtime()?);
+        let links = cluster_secret::links(config)?;
+        let runtime = member::runtime()?;
+
         let join = || {
             wait_for_network(&runtime)?;
-            let (transport, members) = (Arc::new(PeerPool::new(links.clone(), None)), &config.cluster.join);
+            let transport = Arc::new(PeerPool::new(links.clone(), None));
+            let members = &config.cluster.join;
             info!(?members, "joining the cluster");
             show(JOINING);
             let joined = runtime.block_on(kvd_cluster::join(transport, members, &disk, options, wall_ms(), || {}));
@@ -108,9 +115,11 @@ impl MemberOpener<'_> {
                  quorum is running, and that this server has a copy of the cluster secret",
             )
         };
+
         let must_join = joins || !config.cluster.join.is_empty() && !has_file(&*disk, ".snapshot")?;
         let options =
             if must_join && join()? { Options { segment_bytes: NODES_SEGMENT_BYTES, ..options } } else { options };
+
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, now_ms, config.workers, report);
         let opened = opened.map_err(|error| explain_damage(error, &config.data_dir));
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;

@@ -30,9 +30,9 @@ pub(crate) async fn transfer_to(here: Option<&Member>, id: u64) -> Result<(), St
 }
 
 /// Removes member `id`. Fails if the member does not exist or is the leader, or if there is no quorum.
-pub(crate) async fn remove_member(here: Option<&Member>, id: u64) -> Result<(), StoreError> {
-    let here = find_member(here, id)?;
-    let cluster = Arc::clone(here.cluster());
+pub(crate) async fn remove_member(member: Option<&Member>, id: u64) -> Result<(), StoreError> {
+    let member = find_member(member, id)?;
+    let cluster = Arc::clone(member.cluster());
     if id == cluster.id() {
         let why = format!(
             "member {id} is the leader: transfer leadership first with POST /v1/admin/lead or `kvcli member \
@@ -40,7 +40,8 @@ pub(crate) async fn remove_member(here: Option<&Member>, id: u64) -> Result<(), 
         );
         return Err(StoreError::MembersUnchanged(why));
     }
-    let removed = here.runtime().spawn(async move { cluster.remove(id).await });
+
+    let removed = member.runtime().spawn(async move { cluster.remove(id).await });
     match tokio::time::timeout(LEADER_TIMEOUT, removed).await {
         Ok(Ok(Ok(()))) => Ok(()),
         Ok(Ok(Err(refused))) => Err(StoreError::MembersUnchanged(refused.to_string())),

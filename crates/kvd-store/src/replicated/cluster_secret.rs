@@ -33,12 +33,14 @@ impl Secrets {
     pub(crate) fn read(config: &Config) -> anyhow::Result<Secrets> {
         let path = secret_file(config);
         let contents = fs::read(&path).with_context(|| {
-            let advice = match config.cluster.nodes.is_empty() {
-                true => "copy the file from another member",
-                false => "create it once with `kvd cluster secret FILE`, and give every node a copy",
+            let advice = if config.cluster.nodes.is_empty() {
+                "copy the file from another member"
+            } else {
+                "create it once with `kvd cluster secret FILE`, and give every node a copy"
             };
             format!("cannot read the cluster secret {}: {advice}", path.display())
         })?;
+
         let mut secrets = vec![forms(&path, &contents)?];
         if let Some(path) = &config.cluster.extra_secret_file {
             match fs::read(path) {
@@ -49,6 +51,7 @@ impl Secrets {
                 }
             }
         }
+
         let fingerprint = |text: &Vec<u8>| {
             let [a, b, c, ..] = hash_secret(&[b"fingerprint:", &text[..]].concat());
             format!("{a:02x}{b:02x}{c:02x}")
@@ -71,12 +74,14 @@ pub fn links(config: &Config) -> anyhow::Result<Links> {
 /// Returns the secret in `contents`, which was read from `path`, followed by its normalized text if that differs. Fails if the
 /// secret is too short.
 fn forms(path: &Path, contents: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
-    let (path, bytes) = (path.display(), contents.trim_ascii());
+    let path = path.display();
+    let bytes = contents.trim_ascii();
     ensure!(
         bytes.len() >= SECRET_BYTES_MIN,
         "expected a cluster secret of at least {SECRET_BYTES_MIN} bytes in {path}, found {}: copy the file from another member",
         bytes.len()
     );
+
     let mut forms = vec![bytes.to_vec()];
     match decode_utf8(contents) {
         Ok(text) => {

@@ -53,6 +53,7 @@ impl Departure {
                 if member.cluster().was_active() {
                     stay_removed(config)?;
                 }
+
                 warn!("this node was removed from its cluster");
                 request_rejoin(config, member).map(|()| End::Restart)
             }
@@ -67,9 +68,11 @@ impl Departure {
                 Ok(End::Restart)
             }
             Departure::Halted(halt @ Halt::Diverged(_)) => {
-                let (dir, mut saved) = (quoted(&config.data_dir), config.data_dir.clone());
+                let dir = quoted(&config.data_dir);
+                let mut saved = config.data_dir.clone();
                 saved.as_mut_os_string().push(".saved");
                 let saved = quoted(&saved);
+
                 bail!(
                     "{halt}. This happens when another member was restored from an older copy. This member has stopped and keeps \
                      its data, which may include acknowledged writes that the cluster has lost. To export the data, run `kvd \

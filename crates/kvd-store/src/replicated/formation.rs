@@ -47,28 +47,32 @@ pub(crate) fn form(
 ) -> anyhow::Result<Config> {
     let nodes = &config.cluster.nodes;
     let settings = format!("the nodes {} and cluster.partitions = {}", nodes.join(","), config.cluster.partitions);
-    let own = Probe { process: *PROCESS_ID, state: NodeState::Empty(settings.clone()) };
-    let mut survey = Survey::new(own.clone());
+    let local_probe = Probe { process: *PROCESS_ID, state: NodeState::Empty(settings.clone()) };
+    let mut survey = Survey::new(local_probe.clone());
+
     // If the list lacks the members of an existing cluster, this gives its leader the time to connect to this node.
     let creates_at = Instant::now() + 2 * config.cluster.election_timeout;
-    let (own, is_formed, creates) = probe_until(config, own, show, |round| match round.step(&mut survey) {
-        FormationStep::Create if Instant::now() < creates_at => {
-            Err(describe(&Obstacle::Creation, nodes, &[], &settings))
-        }
-        FormationStep::Create if config.cluster.bootstrap => Ok((0, false, true)),
-        FormationStep::Create => {
-            Err("all nodes are empty, and cluster.bootstrap is false. Restore a node's data, or set \
+    let (own_index, is_formed, creates) =
+        probe_until(config, local_probe, show, |round| match round.step(&mut survey) {
+            FormationStep::Create if Instant::now() < creates_at => {
+                Err(describe(&Obstacle::Creation, nodes, &[], &settings))
+            }
+            FormationStep::Create if config.cluster.bootstrap => Ok((0, false, true)),
+            FormationStep::Create => {
+                Err("all nodes are empty, and cluster.bootstrap is false. Restore a node's data, or set \
                                       cluster.bootstrap = true to create an empty store"
-                .to_owned())
-        }
-        FormationStep::Join { own, is_formed } => Ok((own, is_formed, false)),
-        FormationStep::Wait(obstacle) => Err(describe(&obstacle, nodes, &round.errors, &settings)),
-    })?;
-    let address = &nodes[own];
+                    .to_owned())
+            }
+            FormationStep::Join { own: index, is_formed } => Ok((index, is_formed, false)),
+            FormationStep::Wait(obstacle) => Err(describe(&obstacle, nodes, &round.errors, &settings)),
+        })?;
+
+    let address = &nodes[own_index];
     ensure!(
         config.cluster.address.as_ref().is_none_or(|configured| configured == address),
         "this node answers at {address}, but --cluster (cluster.address) names another address: remove that setting"
     );
+
     let prepare = || {
         let marker = config.data_dir.join(FORMING_FILE);
         if marker.exists() {
@@ -83,6 +87,7 @@ pub(crate) fn form(
         File::open(&config.data_dir)?.sync_all()
     };
     prepare().with_context(|| format!("cannot write to {}", config.data_dir.display()))?;
+
     if creates {
         info!(address, "all nodes are empty, so this node creates the cluster");
         create(address)?;
@@ -93,9 +98,9 @@ pub(crate) fn form(
 /// Finds the listed address of a node that belongs to a cluster, but has no record of its address.
 pub(crate) fn locate(config: &Config, state: NodeState, show: &dyn Fn(&str)) -> anyhow::Result<String> {
     probe_until(config, Probe { process: *PROCESS_ID, state }, show, |round| {
-        let own =
+        let index =
             round.answers.iter().position(|answer| answer.as_ref().is_some_and(|probe| probe.process == *PROCESS_ID));
-        own.map(|own| config.cluster.nodes[own].clone()).ok_or_else(|| NOT_LISTED.to_owned())
+        index.map(|index| config.cluster.nodes[index].clone()).ok_or_else(|| NOT_LISTED.to_owned())
     })
 }
 
@@ -123,24 +128,29 @@ impl Round {
     }
 }
 
-/// Answers probes with `own`, and probes all nodes in rounds until `decide` succeeds. Otherwise, `decide` says what the node is
-/// waiting for. If the settings or the secrets change, fails with an error after which the server starts again.
+/// Answers probes with `local_probe`, and probes all nodes in rounds until `decide` succeeds. Otherwise, `decide` says
+/// what the node is waiting for. If the settings or the secrets change, fails with an error after which the server
+/// starts again.
 fn probe_until<T>(
     config: &Config,
-    own: Probe,
+    local_probe: Probe,
     show: &dyn Fn(&str),
     mut decide: impl FnMut(&Round) -> Result<T, String>,
 ) -> anyhow::Result<T> {
     let listen = config.cluster.peer_listen().expect("a listed node has a listen address");
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
+
     let decided = runtime.block_on(async {
         let mut files = FileChanges::new(config);
-        let (links, has_met_member) = (links(config)?, Arc::new(AtomicBool::new(false)));
+let links = links(config)?;
+let has_met_member = Arc::new(AtomicBool::new(false));
         let listener = TcpListener::bind(&listen).await;
         let listener = listener.with_context(|| format!("cannot listen for other nodes on {listen}"))?;
+
         let probing = async {
-            let (mut rounds, mut logged) = (every(ROUND_PERIOD), None::<Instant>);
+let mut rounds = every(ROUND_PERIOD);
+let mut logged = None::<Instant>;
             loop {
                 rounds.tick().await;
                 let results = join_all(config.cluster.nodes.iter().map(|address| probe(&links, address))).await;
@@ -149,6 +159,7 @@ fn probe_until<T>(
                     Ok(decided) => return decided,
                     Err(reason) => format!("waiting for the cluster: {reason}"),
                 };
+
                 show(&reason);
                 match logged {
                     Some(logged) if logged.elapsed() < LOG_PERIOD => continue,
@@ -158,14 +169,16 @@ fn probe_until<T>(
                 logged = Some(Instant::now());
             }
         };
+
         tokio::select! {
             decided = probing => Ok(decided),
-            error = answer_probes(&listener, &links, own, &has_met_member) => {
+            error = answer_probes(&listener, &links, local_probe, &has_met_member) => {
                 Err(error).context("cannot accept connections of other nodes")
             }
             _ = files.next() => Err(io::Error::new(io::ErrorKind::NotConnected, "the settings or secrets have changed").into()),
         }
     });
+
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();
     decided
@@ -183,7 +196,7 @@ pub async fn probe(links: &Links, address: &str) -> io::Result<Probe> {
 async fn answer_probes(
     listener: &TcpListener,
     links: &Links,
-    own: Probe,
+    local_probe: Probe,
     has_met_member: &Arc<AtomicBool>,
 ) -> io::Error {
     let mut connections = JoinSet::new();
@@ -194,13 +207,17 @@ async fn answer_probes(
             Err(error) => return error,
         };
         while connections.try_join_next().is_some() {}
-        let (links, own, has_met_member) = (links.clone(), own.clone(), Arc::clone(has_met_member));
+
+        let links = links.clone();
+        let local_probe = local_probe.clone();
+        let has_met_member = Arc::clone(has_met_member);
         let respond = async move |request| match request {
-            NodeRequest::Probe => NodeResponse::Probe(own),
+            NodeRequest::Probe => NodeResponse::Probe(local_probe),
             // No quorum counts on this node.
             NodeRequest::Drain | NodeRequest::Withdraw => NodeResponse::Done,
             NodeRequest::MayStop(_) | NodeRequest::Shrink(_) => NodeResponse::NoLeader,
         };
+
         let serving = async move {
             match links.accept(socket).await? {
                 (Purpose::Node, stream) => NodeRequest::serve(stream, respond).await,
@@ -222,6 +239,7 @@ fn describe(obstacle: &Obstacle, nodes: &[String], errors: &[String], settings: 
             let causes: Vec<_> = silent.iter().map(|at| format!("{} ({})", nodes[*at], errors[*at])).collect();
             format!("no answer from {}. A new cluster forms only when every listed node is running", causes.join(", "))
         }
+
         Obstacle::NotListed => NOT_LISTED.to_owned(),
         Obstacle::OtherSettings(at, other) => {
             format!(

@@ -81,7 +81,8 @@ impl Replicated {
         if !self.local.engine().is_visible(receipt.position) {
             return self.local.wait_visible(receipt.position).await;
         }
-        if let Some(shared) = self.shared_confirmation.as_ref().filter(|_| receipt.reads == Reads::Linearizable)
+        if let Some(shared) = &self.shared_confirmation
+            && receipt.reads == Reads::Linearizable
             && shared.confirm().await
             && receipt.leadership.is_some_and(|id| Some(id) == self.member.leadership())
         {

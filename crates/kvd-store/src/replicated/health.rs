@@ -38,14 +38,16 @@ pub(crate) struct GroupHealth {
 }
 
 impl GroupHealth {
-    /// Combines the leader's report with this server's `own` alarm in the group, which the leader may not have received.
-    pub(crate) fn new(reported: Result<&Health, HealthUnknown>, own: Option<&Alarm>) -> GroupHealth {
+    /// Combines the leader's report with this server's `local_alarm` in the group, which the leader may not have
+    /// received.
+    pub(crate) fn new(reported: Result<&Health, HealthUnknown>, local_alarm: Option<&Alarm>) -> GroupHealth {
         let unknown = |copies, code, detail| GroupHealth {
             copies,
             tolerated_failures: 0,
             alarms: vec![HealthAlarm::new(code, detail)],
             refusals: Vec::new(),
         };
+
         let mut group = match reported {
             Ok(Health { voters, current, alarms, refusals }) => {
                 let mut alarms: Vec<_> = alarms.iter().map(to_wire).collect();
@@ -63,14 +65,15 @@ impl GroupHealth {
             Err(HealthUnknown::NoLeader) => unknown(0, HealthAlarm::NO_LEADER, NO_LEADER),
             Err(HealthUnknown::OldLeader) => unknown(1, HealthAlarm::OLD_VERSION, OLD_VERSION),
         };
+
         if reported == Err(HealthUnknown::NoLeader) {
             group.refusals.push(HealthAlarm::new("no-quorum", NO_LEADER));
-            group.refusals.extend(own.and_then(Alarm::to_refusal).as_ref().map(to_wire));
+            group.refusals.extend(local_alarm.and_then(Alarm::to_refusal).as_ref().map(to_wire));
         }
-        if let Some(own) = own.map(to_wire)
-            && !group.alarms.iter().any(|alarm| (&alarm.code, alarm.member) == (&own.code, own.member))
+        if let Some(local_alarm) = local_alarm.map(to_wire)
+            && !group.alarms.iter().any(|alarm| (&alarm.code, alarm.member) == (&local_alarm.code, local_alarm.member))
         {
-            group.alarms.push(own);
+            group.alarms.push(local_alarm);
         }
         group
     }
@@ -78,7 +81,8 @@ impl GroupHealth {
 
 fn to_wire(Alarm { member, address, code, detail }: &Alarm) -> HealthAlarm {
     let mut alarm = HealthAlarm::new(code, detail);
-    (alarm.member, alarm.address) = (Some(*member), Some(address.clone()));
+    alarm.member = Some(*member);
+    alarm.address = Some(address.clone());
     alarm
 }
 
@@ -153,10 +157,12 @@ mod tests {
 
     #[test]
     fn own_alarm_is_reported_exactly_once() {
-        let own = Alarm { member: 2, address: "b:7490".into(), code: "disk-full".into(), detail: "Free space.".into() };
-        for alarms in [Vec::new(), vec![own.clone()]] {
-            let group = GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms, refusals: None }), Some(&own));
-            assert_eq!(group.alarms, [to_wire(&own)]);
+        let local_alarm =
+            Alarm { member: 2, address: "b:7490".into(), code: "disk-full".into(), detail: "Free space.".into() };
+        for alarms in [Vec::new(), vec![local_alarm.clone()]] {
+            let group =
+                GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms, refusals: None }), Some(&local_alarm));
+            assert_eq!(group.alarms, [to_wire(&local_alarm)]);
         }
     }
 }

@@ -92,14 +92,15 @@ impl Member {
         let cluster =
             runtime.block_on(Cluster::start(member, disk, transport, settings(config, NEWEST_BYTES), on_tokens))?;
         cluster.set_shared_settings(config.shared_settings.clone());
-        let (member, is_forming) =
-            (Member::new(cluster, links, runtime.handle().clone()), config.data_dir.join(FORMING_FILE).exists());
+        let member = Member::new(cluster, links, runtime.handle().clone());
+        let is_forming = config.data_dir.join(FORMING_FILE).exists();
         Ok(Member { runtime: Mutex::new(Some(runtime)), is_forming: is_forming.into(), ..member })
     }
 
     /// Wraps a cluster member that is already running on the given runtime.
     pub fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
-        let (leader, is_stopping) = (cluster.watch_leader(), watch::Sender::new(false));
+        let leader = cluster.watch_leader();
+        let is_stopping = watch::Sender::new(false);
         let (runtime, is_forming, fingerprints, admission, transfer_begun) = Default::default();
         Member {
             cluster,
@@ -149,8 +150,8 @@ impl Member {
     /// there is none.
     pub fn address(&self, config: &Config) -> anyhow::Result<String> {
         match (&config.cluster.address, self.cluster.peer()) {
-            (Some(address), Some(Peer { address: known })) if *address != known => bail!(
-                "this member's address in the cluster is {known}, but {address} is configured: omit --cluster \
+            (Some(address), Some(Peer { address: registered })) if *address != registered => bail!(
+                "this member's address in the cluster is {registered}, but {address} is configured: omit --cluster \
                  (cluster.address), or remove this member and join again with an empty data directory"
             ),
             (_, Some(Peer { address })) => Ok(address),
@@ -166,7 +167,8 @@ impl Member {
 
     /// Joins as a voter with this address, unless this member is one already. Fails if no leader can be reached.
     pub(crate) async fn join_as_voter(&self, address: &str, members: &[String]) -> io::Result<()> {
-        let (cluster, members) = (Arc::clone(&self.cluster), members.to_vec());
+        let cluster = Arc::clone(&self.cluster);
+        let members = members.to_vec();
         let peer = Peer { address: address.to_owned() };
         let entered = self.handle.spawn(async move { cluster.join_as_voter(peer, &members).await });
         entered.await.map_err(io::Error::other)?
@@ -192,14 +194,16 @@ impl Member {
             Leader::Local => true,
             Leader::Remote(_) => !is_forwarded || self.is_handing_over(),
         };
-        let known = tokio::select! {
+
+        let waited = tokio::select! {
             biased;
-            known = tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)) => known,
+            waited = tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)) => waited,
             // A member that is shutting down no longer receives the leader's messages, so waiting for a leader would
             // only delay its exit.
             () = self.watches_end() => return Err(StoreError::NoLeader),
         };
-        match known {
+
+        match waited {
             Ok(Ok(leader)) => match &*leader {
                 Leader::Local => Ok(None),
                 Leader::Remote(peer) => Ok(Some(peer.clone())),
@@ -231,7 +235,7 @@ impl Member {
 
     /// Returns whether this member is transferring its leadership, or has just done so.
     pub fn is_handing_over(&self) -> bool {
-        locked(&self.transfer_begun).is_some_and(|begun| begun.elapsed() < LEADER_TIMEOUT)
+        locked(&self.transfer_begun).is_some_and(|started| started.elapsed() < LEADER_TIMEOUT)
     }
 
     /// Returns the current leadership ID, or `None` on a follower.
@@ -274,9 +278,10 @@ impl Member {
         if let Some(connected) = self.connect(false, purpose).await? {
             return Ok(connected);
         }
-        let own = self.cluster.peer().ok_or(StoreError::NoLeader)?;
-        let stream = self.links.connect(&own.address, purpose).await.map_err(|_| StoreError::NoLeader)?;
-        Ok((own, stream))
+
+        let peer = self.cluster.peer().ok_or(StoreError::NoLeader)?;
+        let stream = self.links.connect(&peer.address, purpose).await.map_err(|_| StoreError::NoLeader)?;
+        Ok((peer, stream))
     }
 
     /// Waits until this member has been the leader and has lost leadership.
@@ -315,7 +320,8 @@ impl Member {
 
     /// Returns a callback that compacts the Raft log after a snapshot.
     pub(crate) fn on_snapshot(&self) -> OnSnapshot {
-        let (cluster, handle) = (Arc::clone(&self.cluster), self.handle.clone());
+        let cluster = Arc::clone(&self.cluster);
+        let handle = self.handle.clone();
         Box::new(move || handle.block_on(cluster.compact_log()))
     }
 

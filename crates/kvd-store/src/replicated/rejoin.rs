@@ -29,16 +29,18 @@ const STAGING: &str = "set-aside.new";
 
 /// Writes the marker file that makes this member rejoin its cluster at the next start.
 pub(crate) fn request_rejoin(config: &Config, member: &Member) -> anyhow::Result<()> {
-    let own = member.address(config)?;
-    let known = member.cluster().members().into_iter().map(|member| member.address);
-    let mut others: Vec<String> = known.chain(config.cluster.join.clone()).filter(|address| *address != own).collect();
+    let local_address = member.address(config)?;
+    let members = member.cluster().members().into_iter().map(|member| member.address);
+    let mut others: Vec<String> =
+        members.chain(config.cluster.join.clone()).filter(|address| *address != local_address).collect();
     others.sort();
     others.dedup();
+
     let write = || {
         fs::create_dir_all(config.data_dir.join(STAGING))?;
         File::open(&config.data_dir)?.sync_all()?;
         let mut marker = AtomicFile::new(&config.data_dir.join(MARKER))?;
-        writeln!(marker, "{own}\n{}", others.join("\n"))?;
+        writeln!(marker, "{local_address}\n{}", others.join("\n"))?;
         marker.replace()
     };
     write().with_context(|| format!("cannot write {}", config.data_dir.join(MARKER).display()))
@@ -66,36 +68,44 @@ pub fn resume_rejoin(config: &Config) -> anyhow::Result<Option<Config>> {
     if config.durability.is_none() {
         return Ok(None);
     }
+
     let marker = match fs::read_to_string(&path) {
         // If the directory itself is unusable, opening the store reports that with a better message.
         Err(_) if !path.exists() => return Ok(None),
         marker => marker.with_context(|| format!("cannot read {}", path.display()))?,
     };
+
     set_aside(&config.data_dir)
         .with_context(|| format!("cannot move the old data in {}", config.data_dir.display()))?;
     if !config.cluster.nodes.is_empty() {
         // A listed node finds its address and its cluster by itself.
         return Ok(None);
     }
-    let (mut addresses, mut config) = (marker.lines().map(str::to_owned), config.clone());
+
+    let mut addresses = marker.lines().map(str::to_owned);
+    let mut config = config.clone();
     config.cluster.address = addresses.next();
     config.cluster.join = addresses.collect();
     Ok(Some(config))
 }
 
 fn set_aside(dir: &Path) -> io::Result<()> {
-    let (staging, target) = (dir.join(STAGING), dir.join(SET_ASIDE));
+    let staging = dir.join(STAGING);
+    let target = dir.join(SET_ASIDE);
     if !staging.exists() {
         return Ok(());
     }
+
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         if Path::new(&name).extension().is_some_and(|kind| kind == "journal" || kind == "snapshot") {
             fs::rename(dir.join(&name), staging.join(&name))?;
         }
     }
+
     File::open(&staging)?.sync_all()?;
     File::open(dir)?.sync_all()?;
+
     unless_missing(fs::remove_dir_all(&target))?;
     fs::rename(&staging, &target)?;
     warn!("the old data is in {}. Delete it when `kvcli status` shows no alarm", target.display());

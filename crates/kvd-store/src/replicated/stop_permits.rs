@@ -41,24 +41,27 @@ impl StopPermits {
         health: &HealthAnswer,
         now: Instant,
     ) -> Result<(), String> {
-        self.requests.retain(|_, asked| now < *asked + WAITING);
+        self.requests.retain(|_, requested_at| now < *requested_at + WAITING);
         self.requests.insert(address.to_owned(), now);
+
         let is_down = |voter: &String| {
             health.alarms.iter().any(|alarm| alarm.code == "unreachable" && alarm.address.as_ref() == Some(voter))
         };
         if voters.iter().all(|voter| self.requests.contains_key(voter) || is_down(voter)) {
             return Ok(());
         }
-        match self.permit.as_ref().filter(|(_, given)| now < *given + PERMIT) {
+
+        match self.permit.as_ref().filter(|(_, granted_at)| now < *granted_at + PERMIT) {
             Some((Some(holder), _)) if holder != address => return Err(format!("{holder} is stopping")),
             Some((None, _)) => return Err("the leader has just changed".to_owned()),
             _ => {}
         }
-        if let Some(alarm) =
-            endangering_alarm(health, |other| other == address).filter(|_| health.tolerated_failures == 0)
+        if let Some(alarm) = endangering_alarm(health, |other| other == address)
+            && health.tolerated_failures == 0
         {
             return Err(format!("a quorum would be lost, because of {}", describe(alarm)));
         }
+
         self.permit = Some((Some(address.to_owned()), now));
         Ok(())
     }
@@ -95,11 +98,14 @@ mod tests {
 
     #[test]
     fn one_member_stops_at_a_time_unless_all_do() {
-        let (mut permits, voters, start) = (StopPermits::default(), ["a", "b", "c"].map(str::to_owned), Instant::now());
+        let mut permits = StopPermits::default();
+        let voters = ["a", "b", "c"].map(str::to_owned);
+        let start = Instant::now();
         permits.observe(Some(1), start);
         let mut request = |seconds, address, health: HealthAnswer| {
             permits.request(address, &voters, &health, start + Duration::from_secs(seconds)).err().unwrap_or_default()
         };
+
         assert_eq!(request(1, "a", health(1, &[])), "the leader has just changed");
         assert_eq!(request(10, "a", health(1, &[])), "");
         assert_eq!(request(15, "b", health(1, &[])), "a is stopping");

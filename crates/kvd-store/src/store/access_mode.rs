@@ -47,6 +47,7 @@ impl Store {
             let why = "the access mode cannot change until all members support it: upgrade them, and try again";
             return Err(StoreError::MembersUnchanged(why.to_owned()));
         }
+
         let changed = match self {
             Store::Local(local) => {
                 let storage = Arc::clone(&local.storage);
@@ -61,6 +62,7 @@ impl Store {
                 partitioned::access::set_read_only(store, WirePrincipal::of(principal), mode.as_ref()).await
             }
         };
+
         changed.map_err(|error| {
             let message = format!("the change of the access mode may be incomplete, so repeat it: {error}");
             error.explained(message)

@@ -82,7 +82,8 @@ impl Store {
     /// Returns whether an unsorted listing should be answered in key order, because it starts with this page and an
     /// ordered index can find its prefix. The cursor then contains a key, so all keys must be short.
     pub fn is_cheaper_sorted(&self, list: &List<'_>) -> bool {
-        let (engine, database) = (self.local().engine(), list.prefix.database());
+        let engine = self.local().engine();
+        let database = list.prefix.database();
         let is_indexed = |worker: &mut _| {
             engine.has_ordered_index(worker, database, engine.revision())
                 && engine.longest_ordered_key(worker, database) <= CURSOR_KEY_BYTES_MAX
@@ -115,7 +116,9 @@ impl Store {
                 store.delete_all(cx, store.node.spanned_by(&prefix), Change::DeletePrefix(WireKey(prefix))).await?;
             return Ok((deleted, StoreRevision::Partitions(revisions)));
         }
-        let (receipt, engine) = (self.receipt(Reads::Linearizable), self.local().engine().clone());
+
+        let receipt = self.receipt(Reads::Linearizable);
+        let engine = self.local().engine().clone();
         let writer = Writer::of_client(cx.writer);
         // Like every write, the deletion continues if the client disconnects.
         let deletion = blocking::run(move |_| delete_prefix(&engine, &prefix, &writer)).await?;
@@ -168,9 +171,14 @@ impl Store {
             (Store::Local(local), Reads::Local(revision)) => local.check_revision(revision)?,
             (Store::Local(_), _) => {}
         }
-        let (receipt, storage) = (self.receipt(cx.reads), &self.local().storage);
+
+        let receipt = self.receipt(cx.reads);
+        let storage = &self.local().storage;
         let view = storage.engine.view()?;
-        let (revision, databases, mut first) = (view.revision(), storage.used_databases(), None);
+        let revision = view.revision();
+        let databases = storage.used_databases();
+
+        let mut first = None;
         if needs_data {
             let exporter = Exporter::new(&storage.engine, view, export, &storage.buffers);
             first = Some(blocking::run(move |awaited| exporter.next_chunk(&awaited)).await??);
@@ -206,14 +214,18 @@ impl Store {
         if commands.iter().any(is_change) {
             cx.principal.authorize(&Access::Control("import change records"))?;
         }
+
         if let StoreRevision::Partitions(revisions) = &mut progress.revision {
             return import_partitions(self.partitioned(), cx, commands, (&mut progress.counts, revisions)).await;
         }
+
         self.wait_for_clock().await;
-        let (storage, request_bytes) = (Arc::clone(&self.local().storage), cx.request_bytes);
+        let storage = Arc::clone(&self.local().storage);
+        let request_bytes = cx.request_bytes;
         let writer = Writer::of_client(cx.writer);
         let (counts, position) =
             blocking::run(move |_| import_batch(&storage, commands, request_bytes, &writer)).await?;
+
         progress.receipt.position = progress.receipt.position.and(position);
         let counts = counts?;
         progress.counts.created += counts.created;

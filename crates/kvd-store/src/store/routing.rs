@@ -88,12 +88,15 @@ impl Store {
     pub fn route(&self, cx: &Context<'_>, access: &Access<'_>) -> Result<Route, StoreError> {
         let Some(partitions) = self.partitions() else { return Ok(Route::Here) };
         let route = access.route(partitions);
-        if let Some(prefix) = listed_prefix(access).filter(|_| cx.transaction.is_some()) {
+        if let Some(prefix) = listed_prefix(access)
+            && cx.transaction.is_some()
+        {
             cx.principal.check_permission(access)?;
             // A transaction can only list the keys of one hash tag.
             tag(prefix.as_bytes()).ok_or(StoreError::ListAcrossPartitions)?;
             return Ok(Route::Partition { number: partitions.of(prefix.as_bytes()), slot: 0 });
         }
+
         if matches!(route, Route::Partition { .. } | Route::AnyPartition | Route::NodeGroup) {
             cx.principal.check_permission(access)?;
         }
@@ -118,7 +121,8 @@ impl Store {
         id: TransactionId,
         access: &Access<'_>,
     ) -> Result<Option<(u16, TransactionId)>, StoreError> {
-        let (store, mut first) = (self.partitioned(), listed_prefix(access).map(|prefix| prefix.borrow().into_owned()));
+        let store = self.partitioned();
+        let mut first = listed_prefix(access).map(|prefix| prefix.borrow().into_owned());
         access.each_key(&mut |database, key, _| {
             first = first.take().or_else(|| Some(Key::new(key).ok()?.in_database(database).into_owned()));
         });

@@ -28,7 +28,9 @@ impl Store {
         if let Store::Partitioned(store) = self {
             return Ok((transactions::begin(&store.node, principal.owner(), mode, database)?, Revision(0)));
         }
-        let (receipt, storage) = (self.receipt(Reads::Linearizable), &self.local().storage);
+
+        let receipt = self.receipt(Reads::Linearizable);
+        let storage = &self.local().storage;
         let begun = storage.transactions.begin(&storage.engine, mode, database, principal.owner())?;
         // The transaction reads the newest commits, which a power failure could still undo.
         self.barrier(Receipt { position: begun.position, ..receipt }).await?;

@@ -107,9 +107,9 @@ impl DiskFile for TimedFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let synced = self.0.sync();
-        FSYNCS.record(micros(begun.elapsed()), 1);
+        FSYNCS.record(micros(started.elapsed()), 1);
         synced
     }
 

@@ -73,13 +73,17 @@ impl Default for Distribution {
 
 impl Distribution {
     pub fn add(&mut self, other: &Distribution) {
-        self.counts.iter_mut().zip(&other.counts).for_each(|(count, more)| *count += more);
+        for (count, more) in self.counts.iter_mut().zip(&other.counts) {
+            *count += more;
+        }
         self.sum_us = self.sum_us.wrapping_add(other.sum_us);
     }
 
     /// Removes the durations of an earlier copy of the same histograms.
     pub fn subtract(&mut self, earlier: &Distribution) {
-        self.counts.iter_mut().zip(&earlier.counts).for_each(|(count, before)| *count = count.saturating_sub(*before));
+        for (count, before) in self.counts.iter_mut().zip(&earlier.counts) {
+            *count = count.saturating_sub(*before);
+        }
         self.sum_us = self.sum_us.wrapping_sub(earlier.sum_us);
     }
 

@@ -76,6 +76,7 @@ pub fn read_tokens(path: &Path) -> anyhow::Result<Vec<Token>> {
 /// Parses and validates the contents of a token file.
 pub fn parse_tokens(text: &str) -> anyhow::Result<Vec<Token>> {
     let file: File = toml::from_str(text)?;
+
     let mut names = HashMap::new();
     let mut tokens = Vec::new();
     for (name, entry) in file.token {
@@ -119,14 +120,18 @@ pub fn write_tokens(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
         // The server may run as another user, which must be able to read the file regardless of the umask.
         let old = fs::metadata(path).ok();
         let mode = old.as_ref().map_or(0o644, |old| old.permissions().mode());
+
         path.parent().map_or(Ok(()), make_shared_dir)?;
         let mut draft = AtomicFile::with_mode(path, mode)?;
         draft.write_all(text.as_bytes())?;
         draft.replace()?;
+
         // If the file is not world-readable, restore its previous owner and group, so that the server can still read
         // it.
-        old.filter(|_| mode & 0o004 == 0 && geteuid().is_root())
-            .map_or(Ok(()), |old| chown(path, Some(old.uid()), Some(old.gid())))
+        match old {
+            Some(old) if mode & 0o004 == 0 && geteuid().is_root() => chown(path, Some(old.uid()), Some(old.gid())),
+            _ => Ok(()),
+        }
     };
     written().with_context(|| format!("cannot write {}", path.display()))
 }
@@ -156,6 +161,7 @@ impl Entry {
             !self.admin || databases.is_none(),
             "an admin token can use every database: remove admin or databases from the token's entry"
         );
+
         let grant = Grant { reads, writes, is_admin: self.admin, databases };
         let expires_ms = self.expires.map(|expires| {
             let time = humantime::parse_rfc3339(&expires.to_string());
@@ -174,15 +180,20 @@ fn databases_of(numbers: &[u8]) -> anyhow::Result<Databases> {
 fn hash_of(hex: &str) -> Option<Hash> {
     let mut hash = Hash::default();
     let is_hex = hex.len() == 2 * hash.len() && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
-    for (at, byte) in hash.iter_mut().enumerate().filter(|_| is_hex) {
+    if !is_hex {
+        return None;
+    }
+
+    for (at, byte) in hash.iter_mut().enumerate() {
         *byte = u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).ok()?;
     }
-    is_hex.then_some(hash)
+    Some(hash)
 }
 
 /// Splits prefixes into those that are valid UTF-8 and the rest, which are encoded in base64.
 fn to_texts(prefixes: &[Vec<u8>]) -> (Vec<String>, Vec<String>) {
-    let (mut texts, mut others) = (Vec::new(), Vec::new());
+    let mut texts = Vec::new();
+    let mut others = Vec::new();
     for prefix in prefixes {
         match str::from_utf8(prefix) {
             Ok(text) => texts.push(text.to_owned()),
@@ -217,11 +228,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etc/tokens.toml");
         let admin = Token::new("ops".to_owned(), [2; 32], Grant::all(), None);
+
         write_tokens(&path, &[admin.clone(), token("worker", 1)]).unwrap();
         assert_eq!(read_tokens(&path).unwrap(), [admin, token("worker", 1)]);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.contains("[token.worker]") && text.contains("expires = 2027-06-30T00:00:00Z"), "{text}");
+
         // Windows editors may add a byte order mark and CRLF line endings.
         fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
         assert_eq!(read_tokens(&path).unwrap().len(), 2);
@@ -230,7 +243,7 @@ mod tests {
     #[test]
     fn invalid_entries_are_reported_and_never_skipped() {
         let sha256 = "ab".repeat(32);
-        for (text, said) in [
+        for (text, expected) in [
             ("[token.a]", "sha256"),
             ("[token.a]\nsha256 = 'x'", "[token.a]: sha256 must be the secret's hash"),
             (&format!("[token.a]\nsha256 = '{sha256}'\nreads = ['a']"), "reads"),
@@ -245,7 +258,7 @@ mod tests {
             ("[tokens.a]", "tokens"),
         ] {
             let error = format!("{:#}", parse_tokens(text).unwrap_err());
-            assert!(error.contains(said), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -71,6 +71,7 @@ impl Tokens {
             Ok(Token::new(ADMIN.to_owned(), hash_secret(secret.as_bytes()), Grant::all(), None))
         };
         let admin = read().with_context(|| format!("security.admin_token_file: {}", admin_file.display()))?;
+
         let others = if path.exists() { file::read_tokens(path).context("security.tokens")? } else { Vec::new() };
         let tokens = others.into_iter().filter(|token| token.name != ADMIN).chain([admin]);
         Ok(Tokens(tokens.map(|token| (token.hash, Arc::new(token))).collect()))

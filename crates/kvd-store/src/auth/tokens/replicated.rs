@@ -46,14 +46,17 @@ mod tests {
         let file = Tokens([token("a", 1), token("b", 2)].map(|token| (token.hash, Arc::new(token))).into());
         let in_force = |agreed: &Agreed| {
             let tokens = file.effective(agreed);
-            let mut known: Vec<_> = tokens.all().map(|token| format!("{}{}", token.name, token.hash[0])).collect();
-            known.sort();
-            known.join(" ")
+            let mut labels: Vec<_> = tokens.all().map(|token| format!("{}{}", token.name, token.hash[0])).collect();
+            labels.sort();
+            labels.join(" ")
         };
+
         let mut agreed = revoked("a");
         assert_eq!(in_force(&agreed), "b2");
+
         agreed.extend(created(&[token("a", 3), token("c", 4)]));
         assert_eq!(in_force(&agreed), "a3 b2 c4");
+
         agreed.extend(revoked("c"));
         agreed.extend(revoked("b"));
         assert_eq!(in_force(&agreed), "a3");

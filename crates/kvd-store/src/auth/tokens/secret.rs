@@ -39,8 +39,8 @@ pub fn hash_secret(secret: &[u8]) -> Hash {
 }
 
 /// Compares two byte strings in constant time.
-pub fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    verify_slices_are_equal(one, other).is_ok()
+pub fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
+    verify_slices_are_equal(left, right).is_ok()
 }
 
 #[cfg(test)]

@@ -19,7 +19,8 @@ fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Ve
 #[test]
 fn commit_outcomes_are_counted_bounded_and_expired() {
     const MEMORY_BYTES: usize = 1 << 20;
-    let (engine, buffers) = (Engine::open(Config::default()), Buffers::default());
+    let engine = Engine::open(Config::default());
+    let buffers = Buffers::default();
     let transactions = Arc::new(Transactions::new(&Limits::DEFAULT, Some(MEMORY_BYTES), buffers.clone()));
     commit(&transactions, &engine, 10);
     assert_eq!(buffers.bytes(), 10 * OVERHEAD_BYTES as u64);

@@ -91,25 +91,34 @@ impl Forwarded {
                 || name.starts_with("if-")
                 || name.starts_with("kvd-") && name != "kvd-tx"
         };
+
         let headers = head.headers.iter().filter(|(name, _)| matters(name.as_str()));
         let mut headers: HeaderMap = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
         headers.extend(subtransaction.map(|id| {
             (HeaderName::from_static(KVD_TX), id.to_string().try_into().expect("an ID is a valid header value"))
         }));
-        let kind = match access.writes() {
-            true => AccessKind::Write,
-            false if cx.reads.is_local() => AccessKind::LocalRead,
-            false => AccessKind::Read,
+
+        let kind = if access.writes() {
+            AccessKind::Write
+        } else if cx.reads.is_local() {
+            AccessKind::LocalRead
+        } else {
+            AccessKind::Read
         };
-        let (mut who, mut sender, mut locks) = (Some(WirePrincipal::of(cx.principal)), None, LockSet::NONE);
+
+        let mut principal = Some(WirePrincipal::of(cx.principal));
+        let mut sender = None;
+        let mut locks = LockSet::NONE;
         match cx.transaction {
             None => access.add_locks(&mut locks),
             // No latch is needed, because reads use the snapshot that was pinned when the transaction began, and writes are
             // buffered until the commit.
-            Some(_) => sender = who.take(),
+            Some(_) => sender = principal.take(),
         }
-        let (method, uri) = (head.method.clone(), head.uri.clone());
-        Forwarded { who, method, uri, headers: Headers(headers), body, kind, locks: Some(locks), sender }
+
+        let method = head.method.clone();
+        let uri = head.uri.clone();
+        Forwarded { who: principal, method, uri, headers: Headers(headers), body, kind, locks: Some(locks), sender }
     }
 
     /// Creates the request that begins a subtransaction.
@@ -177,7 +186,8 @@ impl From<Response<Bytes>> for ForwardedResponse {
 impl From<ForwardedResponse> for Response<Bytes> {
     fn from(ForwardedResponse { status, headers, body }: ForwardedResponse) -> Response<Bytes> {
         let mut response = Response::new(body);
-        (*response.status_mut(), *response.headers_mut()) = (status, headers.0);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers.0;
         response
     }
 }

@@ -157,17 +157,17 @@ impl RespBatch {
             Reads::Lease => Freshness::Lease,
             Reads::Local(_) => Freshness::Local,
         };
-        let (who, locks, requests) = (WirePrincipal::of(principal), Some(LockSet::NONE), Requests::default());
+
         RespBatch {
-            who,
+            who: WirePrincipal::of(principal),
             database,
             is_resp3,
             freshness,
             may_write: false,
-            requests,
+            requests: Requests::default(),
             watched: None,
             scripts: None,
-            locks,
+            locks: Some(LockSet::NONE),
             ticket: None,
         }
     }
@@ -193,12 +193,15 @@ impl RespBatch {
             self.freshness = Freshness::Linearizable;
         }
         self.may_write |= access.writes();
-        self.locks.iter_mut().for_each(|locks| access.add_locks(locks));
+        if let Some(locks) = &mut self.locks {
+            access.add_locks(locks);
+        }
     }
 
     /// Marks the batch as an attempt of a blocking command, which must run on the leader.
     pub fn set_ticket(&mut self, id: u64) {
-        (self.ticket, self.freshness) = (Some(id), Freshness::Linearizable);
+        self.ticket = Some(id);
+        self.freshness = Freshness::Linearizable;
     }
 
     /// Turns the batch into a transaction with these preconditions.
@@ -262,8 +265,12 @@ mod database {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    pub(crate) fn encode<C, W: Write>(one: &Database, to: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
-        to.u8(one.number()).map(drop)
+    pub(crate) fn encode<C, W: Write>(
+        database: &Database,
+        to: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), Error<W::Error>> {
+        to.u8(database.number()).map(drop)
     }
 
     pub(crate) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Database, minicbor::decode::Error> {
@@ -286,14 +293,18 @@ mod requests {
     }
 
     pub(crate) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Requests, minicbor::decode::Error> {
-        let (mut arguments, mut ends, mut requests) = (Vec::new(), Vec::new(), Requests::default());
+        let mut arguments = Vec::new();
+        let mut ends = Vec::new();
+        let mut requests = Requests::default();
         let malformed = || minicbor::decode::Error::message("expected an array of arguments for each request");
+
         for _ in 0..from.array()?.ok_or_else(malformed)? {
             for _ in 0..from.array()?.filter(|len| *len > 0).ok_or_else(malformed)? {
                 arguments.push(from.bytes()?);
             }
             ends.push(arguments.len());
         }
+
         requests.copy(&arguments, &ends);
         Ok(requests)
     }

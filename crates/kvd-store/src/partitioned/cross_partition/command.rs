@@ -33,19 +33,34 @@ fn adopt_tags(node: &Node, command: &mut Command<'_>) {
             && !matches!(tags[..], [ANY_STRING | ANY_COLLECTION])
         {
             tags.retain(|tag| tag.epoch == node.epoch_of(node.partitions.of(key.as_bytes())));
-            tags.iter_mut().for_each(|tag| tag.epoch = node.epoch);
+            for tag in tags.iter_mut() {
+                tag.epoch = node.epoch;
+            }
         }
     };
+
     match command {
         Command::Set(set) => adopt(&set.key, &mut set.condition),
-        Command::MultiSet { sets } => sets.iter_mut().for_each(|set| adopt(&set.key, &mut set.condition)),
+        Command::MultiSet { sets } => {
+            for set in sets {
+                adopt(&set.key, &mut set.condition);
+            }
+        }
         Command::Delete(delete) => adopt(&delete.key, &mut delete.condition),
-        Command::MultiDelete { deletes, .. } => deletes.iter_mut().for_each(|one| adopt(&one.key, &mut one.condition)),
+        Command::MultiDelete { deletes, .. } => {
+            for delete in deletes {
+                adopt(&delete.key, &mut delete.condition);
+            }
+        }
         Command::Modify(modify) => adopt(&modify.key, &mut modify.condition),
         Command::Transaction(transaction) => {
-            transaction.checks.iter_mut().for_each(|check| adopt(&check.key, &mut check.condition));
+            for check in &mut transaction.checks {
+                adopt(&check.key, &mut check.condition);
+            }
             let all = transaction.commands.iter_mut().chain(transaction.otherwise.iter_mut().flatten());
-            all.for_each(|command| adopt_tags(node, command));
+            for command in all {
+                adopt_tags(node, command);
+            }
         }
         _ => {}
     }
@@ -60,33 +75,39 @@ impl Runnable {
     ) -> (Runnable, RequestedKeys) {
         let mut wanted = RequestedKeys::new(node.partitions);
         let (checks, commands, otherwise) = match &command {
-            Command::Transaction(all) => {
-                (&all.checks[..], &all.commands[..], all.otherwise.as_deref().unwrap_or_default())
-            }
-            one => (&[][..], slice::from_ref(one), &[][..]),
+            Command::Transaction(transaction) => (
+                &transaction.checks[..],
+                &transaction.commands[..],
+                transaction.otherwise.as_deref().unwrap_or_default(),
+            ),
+            command => (&[][..], slice::from_ref(command), &[][..]),
         };
+
         wanted.add(&Access::Checks(checks), true);
-        for (index, one) in commands.iter().chain(otherwise).enumerate() {
-            wanted.add(&Access::Commands(slice::from_ref(one)), needs_values(index));
+        for (index, command) in commands.iter().chain(otherwise).enumerate() {
+            wanted.add(&Access::Commands(slice::from_ref(command)), needs_values(index));
         }
+
         adopt_tags(node, &mut command);
         (Runnable { command: Arc::new(command), engine: node.cluster.engine().clone() }, wanted)
     }
 
     /// Runs the command on the given keys. A rejected command has no write set.
-    pub(crate) async fn run(&self, given: Arc<SuppliedKeys>) -> (Outcome, Option<WriteSet>) {
-        let (engine, command) = (self.engine.clone(), Arc::clone(&self.command));
+    pub(crate) async fn run(&self, supplied: Arc<SuppliedKeys>) -> (Outcome, Option<WriteSet>) {
+        let engine = self.engine.clone();
+        let command = Arc::clone(&self.command);
         let run = move |scope| {
             let mut attempt = engine.attempt();
-            attempt.begin_given(scope, &given)?;
+            attempt.begin_given(scope, &supplied)?;
             let reply = attempt.execute_whole(&engine, &command)?.map_err(Abort::Rejected)?;
             Ok((reply, attempt.take_write_set()?))
         };
-        let ran = match run(Scope::Brief) {
+
+        let result = match run(Scope::Brief) {
             Err(Abort::NotBrief) => blocking::run(move |_| run(Scope::Long)).await,
-            ran => Ok(ran),
+            result => Ok(result),
         };
-        match ran {
+        match result {
             Ok(Ok((reply, write_set))) => (Ok(Ok(reply)), Some(write_set)),
             Ok(Err(Abort::Rejected(error))) => (Ok(Err(error)), None),
             Ok(Err(abort)) => unreachable!("a long transaction on fixed keys cannot conflict: {abort:?}"),
@@ -98,14 +119,16 @@ impl Runnable {
     pub(crate) async fn across(
         &self,
         store: &Rc<Partitioned>,
-        who: (WirePrincipal, Option<&str>),
+        sender: (WirePrincipal, Option<&str>),
         wanted: RequestedKeys,
         intent: Intent,
     ) -> Result<CrossResult<Outcome>, StoreError> {
-        let ran = Box::pin(store.run_cross_partition(who, wanted, intent, async |given| self.run(given).await)).await;
-        if !matches!(ran, Ok(CrossResult { outcome: Ok(Ok(_)), .. })) {
+        let result =
+            Box::pin(store.run_cross_partition(sender, wanted, intent, async |supplied| self.run(supplied).await))
+                .await;
+        if !matches!(result, Ok(CrossResult { outcome: Ok(Ok(_)), .. })) {
             store.nodes.local.with_worker(|worker| worker.count_rejected(&self.command));
         }
-        ran
+        result
     }
 }

@@ -66,7 +66,7 @@ impl Partitioned {
     /// times, and only the last call takes effect.
     pub(crate) async fn run_cross_partition<T>(
         self: &Rc<Self>,
-        (who, writer): (WirePrincipal, Option<&str>),
+        (principal, writer): (WirePrincipal, Option<&str>),
         wanted: RequestedKeys,
         intent: Intent,
         mut run: impl AsyncFnMut(Arc<SuppliedKeys>) -> (T, Option<WriteSet>),
@@ -74,19 +74,22 @@ impl Partitioned {
         if !self.node.supports_prepared_locks() {
             return Err(StoreError::OlderNode);
         }
-        let (is_local, waits) = (intent == Intent::LocalRead, intent == Intent::WriteWithRevisions);
-        let (network, plan) = (
-            LeaderNetwork::new(self, Some(who), is_local),
-            Plan { is_local, waits, ..self.plan(wanted.parts.clone()) },
-        );
+
+        let is_local = intent == Intent::LocalRead;
+        let waits = intent == Intent::WriteWithRevisions;
+        let network = LeaderNetwork::new(self, Some(principal), is_local);
+        let plan = Plan { is_local, waits, ..self.plan(wanted.parts.clone()) };
+
         let mut work = async |found: PerPartition<ReadResult>| {
             let read_set = ReadSet::new(&wanted, found);
-            let (outcome, write_set) = run(Arc::clone(&read_set.given)).await;
+            let (outcome, write_set) = run(Arc::clone(&read_set.supplied)).await;
             let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
-            ((read_set.ran(outcome), write_set), changes)
+            ((read_set.into_result(outcome), write_set), changes)
         };
-        let (ages, weight) = (&self.node.ages, Weight::of(&self.node.map.load(), plan.parts.keys().copied()));
-        let ((mut ran, write_set), applied) = match intent {
+
+        let ages = &self.node.ages;
+        let weight = Weight::of(&self.node.map.load(), plan.parts.keys().copied());
+        let ((mut result, write_set), applied) = match intent {
             Intent::LocalRead | Intent::Read => {
                 let found = self.admission.run(weight, pin!(kvd_atomic::read(&network, ages, plan))).await;
                 let found = found.map_err(|failure| self.error_of(failure))?;
@@ -100,6 +103,7 @@ impl Partitioned {
                     let bytes = outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum());
                     let admission = check_access(&found, writer);
                     let worked = if outbound::admit(bytes) { Some(work(found).await) } else { None };
+
                     // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
                     // refused request, which would include the RPCs that release the locks.
                     match (outbound::take_refusal(), worked) {
@@ -120,18 +124,22 @@ impl Partitioned {
                 }
             }
         };
-        ran.written.0.extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
+
+        result
+            .written
+            .0
+            .extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
         if let Some(write_set) = write_set {
             self.nodes.local.with_worker(|worker| write_set.count(worker));
         }
-        Ok(ran)
+        Ok(result)
     }
 
     /// Locks all keys of these partitions while `run` executes, then applies `change`, if any, to each partition.
     /// The change comes with the client's writer name.
     pub(crate) async fn with_partitions_locked<T>(
         self: &Rc<Self>,
-        who: WirePrincipal,
+        principal: WirePrincipal,
         partitions: Range<u16>,
         change: Option<(Change, Option<&str>)>,
         mut run: impl AsyncFnMut() -> T,
@@ -140,7 +148,8 @@ impl Partitioned {
             partitions.clone().map(|partition| (partition, KeyRequest { is_whole: true, ..KeyRequest::default() }));
         let plan = Plan { waits: true, ..self.plan(whole.collect()) };
         let changes = || partitions.clone().filter_map(|partition| Some((partition, change.clone()?.0))).collect();
-        let network = LeaderNetwork::new(self, Some(who), false);
+        let network = LeaderNetwork::new(self, Some(principal), false);
+
         let work = async |found: PerPartition<ReadResult>| match change
             .as_ref()
             .map_or(Ok(()), |(_, writer)| check_access(&found, *writer))
@@ -148,6 +157,7 @@ impl Partitioned {
             Ok(()) => (Ok(run().await), changes()),
             Err(refusal) => (Err(refusal), PerPartition::new()),
         };
+
         let written = kvd_atomic::write(&network, &self.node.ages, plan, work).await;
         let (outcome, applied) = written.map_err(|failure| self.error_of(failure))?;
         Ok((outcome?, applied))
@@ -168,10 +178,12 @@ impl Partitioned {
     /// Plans a request. A leaderless partition is preferred as the primary, so that the request waits for the election
     /// before it holds any locks.
     fn plan(&self, parts: PerPartition<KeyRequest>) -> Plan {
-        let (node, map) = (&self.node, self.node.map.load());
+        let node = &self.node;
+        let map = self.node.map.load();
         let rank = |leader: Option<&str>| leader.map(|leader| leader != node.address);
         let primary = parts.keys().copied().min_by_key(|partition| rank(map.leader(*partition)));
-        let (primary, bytes_max) = (primary.expect("a request has a key"), node.config.limits.batch_bytes_max);
+        let primary = primary.expect("a request has a key");
+        let bytes_max = node.config.limits.batch_bytes_max;
         Plan { parts, primary, bytes_max, ..Plan::default() }
     }
 }

@@ -65,7 +65,8 @@ impl ReplicaStore {
 
     /// Returns whether none of these keys was written after `from`, up to and including `to`.
     async fn are_untouched(&self, keys: &[&[u8]], from: Revision, to: Revision) -> Option<bool> {
-        let (mut watch, mut bytes) = (self.engine().watch(Some(Revision(from.0 + 1))).ok()?, 0);
+        let mut watch = self.engine().watch(Some(Revision(from.0 + 1))).ok()?;
+        let mut bytes = 0;
         while watch.place() < to {
             let commits = timeout(FEED_TIMEOUT, poll_fn(|context| watch.poll_commits(context, 64))).await.ok()?.ok()?;
             watch.advance_past(commits.last()?.revision());
@@ -83,17 +84,21 @@ impl ReplicaStore {
 
 impl Store for ReplicaStore {
     async fn read(&self, want: &KeyRequest, is_held: bool) -> Result<ReadResult, Rejection> {
-        let (handle, limits) = (&self.served.handle, self.served.replica.storage.limits.clone());
+        let handle = &self.served.handle;
+        let limits = self.served.replica.storage.limits.clone();
         if is_held && !want.is_whole {
             handle.wait_for_clock().await;
         }
-        let (want, has_time) = (want.clone(), !handle.is_clock_paused() || self.engine().has_expiries());
+
+        let want = want.clone();
+        let has_time = !handle.is_clock_paused() || self.engine().has_expiries();
         let reading = self.work(want.keys.len(), move |engine, worker| {
             // Reserve capacity before reading, because reserving may evict keys.
             let reserve_bytes = if is_held { engine.ensure_capacity(worker, want.reserve_bytes)? } else { 0 };
             let overdraft = if is_held { engine.overdraft(worker) } else { None };
             let keeps_history = engine.history_versions() > 0;
             let mut credit = overdraft.map(|overdraft| Credit { value_lens: Vec::new(), keeps_history, overdraft });
+
             // Read the time before the keys, so that no key found has expired at that time.
             let (revision, now) =
                 if is_held { (engine.last(), engine.now()) } else { (engine.revision(), engine.readers_now()) };
@@ -105,6 +110,7 @@ impl Store for ReplicaStore {
                 Ok(entry)
             };
             let versions = to_versions(&want, read, &limits, now)?;
+
             Ok(ReadResult {
                 versions,
                 revision: revision.0,
@@ -119,12 +125,14 @@ impl Store for ReplicaStore {
     }
 
     async fn unchanged_at(&self, seen: &ReadVersions) -> Option<u64> {
-        let (keys, before) = (seen.keys.clone(), self.engine().revision());
+        let keys = seen.keys.clone();
+        let before = self.engine().revision();
         let comparing = self.work(keys.len(), move |engine, worker| {
             let mut look = |key: &Key<'_>| engine.look(worker, key, false).map(|entry| entry.revision.0);
             keys.iter().all(|(WireKey(key), revision)| look(key) == *revision).then(|| engine.revision())
         });
         let after = comparing.await.ok()??;
+
         let mut absent: Vec<&[u8]> =
             seen.keys.iter().filter(|(_, at)| at.is_none()).map(|(key, _)| key.0.as_bytes()).collect();
         absent.sort_unstable();
@@ -133,14 +141,17 @@ impl Store for ReplicaStore {
     }
 
     async fn commit(&self, change: Option<&Change>, marks: RecordUpdates) -> Result<Applied, NotCommitted> {
-        let (replica, cluster) = (&self.served.replica, self.served.replica.member.cluster());
+        let replica = &self.served.replica;
+        let cluster = self.served.replica.member.cluster();
         let _admitted = replica.admit(RpcTarget::Leader).await;
         let _leadership =
             self.leadership.and_then(|leadership| cluster.leadership_guard(leadership)).ok_or(NotCommitted::Deposed)?;
         if !marks.is_empty() && !cluster.supports_marks() {
             return Err(NotCommitted::Refused(StoreError::OlderNode.into()));
         }
-        let (mut effects, mut deleted) = (Vec::new(), 0);
+
+        let mut effects = Vec::new();
+        let mut deleted = 0;
         match change {
             None => {}
             Some(Change::Keys(keys)) => effects.extend(keys.iter().map(|(WireKey(key), value)| match value {
@@ -175,6 +186,7 @@ impl Store for ReplicaStore {
                 deleted = deletion.deleted;
             }
         }
+
         let mark = (!marks.is_empty()).then(|| minicbor::to_vec(&marks).expect("writing to memory cannot fail"));
         let committing = self.work(effects.len(), move |engine, worker| {
             engine.commit_marked(worker, &effects, mark).map(|cleared| (cleared, worker.position()))

@@ -28,7 +28,7 @@ pub(crate) struct RequestedKeys {
 
 /// The data that a cross-partition transaction has read.
 pub(crate) struct ReadSet {
-    pub given: Arc<SuppliedKeys>,
+    pub supplied: Arc<SuppliedKeys>,
     partitions: Partitions,
     /// How far each partition's clock is ahead of the transaction's time.
     ahead_ms: PerPartition<u64>,
@@ -78,20 +78,24 @@ pub(crate) fn to_versions(
     limits: &Limits,
     now: Now,
 ) -> Result<Vec<Option<Version>>, Error> {
-    let (mut versions, mut bytes) = (Vec::with_capacity(want.keys.len()), 0);
+    let mut versions = Vec::with_capacity(want.keys.len());
+    let mut bytes = 0;
     for (WireKey(key), needs_value) in &want.keys {
         let Some(mut entry) = read(key)? else {
             versions.push(None);
             continue;
         };
+
         if entry.collection.as_ref().is_some_and(|collection| collection.kind() != Kind::PagedString) {
             want.accepts_collections.ok_or(Error::CollectionsUnsupported)?;
         } else if *needs_value {
             bytes += entry.size();
             limits.check_batch_bytes(bytes)?;
         } else {
-            (entry.value, entry.collection) = Default::default();
+            entry.value = Default::default();
+            entry.collection = None;
         }
+
         let revision = entry.revision.0;
         versions.push(Some(Version(to_value(entry, now), revision)));
     }
@@ -114,10 +118,13 @@ pub(crate) fn content_type(value: &Value) -> Option<ContentType> {
 impl ReadSet {
     pub(crate) fn new(wanted: &RequestedKeys, found: PerPartition<ReadResult>) -> ReadSet {
         let now_ms = found.values().filter_map(|found| found.now_ms).min().unwrap_or_else(wall_ms);
-        let (mut keys, mut ahead_ms, mut read) = (Vec::new(), PerPartition::new(), Revisions::default());
+        let mut keys = Vec::new();
+        let mut ahead_ms = PerPartition::new();
+        let mut read = Revisions::default();
         for (partition, found) in found {
-            ahead_ms.insert(partition, found.now_ms.map_or(0, |own_ms| own_ms - now_ms));
+            ahead_ms.insert(partition, found.now_ms.map_or(0, |partition_ms| partition_ms - now_ms));
             read.0.insert(partition, Revision(found.revision));
+
             let entry = |Version(value, revision)| Entry {
                 content_type: content_type(&value),
                 collection: kind(&value).map(|kind| Draft::new(kind, &MemoryAccount::default()).finish().0),
@@ -128,8 +135,9 @@ impl ReadSet {
             let names = wanted.parts[&partition].keys.keys().map(|key| key.0.clone());
             keys.extend(names.zip(found.versions.into_iter().map(|version| version.map(entry))));
         }
+
         ReadSet {
-            given: Arc::new(SuppliedKeys { now: Now::at(now_ms), keys }),
+            supplied: Arc::new(SuppliedKeys { now: Now::at(now_ms), keys }),
             partitions: wanted.partitions,
             ahead_ms,
             read,
@@ -140,7 +148,7 @@ impl ReadSet {
         let mut changes = PerPartition::<Vec<_>>::new();
         for (key, entry) in &write_set.writes {
             let partition = self.partitions.of(key.as_bytes());
-            let now = Now { offset_ms: self.ahead_ms[&partition] as i64, ..self.given.now };
+            let now = Now { offset_ms: self.ahead_ms[&partition] as i64, ..self.supplied.now };
             changes
                 .entry(partition)
                 .or_default()
@@ -150,7 +158,7 @@ impl ReadSet {
     }
 
     /// Returns the result of a transaction that has not written anything yet.
-    pub(crate) fn ran<T>(self, outcome: T) -> CrossResult<T> {
-        CrossResult { outcome, now: self.given.now, read: self.read, written: Revisions::default() }
+    pub(crate) fn into_result<T>(self, outcome: T) -> CrossResult<T> {
+        CrossResult { outcome, now: self.supplied.now, read: self.read, written: Revisions::default() }
     }
 }

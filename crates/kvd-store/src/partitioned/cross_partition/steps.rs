@@ -39,8 +39,8 @@ pub(crate) struct LeaderNetwork {
 }
 
 impl LeaderNetwork {
-    pub(crate) fn new(store: &Rc<Partitioned>, who: Option<WirePrincipal>, is_local: bool) -> LeaderNetwork {
-        LeaderNetwork { store: Rc::clone(store), who, is_local }
+    pub(crate) fn new(store: &Rc<Partitioned>, principal: Option<WirePrincipal>, is_local: bool) -> LeaderNetwork {
+        LeaderNetwork { store: Rc::clone(store), who: principal, is_local }
     }
 }
 
@@ -49,7 +49,8 @@ impl Network for LeaderNetwork {
         // Authenticate only the first message to a partition. A started transaction must finish even if its token is
         // revoked.
         let is_first = matches!(message, Message::Begin(..) | Message::Prepare(..) | Message::Read(_));
-        let step = Step { who: self.who.clone().filter(|_| is_first), is_local: self.is_local, message };
+        let principal = if is_first { self.who.clone() } else { None };
+        let step = Step { who: principal, is_local: self.is_local, message };
         Box::pin(self.store.try_call(partition, &step)).await.map_err(|error| match error {
             StoreError::Engine(Error::OutcomeUnknown) => CallError::Unknown,
             _ => CallError::NotDone,
@@ -79,6 +80,7 @@ impl Handler for Step {
         if let Err(error) = at.check(self.who.as_ref()) {
             return Some(Response::Refused(error.into()));
         }
+
         let served = at.served?;
         match &self.message {
             Message::Read(want) if self.is_local => {
@@ -111,7 +113,10 @@ impl Partitioned {
             // Skip idle replicas, to avoid creating handles for them.
             let is_busy = |replica: &Arc<Replica>| replica.participant_state().is_some_and(|state| !state.is_idle());
             let busy: Vec<_> = self.node.replicas().into_iter().filter(is_busy).collect();
-            busy.iter().filter_map(|replica| self.leader(replica.number)).for_each(|leader| leader.maintain());
+            for leader in busy.iter().filter_map(|replica| self.leader(replica.number)) {
+                leader.maintain();
+            }
+
             if busy.is_empty() {
                 // Only a protocol message or a new leader creates work, but a handler can outlive its message.
                 tokio::select! {
