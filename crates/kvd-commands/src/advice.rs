@@ -38,6 +38,7 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
         Some(ContextValue::String(text)) => Some(text.clone()),
         _ => None,
     };
+
     let advice = match (text(ContextKind::InvalidSubcommand).as_deref(), text(ContextKind::InvalidArg)) {
         (Some("log" | "logs"), _) => LOG,
         (Some("backup" | "restore" | "snapshot" | "save"), _) => BACKUP,
@@ -58,6 +59,7 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
             return error;
         }
     };
+
     for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
         error.remove(guess);
     }
@@ -86,8 +88,9 @@ mod tests {
         ] {
             let words: Vec<OsString> = std::iter::once("kvd").chain(line.split(' ')).map(OsString::from).collect();
             let Err(error) = Flags::try_parse_from(&words) else { panic!("{line} is a command") };
-            let said = advise(error, &words).to_string();
-            let tips: Vec<_> = said.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
+
+            let message = advise(error, &words).to_string();
+            let tips: Vec<_> = message.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
             assert_eq!(tips, [advice], "{line}");
         }
     }

@@ -34,8 +34,10 @@ pub(crate) fn cert(command: &CertCommand) -> anyhow::Result<ExitCode> {
 
 fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
     make_shared_dir(dir).with_context(|| format!("cannot create directory {}", dir.display()))?;
-    let (cert, key) = (dir.join("server.pem"), dir.join("server.key"));
+    let cert = dir.join("server.pem");
+    let key = dir.join("server.key");
     let hosts = if hosts.is_empty() { hosts_of(&cert)? } else { hosts.to_vec() };
+
     let mut names = Vec::new();
     for host in hosts.iter().map(String::as_str).chain(["localhost"]) {
         names.push(match host.parse::<IpAddr>() {
@@ -49,12 +51,14 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
         });
     }
     names.extend([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].map(SanType::IpAddress));
+
     let authority = Authority::open(dir)?;
     let signed = authority.sign(&hosts[0], names, ExtendedKeyUsagePurpose::ServerAuth)?;
     // Append the CA certificate, so that clients can also use this file to verify the server.
     let ca = read_text(&authority.path)?;
     write_key(&key, &signed.key, true)?;
     write(&cert, 0o644, &format!("{HOSTS}{}\n{}{ca}", hosts.join(" "), signed.cert))?;
+
     print_line(&format!("{} is valid until {}, for {}", cert.display(), signed.valid_until, hosts.join(", ")))?;
     note(&format!(
         "add this to kvd.toml if it is not there yet:\n[tls]\ncert = {:?}\nkey = {:?}\nClients need {}",
@@ -86,11 +90,14 @@ fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
             quote(dir)
         );
     }
+
     let names = vec![SanType::DnsName(name.try_into()?)];
     let signed = Authority::open(dir)?.sign(name, names, ExtendedKeyUsagePurpose::ClientAuth)?;
-    let (cert, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
+    let cert = dir.join(format!("{name}.pem"));
+    let key = dir.join(format!("{name}.key"));
     write_key(&key, &signed.key, false)?;
     write(&cert, 0o644, &signed.cert)?;
+
     print_line(&format!("{} and {} are valid until {}", cert.display(), key.display(), signed.valid_until))?;
     note(&format!(
         "set tls.client_ca = {:?} to require client certificates; this client then authenticates as the token {name}",
@@ -126,8 +133,10 @@ fn now() -> anyhow::Result<Duration> {
 /// it too.
 fn write_key(path: &Path, key: &KeyPair, is_servers: bool) -> anyhow::Result<()> {
     write(path, 0o600, &key.serialize_pem())?;
-    let group = service_group().filter(|_| is_servers && geteuid().is_root());
-    group.map_or(Ok(()), |group| grant_read(group, path))
+    match service_group() {
+        Some(group) if is_servers && geteuid().is_root() => grant_read(group, path),
+        _ => Ok(()),
+    }
 }
 
 fn write(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
@@ -149,17 +158,22 @@ mod tests {
     fn renewal_keeps_the_hosts_and_the_authority() {
         let dir = tempfile::tempdir().unwrap();
         assert!(server(dir.path(), &[]).unwrap_err().to_string().contains("--host"));
+
         server(dir.path(), &["db1.example".to_owned(), "10.0.0.5".to_owned()]).unwrap();
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-        let (first, ca) = (read("server.pem"), read("ca.pem"));
+        let first = read("server.pem");
+        let ca = read("ca.pem");
+
         server(dir.path(), &[]).unwrap();
         let second = read("server.pem");
         assert!(second != first && second.starts_with("hosts: db1.example 10.0.0.5\n") && read("ca.pem") == ca);
         for (name, mode) in [("server.pem", 0o644), ("ca.pem", 0o644), ("ca.key", 0o600)] {
             assert_eq!(fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777, mode, "{name}");
         }
+
         client(dir.path(), "worker").unwrap();
         assert!(read("worker.pem").contains("BEGIN CERTIFICATE") && read("worker.key").contains("PRIVATE KEY"));
+
         for name in ["a/b", "ca", "server", "v1.2", "worker-"] {
             assert!(client(dir.path(), name).is_err(), "{name}");
         }

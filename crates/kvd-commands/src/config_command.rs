@@ -25,6 +25,7 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     for warning in loaded.config.data_dir_warning.iter().chain(&loaded.config.warnings) {
         print_line(warning)?;
     }
+
     // This check uses the memory available to this process. The server's limit may differ if it runs in another cgroup,
     // such as that of a systemd service.
     if let Some(max) = loaded.config.memory.max {
@@ -35,6 +36,7 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
                 .unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")),
         )?;
     }
+
     kvd_server::check_files(&loaded.config)
         .and_then(|()| kvd_server::check_backup_location(&loaded.config))
         .map_err(|error| ConfigError::new(format!("{error:#}")))?;
@@ -44,6 +46,7 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     for warning in kvd_server::certificate_warnings(&loaded.config) {
         crate::note(&format!("warning: {warning}"));
     }
+
     print_line("ok")?;
     Ok(ExitCode::SUCCESS)
 }
@@ -58,6 +61,7 @@ pub(crate) fn show(loaded: &Loaded, with_origin: bool) -> anyhow::Result<ExitCod
         let origin = if with_origin { format!("  # {}", loaded.layers.origin(&name)) } else { String::new() };
         print_line(&format!("{name} = {value}{origin}"))?;
     }
+
     for warning in &loaded.config.warnings {
         print_line(&format!("# {warning}"))?;
     }
@@ -70,12 +74,14 @@ pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
         print_line(EXAMPLE.trim_end())?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let shown = path.display();
     let missing = path.ancestors().skip(1).take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists());
-    let made: Vec<_> = missing.collect();
+    let created_dirs: Vec<_> = missing.collect();
     if let Some(dir) = path.parent() {
         make_dir(dir, 0o777).with_context(|| format!("cannot create directory {}", dir.display()))?;
     }
+
     let written = AtomicFile::new(path).and_then(|mut draft| {
         draft.write_all(EXAMPLE.as_bytes())?;
         draft.keep_existing()
@@ -89,14 +95,16 @@ pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
         }
         written => written.with_context(|| format!("cannot write {shown}"))?,
     }
+
     if geteuid().is_root() {
         // The service user must be able to read the file regardless of root's umask. It contains no secrets.
-        let opened = made.iter().map(|dir| (*dir, 0o755)).chain([(path, 0o644)]);
+        let opened = created_dirs.iter().map(|dir| (*dir, 0o755)).chain([(path, 0o644)]);
         for (path, mode) in opened {
             let opened = fs::set_permissions(path, Permissions::from_mode(mode));
             opened.with_context(|| format!("cannot make {} world-readable", path.display()))?;
         }
     }
+
     print_line(&format!(
         "wrote the default configuration to {shown}; after editing it, run `kvd config check --config {shown}`"
     ))?;

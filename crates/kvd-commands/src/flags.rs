@@ -407,6 +407,7 @@ impl ServeArgs {
         if let Some(workers) = self.workers {
             line.flags.push(("server.workers", "--workers", i64::from(workers).into()));
         }
+
         if let Some(fsync) = self.fsync {
             line.flags.push(("storage.fsync", "--fsync", text(fsync)));
         }
@@ -416,6 +417,7 @@ impl ServeArgs {
         if let Some(size) = &self.max_memory {
             line.flags.push(("memory.max", "--max-memory", size.as_str().into()));
         }
+
         if let Some(address) = &self.cluster {
             line.flags.push(("cluster.address", "--cluster", address.as_str().into()));
         }
@@ -429,6 +431,7 @@ impl ServeArgs {
         if let Some(partitions) = self.partitions.partitions {
             line.flags.push(("cluster.partitions", "--partitions", i64::from(partitions.count()).into()));
         }
+
         if let Some(level) = self.log_level {
             line.flags.push(("log.level", "--log-level", text(level)));
         }

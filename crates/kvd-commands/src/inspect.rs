@@ -38,10 +38,12 @@ pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     if kvd_journal::is_member(&*disk)? {
         return member::check(dir);
     }
+
     let mut found = CountingLoader::default();
     let checked = kvd_journal::check(disk, &mut found).map_err(|error| explain_damage(error, dir))?;
     let Checked { epoch, report, .. } = &checked;
     let CountingLoader { keys, puts, deletes } = found;
+
     print_line(&format!("epoch      {epoch}"))?;
     match report.snapshot {
         Some(revision) => print_line(&format!("snapshot   revision {revision}, {keys} keys"))?,
@@ -97,6 +99,7 @@ impl Load for CountingLoader {
     fn begin(&mut self, _: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error> {
         *self = CountingLoader::default();
         let Some(snapshot) = snapshot else { return Ok(()) };
+
         let mut is_deleted = false;
         for pieces in (0..snapshot.piece_runs_count()).flat_map(|index| snapshot.piece_run(index)) {
             let pieces = pieces?;
@@ -107,6 +110,7 @@ impl Load for CountingLoader {
                 check_edits(&piece.effect).map_err(|damage| pieces.damaged(damage.0))
             })?;
         }
+
         (0..snapshot.chunks_count())
             .try_for_each(|index| snapshot.chunk(index)?.entries().try_for_each(|entry| entry.map(|_| self.keys += 1)))
     }
@@ -133,6 +137,7 @@ pub(crate) fn dump(dir: &Path) -> anyhow::Result<ExitCode> {
     // Lock the directory, because a live journal can end in the middle of a record, and its files can be purged.
     let _lock = kvd_journal::lock_shared(&*disk)?;
     let names = data_files(&*disk, dir)?;
+
     let mut out = io::BufWriter::new(io::stdout().lock());
     for name in names {
         let mut written = writeln!(out, "{name}");
@@ -160,29 +165,34 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     data_files(&*disk, dir)?;
     // Lock first, so that nothing is created if a server is using the directory.
     let _lock = kvd_journal::lock_shared(&*disk)?;
+
     let new = RealDisk::open(Instance::create(to, "choose another directory")?.dir())?;
     if !new.list().with_context(|| format!("cannot read {}", to.display()))?.is_empty() {
         bail!("{} is not empty: specify a new directory", to.display());
     }
+
     let entropy = getrandom::u64().context("cannot get random numbers from the operating system")?;
     // Remove partial files if a signal arrives. After an error, the journal removes them itself.
     let unfinished = SignalCleanup::files_in(to).context("cannot install signal handlers")?;
     let new: Arc<dyn Disk> = Arc::new(new);
-    let salvaged = match kvd_journal::is_member(&*disk)? {
-        true => member::salvage(&*disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens)))),
-        false => kvd_journal::salvage(&*disk, new, entropy).map(|saved| (saved, None)).map_err(anyhow::Error::from),
+    let salvaged = if kvd_journal::is_member(&*disk)? {
+        member::salvage(&*disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens))))
+    } else {
+        kvd_journal::salvage(&*disk, new, entropy).map(|saved| (saved, None)).map_err(anyhow::Error::from)
     };
     // Keep the salvaged files from here on, even if printing the report is interrupted.
     drop(unfinished);
+
     let (Salvaged { last, is_cut, damaged }, of_member) = salvaged?;
     for (file, what) in &damaged {
         print_line(&format!("damaged    {file}: {what}"))?;
     }
     if let Some(Error::Damaged { file, what, .. } | Error::Missing { file, what }) = &gap
-        && damaged.iter().all(|(known, _)| known != file)
+        && damaged.iter().all(|(reported, _)| reported != file)
     {
         print_line(&format!("damaged    {file}: {what}"))?;
     }
+
     let later = if is_cut || gap.is_some() { "; any later commits are lost" } else { ": nothing is missing" };
     print_line(&format!("saved      everything up to revision {last}{later}"))?;
     if let Some((keys, tokens)) = of_member {
@@ -220,6 +230,7 @@ fn open(dir: &Path) -> anyhow::Result<OfflineDir> {
 
 fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
     write!(out, "{:>12} +{:<8} ", part.offset, part.bytes)?;
+
     match &part.what {
         PartContents::Segment { number, size, filled, previous_end, base } => {
             let after = format!("after revision {base}, previous segment ends at byte {previous_end}");
@@ -267,9 +278,12 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
         }
         PartContents::Past(HistoryMetadata { begins, jumps }) => {
             writeln!(out, "history starts at revision {begins}")?;
-            jumps.iter().try_for_each(|jump| match jump.from == jump.to {
-                true => writeln!(out, "{:24}skipped revisions before {} are unknown", "", jump.to),
-                false => writeln!(out, "{:24}{} was followed by {}", "", jump.from, jump.to.0 + 1),
+            jumps.iter().try_for_each(|jump| {
+                if jump.from == jump.to {
+                    writeln!(out, "{:24}skipped revisions before {} are unknown", "", jump.to)
+                } else {
+                    writeln!(out, "{:24}{} was followed by {}", "", jump.from, jump.to.0 + 1)
+                }
             })
         }
         PartContents::Trailer { end, now_ms, entries, batches } => {
@@ -288,6 +302,7 @@ fn print_history(out: &mut impl Write, history: &History<'_>) -> io::Result<()> 
         if let Some(time_ms) = time_ms {
             write!(out, ", time {time_ms}")?;
         }
+
         match content {
             Content::Put { value, content_type: _, expires_at_ms } => {
                 write!(out, ", {} bytes", value.len())?;
@@ -332,6 +347,7 @@ fn print_edits(out: &mut impl Write, edits: &[u8]) -> io::Result<()> {
         Section::Entries => "entry",
         Section::Metadata => "metadata",
     };
+
     let mut edits = decode(edits);
     for edit in edits.by_ref().take(SHOWN_EDITS) {
         let text = match edit {
@@ -347,6 +363,7 @@ fn print_edits(out: &mut impl Write, edits: &[u8]) -> io::Result<()> {
         };
         writeln!(out, "{:28}{text}", "")?;
     }
+
     match edits.count() {
         0 => Ok(()),
         more => writeln!(out, "{:28}and {more} more edits", ""),

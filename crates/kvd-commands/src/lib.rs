@@ -49,9 +49,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Serve { args, daemon } => serve::serve(&args, daemon),
         Command::Start(args) => daemon::start(&kvd_config::load(&args.command_line())?),
+
         Command::Stop { which, ending } => {
-            let meant = which.which()?;
-            daemon::stop(&load_to_find(&which.command_line(), &meant)?, &meant, &ending)
+            let selector = which.which()?;
+            daemon::stop(&load_to_find(&which.command_line(), &selector)?, &selector, &ending)
         }
         Command::Restart { which, ending } => {
             daemon::restart(&kvd_config::load(&which.command_line())?.config, &which.which()?, &ending)
@@ -60,9 +61,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             daemon::reload(&kvd_config::load(&which.command_line())?.config, &which.which()?, pid)
         }
         Command::Status(which) => {
-            let meant = which.which()?;
-            daemon::status(&load_to_find(&which.command_line(), &meant)?, &meant)
+            let selector = which.which()?;
+            daemon::status(&load_to_find(&which.command_line(), &selector)?, &selector)
         }
+
         Command::Config { command } => match command {
             ConfigCommand::Check(args) => config_command::check(&kvd_config::load(&args.command_line())?),
             ConfigCommand::Show { args, origin } => {
@@ -75,6 +77,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             tokens::token(&kvd_config::load(&which.command_line())?, &which.which()?, &command)
         }
         Command::Cert { command } => cert::cert(&command),
+
         Command::Cluster { command } => match command {
             ClusterCommand::Init { address, args } => {
                 cluster::init(&kvd_config::load(&args.command_line())?.config, &address)
@@ -88,6 +91,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             ClusterCommand::Try { stop: false, partitions } => cluster::start_demo(partitions.partitions),
             ClusterCommand::Try { stop: true, .. } => cluster::stop_demo(),
         },
+
         Command::Check(dir) => inspect::check(&data_dir(&dir.path())?),
         Command::Dump(dir) => inspect::dump(&data_dir(&dir.path())?),
         Command::Salvage { dir, to } => inspect::salvage(&data_dir(&dir)?, &expand(&to)?),
@@ -95,6 +99,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             let line = CommandLine { skips_listen_checks: true, ..config.command_line() };
             rewind::run(&kvd_config::load(&line)?.config.data_dir, &args)
         }
+
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Flags::command(), "kvd", &mut script);
@@ -135,6 +140,7 @@ fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config
         Ok(loaded) => return Ok(loaded.config),
         Err(error) => error,
     };
+
     let named_by = match which {
         ServerSelector { is_dir_named: true, .. } => "--data-dir",
         ServerSelector { listen, .. } if !listen.is_empty() => "--listen",
@@ -143,7 +149,9 @@ fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config
             return Err(ConfigError::new(format!("{error}; {advice}")));
         }
     };
-    let (flags, dir) = (line.flags.clone(), line.dir.clone());
+
+    let flags = line.flags.clone();
+    let dir = line.dir.clone();
     let loaded = kvd_config::load(&CommandLine { file: Some(Path::new("/dev/null")), flags, dir, ..*line })?;
     report(&anyhow!("{error}; ignoring the file and using {named_by}"));
     Ok(loaded.config)

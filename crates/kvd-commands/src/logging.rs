@@ -25,7 +25,7 @@ pub(crate) fn start(log: &Log, file: Option<PathBuf>) -> anyhow::Result<Logging>
     let (filter, handle) = reload::Layer::new(filter(log.level));
     let registry = tracing_subscriber::registry().with(filter);
     let rotate_bytes = log.rotate_bytes as u64;
-    let rotated_file = file.filter(|_| rotate_bytes > 0);
+    let rotated_file = if rotate_bytes > 0 { file } else { None };
     let first_failure = Once::new();
     let writer = move || {
         let mut stderr = io::stderr().lock();

@@ -73,18 +73,21 @@ impl Reload {
                 next.clone_from(current);
             }
         }
+
         apply(&config)?;
         self.logging.set_level(config.log.level)?;
         if let Some(warning) = AvailableMemory::detect().warning(config.memory.max, kvd_store::expects_cluster(&config))
         {
             warn!("{warning}");
         }
+
         let mut changed = kvd_config::differences(&self.started, &loaded.settings);
         for count @ (name, _) in kvd_config::counts(&config.resp_limits) {
             if !self.started_resp_counts.contains(&count) && !changed.iter().any(|listed| listed == name) {
                 changed.push(name.to_owned());
             }
         }
+
         *self.current() = config;
         changed.retain(|name| !RELOADABLE.contains(&name.as_str()));
         changed.extend(kept.into_iter().map(str::to_owned));
@@ -100,7 +103,9 @@ impl Reload {
         {
             error!("cannot reload the configuration, so the previous one stays in effect: {error:#}");
         }
-        let (current, mut config) = (self.current().clone(), started.clone());
+
+        let current = self.current().clone();
+        let mut config = started.clone();
         config.cluster.extra_secret_file = current.cluster.extra_secret_file;
         config.cluster.nodes = current.cluster.nodes;
         config.cluster.secret_file = current.cluster.secret_file;

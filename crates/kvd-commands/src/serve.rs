@@ -28,9 +28,11 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
     if daemon {
         rustix::process::setsid().context("cannot create a new session")?;
     }
+
     let loaded = kvd_config::load(&args.command_line())?;
     let log = daemon.then(|| log(&loaded.config));
     let logging = logging::start(&loaded.config.log, log.clone())?;
+
     let dir = std::env::current_dir().context("cannot determine the current directory")?;
     // Skip `kvd serve --daemon`, which precedes the user's flags.
     let launch = if daemon { Some(Launch::of_this_process(3)?) } else { None };
@@ -38,6 +40,7 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
         // Leave the working directory so that its file system can be unmounted.
         std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     }
+
     let sources = Sources::new(&loaded, &dir);
     let reload = Reload::new(read_again(args, dir), &loaded, logging, log.clone());
     Ok(match run(&loaded.config, &reload, number, launch, &sources, log.as_deref()) {
@@ -72,13 +75,14 @@ fn run(
     sources: &Sources,
     log: Option<&Path>,
 ) -> anyhow::Result<()> {
-    let home = Instance::create(&config.data_dir, ANOTHER_DIR)?;
-    let (home, pid_file) = match (config.durability, number) {
-        (Some(_), _) => (home.clone(), PidFile::acquire(&home)?),
-        (None, Some(number)) => PidFile::acquire_free(home.numbered(number))?,
-        (None, None) => PidFile::acquire_free(home.skip_persistent())?,
+    let instance = Instance::create(&config.data_dir, ANOTHER_DIR)?;
+    let (instance, pid_file) = match (config.durability, number) {
+        (Some(_), _) => (instance.clone(), PidFile::acquire(&instance)?),
+        (None, Some(number)) => PidFile::acquire_free(instance.numbered(number))?,
+        (None, None) => PidFile::acquire_free(instance.skip_persistent())?,
     };
     let pid_file = Arc::new(pid_file);
+
     for warning in config.data_dir_warning.iter().chain(&config.warnings) {
         warn!("{warning}");
     }
@@ -88,23 +92,25 @@ fn run(
     for hint in tuning::hints(config) {
         info!("{hint}");
     }
+
     let format = config.log.format;
     let mut is_first = true;
     let mut serve = |config: &Config| {
-        kvd_server::run(config, &home.socket_file(), reload, show(launch.is_some()), |started| {
-            let mut ready = Ready::new(started, &home, log, config.console);
+        kvd_server::run(config, &instance.socket_file(), reload, show(launch.is_some()), |started| {
+            let mut ready = Ready::new(started, &instance, log, config.console);
             ready.mended.extend(config.data_dir_warning.clone());
-            if config.durability.is_none() && kvd_store::has_data(home.dir()) {
+            if config.durability.is_none() && kvd_store::has_data(instance.dir()) {
                 ready.mended.push("the existing store in that directory was neither loaded nor changed".to_owned());
             }
             let format = std::mem::take(&mut is_first).then_some(format);
-            if let Err(error) = announce(ready, launch.clone(), sources, &home, &pid_file, format) {
+            if let Err(error) = announce(ready, launch.clone(), sources, &instance, &pid_file, format) {
                 // Failing to announce readiness is not fatal, because the server can still serve clients.
                 error!("{error:#}");
             }
             notify::ready();
         })
     };
+
     let mut ended = serve(config);
     while let Ok(End::Restart) = ended {
         info!("restarting to catch up with the cluster");
@@ -150,7 +156,7 @@ fn announce(
     mut ready: Ready,
     launch: Option<Launch>,
     sources: &Sources,
-    home: &Instance,
+    instance: &Instance,
     pid_file: &Arc<PidFile>,
     format: Option<LogFormat>,
 ) -> anyhow::Result<()> {
@@ -158,25 +164,27 @@ fn announce(
         LogFormat::Text => Ok(ready.to_string()),
         LogFormat::Json => serde_json::to_string(&ready),
     });
+
     ready.launch = launch;
     ready.sources = Some(sources.clone());
-    if let Err(error) = ready.write(home) {
+    if let Err(error) = ready.write(instance) {
         error!("{error:#}; retrying, but kvd commands will not see this server as ready until then");
-        tokio::spawn(write_later(ready, home.clone(), Arc::clone(pid_file)));
+        tokio::spawn(write_later(ready, instance.clone(), Arc::clone(pid_file)));
     }
     line.map_or(Ok(()), |line| print_line(&line?))
 }
 
 /// Retries writing the ready file until it succeeds or the runtime shuts down.
-async fn write_later(ready: Ready, home: Instance, pid_file: Arc<PidFile>) {
-    let what = Arc::new((ready, home, pid_file));
+async fn write_later(ready: Ready, instance: Instance, pid_file: Arc<PidFile>) {
+    let shared = Arc::new((ready, instance, pid_file));
     let mut tries = tokio::time::interval(WRITE_PERIOD);
+
     loop {
         tries.tick().await;
-        let what = Arc::clone(&what);
+        let shared = Arc::clone(&shared);
         let write = move || {
-            let (ready, home, pid_file) = &*what;
-            pid_file.is_replaced() || ready.write(home).is_ok()
+            let (ready, instance, pid_file) = &*shared;
+            pid_file.is_replaced() || ready.write(instance).is_ok()
         };
         // Write on a blocking thread, because this thread accepts connections.
         match tokio::task::spawn_blocking(write).await {

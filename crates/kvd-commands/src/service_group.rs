@@ -19,8 +19,8 @@ pub(crate) fn service_group() -> Option<Gid> {
 
 /// Assigns a file to `group` and sets its mode to 0640.
 pub(crate) fn grant_read(group: Gid, path: &Path) -> anyhow::Result<()> {
-    let given = chown(path, None, Some(group)).map_err(io::Error::from);
-    given
+    let chowned = chown(path, None, Some(group)).map_err(io::Error::from);
+    chowned
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o640)))
         .with_context(|| format!("cannot give the server's group read access to {}", path.display()))
 }

@@ -40,6 +40,7 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
              then restart kvd"
         ));
     }
+
     if let Some(cores) = system.cores.filter(|cores| *cores != workers) {
         let effect =
             if workers < cores { "leaves cores unused" } else { "is slower, because workers compete for cores" };
@@ -47,6 +48,7 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
             "server.workers = {workers} {effect}: stop kvd, and start it without that setting or with `--workers {cores}`"
         ));
     }
+
     let wanted = (connections_max as u64).saturating_add(OTHER_FILES);
     if let Some(files) = system.open_files_max.filter(|files| *files < wanted) {
         let allowed = files.saturating_sub(OTHER_FILES).max(1);
@@ -55,6 +57,7 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
              (LimitNOFILE of a service, or nofile in /etc/security/limits.conf), or set limits.connections_max = {allowed}"
         ));
     }
+
     if let Some(backlog) = system.backlog_max.filter(|backlog| *backlog < BACKLOG) {
         hints.push(format!(
             "the listen backlog is limited to {backlog}, so bursts of new connections stall: run `sysctl \
@@ -77,6 +80,7 @@ mod tests {
     fn each_problem_produces_exactly_one_hint() {
         let unknown = System { cores: None, huge_pages: None, open_files_max: None, backlog_max: None };
         assert!(hints_for(&good(), 4, 1_000).is_empty() && hints_for(&unknown, 4, 1_000).is_empty());
+
         for (system, advice) in [
             (System { huge_pages: Some("always madvise [never]\n".to_owned()), ..good() }, "`echo madvise > /sys/"),
             (

@@ -38,9 +38,11 @@ pub(super) struct Signed {
 impl Authority {
     /// Loads the certificate authority in `dir`, and creates it first if it does not exist.
     pub(super) fn open(dir: &Path) -> anyhow::Result<Authority> {
-        let (path, key_path) = (dir.join("ca.pem"), dir.join("ca.key"));
+        let path = dir.join("ca.pem");
+        let key_path = dir.join("ca.key");
         let exists = |path: &Path| path.try_exists().with_context(|| format!("cannot read {}", path.display()));
-        let (cert_name, key_name) = (path.display(), key_path.display());
+        let cert_name = path.display();
+        let key_name = key_path.display();
         match (exists(&path)?, exists(&key_path)?) {
             (true, true) => {}
             (false, false) => create(&path, &key_path)?,
@@ -49,12 +51,15 @@ impl Authority {
             }
             (false, true) => bail!("{key_name} exists, but {cert_name} does not: restore it, or use another directory"),
         }
+
         let key = KeyPair::try_from(&read_key(&key_path)?).ok();
         let key =
             key.with_context(|| format!("{key_name} is damaged or of an unsupported type: use another directory"))?;
         let public_key = key.subject_public_key_info();
-        let certificate =
-            read_certificates(&path)?.iter().filter_map(Certificate::parse).find(|one| one.public_key == public_key);
+        let certificate = read_certificates(&path)?
+            .iter()
+            .filter_map(Certificate::parse)
+            .find(|candidate| candidate.public_key == public_key);
         let certificate = certificate.with_context(|| {
             format!("{key_name} is not the key of a certificate in {cert_name}: restore both, or use another directory")
         })?;
@@ -63,6 +68,7 @@ impl Authority {
             "the authority {cert_name} expired at {}: create a new one with `kvd cert new` in another directory",
             timestamp(certificate.not_after_s)
         );
+
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         for attribute in &certificate.subject {
@@ -75,6 +81,7 @@ impl Authority {
         if let Some(id) = &certificate.key_id {
             params.key_identifier_method = KeyIdMethod::PreSpecified(id.clone());
         }
+
         Ok(Authority { path, certificate, issuer: Issuer::new(params, key) })
     }
 
@@ -87,6 +94,7 @@ impl Authority {
     ) -> anyhow::Result<Signed> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(name, CERTIFICATE_DAYS)?;
+
         // Add an organizational unit so that the subject always differs from the issuer, because OpenSSL otherwise
         // treats the certificate as self-signed. CAs created by older versions are named `CN=kvd`, which is also a
         // likely host name.
@@ -96,6 +104,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![usage];
         params.use_authority_key_identifier_extension = true;
+
         let signed = params.signed_by(&key, &self.issuer)?;
         let parsed = Certificate::parse(signed.der()).context("the new certificate cannot be parsed")?;
         ensure!(
@@ -104,6 +113,7 @@ impl Authority {
              created it, or use another directory",
             self.path.display()
         );
+
         let valid_until = timestamp(parsed.not_after_s.min(self.certificate.not_after_s));
         Ok(Signed { cert: signed.pem(), key, valid_until })
     }

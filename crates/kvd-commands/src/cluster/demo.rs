@@ -42,16 +42,20 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
     let first = MEMBERS[0];
     let secret = first.dir().join(SECRET_FILE);
     if !secret.exists() {
-        let (address, split) =
-            (first.peers(), partitions.map(|partitions| format!("--partitions={}", partitions.count())));
+        let address = first.peers();
+        let split = partitions.map(|partitions| format!("--partitions={}", partitions.count()));
         kvd(first, &["cluster", "init", &address].into_iter().chain(split.as_deref()).collect::<Vec<_>>())?;
     } else if partitions.is_some() && !first.dir().join(PARTITIONS_DIR).exists() {
         bail!("{DIR} holds a cluster without partitions: run `kvd cluster try --stop`, remove {DIR}, and try again");
     } else if partitions.is_some() {
         note(&format!("{DIR} already exists, so its number of partitions is unchanged"));
     }
+
     for member in MEMBERS {
-        let (rest, resp, peers, join) = (member.rest(), member.resp(), member.peers(), first.peers());
+        let rest = member.rest();
+        let resp = member.resp();
+        let peers = member.peers();
+        let join = first.peers();
         let mut arguments = vec!["start", "--listen", &rest, "--resp", &resp];
         if member.0 > 0 {
             let dir = member.dir();
@@ -59,11 +63,13 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
             fs::copy(&secret, dir.join(SECRET_FILE)).context("cannot copy the cluster secret")?;
             arguments.extend(["--cluster", &peers, "--join", &join]);
         }
+
         if kvd(member, &["status"]).is_err() {
             kvd(member, &arguments)?;
         }
         print_line(&format!("http://{rest}  redis://{resp}  data in {}", member.dir().display()))?;
     }
+
     print_line(
         "\nYou can send any request to any member:
   kvcli set greeting=hello
@@ -98,6 +104,7 @@ fn kvd(member: Member, arguments: &[&str]) -> anyhow::Result<()> {
     let mut command = Command::new(env::current_exe().context("cannot find the kvd executable")?);
     // Ignore the user's configuration files, so that the demo behaves the same everywhere.
     command.args(arguments).args(["--config", "/dev/null", "--data-dir"]).arg(member.dir());
+
     let output = command.output().context("cannot run the kvd executable")?;
     if !output.status.success() {
         let error = String::from_utf8_lossy(&output.stderr);

@@ -41,32 +41,37 @@ pub(crate) fn init(config: &Config, address: &str) -> anyhow::Result<ExitCode> {
     if let Some(why) = member_address_error(address) {
         return Err(ConfigError::new(why).into());
     }
-    let home = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
+
+    let instance = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
     let owner = fs::metadata(&config.data_dir).context("cannot read the data directory")?;
     let secret = &secret_file(config);
-    let (is_own, is_root) = (owner.uid() == geteuid().as_raw(), geteuid().is_root());
+    let is_owner = owner.uid() == geteuid().as_raw();
+    let is_root = geteuid().is_root();
     ensure!(
-        is_own || is_root,
+        is_owner || is_root,
         "{} belongs to another user, and a server run by that user would be unable to read the new files: run this \
          command as that user with sudo -u",
         config.data_dir.display()
     );
+
     let listen = config.cluster.peer_listen().unwrap_or_else(|| address.to_owned());
     TcpListener::bind(&listen).with_context(|| format!("cannot listen on {listen} on this machine"))?;
     // The lock prevents a server from starting in this directory during initialization.
-    let _lock = PidFile::acquire(&home)?;
+    let _lock = PidFile::acquire(&instance)?;
     refuse_second_cluster(config, secret)?;
     if make_secret(secret)? && is_root {
         // The server may run as a user other than root, and must be able to read the secret.
-        match service_group().filter(|_| !secret.starts_with(&config.data_dir)) {
-            Some(group) => grant_read(group, secret)?,
-            None => chown(secret, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?,
+        match service_group() {
+            Some(group) if !secret.starts_with(&config.data_dir) => grant_read(group, secret)?,
+            _ => chown(secret, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?,
         }
     }
+
     match partitions {
         Some(partitions) => init_first_node(config, address, partitions)?,
         None => init_cluster(config, address)?,
     }
+
     let split = partitions.map_or(String::new(), |partitions| format!(", with {} partitions", partitions.count()));
     print_line(&format!("{} is now the first member of a cluster{split}", config.data_dir.display()))?;
     note(&format!(
@@ -91,10 +96,12 @@ fn refuse_second_cluster(config: &Config, secret: &Path) -> anyhow::Result<()> {
     if members.is_empty() {
         return Ok(());
     }
+
     let links = secret.exists().then(|| cluster_links(config)).transpose()?;
     let probe = async |address: &String| {
         timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
-        if let Some(links) = links.as_ref().filter(|_| !config.cluster.nodes.is_empty())
+        if let Some(links) = &links
+            && !config.cluster.nodes.is_empty()
             && matches!(kvd_store::probe(links, address).await, Ok(Probe { state: NodeState::Empty(_), .. }))
         {
             return None;
@@ -105,6 +112,7 @@ fn refuse_second_cluster(config: &Config, secret: &Path) -> anyhow::Result<()> {
         };
         Some((address.clone(), accepts_secret))
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     let live: Vec<_> = runtime.block_on(join_all(members.iter().map(probe))).into_iter().flatten().collect();
     // Do not wait for the runtime to shut down, because a DNS lookup that timed out may still be running.
@@ -112,10 +120,12 @@ fn refuse_second_cluster(config: &Config, secret: &Path) -> anyhow::Result<()> {
     if live.is_empty() {
         return Ok(());
     }
+
     let addresses: Vec<&str> = live.iter().map(|(address, _)| &**address).collect();
-    let remedy = match live.iter().any(|(_, accepts_secret)| *accepts_secret) {
-        true => "run `kvd start`".to_owned(),
-        false => format!("copy its secret from a running member to {}, and run `kvd start`", secret.display()),
+    let remedy = if live.iter().any(|(_, accepts_secret)| *accepts_secret) {
+        "run `kvd start`".to_owned()
+    } else {
+        format!("copy its secret from a running member to {}, and run `kvd start`", secret.display())
     };
     bail!(
         "{setting} names a cluster that is already running at {}, and `kvd cluster init` would create a second one. \
@@ -130,7 +140,10 @@ pub(crate) fn create_secrets(files: &[PathBuf]) -> anyhow::Result<ExitCode> {
     for file in files {
         let file = expand(file)?;
         let is_created = make_secret(&file)?;
-        if let Some(group) = service_group().filter(|_| is_created && geteuid().is_root()) {
+        if let Some(group) = service_group()
+            && is_created
+            && geteuid().is_root()
+        {
             grant_read(group, &file)?;
         }
         print_line(&format!("{} {}", file.display(), if is_created { "was created" } else { "exists already" }))?;
@@ -147,6 +160,7 @@ fn make_secret(path: &Path) -> anyhow::Result<bool> {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error).with_context(context),
     }
+
     let mut draft = AtomicFile::with_mode(path, 0o600).with_context(context)?;
     writeln!(draft, "{}", new_secret()?).with_context(context)?;
     draft.keep_existing().with_context(context)?;

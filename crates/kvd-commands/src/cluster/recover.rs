@@ -23,10 +23,11 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     ensure!(old.is_dir(), "{} is not a directory", old.display());
     let is_inside = fs::canonicalize(old).is_ok_and(|old| config.data_dir.starts_with(old));
     ensure!(!is_inside, "the new data directory is inside {}: choose another directory with --data-dir", old.display());
+
     let owner = fs::metadata(old).context("cannot read the old data directory")?;
-    let home = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
+    let instance = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
     ensure!(
-        !kvd_store::has_data(home.dir()),
+        !kvd_store::has_data(instance.dir()),
         "{} already contains data: move it elsewhere and pass the new path as the old directory, or choose an empty \
          directory with --data-dir",
         config.data_dir.display()
@@ -35,12 +36,14 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
         // Files created later get the same owner as the directory.
         chown(&config.data_dir, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?;
     }
-    let _lock = PidFile::acquire(&home)?;
-    let (secret, own) = (old.join(SECRET_FILE), config.data_dir.join(SECRET_FILE));
-    if config.cluster.secret_file.is_none() && secret.exists() && !own.exists() {
-        fs::copy(&secret, &own).with_context(|| format!("cannot copy {}", secret.display()))?;
+    let _lock = PidFile::acquire(&instance)?;
+
+    let secret = old.join(SECRET_FILE);
+    let new_secret = config.data_dir.join(SECRET_FILE);
+    if config.cluster.secret_file.is_none() && secret.exists() && !new_secret.exists() {
+        fs::copy(&secret, &new_secret).with_context(|| format!("cannot copy {}", secret.display()))?;
         if geteuid().is_root() {
-            chown(&own, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?;
+            chown(&new_secret, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?;
         }
     }
 
@@ -51,7 +54,9 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     }
 
     let recovered = recover_cluster(config, old, address)?;
-    let (term, entry, keys) = (recovered.term, recovered.entry, recovered.keys);
+    let term = recovered.term;
+    let entry = recovered.entry;
+    let keys = recovered.keys;
     print_line(&format!("saved      {keys} keys, up to revision {}", recovered.revision))?;
     print_line(&format!("log ends   entry {entry} of term {term}"))?;
     note(&format!(

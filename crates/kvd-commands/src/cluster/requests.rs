@@ -32,6 +32,7 @@ pub(crate) fn drain(config: &Config, delay_seconds: u64) -> anyhow::Result<ExitC
         Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => format!("[::1]:{}", any.port()),
         _ => address,
     };
+
     std::thread::sleep(Duration::from_secs(delay_seconds));
     match repeat(config, &NodeRequest::Drain, &[address], NO_LEADER_TIMEOUT)? {
         Ok(()) => print_line("this node may stop")?,
@@ -56,18 +57,21 @@ pub(crate) fn shrink(config: &Config) -> anyhow::Result<ExitCode> {
 }
 
 /// Sends `request` to the addresses in turn until it is done, and prints each new reason for waiting. The inner error is the last
-/// failure if no leader has responded for `patience`.
+/// failure if no leader has responded for `timeout`.
 fn repeat(
     config: &Config,
     request: &NodeRequest,
     addresses: &[String],
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Result<(), String>> {
     let links = cluster_links(config)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start a runtime")?;
+
     let outcome = runtime.block_on(async {
-        let (mut ticks, mut heard, mut shown) = (every(PERIOD), Instant::now(), String::new());
+        let mut ticks = every(PERIOD);
+        let mut last_response = Instant::now();
+        let mut shown = String::new();
         for address in addresses.iter().cycle() {
             ticks.tick().await;
             let failure = match request.send(&links, address).await {
@@ -77,19 +81,22 @@ fn repeat(
                     if why != shown {
                         note(&why);
                     }
-                    (heard, shown) = (Instant::now(), why);
+                    last_response = Instant::now();
+                    shown = why;
                     continue;
                 }
                 Ok(_) => format!("{address} has no leader"),
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!("{address}: {error}"),
                 Err(error) => format!("{address}: {error}"),
             };
-            if heard.elapsed() >= patience {
+
+            if last_response.elapsed() >= timeout {
                 return Ok(Err(failure));
             }
         }
         Ok(Ok(()))
     });
+
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();
     outcome

@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a request to the server and returns the complete response.
 pub(super) fn send_request(
-    home: &Instance,
+    instance: &Instance,
     ready: &Ready,
     method: Method,
     path: &str,
@@ -33,12 +33,14 @@ pub(super) fn send_request(
     // Every server accepts the host name `localhost`, on any address.
     let request = Request::builder().method(method).uri(path).header(HOST, "localhost").body(Full::new(body))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+
     runtime.block_on(async {
         let exchange = async {
-            let refused = match connect_private(home).await {
+            let refused = match connect_private(instance).await {
                 Ok(socket) => return exchange(socket, request).await,
                 Err(error) => error,
             };
+
             // Skip TLS addresses, because this process has no certificates.
             let plain = ready.listen.iter().find(|address| !matches!(address, Address::Tls(_)));
             match plain {
@@ -46,17 +48,18 @@ pub(super) fn send_request(
                 Some(Address::Tcp(address) | Address::Tls(address)) => {
                     exchange(TcpStream::connect(reachable(*address)).await?, request).await
                 }
-                None => Err(refused).with_context(|| format!("cannot connect to {}", home.socket_file().display())),
+                None => Err(refused).with_context(|| format!("cannot connect to {}", instance.socket_file().display())),
             }
         };
+
         let answer = tokio::time::timeout(TIMEOUT, exchange).await;
         answer.map_err(|_| anyhow!("timed out after {TIMEOUT:?}")).flatten().context("the server is not responding")
     })
 }
 
 /// Connects to the server's admin socket.
-async fn connect_private(home: &Instance) -> std::io::Result<UnixStream> {
-    let path = SocketPath::new(&home.socket_file())?;
+async fn connect_private(instance: &Instance) -> std::io::Result<UnixStream> {
+    let path = SocketPath::new(&instance.socket_file())?;
     UnixStream::connect(path.get()).await
 }
 

@@ -75,8 +75,10 @@ impl Instance {
         if dir.is_file() {
             bail!("the data directory {} is a file, not a directory; {or_else}", dir.display());
         }
-        let made = make_dir(dir, 0o700);
-        made.map_err(|error| anyhow!("cannot create the data directory {}: {error}; {or_else}", dir.display()))?;
+
+        let created = make_dir(dir, 0o700);
+        created.map_err(|error| anyhow!("cannot create the data directory {}: {error}; {or_else}", dir.display()))?;
+
         // Check access now, which gives a clearer error than the first failed write would.
         let usable = access(dir, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
         usable.map_err(|error| {

@@ -14,7 +14,7 @@ use super::{Instance, Ready, ServerSelector, Sources, running};
 
 /// A handle to a running local server.
 pub(crate) struct RunningServer {
-    home: Instance,
+    instance: Instance,
     ready: Ready,
 }
 
@@ -27,11 +27,11 @@ struct ErrorBody {
 impl RunningServer {
     /// Returns the selected server, if it is running and ready.
     pub(crate) fn find(config: &Config, which: &ServerSelector) -> anyhow::Result<Option<RunningServer>> {
-        for home in which.find(config)? {
-            if running::holder(&home)?.is_some()
-                && let Some(ready) = Ready::read(&home)?
+        for instance in which.find(config)? {
+            if running::holder(&instance)?.is_some()
+                && let Some(ready) = Ready::read(&instance)?
             {
-                return Ok(Some(RunningServer { home, ready }));
+                return Ok(Some(RunningServer { instance, ready }));
             }
         }
         Ok(None)
@@ -42,7 +42,7 @@ impl RunningServer {
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
-        self.home.dir()
+        self.instance.dir()
     }
 
     /// Returns the paths of the server's configuration files, or `None` if the server's version is too old to record
@@ -54,7 +54,7 @@ impl RunningServer {
     /// Sends a request and returns the response body. An error response is returned as an error with the server's
     /// message.
     pub(crate) fn request(&self, method: Method, path: &str, body: String) -> anyhow::Result<Bytes> {
-        let answer = send_request(&self.home, &self.ready, method, path, body.into())?;
+        let answer = send_request(&self.instance, &self.ready, method, path, body.into())?;
         if answer.status().is_success() {
             return Ok(answer.into_body());
         }

@@ -34,20 +34,20 @@ pub(crate) struct PidFile {
 
 impl PidFile {
     /// Locks the pid file and writes the process ID. Fails if another server holds the lock.
-    pub(crate) fn acquire(home: &Instance) -> anyhow::Result<Self> {
-        match lock(home)? {
-            Ok(file) => PidFile::write(home, file),
-            Err(pid) => bail!(home.running_message(pid)),
+    pub(crate) fn acquire(instance: &Instance) -> anyhow::Result<Self> {
+        match lock(instance)? {
+            Ok(file) => PidFile::write(instance, file),
+            Err(pid) => bail!(instance.running_message(pid)),
         }
     }
 
     /// Locks the first unused pid file from `first` on, for a server that can share its directory.
     pub(crate) fn acquire_free(first: Instance) -> anyhow::Result<(Instance, Self)> {
-        let mut home = first;
+        let mut instance = first;
         loop {
-            match lock(&home)? {
-                Ok(file) => return PidFile::write(&home, file).map(|pid_file| (home, pid_file)),
-                Err(_) => home = home.next(),
+            match lock(&instance)? {
+                Ok(file) => return PidFile::write(&instance, file).map(|pid_file| (instance, pid_file)),
+                Err(_) => instance = instance.next(),
             }
         }
     }
@@ -58,8 +58,8 @@ impl PidFile {
         self.path.exists() && !is_at(&self.file, &self.path).unwrap_or(false)
     }
 
-    fn write(home: &Instance, mut file: File) -> anyhow::Result<Self> {
-        let path = home.pid_file();
+    fn write(instance: &Instance, mut file: File) -> anyhow::Result<Self> {
+        let path = instance.pid_file();
         let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         match written {
             // A full disk is not fatal: the pid file's lock works without its contents, and the server can still serve
@@ -69,7 +69,8 @@ impl PidFile {
             }
             written => written.with_context(|| format!("cannot write {}", path.display()))?,
         }
-        let ready_path = home.ready_file();
+
+        let ready_path = instance.ready_file();
         let previous_ready = fs::read(&ready_path).ok();
         // Remove the stale ready file, which lists the previous server's addresses.
         remove_if_present(&ready_path)?;
@@ -101,14 +102,15 @@ pub(super) fn is_exiting(pid: Pid) -> bool {
 }
 
 /// Locks the pid file. The inner error is the process that already holds the lock.
-fn lock(home: &Instance) -> anyhow::Result<Result<File, Pid>> {
-    let path = home.pid_file();
+fn lock(instance: &Instance) -> anyhow::Result<Result<File, Pid>> {
+    let path = instance.pid_file();
     let context = || format!("cannot use the pid file {}", describe_path(&path));
     loop {
         // Check before creating the file: a new file's lock would not exclude a server whose pid file was deleted.
-        if let Some(pid) = holder(home)? {
+        if let Some(pid) = holder(instance)? {
             return Ok(Err(pid));
         }
+
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o644);
         let file = make_for_owner(&path, 0o644).and_then(|()| options.open(&path)).with_context(context)?;
@@ -116,6 +118,7 @@ fn lock(home: &Instance) -> anyhow::Result<Result<File, Pid>> {
             Err(Errno::AGAIN | Errno::ACCESS) => continue,
             locked => locked.with_context(context)?,
         }
+
         // If another server exited between our open and lock calls, it deleted the file that we locked. Retry unless
         // the path still refers to that file.
         if is_at(&file, &path).with_context(context)? {
@@ -153,18 +156,20 @@ mod tests {
     #[test]
     fn failed_start_restores_the_previous_ready_file() {
         let dir = tempfile::tempdir().unwrap();
-        let home = Instance::new(dir.path());
-        fs::write(home.ready_file(), "{}").unwrap();
-        fs::write(home.pid_file(), "4194304, a longer number than ours\n").unwrap();
-        let pid_file = PidFile::acquire(&home).unwrap();
-        assert!(!home.ready_file().exists());
-        assert_eq!(fs::read_to_string(home.pid_file()).unwrap(), format!("{}\n", std::process::id()));
-        drop(pid_file);
-        assert_eq!(fs::read_to_string(home.ready_file()).unwrap(), "{}");
-        assert!(!home.pid_file().exists());
+        let instance = Instance::new(dir.path());
+        fs::write(instance.ready_file(), "{}").unwrap();
+        fs::write(instance.pid_file(), "4194304, a longer number than ours\n").unwrap();
 
-        let pid_file = PidFile::acquire(&home).unwrap();
-        fs::write(home.ready_file(), "that of this one").unwrap();
+        let pid_file = PidFile::acquire(&instance).unwrap();
+        assert!(!instance.ready_file().exists());
+        assert_eq!(fs::read_to_string(instance.pid_file()).unwrap(), format!("{}\n", std::process::id()));
+
+        drop(pid_file);
+        assert_eq!(fs::read_to_string(instance.ready_file()).unwrap(), "{}");
+        assert!(!instance.pid_file().exists());
+
+        let pid_file = PidFile::acquire(&instance).unwrap();
+        fs::write(instance.ready_file(), "that of this one").unwrap();
         drop(pid_file);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
@@ -174,14 +179,17 @@ mod tests {
         let mut cat = std::process::Command::new("cat");
         let mut child = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_child(&child);
+
         // Wait for the echo, because the child may have no command line before that.
         child.stdin.as_mut().unwrap().write_all(b"x").unwrap();
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         assert!(!is_exiting(pid));
+
         child.kill().unwrap();
         // Wait for the child to exit, but leave it a zombie.
         waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
         assert!(is_exiting(pid));
+
         child.wait().unwrap();
         assert!(!is_exiting(pid));
     }

@@ -55,15 +55,15 @@ pub(crate) struct Ready {
 
 impl Ready {
     /// Describes the current process, which has just become ready.
-    pub(crate) fn new(started: &Started, home: &Instance, log: Option<&Path>, has_console: bool) -> Self {
+    pub(crate) fn new(started: &Started, instance: &Instance, log: Option<&Path>, has_console: bool) -> Self {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ready {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
             listen: started.listen.clone(),
             resp: started.resp.clone(),
-            console: started.listen.iter().find_map(console_url).filter(|_| has_console),
-            data_dir: home.dir().display().to_string(),
+            console: if has_console { started.listen.iter().find_map(console_url) } else { None },
+            data_dir: instance.dir().display().to_string(),
             policy: started.policy.to_owned(),
             keys: started.keys,
             mended: started.warnings.clone(),
@@ -115,21 +115,21 @@ impl Ready {
     }
 
     /// Atomically writes the ready file that [`Ready::read`] reads.
-    pub(crate) fn write(&self, home: &Instance) -> anyhow::Result<()> {
-        let path = home.ready_file();
+    pub(crate) fn write(&self, instance: &Instance) -> anyhow::Result<()> {
+        let path = instance.ready_file();
         let written = path.with_extension("ready.new");
         let json = serde_json::to_string(self)?;
         // Sync before renaming, so that `kvd restart` can use the file after a power failure.
         File::create(&written)
             .and_then(|mut file| file.write_all(json.as_bytes()).and_then(|()| file.sync_all()))
             .and_then(|()| fs::rename(&written, &path))
-            .and_then(|()| sync_dir(home.dir()))
+            .and_then(|()| sync_dir(instance.dir()))
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Reads the ready file. Returns `None` if it does not exist, as before the server is ready.
-    pub(crate) fn read(home: &Instance) -> anyhow::Result<Option<Ready>> {
-        let path = home.ready_file();
+    pub(crate) fn read(instance: &Instance) -> anyhow::Result<Option<Ready>> {
+        let path = instance.ready_file();
         let context = || format!("cannot read {}", path.display());
         match fs::read(&path) {
             Ok(json) => serde_json::from_slice(&json).map(Some).with_context(context),
@@ -146,7 +146,12 @@ impl fmt::Display for Ready {
             _ => format!("{} keys loaded", self.keys),
         };
         data.extend(self.mended.iter().flat_map(|what| ["; ", what]));
-        let (version, urls, dir, policy, pid) = (&self.version, self.urls(), &self.data_dir, &self.policy, self.pid);
+
+        let version = &self.version;
+        let urls = self.urls();
+        let dir = &self.data_dir;
+        let policy = &self.policy;
+        let pid = self.pid;
         write!(f, "kvd {version} is ready: {urls}, data directory {dir}, policy {policy} ({data}), pid {pid}")
     }
 }

@@ -27,27 +27,28 @@ struct ReloadResponse {
 
 /// Reloads the selected server, and returns once all reloadable settings are in effect.
 pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) -> anyhow::Result<ExitCode> {
-    let home = match pid {
+    let instance = match pid {
         // Search all processes, because the configuration file may now name a different data directory.
         Some(pid) => {
-            let found = ready_servers().find(|(_, ready)| ready.pid == pid);
-            found
-                .with_context(|| {
-                    format!("process {pid} is not a ready kvd server owned by this user; nothing was done")
-                })?
-                .0
+            let (instance, _) = ready_servers().find(|(_, ready)| ready.pid == pid).with_context(|| {
+                format!("process {pid} is not a ready kvd server owned by this user; nothing was done")
+            })?;
+            instance
         }
         None => match which.find_one(config)? {
-            Some(home) => home,
+            Some(instance) => instance,
             None => bail!("{}", which.not_found(config)?),
         },
     };
-    let waiting = request_reload(&home)?;
-    check_certificate(&home, &waiting)?;
+
+    let waiting = request_reload(&instance)?;
+    check_certificate(&instance, &waiting)?;
+
     match waiting {
         waiting if waiting.is_empty() => print_line("the configuration was reloaded, and all settings are in effect")?,
         waiting => {
-            let (waiting, flags) = (waiting.join(", "), home.flags());
+            let waiting = waiting.join(", ");
+            let flags = instance.flags();
             print_line(&format!(
                 "the configuration was reloaded; these settings need a restart (`kvd restart {flags}`): \
                  {waiting}"
@@ -59,18 +60,20 @@ pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) 
 
 /// Fails if the server's TLS certificate is still expired after a reload. The server itself accepts such a reload, so
 /// that an expired certificate does not prevent revoking tokens.
-fn check_certificate(home: &Instance, needs_restart: &[String]) -> anyhow::Result<()> {
-    let Some(ready) = Ready::read(home)? else { return Ok(()) };
+fn check_certificate(instance: &Instance, needs_restart: &[String]) -> anyhow::Result<()> {
+    let Some(ready) = Ready::read(instance)? else { return Ok(()) };
     if !ready.listen.iter().chain(&ready.resp).any(|address| matches!(address, Address::Tls(_))) {
         return Ok(());
     }
-    let response = send_request(home, &ready, Method::GET, "/v1/stats", Bytes::new())?;
+
+    let response = send_request(instance, &ready, Method::GET, "/v1/stats", Bytes::new())?;
     let stats: serde_json::Value =
         serde_json::from_slice(response.body()).context("cannot read the server's statistics")?;
     let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let Some(expired_s) = stats["certificate_expires_s"].as_u64().filter(|expires_s| *expires_s < now_s) else {
         return Ok(());
     };
+
     let restart = match needs_restart {
         [] => String::new(),
         settings => format!(". These settings need a restart: {}", settings.join(", ")),
@@ -85,16 +88,17 @@ fn check_certificate(home: &Instance, needs_restart: &[String]) -> anyhow::Resul
 /// Reloads the selected servers after the token file `tokens` has changed. If no selected server is running but other
 /// servers may use that file, returns a message with the commands to reload them.
 pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &Path) -> anyhow::Result<Option<String>> {
-    let mut is_told = false;
-    for home in which.find(config)? {
-        if running::holder(&home)?.is_some() {
-            request_reload(&home)?;
-            is_told = true;
+    let mut is_reloaded = false;
+    for instance in which.find(config)? {
+        if running::holder(&instance)?.is_some() {
+            request_reload(&instance)?;
+            is_reloaded = true;
         }
     }
-    if is_told {
+    if is_reloaded {
         return Ok(None);
     }
+
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     // Servers of older versions do not record their configuration files, so assume that they may use this token file.
     let may_use = |ready: &Ready| {
@@ -103,24 +107,28 @@ pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &P
             .as_ref()
             .is_none_or(|sources| sources.tokens_file().is_some_and(|file| real(&file) == real(tokens)))
     };
+
     let others = ready_servers().filter(|(_, ready)| may_use(ready));
-    let commands: String = others.map(|(home, _)| format!("\n  kvd reload {}", home.flags())).collect();
-    let (dir, tokens) = (config.data_dir.display(), tokens.display());
+    let commands: String = others.map(|(instance, _)| format!("\n  kvd reload {}", instance.flags())).collect();
+    let dir = config.data_dir.display();
+    let tokens = tokens.display();
     Ok((!commands.is_empty())
         .then(|| format!("no server is running with {dir}; reload the other servers that may use {tokens}:{commands}")))
 }
 
 /// Sends the reload request, and returns the changed settings that need a restart.
-fn request_reload(home: &Instance) -> anyhow::Result<Vec<String>> {
-    let Some(pid) = running::holder(home)? else { bail!("{}", home.not_running_message()) };
-    let Some(ready) = Ready::read(home)? else {
-        bail!("{}\nnothing was done", home.running_message(pid));
+fn request_reload(instance: &Instance) -> anyhow::Result<Vec<String>> {
+    let Some(pid) = running::holder(instance)? else { bail!("{}", instance.not_running_message()) };
+    let Some(ready) = Ready::read(instance)? else {
+        bail!("{}\nnothing was done", instance.running_message(pid));
     };
-    let answer = send_request(home, &ready, Method::POST, "/v1/admin/reload", Bytes::new())?;
+
+    let answer = send_request(instance, &ready, Method::POST, "/v1/admin/reload", Bytes::new())?;
     let status = answer.status();
     if status == StatusCode::NO_CONTENT {
         return Ok(Vec::new());
     }
+
     let answer: ReloadResponse = serde_json::from_slice(answer.body())
         .with_context(|| format!("the server returned {status} without an error message"))?;
     match status {

@@ -18,21 +18,27 @@ const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// Restarts the selected server, and returns once the new process is ready.
 pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs) -> anyhow::Result<ExitCode> {
-    let Some(home) = which.find_to_restart(config)? else { bail!("{}\nnothing was done", which.not_found(config)?) };
-    let dir = quoted(home.dir());
-    let Some(pid) = running(&home)? else {
+    let Some(instance) = which.find_to_restart(config)? else {
+        bail!("{}\nnothing was done", which.not_found(config)?)
+    };
+    let dir = quoted(instance.dir());
+    let Some(pid) = running(&instance)? else {
         // A killed server leaves its launch parameters in the ready file.
-        let Some(how) = home.recorded_launch() else {
-            bail!("{}\nnothing was done; start a server with `kvd start --data-dir {dir}`", home.not_running_message());
+        let Some(parameters) = instance.recorded_launch() else {
+            bail!(
+                "{}\nnothing was done; start a server with `kvd start --data-dir {dir}`",
+                instance.not_running_message()
+            );
         };
-        how.check()?;
+        parameters.check()?;
         print_line("kvd was not running: starting it with its previous settings")?;
-        return launch(home, &how);
+        return launch(instance, &parameters);
     };
-    let Some(ready) = Ready::read(&home)? else {
-        bail!("{}\nnothing was done", home.running_message(pid));
+
+    let Some(ready) = Ready::read(&instance)? else {
+        bail!("{}\nnothing was done", instance.running_message(pid));
     };
-    if !home.has_same_dir(&ready) {
+    if !instance.has_same_dir(&ready) {
         bail!(
             "kvd was started with the data directory {}, and a restart would use that path again; nothing was done. \
              To use the new location, run `kvd stop --data-dir {dir}`, then `kvd start --data-dir {dir}` with its \
@@ -40,24 +46,29 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
             ready.data_dir
         );
     }
-    let (process, pid) = (pid, pid.as_raw_nonzero());
-    let Some(how) = ready.launch else {
+
+    let process = pid;
+    let pid = pid.as_raw_nonzero();
+    let Some(parameters) = ready.launch else {
         bail!(
             "this kvd (pid {pid}) runs in the foreground: restart it the way it was started, for example with \
              `systemctl restart kvd`; nothing was done"
         );
     };
-    how.check().with_context(|| format!("kvd was not restarted (pid {pid}) because the configuration is invalid"))?;
+
+    parameters
+        .check()
+        .with_context(|| format!("kvd was not restarted (pid {pid}) because the configuration is invalid"))?;
     // A failed disk is often read-only. A new server could not start on it, while the running one can still serve
     // reads.
-    Instance::create(home.dir(), ANOTHER_DIR).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
+    Instance::create(instance.dir(), ANOTHER_DIR).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
     if !ending.force {
         // Check for possible data loss before checking the disk space, because the disk-full error suggests --force,
         // which skips both checks.
-        check_saved(&home, process)?;
+        check_saved(&instance, process)?;
         // Check the disk directly: the running server may have space left in its journal even if a new journal would
         // not fit.
-        if RealDisk::open(home.dir())?.free_bytes() < FREE_BYTES_MIN {
+        if RealDisk::open(instance.dir())?.free_bytes() < FREE_BYTES_MIN {
             bail!(
                 "kvd was not restarted (pid {pid}) because the disk is full, and a new server may be unable to \
                  write. Free 1 MiB on the disk of {dir} without deleting kvd's files, then try again, or use \
@@ -65,6 +76,7 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
             );
         }
     }
-    terminate(&home, config, ending)?;
-    launch(home, &how)
+
+    terminate(&instance, config, ending)?;
+    launch(instance, &parameters)
 }

@@ -13,19 +13,22 @@ use super::instance::DELETED;
 use super::{ANOTHER_DIR, Instance, Ready};
 
 /// Returns the server that still holds this instance's pid file after the file or its directory was deleted.
-fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
+fn deleted_pid_file_holder(instance: &Instance) -> Option<Pid> {
     // Build the canonical path that /proc shows, even if the directory no longer exists.
-    let there = home.dir().ancestors().find(|dir| dir.exists())?;
-    let dir = fs::canonicalize(there).ok()?.join(home.dir().strip_prefix(there).ok()?);
-    let mut removed = home.at(dir).pid_file().into_os_string();
+    let ancestor = instance.dir().ancestors().find(|dir| dir.exists())?;
+    let dir = fs::canonicalize(ancestor).ok()?.join(instance.dir().strip_prefix(ancestor).ok()?);
+    let mut removed = instance.at(dir).pid_file().into_os_string();
     removed.push(DELETED);
+
     // In another container, the same path can refer to a different file, so require the same device or the same mount
     // namespace. The device alone is not enough, because an overlay file system can report several device IDs.
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
-    let (here, device) = (namespace(Path::new("/proc/self")), fs::metadata(there).ok()?.dev());
+    let current_namespace = namespace(Path::new("/proc/self"));
+    let device = fs::metadata(ancestor).ok()?.dev();
     let is_same = |open: &OpenPidFile| {
-        namespace(&open.process) == here || fs::metadata(&open.link).is_ok_and(|file| file.dev() == device)
+        namespace(&open.process) == current_namespace || fs::metadata(&open.link).is_ok_and(|file| file.dev() == device)
     };
+
     open_pid_files()
         .filter(|open| open.path.as_os_str() == removed && is_same(open))
         .find_map(|open| owner(&File::open(open.link).ok()?).ok()?)
@@ -34,10 +37,10 @@ fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
 /// Returns all visible servers that are ready, in any data directory.
 pub(super) fn ready_servers() -> impl Iterator<Item = (Instance, Ready)> {
     open_pid_files().filter_map(|open| {
-        let home = Instance::of_pid_file(&open.path)?;
-        let ready = Ready::read(&home).ok()??;
+        let instance = Instance::of_pid_file(&open.path)?;
+        let ready = Ready::read(&instance).ok()??;
         // If the process IDs differ, the ready file was left by a killed server.
-        open.process.ends_with(ready.pid.to_string()).then_some((home, ready))
+        open.process.ends_with(ready.pid.to_string()).then_some((instance, ready))
     })
 }
 
@@ -64,14 +67,14 @@ fn open_pid_files() -> impl Iterator<Item = OpenPidFile> {
 }
 
 /// Returns the process that holds the instance's lock, if any.
-pub(super) fn holder(home: &Instance) -> anyhow::Result<Option<Pid>> {
-    let path = home.pid_file();
+pub(super) fn holder(instance: &Instance) -> anyhow::Result<Option<Pid>> {
+    let path = instance.pid_file();
     let named = match File::open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         opened => opened.map_err(Into::into).and_then(|file| owner(&file)),
     };
     let named = named.with_context(|| format!("cannot read the pid file {}", describe_path(&path)))?;
-    Ok(named.or_else(|| deleted_pid_file_holder(home)))
+    Ok(named.or_else(|| deleted_pid_file_holder(instance)))
 }
 
 /// Returns the process that has `file` locked, if any.
@@ -88,7 +91,8 @@ pub(super) fn describe_path(path: &Path) -> String {
     // If the file's directory is inaccessible, use the owner of the directory instead.
     match fs::metadata(path).or_else(|_| fs::metadata(path.parent().unwrap_or(path))) {
         Ok(file) if file.uid() != geteuid().as_raw() => {
-            let (shown, uid) = (path.display(), file.uid());
+            let shown = path.display();
+            let uid = file.uid();
             format!("{shown}, owned by user ID {uid} (run kvd as that user, or {ANOTHER_DIR})")
         }
         _ => path.display().to_string(),

@@ -26,17 +26,19 @@ impl ServerSelector {
     /// If no running server in the directory matches, returns a killed instance or the next free one.
     pub(super) fn find(&self, config: &Config) -> anyhow::Result<Vec<Instance>> {
         let here = Instance::all_in(&config.data_dir);
-        let running: Vec<Instance> = running(&here)?.into_iter().map(|(home, _)| home).collect();
-        let is_killed = |home: &Instance| !running.contains(home) && home.recorded_launch().is_some();
+        let running: Vec<Instance> = running(&here)?.into_iter().map(|(instance, _)| instance).collect();
+        let is_killed = |instance: &Instance| !running.contains(instance) && instance.recorded_launch().is_some();
         let killed: Vec<Instance> = here.into_iter().filter(is_killed).collect();
         if self.listen.is_empty() {
             return Ok(self.of_directory(config, &running, &killed));
         }
-        let elsewhere = ready_servers().map(|(home, _)| home).filter(|_| !self.is_dir_named);
+
+        let ready = if self.is_dir_named { None } else { Some(ready_servers()) };
+        let elsewhere = ready.into_iter().flatten().map(|(instance, _)| instance);
         // Prefer running servers to killed ones.
-        for home in running.iter().cloned().chain(elsewhere).chain(killed) {
-            if Ready::read(&home)?.is_some_and(|ready| ready.serves_one_of(&self.listen)) {
-                return Ok(vec![home]);
+        for instance in running.iter().cloned().chain(elsewhere).chain(killed) {
+            if Ready::read(&instance)?.is_some_and(|ready| ready.serves_one_of(&self.listen)) {
+                return Ok(vec![instance]);
             }
         }
         Ok(Vec::new())
@@ -44,9 +46,9 @@ impl ServerSelector {
 
     /// Returns the matching servers when no listen address was given.
     fn of_directory(&self, config: &Config, running: &[Instance], killed: &[Instance]) -> Vec<Instance> {
-        let fits = |home: &&Instance| home.is_in_memory() == config.durability.is_none();
-        let mut meant: Vec<Instance> = running.iter().filter(fits).cloned().collect();
-        if meant.is_empty() {
+        let fits = |instance: &&Instance| instance.is_in_memory() == config.durability.is_none();
+        let mut selected: Vec<Instance> = running.iter().filter(fits).cloned().collect();
+        if selected.is_empty() {
             if let Some(killed) = killed.iter().find(fits) {
                 return vec![killed.clone()];
             }
@@ -55,16 +57,18 @@ impl ServerSelector {
             // in-memory servers.
             let first = Instance::new(&config.data_dir);
             let is_alone = killed.is_empty() && !kvd_store::has_data(first.dir());
-            let may_be_meant = |home: &&Instance| !self.is_in_memory_named && (is_alone || **home == first);
-            meant = running.iter().filter(may_be_meant).cloned().collect();
+            let is_candidate = |instance: &&Instance| !self.is_in_memory_named && (is_alone || **instance == first);
+            selected = running.iter().filter(is_candidate).cloned().collect();
         }
-        if meant.is_empty() {
-            let mut numbers = iter::successors(Some(Instance::new(&config.data_dir)), |home| Some(home.next()));
-            let absent = killed.first().cloned().or_else(|| numbers.find(|home| !running.contains(home)));
+
+        if selected.is_empty() {
+            let mut numbers = iter::successors(Some(Instance::new(&config.data_dir)), |instance| Some(instance.next()));
+            let absent = killed.first().cloned().or_else(|| numbers.find(|instance| !running.contains(instance)));
             return absent.into_iter().collect();
         }
-        narrow(&mut meant, config);
-        meant
+
+        narrow(&mut selected, config);
+        selected
     }
 
     /// Returns the selected server, or `None` if no server uses the given address. Fails if several servers match.
@@ -78,8 +82,8 @@ impl ServerSelector {
         let mut found = self.find(config)?;
         if self.listen.is_empty() && found.iter().all(Instance::is_in_memory) {
             let here = Instance::all_in(&config.data_dir).into_iter();
-            let killed = here.filter(|home| home.is_in_memory() && home.recorded_launch().is_some());
-            let others: Vec<Instance> = killed.filter(|home| !found.contains(home)).collect();
+            let killed = here.filter(|instance| instance.is_in_memory() && instance.recorded_launch().is_some());
+            let others: Vec<Instance> = killed.filter(|instance| !found.contains(instance)).collect();
             found.extend(others);
             narrow(&mut found, config);
         }
@@ -92,15 +96,17 @@ impl ServerSelector {
         if self.listen.is_empty() {
             return Ok(());
         }
+
         let mut starting = running(&Instance::all_in(&config.data_dir))?;
-        starting.retain(|(home, _)| !home.ready_file().exists());
-        let starting = starting.iter().map(|(home, pid)| home.running_message(*pid));
+        starting.retain(|(instance, _)| !instance.ready_file().exists());
+        let starting = starting.iter().map(|(instance, pid)| instance.running_message(*pid));
         let taken = self.listen.iter().filter(|address| is_listened_on(address)).map(|address| {
             format!(
                 "{address} is in use by another program, or by a kvd that is still starting or belongs to \
                  another user"
             )
         });
+
         let reasons: Vec<String> = taken.chain(starting).collect();
         if !reasons.is_empty() {
             bail!("{}\n{}\nnothing was done", self.not_found(config)?, reasons.join("\n"));
@@ -111,7 +117,8 @@ impl ServerSelector {
     /// Returns the message that no server listens on the given addresses.
     pub(super) fn not_found(&self, config: &Config) -> anyhow::Result<String> {
         let addresses: Vec<String> = self.listen.iter().map(Address::to_string).collect();
-        let (addresses, here) = (addresses.join(" or "), list_running(&Instance::all_in(&config.data_dir))?);
+        let addresses = addresses.join(" or ");
+        let here = list_running(&Instance::all_in(&config.data_dir))?;
         let hint = if here.is_empty() { String::new() } else { format!("; running servers:\n{here}") };
         Ok(format!("no ready kvd is listening on {addresses}{hint}"))
     }
@@ -119,9 +126,9 @@ impl ServerSelector {
 
 /// Narrows `found` to the server that uses the configured listen address, if exactly one does.
 fn narrow(found: &mut Vec<Instance>, config: &Config) {
-    let ready = |home: &Instance| Ready::read(home).ok().flatten();
-    let serves = |home: &Instance| ready(home).is_some_and(|ready| ready.serves_one_of(&config.listen));
-    if config.is_listen_set && found.iter().filter(|home| serves(home)).count() == 1 {
+    let ready = |instance: &Instance| Ready::read(instance).ok().flatten();
+    let serves = |instance: &Instance| ready(instance).is_some_and(|ready| ready.serves_one_of(&config.listen));
+    if config.is_listen_set && found.iter().filter(|instance| serves(instance)).count() == 1 {
         found.retain(serves);
     }
 }
@@ -129,8 +136,10 @@ fn narrow(found: &mut Vec<Instance>, config: &Config) {
 /// Returns the only server in `found`, if any. Fails with a list of the candidates if there are several.
 fn one_of(mut found: Vec<Instance>, config: &Config) -> anyhow::Result<Option<Instance>> {
     if found.len() > 1 {
-        let (count, dir) = (found.len(), config.data_dir.display());
-        let lines: anyhow::Result<Vec<String>> = found.iter().map(|home| line(home, holder(home)?)).collect();
+        let count = found.len();
+        let dir = config.data_dir.display();
+        let lines: anyhow::Result<Vec<String>> =
+            found.iter().map(|instance| line(instance, holder(instance)?)).collect();
         bail!("{count} servers in {dir} match, so nothing was done; select one with:\n{}", lines?.join("\n"));
     }
     Ok(found.pop())

@@ -40,7 +40,7 @@ impl Sources {
 
     /// Returns the token file that the server uses after a reload.
     pub(crate) fn tokens_file(&self) -> Option<PathBuf> {
-        let file = self.config_file().filter(|_| !self.is_tokens_file_fixed);
+        let file = if self.is_tokens_file_fixed { None } else { self.config_file() };
         let line =
             CommandLine { file, dir: self.dir.clone().into(), skips_listen_checks: true, ..CommandLine::default() };
         // The server keeps its token file if the configuration has become invalid, or no longer names one.

@@ -39,14 +39,19 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
             quoted(dir)
         );
     }
-    let home = Instance::create(dir, ANOTHER_DIR)?;
+
+    let instance = Instance::create(dir, ANOTHER_DIR)?;
     // In-memory servers can share a directory.
-    if let Some(pid) = running(&home)?.filter(|_| loaded.config.durability.is_some()) {
-        bail!(home.running_message(pid));
+    if let Some(pid) = running(&instance)?
+        && loaded.config.durability.is_some()
+    {
+        bail!(instance.running_message(pid));
     }
-    let home = if loaded.config.durability.is_some() { home } else { home.skip_persistent() };
+
+    let instance = if loaded.config.durability.is_some() { instance } else { instance.skip_persistent() };
     // Skip `kvd start`. The remaining flags are also valid for `serve`.
-    let status = launch(home, &Launch::of_this_process(2)?)?;
+    let status = launch(instance, &Launch::of_this_process(2)?)?;
+
     for warning in kvd_server::certificate_warnings(&loaded.config) {
         note(&format!("warning: {warning}"));
     }
@@ -57,43 +62,46 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the running server of this instance, if any. First waits for a killed server to finish exiting.
-pub(super) fn running(home: &Instance) -> anyhow::Result<Option<Pid>> {
-    if let Some(pid) = running::holder(home)?.filter(|pid| pidfile::is_exiting(*pid))
+pub(super) fn running(instance: &Instance) -> anyhow::Result<Option<Pid>> {
+    if let Some(pid) = running::holder(instance)?.filter(|pid| pidfile::is_exiting(*pid))
         && let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
     {
         wait_for_exit(&process, EXIT_TIMEOUT)?;
     }
-    running::holder(home)
+    running::holder(instance)
 }
 
-/// Starts a server as described by `how`, and waits until it is ready. It uses `home`, or the next free instance.
-pub(super) fn launch(mut home: Instance, how: &Launch) -> anyhow::Result<ExitCode> {
-    while running(&home)?.is_some() {
-        home = home.next();
+/// Starts a server as described by `how`, and waits until it is ready. It uses `instance`, or the next free instance.
+pub(super) fn launch(mut instance: Instance, how: &Launch) -> anyhow::Result<ExitCode> {
+    while running(&instance)?.is_some() {
+        instance = instance.next();
     }
-    let mut log = open_log(&home.log_file())?;
+
+    let mut log = open_log(&instance.log_file())?;
     let mut log_start = log.metadata()?.len();
     let mut child = how
-        .command(["serve", &format!("--daemon={}", home.number())])?
+        .command(["serve", &format!("--daemon={}", instance.number())])?
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(log.try_clone()?)
         .spawn()
         .context("cannot run the kvd executable")?;
+
     let stdout = child.stdout.take().expect("stdout is piped");
     let line = startup_line(BufReader::new(stdout)).context("cannot read the new server's output")?;
     if line.ends_with('\n') {
         print_line(line.trim_end())?;
         // Scripts expect a single line on standard output. A JSON line already has the URL in a field.
         if !line.starts_with('{')
-            && let Some(url) = Ready::read(&home)?.and_then(|ready| ready.console)
+            && let Some(url) = Ready::read(&instance)?.and_then(|ready| ready.console)
         {
             note(&format!("web console: {url}"));
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     let status = child.wait()?;
-    let current_log = open_log(&home.log_file())?;
+    let current_log = open_log(&instance.log_file())?;
     if current_log.metadata()?.len() < log_start {
         // The server has rotated its log.
         log = current_log;
@@ -102,7 +110,7 @@ pub(super) fn launch(mut home: Instance, how: &Launch) -> anyhow::Result<ExitCod
     let tail = read_tail(&mut log, log_start).context("cannot read the new server's log")?;
     bail!(
         "the server did not start ({status}); its log, {}, ends with:\n{}",
-        home.log_file().display(),
+        instance.log_file().display(),
         tail.trim_end()
     )
 }

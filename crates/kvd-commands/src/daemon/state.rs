@@ -46,6 +46,7 @@ impl Instance {
              with:\n{beside}"
             )
         };
+
         let hint = match (nearby, in_memory) {
             _ if self.recorded_launch().is_some() => {
                 let killed =
@@ -64,6 +65,7 @@ impl Instance {
                  --listen address"
                 .to_owned(),
         };
+
         format!("kvd is not running with the data directory {}\n{hint}", self.dir().display())
     }
 
@@ -101,7 +103,9 @@ impl Instance {
 
     /// Returns the message for a server that holds the lock: it is running, still starting, or its files were deleted.
     pub(super) fn running_message(&self, pid: Pid) -> String {
-        let (dir, flags, pid) = (self.dir().display(), self.flags(), pid.as_raw_nonzero());
+        let dir = self.dir().display();
+        let flags = self.flags();
+        let pid = pid.as_raw_nonzero();
         if self.is_emptied() {
             return format!(
                 "kvd is running (pid {pid}), but its files were removed from {dir}, so the data exists only in \
@@ -109,9 +113,11 @@ impl Instance {
                 self.export_hint()
             );
         }
-        let (state, or_else) = match self.ready_file().exists() {
-            true => ("already running", ""),
-            false => ("starting", ", or its kvd.ready file was removed"),
+
+        let (state, or_else) = if self.ready_file().exists() {
+            ("already running", "")
+        } else {
+            ("starting", ", or its kvd.ready file was removed")
         };
         format!("kvd is {state} with the data directory {dir} (pid {pid}){or_else}; stop it with `kvd stop {flags}`")
     }
@@ -121,9 +127,9 @@ impl Instance {
         let flags = format!("--data-dir {}", quoted(self.dir()));
         let is_alone = self.number() == 1 && Instance::all_in(self.dir()).len() == 1;
         let address = Ready::read(self).ok().flatten().and_then(|ready| ready.listen.into_iter().next());
-        match address.filter(|_| !is_alone) {
-            Some(address) => format!("{flags} --listen {}", quoted(Path::new(&address.to_string()))),
-            None => flags,
+        match address {
+            Some(address) if !is_alone => format!("{flags} --listen {}", quoted(Path::new(&address.to_string()))),
+            _ => flags,
         }
     }
 
@@ -143,12 +149,14 @@ pub(crate) fn address_conflict_hint(address: &Address) -> Option<String> {
     // Compare network namespaces, because a server in another container can use the same address without a conflict.
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let is_same = |other: &Address| other == address || other.tcp().is_some_and(|other| Some(other) == address.tcp());
-    let (home, Ready { pid, .. }) = ready_servers().find(|(_, Ready { pid, listen, resp, .. })| {
+    let (instance, Ready { pid, .. }) = ready_servers().find(|(_, Ready { pid, listen, resp, .. })| {
         listen.iter().chain(resp).any(is_same)
             && *pid != std::process::id()
             && network(&pid.to_string()) == network("self")
     })?;
-    let (shown, flags) = (home.dir().display(), home.flags());
+
+    let shown = instance.dir().display();
+    let flags = instance.flags();
     Some(format!(
         "{address} is in use by the kvd with the data directory {shown} (pid {pid}): stop it with `kvd \
          stop {flags}`"
@@ -156,23 +164,25 @@ pub(crate) fn address_conflict_hint(address: &Address) -> Option<String> {
 }
 
 /// Lists the running servers, one per line, each with the flag that selects it.
-pub(super) fn list_running(homes: &[Instance]) -> anyhow::Result<String> {
-    let lines = running(homes)?.into_iter().map(|(home, pid)| line(&home, Some(pid)));
+pub(super) fn list_running(instances: &[Instance]) -> anyhow::Result<String> {
+    let lines = running(instances)?.into_iter().map(|(instance, pid)| line(&instance, Some(pid)));
     Ok(lines.collect::<anyhow::Result<Vec<String>>>()?.join("\n"))
 }
 
-pub(super) fn line(home: &Instance, pid: Option<Pid>) -> anyhow::Result<String> {
+pub(super) fn line(instance: &Instance, pid: Option<Pid>) -> anyhow::Result<String> {
     let state = pid.map_or("was killed".to_owned(), |pid| format!("pid {}", pid.as_raw_nonzero()));
-    let address = Ready::read(home)?.and_then(|ready| ready.listen.into_iter().next());
+    let address = Ready::read(instance)?.and_then(|ready| ready.listen.into_iter().next());
     Ok(match address {
         // `--listen` alone finds only running servers. A killed one also needs `--in-memory` to locate its directory.
-        Some(address) if pid.is_none() && home.is_in_memory() => format!("  --in-memory --listen {address}  ({state})"),
+        Some(address) if pid.is_none() && instance.is_in_memory() => {
+            format!("  --in-memory --listen {address}  ({state})")
+        }
         Some(address) => format!("  --listen {address}  ({state})"),
         None => format!("  {state}, not ready yet"),
     })
 }
 
-pub(super) fn running(homes: &[Instance]) -> anyhow::Result<Vec<(Instance, Pid)>> {
-    let held = |home: &Instance| Ok(holder(home)?.map(|pid| (home.clone(), pid)));
-    homes.iter().filter_map(|home| held(home).transpose()).collect()
+pub(super) fn running(instances: &[Instance]) -> anyhow::Result<Vec<(Instance, Pid)>> {
+    let held = |instance: &Instance| Ok(holder(instance)?.map(|pid| (instance.clone(), pid)));
+    instances.iter().filter_map(|instance| held(instance).transpose()).collect()
 }

@@ -30,28 +30,29 @@ pub(crate) fn status(config: &Config, which: &ServerSelector) -> anyhow::Result<
 }
 
 /// Prints the status of one server and returns its exit status.
-fn print_status(home: &Instance) -> anyhow::Result<u8> {
-    let Some(pid) = running::holder(home)? else {
-        print_line(&home.not_running_message())?;
+fn print_status(instance: &Instance) -> anyhow::Result<u8> {
+    let Some(pid) = running::holder(instance)? else {
+        print_line(&instance.not_running_message())?;
         return Ok(EXIT_NOT_RUNNING);
     };
-    let Some(ready) = Ready::read(home)? else {
-        print_line(&home.running_message(pid))?;
+    let Some(ready) = Ready::read(instance)? else {
+        print_line(&instance.running_message(pid))?;
         return Ok(EXIT_NOT_READY);
     };
-    let complaint = readiness_problem(home, &ready);
-    match &complaint {
+
+    let problem = readiness_problem(instance, &ready);
+    match &problem {
         Ok(None) => print_line("kvd is ready")?,
         Ok(Some(problem)) => print_line(&format!("kvd is not ready: {}", problem.detail()))?,
         Err(error) => print_line(&format!("kvd is not ready: {error:#}"))?,
     }
     describe(&ready)?;
-    Ok(if matches!(complaint, Ok(None)) { EXIT_READY } else { EXIT_NOT_READY })
+    Ok(if matches!(problem, Ok(None)) { EXIT_READY } else { EXIT_NOT_READY })
 }
 
 /// Queries `/readyz` and returns the reason the server is not ready, if any.
-pub(super) fn readiness_problem(home: &Instance, ready: &Ready) -> anyhow::Result<Option<Problem>> {
-    let answer = send_request(home, ready, Method::GET, "/readyz", Bytes::new())?;
+pub(super) fn readiness_problem(instance: &Instance, ready: &Ready) -> anyhow::Result<Option<Problem>> {
+    let answer = send_request(instance, ready, Method::GET, "/readyz", Bytes::new())?;
     if answer.status() == StatusCode::OK {
         return Ok(None);
     }
@@ -63,6 +64,7 @@ fn describe(ready: &Ready) -> anyhow::Result<()> {
     let uptime = ready.age().map_or("unknown (the system clock moved backward)".to_owned(), |age| {
         humantime::format_duration(age).to_string()
     });
+
     print_line(&format!("  url             {}", ready.urls()))?;
     if let Some(url) = &ready.console {
         print_line(&format!("  web console     {url}"))?;

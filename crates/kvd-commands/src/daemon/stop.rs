@@ -25,8 +25,9 @@ pub(crate) fn stop(config: &Config, which: &ServerSelector, ending: &StopArgs) -
     if holder.is_none() {
         which.check_unused(config)?;
     }
+
     match found {
-        Some(home) => terminate(&home, config, ending),
+        Some(instance) => terminate(&instance, config, ending),
         None => {
             print_line(&which.not_found(config)?)?;
             Ok(ExitCode::SUCCESS)
@@ -35,25 +36,28 @@ pub(crate) fn stop(config: &Config, which: &ServerSelector, ending: &StopArgs) -
 }
 
 /// Sends SIGTERM and waits for the process to exit.
-pub(super) fn terminate(home: &Instance, config: &Config, ending: &StopArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs) -> anyhow::Result<ExitCode> {
     let timeout = ending.timeout.unwrap_or(config.stop_timeout + MARGIN);
     let not_running = || {
-        print_line(&home.not_running_message())?;
+        print_line(&instance.not_running_message())?;
         Ok(ExitCode::SUCCESS)
     };
-    let Some(pid) = running::holder(home)? else { return not_running() };
+
+    let Some(pid) = running::holder(instance)? else { return not_running() };
     let number = pid.as_raw_nonzero();
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
         Err(Errno::SRCH) => return not_running(),
         opened => opened.with_context(|| format!("cannot open process {number}"))?,
     };
     // The server may have exited and its process ID been reused before `pidfd_open`, so check again.
-    if running::holder(home)? != Some(pid) {
+    if running::holder(instance)? != Some(pid) {
         return not_running();
     }
+
     if !ending.force {
-        check_saved(home, pid)?;
+        check_saved(instance, pid)?;
     }
+
     match pidfd_send_signal(&process, Signal::TERM) {
         Err(Errno::SRCH) => return not_running(),
         Err(Errno::PERM) => {
@@ -61,6 +65,7 @@ pub(super) fn terminate(home: &Instance, config: &Config, ending: &StopArgs) -> 
         }
         sent => sent.with_context(|| format!("cannot signal process {number}"))?,
     }
+
     if !wait_for_exit(&process, timeout)? {
         bail!(
             "process {number} did not exit within {}: it is shutting down and finishing in-flight requests. Repeat \
@@ -83,20 +88,23 @@ pub(super) fn wait_for_exit(process: &OwnedFd, timeout: Duration) -> anyhow::Res
 
 /// Fails if a clean shutdown would lose data that exists only in the server's memory. The error explains how to save
 /// the data.
-pub(super) fn check_saved(home: &Instance, pid: Pid) -> anyhow::Result<()> {
-    let (number, export) = (pid.as_raw_nonzero(), home.export_hint());
-    if home.is_emptied() {
-        bail!("{}\nnothing was done", home.running_message(pid));
+pub(super) fn check_saved(instance: &Instance, pid: Pid) -> anyhow::Result<()> {
+    let number = pid.as_raw_nonzero();
+    let export = instance.export_hint();
+
+    if instance.is_emptied() {
+        bail!("{}\nnothing was done", instance.running_message(pid));
     }
-    if let Some(file) = home.lost_file() {
+    if let Some(file) = instance.lost_file() {
         bail!(
             "{file} is missing or damaged, so stopping process {number} would lose data. It was not stopped. Try \
              again after the server takes a new snapshot, which it does as soon as it has enough disk space. \
              {export}; use --force to stop it anyway"
         );
     }
+
     // An unresponsive server could not export its data anyway, so allow the stop.
-    if has_failed_disk(home).unwrap_or(false) {
+    if has_failed_disk(instance).unwrap_or(false) {
         bail!(
             "the disk has failed, so the most recent writes can be lost if process {number} stops. It was not \
              stopped. {export}; use --force to stop it anyway"
@@ -106,9 +114,9 @@ pub(super) fn check_saved(home: &Instance, pid: Pid) -> anyhow::Result<()> {
 }
 
 /// Returns whether the server reports a journal failure.
-fn has_failed_disk(home: &Instance) -> anyhow::Result<bool> {
-    let Some(ready) = Ready::read(home)? else { return Ok(false) };
-    Ok(readiness_problem(home, &ready)?.is_some_and(|problem| problem.code() == "journal-failed"))
+fn has_failed_disk(instance: &Instance) -> anyhow::Result<bool> {
+    let Some(ready) = Ready::read(instance)? else { return Ok(false) };
+    Ok(readiness_problem(instance, &ready)?.is_some_and(|problem| problem.code() == "journal-failed"))
 }
 
 /// Options for stopping a server.

@@ -44,6 +44,7 @@ pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     ))?;
     print_line(&format!("revision   {revision}"))?;
     print_log_end(log)?;
+
     let mut damaged = 0;
     for number in 0..u16::try_from(partitions.unwrap_or(0)).context("the store has too many partitions")? {
         let path = dir.join(PARTITIONS_DIR).join(number.to_string());
@@ -62,6 +63,7 @@ pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
             }
         }
     }
+
     ensure!(damaged == 0, "{damaged} of the node's replicas cannot start");
     print_line("ok")?;
     Ok(ExitCode::SUCCESS)
@@ -74,10 +76,12 @@ fn check_replica(path: &Path, epoch: Epoch) -> anyhow::Result<(String, Option<Ch
             None,
         ));
     }
+
     let (checked, _) = check_one(path)?;
     if checked.files.epoch != epoch {
         bail!("{} belongs to another partition or store: move it out of the data directory", path.display());
     }
+
     let cut = checked.files.report.cut.as_ref();
     let cut = cut
         .map_or(String::new(), |cut| format!("; the next start truncates {} incomplete bytes from its log", cut.bytes));
@@ -88,7 +92,8 @@ fn check_replica(path: &Path, epoch: Epoch) -> anyhow::Result<(String, Option<Ch
 pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyhow::Result<SalvagedMember> {
     let random =
         || getrandom::u64().map_err(|error| anyhow!("cannot get random numbers from the operating system: {error}"));
-    let (epoch, hash_key) = (Epoch(random()? as u32), [random()?, random()?]);
+    let epoch = Epoch(random()? as u32);
+    let hash_key = [random()?, random()?];
     let config = kvd_engine::Config { epoch, hash_key, ..kvd_engine::Config::default() };
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
     Ok(kvd_cluster::salvage(from, to, config, entropy, now_ms)?)

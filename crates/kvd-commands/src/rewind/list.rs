@@ -38,8 +38,11 @@ impl Deletion {
             };
             Some(Deletion { first: moment, last_ms: moment.time_ms, database: Some(database), keys })
         });
+
         let mut deletion = parts.next()?;
-        parts.for_each(|part| deletion.extend(&part));
+        for part in parts {
+            deletion.extend(&part);
+        }
         Some(deletion)
     }
 
@@ -75,37 +78,46 @@ impl Deletion {
 }
 
 pub(super) fn print(stores: &Stores) -> anyhow::Result<()> {
-    let (mut found, mut ranges) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut ranges = Vec::new();
     stores.for_each(&mut |mut past, progress| {
         let mut of_store = Vec::new();
         ranges.push(past.scan(&mut |moment, effects| {
             progress.reached(moment);
-            Deletion::of(moment, effects).into_iter().for_each(|deletion| deletion.add_to(&mut of_store));
+            if let Some(deletion) = Deletion::of(moment, effects) {
+                deletion.add_to(&mut of_store);
+            }
         })?);
         found.append(&mut of_store);
         Ok(())
     })?;
+
     // Every partition must reach back to the target, but an idle partition does not limit how recent it may be.
     let first = ranges.iter().map(|range| range.0).max_by_key(|first| first.time_ms).expect("there is a store");
     let last = ranges.iter().map(|range| range.1).max_by_key(|last| last.time_ms).expect("there is a store");
     let show = |moment: Moment| if stores.is_partitioned() { time(moment.time_ms) } else { shown(moment) };
     print_line(&format!("oldest     {}", show(first)))?;
     print_line(&format!("newest     {}", show(last)))?;
+
     found.sort_by_key(|deletion| deletion.first.time_ms);
     let mut deletions = Vec::new();
-    found.into_iter().for_each(|deletion| deletion.add_to(&mut deletions));
+    for deletion in found {
+        deletion.add_to(&mut deletions);
+    }
     deletions.retain(|deletion| {
         deletion.first.time_ms >= first.time_ms && deletion.keys.as_ref().is_none_or(|(count, _)| *count >= KEYS_MIN)
     });
+
     let omitted = deletions.len().saturating_sub(LISTED_MAX);
     if omitted > 0 {
         print_line(&format!("omitted    {omitted} earlier deletions"))?;
     }
     for deletion in &deletions[omitted..] {
         let Moment { revision, time_ms } = deletion.first;
-        let target = match stores.is_partitioned() {
-            true => format!("--to-time {}", time(time_ms.saturating_sub(GAP_MS).max(first.time_ms))),
-            false => format!("--to-revision {}", revision.0 - 1),
+        let target = if stores.is_partitioned() {
+            format!("--to-time {}", time(time_ms.saturating_sub(GAP_MS).max(first.time_ms)))
+        } else {
+            format!("--to-revision {}", revision.0 - 1)
         };
         print_line(&format!("deleted    {} {}; to undo, use {target}", time(time_ms), deletion.describe()))?;
     }

@@ -52,14 +52,18 @@ impl Stores {
         let Some(count) = Past::open(&disk)?.partitions() else {
             return Ok(Stores { dir: dir.to_owned(), partitions: vec![None], redo: None });
         };
-        let (mut partitions, mut missing) = (Vec::new(), Vec::new());
+
+        let mut partitions = Vec::new();
+        let mut missing = Vec::new();
         for number in 0..u16::try_from(count).context("the store has too many partitions")? {
             let path = replica_dir(dir, number);
-            match is_replica_complete(&path).with_context(|| format!("cannot read {}", path.display()))? {
-                true => partitions.push(Some(number)),
-                false => missing.push(number.to_string()),
+            if is_replica_complete(&path).with_context(|| format!("cannot read {}", path.display()))? {
+                partitions.push(Some(number));
+            } else {
+                missing.push(number.to_string());
             }
         }
+
         ensure!(!partitions.is_empty(), "this node holds no partition: run the command on another node");
         if !missing.is_empty() {
             note(&format!(
@@ -91,6 +95,7 @@ impl Stores {
             for (file, what) in past.iter_mut().flat_map(|past| past.damaged()) {
                 note(&format!("kvd: warning: {file} is damaged and is not used: {what}"));
             }
+
             let label = partition.map(|_| format!("replica {} of {}: ", index + 1, self.partitions.len()));
             let visited = past.and_then(|past| visit(past, &mut Progress::new(label.unwrap_or_default(), is_slow)));
             match partition {
@@ -152,10 +157,12 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
         }
         _ => {}
     }
+
     let prefix = match prefix.filter(|prefix| !prefix.is_empty()) {
         Some(prefix) => Key::new(prefix.as_bytes().to_vec()).map_err(|error| anyhow!("invalid --prefix: {error}"))?,
         None => Key::empty(),
     };
+
     let cannot_write = || format!("cannot write {}", path.display());
     // The file holds stored data, so only its owner may read it.
     let mut file = AtomicFile::with_mode(path, 0o600).with_context(cannot_write)?;
@@ -164,6 +171,7 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
     stores.for_each(&mut |mut past, progress| {
         let random = || getrandom::u64().context("cannot get random numbers from the operating system");
         let config = kvd_engine::Config { hash_key: [random()?, random()?], ..kvd_engine::Config::default() };
+
         let (engine, moment) = match past.rewind(target, config, &mut |moment| progress.reached(moment))? {
             Rewound::Store(engine, moment) => (engine, moment),
             Rewound::BeginsAt(first) => bail!(
@@ -178,6 +186,7 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
                 shown(end)
             ),
         };
+
         // Close the data files, so that the space of any that were purged meanwhile is freed.
         drop(past);
         last = Some(moment);
@@ -185,14 +194,19 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
             .add(&engine, &mut file, &mut |keys| progress.show(&|| format!("wrote {keys} keys")))
             .with_context(cannot_write)
     })?;
+
     let keys = export.finish(&mut file).with_context(cannot_write)?;
     file.replace().with_context(cannot_write)?;
     if stores.is_partitioned() {
         note("kvd: warning: a write to several partitions at about that time may be included only in part");
     }
-    let revision = last.filter(|_| !stores.is_partitioned()).map(|last| format!(" as of revision {}", last.revision));
+
+    let revision = match last {
+        Some(last) if !stores.is_partitioned() => format!(" as of revision {}", last.revision),
+        _ => String::new(),
+    };
     let noun = if keys == 1 { "key" } else { "keys" };
-    print_line(&format!("wrote {keys} {noun}{} to {}", revision.unwrap_or_default(), quoted(path)))
+    print_line(&format!("wrote {keys} {noun}{revision} to {}", quoted(path)))
 }
 
 fn shown(moment: Moment) -> String {

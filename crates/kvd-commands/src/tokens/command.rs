@@ -26,19 +26,21 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
         TokenCommand::Export { .. } => Access::Export,
         TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => Access::Change,
     };
-    let place = TokenStorage::find(loaded, which, access)?;
-    let listing = place.tokens()?;
+    let storage = TokenStorage::find(loaded, which, access)?;
+    let listing = storage.tokens()?;
+
     let admin_file = loaded.config.admin_token_file.as_deref();
     // A cluster lists the token from that file like any other token, and can revoke it.
-    let unlisted_admin = admin_file.filter(|_| matches!(place, TokenStorage::File { .. }));
+    let unlisted_admin = if matches!(storage, TokenStorage::File { .. }) { admin_file } else { None };
     if let Some(file) = unlisted_admin
         && let TokenCommand::Create { new: NewToken { name, .. }, .. } | TokenCommand::Revoke { name, .. } = command
         && name == ADMIN
     {
         bail!("the secret of the token {ADMIN} is in {}: change that file to replace it", file.display());
     }
+
     match command {
-        TokenCommand::List(_) => return list(&place, listing, admin_file),
+        TokenCommand::List(_) => return list(&storage, listing, admin_file),
         TokenCommand::Export { file, .. } => return export(&listing.confirmed()?, file.as_deref()),
         TokenCommand::Create { new, .. } => {
             let tokens = listing.tokens;
@@ -50,20 +52,23 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
                     new.name
                 );
             }
+
             let secret = new.secret_from.as_deref().map_or_else(new_secret, read_secret)?;
             let hash = hash_secret(secret.as_bytes());
             if let Some(other) = tokens.iter().find(|token| token.hash == hash) {
                 bail!("the token {} already uses this secret; each token needs its own", other.name);
             }
+
             let token = new.token(hash)?;
             let permissions = permissions(&token);
             let name = &new.name;
-            place.add(tokens, token).with_context(|| {
+            storage.add(tokens, token).with_context(|| {
                 format!(
                     "cannot create the token {name}: if `kvd token list` shows it later, revoke it, because its \
                      secret was not shown"
                 )
             })?;
+
             print_line(&secret)?;
             note(&format!(
                 "created the token {name}, which {permissions}. Its secret was written to standard output and will not \
@@ -76,16 +81,17 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
                 bail!("no token named {name}; see `kvd token list`");
             }
             let is_last = tokens.len() == 1 && unlisted_admin.is_none();
-            if is_last && !matches!(place, TokenStorage::File { usage: Usage::Unconfigured { .. }, .. }) {
+            if is_last && !matches!(storage, TokenStorage::File { usage: Usage::Unconfigured { .. }, .. }) {
                 bail!(
                     "{name} is the only token, and revoking it would lock out all clients: create another first, or \
                      remove security.tokens from the configuration"
                 );
             }
-            place.remove(tokens, name)?;
+            storage.remove(tokens, name)?;
         }
     }
-    match &place {
+
+    match &storage {
         TokenStorage::File { path, usage: Usage::Unconfigured { config_file }, .. } => {
             note(&how_to_enable(path, config_file.as_deref()));
             Ok(ExitCode::SUCCESS)
@@ -94,7 +100,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
         TokenStorage::Cluster { path, .. } => {
             // The cluster has already applied the token change, so the command succeeds even if updating the local
             // token file fails.
-            note(&update_file(&place, path, admin_file.is_some()));
+            note(&update_file(&storage, path, admin_file.is_some()));
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -140,8 +146,8 @@ fn reload_server(
     command: &TokenCommand,
     path: &Path,
 ) -> anyhow::Result<ExitCode> {
-    let told = reload_running(&loaded.config, which, path);
-    match told.context(
+    let reloaded = reload_running(&loaded.config, which, path);
+    match reloaded.context(
         "the token file was changed, but the running server uses the old tokens until `kvd reload` \
          succeeds",
     )? {
@@ -163,6 +169,7 @@ impl NewToken {
         if databases.is_some() && !grant.reads_any() {
             bail!("--db grants no permission on its own: add --read or --write");
         }
+
         let now = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
         let expires = self.ttl.map(|ttl| now.checked_add(ttl).context("--ttl is too long")).transpose()?;
         // Round down to whole seconds, the precision of the token file.
@@ -173,35 +180,38 @@ impl NewToken {
 
 fn read_secret(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    let read = match path.as_os_str() == "-" {
-        true => std::io::stdin().read_to_end(&mut bytes),
-        false => std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
+    let read = if path.as_os_str() == "-" {
+        std::io::stdin().read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
     };
     let context = || format!("cannot read a secret from {}", path.display());
     read.with_context(context)?;
+
     let text = kvd_wire::text::decode_utf8(&bytes).with_context(context)?;
     let text = text.trim();
     secret::check(text)?;
     Ok(text.to_owned())
 }
 
-fn list(place: &TokenStorage, listing: Listing, admin_file: Option<&Path>) -> anyhow::Result<ExitCode> {
+fn list(storage: &TokenStorage, listing: Listing, admin_file: Option<&Path>) -> anyhow::Result<ExitCode> {
     let Listing { tokens, is_confirmed } = listing;
     for token in &tokens {
         print_line(&describe(token))?;
     }
+
     if let Some(file) = admin_file {
         note(&format!("the secret of the token {ADMIN} is in {}", file.display()));
     }
     if !is_confirmed {
         note("this member cannot reach a quorum, so the list may be out of date");
-    } else if let TokenStorage::File { path, usage: Usage::StoppedMember, .. } = place {
+    } else if let TokenStorage::File { path, usage: Usage::StoppedMember, .. } = storage {
         note(&format!(
             "warning: this cluster member is not running, so the list comes from {}. The list may include revoked \
              tokens and omit newer ones. For the current list, run the command on a running member",
             path.display()
         ));
-    } else if let TokenStorage::Cluster { path, .. } = place
+    } else if let TokenStorage::Cluster { path, .. } = storage
         && admin_file.is_none()
         && let Some(warning) = stale_file_warning(path, &tokens)
     {
@@ -223,11 +233,13 @@ fn permissions(token: &Token) -> String {
     let Token { grant, expires_ms, .. } = token;
     let keys = |prefixes: &[Vec<u8>]| {
         let names: Vec<_> = prefixes.iter().map(|prefix| format!("\"{}\"", prefix.escape_ascii())).collect();
-        match prefixes.iter().any(Vec::is_empty) {
-            true => "every key".to_owned(),
-            false => format!("keys that begin with {}", names.join(" or ")),
+        if prefixes.iter().any(Vec::is_empty) {
+            "every key".to_owned()
+        } else {
+            format!("keys that begin with {}", names.join(" or "))
         }
     };
+
     let rights = match grant {
         Grant { is_admin: true, .. } => "may do everything".to_owned(),
         grant if !grant.reads_any() => "may read the server's metrics".to_owned(),
@@ -236,15 +248,17 @@ fn permissions(token: &Token) -> String {
             rights.map(|(right, prefixes)| format!("{right} {}", keys(prefixes))).collect::<Vec<_>>().join("; ")
         }
     };
-    let place = grant.databases.map_or(String::new(), |databases| {
+
+    let databases = grant.databases.map_or(String::new(), |databases| {
         let numbers: Vec<String> = databases.iter().map(|database| database.to_string()).collect();
         format!("; only in database {}", numbers.join(" or "))
     });
+
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let end = match (expires_ms, token.left_ms(now_ms)) {
         (Some(expires_ms), Some(0)) => format!("; expired {}", date(*expires_ms)),
         (Some(expires_ms), _) => format!("; until {}", date(*expires_ms)),
         (None, _) => String::new(),
     };
-    format!("{rights}{place}{end}")
+    format!("{rights}{databases}{end}")
 }

@@ -73,11 +73,13 @@ impl TokenStorage {
         let config = &loaded.config;
         let is_named = which.is_dir_named || !which.listen.is_empty();
         let running = if is_named || config.tokens.is_some() { RunningServer::find(config, which)? } else { None };
+
         // A running server may have been started with other flags, or another configuration file, than this command.
         let configured = match running.as_ref().and_then(RunningServer::sources) {
             Some(sources) => sources.tokens_file(),
             None => config.tokens.clone(),
         };
+
         let is_stopped_member = running.is_none() && is_member(config);
         let (path, usage) = match (configured, running) {
             (Some(path), Some(member)) if member.is_member() => {
@@ -87,6 +89,7 @@ impl TokenStorage {
             (Some(path), _) => (path, Usage::Configured),
             (None, running) => unconfigured(loaded, which, running.as_ref(), access)?,
         };
+
         ensure!(
             access == Access::List || !matches!(usage, Usage::StoppedMember),
             "this command needs a running member of the cluster, but no server is running with {}: start it, \
@@ -162,6 +165,7 @@ fn unconfigured(
         Some(sources) => sources.config_file(),
         None => loaded.file.as_deref().filter(|file| file.is_file()),
     };
+
     let data_dir = running.map(RunningServer::data_dir).or(which.is_dir_named.then_some(&*loaded.config.data_dir));
     if let (None, Some(dir)) = (config_file, data_dir) {
         let path = dir.join(FILE);
@@ -175,6 +179,7 @@ fn unconfigured(
         }
         return Ok((path, Usage::Unconfigured { config_file: None }));
     }
+
     let usual = if geteuid().is_root() { "/etc/kvd/kvd.toml" } else { "kvd.toml" };
     let config_file = std::path::absolute(config_file.unwrap_or(Path::new(usual)))?;
     Ok((config_file.with_file_name(FILE), Usage::Unconfigured { config_file: Some(config_file) }))
@@ -202,6 +207,7 @@ pub(super) fn update_file(cluster: &TokenStorage, path: &Path, has_admin_file: b
         tokens.retain(|token| !(has_admin_file && token.name == ADMIN));
         write_tokens(path, &tokens)
     };
+
     let shown = path.display();
     match update() {
         Ok(()) => format!("{shown} now has the cluster's tokens; the files of other members are unchanged"),
