@@ -80,6 +80,7 @@ fn crash<W: Workload>(seed: u64, cut: u64) -> Result<u64, String> {
     let mut cut = cut;
     let lives = random.random_range(2..4);
     let mut capacity = [u64::MAX, random.random_range(20 << 10..80 << 10)][usize::from(random.random_range(0..4) == 0)];
+
     for life in 0..lives {
         disk.cut_power_after(cut);
         disk.set_capacity(capacity);
@@ -88,17 +89,20 @@ fn crash<W: Workload>(seed: u64, cut: u64) -> Result<u64, String> {
             let kind = [ErrorKind::Other, ErrorKind::StorageFull][random.random_range(0..2)];
             disk.fail(call, random.random_range(0..20), kind);
         }
+
         match workload.run(&disk, &mut oracle) {
             Ok(()) | Err(Ended::Dead) => {}
             Err(Ended::Full) => capacity = u64::MAX,
             Err(Ended::Broken(what)) => return Err(format!("life {life}: {what}")),
         }
-        for look in 0..EXTRA_RECOVERIES {
+
+        for recovery in 0..EXTRA_RECOVERIES {
             let image = disk.after_power_cut(random.random());
             if let Err(Ended::Broken(what)) = workload.idle().run(&image, &mut oracle.clone()) {
-                return Err(format!("look {look} after life {life}: {what}"));
+                return Err(format!("look {recovery} after life {life}: {what}"));
             }
         }
+
         if random.random_range(0..4) == 0 {
             // Simulate a process kill: the next process still sees the unsynced writes in the page cache.
             disk.restart();

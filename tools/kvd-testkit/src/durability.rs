@@ -108,20 +108,21 @@ impl Oracle {
         if last.0 < self.acknowledged {
             return Err(format!("the newest revision is {last}, but {} was acknowledged", self.acknowledged));
         }
+
         // A revision that was never assigned comes from a restart that was interrupted by a crash. The state must then
         // match an earlier recovery.
         let ends = if last.0 > self.assigned { self.found.clone() } else { vec![last.0] };
-        let mut told = format!("revision {last} was never given");
+        let mut error = format!("revision {last} was never given");
         for end in ends {
             match difference(&self.state_at(end), found) {
                 None => {
                     self.found.push(end);
                     return Ok(());
                 }
-                Some(difference) => told = format!("at revision {end} {difference}"),
+                Some(difference) => error = format!("at revision {end} {difference}"),
             }
         }
-        Err(told)
+        Err(error)
     }
 
     /// Records that the store resumed after revision `last`, which makes the recovered state durable. Fails if a later
@@ -130,17 +131,21 @@ impl Oracle {
         if last.0 < self.assigned {
             return Err(format!("revisions go on after {last}, but {} was given already", self.assigned));
         }
+
         self.base = self.state_at(*self.found.last().expect("a store recovers before it resumes"));
         self.tried.clear();
         self.found.clear();
-        (self.assigned, self.acknowledged) = (last.0, last.0);
+        self.assigned = last.0;
+        self.acknowledged = last.0;
         Ok(())
     }
 
     fn state_at(&self, end: u64) -> State {
         let mut state = self.base.clone();
         for (revision, effects) in self.tried.range(..=end) {
-            effects.iter().for_each(|effect| apply(&mut state, Revision(*revision), effect));
+            for effect in effects.iter() {
+                apply(&mut state, Revision(*revision), effect);
+            }
         }
         state
     }
@@ -150,7 +155,9 @@ impl Oracle {
 fn apply(state: &mut State, revision: Revision, effect: &Effect<'_>) {
     match effect {
         Effect::Put { key, value, content_type, expires_at_ms } => {
-            let (value, content_type, expires_at_ms) = (value.clone(), content_type.clone(), *expires_at_ms);
+            let value = value.clone();
+            let content_type = content_type.clone();
+            let expires_at_ms = *expires_at_ms;
             state.insert(key.as_bytes().to_vec(), Version { revision, value, content_type, expires_at_ms });
         }
         Effect::Delete { key, .. } => {
@@ -164,12 +171,17 @@ fn apply(state: &mut State, revision: Revision, effect: &Effect<'_>) {
 fn difference(expected: &State, found: &State) -> Option<String> {
     let keys = expected.keys().chain(found.keys());
     let key = keys.into_iter().find(|key| expected.get(*key) != found.get(*key))?;
-    let told = |state: &State| {
+    let describe = |state: &State| {
         state.get(key).map_or("absent".to_owned(), |version| {
             format!("revision {}, {} bytes, expires {:?}", version.revision, version.value.len(), version.expires_at_ms)
         })
     };
-    Some(format!("key {:?} is {}, and should be {}", key.escape_ascii().to_string(), told(found), told(expected)))
+    Some(format!(
+        "key {:?} is {}, and should be {}",
+        key.escape_ascii().to_string(),
+        describe(found),
+        describe(expected)
+    ))
 }
 
 #[cfg(test)]
@@ -189,7 +201,9 @@ mod tests {
 
     fn state_of(batches: &[(u64, Effect<'static>)]) -> State {
         let mut replica = Replica::default();
-        batches.iter().for_each(|(revision, effect)| replica.apply(Revision(*revision), std::slice::from_ref(effect)));
+        for (revision, effect) in batches.iter() {
+            replica.apply(Revision(*revision), std::slice::from_ref(effect));
+        }
         replica.state
     }
 
@@ -213,6 +227,7 @@ mod tests {
                 oracle.tried(Revision(index as u64 + 1), vec![effect.clone()]);
             }
             oracle.acknowledged(Revision(1));
+
             let numbered: Vec<_> = (1..).zip(history[..kept].iter().cloned()).collect();
             let found = oracle.recovered(Revision(kept as u64), &state_of(&numbered));
             assert_eq!(found.is_ok(), kept >= 1, "{found:?}");

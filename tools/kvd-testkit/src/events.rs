@@ -37,6 +37,7 @@ impl EventStream {
         let mut connection = RawConnection::open(address);
         let headers = headers.replace('\n', "\r\n");
         connection.send(format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n").as_bytes());
+
         let head = connection.read_head();
         assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")), "{head:?}");
         assert_eq!(
@@ -67,6 +68,7 @@ impl EventStream {
                 self.text.drain(..end + 2);
                 return Some(block);
             }
+
             if self.ended.is_some() {
                 return None;
             }

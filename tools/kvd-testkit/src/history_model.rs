@@ -65,6 +65,7 @@ impl HistoryModel {
         // A deletion cannot be dropped from the history before it is visible to readers.
         let forgotten = self.forgotten(depth).min(newest.0);
         let cleared = self.cleared(newest);
+
         let mut kept = Kept { versions: Vec::new(), is_cut: false, begin: forgotten.max(cleared) };
         for version in self.versions(key, cleared, newest) {
             if version.content.is_err() && version.revision.0 <= forgotten {
@@ -142,6 +143,7 @@ impl HistoryModel {
         if revision > newest {
             return Err(Error::FutureRevision { revision, newest });
         }
+
         let kept = self.kept(key, depth, newest);
         let is_passed_over = self.jumps.iter().any(|(from, to)| *from < revision.0 && revision.0 < *to);
         match kept.versions.iter().find(|version| version.revision <= revision) {
@@ -186,7 +188,7 @@ mod tests {
 
     #[test]
     fn model_tracks_dropped_versions_clears_and_skipped_revisions() {
-        let mut chronicle = HistoryModel::default();
+        let mut model = HistoryModel::default();
         let history = [
             put("a"),
             put("a"),
@@ -197,35 +199,38 @@ mod tests {
             Effect::Clear(kvd_types::Database::ZERO),
             put("a"),
         ];
-        let at = |chronicle: &HistoryModel, name, revision, newest| {
-            let found = chronicle.at(&key(name), Revision(revision), DEEP, Revision(newest));
+        let at = |model: &HistoryModel, name, revision, newest| {
+            let found = model.at(&key(name), Revision(revision), DEEP, Revision(newest));
             found.map(|entry| entry.map(|entry| entry.revision.0))
         };
         let dropped = |revision| Err(Error::VersionDropped { revision: Revision(revision) });
+
         for (revision, effect) in (1..).zip(history) {
-            chronicle.commit(Revision(revision), 7, vec![effect]);
+            model.commit(Revision(revision), 7, vec![effect]);
             match revision {
-                3 => assert_eq!(revisions(&chronicle, "a", 3), [3, 2, 1]),
+                3 => assert_eq!(revisions(&model, "a", 3), [3, 2, 1]),
                 5 => {
-                    assert_eq!(revisions(&chronicle, "a", 5), [5, 3, 2], "the oldest version is dropped");
-                    assert_eq!((at(&chronicle, "a", 4, 5), at(&chronicle, "a", 1, 5)), (Ok(None), dropped(1)));
-                    assert_eq!(at(&chronicle, "b", 3, 5), Ok(None));
+                    assert_eq!(revisions(&model, "a", 5), [5, 3, 2], "the oldest version is dropped");
+                    assert_eq!((at(&model, "a", 4, 5), at(&model, "a", 1, 5)), (Ok(None), dropped(1)));
+                    assert_eq!(at(&model, "b", 3, 5), Ok(None));
                 }
                 6 => {
-                    assert_eq!(revisions(&chronicle, "a", 6), [5], "the deletion at revision 3 is dropped");
-                    assert_eq!((at(&chronicle, "a", 2, 6), at(&chronicle, "a", 4, 6)), (dropped(2), Ok(None)));
-                    assert_eq!(at(&chronicle, "b", 1, 6), dropped(1));
+                    assert_eq!(revisions(&model, "a", 6), [5], "the deletion at revision 3 is dropped");
+                    assert_eq!((at(&model, "a", 2, 6), at(&model, "a", 4, 6)), (dropped(2), Ok(None)));
+                    assert_eq!(at(&model, "b", 1, 6), dropped(1));
                 }
                 _ => {}
             }
         }
-        assert_eq!(revisions(&chronicle, "a", 8), [8]);
-        assert_eq!((at(&chronicle, "a", 6, 8), at(&chronicle, "a", 7, 8)), (dropped(6), Ok(None)));
-        assert_eq!(at(&chronicle, "a", 8, 8), Ok(Some(8)));
+
+        assert_eq!(revisions(&model, "a", 8), [8]);
+        assert_eq!((at(&model, "a", 6, 8), at(&model, "a", 7, 8)), (dropped(6), Ok(None)));
+        assert_eq!(at(&model, "a", 8, 8), Ok(Some(8)));
         let future = Error::FutureRevision { revision: Revision(9), newest: Revision(8) };
-        assert_eq!(at(&chronicle, "a", 9, 8), Err(future));
-        chronicle.resume(Revision(7), Revision(20));
-        assert_eq!(revisions(&chronicle, "a", 20), [0u64; 0]);
-        assert_eq!((at(&chronicle, "a", 8, 20), at(&chronicle, "a", 20, 20)), (dropped(8), Ok(None)));
+        assert_eq!(at(&model, "a", 9, 8), Err(future));
+
+        model.resume(Revision(7), Revision(20));
+        assert_eq!(revisions(&model, "a", 20), [0u64; 0]);
+        assert_eq!((at(&model, "a", 8, 20), at(&model, "a", 20, 20)), (dropped(8), Ok(None)));
     }
 }

@@ -55,6 +55,7 @@ impl Network {
         if env::var_os(INSIDE).is_some() {
             return Some(Network::new());
         }
+
         match again_inside() {
             Ok(mut test) => {
                 let run = test
@@ -85,6 +86,7 @@ impl Network {
         let scp = network.0.path().join("scp");
         fs::write(&scp, SCP).expect("a file can be written");
         fs::set_permissions(&scp, Permissions::from_mode(0o755)).expect("its mode can be set");
+
         // Set a fixed MAC address. Otherwise the bridge changes its address when links are added or removed, and ARP
         // caches go stale.
         let script = "ip link add name switch address 02:00:00:00:00:fe type bridge &&
@@ -103,21 +105,26 @@ impl Network {
     /// Creates a machine with the address 10.0.0.NUMBER.
     pub fn machine(&self, number: u8) -> Machine {
         let address = Ipv4Addr::new(10, 0, 0, number);
-        let (all, dir) = (self.0.path().to_owned(), self.0.path().join(address.to_string()));
+        let all = self.0.path().to_owned();
+        let dir = self.0.path().join(address.to_string());
         for name in OWN.iter().chain(&[HOME.trim_start_matches('/')]) {
             fs::create_dir_all(dir.join(name)).expect("a directory can be made");
         }
+
         let script = r#"for name in "$@"; do mount --bind "$name" "/$name" || exit; done; echo made && exec cat"#;
         let mut command = Command::new("unshare");
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", script, "sh"]);
         command.args(OWN).current_dir(&dir).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut keeper = command.spawn().expect("unshare can be run");
+
         let mut line = String::new();
         let stdout = keeper.stdout.take().expect("stdout is piped");
         BufReader::new(stdout).read_line(&mut line).expect("its output can be read");
         assert_eq!(line, "made\n", "cannot mount the machine's directories");
         let machine = Machine { keeper, address, dir, all };
-        let (pid, cable) = (machine.keeper.id(), format!("cable{number}"));
+
+        let pid = machine.keeper.id();
+        let cable = format!("cable{number}");
         let script = format!(
             "ip link add name {cable} type veth peer name eth0 netns {pid} && ip link set dev {cable} master switch up"
         );
@@ -136,6 +143,7 @@ fn again_inside() -> Result<Command, String> {
         command.stdin(Stdio::null());
         command
     };
+
     // Some containers allow only user namespaces, and others allow only root's network namespaces, so try both.
     let ways: [&[&str]; 2] = [&["--user", "--map-root-user"], &[]];
     let mut refusals = String::new();

@@ -45,6 +45,7 @@ impl Mount {
         command.args(namespaces).args(["sh", "-c", script, "sh"]).arg(at).arg(megabytes.to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut keeper = command.spawn().map_err(|error| error.to_string())?;
+
         let mut line = String::new();
         let stdout = keeper.stdout.take().expect("stdout is piped");
         BufReader::new(stdout).read_line(&mut line).map_err(|error| error.to_string())?;
@@ -55,6 +56,7 @@ impl Mount {
             keeper.wait().map_err(|error| error.to_string())?;
             return Err(refusal);
         }
+
         let mut under = vec!["nsenter".to_owned(), format!("--target={}", keeper.id()), "--mount".to_owned()];
         if namespaces.contains(&"--user") {
             under.extend(["--user".to_owned(), "--preserve-credentials".to_owned()]);
@@ -97,6 +99,7 @@ pub fn without_override() -> Result<Vec<String>, String> {
     if !rustix::process::geteuid().is_root() {
         return Ok(Vec::new());
     }
+
     const CAPABILITIES: &str = "-dac_override,-dac_read_search";
     let under = ["setpriv".to_owned(), format!("--inh-caps={CAPABILITIES}"), format!("--bounding-set={CAPABILITIES}")];
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;

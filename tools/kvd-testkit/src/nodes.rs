@@ -52,22 +52,27 @@ impl Nodes {
     }
 
     fn init(init_args: &[&str], nodes: usize, args: &[&str]) -> Nodes {
-        let (launch, address) = (Launch::with(args), address());
+        let launch = Launch::with(args);
+        let address = address();
         let init = |dir: &Path| {
             let mut init = launch.command("kvd");
             init.args(["cluster", "init", &address]).args(init_args).arg("--data-dir").arg(dir);
             let output = init.output().expect("kvd can be run");
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         };
+
         let servers = vec![Server::prepared(launch.clone(), init)];
         let mut started = Nodes { launch, servers, addresses: vec![address] };
-        (1..nodes).for_each(|_| started.add());
+        for _ in 1..nodes {
+            started.add();
+        }
         started
     }
 
     /// Adds a node, without waiting for replicas to move to it.
     pub fn add(&mut self) {
-        let (mut launch, address) = (self.launch.clone(), address());
+        let mut launch = self.launch.clone();
+        let address = address();
         launch.args.extend(["--cluster", &address, "--join", &self.addresses.join(",")].map(str::to_owned));
         let secret = self.servers[0].data_dir().join("cluster.secret");
         self.servers.push(Server::prepared(launch, |dir| {
@@ -90,8 +95,9 @@ impl Nodes {
     fn get(&self, node: usize, path: &str) -> Value {
         let mut socket =
             UnixStream::connect(self.servers[node].data_dir().join("kvd.admin.sock")).expect("the node runs");
-        let asked = write!(socket, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        let answer = asked.and_then(|()| io::read_to_string(socket)).expect("the node responds");
+        let sent = write!(socket, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        let answer = sent.and_then(|()| io::read_to_string(socket)).expect("the node responds");
+
         let body = answer.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1.1 200"));
         body.and_then(|(_, body)| serde_json::from_str(body).ok()).unwrap_or_else(|| panic!("{answer}"))
     }
@@ -107,13 +113,13 @@ impl Nodes {
     }
 
     fn poll(&self, node: usize, path: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let response = self.get(node, path);
             if is_so(&response) {
                 return response;
             }
-            assert!(begun.elapsed() < TIMEOUT, "{response}\n{}", self.servers[node].log());
+            assert!(started.elapsed() < TIMEOUT, "{response}\n{}", self.servers[node].log());
             std::thread::sleep(PAUSE);
         }
     }
@@ -126,17 +132,23 @@ impl Nodes {
 
 fn is_settled(places: &Value) -> bool {
     let list = |value: &Value| value.as_array().expect("a list").clone();
-    let (nodes, partitions) = (list(&places["nodes"]), list(&places["partitions"]));
-    let is_placed = |one: &Value| {
-        let (replicas, wanted) = (list(&one["replicas"]), list(&one["wanted"]));
-        one["leader"] == wanted[0] && replicas.len() == wanted.len() && wanted.iter().all(|id| replicas.contains(id))
+    let nodes = list(&places["nodes"]);
+    let partitions = list(&places["partitions"]);
+
+    let is_placed = |partition: &Value| {
+        let replicas = list(&partition["replicas"]);
+        let wanted = list(&partition["wanted"]);
+        partition["leader"] == wanted[0]
+            && replicas.len() == wanted.len()
+            && wanted.iter().all(|id| replicas.contains(id))
     };
     let has_its_share = |node: &Value| {
-        let wanted = partitions.iter().filter(|one| list(&one["wanted"]).contains(&node["id"])).count();
+        let wanted = partitions.iter().filter(|partition| list(&partition["wanted"]).contains(&node["id"])).count();
         node["is_leaving"] == false
             && node["replicas"] == wanted
             && wanted >= partitions.len() * nodes.len().min(3) / nodes.len()
     };
+
     partitions.iter().all(is_placed) && nodes.iter().all(has_its_share)
 }
 

@@ -59,6 +59,7 @@ impl RawConnection {
             "unexpected chunked response: \
              {response:?}"
         );
+
         let length = response.header("content-length").map(|length| length.parse().expect("a length is a number"));
         response.body = match length {
             _ if bodyless => Vec::new(),
@@ -105,6 +106,7 @@ impl RawConnection {
             panic!("invalid HTTP response ({error}): {:?}", self.received.escape_ascii().to_string())
         });
         let httparse::Status::Complete(length) = parsed else { return None };
+
         let response = RawResponse {
             status: head.code.expect("a complete head has a status"),
             headers: head.headers.iter().map(|header| (header.name.to_owned(), header.value.to_vec())).collect(),
@@ -161,6 +163,7 @@ mod tests {
               HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n\
               HTTP/1.1 400 Bad Request\r\n\r\nto the end",
         );
+
         assert_eq!(connection.read_response().status, 100);
         let whole = connection.read_response();
         assert_eq!((whole.status, whole.header("etag"), whole.text()), (200, Some("\"x\""), "abc"));

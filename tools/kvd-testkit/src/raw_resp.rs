@@ -120,6 +120,7 @@ fn parse(bytes: &[u8]) -> Option<(RespReply, usize)> {
     let text = String::from_utf8_lossy(&bytes[1..end]).into_owned();
     let mut at = end + 2;
     let number = || text.parse::<i64>().unwrap_or_else(|_| panic!("expected a number in the reply, found {text:?}"));
+
     let answer = match bytes[0] {
         b'+' => RespReply::Simple(text),
         b'-' => RespReply::Error(text),
@@ -153,13 +154,17 @@ fn parse(bytes: &[u8]) -> Option<(RespReply, usize)> {
         },
         other => panic!("unknown RESP type {:?}", char::from(other)),
     };
+
     Some((answer, at))
 }
 
 /// Splits a line at spaces. Double-quoted strings support the escapes `\xHH`, `\n`, `\r`, `\"` and `\\`.
 fn words(line: &str) -> Vec<Vec<u8>> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), None::<Vec<u8>>, false);
+    let mut words = Vec::new();
+    let mut word = None::<Vec<u8>>;
+    let mut is_quoted = false;
     let mut rest = line.bytes();
+
     while let Some(byte) = rest.next() {
         match byte {
             b'"' => {
@@ -184,6 +189,7 @@ fn words(line: &str) -> Vec<Vec<u8>> {
             other => word.get_or_insert_default().push(other),
         }
     }
+
     assert!(!is_quoted, "a quote is not closed: {line}");
     words.extend(word);
     words
@@ -206,6 +212,7 @@ pub fn run_script(address: SocketAddr, script: &str, is_redis: bool) {
         if is_redis && name.contains(|c: char| c.is_ascii_uppercase()) {
             continue;
         }
+
         let name = name.to_ascii_lowercase();
         let connection = connections.entry(name).or_insert_with(|| RespConnection::open(address));
         let shown = if command == "..." { connection.read().to_string() } else { connection.run_line(command) };

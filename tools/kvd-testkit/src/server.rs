@@ -56,6 +56,7 @@ impl Launch {
                 command
             }
         };
+
         // Isolate the test from the caller's environment and from any kvd.toml on the host.
         for (variable, _) in env::vars_os().filter(|(variable, _)| variable.as_encoded_bytes().starts_with(b"KVD_")) {
             command.env_remove(variable);
@@ -169,7 +170,10 @@ impl Server {
     /// Restarts a stopped or killed server with the same arguments and data directory, on new ports.
     pub fn restart(&mut self) {
         let Spawned { child, stdout, address, resp_address } = spawn(self.dir.path(), &self.launch);
-        (self.child, self.stdout, self.address, self.resp_address) = (child, stdout, address, resp_address);
+        self.child = child;
+        self.stdout = stdout;
+        self.address = address;
+        self.resp_address = resp_address;
     }
 }
 
@@ -222,6 +226,7 @@ fn serve(dir: &Path, launch: &Launch) -> Command {
 fn spawn(dir: &Path, launch: &Launch) -> Spawned {
     let log = File::options().append(true).create(true).open(log_file(dir)).expect("the log can be written");
     let mut child = serve(dir, launch).stdout(Stdio::piped()).stderr(log).spawn().expect("kvd can be run");
+
     let mut line = String::new();
     let mut stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
     stdout.read_line(&mut line).expect("the startup line can be read");

@@ -94,6 +94,7 @@ impl TerminalSession {
             poll(&mut [PollFd::new(&self.screen, PollFlags::IN)], Some(&limit)).expect("a terminal can be polled");
         let waiting = String::from_utf8_lossy(&self.shown);
         assert_eq!(ready, 1, "nothing more is shown within {TIMEOUT_S} s after {waiting:?}");
+
         let mut bytes = [0; 4096];
         let count = match self.screen.read(&mut bytes) {
             Err(error) if is_end(&error) => 0,

@@ -166,13 +166,15 @@ impl Image {
     }
 
     pub(super) fn truncate(&mut self, inode: usize, len: u64) {
-        let (page, inode) = (self.geometry.page, &mut self.inodes[inode]);
+        let page = self.geometry.page;
+        let inode = &mut self.inodes[inode];
         inode.live.truncate(len as usize);
         inode.pages.retain(|at| *at < (len as usize).div_ceil(page));
     }
 
     pub(super) fn release(&mut self, inode: usize, offset: u64) {
-        let (page, offset) = (self.geometry.page, offset as usize);
+        let page = self.geometry.page;
+        let offset = offset as usize;
         let inode = &mut self.inodes[inode];
         let zeros = Write { offset, bytes: vec![0; inode.live.len().saturating_sub(offset)] };
         zeros.apply(&mut inode.live, 0);
@@ -191,6 +193,7 @@ impl Image {
         for write in std::mem::take(&mut inode.unsynced) {
             write.apply(&mut inode.durable, 0);
         }
+
         // A page that is dirtied again is written back in full.
         for at in touched {
             let range = at * page..((at + 1) * page).min(inode.live.len());
@@ -223,6 +226,7 @@ impl Image {
                 renaming.apply(&mut names);
             }
         }
+
         let mut image = Image::new(self.geometry);
         image.capacity = self.capacity;
         let survival = Survival::draw(&mut random);
@@ -241,6 +245,7 @@ impl Inode {
         }
         let mut bytes = self.durable.clone();
         grow(&mut bytes, len);
+
         let written: BTreeSet<usize> = self.unsynced.iter().flat_map(|write| write.pages(geometry.page)).collect();
         for page in written {
             let begin = page * geometry.page;
@@ -250,18 +255,23 @@ impl Inode {
             let end = (begin + geometry.page).min(bytes.len());
             let writes: Vec<&Write> =
                 self.unsynced.iter().filter(|write| write.pages(geometry.page).contains(&page)).collect();
+
             // Writeback can happen at any time, so the page on disk reflects a prefix of its writes.
             let after = |count: usize| {
                 let mut page = bytes[begin..end].to_vec();
-                writes[..count].iter().for_each(|write| write.apply(&mut page, begin));
+                for write in &writes[..count] {
+                    write.apply(&mut page, begin);
+                }
                 page
             };
+
             let count = match survival {
                 Survival::Nothing => 0,
                 Survival::Everything => writes.len(),
                 Survival::Any => random.random_range(0..=writes.len()),
             };
             let mut new = after(count);
+
             if matches!(survival, Survival::Any) && random.random_range(0..3) == 0 {
                 let old = after(random.random_range(0..=count));
                 for sector in (0..new.len()).step_by(geometry.sector) {
@@ -271,6 +281,7 @@ impl Inode {
                     }
                 }
             }
+
             bytes[begin..begin + new.len()].copy_from_slice(&new);
         }
         bytes.truncate(len);

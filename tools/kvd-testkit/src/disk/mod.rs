@@ -199,7 +199,10 @@ impl SimDisk {
     /// Simulates a process restart. Unsynced changes remain visible but do not become durable.
     pub fn restart(&self) {
         let mut state = self.state();
-        (state.dead, state.failed, state.locked, state.cut_at) = (false, false, false, None);
+        state.dead = false;
+        state.failed = false;
+        state.locked = false;
+        state.cut_at = None;
         state.faults.clear();
     }
 
@@ -270,23 +273,25 @@ impl State {
         if self.dead {
             return CallOutcome::Dead;
         }
+
         let at = self.calls;
         self.calls += 1;
         if self.cut_at == Some(at) {
             self.dead = true;
             return CallOutcome::Cut;
         }
+
         let mut failure = None;
-        self.faults.retain_mut(|(which, before, kind)| {
-            if *which != call {
+        self.faults.retain_mut(|(faulty_call, before, kind)| {
+            if *faulty_call != call {
                 return true;
             }
-            let now = *before == 0;
+            let is_due = *before == 0;
             *before = before.saturating_sub(1);
-            if now {
+            if is_due {
                 failure = Some(*kind);
             }
-            !now
+            !is_due
         });
         self.failed |= failure.is_some();
         failure.map_or(CallOutcome::Done, CallOutcome::Fails)
@@ -380,6 +385,7 @@ impl DiskFile for SimFile {
             if state.spoilt.iter().any(is_hit) {
                 return Err(Errno::IO.into());
             }
+
             let bytes = state.image.live(self.inode);
             let from = bytes.get(offset as usize..).and_then(|rest| rest.get(..buffer.len()));
             buffer.copy_from_slice(from.ok_or(ErrorKind::UnexpectedEof)?);
@@ -390,7 +396,10 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, offset: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let mut bytes = Vec::new();
-        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        for part in parts.iter() {
+            bytes.extend_from_slice(part);
+        }
+
         let mut state = self.disk.state();
         let failure = match state.fate(Call::Write) {
             CallOutcome::Done => None,
@@ -402,6 +411,7 @@ impl DiskFile for SimFile {
                 Some(kind.into())
             }
         };
+
         state.image.write(self.inode, Write { offset: offset as usize, bytes })?;
         failure.map_or(Ok(()), Err)
     }

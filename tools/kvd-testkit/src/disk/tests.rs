@@ -53,8 +53,10 @@ fn pages_are_lost_in_any_order_and_sectors_are_torn() {
     file.allocate(8).unwrap();
     file.sync().unwrap();
     disk.sync_dir().unwrap();
+
     write(&*file, 0, b"abcd");
     write(&*file, 0, b"ABCDEFGH");
+
     let halves = |left: [&str; 3], right: [&'static str; 3]| -> Vec<String> {
         left.iter().flat_map(|left| right.map(|right| format!("{left}{right}"))).collect()
     };
@@ -106,12 +108,14 @@ fn all_calls_fail_between_power_cut_and_restart() {
     let disk = SimDisk::new();
     let lock = disk.lock().unwrap();
     assert_eq!(disk.lock().err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
+
     disk.cut_power_after(1);
     let file = disk.create("a").unwrap();
     assert!(file.write_at(0, &mut [IoSlice::new(b"abcd")]).is_err());
     assert!(file.write_at(0, &mut [IoSlice::new(b"ABCD")]).is_err());
     assert!(disk.is_dead() && disk.list().is_err());
     assert_eq!(contents(&disk, "a"), [b"".to_vec(), vec![0; 4], b"abcd".to_vec()].into());
+
     drop(lock);
     disk.restart();
     assert_eq!(disk.list().unwrap(), ["a"]);
@@ -124,9 +128,11 @@ fn full_disk_rejects_writes_until_space_is_freed() {
     let file = disk.create("a").unwrap();
     file.allocate(5).unwrap();
     assert_eq!(disk.used(), 8);
+
     let other = disk.create("b").unwrap();
     let full = other.write_at(0, &mut [IoSlice::new(b"x")]).map_err(|error| error.kind());
     assert_eq!(full, Err(ErrorKind::StorageFull));
+
     write(&*file, 0, b"12345678");
     disk.truncate("a", 4).unwrap();
     write(&*other, 0, b"x");

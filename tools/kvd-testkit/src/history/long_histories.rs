@@ -31,6 +31,7 @@ fn run<T>(count: u64, dice: &mut SplitMix64, mut take_effect: impl FnMut(&mut Sp
         let invoked = effect - dice.below(effect - free[process]);
         let responded = effect + 1 + dice.below(100 * PROCESSES - 2);
         free[process] = responded;
+
         let operation = take_effect(dice, turn);
         records.push(Record { process: process as u32, invoked, responded: Some(responded), operation });
     }
@@ -49,6 +50,7 @@ fn key_history(count: u64, keys: u64, tells_revisions: bool) -> Vec<Record<KeyOp
             let found = state.get(&key).map(version);
             return KeyOperation { key, operation: Operation::Get { found, at_least: None } };
         }
+
         last += 1;
         let answer = WriteResult::Done { revision: tells_revisions.then_some(last) };
         let condition = Condition::Always;
@@ -60,8 +62,11 @@ fn key_history(count: u64, keys: u64, tells_revisions: bool) -> Vec<Record<KeyOp
         };
         KeyOperation { key, operation }
     });
+
     // Drop an occasional response.
-    history.iter_mut().step_by(1_009).for_each(|record| record.responded = None);
+    for record in history.iter_mut().step_by(1_009) {
+        record.responded = None;
+    }
     history
 }
 
@@ -77,18 +82,22 @@ fn transactions(count: u64, keys: u64, commits_only_one_key_at_once: bool) -> Ve
                 reads.push((key, state.get(&key).copied()));
             }
         }
+
         // Apply the rest of the previous commit only after these reads, which makes it non-atomic.
         state.extend(torn.drain(..));
+
         let is_writer = dice.below(2) == 0;
-        let (mut outcome, mut writes, mut read_revision) = (Outcome::Committed { revision: None }, Vec::new(), None);
+        let mut outcome = Outcome::Committed { revision: None };
+        let mut writes = Vec::new();
+        let mut read_revision = None;
         if is_writer {
             last += 1;
             outcome = Outcome::Committed { revision: Some(last) };
             writes.extend(reads.iter().skip(1).map(|&(key, _)| (key, (dice.below(8) > 0).then_some(turn))));
             writes.push((dice.below(keys) + keys, Some(turn)));
-            for (place, &(key, value)) in writes.iter().enumerate() {
+            for (index, &(key, value)) in writes.iter().enumerate() {
                 match value.map(|value| Version { value, revision: Some(last) }) {
-                    Some(version) if commits_only_one_key_at_once && place > 0 => torn.push((key, version)),
+                    Some(version) if commits_only_one_key_at_once && index > 0 => torn.push((key, version)),
                     Some(version) => drop(state.insert(key, version)),
                     None => drop(state.remove(&key)),
                 }
@@ -96,6 +105,7 @@ fn transactions(count: u64, keys: u64, commits_only_one_key_at_once: bool) -> Ve
         } else if turn % 3 == 0 {
             read_revision = Some(last);
         }
+
         let mode = if read_revision.is_some() && !commits_only_one_key_at_once { Mode::View } else { Mode::OneShot };
         Transaction { mode, outcome, read_revision, reads, writes }
     })
@@ -106,6 +116,7 @@ fn linearizability_checker_handles_100_000_operations() {
     let mut history = key_history(100_000, 30, false);
     linearizable::assert_linearizable(&history);
     linearizable::assert_linearizable(&key_history(20_000, 1, true));
+
     let last = history.iter().rposition(|record| matches!(record.operation.operation, Operation::Get { .. })).unwrap();
     let written = |record: &Record<KeyOperation>| match record.operation.operation {
         Operation::Set { value, .. } if record.operation.key == history[last].operation.key => Some(value),
@@ -115,6 +126,7 @@ fn linearizability_checker_handles_100_000_operations() {
     history[last].operation.operation =
         Operation::Get { found: Some(Version { value: old, revision: None }), at_least: None };
     history[last].responded = Some(history[last].invoked + 1_000);
+
     assert_eq!(linearizable::check(&history).unwrap_err().operation, history[last]);
 }
 
@@ -122,13 +134,17 @@ fn linearizability_checker_handles_100_000_operations() {
 fn serializability_checker_handles_20_000_transactions() {
     let mut history = transactions(20_000, 30, false);
     serializable::assert_serializable(&history);
+
     let two_reads =
         |record: &Record<Transaction>| record.operation.reads.iter().filter(|read| read.1.is_some()).count() > 1;
     let reader = history.iter().rposition(two_reads).unwrap();
     let (key, _) = *history[reader].operation.reads.iter().find(|read| read.1.is_some()).unwrap();
     let wrote = |record: &Record<Transaction>| record.operation.writes.iter().find(|write| write.0 == key)?.1;
     let old = Version { value: history.iter().find_map(wrote).unwrap(), revision: None };
-    history[reader].operation.reads.iter_mut().filter(|read| read.0 == key).for_each(|read| read.1 = Some(old));
+    for read in history[reader].operation.reads.iter_mut().filter(|read| read.0 == key) {
+        read.1 = Some(old);
+    }
+
     assert!(serializable::check(&history).is_err());
 }
 

@@ -114,15 +114,18 @@ mod tests {
             }
             process.into_records()
         };
+
         let history = thread::scope(|scope| {
             let record = &record;
             let threads: Vec<_> = (0..4).map(|id| scope.spawn(move || record(id))).collect();
             merge(threads.into_iter().map(|thread| thread.join().unwrap()))
         });
+
         let mut instants: Vec<u64> =
             history.iter().flat_map(|record| [record.invoked, record.responded.unwrap()]).collect();
         instants.sort_unstable();
         assert_eq!(instants, (0..8_000).collect::<Vec<_>>());
+
         for id in 0..4 {
             let rounds: Vec<i32> =
                 history.iter().filter(|record| record.process == id).map(|record| record.operation).collect();
@@ -134,7 +137,8 @@ mod tests {
     fn custom_clock_and_missing_response_are_recorded() {
         let now = Cell::new(10);
         let mut process = Process::new(3, || now.replace(now.get() + 5));
-        let (first, second) = (process.invoke(), process.invoke());
+        let first = process.invoke();
+        let second = process.invoke();
         process.respond(second, "answered");
         process.give_up(first, "lost");
         let history = merge([process.into_records()]);

@@ -113,9 +113,11 @@ fn report(key: u64, records: &[Record<KeyOperation>], steps: &[Step], dead: sear
     let failed = steps[dead.step].record;
     let operation = records[failed].clone();
     let end = steps[dead.step].responded.expect("the search ends at a response");
+
     let before = |record: &Record<KeyOperation>| record.responded.is_some_and(|instant| instant < operation.invoked);
     let others = || records.iter().enumerate().filter(|&(index, record)| index != failed && record.invoked <= end);
     let concurrent = others().map(|(_, record)| record).filter(|record| !before(record)).cloned().collect();
+
     let mut past: Vec<&Record<KeyOperation>> =
         others().map(|(_, record)| record).filter(|record| before(record)).collect();
     past.sort_by_key(|record| record.responded);
@@ -126,6 +128,7 @@ fn report(key: u64, records: &[Record<KeyOperation>], steps: &[Step], dead: sear
     };
     let shown = |&(index, record): &(usize, &Record<KeyOperation>)| index >= recent || is_source(record);
     let earlier = past.into_iter().enumerate().filter(shown).map(|(_, record)| record.clone()).collect();
+
     Box::new(Violation { key, operation, states: dead.states, concurrent, earlier })
 }
 

@@ -106,6 +106,7 @@ pub(super) fn prepare(records: &[Record<KeyOperation>]) -> Vec<Step> {
             _ => {}
         }
     }
+
     let content = |value| if found_by.contains_key(&value) { Content::Value(value) } else { Content::Unseen };
     let mut steps = Vec::with_capacity(records.len());
     for (index, record) in records.iter().enumerate() {
@@ -144,6 +145,7 @@ pub(super) fn search(steps: &[Step]) -> Result<(), DeadEnd> {
     let responses = steps.iter().enumerate().filter_map(|(index, step)| Some((step.responded?, true, index)));
     let mut events: Vec<(u64, bool, usize)> = invocations.chain(responses).collect();
     events.sort_unstable();
+
     let mut search = Search { steps, open: Vec::new(), optional: Vec::new() };
     let state = State { content: Content::Absent, revision: None, above: 0, floor: 0 };
     let mut configurations = vec![Configuration { state, done: 0, used: 0 }];
@@ -152,6 +154,7 @@ pub(super) fn search(steps: &[Step]) -> Result<(), DeadEnd> {
             search.invoke(index);
             continue;
         }
+
         let next = search.respond(&configurations, index);
         if next.is_empty() {
             let mut states: Vec<String> = configurations.iter().map(|before| before.state.to_string()).collect();
@@ -182,6 +185,7 @@ impl Search<'_> {
             self.optional.push(index);
             return;
         }
+
         let taken = self.open.iter().fold(0u64, |taken, &(slot, _)| taken | 1 << slot);
         assert!(taken != u64::MAX, "more than 64 operations on one key are open at once");
         self.open.push((taken.trailing_ones(), index));
@@ -193,7 +197,9 @@ impl Search<'_> {
         let (slot, _) = self.open.swap_remove(at);
         let bit = 1u64 << slot;
         let action = self.steps[index].action;
-        let (mut next, mut seen) = (Frontier::default(), Frontier::default());
+
+        let mut next = Frontier::default();
+        let mut seen = Frontier::default();
         let mut queue: VecDeque<Configuration> = VecDeque::new();
         for &configuration in configurations {
             if configuration.done & bit != 0 {
@@ -202,6 +208,7 @@ impl Search<'_> {
                 self.explore(configuration, &mut seen, &mut queue);
             }
         }
+
         while let Some(configuration) = queue.pop_front() {
             if let Some(state) = apply(action, configuration.state) {
                 next.insert(Configuration { state, ..configuration });
@@ -209,6 +216,7 @@ impl Search<'_> {
                     continue;
                 }
             }
+
             for &(slot, other) in &self.open {
                 if configuration.done & 1 << slot != 0 {
                     continue;
@@ -224,16 +232,17 @@ impl Search<'_> {
     }
 
     fn explore_optional(&self, before: Configuration, seen: &mut Frontier, queue: &mut VecDeque<Configuration>) {
-        for (place, &index) in self.optional.iter().enumerate() {
+        for (position, &index) in self.optional.iter().enumerate() {
             let action = self.steps[index].action;
-            let is_free = |place: usize| before.used & 1 << place == 0;
+            let is_free = |position: usize| before.used & 1 << position == 0;
             // Identical writes are interchangeable, so try only the first unused one.
-            let is_alike = |&(place, &other): &(usize, &usize)| is_free(place) && self.steps[other].action == action;
-            if !is_free(place) || self.optional[..place].iter().enumerate().any(|other| is_alike(&other)) {
+            let is_alike =
+                |&(position, &other): &(usize, &usize)| is_free(position) && self.steps[other].action == action;
+            if !is_free(position) || self.optional[..position].iter().enumerate().any(|other| is_alike(&other)) {
                 continue;
             }
             if let Some(state) = apply(action, before.state) {
-                self.explore(Configuration { state, used: before.used | 1 << place, ..before }, seen, queue);
+                self.explore(Configuration { state, used: before.used | 1 << position, ..before }, seen, queue);
             }
         }
     }
@@ -286,6 +295,7 @@ fn apply(action: Action, state: State) -> Option<State> {
             let state = if found == state.content { of_revision(state, revision)? } else { return None };
             Some(State { floor: state.floor.max(at_least.unwrap_or(0)), ..state })
         }
+
         Action::Write { content, condition, answer: WriteResult::Done { revision } } => {
             let state = fulfil(condition, state)?;
             let removes_nothing = content == Content::Absent && state.content == Content::Absent;
@@ -298,6 +308,7 @@ fn apply(action: Action, state: State) -> Option<State> {
             };
             (is_later && !removes_nothing).then_some(next)
         }
+
         Action::Write { content, condition, answer: WriteResult::Refused } => {
             let removes_nothing = content == Content::Absent && state.content == Content::Absent;
             (removes_nothing || may_fail(condition, state)).then_some(state)
@@ -309,7 +320,7 @@ fn apply(action: Action, state: State) -> Option<State> {
 fn of_revision(state: State, revision: Option<u64>) -> Option<State> {
     match (state.revision, revision) {
         (_, None) => Some(state),
-        (Some(own), Some(revision)) => (own == revision).then_some(state),
+        (Some(current), Some(revision)) => (current == revision).then_some(state),
         (None, Some(revision)) => {
             let floor = state.floor.max(revision);
             (revision > state.above).then_some(State { revision: Some(revision), above: 0, floor, ..state })

@@ -89,11 +89,14 @@ impl Anomaly {
                 transactions.len()
             });
         }
+
         let mut explanation = cast(history, &transactions);
         for hop in cycle {
-            let (from, to) = (names[&hop.from], names[&hop.to]);
+            let from = names[&hop.from];
+            let to = names[&hop.to];
             explanation += &format!("  T{from} before T{to}: {}\n", reason(history, versions, hop, from, to));
         }
+
         let orders = orders.into_iter().filter(is_needed).map(|(_, order)| order).collect();
         Anomaly { kind: kind_of(history, cycle), orders, transactions, explanation }
     }
@@ -163,7 +166,7 @@ fn kind_of(history: &[Record<Transaction>], cycle: &[Hop]) -> Kind {
 /// Lists the transactions as T1, T2 and so on, one per line.
 fn cast(history: &[Record<Transaction>], transactions: &[usize]) -> String {
     let lines = transactions.iter().enumerate();
-    lines.map(|(place, &transaction)| format!("  T{} = {}\n", place + 1, history[transaction])).collect()
+    lines.map(|(index, &transaction)| format!("  T{} = {}\n", index + 1, history[transaction])).collect()
 }
 
 fn reason(history: &[Record<Transaction>], versions: &Versions, hop: &Hop, from: usize, to: usize) -> String {
@@ -176,6 +179,7 @@ fn reason(history: &[Record<Transaction>], versions: &Versions, hop: &Hop, from:
         Some((_, Some(version))) => format!("read {key} = {version}"),
         _ => format!("read {key} absent"),
     };
+
     match hop.kind {
         WW => format!("T{from} {}, and T{to} {} next (ww)", wrote(hop.from), wrote(hop.to)),
         WR => format!("T{from} {}, which T{to} saw (wr)", wrote(hop.from)),
@@ -186,11 +190,11 @@ fn reason(history: &[Record<Transaction>], versions: &Versions, hop: &Hop, from:
             format!("it responded at {responded}, before T{to} was invoked at {} (realtime)", history[hop.to].invoked)
         }
         _ => {
-            let place = |transaction: usize| {
+            let revision_of = |transaction: usize| {
                 let claim = history[transaction].operation.read_revision;
                 versions.revision(transaction).or(claim).map_or("none".to_owned(), |revision| revision.to_string())
             };
-            format!("it has revision {}, and T{to} has {} (revision)", place(hop.from), place(hop.to))
+            format!("it has revision {}, and T{to} has {} (revision)", revision_of(hop.from), revision_of(hop.to))
         }
     }
 }

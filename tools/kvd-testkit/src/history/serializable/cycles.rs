@@ -17,10 +17,10 @@ const LEVELS: [Edges; 20] = {
     let orders = [0, PROCESS, PROCESS | REALTIME, REVISION, PROCESS | REALTIME | REVISION];
     let dependencies = [0, WW, WW | WR, WW | WR | RW];
     let mut levels = [0; 20];
-    let mut place = 0;
-    while place < levels.len() {
-        levels[place] = orders[place / dependencies.len()] | dependencies[place % dependencies.len()];
-        place += 1;
+    let mut index = 0;
+    while index < levels.len() {
+        levels[index] = orders[index / dependencies.len()] | dependencies[index % dependencies.len()];
+        index += 1;
     }
     levels
 };
@@ -54,8 +54,11 @@ impl Graph {
         components.sort_by_key(Vec::len);
         components.truncate(CYCLES_MAX);
         for (number, component) in components.iter().enumerate() {
-            component.iter().for_each(|&node| parts[node] = number + 1);
+            for &node in component {
+                parts[node] = number + 1;
+            }
         }
+
         let cycle_in = |(number, component): (usize, &Vec<usize>)| {
             let levels = LEVELS.iter().map(|&kinds| Scope { graph: self, parts: &parts, part: number + 1, kinds });
             let mut cycles = levels.filter_map(|scope| scope.cycle(component));
@@ -75,11 +78,14 @@ impl Scope<'_> {
     fn cycle(&self, nodes: &[usize]) -> Option<Vec<Hop>> {
         let smallest = self.components(nodes).into_iter().min_by_key(Vec::len)?;
         let mut parts = vec![0; self.graph.edges.len()];
-        smallest.iter().for_each(|&node| parts[node] = 1);
+        for &node in &smallest {
+            parts[node] = 1;
+        }
         let inner = Scope { graph: self.graph, parts: &parts, part: 1, kinds: self.kinds };
         let mut transactions = smallest.clone();
         transactions.retain(|&node| node < self.graph.transactions);
         transactions.sort_unstable();
+
         let conflicts = transactions.iter().flat_map(|&from| inner.edges(from).map(move |&edge| (from, edge)));
         let conflicts: Vec<(usize, Edge)> = conflicts.filter(|(_, edge)| edge.kind == RW).collect();
         let single = Scope { kinds: self.kinds & !RW, ..inner };
@@ -89,6 +95,7 @@ impl Scope<'_> {
         if let Some((from, Edge { to, kind, key }, back)) = shortest {
             return Some(std::iter::once(Hop { from, to, kind, key }).chain(back).collect());
         }
+
         let inner = Scope { kinds: self.kinds, ..single };
         let cycles = spread(&transactions).filter_map(|&start| inner.path(start, start));
         Some(cycles.min_by_key(Vec::len).expect("each node of a component lies on a cycle"))
@@ -98,6 +105,7 @@ impl Scope<'_> {
     fn path(&self, from: usize, to: usize) -> Option<Vec<Hop>> {
         let mut came_by: Vec<Option<(usize, Edge)>> = vec![None; self.graph.edges.len()];
         let mut queue = VecDeque::from([from]);
+
         // Auxiliary nodes go to the front of the queue, so they do not count towards the path length.
         while let Some(node) = queue.pop_front() {
             for &edge in self.edges(node) {
@@ -129,6 +137,7 @@ impl Scope<'_> {
                 break;
             }
         }
+
         hops.reverse();
         hops
     }
@@ -137,8 +146,13 @@ impl Scope<'_> {
     fn components(&self, nodes: &[usize]) -> Vec<Vec<usize>> {
         const NEW: usize = usize::MAX;
         let size = self.graph.edges.len();
-        let (mut number, mut low, mut is_on_stack) = (vec![NEW; size], vec![0; size], vec![false; size]);
-        let (mut stack, mut components, mut next) = (Vec::new(), Vec::new(), 0);
+        let mut number = vec![NEW; size];
+        let mut low = vec![0; size];
+        let mut is_on_stack = vec![false; size];
+        let mut stack = Vec::new();
+        let mut components = Vec::new();
+        let mut next = 0;
+
         // The depth-first search stack: each node and the number of its edges followed so far.
         let mut visits: Vec<(usize, usize)> = Vec::new();
         for &root in nodes {
@@ -147,18 +161,21 @@ impl Scope<'_> {
             }
             while let Some((node, followed)) = visits.pop() {
                 if followed == 0 {
-                    (number[node], low[node], is_on_stack[node]) = (next, next, true);
+                    number[node] = next;
+                    low[node] = next;
+                    is_on_stack[node] = true;
                     next += 1;
                     stack.push(node);
                 }
+
                 let mut descends = false;
-                for (place, edge) in self.graph.edges[node].iter().enumerate().skip(followed.saturating_sub(1)) {
+                for (index, edge) in self.graph.edges[node].iter().enumerate().skip(followed.saturating_sub(1)) {
                     if edge.kind & self.kinds == 0 || self.parts[edge.to] != self.part {
                         continue;
                     }
                     if number[edge.to] == NEW {
                         // Revisit this edge after the child is finished, to pick up the child's low-link value.
-                        visits.extend([(node, place + 1), (edge.to, 0)]);
+                        visits.extend([(node, index + 1), (edge.to, 0)]);
                         descends = true;
                         break;
                     }
@@ -166,10 +183,13 @@ impl Scope<'_> {
                         low[node] = low[node].min(low[edge.to]);
                     }
                 }
+
                 if !descends && low[node] == number[node] {
                     let start = stack.iter().rposition(|&other| other == node).expect("a visited node is on the stack");
                     let component = stack.split_off(start);
-                    component.iter().for_each(|&member| is_on_stack[member] = false);
+                    for &member in &component {
+                        is_on_stack[member] = false;
+                    }
                     if component.len() > 1 {
                         components.push(component);
                     }

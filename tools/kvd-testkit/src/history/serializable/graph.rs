@@ -45,6 +45,7 @@ impl Graph {
         if versions.is_by_key {
             graph.draw_whole_commits(history, seen);
         }
+
         let parties: Vec<usize> = (0..history.len())
             .filter(|&transaction| takes_part(&history[transaction], versions.is_writer(transaction)))
             .collect();
@@ -100,7 +101,8 @@ impl Graph {
     }
 
     fn draw_processes(&mut self, history: &[Record<Transaction>], parties: &[usize]) {
-        let mut sorted: Vec<usize> = parties.iter().copied().filter(|&one| response(&history[one]).is_some()).collect();
+        let mut sorted: Vec<usize> =
+            parties.iter().copied().filter(|&party| response(&history[party]).is_some()).collect();
         sorted.sort_by_key(|&transaction| history[transaction].invoked);
         let mut last: HashMap<u32, usize> = HashMap::new();
         for transaction in sorted {
@@ -121,6 +123,7 @@ impl Graph {
             }
         }
         events.sort_unstable();
+
         let mut barrier = None;
         for (_, is_response, transaction) in events {
             if is_response {
@@ -145,6 +148,7 @@ impl Graph {
                 (None, None) => {}
             }
         }
+
         let mut before = None;
         for (commit, readers) in levels.into_values() {
             let mark = self.add_node();
@@ -158,6 +162,7 @@ impl Graph {
                     self.draw(party, mark, REVISION, 0);
                 }
             }
+
             for (commit, &reader) in
                 commit.iter().flat_map(|commit| readers.iter().map(move |reader| (*commit, reader)))
             {

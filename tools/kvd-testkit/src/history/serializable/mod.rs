@@ -160,7 +160,7 @@ fn outcome(record: &Record<Transaction>) -> Outcome {
 
 /// Returns the time at which the transaction finished, or `None` if it may still take effect.
 fn response(record: &Record<Transaction>) -> Option<u64> {
-    record.responded.filter(|_| outcome(record) != Outcome::Unknown)
+    if outcome(record) == Outcome::Unknown { None } else { record.responded }
 }
 
 impl fmt::Display for Transaction {
@@ -180,6 +180,7 @@ impl fmt::Display for Transaction {
         if let Some(revision) = self.read_revision {
             write!(f, ", reads of revision {revision}")?;
         }
+
         for (key, found) in &self.reads {
             match found {
                 Some(version) => write!(f, "; read {key} = {version}")?,

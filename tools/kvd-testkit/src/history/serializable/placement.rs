@@ -36,6 +36,7 @@ pub(super) fn place(history: &[Record<Transaction>], versions: &Versions) -> Vec
         }
     }
     events.sort_unstable();
+
     let mut placement = Placement { history, versions, is_partial: is_partial(history, versions) };
     let mut seen = vec![Vec::new(); history.len()];
     let mut positions = vec![0; history.len()];
@@ -46,6 +47,7 @@ pub(super) fn place(history: &[Record<Transaction>], versions: &Versions) -> Vec
             responded = positions[index].max(responded);
             continue;
         }
+
         let process = processes.entry(history[index].process).or_default();
         (positions[index], seen[index]) = placement.place(index, responded.max(*process));
         if response(&history[index]).is_some() {
@@ -76,13 +78,16 @@ impl<'a> Placement<'a> {
         let mut seen = Vec::with_capacity(record.operation.reads.len());
         let mut absent: Vec<(u64, &'a [Absence])> = Vec::new();
         // The range of revisions in which all values that the transaction read were current.
-        let (mut begin, mut end) = (0, u64::MAX);
+        let mut begin = 0;
+        let mut end = u64::MAX;
         for &(key, found) in &record.operation.reads {
             let chain = self.versions.chains().get(&key);
             match (found.map(|found| self.versions.sight(reader, key, found.value)), chain) {
-                (Some(Observed::Placed(place)), Some(chain)) => {
-                    let (version, next) = (chain.versions[place], chain.versions.get(place + 1));
-                    (begin, end) = (version.revision.max(begin), next.map_or(end, |next| next.revision.min(end)));
+                (Some(Observed::Placed(index)), Some(chain)) => {
+                    let version = chain.versions[index];
+                    let next = chain.versions.get(index + 1);
+                    begin = version.revision.max(begin);
+                    end = next.map_or(end, |next| next.revision.min(end));
                     let overwritten_by = next.map(|next| next.writer);
                     seen.push(Seen { key, written_by: Some(version.writer), overwritten_by });
                 }
@@ -93,6 +98,7 @@ impl<'a> Placement<'a> {
                 _ => {}
             }
         }
+
         // If the transaction's position in the revision order is known, it read the key as absent because of the last
         // deletion at or before that revision, or because the key had never been written.
         let fixed = match self.versions.revision(reader) {
@@ -101,6 +107,7 @@ impl<'a> Placement<'a> {
         };
         let lowest = fixed.unwrap_or(0).max(begin).max(bound);
         let position = if fixed.is_some() { None } else { lowest_common(lowest, end, &absent) };
+
         for (key, absences) in absent {
             let candidates = absences.iter().filter(|absence| absence.end > lowest && absence.begin < end);
             if self.is_partial && fixed.is_none() && candidates.count() > 1 {
@@ -109,12 +116,13 @@ impl<'a> Placement<'a> {
             // If no position in the revision order explains the reads, every period in which the key was absent yields
             // a dependency cycle. Choose the latest period, which is what a stale read would see.
             let at = fixed.or(position).unwrap_or(lowest);
-            let place = absences.partition_point(|absence| absence.begin <= at).saturating_sub(1);
-            let Absence { deleted_by, written_by, .. } = absences[place];
+            let index = absences.partition_point(|absence| absence.begin <= at).saturating_sub(1);
+            let Absence { deleted_by, written_by, .. } = absences[index];
             seen.push(Seen { key, written_by: deleted_by, overwritten_by: written_by });
         }
-        let own = self.versions.revision(reader);
-        (own.or(position).unwrap_or(lowest).max(bound), seen)
+
+        let commit_revision = self.versions.revision(reader);
+        (commit_revision.or(position).unwrap_or(lowest).max(bound), seen)
     }
 }
 

@@ -118,7 +118,7 @@ impl Versions {
     }
 
     pub(super) fn revision(&self, transaction: usize) -> Option<u64> {
-        self.revisions[transaction].filter(|_| self.is_writer[transaction])
+        if self.is_writer[transaction] { self.revisions[transaction] } else { None }
     }
 
     pub(super) fn chains(&self) -> &HashMap<u64, Chain> {
@@ -133,11 +133,12 @@ impl Versions {
         if transaction == reader || !self.is_writer[transaction] {
             return Observed::Nothing;
         }
+
         let Some(revision) = self.revision_of_key(transaction, key) else { return Observed::Unplaced(transaction) };
         let versions = &self.chains[&key].versions;
-        let place = versions.partition_point(|version| version.revision < revision);
+        let index = versions.partition_point(|version| version.revision < revision);
         // The writer can differ only if a revision was reused, and then the remaining checks are skipped.
-        if versions[place].writer == transaction { Observed::Placed(place) } else { Observed::Nothing }
+        if versions[index].writer == transaction { Observed::Placed(index) } else { Observed::Nothing }
     }
 
     fn revision_of_key(&self, transaction: usize, key: u64) -> Option<u64> {
@@ -160,6 +161,7 @@ impl Versions {
             if transaction == reader {
                 continue;
             }
+
             match outcome(&history[transaction]) {
                 Outcome::Aborted => {
                     let text = format!("T1 read {key} = {value}, which T2 wrote and did not commit");
@@ -173,13 +175,15 @@ impl Versions {
                 }
                 Outcome::Unknown | Outcome::Committed { .. } => self.is_writer[transaction] = true,
             }
+
             let Some(observed) = version.revision else { continue };
-            let own = match self.is_by_key {
-                true => *self.of_keys.entry((transaction, key)).or_insert(observed),
-                false => *self.revisions[transaction].get_or_insert(observed),
+            let expected = if self.is_by_key {
+                *self.of_keys.entry((transaction, key)).or_insert(observed)
+            } else {
+                *self.revisions[transaction].get_or_insert(observed)
             };
-            if own != observed {
-                let text = format!("T1 read {key} = {value} with revision {observed}, but T2 wrote it at {own}");
+            if expected != observed {
+                let text = format!("T1 read {key} = {value} with revision {observed}, but T2 wrote it at {expected}");
                 report(Kind::WrongRevision, &[reader, transaction], text);
                 self.of_keys.entry((transaction, key)).or_insert(observed);
             }
@@ -195,9 +199,12 @@ impl Versions {
                 owners.entry((revision, None)).or_default().insert(transaction);
             }
         }
-        for (&(transaction, key), &revision) in self.of_keys.iter().filter(|_| self.is_by_key) {
-            owners.entry((revision, Some(key))).or_default().insert(transaction);
+        if self.is_by_key {
+            for (&(transaction, key), &revision) in &self.of_keys {
+                owners.entry((revision, Some(key))).or_default().insert(transaction);
+            }
         }
+
         let shared = owners.into_iter().filter(|(_, owners)| owners.len() > 1);
         shared
             .map(|((revision, _), owners)| {
@@ -209,8 +216,10 @@ impl Versions {
 
     fn build_chains(&mut self, history: &[Record<Transaction>]) {
         for (writer, record) in history.iter().enumerate() {
-            let may_commit = outcome(record) != Outcome::Aborted;
-            for (key, value) in final_writes(&record.operation).into_iter().filter(|_| may_commit) {
+            if outcome(record) == Outcome::Aborted {
+                continue;
+            }
+            for (key, value) in final_writes(&record.operation) {
                 let revision = self.revision_of_key(writer, key);
                 let chain = self.chains.entry(key).or_default();
                 match revision {
@@ -223,6 +232,7 @@ impl Versions {
                 }
             }
         }
+
         for chain in self.chains.values_mut() {
             chain.versions.sort_by_key(|version| version.revision);
             chain.absences = absences(&chain.versions);
@@ -239,17 +249,22 @@ impl Versions {
     fn wrong_state(&self, history: &[Record<Transaction>], reader: usize, revision: u64) -> Option<Anomaly> {
         let record = &history[reader];
         let is_promised = record.operation.mode == Mode::Historic || takes_part(record, self.is_writer[reader]);
-        record.operation.reads.iter().filter(|_| is_promised).find_map(|&(key, found)| {
+        if !is_promised {
+            return None;
+        }
+
+        record.operation.reads.iter().find_map(|&(key, found)| {
             let chain = self.chains.get(&key)?;
             let newest = chain.versions.partition_point(|version| version.revision <= revision).checked_sub(1);
-            let newest = newest.map(|place| chain.versions[place]);
+            let newest = newest.map(|index| chain.versions[index]);
             let is_right = match found.map(|version| self.sight(reader, key, version.value)) {
-                Some(Observed::Placed(place)) => {
-                    newest.is_some_and(|newest| newest.writer == chain.versions[place].writer)
+                Some(Observed::Placed(index)) => {
+                    newest.is_some_and(|newest| newest.writer == chain.versions[index].writer)
                 }
                 Some(Observed::Unplaced(_) | Observed::Nothing) => true,
                 None => newest.is_none_or(|newest| newest.value.is_none()) || chain.may_be_deleted(record),
             };
+
             let was = match newest.map(|newest| newest.value) {
                 Some(Some(value)) => format!("= {value}"),
                 Some(None) | None => "absent".to_owned(),
@@ -313,6 +328,7 @@ fn absences(versions: &[KeyVersion]) -> Vec<Absence> {
             _ => {}
         }
     }
+
     absences.extend(open);
     absences
 }

@@ -142,6 +142,7 @@ fn linearizable_histories_are_accepted() {
         ),
         ("equal values", &[op(1, 2, set(1)), op(3, 4, set(2)), op(5, 6, set(1)), op(7, 8, get(1))]),
     ];
+
     for (name, history) in cases {
         check(history).unwrap_or_else(|violation| panic!("{name}: {violation}"));
     }
@@ -187,6 +188,7 @@ fn non_linearizable_histories_are_rejected() {
         ("one value with two revisions", &[op(1, 2, set(1)), op(3, 4, get_at(1, 5)), op(5, 6, get_at(1, 6))]),
         ("an absence older than it claims", &[op(1, 9, set_at(1, 5)), op(2, 3, miss_at_least(5)), op(10, 11, get(1))]),
     ];
+
     for (name, history) in cases {
         assert!(check(history).is_err(), "{name} was accepted");
     }
@@ -199,6 +201,7 @@ fn violation_shows_possible_states_and_concurrent_operations() {
     history.extend([op(80, 95, set_at(40, 40)), op(97, 120, set_at(41, 41)), op(130, 131, get(41))]);
     let other = Record { operation: KeyOperation { key: 6, operation: set(1) }, ..op(91, 92, miss()) };
     history.push(other);
+
     let shown = check(&history).unwrap_err().to_string();
     let expected = "key 7 is not linearizable; nothing explains
     process 0 [90..99] get -> 3

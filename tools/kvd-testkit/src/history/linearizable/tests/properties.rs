@@ -15,17 +15,21 @@ type Draft = (u8, bool, bool, u64, u64);
 
 /// Executes the operations on a correct store, at times that are multiples of 10, and returns the history.
 fn execute(drafts: &[Draft]) -> Vec<Record<KeyOperation>> {
-    let (mut current, mut last): (Option<(u64, u64)>, u64) = (None, 0);
+    let mut current: Option<(u64, u64)> = None;
+    let mut last = 0u64;
     let mut history = Vec::new();
-    for (&(kind, says, is_lost, before, after), at) in drafts.iter().zip((0..).map(|turn| 1_000 + turn * 10)) {
+    for (&(kind, reports_revision, is_lost, before, after), at) in
+        drafts.iter().zip((0..).map(|turn| 1_000 + turn * 10))
+    {
         let value = at;
         let mut commit = || {
             last += 1;
-            WriteResult::Done { revision: says.then_some(last) }
+            WriteResult::Done { revision: reports_revision.then_some(last) }
         };
         let operation = match (kind % 8, current) {
             (0..4, _) => {
-                let found = current.map(|(value, revision)| Version { value, revision: says.then_some(revision) });
+                let found =
+                    current.map(|(value, revision)| Version { value, revision: reports_revision.then_some(revision) });
                 Operation::Get { found, at_least: (kind > 127).then_some(last) }
             }
             (4, Some(_)) => Operation::Set { value, condition: Condition::Absent, answer: WriteResult::Refused },
@@ -37,6 +41,7 @@ fn execute(drafts: &[Draft]) -> Vec<Record<KeyOperation>> {
             (6, Some(_)) => Operation::Delete { condition: Condition::Always, answer: commit() },
             _ => Operation::Set { value, condition: Condition::Always, answer: commit() },
         };
+
         match operation {
             Operation::Set { value, answer: WriteResult::Done { .. }, .. } => current = Some((value, last)),
             Operation::Delete { answer: WriteResult::Done { .. }, .. } => current = None,
@@ -54,13 +59,14 @@ fn drafts(count: std::ops::Range<usize>, reach: u64) -> impl Strategy<Value = Ve
 /// Checks linearizability by trying every order. Does not support revision conditions.
 fn brute_force(history: &[Record<KeyOperation>]) -> bool {
     fn extend(history: &[Record<KeyOperation>], order: &mut Vec<usize>) -> bool {
-        let is_left = |index: &usize| !order.contains(index);
-        let left: Vec<usize> = (0..history.len()).filter(is_left).collect();
-        if left.iter().all(|&index| history[index].responded.is_none()) && explains(history, order) {
+        let is_remaining = |index: &usize| !order.contains(index);
+        let remaining: Vec<usize> = (0..history.len()).filter(is_remaining).collect();
+        if remaining.iter().all(|&index| history[index].responded.is_none()) && explains(history, order) {
             return true;
         }
-        let first_end = left.iter().filter_map(|&index| history[index].responded).min().unwrap_or(u64::MAX);
-        left.into_iter().filter(|&index| history[index].invoked <= first_end).any(|index| {
+
+        let first_end = remaining.iter().filter_map(|&index| history[index].responded).min().unwrap_or(u64::MAX);
+        remaining.into_iter().filter(|&index| history[index].invoked <= first_end).any(|index| {
             order.push(index);
             let found = extend(history, order);
             order.pop();
@@ -112,10 +118,13 @@ fn explains(history: &[Record<KeyOperation>], order: &[usize]) -> bool {
             return false;
         }
     }
+
     let mut floor = 0;
     order.iter().all(|&index| match history[index].operation.operation {
         Operation::Get { at_least, .. } => {
-            floor = floor.max(at_least.filter(|_| history[index].responded.is_some()).unwrap_or(0));
+            if history[index].responded.is_some() {
+                floor = floor.max(at_least.unwrap_or(0));
+            }
             true
         }
         _ => {
@@ -137,6 +146,7 @@ fn arbitrary_operation() -> impl Strategy<Value = Operation> {
         prop_oneof![4 => Just(Condition::Always), 1 => Just(Condition::Absent), 1 => Just(Condition::Exists)];
     let version = (1..4u64, revision()).prop_map(|(value, revision)| Version { value, revision });
     let found = proptest::option::weighted(0.7, version);
+
     prop_oneof![
         4 => (found, revision()).prop_map(|(found, at_least)| Operation::Get { found, at_least }),
         3 => (1..4u64, condition, answer()).prop_map(|(value, condition, answer)| {
@@ -163,6 +173,7 @@ proptest! {
         let is_overwritten = |end: u64| writes.iter().any(|&(invoked, ..)| invoked > end);
         let stale: Vec<_> = writes.iter().filter(|&&(_, responded, _)| is_overwritten(responded)).collect();
         prop_assume!(!stale.is_empty());
+
         let &&(_, _, value) = pick.get(&stale);
         history.push(op(90_000, 90_001, get(value)));
         prop_assert!(check(&history).is_err());
@@ -185,6 +196,7 @@ proptest! {
                 _ => None,
             }
         }).filter(|version| version.revision.is_some() && written.contains(&version.value)).collect();
+
         prop_assume!(!versions.is_empty());
         let at = pick.index(versions.len());
         *versions[at].revision.as_mut().unwrap() += 1;

@@ -167,6 +167,7 @@ fn valid_histories_are_accepted() {
         ),
         ("a transaction that reads its own write", vec![tx(1, 1, 2).write(1, 10).read(1, 10).commit(1)]),
     ];
+
     for (story, history) in cases {
         check(&history).unwrap_or_else(|found| panic!("{story}:\n{found}"));
     }

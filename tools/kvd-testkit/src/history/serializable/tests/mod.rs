@@ -83,6 +83,7 @@ fn cycle_report_explains_each_edge() {
         tx(2, 5, 6).absent(1).read(2, 20),
         tx(3, 10, 12).mode(Mode::View).read_at(1, 10, 1),
     ];
+
     let found = check(&history).unwrap_err();
     assert_eq!(
         found.to_string(),

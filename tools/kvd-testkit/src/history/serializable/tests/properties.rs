@@ -26,21 +26,22 @@ fn keys_of(bits: u8) -> impl Iterator<Item = u64> {
 
 /// Executes the transactions on a correct store and returns the history. With `is_told`, all outcomes and revisions are
 /// known.
-fn execute(drafts: &[Draft], is_told: bool) -> Vec<Record<Transaction>> {
+fn execute(drafts: &[Draft], reports_all: bool) -> Vec<Record<Transaction>> {
     let mut state: HashMap<u64, (u64, u64)> = HashMap::new();
     let mut last = 0;
     let mut history = Vec::new();
-    for (&(kind, reads, writes, deletes, says, before, after), turn) in drafts.iter().zip(100u64..) {
-        let says = says || is_told;
+    for (&(kind, reads, writes, deletes, reports_revision, before, after), turn) in drafts.iter().zip(100u64..) {
+        let reports_revision = reports_revision || reports_all;
         // Use a separate process for each transaction, so that no process order applies.
         let mut record = tx(turn as u32, turn * 10 - before, turn * 10 + after);
         for key in keys_of(reads) {
             record = match state.get(&key) {
-                Some(&(value, revision)) if says => record.read_at(key, value, revision),
+                Some(&(value, revision)) if reports_revision => record.read_at(key, value, revision),
                 Some(&(value, _)) => record.read(key, value),
                 None => record.absent(key),
             };
         }
+
         let is_writer = kind % 4 > 0 && writes != 0;
         if is_writer {
             for key in keys_of(writes) {
@@ -48,15 +49,17 @@ fn execute(drafts: &[Draft], is_told: bool) -> Vec<Record<Transaction>> {
                 record = if is_delete { record.delete(key) } else { record.write(key, turn * KEYS + key) };
             }
         }
+
         record = match (is_writer, kind / 4 % 16) {
             (false, 0..8) => record.mode(Mode::View).claims(last),
             (false, _) => record,
             (true, 0) => record.aborted(),
-            (true, 1) if !is_told => record.lost(),
-            (true, 2) if !is_told => record.unknown(),
+            (true, 1) if !reports_all => record.lost(),
+            (true, 2) if !reports_all => record.unknown(),
             (true, 3..8) => record.mode(Mode::Update).claims(last),
             (true, _) => record,
         };
+
         // Half of the transactions with an unknown outcome take effect.
         let is_done =
             is_writer && record.operation.outcome != Outcome::Aborted && (kind < 128 || response(&record).is_some());
@@ -68,7 +71,7 @@ fn execute(drafts: &[Draft], is_told: bool) -> Vec<Record<Transaction>> {
                     None => state.remove(&key),
                 };
             }
-            record = if says && response(&record).is_some() { record.commit(last) } else { record };
+            record = if reports_revision && response(&record).is_some() { record.commit(last) } else { record };
         }
         history.push(record);
     }
@@ -106,9 +109,12 @@ proptest! {
                 let end = history[pair[1].1].responded;
                 let readers = (0..history.len()).filter(|&reader| end < Some(history[reader].invoked));
                 let is_change = pair[0].2.is_some() || pair[1].2.is_some();
-                stale.extend(readers.filter(|_| is_change).map(|reader| (reader, key, pair[0].2)));
+                if is_change {
+                    stale.extend(readers.map(|reader| (reader, key, pair[0].2)));
+                }
             }
         }
+
         let &(reader, key, value) = pick.get(&stale);
         // The key may be deleted again later, so reading it as absent is not necessarily stale.
         prop_assume!(value.is_some());
@@ -133,6 +139,7 @@ proptest! {
                 wrong.extend(is_present.then_some((reader, key)));
             }
         }
+
         prop_assume!(!wrong.is_empty());
         let &(reader, key) = pick.get(&wrong);
         let transaction = &mut history[reader].operation;
@@ -155,6 +162,7 @@ proptest! {
                 }
             }
         }
+
         prop_assume!(!halves.is_empty());
         let &(writer, reads) = pick.get(&halves);
         let reader = tx(0, history[writer].invoked, history[writer].responded.unwrap());
@@ -174,6 +182,7 @@ proptest! {
                 _ => revisions.extend(reads.iter_mut().filter_map(|(_, found)| found.as_mut()?.revision.as_mut())),
             }
         }
+
         // Skip the last commit: raising its revision is valid if no reader reports it.
         revisions.truncate(revisions.len().saturating_sub(usize::from(at_commit)));
         prop_assume!(!revisions.is_empty());
@@ -199,7 +208,7 @@ fn guesses(unknown: f64) -> impl Strategy<Value = Vec<Guess>> {
 
 fn guessed(guesses: &[Guess]) -> Vec<Record<Transaction>> {
     let mut history: Vec<Record<Transaction>> = Vec::new();
-    for (writer, (_, writes, is_told, is_known, _, before, after)) in guesses.iter().enumerate() {
+    for (writer, (_, writes, reports_revision, has_response, _, before, after)) in guesses.iter().enumerate() {
         let turn = writer as u64 * 10 + 100;
         let mut record = tx(writer as u32, turn - before, turn + after);
         let mut written: Vec<u64> = Vec::new();
@@ -209,21 +218,23 @@ fn guessed(guesses: &[Guess]) -> Vec<Record<Transaction>> {
                 record = if is_delete { record.delete(key) } else { record.write(key, turn + key) };
             }
         }
-        record = match (is_told, written.is_empty()) {
+
+        record = match (reports_revision, written.is_empty()) {
             (true, false) => record.commit(writer as u64 + 1),
             (true, true) if after % 3 > 0 => record.mode(Mode::View).claims(before % 7),
             _ => record,
         };
-        history.push(if *is_known { record } else { record.lost() });
+        history.push(if *has_response { record } else { record.lost() });
     }
-    for (reader, (reads, .., is_told, _, _)) in guesses.iter().enumerate() {
+
+    for (reader, (reads, .., reports_revision, _, _)) in guesses.iter().enumerate() {
         let mut read: Vec<u64> = Vec::new();
         for &(key, writer) in reads {
-            let written = history.get(writer).filter(|_| writer != reader);
+            let written = if writer == reader { None } else { history.get(writer) };
             let written = written.and_then(|record| *versions::final_writes(&record.operation).get(&key)?);
             if !read.contains(&key) {
                 read.push(key);
-                let revision = is_told.then_some(writer as u64 + 1);
+                let revision = reports_revision.then_some(writer as u64 + 1);
                 history[reader].operation.reads.push((key, written.map(|value| Version { value, revision })));
             }
         }
@@ -241,14 +252,16 @@ fn brute_force(history: &[Record<Transaction>]) -> bool {
             _ => None,
         })
         .collect();
+
     for (key, version) in history.iter().flat_map(|record| &record.operation.reads) {
         let Some(version) = version else { continue };
         let wrote = |record: &Record<Transaction>| record.operation.writes.contains(&(*key, Some(version.value)));
         let writer = history.iter().position(wrote).unwrap();
-        if version.revision.is_some_and(|told| *revisions[writer].get_or_insert(told) != told) {
+        if version.revision.is_some_and(|reported| *revisions[writer].get_or_insert(reported) != reported) {
             return false;
         }
     }
+
     extend(history, &revisions, &mut vec![false; history.len()], &HashMap::new(), 0)
 }
 
@@ -259,10 +272,10 @@ fn extend(
     state: &HashMap<u64, u64>,
     last: u64,
 ) -> bool {
-    let left: Vec<usize> = (0..history.len()).filter(|&index| !placed[index]).collect();
-    let first_end = left.iter().filter_map(|&index| response(&history[index])).min().unwrap_or(u64::MAX);
-    left.is_empty()
-        || left.into_iter().any(|index| {
+    let remaining: Vec<usize> = (0..history.len()).filter(|&index| !placed[index]).collect();
+    let first_end = remaining.iter().filter_map(|&index| response(&history[index])).min().unwrap_or(u64::MAX);
+    remaining.is_empty()
+        || remaining.into_iter().any(|index| {
             let transaction = &history[index].operation;
             let saw =
                 |&(key, found): &(u64, Option<Version>)| found.map(|version| version.value) == state.get(&key).copied();
@@ -270,10 +283,12 @@ fn extend(
             if history[index].invoked > first_end || is_late || !transaction.reads.iter().all(saw) {
                 return false;
             }
+
             let last = transaction.read_revision.unwrap_or(last);
             placed[index] = true;
             let may_be_undone = outcome(&history[index]) == Outcome::Unknown;
             let may_be_done = revisions[index].is_none_or(|revision| revision > last);
+
             let mut after = state.clone();
             for &(key, value) in &transaction.writes {
                 match value {
@@ -281,6 +296,7 @@ fn extend(
                     None => after.remove(&key),
                 };
             }
+
             let found = (may_be_done && extend(history, revisions, placed, &after, revisions[index].unwrap_or(last)))
                 || (may_be_undone && extend(history, revisions, placed, state, last));
             placed[index] = false;
