@@ -35,7 +35,9 @@ impl Archive {
     pub fn open(disk: &dyn Disk) -> Result<Archive, Error> {
         let location = disk.location();
         let list = || disk.list().map_err(Error::trying("list", &location));
-        let (names, mut damaged) = (list()?, Vec::new());
+        let names = list()?;
+        let mut damaged = Vec::new();
+
         // Returns `Ok` if the file can be left out, because it has just been purged or is damaged.
         let mut leave_out = |name: String, error| match error {
             _ if !list()?.contains(&name) => Ok(()),
@@ -45,11 +47,14 @@ impl Archive {
             }
             error => Err(error),
         };
+
+        // Open the segments, newest first, until there is a gap.
         let mut segments: Vec<(Source, Header)> = Vec::new();
         for number in segment::numbers(&names).into_iter().rev() {
             if segments.last().is_some_and(|(_, next)| next.number != number + 1) {
                 break;
             }
+
             let name = segment::name(number);
             match Source::open(disk, &name).and_then(|source| Ok((Header::read(source.file(), number)?, source))) {
                 Ok((header, source)) => segments.push((source, header)),
@@ -61,11 +66,13 @@ impl Archive {
             }
         }
         segments.reverse();
+
         let headers: Vec<Header> = segments.iter().map(|(_, header)| *header).collect();
         let Some(base) = headers.iter().map(|header| header.base).min() else {
             let file = format!("the journal of {location}");
             return Err(Error::Missing { file, what: "there are no segments".to_owned() });
         };
+
         let mut snapshots = Vec::new();
         for revision in snapshot::revisions(&names).into_iter().filter(|revision| *revision >= base) {
             match Snapshot::open(disk, revision) {
@@ -76,6 +83,7 @@ impl Archive {
                 Err(error) => leave_out(snapshot::name(revision), error)?,
             }
         }
+
         Ok(Archive { snapshots, damaged, segments })
     }
 
@@ -120,8 +128,10 @@ impl Archive {
         let Some(first) = self.segments.iter().rposition(|(_, header)| header.base <= after) else {
             return Err(Error::Gone { after, begins: self.segments[0].1.base });
         };
-        self.records(first, &mut |name, offset, head, body, stands_to| match head.kind {
-            Kind::Group => visit(head.now_ms, Group::new(name, offset, head, Revision(after.0 + 1)..=stands_to, body)),
+        self.records(first, &mut |name, offset, head, body, last_valid| match head.kind {
+            Kind::Group => {
+                visit(head.now_ms, Group::new(name, offset, head, Revision(after.0 + 1)..=last_valid, body))
+            }
             _ => Ok(ControlFlow::Continue(())),
         })
     }
@@ -129,25 +139,30 @@ impl Archive {
     /// Reads the records from the segment at index `first` on, and returns the last revision that was read.
     fn records(&mut self, first: usize, visit: &mut Visit<'_>) -> Result<Revision, Error> {
         let segments = &mut self.segments[first..];
-        let standing = read::valid_through(segments.iter().map(|(_, header)| header));
+        let limits = read::valid_through(segments.iter().map(|(_, header)| header));
         let ends: Vec<_> = segments[1..].iter().map(|(_, next)| Some(next.previous_end)).chain([None]).collect();
+
         let mut last = segments[0].1.base;
-        for (((source, header), until), stands_to) in segments.iter_mut().zip(ends).zip(standing) {
-            if header.base > stands_to {
+        for (((source, header), until), last_valid) in segments.iter_mut().zip(ends).zip(limits) {
+            if header.base > last_valid {
                 continue;
             }
             if header.base != last {
                 return Err(Error::Gone { after: last, begins: header.base });
             }
+
             let name: Arc<str> = source.name().into();
-            let (mut has_stopped, mut end) = (false, HEADER_BYTES);
+            let mut has_stopped = false;
+            let mut end = HEADER_BYTES;
             let read = read::segment(source, header, HEADER_BYTES, until, &mut last, &mut |offset, head, body| {
                 // If `visit` fails, `end` matches no offset, so its error is never taken for an incomplete record.
                 end = u64::MAX;
-                let flow = visit(&name, offset, head, body, stands_to)?;
-                (has_stopped, end) = (flow.is_break(), offset + head.record_bytes());
+                let flow = visit(&name, offset, head, body, last_valid)?;
+                has_stopped = flow.is_break();
+                end = offset + head.record_bytes();
                 Ok(flow)
             });
+
             source.drop_buffer();
             match read {
                 // The record was incomplete when it was read, and the server has since written it and later ones.
@@ -155,11 +170,13 @@ impl Archive {
                     if until.is_none() && offset == end && source.record(header.salt(), end)?.is_ok() => {}
                 read => drop(read?),
             }
-            last = last.min(stands_to);
+
+            last = last.min(last_valid);
             if has_stopped {
                 break;
             }
         }
+
         Ok(last)
     }
 }

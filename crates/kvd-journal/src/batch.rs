@@ -94,17 +94,18 @@ impl Encoded {
         Encoded::in_memory(BytesMut::new(), time_ms, effects).0
     }
 
-    /// Encodes a commit into the reusable buffer `space`, to avoid an allocation per commit. Fails at 2 GiB or more.
+    /// Encodes a commit into the reusable buffer `buffer`, to avoid an allocation per commit. Fails at 2 GiB or more.
     pub fn within<'a, 'k: 'a>(
-        space: &mut EncodeBuffer,
+        buffer: &mut EncodeBuffer,
         time_ms: Option<u64>,
         effects: impl IntoIterator<Item = &'a Effect<'k>>,
     ) -> Result<Encoded, TooLarge> {
-        let EncodeBuffer(memory) = space;
+        let EncodeBuffer(memory) = buffer;
         if memory.capacity() == 0 {
             // `BytesMut` remembers its initial capacity and allocates that much again when it runs out.
             *memory = BytesMut::with_capacity(SPACE_BYTES);
         }
+
         let (encoded, rest) = Encoded::in_memory(std::mem::take(memory), time_ms, effects);
         // A large commit has grown the buffer. Drop the rest of it, so that later commits do not pin that allocation.
         if encoded.as_ref().is_ok_and(|encoded| encoded.bytes.len() <= SPACE_BYTES / 4) {
@@ -119,8 +120,11 @@ impl Encoded {
         time_ms: Option<u64>,
         effects: impl IntoIterator<Item = &'a Effect<'k>>,
     ) -> (Result<Encoded, TooLarge>, BytesMut) {
-        let (mut shared, mut shared_len) = (Vec::new(), 0);
-        let (mut count, mut features) = (0_u32, Features::NONE);
+        let mut shared = Vec::new();
+        let mut shared_len = 0;
+        let mut count = 0_u32;
+        let mut features = Features::NONE;
+
         if let Some(time_ms) = time_ms {
             encode_time(&mut bytes, time_ms);
             count += 1;
@@ -133,6 +137,7 @@ impl Encoded {
             }
             count += 1;
         }
+
         let len = bytes.len() + shared_len;
         let encoded = Encoded::of_parts(bytes.split().freeze(), shared, len, count, features);
         (BatchSize::of(BATCH_HEAD_BYTES + len).check().map(|()| encoded), bytes)
@@ -199,8 +204,10 @@ impl Encoded {
         let begins = [0].into_iter().chain(self.shared.iter().map(|(at, _)| *at));
         let ends = self.shared.iter().map(|(at, _)| *at).chain([self.bytes.len()]);
         let values = self.shared.iter().map(|(_, value)| &value[..]).chain([&[][..]]);
-        let own = begins.zip(ends).map(|(begin, end)| &self.bytes[begin..end]);
-        let effects = own.zip(values).flat_map(|(own, value)| [own, value]).filter(|part| !part.is_empty());
+        let inline_parts = begins.zip(ends).map(|(begin, end)| &self.bytes[begin..end]);
+        let effects =
+            inline_parts.zip(values).flat_map(|(inline, value)| [inline, value]).filter(|part| !part.is_empty());
+
         [&self.head[..]].into_iter().chain(effects)
     }
 
@@ -241,8 +248,11 @@ pub(crate) fn encode_effect(to: &mut impl BufMut, effect: &Effect<'_>) -> Option
             to.put_u32_le(u32_len(key.len()));
             to.put_u32_le(u32_len(edits.len()));
             to.put_u64_le(base.map_or(0, |base| base.0));
-            expires_at_ms.iter().for_each(|at| to.put_u64_le(*at));
+            if let Some(expires_at_ms) = expires_at_ms {
+                to.put_u64_le(*expires_at_ms);
+            }
             to.put_slice(key.as_bytes());
+
             if edits.len() >= COPIED_BYTES_MIN {
                 return Some(Bytes::clone(edits));
             }
@@ -288,10 +298,12 @@ pub(crate) fn encode_put_head(
     let content_type = content_type.map_or(&[][..], |content_type| content_type.as_bytes());
     let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
     let content_type_len = u8::try_from(content_type.len()).expect("ContentType has at most 255 bytes");
+
     let mut head = [PUT, flags, content_type_len, key.database().number(), 0, 0, 0, 0, 0, 0, 0, 0];
     head[4..8].copy_from_slice(&u32_len(key.len()).to_le_bytes());
     head[8..].copy_from_slice(&u32_len(value.len()).to_le_bytes());
     to.put_slice(&head);
+
     if let Some(at) = expires_at_ms {
         to.put_u64_le(at);
     }
@@ -351,11 +363,15 @@ impl<'a> RawBatch<'a> {
         if body.is_empty() {
             return Ok(None);
         }
+
         let from_here = *body;
         let mut head = take(body, BATCH_HEAD_BYTES)?;
-        let (revision, length, count) = (Revision(head.get_u64_le()), head.get_u32_le(), head.get_u32_le());
+        let revision = Revision(head.get_u64_le());
+        let length = head.get_u32_le();
+        let count = head.get_u32_le();
         let bytes = take(body, length as usize)?;
         let whole = &from_here[..BATCH_HEAD_BYTES + bytes.len()];
+
         let batch = RawBatch::of_items(revision, count, bytes)?;
         Ok(Some(RawBatch { whole, ..batch }))
     }
@@ -400,6 +416,7 @@ impl<'a> RawBatch<'a> {
         if !(self.is_entry && self.bytes.first() == Some(&COMMIT)) {
             return decode_effect_head(&mut self.bytes).map(Some);
         }
+
         let [COMMIT, 0, 0, 0] = *take(&mut self.bytes, 4)? else { return Err("a commit has an unknown flag") };
         self.stamp.revision = Revision(take(&mut self.bytes, 8)?.get_u64_le());
         self.take_time().map(|()| None)
@@ -416,14 +433,17 @@ impl<'a> RawBatch<'a> {
                 let rest = std::mem::take(&mut self.bytes);
                 return (!rest.is_empty()).then_some(Err("extra bytes follow the last effect of a batch"));
             }
+
             let head = self.next_head();
             let effect = head.and_then(|head| {
                 let value = |len| take(&mut self.bytes, len).map(|value| values.of(value));
                 head.map(|head| head.with_value(value)).transpose()
             });
             if effect.is_err() {
-                (self.count, self.bytes) = (0, &[]);
+                self.count = 0;
+                self.bytes = &[];
             }
+
             Some(effect.map(|effect| (self.stamp, effect)))
         })
     }

@@ -17,8 +17,8 @@ pub struct EffectCursor {
 impl Encoded {
     /// Decodes all effects.
     pub fn effects(&self) -> Vec<Effect<'static>> {
-        let mut place = EffectCursor::default();
-        std::iter::from_fn(|| self.next_effect(&mut place, |_| true).map(Effect::into_owned)).collect()
+        let mut cursor = EffectCursor::default();
+        std::iter::from_fn(|| self.next_effect(&mut cursor, |_| true).map(Effect::into_owned)).collect()
     }
 
     /// Returns the time of the commit, if it was recorded.
@@ -29,17 +29,19 @@ impl Encoded {
 
     /// Returns the next clear or the next effect whose key is `wanted`, or `None` at the end. The values of skipped
     /// effects are not read, and a returned small value is copied.
-    pub fn next_effect(&self, place: &mut EffectCursor, wanted: impl Fn(&[u8]) -> bool) -> Option<Effect<'_>> {
-        place.at = place.at.max(self.time_bytes());
-        let mut from = &self.bytes[place.at..];
+    pub fn next_effect(&self, cursor: &mut EffectCursor, wanted: impl Fn(&[u8]) -> bool) -> Option<Effect<'_>> {
+        cursor.at = cursor.at.max(self.time_bytes());
+        let mut from = &self.bytes[cursor.at..];
+
         while !from.is_empty() {
             let effect = decode_effect_head(&mut from).expect("this process encoded the batch");
-            let value = self.take_value(&effect, &mut from, &mut place.shared);
-            place.at = self.bytes.len() - from.len();
+            let value = self.take_value(&effect, &mut from, &mut cursor.shared);
+            cursor.at = self.bytes.len() - from.len();
             if effect.key().is_none_or(&wanted) {
                 return Some(effect.with_value(|_| Ok(value.bytes())).expect("this process encoded the batch"));
             }
         }
+
         None
     }
 

@@ -33,21 +33,28 @@ impl Encoded {
         note: &[u8],
         commits: impl IntoIterator<Item = (Revision, &'a Encoded)>,
     ) -> Result<Encoded, TooLarge> {
-        let (mut bytes, mut shared, mut shared_len, mut count) = (BytesMut::new(), Vec::new(), 0, 1);
+        let mut bytes = BytesMut::new();
+        let mut shared = Vec::new();
+        let mut shared_len = 0;
+        let mut count = 1;
+
         bytes.put_slice(&[NOTE, 0, 0, 0]);
         bytes.put_u32_le(u32::try_from(note.len()).unwrap_or(u32::MAX));
         bytes.put_slice(note);
+
         let mut features = Features::NONE;
         for (revision, commit) in commits {
             features |= commit.features;
             bytes.put_slice(&[COMMIT, 0, 0, 0]);
             bytes.put_u64_le(revision.0);
+
             let begin = bytes.len();
             bytes.put_slice(&commit.bytes);
             shared_len += commit.shared.iter().map(|(_, value)| value.len()).sum::<usize>();
             shared.extend(commit.shared.iter().map(|(at, value)| (begin + at, Bytes::clone(value))));
             count += 1 + commit.items_count();
         }
+
         let len = bytes.len() + shared_len;
         BatchSize::of(BATCH_HEAD_BYTES + len).check()?;
         Ok(Encoded::of_parts(bytes.freeze(), shared, len, count, features))
@@ -64,29 +71,29 @@ impl Encoded {
         if !batch.is_entry {
             return Err("an entry has no control data");
         }
-        let (mut has_begun, mut features) = (false, Features::NONE);
+
+        let mut has_commit = false;
+        let mut features = Features::NONE;
         for item in batch.items(Values::Skipped) {
             let (_, effect) = item?;
-            has_begun |= effect.is_none();
+            has_commit |= effect.is_none();
             features |= effect.as_ref().map_or(Features::NONE, Features::of_effect);
-            if !has_begun {
+            if !has_commit {
                 return Err("an effect in an entry belongs to no commit");
             }
         }
+
         let count = (&bytes[12..]).get_u32_le();
-        Ok(Encoded::of_parts(
-            bytes.slice(BATCH_HEAD_BYTES..),
-            Vec::new(),
-            bytes.len() - BATCH_HEAD_BYTES,
-            count,
-            features,
-        ))
+        let items = bytes.slice(BATCH_HEAD_BYTES..);
+        Ok(Encoded::of_parts(items, Vec::new(), bytes.len() - BATCH_HEAD_BYTES, count, features))
     }
 
     /// Copies the batch into one contiguous buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.len());
-        self.parts().for_each(|part| bytes.put_slice(part));
+        for part in self.parts() {
+            bytes.put_slice(part);
+        }
         bytes.freeze()
     }
 
@@ -97,6 +104,7 @@ impl Encoded {
             Ok([NOTE, ..]) => {}
             _ => return &[],
         }
+
         let len = take(&mut from, 4).map_or(0, |mut len| len.get_u32_le() as usize);
         take(&mut from, len).unwrap_or_default()
     }

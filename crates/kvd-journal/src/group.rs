@@ -146,16 +146,21 @@ impl Group {
     /// Calls `visit` for each batch, and checks that the revisions are consecutive and that the count matches the
     /// record header.
     fn batches<'a>(&'a self, mut visit: impl FnMut(RawBatch<'a>) -> Result<(), Error>) -> Result<(), Error> {
-        let (mut body, mut expected, mut count) = (&self.body[..], self.first, 0);
+        let mut body = &self.body[..];
+        let mut expected = self.first;
+        let mut count = 0;
+
         while let Some(batch) = RawBatch::next(&mut body).map_err(|what| self.damaged(what))? {
             if batch.stamp.revision != expected {
                 let found = batch.stamp.revision;
                 return Err(self.damaged(format!("expected a batch of revision {expected}, found revision {found}")));
             }
+
             visit(batch)?;
             expected.0 += 1;
             count += 1;
         }
+
         if count == self.count {
             Ok(())
         } else {

@@ -110,6 +110,7 @@ pub fn inspect(disk: &dyn Disk, name: &str, visit: &mut dyn FnMut(Inspected)) ->
         return Err(Error::damaged(name, 0, "the name is not that of a segment or a snapshot"));
     };
     visit(Inspected { offset: 0, bytes: offset, what });
+
     while offset < source.len() {
         let inspected = part(&mut source, salt, offset)?;
         offset += inspected.bytes;
@@ -129,6 +130,7 @@ fn part(source: &mut Source, salt: Salt, offset: u64) -> Result<Inspected, Error
         Err(Error::Damaged { what, .. }) => what,
         Err(error) => return Err(error),
     };
+
     let (next, used_end) = source.search(salt, offset, |at, _| at > offset)?;
     Ok(match next {
         Some(next) => Inspected { offset, bytes: next - offset, what: PartContents::Bad(flaw) },
@@ -139,15 +141,16 @@ fn part(source: &mut Source, salt: Salt, offset: u64) -> Result<Inspected, Error
 
 fn decode(head: &RecordHeader, body: Bytes) -> Result<PartContents, String> {
     let RecordHeader { synced, now_ms, revision: last, clean, .. } = *head;
+
     Ok(match head.kind {
         Kind::Group => {
             let mut batches = Vec::new();
             let group = Group::new(&"".into(), 0, head, Revision(0)..=Revision(u64::MAX), body);
-            let all = group.commits(&mut |commit| {
+            let decoded = group.commits(&mut |commit| {
                 batches.push(commit);
                 Ok(())
             });
-            all.map_err(describe)?;
+            decoded.map_err(describe)?;
             PartContents::Group { synced, now_ms, batches }
         }
         Kind::Mark => PartContents::Mark { synced, now_ms, last, clean },
@@ -159,12 +162,13 @@ fn decode(head: &RecordHeader, body: Bytes) -> Result<PartContents, String> {
         }
         Kind::Histories => PartContents::Histories(snapshot::decode_histories(&body, head.count)?),
         Kind::Pieces => {
-            let (record, mut pieces) = (Pieces { file: "".into(), offset: 0, keys: head.count, body }, Vec::new());
-            let all = record.each(&mut |piece| {
+            let record = Pieces { file: "".into(), offset: 0, keys: head.count, body };
+            let mut pieces = Vec::new();
+            let decoded = record.each(&mut |piece| {
                 pieces.push(piece.into_owned());
                 Ok(())
             });
-            all.map_err(describe)?;
+            decoded.map_err(describe)?;
             PartContents::Pieces(pieces)
         }
         Kind::Past => PartContents::Past(HistoryMetadata::parse(&body, head.count)?),

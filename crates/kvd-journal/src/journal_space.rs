@@ -66,7 +66,7 @@ pub struct JournalSpace {
 /// Reserved journal space. The unwritten part is released on drop.
 #[derive(Debug)]
 pub struct Reservation {
-    room: Arc<JournalSpace>,
+    space: Arc<JournalSpace>,
     bytes: u64,
 }
 
@@ -107,9 +107,9 @@ impl JournalSpace {
         last: Revision,
     ) -> Result<Reservation, ReserveError> {
         let mut reservation = self.reserve_bytes(needed, purpose, last)?;
-        let more = (self.free_bytes() / CREDIT_SHARE).min(CREDIT_BYTES_MAX);
-        if self.is_open_and_not_full() && !failpoint!(UnreservedRoom) && self.take(more, 2 * self.headroom()) {
-            reservation.bytes += more;
+        let credit = (self.free_bytes() / CREDIT_SHARE).min(CREDIT_BYTES_MAX);
+        if self.is_open_and_not_full() && !failpoint!(UnreservedRoom) && self.take(credit, 2 * self.headroom()) {
+            reservation.bytes += credit;
         }
         Ok(reservation)
     }
@@ -128,7 +128,8 @@ impl JournalSpace {
         purpose: Purpose,
         last: Revision,
     ) -> Result<Reservation, ReserveError> {
-        failpoint!(UnreservedRoom, return Ok(Reservation { room: Arc::clone(self), bytes: 0 }));
+        failpoint!(UnreservedRoom, return Ok(Reservation { space: Arc::clone(self), bytes: 0 }));
+
         // Pairs with the atomic stores in `stall`, `resume` and `shut`.
         match self.state.load(Ordering::Acquire) {
             OPEN => {}
@@ -139,15 +140,17 @@ impl JournalSpace {
         if last.0.saturating_sub(self.durable.load(Ordering::Acquire)) >= AHEAD_MAX {
             return Err(ReserveError::Behind);
         }
+
         let kept = if purpose == Purpose::Delete { 0 } else { self.headroom() };
         if self.take(needed, kept) {
-            return Ok(Reservation { room: Arc::clone(self), bytes: needed });
+            return Ok(Reservation { space: Arc::clone(self), bytes: needed });
         }
+
         // Pairs with the swap in `wanted`.
         self.wanted.fetch_max(needed, Ordering::AcqRel);
         // Pairs with the atomic stores in `refuse_from` and `refuse_none`.
-        let full = needed >= self.refused.load(Ordering::Acquire);
-        Err(if full { ReserveError::DiskFull { needed } } else { ReserveError::Wait { needed } })
+        let is_full = needed >= self.refused.load(Ordering::Acquire);
+        Err(if is_full { ReserveError::DiskFull { needed } } else { ReserveError::Wait { needed } })
     }
 
     /// Returns the preallocated bytes that are not reserved.
@@ -204,9 +207,9 @@ impl JournalSpace {
 
     /// Reserves `bytes` if at least `kept` bytes remain afterwards.
     pub(crate) fn take(&self, bytes: u64, kept: u64) -> bool {
-        let less = |free: u64| free.checked_sub(bytes).filter(|rest| *rest >= kept);
+        let subtract = |free: u64| free.checked_sub(bytes).filter(|rest| *rest >= kept);
         // Relaxed is enough: the space was fsynced before it was added to the count.
-        self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract).is_ok()
     }
 
     pub(crate) fn release(&self, bytes: u64) {
@@ -264,7 +267,7 @@ impl Reservation {
     pub(crate) fn split(&mut self, bytes: u64) -> Reservation {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        Reservation { room: Arc::clone(&self.room), bytes }
+        Reservation { space: Arc::clone(&self.space), bytes }
     }
 
     /// Moves up to `bytes` of this reservation to `other`. If `other` exists, this writes to no shared memory.
@@ -288,7 +291,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.room.release(self.bytes);
+            self.space.release(self.bytes);
         }
     }
 }

@@ -73,7 +73,8 @@ impl Staging {
     #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
-        (self.needed, self.features) = (0, Features::NONE);
+        self.needed = 0;
+        self.features = Features::NONE;
     }
 
     /// Returns whether a further commit of this size can be staged.
@@ -96,6 +97,7 @@ impl Staging {
         if self.spare.is_none() {
             self.spare = Some(Box::new(Block { bytes: Vec::with_capacity(BLOCK_BYTES), older: None }));
         }
+
         if !(space.is_open_and_not_full() && self.credit.as_ref().is_some_and(|credit| credit.bytes() >= needed)) {
             // Release the old credit first, because it may be the last space on a full disk.
             self.credit = None;
@@ -160,11 +162,14 @@ impl Lane {
     /// neither allocates nor fails.
     #[inline]
     pub fn push(&mut self, staging: &mut Staging, first: Revision) -> u64 {
-        let (mut at, mut revision) = (0, first.0);
+        let mut at = 0;
+        let mut revision = first.0;
         while let Some(head) = staging.bytes[at..].first_chunk_mut::<BATCH_HEAD_BYTES>() {
             head[..8].copy_from_slice(&revision.to_le_bytes());
-            (at, revision) = (at + batch_bytes(head), revision + 1);
+            at += batch_bytes(head);
+            revision += 1;
         }
+
         let block = match &mut self.newest {
             Some(block) if block.bytes.len() + at <= BLOCK_BYTES => block,
             newest => {
@@ -174,6 +179,7 @@ impl Lane {
             }
         };
         block.bytes.extend_from_slice(&staging.bytes);
+
         self.features |= staging.features;
         staging.credit.as_mut().expect("`reserve` provides space").transfer(staging.needed, &mut self.reserved);
         staging.clear();
@@ -223,10 +229,13 @@ impl<'a> LaneReader<'a> {
     /// Takes the batches at the start of the current block that have consecutive revisions from `first`. Returns their bytes
     /// and their number.
     fn take_from(&mut self, first: u64) -> (&'a [u8], u32) {
-        let (mut len, mut count) = (0, 0);
+        let mut len = 0;
+        let mut count = 0;
         while revision_of(&self.current[len..]) == Some(first + u64::from(count)) {
-            (len, count) = (len + batch_bytes(&self.current[len..]), count + 1);
+            len += batch_bytes(&self.current[len..]);
+            count += 1;
         }
+
         let (taken, rest) = self.current.split_at(len);
         self.current = if rest.is_empty() { self.later.pop().unwrap_or_default() } else { rest };
         (taken, count)
@@ -238,36 +247,50 @@ impl<'a> LaneReader<'a> {
 pub fn merge<'a>(lanes: impl Iterator<Item = &'a mut Lane>, batches: Vec<Batch>) -> (Vec<Run>, u64) {
     let mut lanes: Vec<&mut Lane> = lanes.filter(|lane| !lane.is_empty()).collect();
     let mut reserved = None;
-    for own in lanes.iter_mut().filter_map(|lane| lane.reserved.as_mut()) {
-        own.transfer(own.bytes(), &mut reserved);
+    for reservation in lanes.iter_mut().filter_map(|lane| lane.reserved.as_mut()) {
+        reservation.transfer(reservation.bytes(), &mut reserved);
     }
+
     let features: Features = lanes.iter().map(|lane| lane.features).collect();
     let total: usize = lanes.iter().flat_map(|lane| lane.blocks()).map(<[u8]>::len).sum();
+
     let mut readers: Vec<_> = lanes.iter().map(|lane| LaneReader::new(lane)).collect();
-    let (mut batches, mut runs) = (VecDeque::from(batches), Vec::new());
-    let (mut bytes, mut left) = (BytesMut::new(), total);
+    let mut batches = VecDeque::from(batches);
+    let mut runs = Vec::new();
+    let mut bytes = BytesMut::new();
+    let mut remaining = total;
     while let Some(first) = readers.iter().filter_map(|reader| revision_of(reader.current)).min() {
         while let Some(batch) = batches.pop_front_if(|batch| batch.revision.0 < first) {
             runs.push(batch.into());
         }
-        if bytes.capacity() < left.min(BLOCK_BYTES) {
-            bytes = BytesMut::with_capacity(left.min(RUN_BYTES));
+
+        if bytes.capacity() < remaining.min(BLOCK_BYTES) {
+            bytes = BytesMut::with_capacity(remaining.min(RUN_BYTES));
         }
-        let (mut next, mut count) = (first, 0);
-        while bytes.capacity() - bytes.len() >= left.min(BLOCK_BYTES)
+
+        // Collect consecutive revisions from all lanes, until there is a gap or the buffer is full.
+        let mut next = first;
+        let mut count = 0;
+        while bytes.capacity() - bytes.len() >= remaining.min(BLOCK_BYTES)
             && let Some(reader) = readers.iter_mut().find(|reader| revision_of(reader.current) == Some(next))
         {
             let (taken, commits) = reader.take_from(next);
             bytes.extend_from_slice(taken);
-            (left, next, count) = (left - taken.len(), next + u64::from(commits), count + commits);
+            remaining -= taken.len();
+            next += u64::from(commits);
+            count += commits;
         }
+
         let commits = Commits::packed(Revision(first), count, bytes.split().freeze(), features);
         let reservation =
             reserved.as_mut().expect("a lane with commits has space").split(record_bytes(commits.bytes()));
         runs.push(Run { commits, term: 0, reservation });
     }
+
     runs.extend(batches.into_iter().map(Run::from));
-    lanes.into_iter().for_each(Lane::clear);
+    for lane in lanes {
+        lane.clear();
+    }
     (runs, total as u64)
 }
 
@@ -295,26 +318,33 @@ mod tests {
             steps in prop::collection::vec((0..4_usize, prop::collection::vec(0..2_000_usize, 1..4)), 0..1_500),
         ) {
             let space = Arc::new(JournalSpace::new(FREE_BYTES, 0, Revision(0)));
-            let (mut lanes, mut stagings): ([Lane; 3], [Staging; 3]) = Default::default();
-            let (mut expected, mut batches) = (Vec::new(), Vec::new());
+            let mut lanes: [Lane; 3] = Default::default();
+            let mut stagings: [Staging; 3] = Default::default();
+            let mut expected = Vec::new();
+            let mut batches = Vec::new();
+
             for (lane, lens) in steps {
                 let first = Revision(expected.len() as u64 + 1);
                 for len in lens {
-                    let (effect, size) = (put(expected.len(), len), BatchSize::EMPTY.put(8, len, 0));
+                    let effect = put(expected.len(), len);
+                    let size = BatchSize::EMPTY.put(8, len, 0);
                     expected.push(effect.clone());
                     if let Some(staging) = stagings.get_mut(lane) {
                         staging.reserve(&space, size, Purpose::Write, || first).unwrap();
                         staging.push(None, &[effect]);
                     } else {
                         let reservation = space.reserve(size, Purpose::Write, first).unwrap();
-                        let (revision, encoded) = (Revision(expected.len() as u64), Encoded::new([&effect]).unwrap());
+                        let revision = Revision(expected.len() as u64);
+                        let encoded = Encoded::new([&effect]).unwrap();
                         batches.push(Batch { revision, term: 0, encoded, reservation });
                     }
                 }
+
                 if let Some(staging) = stagings.get_mut(lane) {
                     lanes[lane].push(staging, first);
                 }
             }
+
             let mut found = Vec::new();
             for Run { commits, reservation, .. } in merge(lanes.iter_mut(), batches).0 {
                 prop_assert!(reservation.bytes() >= record_bytes(commits.bytes()));
@@ -323,6 +353,7 @@ mod tests {
                     prop_assert_eq!(revision.0, found.len() as u64);
                 }
             }
+
             prop_assert!(found == expected && lanes.iter().all(Lane::is_empty));
             drop(stagings);
             prop_assert_eq!(space.free_bytes(), FREE_BYTES);
@@ -336,6 +367,7 @@ mod tests {
         let mut reserve = || staging.reserve(&space, BatchSize::EMPTY, Purpose::Write, || Revision(0));
         reserve().unwrap();
         assert!(space.free_bytes() < FREE_BYTES - 1_000, "space is reserved in advance");
+
         space.stall("full".to_owned());
         assert!(matches!(reserve(), Err(ReserveError::DiskFull { .. })));
         assert_eq!(space.free_bytes(), FREE_BYTES);

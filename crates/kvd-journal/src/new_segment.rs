@@ -38,12 +38,14 @@ pub(crate) struct SegmentPosition<'a> {
 impl<'a> NewSegment<'a> {
     /// Creates the file and preallocates `size` bytes in addition to the hard state. On a full disk, it removes the
     /// file and returns `DiskFull`.
-    pub(crate) fn new(disk: &'a dyn Disk, place: SegmentPosition<'_>, size: u64) -> Result<NewSegment<'a>, Error> {
+    pub(crate) fn new(disk: &'a dyn Disk, position: SegmentPosition<'_>, size: u64) -> Result<NewSegment<'a>, Error> {
         remove_leftover(disk, DRAFT)?;
-        let SegmentPosition { epoch, number, previous_end, base, entropy, format, features, hard_state } = place;
+
+        let SegmentPosition { epoch, number, previous_end, base, entropy, format, features, hard_state } = position;
         let size = size + hard_state.map_or(0, |(head, _)| head.record_bytes());
         let secret = record::secret(entropy, number);
         let header = Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, features };
+
         let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
         let mut draft = NewSegment { disk, file, header };
         let allocated = if failpoint!(UnreservedRoom) {
@@ -52,7 +54,10 @@ impl<'a> NewSegment<'a> {
             draft.file.allocate(size)
         };
         draft.remove_on_error(allocated.map_err(Error::growing("allocate space for", &header.name(), size)))?;
-        if let Some((head, state)) = hard_state.filter(|_| !failpoint!(VoteStays)) {
+
+        if let Some((head, state)) = hard_state
+            && !failpoint!(VoteStays)
+        {
             draft.fill(RecordHeader { revision: base, ..*head }, state)?;
         }
         Ok(draft)
@@ -65,10 +70,12 @@ impl<'a> NewSegment<'a> {
 
     /// Writes a record, which becomes durable when the segment is finished.
     pub(crate) fn fill(&mut self, head: RecordHeader, body: &[u8]) -> Result<(), Error> {
-        let (offset, salt) = (self.header.filled, self.header.salt());
+        let offset = self.header.filled;
+        let salt = self.header.salt();
         let padding = record::padding(body.len() as u64);
         let head = RecordHeader { body_sum: salt.sum(offset, [body, padding]), synced: HEADER_BYTES, ..head };
         let bytes = head.seal(salt, offset);
+
         let written =
             self.file.write_at(offset, &mut [IoSlice::new(&bytes), IoSlice::new(body), IoSlice::new(padding)]);
         self.remove_on_error(written.map_err(Error::growing("write", &self.header.name(), self.header.size)))?;
@@ -79,21 +86,26 @@ impl<'a> NewSegment<'a> {
     /// Fsyncs the segment, renames it durably, and truncates the previous segment to its used length. An error after
     /// the rename is fatal.
     pub(crate) fn finish(self, directory: &Snapshots) -> Result<(Header, Box<dyn DiskFile>), Error> {
-        let (name, size) = (self.header.name(), self.header.size);
-        let before_name = segment::name(self.header.number - 1);
+        let name = self.header.name();
+        let size = self.header.size;
+        let previous_name = segment::name(self.header.number - 1);
+
         // Open the previous segment now, while a failure still changes nothing.
-        let before = match self.disk.open_to_write(&before_name) {
+        let previous = match self.disk.open_to_write(&previous_name) {
             // This is the first segment, or the previous one was purged.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            opened => Some(self.remove_on_error(opened.map_err(Error::trying("open", &before_name)))?),
+            opened => Some(self.remove_on_error(opened.map_err(Error::trying("open", &previous_name)))?),
         };
+
         let written = self.file.write_at(0, &mut [IoSlice::new(&self.header.to_bytes())]);
         self.remove_on_error(written.map_err(Error::growing("write", &name, size)))?;
         self.remove_on_error(self.file.sync().map_err(Error::growing("sync", &name, size)))?;
+
         self.remove_on_error(self.disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, size)))?;
         directory.sync_dir("fsync the directory entry of", &name)?;
-        if let Some(before) = before {
-            before.truncate(self.header.previous_end).map_err(Error::io("cut", &before_name))?;
+
+        if let Some(previous) = previous {
+            previous.truncate(self.header.previous_end).map_err(Error::io("cut", &previous_name))?;
         }
         Ok((self.header, self.file))
     }

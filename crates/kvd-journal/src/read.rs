@@ -69,11 +69,13 @@ impl Source {
         if offset.checked_add(count).is_none_or(|end| end > self.len) {
             return Ok(None);
         }
+
         let window_end = self.window_at + self.window.len() as u64;
         if offset < self.window_at || offset + count > window_end {
             let ahead =
                 if offset < self.narrow_until { 0 } else { (self.len / 32).clamp(WINDOW_BYTES / 32, WINDOW_BYTES) };
             let wanted = count.max(ahead).min(self.len - offset);
+
             self.drop_buffer();
             let mut window = vec![0; wanted as usize];
             if let Err(error) = self.file.read_at(offset, &mut window) {
@@ -83,6 +85,7 @@ impl Source {
                     self.len = len;
                     return self.bytes(offset, count);
                 }
+
                 let error = Error::reading("read", &self.name, offset)(error);
                 if matches!(error, Error::Damaged { .. }) && wanted > count {
                     self.narrow_until = offset + wanted;
@@ -90,8 +93,11 @@ impl Source {
                 }
                 return Err(error);
             }
-            (self.window, self.window_at) = (window.into(), offset);
+
+            self.window = window.into();
+            self.window_at = offset;
         }
+
         let at = (offset - self.window_at) as usize;
         Ok(Some(&self.window[at..at + count as usize]))
     }
@@ -113,6 +119,7 @@ impl Source {
         let Some(head) = self.head(salt, offset)? else {
             return Ok(Err("a record's header has an invalid checksum"));
         };
+
         let body_at = offset + HEAD_BYTES as u64;
         let padded = head.record_bytes() - HEAD_BYTES as u64;
         Ok(match self.bytes(body_at, padded)? {
@@ -156,7 +163,10 @@ impl Source {
         from: u64,
         wanted: impl Fn(u64, &RecordHeader) -> bool,
     ) -> Result<(Option<u64>, u64), Error> {
-        let (mut found, mut used_end, mut at) = (None, from, from);
+        let mut found = None;
+        let mut used_end = from;
+        let mut at = from;
+
         while at < self.len {
             let count = ALIGN.min(self.len - at);
             let Some(word) = readable(self.bytes(at, count))? else {
@@ -165,6 +175,7 @@ impl Source {
                 used_end = at.min(self.len);
                 continue;
             };
+
             if word.expect("inside the file").iter().any(|byte| *byte != 0) {
                 used_end = at + count;
                 // A header's first word contains its kind, so it is never zero.
@@ -176,6 +187,7 @@ impl Source {
                 at += ALIGN.max(self.zeros(at)?);
             }
         }
+
         Ok((found, used_end))
     }
 }
@@ -224,9 +236,11 @@ pub(crate) fn segment(
     let salt = header.salt();
     let name = source.name().to_owned();
     let mut end = SegmentEnd { offset: from, durable: (from, *last), cut_bytes: 0, clean: false };
+
     // The end offset and last revision of each record that is not yet proven durable.
     let mut unproven = VecDeque::new();
     let mut synced = header.filled;
+
     while until.is_none_or(|until| end.offset < until) {
         let (head, body) = match source.record(salt, end.offset)? {
             Ok(record) => record,
@@ -238,20 +252,25 @@ pub(crate) fn segment(
                 break;
             }
         };
+
         let newest = follow(&head, *last).map_err(|what| Error::damaged(&name, end.offset, what))?;
-        let wanted = visit(end.offset, &head, body)?;
+        let flow = visit(end.offset, &head, body)?;
+
         *last = newest;
         end.offset += head.record_bytes();
+
         unproven.push_back((end.offset, newest));
         synced = synced.max(head.synced);
         while let Some(proven) = unproven.pop_front_if(|(offset, _)| *offset <= synced) {
             end.durable = proven;
         }
+
         end.clean = head.kind == Kind::Mark && head.clean;
-        if wanted.is_break() {
+        if flow.is_break() {
             break;
         }
     }
+
     match until {
         Some(until) if end.offset > until => {
             Err(Error::damaged(&name, until, "a record extends past the end offset recorded by the next segment"))
@@ -270,6 +289,7 @@ fn follow(head: &RecordHeader, last: Revision) -> Result<Revision, String> {
             return Err(format!("unexpected {:?} record", head.kind));
         }
     };
+
     if head.revision != expected {
         return Err(format!("expected a record of revision {expected}, found revision {}", head.revision));
     }
@@ -280,8 +300,9 @@ fn follow(head: &RecordHeader, last: Revision) -> Result<Revision, String> {
 /// record proves that this one was durable.
 fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, Error> {
     // A valid header is proof enough, even if its body is torn: it was written after `offset` became durable.
-    let says_durable = |_, head: &RecordHeader| head.synced > offset || failpoint!(NaiveTail);
-    let (evidence, used_end) = source.search(salt, offset + ALIGN, says_durable)?;
+    let proves_durable = |_, head: &RecordHeader| head.synced > offset || failpoint!(NaiveTail);
+    let (evidence, used_end) = source.search(salt, offset + ALIGN, proves_durable)?;
+
     match evidence {
         Some(at) if !failpoint!(CutAnyway) => {
             let what = format!("{flaw}, and the record at byte {at} shows that the damaged data had been fsynced");
@@ -298,15 +319,18 @@ fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, 
 /// Returns the last valid revision for each segment. After a Raft log is truncated, the next segment starts at a lower
 /// revision, which invalidates all higher revisions in earlier segments.
 pub(crate) fn valid_through<'a>(chain: impl DoubleEndedIterator<Item = &'a Header>) -> Vec<Revision> {
-    let (mut standing, mut newest) = (Vec::new(), Revision(u64::MAX));
+    let mut limits = Vec::new();
+    let mut newest = Revision(u64::MAX);
+
     for header in chain.rev() {
-        standing.push(newest);
+        limits.push(newest);
         if header.format >= crate::FORMAT_REPLICATED && !failpoint!(SuffixStays) {
             newest = newest.min(header.base);
         }
     }
-    standing.reverse();
-    standing
+
+    limits.reverse();
+    limits
 }
 
 /// Calls `visit` for each commit after `after` up to `through`, in order. The journal may be in use. `through` must
@@ -341,6 +365,8 @@ pub(crate) fn groups_between(
 ) -> Result<(), Error> {
     let directory = disk.location();
     let names = disk.list().map_err(Error::trying("list", &directory))?;
+
+    // Open the segments, newest first, back to the one in which the range starts.
     let mut chain = Vec::new();
     for number in segment::numbers(&names).into_iter().rev() {
         let source = Source::open(disk, &segment::name(number))?;
@@ -350,43 +376,42 @@ pub(crate) fn groups_between(
             break;
         }
     }
+
     let mut last = chain.last().map_or(Revision(0), |(_, header)| header.base);
     if last > after {
         return Err(Error::Gone { after, begins: last });
     }
-    let mut standing = valid_through(chain.iter().rev().map(|(_, header)| header)).into_iter();
+
+    let mut limits = valid_through(chain.iter().rev().map(|(_, header)| header)).into_iter();
     while let Some((mut source, header)) = chain.pop() {
-        let stands_to = standing.next().expect("one limit per segment").min(through);
+        let last_valid = limits.next().expect("one limit per segment").min(through);
         // A segment that was just created may have a partly written first record.
         if last >= through && header.filled == HEADER_BYTES {
             break;
         }
-        if header.base > stands_to {
+        if header.base > last_valid {
             continue;
         }
+
         let name: Arc<str> = source.name().into();
         let until = chain.last().map(|(_, next)| next.previous_end);
-        let from = skip_records(&mut source, &header, until, after.min(stands_to), &mut last)?;
-        if last < stands_to || from == HEADER_BYTES {
+        let from = skip_records(&mut source, &header, until, after.min(last_valid), &mut last)?;
+        if last < last_valid || from == HEADER_BYTES {
             segment(&mut source, &header, from, until, &mut last, &mut |offset, head, body| {
                 if head.kind == Kind::Group {
-                    visit(&Group::new(&name, offset, head, Revision(after.0 + 1)..=stands_to, body))?;
+                    visit(&Group::new(&name, offset, head, Revision(after.0 + 1)..=last_valid, body))?;
                 }
                 let newest = head.revision.0 + u64::from(head.count.saturating_sub(1));
-                Ok(if newest >= stands_to.0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+                Ok(if newest >= last_valid.0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
         }
-        last = last.min(stands_to);
+
+        last = last.min(last_valid);
     }
+
     if last < through {
-        return Err(Error::damaged(
-            &directory,
-            0,
-            format!(
-                "the journal ends at revision {last}, before revision \
-             {through}"
-            ),
-        ));
+        let what = format!("the journal ends at revision {last}, before revision {through}");
+        return Err(Error::damaged(&directory, 0, what));
     }
     Ok(())
 }
@@ -429,8 +454,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
         disk.create("a").unwrap().write_at(0, &mut [IoSlice::new(&[7; 100])]).unwrap();
+
         let mut source = Source::open(&disk, "a").unwrap();
         disk.open_to_write("a").unwrap().truncate(50).unwrap();
+
         assert_eq!(source.bytes(40, 10).unwrap(), Some(&[7; 10][..]));
         assert_eq!(source.bytes(40, 11).unwrap(), None);
     }

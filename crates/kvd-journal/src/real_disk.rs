@@ -53,7 +53,13 @@ impl RealDisk {
 /// When running as root, creates `path` if it is missing and gives it to the directory's owner, so that the owner's
 /// server can use it later. An existing file is left unchanged, because it could be a link to one of root's files.
 pub fn make_for_owner(path: &Path, mode: u32) -> io::Result<()> {
-    let (Some(name), true) = (path.file_name(), geteuid().is_root()) else { return Ok(()) };
+    let name = path.file_name();
+    let is_root = geteuid().is_root();
+    let Some(name) = name else { return Ok(()) };
+    if !is_root {
+        return Ok(());
+    }
+
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     make_in(&File::open(dir.unwrap_or(Path::new(".")))?, Path::new(name), Mode::from_raw_mode(mode))
 }
@@ -61,7 +67,7 @@ pub fn make_for_owner(path: &Path, mode: u32) -> io::Result<()> {
 fn make_in(dir: &File, name: &Path, mode: Mode) -> io::Result<()> {
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
     match retry_on_intr(|| openat(dir, name, flags, mode)) {
-        Ok(made) => give_to_owner(&made.into(), dir),
+        Ok(file) => give_to_owner(&file.into(), dir),
         Err(Errno::EXIST) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -69,11 +75,11 @@ fn make_in(dir: &File, name: &Path, mode: Mode) -> io::Result<()> {
 
 /// Changes a file's owner to the directory's owner. Only call this for a file that this process created; see
 /// [`make_for_owner`].
-fn give_to_owner(made: &File, dir: &File) -> io::Result<()> {
+fn give_to_owner(file: &File, dir: &File) -> io::Result<()> {
     let dir = dir.metadata()?;
     if geteuid().is_root() && dir.uid() != 0 {
         // If chown is not permitted, as in some containers, root keeps the file.
-        let _ = fchown(made, Some(Uid::from_raw(dir.uid())), Some(Gid::from_raw(dir.gid())));
+        let _ = fchown(file, Some(Uid::from_raw(dir.uid())), Some(Gid::from_raw(dir.gid())));
     }
     Ok(())
 }
@@ -105,8 +111,9 @@ impl Disk for RealDisk {
         let mut names = Vec::new();
         for entry in Dir::read_from(&*self.dir)? {
             // kvd's file names are UTF-8, so skip any others.
-            names
-                .extend(entry?.file_name().to_str().ok().filter(|name| ![".", ".."].contains(name)).map(str::to_owned));
+            let entry = entry?;
+            let name = entry.file_name().to_str().ok().filter(|name| ![".", ".."].contains(name));
+            names.extend(name.map(str::to_owned));
         }
         Ok(names)
     }
@@ -142,8 +149,8 @@ impl Disk for RealDisk {
     }
 }
 
-fn locked(tried: Result<(), TryLockError>) -> io::Result<()> {
-    tried.map_err(|error| match error {
+fn locked(result: Result<(), TryLockError>) -> io::Result<()> {
+    result.map_err(|error| match error {
         TryLockError::WouldBlock => io::ErrorKind::WouldBlock.into(),
         TryLockError::Error(error) => error,
     })
@@ -188,10 +195,11 @@ impl DiskFile for RealFile {
         // Disable copy-on-write on btrfs, which would otherwise write outside the preallocated space. The flag must be
         // set while the file is empty. Other file systems neither support nor need it.
         let _ = ioctl_getflags(&self.0).and_then(|flags| ioctl_setflags(&self.0, flags | IFlags::NOCOW));
+
         match retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), 0, len)) {
             // Without fallocate support, preallocate by writing zeros.
             Err(Errno::OPNOTSUPP) => self.initialize(self.size()?..len),
-            done => Ok(done?),
+            result => Ok(result?),
         }
     }
 
@@ -213,7 +221,7 @@ impl DiskFile for RealFile {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         match retry_on_intr(|| fallocate(&self.0, flags, offset, bytes)) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
-            done => Ok(done?),
+            result => Ok(result?),
         }
     }
 
@@ -241,16 +249,19 @@ mod tests {
     fn vectored_write_reads_back() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
+
         let file = disk.create("a").unwrap();
         file.allocate(100).unwrap();
         file.write_at(3, &mut [IoSlice::new(b""), IoSlice::new(b"ab"), IoSlice::new(b"c"), IoSlice::new(b"")]).unwrap();
         file.sync().unwrap();
         disk.rename("a", "b").unwrap();
         disk.sync_dir().unwrap();
+
         let file = disk.open("b").unwrap();
         let mut bytes = [1; 6];
         file.read_at(2, &mut bytes).unwrap();
         assert_eq!((&bytes, file.size().unwrap()), (b"\0abc\0\0", 100));
+
         disk.open_to_write("b").unwrap().truncate(4).unwrap();
         assert_eq!(file.read_at(2, &mut bytes).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         assert_eq!(disk.list().unwrap(), ["b"]);
@@ -263,15 +274,17 @@ mod tests {
         let file = disk.create("a").unwrap();
         file.allocate(1 << 20).unwrap();
         file.write_at(0, &mut [IoSlice::new(&[7; 10_000])]).unwrap();
-        let taken = || dir.path().join("a").metadata().unwrap().blocks() * 512;
-        assert!(taken() >= 1 << 20);
+        let allocated_bytes = || dir.path().join("a").metadata().unwrap().blocks() * 512;
+        assert!(allocated_bytes() >= 1 << 20);
+
         let file = disk.open_to_write("a").unwrap();
         file.release(5_000).unwrap();
         file.release(1 << 20).unwrap();
+
         let mut bytes = [1; 5_002];
         file.read_at(4_998, &mut bytes).unwrap();
         assert_eq!((&bytes[..2], bytes[2..].iter().any(|byte| *byte != 0)), (&[7, 7][..], false));
-        assert!(taken() < 100_000 && file.size().unwrap() == 1 << 20, "{}", taken());
+        assert!(allocated_bytes() < 100_000 && file.size().unwrap() == 1 << 20, "{}", allocated_bytes());
     }
 
     #[test]
@@ -279,17 +292,22 @@ mod tests {
         if !geteuid().is_root() {
             return kvd_testkit::not_tested("ownership of files created by root: requires root");
         }
+
         let dir = tempfile::tempdir().unwrap();
-        let of_root = tempfile::NamedTempFile::new().unwrap();
+        let root_file = tempfile::NamedTempFile::new().unwrap();
         std::os::unix::fs::chown(dir.path(), Some(4_321), Some(4_322)).unwrap();
-        std::os::unix::fs::symlink(of_root.path(), dir.path().join("link")).unwrap();
-        std::os::unix::fs::symlink(of_root.path(), dir.path().join(LOCK)).unwrap();
+        std::os::unix::fs::symlink(root_file.path(), dir.path().join("link")).unwrap();
+        std::os::unix::fs::symlink(root_file.path(), dir.path().join(LOCK)).unwrap();
+
         let disk = RealDisk::open(dir.path()).unwrap();
         drop((disk.create("a").unwrap(), disk.lock().unwrap()));
         for name in ["b", "link"] {
             make_for_owner(&dir.path().join(name), 0o600).unwrap();
         }
-        let owner = |name: &str| std::fs::metadata(dir.path().join(name)).map(|made| (made.uid(), made.gid())).unwrap();
+
+        let owner = |name: &str| {
+            std::fs::metadata(dir.path().join(name)).map(|metadata| (metadata.uid(), metadata.gid())).unwrap()
+        };
         assert_eq!(["a", "b"].map(owner), [(4_321, 4_322); 2]);
         assert_eq!(["link", LOCK].map(owner), [(0, 0); 2], "a symlink must not change the owner of root's file");
     }
@@ -297,21 +315,23 @@ mod tests {
     #[test]
     fn open_directory_is_followed_when_moved() {
         let parent = tempfile::tempdir().unwrap();
-        let [here, moved] = ["here", "moved"].map(|name| parent.path().join(name));
-        std::fs::create_dir(&here).unwrap();
-        let disk = RealDisk::open(&here).unwrap();
+        let [original, moved] = ["here", "moved"].map(|name| parent.path().join(name));
+        std::fs::create_dir(&original).unwrap();
+        let disk = RealDisk::open(&original).unwrap();
         drop(disk.create("a").unwrap());
-        std::fs::rename(&here, &moved).unwrap();
-        std::fs::create_dir(&here).unwrap();
+
+        std::fs::rename(&original, &moved).unwrap();
+        std::fs::create_dir(&original).unwrap();
         drop(disk.create("b").unwrap());
         disk.rename("a", "c").unwrap();
         disk.sync_dir().unwrap();
+
         let names = |path| {
             let mut names = RealDisk::open(path).unwrap().list().unwrap();
             names.sort_unstable();
             names
         };
-        assert_eq!((names(&here), names(&moved)), (vec![], vec!["b".to_owned(), "c".to_owned()]));
+        assert_eq!((names(&original), names(&moved)), (vec![], vec!["b".to_owned(), "c".to_owned()]));
     }
 
     #[test]
@@ -338,14 +358,17 @@ mod tests {
         let disk = RealDisk::open(dir.path()).unwrap();
         drop(disk.lock_shared().unwrap());
         assert!(disk.list().unwrap().is_empty(), "a shared lock must not create a file");
+
         let lock = disk.lock().unwrap();
         let other = RealDisk::open(dir.path()).unwrap();
-        for tried in [other.lock(), other.lock_shared()] {
-            assert_eq!(tried.err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
+        for result in [other.lock(), other.lock_shared()] {
+            assert_eq!(result.err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
         }
+
         drop(lock);
         let readers = [disk.lock_shared().unwrap(), other.lock_shared().unwrap()];
         assert_eq!(disk.lock().err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
+
         drop(readers);
         disk.lock().unwrap();
     }

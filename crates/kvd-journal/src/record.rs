@@ -82,6 +82,7 @@ impl RecordHeader {
         to.put_u64_le(self.now_ms);
         to.put_u32_le(self.count);
         to.put_u32_le(self.term);
+
         let sum = crc32c::crc32c_append(salt.at(offset), &bytes[4..]);
         bytes[..4].copy_from_slice(&sum.to_le_bytes());
         bytes
@@ -107,11 +108,13 @@ impl RecordHeader {
             CLEAN => true,
             _ => return None,
         };
+
         let mut from = &bytes[..];
         let sum = from.get_u32_le();
         if sum != crc32c::crc32c_append(salt.at(offset), from) {
             return None;
         }
+
         from.advance(4);
         Some(RecordHeader {
             kind,

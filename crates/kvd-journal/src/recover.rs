@@ -109,12 +109,13 @@ pub fn check_member(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<Checke
     check_as(disk, target, Recovery::replicate)
 }
 
-fn check_as(disk: Arc<dyn Disk>, target: &mut dyn Load, kind: fn(Recovery) -> Recovery) -> Result<Checked, Error> {
+fn check_as(disk: Arc<dyn Disk>, target: &mut dyn Load, configure: fn(Recovery) -> Recovery) -> Result<Checked, Error> {
     let lock = lock_shared(&*disk)?;
     // The options only matter for writing, so these are placeholders.
     let options = Options { epoch: Epoch(0), entropy: 0, segment_bytes: 0, policy: Policy::Off };
-    let Replayed { epoch, report, hard_state, .. } =
-        kind(Recovery::of(Arc::clone(&disk), lock, options)?).load(target)?;
+    let recovery = configure(Recovery::of(Arc::clone(&disk), lock, options)?);
+    let Replayed { epoch, report, hard_state, .. } = recovery.load(target)?;
+
     let names = disk.list().map_err(Error::trying("list", &disk.location()))?;
     let mut older_damaged = Vec::new();
     for older in snapshot::revisions(&names).into_iter().filter(|older| Some(*older) < report.snapshot) {
@@ -123,6 +124,7 @@ fn check_as(disk: Arc<dyn Disk>, target: &mut dyn Load, kind: fn(Recovery) -> Re
             checked => checked?,
         }
     }
+
     Ok(Checked { epoch, report, older_damaged, hard_state: hard_state.map(|(_, state)| state) })
 }
 
@@ -169,7 +171,8 @@ impl Recovery {
 
     fn of(disk: Arc<dyn Disk>, lock: Arc<dyn DiskLock>, options: Options) -> Result<Recovery, Error> {
         let names = disk.list().map_err(Error::trying("list", &disk.location()))?;
-        let (mut older, mut report) = (snapshot::revisions(&names), Report::default());
+        let mut older = snapshot::revisions(&names);
+        let mut report = Report::default();
         let plan = plan(&*disk, &names, &mut older, options.epoch, &mut report)?;
         Ok(Recovery { disk, lock, options, names, older, plan, report, format: crate::FORMAT_PLAIN })
     }
@@ -182,6 +185,7 @@ impl Recovery {
         if is_replicated(&self.plan.chain) && self.format < crate::FORMAT_REPLICATED {
             return Err(Error::Replicated { location: self.disk.location() });
         }
+
         let tail_batches = loop {
             match self.load_snapshot(target) {
                 Err(Error::Damaged { file, what, .. }) if self.plan.is_snapshot(&file) => {
@@ -192,6 +196,7 @@ impl Recovery {
                 loaded => break loaded?,
             }
         };
+
         self.report.batches = tail_batches;
         self.replay(target)
     }
@@ -200,6 +205,7 @@ impl Recovery {
     fn load_snapshot(&self, target: &mut dyn Load) -> Result<u64, Error> {
         let Plan { epoch, snapshot, .. } = &self.plan;
         target.begin(*epoch, snapshot.as_ref())?;
+
         let mut batches = 0;
         for group in snapshot.iter().flat_map(Snapshot::tail) {
             let group = group?;
@@ -208,6 +214,7 @@ impl Recovery {
             batches += group.commits_count();
             target.group(group, ReplayProgress::default())?;
         }
+
         target.end_tail()?;
         Ok(batches)
     }
@@ -219,23 +226,28 @@ impl Recovery {
         let start = snapshot.as_ref().map_or(Revision(0), Snapshot::revision);
         report.now_ms = snapshot.as_ref().map_or(0, Snapshot::now_ms);
         report.segments = chain.len() as u64;
+
         let ends = || chain[1.min(chain.len())..].iter().map(|next| next.previous_end);
         let bytes_total = ends().sum::<u64>() + chain.last().map_or(0, |last| last.size);
         let mut bytes_before = 0;
+
         let mut last = chain.first().map_or(Revision(0), |header| header.base);
         report.jumps = match snapshot.as_ref().and_then(Snapshot::past) {
             Some(past) => past.jumps.clone(),
             None if last > Revision(0) => vec![Jump::unknown_before(last)],
             None => Vec::new(),
         };
-        let (mut tail, mut hard_state) = (None, None);
-        let standing = read::valid_through(chain.iter());
-        for ((header, until), stands_to) in chain.iter().zip(ends().map(Some).chain([None])).zip(standing) {
-            if header.base > stands_to {
+
+        let mut tail = None;
+        let mut hard_state = None;
+        let limits = read::valid_through(chain.iter());
+        for ((header, until), last_valid) in chain.iter().zip(ends().map(Some).chain([None])).zip(limits) {
+            if header.base > last_valid {
                 // The entire segment was truncated.
                 bytes_before += until.unwrap_or_default();
                 continue;
             }
+
             let name: Arc<str> = header.name().into();
             let mut source = Source::open(&*self.disk, &name)?;
             if last != header.base {
@@ -245,6 +257,7 @@ impl Recovery {
             if until.is_none() {
                 header.check_end(source.len())?;
             }
+
             // The last revision before the current record.
             let mut before = last;
             let end = read::segment(&mut source, header, HEADER_BYTES, until, &mut last, &mut |offset, head, body| {
@@ -252,13 +265,13 @@ impl Recovery {
                 report.journal_bytes += head.record_bytes();
                 if head.kind == Kind::Group {
                     before = Revision(head.revision.0 + u64::from(head.count.saturating_sub(1)));
-                    let group = Group::new(&name, offset, head, Revision(start.0 + 1)..=stands_to, body);
+                    let group = Group::new(&name, offset, head, Revision(start.0 + 1)..=last_valid, body);
                     report.batches += group.commits_count();
                     target.group(group, ReplayProgress { bytes: bytes_before + offset, bytes_total })?;
                 } else if head.kind == Kind::Resume && head.revision > before {
                     let jump = Jump { from: before, to: head.revision };
                     // The snapshot may already list this jump.
-                    if report.jumps.last().is_none_or(|known| known.to < jump.to) {
+                    if report.jumps.last().is_none_or(|previous| previous.to < jump.to) {
                         report.jumps.push(jump);
                     }
                     before = jump.to;
@@ -268,10 +281,12 @@ impl Recovery {
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
-            last = last.min(stands_to);
+
+            last = last.min(last_valid);
             bytes_before += end.offset;
             tail = Some((*header, end));
         }
+
         // A Raft log continues after a newer snapshot that was received from another member.
         let is_replaced = last < start && is_replicated(&chain);
         if is_replaced {
@@ -281,6 +296,7 @@ impl Recovery {
             let what = format!("the journal ends at revision {last}, before the snapshot of revision {start}");
             return Err(Error::damaged(&self.disk.location(), 0, what));
         }
+
         report.last = last;
         report.clean = tail.is_none_or(|(_, end)| end.clean && end.cut_bytes == 0);
         report.cut = tail.filter(|(_, end)| end.cut_bytes > 0).map(|(header, end)| TornTail {
@@ -288,6 +304,7 @@ impl Recovery {
             offset: end.offset,
             bytes: end.cut_bytes,
         });
+
         let Recovery { disk, lock, options, report, format, .. } = self;
         Ok(Replayed { disk, lock, options, epoch, tail, is_replaced, report, format, hard_state })
     }
@@ -318,9 +335,13 @@ impl Replayed {
         let Replayed { disk, lock, options, epoch, tail, is_replaced, report, format, hard_state } = self;
         let was_replicated = tail.is_some_and(|(header, _)| header.format >= crate::FORMAT_REPLICATED);
         snapshot::remove_leftover(&*disk)?;
+
         // A Raft log needs no jump, because an entry becomes visible only after a quorum has it on disk.
         let jump = if report.clean || was_replicated || failpoint!(NoJump) { 0 } else { crate::REVISION_JUMP };
-        let (entropy, found, last) = (options.entropy, report.last, Revision(report.last.0 + jump));
+        let entropy = options.entropy;
+        let found = report.last;
+        let last = Revision(report.last.0 + jump);
+
         let start = Start { epoch, entropy, format, tail, is_replaced, found, last, now_ms };
         let snapshots = Snapshots::new(Arc::clone(&disk), lock, epoch, entropy, report.snapshot, found);
         Writer::start(disk, snapshots, options, start, hard_state)
@@ -347,12 +368,14 @@ fn plan(
     let snapshot = choose(disk, older, report)?;
     report.snapshot = snapshot.as_ref().map(Snapshot::revision);
     report.snapshot_entries = snapshot.as_ref().map_or(0, Snapshot::entries_count);
+
     let chain = chain(disk, names, report.snapshot.unwrap_or_default(), report)?;
     if chain.is_empty() && (snapshot.is_some() || !report.snapshots_damaged.is_empty()) {
         let file = format!("the journal of {location}");
         return Err(Error::Missing { file, what: "the directory contains only snapshots".to_owned() });
     }
     one_store(&location, &chain, snapshot.as_ref())?;
+
     report.has_history = snapshot.as_ref().is_some_and(|snapshot| snapshot.past().is_some())
         || chain.iter().any(|header| header.format == crate::FORMAT_HISTORY);
     let epoch = chain.last().map_or(epoch, |header| header.epoch);
@@ -392,6 +415,7 @@ pub fn check_files(disk: &dyn Disk) -> Result<(), Error> {
 fn look_for_files(disk: &dyn Disk) -> Result<(), Error> {
     let location = disk.location();
     let names = disk.list().map_err(Error::trying("list", &location))?;
+
     let mut newest = Revision(0);
     for revision in snapshot::revisions(&names).into_iter().rev() {
         if snapshot::has_header(disk, revision)? {
@@ -399,6 +423,7 @@ fn look_for_files(disk: &dyn Disk) -> Result<(), Error> {
             break;
         }
     }
+
     if chain(disk, &names, newest, &Report::default())?.is_empty() {
         return Err(Error::Missing {
             file: format!("the journal of {location}"),
@@ -417,6 +442,7 @@ fn chain(disk: &dyn Disk, names: &[String], start: Revision, report: &Report) ->
         if successor.is_some_and(|successor| successor != number + 1) {
             break;
         }
+
         let name = segment::name(number);
         let file = disk.open(&name).map_err(Error::reading("open", &name, 0))?;
         chain.push(Header::read(&*file, number)?);
@@ -424,6 +450,7 @@ fn chain(disk: &dyn Disk, names: &[String], start: Revision, report: &Report) ->
             break;
         }
     }
+
     if let Some(first) = chain.last().filter(|header| header.base > start) {
         let lost = format!("revisions {} to {} are missing", start.0 + 1, first.base);
         return Err(match report.snapshots_damaged.first() {
@@ -438,6 +465,7 @@ fn chain(disk: &dyn Disk, names: &[String], start: Revision, report: &Report) ->
             }
         });
     }
+
     chain.reverse();
     Ok(chain)
 }

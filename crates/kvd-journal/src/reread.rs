@@ -30,7 +30,9 @@ impl Snapshots {
         let name: Arc<str> = segment::name(record.segment).into();
         let mut source = Source::open(self.disk(), &name)?;
         let header = Header::read(source.file(), record.segment)?;
-        let (mut commits, mut last) = (Vec::new(), Revision(revisions.start().0 - 1));
+
+        let mut commits = Vec::new();
+        let mut last = Revision(revisions.start().0 - 1);
         let count = revisions.end().0 - last.0;
         // With an end offset, an invalid record counts as damage instead of as the end of the journal.
         let until = Some(source.len());
@@ -40,6 +42,7 @@ impl Snapshots {
                 let mut buffer = BytesMut::new();
                 let group = Group::new(&name, offset, head, revisions.clone(), body);
                 group.check()?;
+
                 group.raw(|batch| {
                     if buffer.capacity() < batch.len().min(COPIED_BYTES_MIN) {
                         buffer = BytesMut::with_capacity(COPIED_BYTES_MIN.min(group.bytes() as usize));
@@ -50,6 +53,7 @@ impl Snapshots {
             }
             Ok(if commits.len() as u64 >= count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
+
         if (commits.len() as u64) < count {
             return Err(Error::damaged(&name, source.len(), format!("it ends before revision {}", revisions.end())));
         }
@@ -59,18 +63,25 @@ impl Snapshots {
 
 /// Copies a valid batch into `buffer`. Large values get allocations of their own, so that readers can share them.
 fn copy(batch: &[u8], buffer: &mut BytesMut) -> Result<Encoded, &'static str> {
-    let (count, effects) = ((&batch[12..]).get_u32_le(), &batch[BATCH_HEAD_BYTES..]);
-    let (mut shared, mut copied) = (Vec::new(), 0);
-    let mut rest = &effects[if Encoded::starts_with_time(effects) { TIME_BYTES } else { 0 }..];
+    let count = (&batch[12..]).get_u32_le();
+    let effects = &batch[BATCH_HEAD_BYTES..];
+    let time_bytes = if Encoded::starts_with_time(effects) { TIME_BYTES } else { 0 };
+
+    let mut shared = Vec::new();
+    let mut copied = 0;
+    let mut rest = &effects[time_bytes..];
+
     while rest.len() >= COPIED_BYTES_MIN {
         let Some(value_len) = decode_effect_head(&mut rest)?.value_len() else { continue };
-        let (start, value) = (effects.len() - rest.len(), take(&mut rest, value_len)?);
+        let start = effects.len() - rest.len();
+        let value = take(&mut rest, value_len)?;
         if value_len >= COPIED_BYTES_MIN {
             buffer.extend_from_slice(&effects[copied..start]);
             shared.push((buffer.len(), Bytes::copy_from_slice(value)));
             copied = start + value_len;
         }
     }
+
     buffer.extend_from_slice(&effects[copied..]);
     // The features only select the format of the file that a batch is written to, so an upper bound is enough.
     Ok(Encoded::of_parts(buffer.split().freeze(), shared, effects.len(), count, Features::ALL))

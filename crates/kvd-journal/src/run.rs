@@ -85,17 +85,20 @@ impl Commits {
 
     /// Separates the commits. The results share this value's memory.
     pub fn into_each(self) -> impl Iterator<Item = (Revision, Encoded)> {
-        let (one, mut rest, features) = match self.body {
+        let (single, mut rest, features) = match self.body {
             Body::One(encoded) => (Some(encoded), Bytes::new(), Features::NONE),
             Body::Packed { bytes, features } => (None, bytes, features),
         };
+
         let packed = std::iter::from_fn(move || {
             let mut head = rest.get(size_of::<Revision>()..BATCH_HEAD_BYTES)?;
-            let (len, count) = (head.get_u32_le() as usize, head.get_u32_le());
+            let len = head.get_u32_le() as usize;
+            let count = head.get_u32_le();
             rest.advance(BATCH_HEAD_BYTES);
             Some(Encoded::of_parts(rest.split_to(len), Vec::new(), len, count, features))
         });
-        (self.first.0..).map(Revision).zip(one.into_iter().chain(packed))
+
+        (self.first.0..).map(Revision).zip(single.into_iter().chain(packed))
     }
 
     /// Returns the features that the commits may use.
@@ -108,10 +111,10 @@ impl Commits {
 
     /// Returns the commits' bytes in the journal, as consecutive slices.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        let (one, packed) = match &self.body {
+        let (single, packed) = match &self.body {
             Body::One(encoded) => (Some(encoded), None),
             Body::Packed { bytes, .. } => (None, Some(&bytes[..])),
         };
-        one.into_iter().flat_map(Encoded::parts).chain(packed)
+        single.into_iter().flat_map(Encoded::parts).chain(packed)
     }
 }

@@ -40,8 +40,9 @@ pub struct Salvaged {
 /// Fails if nothing usable is intact, a directory is in use, `from` belongs to a cluster member or mixes two stores, or
 /// an I/O error occurs.
 pub fn salvage(from: &dyn Disk, to: Arc<dyn Disk>, entropy: u64) -> Result<Salvaged, Error> {
-    let (_reading, writing) = (lock_shared(from)?, lock(&*to)?);
-    or_empty(&*to, save(from, &to, writing, entropy))
+    let _source_lock = lock_shared(from)?;
+    let target_lock = lock(&*to)?;
+    or_empty(&*to, save(from, &to, target_lock, entropy))
 }
 
 /// Empties the new directory if saving has failed.
@@ -61,6 +62,7 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     let start = snapshot.as_ref().map_or(Revision(0), Snapshot::revision);
     let headers = headers(from, &names, &mut damaged)?;
     one_store(&from.location(), &headers, snapshot.as_ref())?;
+
     let chain = chain(&headers, start);
     let Some(epoch) = snapshot.as_ref().map(Snapshot::epoch).or(chain.first().map(|header| header.epoch)) else {
         return Err(Error::NothingIntact { location: from.location() });
@@ -69,28 +71,33 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     if format >= crate::FORMAT_REPLICATED {
         return Err(Error::Replicated { location: from.location() });
     }
+
     if let Some(snapshot) = &snapshot {
         copy(from, &**to, snapshot.name())?;
     }
+
     let size = HEADER_BYTES + chain.iter().map(|header| header.size).sum::<u64>() + HEAD_BYTES as u64;
     let features = chain.iter().map(|header| header.features).collect();
-    let place =
+    let position =
         SegmentPosition { epoch, number: 1, previous_end: 0, base: start, entropy, format, features, hard_state: None };
-    let mut target = Target { draft: NewSegment::new(&**to, place, size)?, start, has_begun: false, now_ms: 0 };
+    let mut target = Target { draft: NewSegment::new(&**to, position, size)?, start, has_begun: false, now_ms: 0 };
     target.now_ms = snapshot.as_ref().map_or(0, Snapshot::now_ms);
+
     let mut take = |_: &Header, _, head: &RecordHeader, body: Bytes, (before, _)| target.take(head, &body, before);
     let (last, is_cut) = journal(from, chain, start, &mut take, &mut damaged)?;
     if last == Revision(0) && !damaged.is_empty() {
         return Err(Error::NothingIntact { location: from.location() });
     }
+
     // Each restart after a crash made revisions jump, and the damage hides how many restarts there were. Allow for
     // 65,536.
-    let given = headers.iter().map(|header| header.base).fold(last, Revision::max);
-    let next = Revision(given.0 + (crate::REVISION_JUMP << 16));
+    let last_assigned = headers.iter().map(|header| header.base).fold(last, Revision::max);
+    let next = Revision(last_assigned.0 + (crate::REVISION_JUMP << 16));
     let Target { mut draft, now_ms, .. } = target;
     draft.fill(RecordHeader::bare(Kind::Resume, 0, next, now_ms), &[])?;
     draft.finish(&Snapshots::new(Arc::clone(to), lock, epoch, entropy, None, last))?;
-    Ok(Salvaged { last, is_cut: is_cut || given > last, damaged })
+
+    Ok(Salvaged { last, is_cut: is_cut || last_assigned > last, damaged })
 }
 
 /// Returns the segments needed to replay the journal after the snapshot at revision `start`.
@@ -119,6 +126,7 @@ impl Target<'_> {
         if newest <= self.start.0 || !matches!(head.kind, Kind::Group | Kind::Resume) {
             return Ok(());
         }
+
         if !std::mem::replace(&mut self.has_begun, true) {
             self.draft.set_base(last.min(self.start));
         }
@@ -135,52 +143,61 @@ fn journal(
     take: &mut Take<'_>,
     damaged: &mut Vec<(String, String)>,
 ) -> Result<(Revision, bool), Error> {
-    let (mut last, mut is_cut) = (chain.first().map_or(start, |header| header.base), false);
-    for ((index, header), stands_to) in chain.iter().enumerate().zip(read::valid_through(chain.iter())) {
-        if header.base > stands_to {
+    let mut last = chain.first().map_or(start, |header| header.base);
+    let mut is_cut = false;
+
+    for ((index, header), last_valid) in chain.iter().enumerate().zip(read::valid_through(chain.iter())) {
+        if header.base > last_valid {
             continue;
         }
+
         let next = chain.get(index + 1);
         let until = next.filter(|next| next.number == header.number + 1).map(|next| next.previous_end);
         let mut source = Source::open(disk, &header.name())?;
-        let (mut at, mut cut_bytes) = (HEADER_BYTES, 0);
+        let mut at = HEADER_BYTES;
+        let mut cut_bytes = 0;
+
         loop {
             let mut before = last;
             let read = read::segment(&mut source, header, at, until, &mut last, &mut |offset, head, body| {
-                take(header, offset, head, body, (before, stands_to))?;
+                take(header, offset, head, body, (before, last_valid))?;
                 before = before.max(Revision(head.revision.0 + u64::from(head.count.saturating_sub(1))));
                 Ok(ControlFlow::Continue(()))
             });
-            let whole = read.and_then(|end| {
+            let checked = read.and_then(|end| {
                 cut_bytes = end.cut_bytes;
                 if until.is_none() { header.check_end(source.len()) } else { Ok(()) }
             });
-            let Err(Error::Damaged { file, offset, what }) = whole else {
-                whole?;
+
+            let Err(Error::Damaged { file, offset, what }) = checked else {
+                checked?;
                 break;
             };
             damaged.push((file, format!("at byte {offset}: {what}")));
-            if last >= stands_to {
+            if last >= last_valid {
                 // The damage affects only entries that a later segment has superseded.
                 break;
             }
+
             // Look for a later group that continues without a gap from the last revision read or from the snapshot.
-            let goes_on = |at, head: &RecordHeader| {
+            let continues = |at, head: &RecordHeader| {
                 until.is_none_or(|until| at < until)
                     && head.kind == Kind::Group
                     && (last.0 + 1..=last.max(start).0 + 1).contains(&head.revision.0)
             };
-            let Some(found) = source.search(header.salt(), offset + ALIGN, goes_on)?.0 else {
+            let Some(found) = source.search(header.salt(), offset + ALIGN, continues)?.0 else {
                 return Ok((last.max(start), true));
             };
             let head = source.head(header.salt(), found)?.expect("the search found a header here");
-            (at, last) = (found, Revision(head.revision.0 - 1));
+            at = found;
+            last = Revision(head.revision.0 - 1);
         }
-        last = last.min(stands_to);
+
+        last = last.min(last_valid);
         match next {
             // Even a tail that startup would discard as torn may have been acknowledged and damaged later.
             None => is_cut = cut_bytes > 0,
-            Some(next) if until.is_none() || next.base.min(stands_to) != last => {
+            Some(next) if until.is_none() || next.base.min(last_valid) != last => {
                 let missing = segment::name(next.number - 1);
                 if until.is_some() {
                     let what =
@@ -194,6 +211,7 @@ fn journal(
             _ => {}
         }
     }
+
     // The log of a member may end before a snapshot that it has received.
     let is_behind = chain.last().is_none_or(|newest| last < start && newest.format < crate::FORMAT_REPLICATED);
     if is_behind {
@@ -235,6 +253,7 @@ fn copy(from: &dyn Disk, to: &dyn Disk, name: &str) -> Result<(), Error> {
     let mut source = Source::open(from, name)?;
     let len = source.len();
     let file = to.create(name).map_err(Error::growing("create", name, len))?;
+
     for offset in (0..len).step_by(COPIED_BYTES as usize) {
         let bytes = source.bytes(offset, COPIED_BYTES.min(len - offset))?.unwrap_or_default();
         file.write_at(offset, &mut [IoSlice::new(bytes)]).map_err(Error::growing("write", name, len))?;

@@ -65,6 +65,7 @@ impl Header {
         to.put_u64_le(self.previous_end);
         to.put_u64_le(self.base.0);
         to.put_u32_le(self.secret);
+
         let sum = crc32c::crc32c(&bytes[..60]);
         bytes[60..].copy_from_slice(&sum.to_le_bytes());
         bytes[VERSION_AT] = self.features.version(self.format);
@@ -75,6 +76,7 @@ impl Header {
     pub(crate) fn read(file: &dyn DiskFile, number: u64) -> Result<Header, Error> {
         let name = name(number);
         let (format, features, bytes): (_, _, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
+
         let mut from = &bytes[12..];
         let header = Header {
             format,
@@ -87,6 +89,7 @@ impl Header {
             base: Revision(from.get_u64_le()),
             secret: from.get_u32_le(),
         };
+
         if header.number != number {
             return Err(Error::damaged(&name, 16, format!("its header identifies it as segment {}", header.number)));
         }
@@ -123,19 +126,23 @@ pub(crate) fn read_header<const N: usize>(
     if file.size().map_err(Error::reading("measure", name, 0))? < N as u64 {
         return Err(Error::damaged(name, 0, "it is shorter than its header"));
     }
+
     file.read_at(0, &mut bytes).map_err(Error::reading("read", name, 0))?;
     if bytes[..8] != magic[..] {
         return Err(Error::damaged(name, 0, "it does not start with the expected magic number"));
     }
+
     // Check the version first, because a newer format may store its checksum elsewhere.
     let found = (&bytes[VERSION_AT..]).get_u32_le();
     if found > crate::FORMAT {
         return Err(Error::NewerFormat { file: name.to_owned(), found });
     }
+
     let (format, features) = Features::of_version(found);
     bytes[VERSION_AT] = format as u8; // `raise_version` changes this byte without updating the checksum
-    let (said, sum) = ((&bytes[N - 4..]).get_u32_le(), crc32c::crc32c(&bytes[..N - 4]));
-    if found == 0 || said != sum {
+    let stored_sum = (&bytes[N - 4..]).get_u32_le();
+    let sum = crc32c::crc32c(&bytes[..N - 4]);
+    if found == 0 || stored_sum != sum {
         return Err(Error::damaged(name, 0, "its header has an invalid checksum"));
     }
     Ok((format, features, bytes))
@@ -149,8 +156,8 @@ pub(crate) fn name(number: u64) -> String {
 /// Parses a file name that consists of exactly 20 digits and `suffix`.
 pub(crate) fn number_in(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
-    let is_ours = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|_| is_ours)
+    let is_well_formed = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if is_well_formed { digits.parse().ok() } else { None }
 }
 
 /// Returns the numbers of the segments among `names`, in ascending order.

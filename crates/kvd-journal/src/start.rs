@@ -45,7 +45,7 @@ pub(crate) struct Start {
 impl Start {
     /// Returns the number of bytes to copy from the last segment into the new one.
     pub(crate) fn copied_bytes(&self) -> u64 {
-        let (_, copied) = self.place(None);
+        let (_, copied) = self.position(None);
         copied.end - copied.start
     }
 
@@ -57,20 +57,22 @@ impl Start {
         hard_state: Option<&HardState>,
         size: u64,
     ) -> Result<(Header, Box<dyn DiskFile>), Error> {
-        let (place, copied) = self.place(hard_state);
-        let mut draft = NewSegment::new(disk, place, size)?;
+        let (position, copied) = self.position(hard_state);
+        let mut draft = NewSegment::new(disk, position, size)?;
+
         if let Some((header, _)) = &self.tail {
             let copy = records(disk, header, copied, |_, head, body| {
                 if matches!(head.kind, Kind::Group | Kind::Resume) { draft.fill(*head, body) } else { Ok(()) }
             });
             draft.remove_on_error(copy)?;
         }
+
         draft.fill(RecordHeader::bare(Kind::Resume, 0, self.last, self.now_ms), &[])?;
         draft.finish(directory)
     }
 
     /// Returns the new segment's position, and the byte range of the last segment to copy into it.
-    fn place<'a>(&self, hard_state: Option<&'a HardState>) -> (SegmentPosition<'a>, Range<u64>) {
+    fn position<'a>(&self, hard_state: Option<&'a HardState>) -> (SegmentPosition<'a>, Range<u64>) {
         let Start { epoch, entropy, format, found, .. } = *self;
         let first = SegmentPosition {
             epoch,
@@ -83,11 +85,14 @@ impl Start {
             hard_state,
         };
         let Some((header, end)) = &self.tail else { return (first, 0..0) };
+
         if self.is_replaced {
-            let (number, previous_end) = (header.number + 1, end.offset);
+            let number = header.number + 1;
+            let previous_end = end.offset;
             return (SegmentPosition { number, previous_end, base: found, ..first }, 0..0);
         }
-        let (mut place, copied) = if self.must_recreate() {
+
+        let (mut position, copied) = if self.must_recreate() {
             let Header { number, previous_end, base, .. } = *header;
             (SegmentPosition { number, previous_end, base, ..first }, HEADER_BYTES..end.offset)
         } else {
@@ -95,12 +100,13 @@ impl Start {
             let (previous_end, base) = if stays { (end.offset, found) } else { end.durable };
             (SegmentPosition { number: header.number + 1, previous_end, base, ..first }, previous_end..end.offset)
         };
-        if place.base < found {
+
+        if position.base < found {
             // The copied groups keep their format, so the new segment must allow it.
-            place.format = place.format.max(header.format);
-            place.features = header.features;
+            position.format = position.format.max(header.format);
+            position.features = header.features;
         }
-        (place, copied)
+        (position, copied)
     }
 
     /// Returns whether the last segment must be recreated. If nothing was appended to it, its directory entry may not
@@ -117,6 +123,7 @@ impl Start {
         let Some((header, end)) = &self.tail else { return Ok(()) };
         let name = header.name();
         let file = disk.open_to_write(&name).map_err(Error::trying("open", &name))?;
+
         match file.release(end.offset) {
             // Hole punching may be unsupported, or may itself need space on a copy-on-write file system. Then space
             // must be freed elsewhere.
@@ -139,10 +146,12 @@ impl Start {
         let unproven = end.durable.0..end.offset;
         end.durable = (end.offset, self.found);
         failpoint!(TailNotSettled, return Ok(()));
+
         let name = header.name();
         let file = disk.open_to_write(&name).map_err(Error::trying("open", &name))?;
         records(disk, header, unproven, |offset, head, body| {
-            let (bytes, padding) = (head.seal(header.salt(), offset), record::padding(body.len() as u64));
+            let bytes = head.seal(header.salt(), offset);
+            let padding = record::padding(body.len() as u64);
             let written = file.write_at(offset, &mut [IoSlice::new(&bytes), IoSlice::new(body), IoSlice::new(padding)]);
             written.map_err(Error::growing("write", &name, head.record_bytes()))
         })?;
@@ -160,18 +169,13 @@ fn records(
     if range.is_empty() {
         return Ok(());
     }
+
     let mut source = Source::open(disk, &header.name())?;
     let mut offset = range.start;
     while offset < range.end {
         let damaged = |flaw: &str| {
-            Error::damaged(
-                &header.name(),
-                offset,
-                format!(
-                    "{flaw}, although it was valid \
-             when first read"
-                ),
-            )
+            let what = format!("{flaw}, although it was valid when first read");
+            Error::damaged(&header.name(), offset, what)
         };
         let (head, body) = source.record(header.salt(), offset)?.map_err(damaged)?;
         visit(offset, &head, &body)?;

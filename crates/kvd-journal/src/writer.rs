@@ -75,7 +75,7 @@ pub struct Writer {
     options: Options,
     segment: Header,
     file: Box<dyn DiskFile>,
-    room: Arc<JournalSpace>,
+    space: Arc<JournalSpace>,
     /// The file offset of the next record.
     end: u64,
     /// The offset up to which the segment is durable.
@@ -133,14 +133,15 @@ impl Writer {
         let end = segment.filled;
         let options = Options { segment_bytes: options.segment_bytes.max(SEGMENT_BYTES_MIN), ..options };
         let headroom = headroom(&options, segment_capacity(&options, &*disk));
-        let room = Arc::new(JournalSpace::new(segment.size - end - SET_ASIDE_BYTES, headroom, last));
+        let space = Arc::new(JournalSpace::new(segment.size - end - SET_ASIDE_BYTES, headroom, last));
+
         Writer {
             disk,
             snapshots,
             options,
             segment,
             file,
-            room,
+            space,
             end,
             synced: end,
             initialized: end,
@@ -162,7 +163,7 @@ impl Writer {
 
     /// Returns the handle through which committing threads reserve space.
     pub fn room(&self) -> Arc<JournalSpace> {
-        Arc::clone(&self.room)
+        Arc::clone(&self.space)
     }
 
     /// Returns a handle for taking snapshots on any thread.
@@ -209,27 +210,33 @@ impl Writer {
     pub fn append_runs(&mut self, mut runs: Vec<Run>, now_ms: u64) -> Result<Vec<Appended>, Error> {
         self.check()?;
         self.now_ms = now_ms;
+
+        // Validate the new runs before writing any of them.
         let waiting = self.unwritten.take().map(|unwritten| unwritten.runs);
-        let mut before = self.last.0 + waiting.iter().flatten().map(|run| run.commits.count()).sum::<u64>();
+        let mut last = self.last.0 + waiting.iter().flatten().map(|run| run.commits.count()).sum::<u64>();
         for Run { commits, reservation, .. } in &runs {
-            let (expected, found) = (Revision(before + 1), commits.first());
+            let expected = Revision(last + 1);
+            let found = commits.first();
             if found != expected && !failpoint!(AnyOrder) {
                 return Err(self.fail(Error::OutOfOrder { expected, found }));
             }
             if reservation.bytes() < record::record_bytes(commits.bytes()) && !failpoint!(UnreservedRoom) {
                 return Err(self.fail(Error::Unreserved { revision: found }));
             }
-            before += commits.count();
+            last += commits.count();
         }
+
         self.write_pending_state()?;
         let had_waiting = waiting.is_some();
         if let Some(mut waiting) = waiting {
             waiting.append(&mut runs);
             runs = waiting;
         }
+
         let mut appended = Vec::with_capacity(runs.len());
         while !runs.is_empty() {
-            let (mut bytes, term) = (0, runs[0].term);
+            let term = runs[0].term;
+            let mut bytes = 0;
             let fits = |run: &Run| {
                 bytes += run.commits.bytes();
                 bytes <= GROUP_BYTES && run.term == term
@@ -237,20 +244,22 @@ impl Writer {
             // A group has at least one run, however large.
             let count = runs.iter().map(fits).take_while(|fits| *fits).count().max(1);
             let mut rest = runs.split_off(count);
+
             match self.append_group(&mut runs, &mut appended) {
                 // The retry starts with the same runs, so it overwrites any part of this group that reached the disk.
                 Err(ref error @ Error::Unwritten { needed, ref cause, .. }) => {
                     runs.append(&mut rest);
                     self.unwritten = Some(Unwritten { runs, bytes: needed, cause: cause.clone() });
-                    self.room.stall(error.to_string());
+                    self.space.stall(error.to_string());
                     return Ok(appended);
                 }
-                done => done?,
+                result => result?,
             }
             runs = rest;
         }
+
         if had_waiting {
-            self.room.resume();
+            self.space.resume();
         }
         Ok(appended)
     }
@@ -274,6 +283,7 @@ impl Writer {
         if !self.segment.features.contains(features) {
             self.raise_version(features)?;
         }
+
         let mut gathered = std::mem::take(&mut self.gathered);
         let body = gather(runs.iter().flat_map(|run| run.commits.parts()), &mut gathered);
         let body_len: usize = body.iter().map(|part| part.len()).sum();
@@ -284,14 +294,18 @@ impl Writer {
             term: runs[0].term,
             ..RecordHeader::bare(Kind::Group, self.synced, runs[0].commits.first(), self.now_ms)
         };
+
         let record = RecordAddress { segment: self.segment.number, offset: self.end };
         let spent = self.write(head, &body)?;
         gathered.clear();
         gathered.shrink_to(GATHERED_BYTES_KEPT);
         self.gathered = gathered;
+
         self.last = Revision(self.last.0 + count);
         failpoint!(DurableBeforeSync, self.durable = self.last);
         self.prepare_sync(spent)?;
+
+        // Join the reservations, so that their unused space is released in one step.
         let mut reserved: Option<Reservation> = None;
         for Run { commits, reservation, .. } in runs.drain(..) {
             match &mut reserved {
@@ -314,6 +328,7 @@ impl Writer {
             let error = Error::appending(&raised.name(), HEADER_BYTES)(error);
             return Err(if error.is_transient() { error } else { self.fail(error) });
         }
+
         self.file.sync().map_err(|error| self.fail(Error::io("sync", &raised.name())(error)))?;
         self.segment = raised;
         Ok(())
@@ -323,16 +338,18 @@ impl Writer {
     /// fatal.
     pub fn sync_if_due(&mut self, now_ms: u64) -> Result<bool, Error> {
         self.check()?;
-        let due = match self.options.policy {
+        let is_due = match self.options.policy {
             Policy::Always => true,
             Policy::Interval(ms) => now_ms.saturating_sub(self.synced_at_ms) >= ms,
             Policy::Off => false,
         };
+
         // Fsync well before reservations would be rejected for running too far ahead.
-        let behind = self.last.0 - self.durable.0 >= AHEAD_MAX / 2;
-        if self.end == self.synced || !(due || behind) {
+        let is_behind = self.last.0 - self.durable.0 >= AHEAD_MAX / 2;
+        if self.end == self.synced || !(is_due || is_behind) {
             return Ok(false);
         }
+
         self.sync()?;
         self.synced_at_ms = now_ms;
         Ok(true)
@@ -355,10 +372,13 @@ impl Writer {
                 let error = Error::io("sync", &self.segment.name())(error);
                 return Err(if failpoint!(SyncRetried) { error } else { self.fail(error) });
             }
+
             self.synced = self.end;
-            self.unshared.iter_mut().for_each(|unshared| unshared.restart_at(self.end));
+            if let Some(unshared) = &mut self.unshared {
+                unshared.restart_at(self.end);
+            }
             self.durable = self.last;
-            self.room.synced(self.durable);
+            self.space.synced(self.durable);
         }
         Ok(())
     }
@@ -377,16 +397,18 @@ impl Writer {
     }
 
     fn write_mark(&mut self) -> Result<bool, Error> {
-        if !self.room.take(HEAD_BYTES as u64, 0) {
+        if !self.space.take(HEAD_BYTES as u64, 0) {
             return Ok(false);
         }
+
         match self.write(RecordHeader::bare(Kind::Mark, self.synced, self.last, self.now_ms), &[]) {
             Err(Error::Unwritten { .. }) => {
-                self.room.release(HEAD_BYTES as u64);
+                self.space.release(HEAD_BYTES as u64);
                 return Ok(false);
             }
             written => written?,
         };
+
         self.sync()?;
         self.marked = self.end;
         Ok(true)
@@ -412,17 +434,16 @@ impl Writer {
     /// error, the shutdown counts as unclean.
     pub fn close(mut self, now_ms: u64) -> Result<(), Error> {
         self.sync()?;
-        self.room.shut();
+        self.space.shut();
         self.check_written()?;
         if self.start.is_some() {
             // No segment was created, so the directory is as startup found it.
             return Ok(());
         }
+
         self.write_pending_state()?;
-        self.write(
-            RecordHeader { clean: true, ..RecordHeader::bare(Kind::Mark, self.synced, self.last, now_ms) },
-            &[],
-        )?;
+        let mark = RecordHeader { clean: true, ..RecordHeader::bare(Kind::Mark, self.synced, self.last, now_ms) };
+        self.write(mark, &[])?;
         self.sync()
     }
 
@@ -435,10 +456,12 @@ impl Writer {
         let head = RecordHeader { body_sum: salt.sum(self.end, parts()), ..head };
         let bytes = head.seal(salt, self.end);
         let mut slices: Vec<IoSlice<'_>> = [&bytes[..]].into_iter().chain(parts()).map(IoSlice::new).collect();
+
         if let Err(error) = self.file.write_at(self.end, &mut slices) {
             let error = Error::appending(&self.segment.name(), head.record_bytes())(error);
             return Err(if error.is_transient() { error } else { self.fail(error) });
         }
+
         if let Some(unshared) = &mut self.unshared {
             unshared.extend(self.end, [&bytes[..]].into_iter().chain(parts()), head.record_bytes() as usize);
         }
@@ -454,18 +477,18 @@ impl Writer {
 
     fn check(&self) -> Result<(), Error> {
         // If a snapshot failed first, reservations have not been stopped yet, so stop them here.
-        self.snapshots.check().inspect_err(|error| self.room.fail(error))
+        self.snapshots.check().inspect_err(|error| self.space.fail(error))
     }
 
     /// Records a fatal error, after which every operation fails.
     fn fail(&mut self, error: Error) -> Error {
-        self.room.fail(&error);
+        self.space.fail(&error);
         self.snapshots.fail(error)
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.room.shut();
+        self.space.shut();
     }
 }

@@ -60,6 +60,7 @@ impl<'a> EffectHead<'a> {
         let decode_key = |database, key: &'a [u8]| {
             Key::new(key).map(|key| key.in_database(database)).map_err(|_| "a key is too long")
         };
+
         match self {
             EffectHead::Put { database, key, content_type, expires_at_ms, value_len } => {
                 let key = decode_key(database, key)?;
@@ -91,30 +92,36 @@ pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'
         (head[0], head[1], head[2] as usize, head[3])
     };
     let database = Database::new(database).ok_or("an effect is on a database above 15, which requires a newer kvd")?;
+
     match kind {
         PUT => {
             let mut lengths = take(from, 8)?;
-            let (key_len, value_len) = (lengths.get_u32_le() as usize, lengths.get_u32_le() as usize);
+            let key_len = lengths.get_u32_le() as usize;
+            let value_len = lengths.get_u32_le() as usize;
             let expires_at_ms = match flags {
                 0 => None,
                 HAS_EXPIRY => Some(take(from, 8)?.get_u64_le()),
                 other if other & TYPE != 0 => return Err("a value is not a string, which requires a newer kvd"),
                 _ => return Err("a put has an unknown flag"),
             };
-            let (key, content_type) = (take(from, key_len)?, take(from, content_type_len)?);
+
+            let key = take(from, key_len)?;
+            let content_type = take(from, content_type_len)?;
             Ok(EffectHead::Put { database, key, content_type, expires_at_ms, value_len })
         }
         PATCH => {
             let kind = Kind::from_number(content_type_len as u8)
                 .ok_or("a collection has an unknown type, which requires a newer kvd")?;
             let mut fields = take(from, 16)?;
-            let (key_len, edits_len) = (fields.get_u32_le() as usize, fields.get_u32_le() as usize);
+            let key_len = fields.get_u32_le() as usize;
+            let edits_len = fields.get_u32_le() as usize;
             let base = Some(Revision(fields.get_u64_le())).filter(|base| base.0 > 0);
             let expires_at_ms = match flags {
                 0 => None,
                 HAS_EXPIRY => Some(take(from, 8)?.get_u64_le()),
                 _ => return Err("a patch has an unknown flag"),
             };
+
             Ok(EffectHead::Patch { database, key: take(from, key_len)?, kind, base, expires_at_ms, edits_len })
         }
         DELETE if content_type_len == 0 => {
@@ -124,6 +131,7 @@ pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'
                 2 => Reason::Evicted,
                 _ => return Err("a delete has an unknown reason"),
             };
+
             let key_len = take(from, 4)?.get_u32_le() as usize;
             Ok(EffectHead::Delete { database, key: take(from, key_len)?, reason })
         }

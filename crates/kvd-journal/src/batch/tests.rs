@@ -33,6 +33,7 @@ pub(crate) fn effect() -> impl Strategy<Value = Effect<'static>> {
         (key(), value(), content_type, any::<Option<u64>>()).prop_map(|(key, value, content_type, expires_at_ms)| {
             Effect::Put { key, value: value.into(), content_type, expires_at_ms }
         });
+
     let reason = prop_oneof![Just(Reason::Asked), Just(Reason::Expired), Just(Reason::Evicted)];
     let delete = (key(), reason).prop_map(|(key, reason)| Effect::Delete { key, reason });
     prop_oneof![4 => put, 2 => delete, 1 => database().prop_map(Effect::Clear)]
@@ -40,13 +41,14 @@ pub(crate) fn effect() -> impl Strategy<Value = Effect<'static>> {
 
 #[test]
 fn small_commits_share_a_buffer_and_large_ones_do_not_grow_it() {
-    let mut space = EncodeBuffer::default();
+    let mut buffer = EncodeBuffer::default();
     let mut encode = |value_bytes| {
         let value = vec![7; value_bytes].into();
         let put = Effect::Put { key: Key::new(vec![1; 16]).unwrap(), value, content_type: None, expires_at_ms: None };
-        let encoded = Encoded::within(&mut space, None, [&put]).unwrap();
-        (encoded, space.0.capacity())
+        let encoded = Encoded::within(&mut buffer, None, [&put]).unwrap();
+        (encoded, buffer.0.capacity())
     };
+
     for value_bytes in [0, 1, 8, 16, 64, 100] {
         let commits: Vec<Encoded> = (0..10_000).map(|_| encode(value_bytes).0).collect();
         let bytes: usize = commits.iter().map(|commit| commit.bytes.len()).sum();
@@ -54,13 +56,14 @@ fn small_commits_share_a_buffer_and_large_ones_do_not_grow_it() {
         let pieces = 1 + commits.windows(2).filter(|pair| !follows(pair)).count();
         assert!(pieces <= bytes / SPACE_BYTES + 2, "{pieces} for {bytes} bytes, values of {value_bytes}");
     }
-    let many =
+
+    let large_commit =
         vec![
             Effect::Put { key: Key::empty(), value: vec![7; 10_000].into(), content_type: None, expires_at_ms: None };
             100
         ];
-    assert!(Encoded::within(&mut space, None, &many).unwrap().bytes.len() > 1_000_000);
-    assert!(space.0.capacity() <= SPACE_BYTES, "{}", space.0.capacity());
+    assert!(Encoded::within(&mut buffer, None, &large_commit).unwrap().bytes.len() > 1_000_000);
+    assert!(buffer.0.capacity() <= SPACE_BYTES, "{}", buffer.0.capacity());
 }
 
 #[test]
@@ -78,8 +81,11 @@ proptest! {
         for (revision, time_ms, effects) in &batches {
             let mut encoded = Encoded::at(*time_ms, effects).unwrap();
             encoded.stamp(Revision(*revision));
-            encoded.parts().for_each(|part| bytes.extend_from_slice(part));
+            for part in encoded.parts() {
+                bytes.extend_from_slice(part);
+            }
         }
+
         let whole = Bytes::from(bytes);
         for values in [Values::Copied, Values::Shared(&whole)] {
             let mut from = &whole[..];
@@ -108,6 +114,7 @@ proptest! {
             Effect::Clear(_) => size.clear(),
             Effect::Patch { .. } => unreachable!("these tests use only strings"),
         });
+
         let encoded = Encoded::at(time_ms, &effects).unwrap();
         let expiries_bytes = 8 * effects.len();
         prop_assert!((encoded.len()..=encoded.len() + expiries_bytes).contains(&size.bytes()));
@@ -127,22 +134,25 @@ proptest! {
             Effect::Clear(_) => true,
             Effect::Patch { .. } => unreachable!("these tests use only strings"),
         });
-        let mut place = EffectCursor::default();
+
+        let mut cursor = EffectCursor::default();
         for effect in expected {
-            let mut again = place;
-            let found = encoded.next_effect(&mut place, is_wanted);
+            let mut saved_cursor = cursor;
+            let found = encoded.next_effect(&mut cursor, is_wanted);
             prop_assert_eq!(found.as_ref(), Some(&effect));
             // Resuming from a saved position finds the same effect.
-            prop_assert_eq!(encoded.next_effect(&mut again, is_wanted), found);
+            prop_assert_eq!(encoded.next_effect(&mut saved_cursor, is_wanted), found);
         }
-        prop_assert_eq!(encoded.next_effect(&mut place, is_wanted), None);
+        prop_assert_eq!(encoded.next_effect(&mut cursor, is_wanted), None);
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..100)) {
         if let Ok(Some(batch)) = RawBatch::next(&mut &bytes[..]) {
             batch.has_clear();
-            batch.effects(Values::Copied).for_each(drop);
+            for effect in batch.effects(Values::Copied) {
+                drop(effect);
+            }
         }
     }
 

@@ -27,11 +27,13 @@ proptest! {
         let entry = entry(&note, &commits);
         let bytes = entry.to_bytes();
         let read = Encoded::parse(&bytes).unwrap();
+
         prop_assert_eq!(read.to_bytes(), bytes.clone());
         for encoded in [entry, read] {
             prop_assert_eq!(encoded.note(), &note);
             prop_assert_eq!(encoded.commits(), commits.clone());
         }
+
         let has_clear = commits.iter().flat_map(|commit| &commit.effects).any(|effect| matches!(effect, Effect::Clear(_)));
         prop_assert_eq!(RawBatch::next(&mut &bytes[..]).unwrap().unwrap().has_clear(), has_clear);
     }
@@ -60,6 +62,7 @@ proptest! {
         let mut bytes = entry(b"note", &commits).to_bytes().to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
+
         let bytes_len = bytes.len();
         if let Ok(entry) = Encoded::parse(&bytes.into()) {
             prop_assert!(entry.note().len() <= bytes_len);

@@ -23,6 +23,7 @@ pub fn is_member(disk: &dyn Disk) -> Result<bool, Error> {
     if headers(disk, &names, &mut Vec::new())?.iter().any(|header| header.format >= crate::FORMAT_REPLICATED) {
         return Ok(true);
     }
+
     for revision in snapshot::revisions(&names) {
         match Snapshot::open(disk, revision) {
             Ok(snapshot) if snapshot.shared().is_some() => return Ok(true),
@@ -46,20 +47,23 @@ pub fn read_member<T>(
 ) -> Result<(T, Salvaged), Error> {
     let _lock = lock_shared(disk)?;
     let names = disk.list().map_err(Error::io("list", &disk.location()))?;
+
     let mut damaged = Vec::new();
     let snapshot = newest_intact(disk, &names, &mut damaged)?;
     let start = snapshot.as_ref().map_or(Revision(0), Snapshot::revision);
     let headers = headers(disk, &names, &mut damaged)?;
     one_store(&disk.location(), &headers, snapshot.as_ref())?;
+
     let mut target = begin(snapshot.as_ref())?;
-    let mut take = |header: &Header, offset, head: &RecordHeader, body, (_, stands_to)| match head.kind {
+    let mut take = |header: &Header, offset, head: &RecordHeader, body, (_, last_valid)| match head.kind {
         Kind::Group => {
-            let wanted = Revision(start.0 + 1)..=stands_to;
+            let wanted = Revision(start.0 + 1)..=last_valid;
             group(&mut target, Group::new(&header.name().into(), offset, head, wanted, body))
         }
         _ => Ok(()),
     };
     let (last, is_cut) = journal(disk, chain(&headers, start), start, &mut take, &mut damaged)?;
+
     if last == Revision(0) {
         return Err(Error::NothingIntact { location: disk.location() });
     }
@@ -75,25 +79,27 @@ pub fn create_store(
     fill: impl FnOnce(&mut SnapshotWriter) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let snapshots = Snapshots::new(Arc::clone(to), lock(&**to)?, epoch, entropy, None, revision);
+
     let create = || {
         let mut writer = snapshots.begin(revision)?.without_tail();
         fill(&mut writer)?;
         writer.finish(revision, revision, now_ms)?;
+
         // Create the journal last, so that a server refuses to start from a directory left by an interrupted run.
-        let (format, features) = (crate::FORMAT_PLAIN, Features::NONE);
-        let place = SegmentPosition {
+        let position = SegmentPosition {
             epoch,
             number: 1,
             previous_end: 0,
             base: revision,
             entropy,
-            format,
-            features,
+            format: crate::FORMAT_PLAIN,
+            features: Features::NONE,
             hard_state: None,
         };
-        let mut draft = NewSegment::new(&**to, place, HEADER_BYTES + HEAD_BYTES as u64)?;
+        let mut draft = NewSegment::new(&**to, position, HEADER_BYTES + HEAD_BYTES as u64)?;
         draft.fill(RecordHeader::bare(Kind::Resume, 0, revision, now_ms), &[])?;
         draft.finish(&snapshots).map(drop)
     };
+
     or_empty(&**to, create())
 }

@@ -52,6 +52,7 @@ pub(super) fn read_header(file: &dyn DiskFile, name: &str) -> Result<Option<(Sal
             return Ok(None);
         }
     }
+
     let (_, _, bytes): (_, _, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
     let mut from = &bytes[12..];
     Ok(Some((salt(from.get_u32_le()), from.get_u64_le())))
@@ -96,7 +97,8 @@ impl CopyHeader {
     }
 
     pub(super) fn decode(mut from: &[u8]) -> Option<CopyHeader> {
-        let (partition, _reserved) = (from.try_get_u16_le().ok()?, from.try_get_u16_le().ok()?);
+        let partition = from.try_get_u16_le().ok()?;
+        let _reserved = from.try_get_u16_le().ok()?;
         Some(CopyHeader {
             partition,
             len: from.try_get_u32_le().ok()?,

@@ -128,13 +128,16 @@ impl SharedFile {
             disk.rename(DRAFT, name).map_err(Error::growing("name", name, size))?;
             Ok(file)
         };
+
         // If the removal fails too, the next attempt reports that.
         create().inspect_err(|_| drop(disk.remove(DRAFT)))
     }
 
     /// Durably discards the file's copies.
     pub fn clear(mut self) -> Result<SharedFile, Error> {
-        (self.generation, self.end) = (self.generation + 1, HEADER_BYTES);
+        self.generation += 1;
+        self.end = HEADER_BYTES;
+
         format::write_header(&*self.file, self.secret(), self.size).map_err(Error::io("write", self.name))?;
         if !failpoint!(SharedHeaderNotSynced) {
             self.file.sync().map_err(Error::io("sync", self.name))?;
@@ -155,9 +158,11 @@ impl SharedFile {
             ..RecordHeader::bare(Kind::Group, self.end, Revision(0), 0)
         };
         let sealed = head.seal(salt, self.end);
+
         let written = self.file.write_at(self.end, &mut [IoSlice::new(&sealed), IoSlice::new(body)]);
         written.map_err(Error::io("write", self.name))?;
         self.end += head.record_bytes();
+
         failpoint!(SharedNotSynced, return Ok(()));
         self.file.sync().map_err(Error::io("sync", self.name))
     }

@@ -49,7 +49,8 @@ impl Disk for Overlay {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let (file, mut patches) = (self.disk.open(name)?, self.patches.get(name).cloned().unwrap_or_default());
+        let file = self.disk.open(name)?;
+        let mut patches = self.patches.get(name).cloned().unwrap_or_default();
         patches.sort_unstable_by_key(|(offset, _)| *offset);
         Ok(Box::new(PatchedFile { file, patches }))
     }
@@ -82,10 +83,12 @@ impl DiskFile for PatchedFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.file.read_at(offset, buffer)?;
+
         let end = offset + buffer.len() as u64;
         let first = self.patches.partition_point(|(at, bytes)| at + bytes.len() as u64 <= offset);
         for (at, bytes) in self.patches[first..].iter().take_while(|(at, _)| *at < end) {
-            let (from, to) = (offset.max(*at), end.min(at + bytes.len() as u64));
+            let from = offset.max(*at);
+            let to = end.min(at + bytes.len() as u64);
             if from < to {
                 buffer[(from - offset) as usize..(to - offset) as usize]
                     .copy_from_slice(&bytes[(from - at) as usize..(to - at) as usize]);

@@ -60,20 +60,22 @@ impl Redo {
             }
             file => file.map_err(Error::trying("open", name))?,
         };
+
         let Some((salt, size)) = format::read_header(&*file, name)? else { return Ok(()) };
         let found = file.size().map_err(Error::reading("measure", name, 0))?;
         let mut bytes = vec![0; found.min(size) as usize];
         file.read_at(0, &mut bytes).map_err(Error::reading("read", name, 0))?;
-        let (bytes, mut offset) = (Bytes::from(bytes), HEADER_BYTES as usize);
+
+        let bytes = Bytes::from(bytes);
+        let mut offset = HEADER_BYTES as usize;
         while let Some(body) = body_at(&bytes, salt, offset) {
             self.add(&body).ok_or_else(|| Error::damaged(name, offset as u64, "a copy extends beyond its record"))?;
             offset += HEAD_BYTES + body.len();
         }
+
         // A record is written only after the previous one was synced. So only the last record can be torn.
-        if (offset + 1..bytes.len())
-            .filter(|at| at.is_multiple_of(ALIGN as usize))
-            .any(|at| head_at(&bytes, salt, at).is_some())
-        {
+        let mut later_offsets = (offset + 1..bytes.len()).filter(|at| at.is_multiple_of(ALIGN as usize));
+        if later_offsets.any(|at| head_at(&bytes, salt, at).is_some()) {
             return Err(Error::damaged(name, offset as u64, "an invalid record is followed by a valid one"));
         }
         if found != size {
@@ -85,10 +87,11 @@ impl Redo {
     fn add(&mut self, body: &Bytes) -> Option<()> {
         let mut offset = 0;
         while offset < body.len() {
-            let (copy, start) = (CopyHeader::decode(&body[offset..])?, offset + CopyHeader::BYTES);
+            let copy = CopyHeader::decode(&body[offset..])?;
+            let start = offset + CopyHeader::BYTES;
             offset = start.checked_add(copy.len as usize).filter(|end| *end <= body.len())?;
-            let of_segment = self.copies.entry(copy.partition).or_default().entry(copy.segment).or_default();
-            of_segment.push((copy, body.slice(start..offset)));
+            let segment_copies = self.copies.entry(copy.partition).or_default().entry(copy.segment).or_default();
+            segment_copies.push((copy, body.slice(start..offset)));
         }
         Some(())
     }
@@ -96,6 +99,7 @@ impl Redo {
     /// Fails if the shared journal is missing or damaged, and may have held the only durable copy of this replica's last writes.
     pub fn check(&self, replica: &Arc<dyn Disk>) -> Result<(), Error> {
         let Some(gap) = &self.gap else { return Ok(()) };
+
         let names = replica.list().map_err(Error::trying("list", &replica.location()))?;
         let Some(last) = segment::numbers(&names).pop() else { return Ok(()) };
         let file = replica.open(&segment::name(last)).map_err(Error::trying("open", &segment::name(last)))?;
@@ -104,6 +108,7 @@ impl Redo {
         {
             return Ok(());
         }
+
         Err(match gap {
             Gap::Missing { file } => Error::Missing {
                 file: format!("the node's {file}"),
@@ -142,22 +147,23 @@ impl Redo {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 file => file.map_err(Error::trying("open", &name))?,
             };
+
             let header = match Header::read(&*file, *number) {
                 // Recovery reports the damage if it needs this segment.
                 Err(Error::Damaged { .. }) => continue,
                 header => header?,
             };
+
             // A segment is cut at the end of its valid records when its successor is created.
             let size = file.size().map_err(Error::reading("measure", &name, 0))?;
             let applies = |(copy, _): &&(CopyHeader, Bytes)| {
                 (copy.is_from(&header) || failpoint!(ReplayIntoAnySegment))
                     && copy.offset.checked_add(copy.len.into()).is_some_and(|end| end <= size)
             };
-            patches.insert(
-                name,
-                copies.iter().filter(applies).map(|(copy, bytes)| (copy.offset, bytes.clone())).collect(),
-            );
+            let segment_patches = copies.iter().filter(applies).map(|(copy, bytes)| (copy.offset, bytes.clone()));
+            patches.insert(name, segment_patches.collect());
         }
+
         Ok(patches)
     }
 }

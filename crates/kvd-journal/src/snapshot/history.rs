@@ -98,7 +98,9 @@ impl History<'_> {
         to.put_u32_le(u32::try_from(self.key.len()).expect("a key's length fits in 32 bits"));
         to.put_u32_le(u32::try_from(count).expect("the size limit bounds the number of versions"));
         to.put_slice(self.key.as_bytes());
-        self.versions[..count].iter().for_each(|version| version.encode(buffer));
+        for version in &self.versions[..count] {
+            version.encode(buffer);
+        }
     }
 
     fn decode(from: &mut &[u8]) -> Result<History<'static>, &'static str> {
@@ -109,9 +111,12 @@ impl History<'_> {
         };
         let database =
             Database::new(database).ok_or("a history is in a database above 15, which requires a newer kvd")?;
+
         let mut lengths = take(from, 8)?;
-        let (key_len, count) = (lengths.get_u32_le() as usize, lengths.get_u32_le());
+        let key_len = lengths.get_u32_le() as usize;
+        let count = lengths.get_u32_le();
         let key = Key::new(take(from, key_len)?.to_vec()).map_err(|_| "a key is too long")?.in_database(database);
+
         let mut versions: Vec<Version> = Vec::new();
         for _ in 0..count {
             let version = Version::decode(from)?;
@@ -120,6 +125,7 @@ impl History<'_> {
             }
             versions.push(version);
         }
+
         if versions.is_empty() { Err("a history has no version") } else { Ok(History { key, versions, is_cut }) }
     }
 }
@@ -139,15 +145,19 @@ impl Version {
     fn encode(&self, buffer: &mut GatherBuffer) {
         let to = buffer.tail();
         to.put_u64_le(self.revision.0);
-        let time = if self.time_ms.is_some() { HAS_TIME } else { 0 };
+        let time_flag = if self.time_ms.is_some() { HAS_TIME } else { 0 };
+
         match &self.content {
             Content::Put { value, content_type, expires_at_ms } => {
                 let content_type = content_type.as_ref().map_or(&[][..], |content_type| content_type.as_bytes());
                 let content_type_len = u8::try_from(content_type.len()).expect("ContentType has at most 255 bytes");
-                let expiry = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
-                to.put_slice(&[PUT, time | expiry, content_type_len, 0]);
+                let expiry_flag = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
+
+                to.put_slice(&[PUT, time_flag | expiry_flag, content_type_len, 0]);
                 to.put_u32_le(u32::try_from(value.len()).expect("a value is smaller than the batch size limit"));
-                [self.time_ms, *expires_at_ms].into_iter().flatten().for_each(|at| to.put_u64_le(at));
+                for time_ms in [self.time_ms, *expires_at_ms].into_iter().flatten() {
+                    to.put_u64_le(time_ms);
+                }
                 to.put_slice(content_type);
                 buffer.push(value);
             }
@@ -157,8 +167,10 @@ impl Version {
                     Reason::Expired => 1,
                     Reason::Evicted => 2,
                 };
-                to.put_slice(&[GONE, time, reason, 0]);
-                self.time_ms.into_iter().for_each(|at| to.put_u64_le(at));
+                to.put_slice(&[GONE, time_flag, reason, 0]);
+                if let Some(time_ms) = self.time_ms {
+                    to.put_u64_le(time_ms);
+                }
             }
         }
     }
@@ -166,13 +178,16 @@ impl Version {
     fn decode(from: &mut &[u8]) -> Result<Version, &'static str> {
         let revision = Revision(take(from, 8)?.get_u64_le());
         let [kind, flags, third, 0] = *take(from, 4)? else { return Err("a version has an unknown flag") };
+
         let optional = |flag: u8, from: &mut &[u8]| -> Result<Option<u64>, &'static str> {
             if flags & flag == 0 { Ok(None) } else { Ok(Some(take(from, 8)?.get_u64_le())) }
         };
+
         match kind {
             PUT if flags & !(HAS_EXPIRY | HAS_TIME) == 0 => {
                 let value_len = take(from, 4)?.get_u32_le() as usize;
-                let (time_ms, expires_at_ms) = (optional(HAS_TIME, from)?, optional(HAS_EXPIRY, from)?);
+                let time_ms = optional(HAS_TIME, from)?;
+                let expires_at_ms = optional(HAS_EXPIRY, from)?;
                 let content_type = match take(from, usize::from(third))? {
                     [] => None,
                     text => Some(ContentType::new(text).map_err(|_| "a content type is invalid")?),
@@ -249,14 +264,18 @@ mod tests {
 
     fn history() -> impl Strategy<Value = History<'static>> {
         (vec(any::<u8>(), 0..40), vec(version(), 1..6), any::<bool>()).prop_map(|(key, mut versions, is_cut)| {
-            (1..).zip(versions.iter_mut().rev()).for_each(|(revision, version)| version.revision = Revision(revision));
+            for (revision, version) in (1..).zip(versions.iter_mut().rev()) {
+                version.revision = Revision(revision);
+            }
             History { key: Key::new(key).unwrap(), versions, is_cut }
         })
     }
 
     fn encoded(histories: &[History<'_>]) -> Bytes {
         let mut buffer = GatherBuffer::default();
-        histories.iter().for_each(|history| history.encode(&mut buffer));
+        for history in histories {
+            history.encode(&mut buffer);
+        }
         buffer.into_bytes()
     }
 
@@ -298,6 +317,7 @@ mod tests {
         let content = || Content::Put { value: vec![7; 100].into(), content_type: None, expires_at_ms: None };
         let version = |revision| Version { revision: Revision(revision), time_ms: None, content: content() };
         let history = History { key: Key::empty(), versions: vec![version(3), version(2), version(1)], is_cut: false };
+
         for (bytes_max, kept) in [(0, 1), (264, 2), (1_000, 3)] {
             let mut buffer = GatherBuffer::default();
             history.encode_up_to(bytes_max, &mut buffer);

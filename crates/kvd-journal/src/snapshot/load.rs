@@ -40,7 +40,7 @@ pub struct Snapshot {
     /// The revision at which the snapshot ends (R1).
     end: Revision,
     now_ms: u64,
-    sums: Totals,
+    totals: Totals,
     /// The history metadata, if the snapshot has history.
     past: Option<HistoryMetadata>,
     /// The cluster metadata, if the snapshot belongs to a cluster member.
@@ -71,21 +71,30 @@ impl Snapshot {
         let size = file.size().map_err(Error::reading("measure", &name, 0))?;
         let header = Header::read(&*file, &name)?;
         let damaged = |at, what: &str| Error::damaged(&name, at, what);
-        let (mut chunks, mut groups, mut found) = (Vec::new(), Vec::new(), Totals::default());
+
         let is_replicated = header.format == crate::FORMAT_REPLICATED;
         let may_have_history = is_replicated || header.format == crate::FORMAT_HISTORY;
-        let mut keys = (header.format < crate::FORMAT_REPLICATED).then_some(match may_have_history {
-            true => Kind::Histories,
-            false => Kind::Entries,
-        });
-        let (mut offset, mut past, mut shared) = (HEADER_BYTES, None, None);
         let has_collections = header.features.contains(Features::COLLECTIONS);
+        // A member's snapshot may have either kind of chunk, so its first chunk decides.
+        let standalone_kind = if may_have_history { Kind::Histories } else { Kind::Entries };
+        let mut key_kind = (header.format < crate::FORMAT_REPLICATED).then_some(standalone_kind);
+
+        // Read the record headers, and check their order.
+        let mut chunks = Vec::new();
         let mut piece_runs: Vec<Vec<_>> = Vec::new();
+        let mut groups = Vec::new();
+        let mut found = Totals::default();
+        let mut offset = HEADER_BYTES;
+        let mut past = None;
+        let mut shared = None;
         let trailer = loop {
             let head = read_head(&*file, &name, size, &header, offset)?;
             match head.kind {
                 kind @ (Kind::Entries | Kind::Histories)
-                    if *keys.get_or_insert(kind) == kind && groups.is_empty() && past.is_none() && shared.is_none() =>
+                    if *key_kind.get_or_insert(kind) == kind
+                        && groups.is_empty()
+                        && past.is_none()
+                        && shared.is_none() =>
                 {
                     chunks.push((offset, head));
                     found.entries += u64::from(head.count);
@@ -114,23 +123,23 @@ impl Snapshot {
         if size != offset + trailer.record_bytes() {
             return Err(damaged(offset, "there are extra bytes after its trailer"));
         }
-        let (file, name) = (Arc::from(file), Arc::from(name));
-        let (now_ms, sums) = (trailer.now_ms, found);
+
         let has_databases = if has_collections { trailer.count > 0 } else { header.features != Features::NONE };
         let mut snapshot = Snapshot {
-            file,
-            name,
+            file: Arc::from(file),
+            name: Arc::from(name),
             header,
             chunks,
             piece_runs,
             has_databases,
             groups,
             end: revision,
-            now_ms,
-            sums,
+            now_ms: trailer.now_ms,
+            totals: found,
             past: None,
             shared: None,
         };
+
         if let Some((at, head)) = past {
             let parsed = HistoryMetadata::parse(&snapshot.body(&(at, head))?, head.count);
             snapshot.past = Some(parsed.map_err(|flaw| snapshot.damaged(at, flaw))?);
@@ -139,14 +148,15 @@ impl Snapshot {
             let parsed = SharedState::parse(&snapshot.body(&record)?);
             snapshot.shared = Some(parsed.map_err(|flaw| snapshot.damaged(record.0, flaw))?);
         }
-        let sums = Totals::parse(&snapshot.body(&(offset, trailer))?);
+
+        let totals = Totals::parse(&snapshot.body(&(offset, trailer))?);
         let has_history = snapshot.past.is_some();
-        let is_whole = sums == Some(found)
-            && keys.is_none_or(|keys| (keys == Kind::Histories) == has_history)
+        let is_consistent = totals == Some(found)
+            && key_kind.is_none_or(|key_kind| (key_kind == Kind::Histories) == has_history)
             && (is_replicated || has_history == may_have_history)
             && snapshot.shared.is_some() == is_replicated
             && trailer.revision.0 == header.begin.0 + found.batches;
-        if is_whole && trailer.revision == revision {
+        if is_consistent && trailer.revision == revision {
             Ok(snapshot)
         } else {
             Err(snapshot.damaged(offset, "its trailer does not match its contents"))
@@ -220,7 +230,7 @@ impl Snapshot {
 
     /// Returns the number of keys.
     pub fn entries_count(&self) -> u64 {
-        self.sums.entries
+        self.totals.entries
     }
 
     /// Returns the encoded size of the entries: their keys, values, content types and [overhead](crate::ENTRY_BYTES). Keys
@@ -297,6 +307,7 @@ impl Snapshot {
         if self.header.salt().sum(*offset, [&body[..]]) != head.body_sum {
             return Err(self.damaged(*offset, INVALID_BODY));
         }
+
         let mut body = Bytes::from(body);
         body.truncate(head.body_len as usize);
         Ok(body)
@@ -322,10 +333,11 @@ impl Chunk {
             Ok(histories) => (histories.unwrap_or_default(), None),
             Err(error) => (Vec::new(), Some(Err(error))),
         };
+
         let plain = (!self.has_history).then(|| decode_entries(&self.body, self.count));
         let plain = plain.into_iter().flatten().map(|entry| entry.map_err(|what| self.damaged(what)));
-        let of_histories = histories.into_iter().filter_map(|history| history.into_entry().map(Ok));
-        plain.chain(of_histories).chain(failure)
+        let newest_versions = histories.into_iter().filter_map(|history| history.into_entry().map(Ok));
+        plain.chain(newest_versions).chain(failure)
     }
 
     fn damaged(&self, what: &str) -> Error {
@@ -341,6 +353,7 @@ fn read_head(file: &dyn DiskFile, name: &str, size: u64, header: &Header, offset
     if body_at > size {
         return Err(too_long());
     }
+
     let mut bytes = [0; HEAD_BYTES];
     file.read_at(offset, &mut bytes).map_err(Error::reading("read", name, offset))?;
     let head = RecordHeader::parse(&bytes, header.salt(), offset)

@@ -112,6 +112,7 @@ impl Header {
         to.put_u32_le(self.epoch.0);
         to.put_u64_le(self.begin.0);
         to.put_u32_le(self.secret);
+
         let sum = crc32c::crc32c(&bytes[..28]);
         bytes[28..].copy_from_slice(&sum.to_le_bytes());
         bytes
@@ -120,7 +121,8 @@ impl Header {
     pub(crate) fn read(file: &dyn DiskFile, name: &str) -> Result<Header, Error> {
         let (format, features, bytes): (_, _, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
         let mut from = &bytes[12..];
-        let (epoch, begin) = (Epoch(from.get_u32_le()), Revision(from.get_u64_le()));
+        let epoch = Epoch(from.get_u32_le());
+        let begin = Revision(from.get_u64_le());
         Ok(Header { epoch, begin, secret: from.get_u32_le(), format, features })
     }
 
@@ -154,17 +156,22 @@ impl Totals {
 
 /// Iterates over the `count` entries of a chunk, stopping after the first error.
 pub(crate) fn decode_entries(whole: &Bytes, count: u32) -> impl Iterator<Item = Result<Entry<'_>, &'static str>> {
-    let (mut body, mut left) = (&whole[..], count);
+    let mut body = &whole[..];
+    let mut remaining = count;
+
     std::iter::from_fn(move || {
-        if body.is_empty() || left == 0 {
-            let is_right = body.is_empty() && left == 0;
-            (body, left) = (&[], 0);
-            return (!is_right).then_some(Err("a chunk's entry count does not match its header"));
+        if body.is_empty() || remaining == 0 {
+            let count_matches = body.is_empty() && remaining == 0;
+            body = &[];
+            remaining = 0;
+            return (!count_matches).then_some(Err("a chunk's entry count does not match its header"));
         }
-        left -= 1;
+
+        remaining -= 1;
         let entry = Entry::decode(Values::Shared(whole), &mut body);
         if entry.is_err() {
-            (body, left) = (&[], 0);
+            body = &[];
+            remaining = 0;
         }
         Some(entry)
     })

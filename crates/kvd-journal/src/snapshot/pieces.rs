@@ -43,11 +43,15 @@ impl<'a> Piece<'a> {
         let to = buffer.tail();
         let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         let Stamp { revision, time_ms } = self.stamp;
+
         to.put_u64_le(revision.0);
         to.put_u8(
             flag(self.is_first, IS_FIRST) | flag(self.is_truncated, IS_TRUNCATED) | flag(time_ms.is_some(), HAS_TIME),
         );
-        time_ms.into_iter().for_each(|time_ms| to.put_u64_le(time_ms));
+        if let Some(time_ms) = time_ms {
+            to.put_u64_le(time_ms);
+        }
+
         if let Some(large) = encode_effect(to, &self.effect) {
             buffer.push(&large);
         }
@@ -55,12 +59,15 @@ impl<'a> Piece<'a> {
 
     fn decode(whole: &Bytes, from: &mut &'a [u8]) -> Result<Piece<'a>, &'static str> {
         let mut head = take(from, 9)?;
-        let (revision, flags) = (Revision(head.get_u64_le()), head.get_u8());
+        let revision = Revision(head.get_u64_le());
+        let flags = head.get_u8();
         if flags & !(IS_FIRST | IS_TRUNCATED | HAS_TIME) != 0 {
             return Err("a piece has an unknown flag");
         }
+
         let time_ms = if flags & HAS_TIME == 0 { None } else { Some(take(from, 8)?.get_u64_le()) };
-        let (is_first, is_truncated) = (flags & IS_FIRST != 0, flags & IS_TRUNCATED != 0);
+        let is_first = flags & IS_FIRST != 0;
+        let is_truncated = flags & IS_TRUNCATED != 0;
         match decode_effect(Values::Shared(whole), from)? {
             Effect::Clear(_) => Err("a piece is a clear"),
             effect => Ok(Piece { stamp: Stamp { revision, time_ms }, is_first, is_truncated, effect }),
@@ -77,7 +84,8 @@ impl Pieces {
     /// Calls `visit` for each piece, in order. Stops at damage or at the first error from `visit`. Retaining a value smaller
     /// than [`COPIED_BYTES_MIN`](crate::COPIED_BYTES_MIN) keeps the record's entire buffer alive.
     pub fn each<'a>(&'a self, visit: &mut dyn FnMut(Piece<'a>) -> Result<(), Error>) -> Result<(), Error> {
-        let (mut rest, mut keys) = (&self.body[..], 0);
+        let mut rest = &self.body[..];
+        let mut keys = 0;
         while !rest.is_empty() {
             let piece = Piece::decode(&self.body, &mut rest).map_err(|what| self.damaged(what))?;
             keys += u32::from(piece.is_first);
@@ -86,6 +94,7 @@ impl Pieces {
             }
             visit(piece)?;
         }
+
         if keys == self.keys { Ok(()) } else { Err(self.damaged("a record's key count does not match its header")) }
     }
 

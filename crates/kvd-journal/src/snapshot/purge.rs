@@ -55,6 +55,7 @@ impl Snapshots {
     fn purge_with(&self, through: Revision, keep_after: &dyn Fn(Revision) -> Revision) -> Result<Purged, Error> {
         let _purging = self.lock_purging();
         self.check()?;
+
         // The list is copied, because reading a snapshot takes long and `needed_bytes` must not wait for it.
         let mut verified = locked(&self.verified).clone();
         let purged = purge(self, self.disk(), &mut verified, through, keep_after);
@@ -68,9 +69,12 @@ impl Snapshots {
     pub fn retain(&self, retention: Retention) -> Result<Purged, Error> {
         let mut purged = Purged::default();
         let Some(_purging) = self.try_lock_purging() else {
-            locked(&self.retained).retention.iter_mut().for_each(|known| *known = retention);
+            if let Some(current) = &mut locked(&self.retained).retention {
+                *current = retention;
+            }
             return Ok(purged);
         };
+
         let is_first = locked(&self.retained).retention.replace(retention).is_none();
         if is_first {
             // An earlier process may have retained files. The two newest snapshots have not been verified and their
@@ -80,6 +84,7 @@ impl Snapshots {
             let oldest = third.zip(loaded).map(|(third, loaded)| third.min(loaded));
             locked(&self.retained).delayed = oldest.map(|oldest| (Needed { snapshot: oldest, after: oldest }, 0));
         }
+
         let Some((needed, due_ms)) = locked(&self.retained).delayed else { return Ok(purged) };
         if retention.since_ms >= due_ms || self.disk_free_bytes() < retention.free_bytes_min {
             self.check()?;
@@ -91,7 +96,9 @@ impl Snapshots {
     /// Removes the files that are neither needed nor retained. The caller must hold the purge lock.
     fn remove_unretained(&self, needed: Needed, purged: &mut Purged) -> Result<(), Error> {
         locked(&self.retained).needed = needed;
-        let (disk, retention) = (self.disk(), locked(&self.retained).retention);
+        let disk = self.disk();
+        let retention = locked(&self.retained).retention;
+
         if let Some(Retention { since_ms, free_bytes_min }) = retention {
             for revision in self.revisions()?.into_iter().filter(|revision| *revision <= needed.snapshot) {
                 if disk.free_bytes() >= free_bytes_min {
@@ -109,6 +116,7 @@ impl Snapshots {
                 remove_before(disk, Needed { snapshot: revision, after: needed.after.min(revision) }, purged)?;
             }
         }
+
         remove_before(disk, needed, purged)?;
         locked(&self.retained).delayed = None;
         Ok(())
@@ -121,52 +129,57 @@ impl Snapshots {
     }
 }
 
-/// Purges the directory. `known` caches the snapshots that have been verified. All entries after `through` stay, and
+/// Purges the directory. `verified` caches the snapshots that have been verified. All entries after `through` stay, and
 /// so do the snapshots from `through` on.
 fn purge(
     directory: &Snapshots,
     disk: &dyn Disk,
-    known: &mut Vec<Revision>,
+    verified: &mut Vec<Revision>,
     through: Revision,
     keep_after: &dyn Fn(Revision) -> Revision,
 ) -> Result<Purged, Error> {
     let location = disk.location();
     let names = disk.list().map_err(Error::trying("list", &location))?;
     let mut purged = Purged::default();
+
+    // Find the newest intact snapshots.
     let keep = if failpoint!(PurgeToNewest) { 1 } else { 2 };
-    let mut whole: Vec<Revision> = Vec::new();
+    let mut intact: Vec<Revision> = Vec::new();
     let snapshots = snapshot::revisions(&names);
     for revision in snapshots.iter().rev() {
-        let checked = if known.contains(revision) && snapshot::has_header(disk, *revision)? {
+        let checked = if verified.contains(revision) && snapshot::has_header(disk, *revision)? {
             Ok(())
         } else {
             check(disk, *revision)
         };
         match checked {
-            Ok(()) => whole.push(*revision),
+            Ok(()) => intact.push(*revision),
             Err(Error::Damaged { file, what, .. }) => purged.damaged.push((file, what)),
             Err(error) => return Err(error),
         }
-        if whole.len() == keep {
+        if intact.len() == keep {
             break;
         }
     }
-    known.clone_from(&whole);
-    let Some(oldest) = whole.get(keep - 1).copied() else { return Ok(purged) };
+    verified.clone_from(&intact);
+
+    let Some(oldest) = intact.get(keep - 1).copied() else { return Ok(purged) };
     // The directory entry of a snapshot from an earlier process may not be durable, and repeating a failed directory
     // fsync does not help, so the snapshot is renamed again. A power failure during the rename can lose that snapshot,
     // so first require a newer snapshot written by this process.
     if !failpoint!(SeenSnapshotTrusted) {
-        if directory.name_may_be_unsynced(whole[0]) {
+        if directory.name_may_be_unsynced(intact[0]) {
             return Ok(purged);
         }
         if directory.name_may_be_unsynced(oldest) {
             directory.rewrite_name(oldest)?;
         }
     }
+
     if !failpoint!(SnapshotNameNotSynced) {
         directory.sync_dir("fsync the directory", &location)?;
     }
+
     let snapshot = oldest.min(through);
     directory.remove_unretained(Needed { snapshot, after: keep_after(snapshot).min(snapshot) }, &mut purged)?;
     directory.sync_dir("fsync the directory", &location)?;
@@ -181,9 +194,11 @@ fn remove_before(disk: &dyn Disk, needed: Needed, purged: &mut Purged) -> Result
         purged.removed.push(name);
         Ok(())
     };
+
     for revision in snapshot::revisions(&names).into_iter().filter(|revision| *revision < needed.snapshot) {
         remove(snapshot::name(revision))?;
     }
+
     // Keep the segment that contains the first commit that is still needed, and all later segments.
     let segments = segment::numbers(&names);
     for (older, number) in segments.iter().enumerate().rev() {

@@ -51,6 +51,7 @@ impl IncomingSnapshot {
         let written = self.file.write_at(self.bytes, &mut [IoSlice::new(bytes)]);
         written.map_err(Error::growing("write", ARRIVING, self.bytes + bytes.len() as u64))?;
         self.bytes += bytes.len() as u64;
+
         if self.bytes - self.synced >= UNSYNCED_BYTES_MAX {
             self.file.sync().map_err(Error::growing("sync", ARRIVING, self.bytes))?;
             self.synced = self.bytes;
@@ -65,6 +66,7 @@ impl IncomingSnapshot {
     pub fn finish(mut self, end: Revision) -> Result<(), Error> {
         let disk = self.snapshots.disk();
         self.file.sync().map_err(Error::growing("sync", ARRIVING, self.bytes))?;
+
         let snapshot = Snapshot::open_as(disk, ARRIVING, end)?;
         snapshot.check()?;
         if snapshot.epoch() != self.snapshots.epoch() {
@@ -73,6 +75,7 @@ impl IncomingSnapshot {
         if snapshot.shared().is_none() {
             return Err(Error::damaged(ARRIVING, 0, "it belongs to a standalone server, not to a cluster member"));
         }
+
         let name = name(end);
         disk.rename(ARRIVING, &name).map_err(Error::growing("name", &name, self.bytes))?;
         self.is_finished = true;

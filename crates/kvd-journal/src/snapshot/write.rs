@@ -39,7 +39,7 @@ pub struct Snapshots {
     /// The last revision found at startup. Snapshots up to it were written by earlier processes.
     found: Revision,
     /// A snapshot from an earlier process whose directory entry this process has made durable.
-    named_anew: Arc<Mutex<Option<Revision>>>,
+    renamed: Arc<Mutex<Option<Revision>>>,
     /// Held while a purge renames and removes files, so that no other purge or check sees a partial result.
     purging: Arc<Mutex<()>>,
     /// Serializes directory fsyncs, so that each one sees whether an earlier one failed.
@@ -69,7 +69,7 @@ pub struct SnapshotWriter {
     first: Revision,
     /// The Raft term of the batches in `chunk`.
     term: u32,
-    sums: Totals,
+    totals: Totals,
     has_history: bool,
     /// Whether this is a copy of another store, so that the local journal has no tail for it.
     is_copy: bool,
@@ -93,7 +93,7 @@ impl Snapshots {
         found: Revision,
     ) -> Snapshots {
         let verified = Arc::new(Mutex::new(loaded.into_iter().collect()));
-        let (retained, named_anew, purging, syncing_dir, failed) = Default::default();
+        let (retained, renamed, purging, syncing_dir, failed) = Default::default();
         Snapshots {
             disk,
             _lock: lock,
@@ -102,7 +102,7 @@ impl Snapshots {
             verified,
             retained,
             found,
-            named_anew,
+            renamed,
             purging,
             syncing_dir,
             failed,
@@ -143,6 +143,7 @@ impl Snapshots {
         self.check()?;
         segment::remove_leftover(&*self.disk, DRAFT)?;
         let file = self.disk.create(DRAFT).map_err(Error::growing("create", DRAFT, HEADER_BYTES))?;
+
         // Invert the entropy so that snapshots and segments get different secrets.
         let secret = record::secret(!self.entropy, begin.0);
         let header = Header { epoch: self.epoch, begin, secret, format, features: Features::NONE };
@@ -157,13 +158,14 @@ impl Snapshots {
             pieces: Default::default(),
             first: begin,
             term: 0,
-            sums: Totals::default(),
+            totals: Totals::default(),
             has_history,
             is_copy: false,
             past: HistoryMetadata::default(),
             shared: None,
             finished: false,
         };
+
         writer.write(&mut [IoSlice::new(&header.to_bytes())])?;
         Ok(writer)
     }
@@ -211,7 +213,7 @@ impl Snapshots {
 
     /// Returns whether an earlier process created this snapshot, in which case its directory entry may not be durable.
     pub(crate) fn name_may_be_unsynced(&self, snapshot: Revision) -> bool {
-        snapshot <= self.found && *locked(&self.named_anew) != Some(snapshot)
+        snapshot <= self.found && *locked(&self.renamed) != Some(snapshot)
     }
 
     /// Makes the directory entry of an earlier process's snapshot durable, by renaming the file to a temporary name and
@@ -221,18 +223,19 @@ impl Snapshots {
     /// Errors are fatal unless they are [transient](Error::is_transient).
     pub(crate) fn rewrite_name(&self, snapshot: Revision) -> Result<(), Error> {
         let name = super::name(snapshot);
-        let taken = self.disk.rename(&name, RENAMING).map_err(Error::growing("name", RENAMING, 0));
-        taken.map_err(|error| if error.is_transient() { error } else { self.fail(error) })?;
+        let moved = self.disk.rename(&name, RENAMING).map_err(Error::growing("name", RENAMING, 0));
+        moved.map_err(|error| if error.is_transient() { error } else { self.fail(error) })?;
         self.disk.rename(RENAMING, &name).map_err(|error| self.fail(Error::io("name", &name)(error)))?;
+
         self.sync_dir("fsync the directory entry of", &name)?;
-        *locked(&self.named_anew) = Some(snapshot);
+        *locked(&self.renamed) = Some(snapshot);
         Ok(())
     }
 
     /// Fsyncs the directory, for segments as well as snapshots. A failure is fatal, because a retry could succeed
     /// although the directory entries were lost.
     pub(crate) fn sync_dir(&self, action: &'static str, name: &str) -> Result<(), Error> {
-        let _alone = locked(&self.syncing_dir);
+        let _guard = locked(&self.syncing_dir);
         self.check()?;
         self.disk.sync_dir().map_err(|error| self.fail(Error::io(action, name)(error)))
     }
@@ -277,10 +280,11 @@ impl SnapshotWriter {
         if self.pieces.0.len() >= CHUNK_BYTES || piece.is_first && self.pieces.1 == 0 {
             self.flush_pieces()?;
         }
+
         self.header.features |= Features::of_effect(&piece.effect).with(Features::COLLECTIONS);
         piece.encode(&mut self.pieces.0);
         self.pieces.1 += u32::from(piece.is_first);
-        self.sums.entries += u64::from(piece.is_first);
+        self.totals.entries += u64::from(piece.is_first);
         Ok(())
     }
 
@@ -309,7 +313,7 @@ impl SnapshotWriter {
     fn added(&mut self, database: Database) -> Result<(), Error> {
         self.header.features |= Features::of_database(database);
         self.count += 1;
-        self.sums.entries += 1;
+        self.totals.entries += 1;
         if self.chunk.len() >= CHUNK_BYTES { self.flush(self.keys()) } else { Ok(()) }
     }
 
@@ -334,8 +338,11 @@ impl SnapshotWriter {
             return Err(Error::NotDurable { end, durable });
         }
         self.snapshots.check()?;
+
         self.flush(self.keys())?;
         self.flush_pieces()?;
+
+        // Copy the tail from the journal.
         self.first.0 += 1;
         let disk = Arc::clone(&self.snapshots.disk);
         if !self.is_copy && !failpoint!(NoTail) {
@@ -352,12 +359,13 @@ impl SnapshotWriter {
 
                     self.chunk.push(&group.share(batch));
                     self.count += 1;
-                    self.sums.batches += 1;
+                    self.totals.batches += 1;
                     if self.chunk.len() >= CHUNK_BYTES { self.flush(Kind::Group) } else { Ok(()) }
                 })
             })?;
             self.flush(Kind::Group)?;
         }
+
         if self.has_history {
             let past = self.past.to_bytes();
             let body_len = u32::try_from(past.len()).expect("the number of jumps is bounded");
@@ -369,12 +377,14 @@ impl SnapshotWriter {
             let body_len = u32::try_from(bytes.len()).expect("the cluster metadata is smaller than 4 GiB");
             self.record(RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, 0, end, 0) }, &bytes.into())?;
         }
-        let sums = self.sums.to_bytes();
+
+        let totals = self.totals.to_bytes();
         // Formats 7 to 9 allow other databases, so their trailer says whether the snapshot uses any.
         let count = u32::from(self.header.features == Features::ALL);
         let trailer =
-            RecordHeader { body_len: sums.len() as u32, count, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
-        self.record(trailer, &sums.to_vec().into())?;
+            RecordHeader { body_len: totals.len() as u32, count, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
+        self.record(trailer, &totals.to_vec().into())?;
+
         let name = name(end);
         if self.header.features != Features::NONE {
             // Update the format version, because the features were not known when the header was written.
@@ -382,6 +392,7 @@ impl SnapshotWriter {
             written.map_err(Error::growing("write", DRAFT, HEADER_BYTES))?;
         }
         self.file.sync().map_err(Error::growing("sync", &name, self.offset))?;
+
         // The rename may replace a snapshot of the same revision, so the new file counts as unverified.
         locked(&self.snapshots.verified).retain(|revision| *revision != end);
         disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, self.offset))?;
@@ -397,6 +408,7 @@ impl SnapshotWriter {
         if self.count == 0 {
             return Ok(());
         }
+
         let body = std::mem::take(&mut self.chunk);
         let body_len = u32::try_from(body.len()).expect(
             "a chunk exceeds 1 MiB by at most one item, which is below \
@@ -405,6 +417,7 @@ impl SnapshotWriter {
         let head =
             RecordHeader { body_len, count: self.count, term: self.term, ..RecordHeader::bare(kind, 0, self.first, 0) };
         self.record(head, &body)?;
+
         if kind == Kind::Group {
             self.first.0 += u64::from(self.count);
         }
@@ -432,6 +445,7 @@ impl SnapshotWriter {
         self.file.write_at(self.offset, parts).map_err(Error::growing("write", DRAFT, len as u64))?;
         self.offset += len as u64;
         locked(&self.snapshots.retained).unpurged_bytes = self.offset;
+
         if self.offset - self.synced >= UNSYNCED_BYTES_MAX {
             self.file.sync().map_err(Error::growing("sync", DRAFT, self.offset))?;
             self.synced = self.offset;
@@ -480,18 +494,24 @@ mod tests {
         let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 0, policy: Policy::Always };
         let recovery = Recovery::open(Arc::clone(&disk), options).unwrap();
         let journal = recovery.load(&mut Nothing).unwrap().resume(0).unwrap();
+
         let mut writer = journal.snapshots().begin(Revision(0)).unwrap();
         for revision in revisions {
             let mut batch = Encoded::new(&[Effect::Clear(Database::ZERO)]).unwrap();
             batch.stamp(Revision(*revision));
-            batch.parts().for_each(|part| writer.chunk.tail().extend_from_slice(part));
-            (writer.count, writer.first) = (1, Revision(*revision));
+            for part in batch.parts() {
+                writer.chunk.tail().extend_from_slice(part);
+            }
+            writer.count = 1;
+            writer.first = Revision(*revision);
             writer.flush(Kind::Group).unwrap();
         }
+
         let end = Revision(revisions.len() as u64);
-        let sums = Totals { entries: 0, batches: end.0 }.to_bytes();
-        let trailer = RecordHeader { body_len: sums.len() as u32, ..RecordHeader::bare(Kind::Trailer, 0, end, 0) };
-        writer.record(trailer, &sums.to_vec().into()).unwrap();
+        let totals = Totals { entries: 0, batches: end.0 }.to_bytes();
+        let trailer = RecordHeader { body_len: totals.len() as u32, ..RecordHeader::bare(Kind::Trailer, 0, end, 0) };
+        writer.record(trailer, &totals.to_vec().into()).unwrap();
+
         disk.rename(DRAFT, &name(end)).unwrap();
         Snapshot::open(&*disk, end)
     }

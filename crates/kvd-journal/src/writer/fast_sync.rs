@@ -42,11 +42,12 @@ impl Writer {
         if from >= (self.end + INITIALIZED_RECORD_BYTES_MAX).min(self.segment.size) {
             return Ok(());
         }
+
         self.initialized = (from + INITIALIZED_BYTES).min(self.segment.size);
         match self.file.initialize(from..self.initialized).map_err(Error::appending(&self.segment.name(), 0)) {
             // The zeros are optional. If the disk is full, the next record reports that.
             Err(error) if error.is_transient() => Ok(()),
-            done => done.map_err(|error| self.fail(error)),
+            result => result.map_err(|error| self.fail(error)),
         }
     }
 }

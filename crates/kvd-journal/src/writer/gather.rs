@@ -15,7 +15,9 @@ pub(super) fn gather<'a>(parts: impl Iterator<Item = &'a [u8]>, gathered: &'a mu
             long.push((gathered.len(), part));
         }
     });
-    let (mut body, mut from) = (Vec::with_capacity(2 * long.len() + 1), 0);
+
+    let mut body = Vec::with_capacity(2 * long.len() + 1);
+    let mut from = 0;
     for (at, part) in long {
         body.extend([&gathered[from..at], part]);
         from = at;

@@ -28,17 +28,19 @@ impl Writer {
         if last >= self.last {
             return Ok(());
         }
+
         let names = self.disk.list().map_err(Error::trying("list", &self.disk.location()));
         let names = names.map_err(|error| if error.is_transient() { error } else { self.fail(error) })?;
         if let Some(snapshot) = snapshot::revisions(&names).pop().filter(|newest| *newest > last) {
             return Err(Error::Committed { last, snapshot });
         }
+
         self.sync()?;
-        let taken_back = std::mem::replace(&mut self.last, last);
+        let previous_last = std::mem::replace(&mut self.last, last);
         // The new segment starts after `last`, which invalidates all later entries in earlier segments.
-        self.rotate(0, segment_capacity(&self.options, &*self.disk), 0).inspect_err(|_| self.last = taken_back)?;
+        self.rotate(0, segment_capacity(&self.options, &*self.disk), 0).inspect_err(|_| self.last = previous_last)?;
         self.durable = last;
-        self.room.synced(last);
+        self.space.synced(last);
         Ok(())
     }
 
@@ -51,17 +53,21 @@ impl Writer {
         assert!(self.is_replicated(), "only a Raft log has a hard state");
         self.check()?;
         self.check_written()?;
+
         let body_len = u32::try_from(state.len()).expect("the hard state is smaller than 4 GiB");
         let head =
             RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
-        if self.room.take(head.record_bytes(), 0) {
+        if self.space.take(head.record_bytes(), 0) {
             self.write(head, &[&state]).map_err(|error| self.fail(error))?;
-            (self.hard_state, self.is_state_pending) = (Some((head, state)), false);
+            self.hard_state = Some((head, state));
+            self.is_state_pending = false;
             return self.sync();
         }
+
         // There is no space left, so start a new segment, which begins with the hard state.
-        let before = self.hard_state.replace((head, state));
-        self.rotate(0, segment_capacity(&self.options, &*self.disk), 0).inspect_err(|_| self.hard_state = before)
+        let previous_state = self.hard_state.replace((head, state));
+        self.rotate(0, segment_capacity(&self.options, &*self.disk), 0)
+            .inspect_err(|_| self.hard_state = previous_state)
     }
 
     /// Updates the hard state without an fsync, for changes that are safe to lose. It is written with the next append.
@@ -71,7 +77,8 @@ impl Writer {
         let body_len = u32::try_from(state.len()).expect("the hard state is smaller than 4 GiB");
         let head =
             RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, self.synced, self.last, self.now_ms) };
-        (self.hard_state, self.is_state_pending) = (Some((head, state)), true);
+        self.hard_state = Some((head, state));
+        self.is_state_pending = true;
     }
 
     /// Writes the hard state after all entries appended so far, without syncing it. Returns `false` if the segment has no space
@@ -81,26 +88,34 @@ impl Writer {
         if self.has_unwritten() {
             return Ok(false);
         }
-        let before = (self.hard_state.clone(), self.is_state_pending);
+
+        let previous_state = self.hard_state.clone();
+        let was_pending = self.is_state_pending;
         self.stage_hard_state(state);
         self.write_pending_state()?;
+
         let is_written = !self.is_state_pending;
         if !is_written {
-            (self.hard_state, self.is_state_pending) = before;
+            self.hard_state = previous_state;
+            self.is_state_pending = was_pending;
         }
         Ok(is_written)
     }
 
     /// Writes a pending hard state, if there is unreserved space for it.
     pub(super) fn write_pending_state(&mut self) -> Result<(), Error> {
-        let Some((head, state)) = self.hard_state.clone().filter(|_| self.is_state_pending) else { return Ok(()) };
-        if !self.room.take(head.record_bytes(), 0) {
+        if !self.is_state_pending {
             return Ok(());
         }
+        let Some((head, state)) = self.hard_state.clone() else { return Ok(()) };
+        if !self.space.take(head.record_bytes(), 0) {
+            return Ok(());
+        }
+
         let head = RecordHeader { synced: self.synced, revision: self.last, now_ms: self.now_ms, ..head };
         match self.write(head, &[&state]) {
             // The next append tries again.
-            Err(Error::Unwritten { .. }) => self.room.release(head.record_bytes()),
+            Err(Error::Unwritten { .. }) => self.space.release(head.record_bytes()),
             written => {
                 written?;
                 self.is_state_pending = false;

@@ -25,7 +25,9 @@ impl Unshared {
     /// Adds `len` bytes that were written at `offset`. If they are too many, the copy stays incomplete until the next fsync.
     pub(super) fn extend<'a>(&mut self, offset: u64, parts: impl Iterator<Item = &'a [u8]>, len: usize) {
         if self.end() == offset && self.bytes.len() + len <= SHARED_BYTES_MAX {
-            parts.for_each(|part| self.bytes.extend_from_slice(part));
+            for part in parts {
+                self.bytes.extend_from_slice(part);
+            }
         }
     }
 
@@ -47,6 +49,7 @@ impl Writer {
         if self.is_sharing() || !self.has_begun() || self.has_unwritten() {
             return Ok(());
         }
+
         self.sync()?;
         self.raise_version(Features::SHARED)?;
         self.unshared = Some(Unshared { offset: self.end, bytes: Vec::new() });
@@ -70,6 +73,6 @@ impl Writer {
     pub fn note_shared(&mut self) {
         self.unshared.as_mut().expect("the writer was added to the shared journal").restart_at(self.end);
         self.durable = self.last;
-        self.room.synced(self.durable);
+        self.space.synced(self.durable);
     }
 }

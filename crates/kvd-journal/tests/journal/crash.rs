@@ -23,6 +23,7 @@ fn commit(store: &mut Store, oracle: &mut Oracle, effect: Effect<'static>) -> Re
     let reserved = store.reserve(&effects)?.expect("the disk is large");
     let batch = store.assign_revision(reserved, &effects);
     oracle.tried(store.last, effects.to_vec());
+
     store.writer.append(vec![batch], 0)?;
     store.writer.sync()?;
     oracle.acknowledged(store.writer.durable());
@@ -43,33 +44,39 @@ pub(crate) fn kill_then_cut() -> Result<u64, String> {
         }
         Ok(())
     };
+
     let mut images = 0;
     for kill in 0.. {
-        let (disk, mut oracle) = (SimDisk::new(), Oracle::default());
+        let disk = SimDisk::new();
+        let mut oracle = Oracle::default();
         disk.cut_power_after(kill);
         if rotate(&disk, &mut oracle).is_ok() {
             break;
         }
+
         // The state that the next start sees, and may make durable before the power cut.
         let (seen, replica) = recover(&disk.fork(), options(Policy::Always)).map_err(|error| error.to_string())?;
         oracle.recovered(seen.report().last, &replica.state)?;
+
         for cut in 0.. {
-            let again = disk.fork();
-            again.cut_power_after(cut);
-            let started = Store::open(&again, options(Policy::Always)).is_ok();
+            let fork = disk.fork();
+            fork.cut_power_after(cut);
+            let started = Store::open(&fork, options(Policy::Always)).is_ok();
             for seed in 0..32 {
-                let what = |what: String| format!("killed at {kill}, cut at {cut}, seed {seed}: {what}");
-                let image = again.after_power_cut(seed);
+                let describe = |reason: String| format!("killed at {kill}, cut at {cut}, seed {seed}: {reason}");
+                let image = fork.after_power_cut(seed);
                 let (replayed, replica) =
-                    recover(&image, options(Policy::Always)).map_err(|error| what(error.to_string()))?;
-                oracle.clone().recovered(replayed.report().last, &replica.state).map_err(what)?;
+                    recover(&image, options(Policy::Always)).map_err(|error| describe(error.to_string()))?;
+                oracle.clone().recovered(replayed.report().last, &replica.state).map_err(describe)?;
                 images += 1;
             }
+
             if started {
                 break;
             }
         }
     }
+
     Ok(images)
 }
 
@@ -89,19 +96,23 @@ pub(crate) fn purge_then_cut() -> Result<u64, String> {
         }
         Ok(())
     };
+
     let mut images = 0;
     for cut in 0.. {
-        let (disk, mut oracle) = (SimDisk::new(), Oracle::default());
+        let disk = SimDisk::new();
+        let mut oracle = Oracle::default();
         disk.cut_power_after(cut);
         let finished = purge(&disk, &mut oracle).is_ok();
+
         for seed in 0..32 {
-            let what = |what: String| format!("cut at {cut}, seed {seed}: {what}");
+            let describe = |reason: String| format!("cut at {cut}, seed {seed}: {reason}");
             let image = disk.after_power_cut(seed);
             let (replayed, replica) =
-                recover(&image, options(Policy::Always)).map_err(|error| what(error.to_string()))?;
-            oracle.clone().recovered(replayed.report().last, &replica.state).map_err(what)?;
+                recover(&image, options(Policy::Always)).map_err(|error| describe(error.to_string()))?;
+            oracle.clone().recovered(replayed.report().last, &replica.state).map_err(describe)?;
             images += 1;
         }
+
         if finished {
             return Ok(images);
         }
@@ -120,6 +131,7 @@ pub(crate) fn fail_then_purge_then_cut() -> Result<u64, String> {
         oracle.recovered(report.last, &replica.state).expect("all acknowledged writes are recovered");
         let mut store = Store::of(replayed.resume(0)?, replica, report);
         oracle.resumed(store.last).expect("no revision is assigned twice");
+
         for round in 0..2 {
             for key in 0..5 {
                 commit(&mut store, oracle, put(&format!("key{key}"), vec![round; 1000]))?;
@@ -132,33 +144,40 @@ pub(crate) fn fail_then_purge_then_cut() -> Result<u64, String> {
         }
         Ok(())
     };
+
     let mut images = 0;
     for fail in 0.. {
-        let (disk, mut oracle) = (SimDisk::new(), Oracle::default());
+        let disk = SimDisk::new();
+        let mut oracle = Oracle::default();
         purge(&disk, &mut oracle).expect("nothing fails");
         disk.fail(Call::SyncDir, fail, ErrorKind::Other);
         if purge(&disk, &mut oracle).is_ok() {
             return Ok(images);
         }
+
         for cut in 0.. {
-            let (again, mut oracle) = (disk.fork(), oracle.clone());
-            again.cut_power_after(cut);
-            let finished = purge(&again, &mut oracle).is_ok();
+            let fork = disk.fork();
+            let mut oracle = oracle.clone();
+            fork.cut_power_after(cut);
+            let finished = purge(&fork, &mut oracle).is_ok();
+
             for seed in 0..8 {
-                let what = |what: String| format!("sync {fail} failed, cut at {cut}, seed {seed}: {what}");
-                let image = again.after_power_cut(seed);
+                let describe = |reason: String| format!("sync {fail} failed, cut at {cut}, seed {seed}: {reason}");
+                let image = fork.after_power_cut(seed);
                 let newest = image.names().into_iter().rfind(|name| name.ends_with(".snapshot"));
                 image.put(&newest.expect("at least one snapshot is kept"), b"no snapshot".to_vec());
                 let (replayed, replica) =
-                    recover(&image, options(Policy::Always)).map_err(|error| what(error.to_string()))?;
-                oracle.clone().recovered(replayed.report().last, &replica.state).map_err(what)?;
+                    recover(&image, options(Policy::Always)).map_err(|error| describe(error.to_string()))?;
+                oracle.clone().recovered(replayed.report().last, &replica.state).map_err(describe)?;
                 images += 1;
             }
+
             if finished {
                 break;
             }
         }
     }
+
     unreachable!("the workload is finite")
 }
 

@@ -21,8 +21,8 @@ fn directory(format: u32) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/format-{format}"))
 }
 
-fn options_of(life: u64) -> Options {
-    Options { entropy: 0xfeed_0000 + life, ..options(Policy::Always) }
+fn options_of(start: u64) -> Options {
+    Options { entropy: 0xfeed_0000 + start, ..options(Policy::Always) }
 }
 
 /// Writes a directory that uses every feature of format 1.
@@ -30,8 +30,10 @@ fn plain() -> SimDisk {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options_of(1)).unwrap();
     store.now_ms = 1_700_000_000_000;
+
     let content_type = ContentType::new(b"text/plain; charset=utf-8").unwrap();
-    let (value, expires_at_ms) = ("hello".into(), Some(1_700_000_060_000));
+    let value = "hello".into();
+    let expires_at_ms = Some(1_700_000_060_000);
     store.commit(&[
         Effect::Put { key: key("greeting"), value, content_type: Some(content_type), expires_at_ms },
         put("", ""),
@@ -39,18 +41,22 @@ fn plain() -> SimDisk {
     ]);
     store.commit(&[delete("nothing")]);
     store.writer.sync().unwrap();
+
     store.commit(&[
         Effect::Delete { key: key(""), reason: Reason::Expired },
         Effect::Delete { key: key("bytes"), reason: Reason::Evicted },
     ]);
+
     store.now_ms = 1_700_000_000_500;
     store.writer.mark(store.now_ms).unwrap();
     store.commit(&[put("copied", "into the next segment")]);
     drop(store);
+
     // The unclean shutdown causes a revision jump. Then write a snapshot whose tail contains a clear, and shut down
     // cleanly.
     let mut store = Store::open(&disk, options_of(2)).unwrap();
     store.commit(&[put("large", vec![b'x'; 600])]);
+
     let mut snapshot = store.writer.snapshots().begin(store.last).unwrap();
     for (key, version) in &store.replica.state {
         snapshot.add(&entry(key, version)).unwrap();
@@ -59,6 +65,7 @@ fn plain() -> SimDisk {
     store.commit(&[put("last", "1")]);
     store.writer.sync().unwrap();
     snapshot.finish(store.last, store.writer.durable(), 1_700_000_001_000).unwrap();
+
     store.commit(&[put("last", "2")]);
     store.writer.close(1_700_000_002_000).unwrap();
     disk
@@ -72,8 +79,10 @@ fn histories() -> Vec<History<'static>> {
         expires_at_ms,
     };
     let version = |revision, time_ms, content| Version { revision: Revision(revision), time_ms, content };
-    let (first, second) = (Some(1_700_000_000_000), Some(1_700_000_000_100));
+    let first = Some(1_700_000_000_000);
+    let second = Some(1_700_000_000_100);
     let newest = put("two", Some("text/plain"), Some(1_700_000_060_000));
+
     vec![
         History {
             key: key("a"),
@@ -96,14 +105,18 @@ fn with_history() -> SimDisk {
     store.commit(&[put("a", "one"), put("gone", "")]);
     store.now_ms = 1_700_000_000_100;
     store.commit(&[put("a", "two"), delete("gone")]);
+
     let mut snapshot = store.writer.snapshots().begin_with_history(store.last).unwrap();
-    histories().iter().for_each(|history| snapshot.add_history(history).unwrap());
+    for history in &histories() {
+        snapshot.add_history(history).unwrap();
+    }
     store.now_ms = 1_700_000_000_200;
     store.commit(&[put("tail", "1")]);
     store.writer.sync().unwrap();
     snapshot.set_past(past());
     snapshot.finish(store.last, store.writer.durable(), 1_700_000_001_000).unwrap();
     drop(store);
+
     // Even with history disabled, commits copied into the next segment keep their timestamps.
     let recovery = Recovery::open(Arc::new(disk.clone()), options_of(2)).unwrap();
     let replayed = recovery.load(&mut Commits::default()).unwrap();
@@ -118,22 +131,27 @@ fn replicated() -> SimDisk {
     let mut writer = recovery.load(&mut Commits::default()).unwrap().resume(1_700_000_000_000).unwrap();
     let mut snapshot = writer.snapshots().begin_replicated(Revision(0), false).unwrap();
     snapshot.set_shared(SharedState { revision: Revision(1), note: "one member".into() });
+
     let append = |writer: &mut Writer, term, note: &str, commits: &[(u64, Effect<'static>)]| {
         let commits: Vec<_> = commits
             .iter()
             .map(|(revision, effect)| (Revision(*revision), Encoded::at(Some(1_700_000_000_050), [effect]).unwrap()))
             .collect();
         let commits = commits.iter().map(|(revision, encoded)| (*revision, encoded));
-        let (encoded, revision) = (Encoded::entry(note.as_bytes(), commits).unwrap(), Revision(writer.last().0 + 1));
+        let encoded = Encoded::entry(note.as_bytes(), commits).unwrap();
+        let revision = Revision(writer.last().0 + 1);
         let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
         writer.append(vec![Batch { revision, term, encoded, reservation }], 1_700_000_000_100).unwrap();
     };
+
     append(&mut writer, 1, "a round", &[(1, put("a", "stands"))]);
     writer.sync().unwrap();
     snapshot.finish(Revision(1), writer.durable(), 1_700_000_000_150).unwrap();
+
     append(&mut writer, 1, "a round", &[(2, put("a", "is taken back"))]);
     writer.save_hard_state("term 1, a vote".into()).unwrap();
     writer.truncate_after(Revision(1)).unwrap();
+
     writer.stage_hard_state("term 2, a vote".into());
     append(&mut writer, 2, "a leader", &[]);
     append(&mut writer, 2, "a round", &[(2, put("a", "again")), (3, delete("a"))]);
@@ -182,7 +200,7 @@ pub(crate) fn fixtures(format: u32) -> SimDisk {
 }
 
 /// Asserts that the files on `disk` match the fixtures byte for byte, and that they decode to the stored dump.
-pub(crate) fn is_kept(format: u32, disk: &SimDisk) {
+pub(crate) fn assert_matches_fixture(format: u32, disk: &SimDisk) {
     let directory = directory(format);
     if std::env::var("KVD_FIXTURES").is_ok_and(|value| value == "write") {
         fs::create_dir_all(&directory).unwrap();
@@ -191,33 +209,35 @@ pub(crate) fn is_kept(format: u32, disk: &SimDisk) {
         }
         fs::write(directory.join(DUMP), dump(disk)).unwrap();
     }
-    let kept = fixtures(format);
-    assert_eq!(disk.names(), kept.names());
+
+    let fixture = fixtures(format);
+    assert_eq!(disk.names(), fixture.names());
     for name in disk.names() {
-        assert!(disk.bytes(&name) == kept.bytes(&name), "{name} differs from the fixture:\n{}", dump(disk));
+        assert!(disk.bytes(&name) == fixture.bytes(&name), "{name} differs from the fixture:\n{}", dump(disk));
     }
-    assert_eq!(dump(&kept), fs::read_to_string(directory.join(DUMP)).unwrap());
+    assert_eq!(dump(&fixture), fs::read_to_string(directory.join(DUMP)).unwrap());
 }
 
 #[test]
 fn writer_reproduces_the_format_1_fixture() {
-    is_kept(1, &plain());
+    assert_matches_fixture(1, &plain());
 }
 
 #[test]
 fn writer_reproduces_the_format_2_fixture() {
-    is_kept(2, &with_history());
+    assert_matches_fixture(2, &with_history());
 }
 
 #[test]
 fn writer_reproduces_the_format_3_fixture() {
-    is_kept(3, &replicated());
+    assert_matches_fixture(3, &replicated());
 }
 
 #[test]
 fn format_1_opens() {
     let disk = fixtures(1);
     let (replayed, replica) = support::recover(&disk, options(Policy::Always)).unwrap();
+
     let report = replayed.report();
     assert!(report.clean && report.cut.is_none() && report.snapshots_damaged.is_empty());
     assert_eq!((report.last, report.now_ms), (Revision(8 + (1 << 24)), 1_700_000_002_000));
@@ -227,6 +247,7 @@ fn format_1_opens() {
     assert_eq!(replica.state.keys().collect::<Vec<_>>(), [&b"last"[..]]);
     assert_eq!(replica.state[&b"last"[..]].value, "2");
     drop(replayed);
+
     // The journal is complete, so recovery also works without the snapshot.
     let snapshot = disk.names().into_iter().find(|name| name.ends_with(".snapshot")).unwrap();
     disk.remove(&snapshot).unwrap();
@@ -240,12 +261,14 @@ fn format_2_opens() {
     let recovery = Recovery::open(Arc::new(disk.clone()), options(Policy::Always)).unwrap();
     let mut found = Commits::default();
     let replayed = recovery.load(&mut found).unwrap();
+
     assert_eq!((found.past, found.histories), (Some(past()), histories()));
     let commit =
         Commit { revision: Revision(3), term: 0, time_ms: Some(1_700_000_000_200), effects: vec![put("tail", "1")] };
     assert_eq!(found.commits, [commit]);
     assert_eq!(replayed.report().jumps, [past().jumps[0], Jump { from: Revision(3), to: Revision(3 + (1 << 24)) }]);
     drop(replayed);
+
     // A reader that ignores history gets only the keys that currently have a value.
     let (_, replica) = support::recover(&disk, options(Policy::Always)).unwrap();
     assert_eq!(replica.state.keys().collect::<Vec<_>>(), [&b"a"[..], b"tail"]);
@@ -259,13 +282,16 @@ fn format_3_opens() {
     assert_eq!((writer.last(), writer.hard_state().unwrap()), (Revision(3), &"term 2, no vote".into()));
     let shared = SharedState { revision: Revision(1), note: "one member".into() };
     assert_eq!(writer.snapshots().newest().unwrap().unwrap().shared(), Some(&shared));
-    let (mut found, time_ms) = (Vec::new(), Some(1_700_000_000_050));
+
+    let mut found = Vec::new();
     entries_between(&disk, Revision(0), writer.last(), &mut |entry| {
         let note = String::from_utf8(entry.encoded.note().to_vec()).unwrap();
         found.push((entry.index.0, entry.term, note, entry.encoded.commits()));
         Ok(())
     })
     .unwrap();
+
+    let time_ms = Some(1_700_000_000_050);
     let commit = |revision, effect| EntryCommit { revision: Revision(revision), time_ms, effects: vec![effect] };
     let expected = [
         (1, 1, "a round".to_owned(), vec![commit(1, put("a", "stands"))]),
@@ -321,6 +347,7 @@ pub(crate) fn append_unsynced(writer: &mut Writer, format: u32, effects: &[Effec
         // Round-trip the entry through its wire encoding, as on a follower.
         encoded = Encoded::parse(&Encoded::entry(b"a round", [(revision, &encoded)]).unwrap().to_bytes()).unwrap();
     }
+
     let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
     let term = if format == 3 { 2 } else { 0 };
     writer.append(vec![Batch { revision, term, encoded, reservation }], 1_700_000_003_000).unwrap();
@@ -331,13 +358,16 @@ pub(crate) fn append_unsynced(writer: &mut Writer, format: u32, effects: &[Effec
 fn with_databases(format: u32) -> SimDisk {
     let disk = SimDisk::new();
     let writer = append_in_databases(&disk, format);
-    let (snapshots, revision) = (writer.snapshots(), Revision(1));
-    let begun = match format {
+
+    let snapshots = writer.snapshots();
+    let revision = Revision(1);
+    let started = match format {
         1 => snapshots.begin(revision),
         2 => snapshots.begin_with_history(revision),
         _ => snapshots.begin_replicated(revision, false),
     };
-    let mut snapshot = begun.unwrap();
+    let mut snapshot = started.unwrap();
+
     let Effect::Put { key, value, content_type, expires_at_ms } = commits_in_databases()[0].remove(0) else {
         panic!("a put comes first")
     };
@@ -350,6 +380,7 @@ fn with_databases(format: u32) -> SimDisk {
     if format == 3 {
         snapshot.set_shared(SharedState { revision: writer.last(), note: "one member".into() });
     }
+
     snapshot.finish(writer.last(), writer.durable(), 1_700_000_004_000).unwrap();
     writer.close(1_700_000_005_000).unwrap();
     disk
@@ -370,7 +401,7 @@ pub(crate) fn versions(disk: &SimDisk, end: &str) -> Vec<u32> {
 #[test]
 fn formats_4_to_6_match_their_fixtures_and_open() {
     for format in 1..=3 {
-        is_kept(format + 3, &with_databases(format));
+        assert_matches_fixture(format + 3, &with_databases(format));
         let disk = fixtures(format + 3);
         assert_eq!(versions(&disk, ""), [format + 3; 2]);
         assert_eq!(replayed(&disk, format), commits_in_databases()[1..]);
@@ -383,6 +414,7 @@ fn older_directory_accepts_other_databases_and_keeps_its_data() {
         let disk = fixtures(format);
         let mut expected = replayed(&disk, format);
         expected.extend(commits_in_databases());
+
         drop(append_in_databases(&disk, format));
         assert_eq!(versions(&disk, ".journal"), [format, format, format + 3]);
         assert_eq!(replayed(&disk, format), expected);
@@ -391,8 +423,10 @@ fn older_directory_accepts_other_databases_and_keeps_its_data() {
 
 #[test]
 fn a_salvaged_journal_keeps_its_databases_and_its_version() {
-    let (from, to) = (SimDisk::new(), SimDisk::new());
+    let from = SimDisk::new();
+    let to = SimDisk::new();
     drop(append_in_databases(&from, 1));
+
     salvage(&from, Arc::new(to.clone()), 7).unwrap();
     assert_eq!(versions(&to, ""), [4]);
     assert_eq!(replayed(&to, 1), commits_in_databases());

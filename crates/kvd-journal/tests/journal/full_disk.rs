@@ -22,13 +22,14 @@ fn killed_on_full_disk(segment_bytes: u64) -> (SimDisk, State) {
     }
     store.writer.sync().unwrap();
     store.commit(&[put("not synced", "1")]);
+
     let state = store.replica.state.clone();
     drop(store);
     disk.set_capacity(disk.used());
     (disk, state)
 }
 
-fn is_there_after_power_cuts(disk: &SimDisk, state: &State) -> bool {
+fn survives_power_cuts(disk: &SimDisk, state: &State) -> bool {
     (0..20).all(|seed| {
         let after = support::recover(&disk.after_power_cut(seed), options(Policy::Always)).unwrap().1;
         after.state == *state
@@ -39,29 +40,32 @@ fn is_there_after_power_cuts(disk: &SimDisk, state: &State) -> bool {
 fn start_on_a_full_disk_reuses_the_unused_end_of_the_last_segment() {
     let (disk, state) = killed_on_full_disk(1 << 20);
     let options = kvd_journal::Options { segment_bytes: 1 << 20, ..options(Policy::Always) };
+
     // Restart repeatedly, while another process uses up any space that a start frees.
     for _ in 0..10 {
         let store = Store::open(&disk, options).unwrap();
         assert!(store.writer.has_begun() && store.replica.state == state);
-        assert!(is_there_after_power_cuts(&disk, &state));
+        assert!(survives_power_cuts(&disk, &state));
         drop(store);
         disk.set_capacity(disk.used());
     }
+
     let mut store = Store::open(&disk, options).unwrap();
     let large = [put("large", vec![1; 200_000])];
     assert!(matches!(store.reserve(&large).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
     store.commit(&[delete("key0")]);
     store.writer.sync().unwrap();
-    assert!(is_there_after_power_cuts(&disk, &store.replica.state));
+    assert!(survives_power_cuts(&disk, &store.replica.state));
+
     disk.set_capacity(u64::MAX);
     assert!(store.writer.ensure_space(|| 0).unwrap());
     store.commit(&large);
     store.writer.close(0).unwrap();
-    assert!(is_there_after_power_cuts(&disk, &store.replica.state));
+    assert!(survives_power_cuts(&disk, &store.replica.state));
 }
 
 /// Opens the store on a disk where another process immediately uses any freed space.
-fn open_without_any_room(disk: &SimDisk) -> Store {
+fn open_without_space(disk: &SimDisk) -> Store {
     disk.set_capacity(0);
     Store::open(disk, options(Policy::Always)).unwrap()
 }
@@ -69,14 +73,16 @@ fn open_without_any_room(disk: &SimDisk) -> Store {
 #[test]
 fn start_without_space_serves_existing_data_and_resumes_when_space_is_freed() {
     let (disk, state) = killed_on_full_disk(4 << 10);
+
     for _ in 0..3 {
-        let mut store = open_without_any_room(&disk);
+        let mut store = open_without_space(&disk);
         assert!(!store.writer.has_begun() && store.writer.room().is_full());
         assert!(
-            store.replica.state == state && is_there_after_power_cuts(&disk, &state),
+            store.replica.state == state && survives_power_cuts(&disk, &state),
             "data that readers have \
              seen must be durable"
         );
+
         assert!(matches!(store.reserve(&[delete("key0")]).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
         let error = store.writer.ensure_space(|| 0).unwrap_err();
         assert!(matches!(error, Error::DiskFull { .. }), "{error}");
@@ -84,21 +90,22 @@ fn start_without_space_serves_existing_data_and_resumes_when_space_is_freed() {
         assert!(store.writer.durable() < store.writer.last() && !store.writer.mark(1).unwrap());
         store.writer.close(1).unwrap();
     }
-    let mut store = open_without_any_room(&disk);
+
+    let mut store = open_without_space(&disk);
     disk.set_capacity(u64::MAX);
     assert!(store.writer.ensure_space(|| 0).unwrap() && store.writer.has_begun());
     assert_eq!(store.writer.durable(), Revision(6 + REVISION_JUMP));
     store.commit(&[put("after", "1")]);
     store.writer.sync().unwrap();
-    assert!(is_there_after_power_cuts(&disk, &store.replica.state));
+    assert!(survives_power_cuts(&disk, &store.replica.state));
 }
 
 #[test]
 fn detects_recovered_data_that_is_not_durable() {
     inject(Some(Fault::TailNotSettled));
     let (disk, state) = killed_on_full_disk(4 << 10);
-    let _store = open_without_any_room(&disk);
-    assert!(!is_there_after_power_cuts(&disk, &state));
+    let _store = open_without_space(&disk);
+    assert!(!survives_power_cuts(&disk, &state));
 }
 
 #[test]
@@ -125,15 +132,17 @@ fn running_out_of_files_or_memory_is_transient() {
             let disk = SimDisk::new();
             let mut store = nearly_used_up(&disk);
             let names = disk.names();
+
             disk.fail(call, 0, error);
             let reported = store.writer.ensure_space(|| 0).unwrap_err();
             assert!(matches!(reported, Error::Shortage { .. }), "{call:?} {error}: {reported}");
             assert!(store.writer.room().is_full() && disk.names() == names, "{call:?} {error}");
+
             store.commit(&[put("small", "there is room for it")]);
             assert!(store.writer.ensure_space(|| 0).unwrap() && !store.writer.room().is_full());
             store.commit(&[put("large", vec![7; 3000])]);
             store.writer.sync().unwrap();
-            assert!(is_there_after_power_cuts(&disk, &store.replica.state), "{call:?} {error}");
+            assert!(survives_power_cuts(&disk, &store.replica.state), "{call:?} {error}");
         }
     }
 }
@@ -146,21 +155,24 @@ fn resource_shortage_is_not_a_missing_file_and_does_not_disable_purges() {
         store.commit(&[put("key", vec![number; 3000])]);
         store.snapshot().unwrap();
     }
+
     // The check opens the file twice, so fail both calls.
     disk.fail(Call::Open, 0, Errno::MFILE);
     disk.fail(Call::Open, 1, Errno::MFILE);
     let reported = kvd_journal::check_files(&disk).unwrap_err();
     assert!(matches!(reported, Error::Shortage { .. }), "{reported}");
     kvd_journal::check_files(&disk).unwrap();
+
     for call in [Call::List, Call::Open, Call::Remove] {
         disk.fail(call, 0, Errno::NOMEM);
         let reported = store.writer.snapshots().purge().unwrap_err();
         assert!(matches!(reported, Error::Shortage { .. }), "{call:?}: {reported}");
     }
+
     assert!(!store.writer.snapshots().purge().unwrap().removed.is_empty());
     store.commit(&[put("after", "1")]);
     store.writer.sync().unwrap();
-    assert!(is_there_after_power_cuts(&disk, &store.replica.state));
+    assert!(survives_power_cuts(&disk, &store.replica.state));
 }
 
 /// A write to preallocated space can fail on a thin-provisioned volume or a copy-on-write file system.
@@ -172,16 +184,19 @@ fn write_that_fails_for_lack_of_space_is_retried() {
         store.commit(&[put("before", "1")]);
         store.writer.sync().unwrap();
         let durable = store.replica.state.clone();
+
         let effects = [put("during", vec![7; 500])];
         let reserved = store.reserve(&effects).unwrap().unwrap();
         // Reserve space for a second commit before the failure is known.
         let late = store.reserve(&[put("late", "1")]).unwrap().unwrap();
         let batch = store.assign_revision(reserved, &effects);
+
         disk.fail(Call::Write, 0, kind);
         assert_eq!(store.writer.append(vec![batch], 0).unwrap().len(), 0);
         store.writer.sync().unwrap();
         assert!(store.writer.durable() < store.last && store.writer.has_unwritten());
-        assert!(is_there_after_power_cuts(&disk, &durable), "the partial write must be truncated");
+        assert!(survives_power_cuts(&disk, &durable), "the partial write must be truncated");
+
         for effect in [put("refused", "1"), delete("before")] {
             assert!(matches!(store.reserve(&[effect]).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
         }
@@ -195,6 +210,7 @@ fn write_that_fails_for_lack_of_space_is_retried() {
         assert_eq!(store.writer.append(Vec::new(), 0).unwrap().len(), 2);
         store.writer.sync().unwrap();
         assert!(store.writer.durable() == store.last && !store.writer.has_unwritten());
+
         store.commit(&[put("after", "1")]);
         store.writer.close(2).unwrap();
         let (replayed, replica) = support::recover(&disk, options(Policy::Always)).unwrap();

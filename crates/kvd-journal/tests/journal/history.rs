@@ -26,22 +26,27 @@ fn only_files_with_history_use_format_2() {
     store.snapshot().unwrap();
     store.writer.close(0).unwrap();
     assert_eq!(formats(&disk), [1, 1]);
+
     let mut store = Store::open_with_history(&disk, policy()).unwrap();
     store.now_ms = 7;
     store.commit(&[put("a", "2")]);
+
     let times = |disk: &SimDisk| {
         let mut found = Commits::default();
         Recovery::open(Arc::new(disk.clone()), policy()).unwrap().load(&mut found).unwrap();
         found.commits.iter().map(|commit| commit.time_ms).collect::<Vec<_>>()
     };
+
     drop(store);
     assert_eq!(formats(&disk), [1, 1, 2], "the second segment's commits have times");
     assert_eq!(times(&disk), [Some(7)]);
+
     // The commit is not known to be durable, so recovery copies it, with its timestamp, into the new segment.
     let store = Store::open(&disk, policy()).unwrap();
     store.writer.close(0).unwrap();
     assert_eq!(formats(&disk), [1, 1, 2, 2]);
     assert_eq!(times(&disk), [Some(7)]);
+
     Store::open(&disk, policy()).unwrap().writer.close(0).unwrap();
     assert_eq!(formats(&disk), [1, 1, 2, 2, 1], "nothing is copied, so the new segment uses format 1");
 }
@@ -52,13 +57,16 @@ fn revision_jumps_are_recorded_in_the_journal_and_in_snapshots() {
     let jump = Jump { from: Revision(1), to: Revision(1 + (1 << 24)) };
     let mut store = Store::open_with_history(&disk, policy()).unwrap();
     assert_eq!(store.report.jumps, []);
+
     store.commit(&[put("a", "1")]);
     drop(store);
     drop(Store::open_with_history(&disk, policy()).unwrap());
+
     let mut store = Store::open_with_history(&disk, policy()).unwrap();
     let second = Jump { from: jump.to, to: Revision(jump.to.0 + (1 << 24)) };
     assert_eq!(store.report.jumps, [jump]);
     assert_eq!(store.last, second.to);
+
     // Take two snapshots, so that the earlier journal is purged.
     for _ in 0..2 {
         let revision = store.commit(&[put("a", "2")]);
@@ -70,8 +78,10 @@ fn revision_jumps_are_recorded_in_the_journal_and_in_snapshots() {
         snapshot.set_past(HistoryMetadata { begins: Revision(0), jumps: vec![jump, second] });
         snapshot.finish(store.last, store.writer.durable(), 0).unwrap();
     }
+
     store.writer.snapshots().purge().unwrap();
     store.writer.close(0).unwrap();
+
     let store = Store::open_with_history(&disk, policy()).unwrap();
     assert_eq!(store.report.jumps, [jump, second]);
 }
@@ -85,12 +95,14 @@ fn records_of_format_2_in_a_file_of_format_1_are_damage() {
     let snapshot = store.writer.snapshots().begin_with_history(store.last).unwrap();
     snapshot.finish(store.last, store.writer.durable(), 0).unwrap();
     store.writer.close(0).unwrap();
+
     let name = disk.names().into_iter().find(|name| name.ends_with(".snapshot")).unwrap();
     let mut bytes = disk.bytes(&name);
     bytes[8..12].copy_from_slice(&1u32.to_le_bytes());
     let sum = crc32c::crc32c(&bytes[..28]);
     bytes[28..32].copy_from_slice(&sum.to_le_bytes());
     disk.put(&name, bytes);
+
     let report = Store::open_with_history(&disk, policy()).unwrap().report;
     assert_eq!(report.snapshots_damaged.len(), 1, "the snapshot is damaged, so recovery uses only the journal");
 }

@@ -35,15 +35,17 @@ fn full_disk_rejects_writes_and_loses_nothing() {
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
+
     assert!(matches!(fill(&mut store), ReserveError::DiskFull { .. }));
     assert!(store.writer.room().is_full());
     assert!(matches!(store.writer.ensure_space(|| 0), Err(Error::DiskFull { .. })));
-    let there = store.replica.state.clone();
+
+    let expected = store.replica.state.clone();
     drop(store);
     // Space truncated from the end of segments may be allocated again after a power cut.
     disk.set_capacity(80 << 10);
     let store = Store::open(&disk.after_power_cut(1), options(Policy::Always)).unwrap();
-    assert_eq!(store.replica.state, there);
+    assert_eq!(store.replica.state, expected);
 }
 
 #[test]
@@ -52,10 +54,12 @@ fn last_free_space_is_reserved_for_deletes() {
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     fill(&mut store);
+
     let small = [put("small", "")];
     while store.reserve(&small).unwrap().is_ok() {
         store.commit(&small);
     }
+
     let deletes: usize = (0..)
         .take_while(|index| {
             store.reserve(&[delete(&format!("key{index}"))]).unwrap().map(|_| ()).is_ok() && {
@@ -66,6 +70,7 @@ fn last_free_space_is_reserved_for_deletes() {
         .count();
     assert!(deletes >= 5, "{deletes}");
     assert!(matches!(refused(&mut store, &[delete("key0")]), ReserveError::DiskFull { .. }));
+
     // A clean shutdown must succeed even now.
     store.writer.close(0).unwrap();
     let replayed = support::recover(&disk, options(Policy::Always)).unwrap().0;
@@ -78,14 +83,16 @@ fn writes_resume_without_a_restart_when_space_is_freed() {
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     fill(&mut store);
+
     disk.set_capacity(80 << 10);
     store.writer.ensure_space(|| 0).unwrap();
     assert!(!store.writer.room().is_full());
     store.commit(&[put("again", vec![7; 300])]);
     store.writer.sync().unwrap();
-    let there = store.replica.state.clone();
+
+    let expected = store.replica.state.clone();
     let store = Store::open(&disk.after_power_cut(1), options(Policy::Always)).unwrap();
-    assert_eq!(store.replica.state, there);
+    assert_eq!(store.replica.state, expected);
 }
 
 #[test]
@@ -108,6 +115,7 @@ fn detects_reservation_without_allocated_space() {
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
+
     let is_found = (0..1000).any(|_| {
         let effects = [put("key", vec![7; 300])];
         let reserved = store.reserve(&effects).unwrap().unwrap();
@@ -125,9 +133,10 @@ fn a_batch_larger_than_a_segment_gets_one_that_fits() {
     store.commit(&[put("large", vec![1; 100_000])]);
     store.commit(&[put("small", "1")]);
     store.writer.sync().unwrap();
-    let there = store.replica.state.clone();
+
+    let expected = store.replica.state.clone();
     let store = Store::open(&disk.after_power_cut(1), options(Policy::Always)).unwrap();
-    assert_eq!(store.replica.state, there);
+    assert_eq!(store.replica.state, expected);
 }
 
 #[test]
@@ -145,20 +154,23 @@ fn oversized_batch_does_not_block_smaller_ones() {
 fn reservations_stay_valid_across_segment_rotation() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
+
     let mut waiting = Vec::new();
     for index in 0..50 {
         let effects = [put(&format!("key{index}"), vec![index; 500])];
         let reserved = store.reserve(&effects).unwrap().unwrap();
         waiting.push((reserved, effects));
     }
+
     for (reserved, effects) in waiting {
         let batch = store.assign_revision(reserved, &effects);
         store.writer.append(vec![batch], 0).unwrap();
     }
     store.writer.sync().unwrap();
-    let there = store.replica.state.clone();
+
+    let expected = store.replica.state.clone();
     let store = Store::open(&disk.after_power_cut(1), options(Policy::Always)).unwrap();
-    assert_eq!(store.replica.state, there);
+    assert_eq!(store.replica.state, expected);
 }
 
 #[test]
@@ -166,10 +178,12 @@ fn dropped_reservations_return_their_space() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     let free = store.writer.room().free_bytes();
+
     for _ in 0..100 {
         drop(store.reserve(&[put("key", vec![7; 300])]).unwrap().unwrap());
     }
     assert_eq!(store.writer.room().free_bytes(), free);
+
     // Two commits in one group use less space than their separate reservations.
     let effects = [put("key", "")];
     let batches: Vec<Batch> = (0..2)
@@ -186,6 +200,7 @@ fn dropped_reservations_return_their_space() {
 fn free_space_accounting_is_exact() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
+
     for round in 0..200_usize {
         if round % 7 == 0 {
             store.writer.mark(round as u64).unwrap();
@@ -194,6 +209,7 @@ fn free_space_accounting_is_exact() {
         let len = if round % 29 == 0 { 9_000 } else { 37 * (round % 23) };
         store.commit(&[put("key", vec![7; len])]);
         drop(store.reserve(&[put("undone", vec![7; len])]).unwrap());
+
         let segment = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).unwrap();
         let mut unused = 0;
         inspect(&disk, &segment, &mut |part| unused = if part.what == PartContents::Unused { part.bytes } else { 0 })
@@ -204,6 +220,7 @@ fn free_space_accounting_is_exact() {
             "round {round}: all unused space is free except that of the final mark"
         );
     }
+
     assert!(disk.names().len() > 20, "the test must have rotated segments");
 }
 
@@ -211,36 +228,39 @@ fn free_space_accounting_is_exact() {
 fn unsynced_revisions_never_exceed_the_crash_jump() {
     let disk = SimDisk::new();
     let store = Store::open(&disk, options(Policy::Off)).unwrap();
-    let room = store.writer.room();
+    let space = store.writer.room();
     let encoded = Encoded::new(&[put("key", "")]).unwrap();
-    let at = |last| room.reserve(encoded.size(), Purpose::Write, Revision(last)).map(drop);
-    assert_eq!(at(REVISION_JUMP / 2 - 1), Ok(()));
-    assert_eq!(at(REVISION_JUMP / 2), Err(ReserveError::Behind));
+
+    let reserve_at = |last| space.reserve(encoded.size(), Purpose::Write, Revision(last)).map(drop);
+    assert_eq!(reserve_at(REVISION_JUMP / 2 - 1), Ok(()));
+    assert_eq!(reserve_at(REVISION_JUMP / 2), Err(ReserveError::Behind));
 }
 
 #[test]
 fn concurrent_reservations_never_exceed_the_free_space() {
     let disk = SimDisk::new();
     let store = Store::open(&disk, options(Policy::Always)).unwrap();
-    let room = store.writer.room();
-    let free = room.free_bytes();
-    let taken: u64 = std::thread::scope(|scope| {
-        let takers: Vec<_> = (0..4)
+    let space = store.writer.room();
+    let free = space.free_bytes();
+
+    let reserved_count: u64 = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..4)
             .map(|_| {
-                let room = Arc::clone(&room);
+                let space = Arc::clone(&space);
                 scope.spawn(move || {
                     let encoded = Encoded::new(&[put("key", vec![7; 100])]).unwrap();
-                    let all: Vec<_> =
-                        std::iter::from_fn(|| room.reserve(encoded.size(), Purpose::Delete, Revision(0)).ok())
+                    let reservations: Vec<_> =
+                        std::iter::from_fn(|| space.reserve(encoded.size(), Purpose::Delete, Revision(0)).ok())
                             .collect();
-                    let len = all.len() as u64;
-                    std::mem::forget(all);
+                    let len = reservations.len() as u64;
+                    std::mem::forget(reservations);
                     len
                 })
             })
             .collect();
-        takers.into_iter().map(|taker| taker.join().unwrap()).sum()
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
-    assert!(taken > 0 && room.free_bytes() < 200 && room.free_bytes() < free);
-    assert_eq!((free - room.free_bytes()) % taken, 0);
+
+    assert!(reserved_count > 0 && space.free_bytes() < 200 && space.free_bytes() < free);
+    assert_eq!((free - space.free_bytes()) % reserved_count, 0);
 }

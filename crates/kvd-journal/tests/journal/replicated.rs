@@ -57,18 +57,22 @@ impl Model {
     fn recovered(&mut self, last: usize, found: &[Commit]) -> Result<(), String> {
         match self.arriving.take() {
             Some((log, _)) if log.len() == last && found.is_empty() => {
-                (self.durable, self.committed, self.truncating) = (last, last, None);
+                self.durable = last;
+                self.committed = last;
+                self.truncating = None;
                 self.log = log;
                 return Ok(());
             }
             Some((_, true)) => return Err(format!("the log ends at {last}, before another member's snapshot")),
             _ => {}
         }
+
         let may_end = self.truncating == Some(last) || (self.durable..=self.log.len()).contains(&last);
         if !may_end {
             let Model { durable, truncating, .. } = self;
             return Err(format!("{last} entries, of which {durable} were durable, cut to {truncating:?}"));
         }
+
         for commit in found {
             let index = commit.revision.0 as usize;
             let (term, effects) = &self.log[index - 1];
@@ -76,21 +80,25 @@ impl Model {
                 return Err(format!("entry {index} of term {term} is {commit:?}"));
             }
         }
+
         let first = found.first().map_or(last + 1, |commit| commit.revision.0 as usize);
         if first > self.committed + 1 || found.len() != last + 1 - first {
             return Err(format!("{} entries from {first} on, up to {last}", found.len()));
         }
+
         Ok(())
     }
 
     fn resumed(&mut self, last: usize, vote: Option<&Bytes>) -> Result<(), String> {
-        let may_be = &self.votes[self.vote.min(self.votes.len())..];
-        let is_right = vote.map_or(self.vote == 0, |vote| may_be.contains(vote));
-        if !is_right {
-            return Err(format!("the vote is {vote:?}, not of {may_be:?}"));
+        let allowed = &self.votes[self.vote.min(self.votes.len())..];
+        let is_allowed = vote.map_or(self.vote == 0, |vote| allowed.contains(vote));
+        if !is_allowed {
+            return Err(format!("the vote is {vote:?}, not of {allowed:?}"));
         }
+
         self.log.truncate(last);
-        (self.durable, self.truncating) = (last, None);
+        self.durable = last;
+        self.truncating = None;
         // Index 0 is a placeholder for "no vote".
         self.vote = usize::from(vote.is_some());
         self.votes = [Bytes::new()].into_iter().chain(vote.cloned()).collect();
@@ -129,6 +137,7 @@ impl crash::Workload for Member {
 
     fn run(&mut self, disk: &SimDisk, model: &mut Model) -> Result<(), Ended> {
         let mut writer = self.open(disk, disk, model)?;
+
         for _ in 0..self.steps {
             match self.step(&mut writer, model) {
                 Ok(()) | Err(Error::DiskFull { .. }) => {}
@@ -136,11 +145,13 @@ impl crash::Workload for Member {
                 Err(Error::Closed) => return Ok(()),
                 Err(error) => return Err(ended(disk, format!("a step fails: {error}"))),
             }
+
             let read = read(disk, model.committed, &writer).map_err(|error| ended(disk, error.to_string()))?;
             if read != model.log[model.committed..] {
                 return Err(Ended::Broken(format!("{read:?} is read, not {:?}", model.log)));
             }
         }
+
         if self.steps > 0 && self.random.random() {
             writer.close(0).map_err(|error| ended(disk, format!("close fails: {error}")))?;
             model.durable = model.log.len();
@@ -164,6 +175,7 @@ impl Member {
         let (replayed, found) =
             load(directory, self.options).map_err(|error| ended(disk, format!("recovery failed: {error}")))?;
         model.recovered(replayed.report().last.0 as usize, &found).map_err(Ended::Broken)?;
+
         let writer = replayed.resume(0).map_err(|error| match error {
             Error::DiskFull { .. } => Ended::Full,
             error => ended(disk, format!("resume fails: {error}")),
@@ -172,6 +184,7 @@ impl Member {
             return Err(Ended::Full);
         }
         model.resumed(writer.last().0 as usize, writer.hard_state()).map_err(Ended::Broken)?;
+
         // Elections need the term of the last entry, so it must stay readable regardless of purges.
         let before_last = model.log.len().saturating_sub(1).max(model.committed.min(model.log.len()));
         let newest = read(directory, before_last, &writer).map_err(|error| ended(disk, error.to_string()))?;
@@ -183,6 +196,7 @@ impl Member {
 
     pub(crate) fn step(&mut self, writer: &mut Writer, model: &mut Model) -> Result<(), Error> {
         self.term += u32::from(self.random.random_range(0..5) == 0);
+
         match self.random.random_range(0..100) {
             0..50 => self.append(writer, model)?,
             50..60 => {
@@ -196,7 +210,8 @@ impl Member {
                     writer.stage_hard_state(vote);
                 } else {
                     writer.save_hard_state(vote)?;
-                    (model.vote, model.durable) = (model.votes.len() - 1, model.log.len());
+                    model.vote = model.votes.len() - 1;
+                    model.durable = model.log.len();
                 }
             }
             75..90 => self.truncate(writer, model, model.committed)?,
@@ -204,6 +219,7 @@ impl Member {
             94..96 => self.receive(writer, model)?,
             _ => drop(writer.ensure_space(|| 0)?),
         }
+
         Ok(())
     }
 
@@ -218,6 +234,7 @@ impl Member {
             };
             let index = Revision(model.log.len() as u64 + 1);
             let encoded = Encoded::entry(b"a note", [(index, &Encoded::new(&effects).unwrap())]).unwrap();
+
             let reserved = loop {
                 match writer.room().reserve(encoded.size(), Purpose::Write, writer.last()) {
                     Err(ReserveError::Wait { .. }) => drop(writer.ensure_space(|| 0)),
@@ -230,6 +247,7 @@ impl Member {
             }
             self.term += u32::from(self.random.random_range(0..5) == 0);
         }
+
         writer.append(batches, 0)?;
         while writer.has_unwritten() {
             writer.append(Vec::new(), 0)?;
@@ -253,20 +271,23 @@ impl Member {
         let other = SimDisk::new();
         let (replayed, _) = load(&other, self.options)?;
         let mut leader = replayed.resume(0)?;
-        let mut log = Model { log: Vec::new(), ..Model::default() };
-        while log.log.len() <= model.log.len() {
-            self.append(&mut leader, &mut log)?;
+        let mut leader_model = Model::default();
+        while leader_model.log.len() <= model.log.len() {
+            self.append(&mut leader, &mut leader_model)?;
         }
         leader.sync()?;
+
         let mut snapshot = leader.snapshots().begin_replicated(leader.last(), false)?;
         snapshot.set_shared(shared());
         snapshot.finish(leader.last(), leader.durable(), 0)?;
+
         let sent = leader.snapshots().newest()?.expect("the snapshot was just taken");
         let mut bytes = vec![0; sent.file_bytes()? as usize];
         sent.read_file(0, &mut bytes)?;
+
         let mut arriving = writer.snapshots().receive()?;
-        bytes.chunks(1_000).try_for_each(|some| arriving.write(some))?;
-        model.arriving = Some((log.log, false));
+        bytes.chunks(1_000).try_for_each(|part| arriving.write(part))?;
+        model.arriving = Some((leader_model.log, false));
         arriving.finish(sent.revision())?;
         model.arriving.as_mut().expect("it is there").1 = true;
         Err(Error::Closed)
@@ -278,28 +299,32 @@ impl Member {
         for (index, (_, effects)) in model.log.iter().enumerate() {
             replica.apply(Revision(index as u64 + 1), effects);
         }
-        let begun = model.log.len();
+
+        let begin_len = model.log.len();
         let mut snapshot = writer.snapshots().begin_replicated(writer.last(), false)?;
         snapshot.set_shared(shared());
         for (key, version) in &replica.state {
             snapshot.add(&entry(key, version))?;
         }
+
         for _ in 0..self.random.random_range(0..4) {
             self.append(writer, model)?;
             if self.random.random_range(0..3) == 0 {
-                self.truncate(writer, model, begun)?;
+                self.truncate(writer, model, begin_len)?;
             }
         }
+
         writer.sync()?;
         model.durable = model.log.len();
         // If the disk is full, no snapshot is created and its entries do not count as committed.
         let committed = std::mem::replace(&mut model.committed, model.log.len());
-        let made = snapshot.finish(writer.last(), writer.durable(), 0);
-        made.inspect_err(|error| {
+        let finished = snapshot.finish(writer.last(), writer.durable(), 0);
+        finished.inspect_err(|error| {
             if matches!(error, Error::DiskFull { .. }) {
                 model.committed = committed;
             }
         })?;
+
         writer.snapshots().purge().map(drop)
     }
 }
@@ -333,11 +358,13 @@ fn a_log_and_its_vote_survive_every_crash() {
 fn member_directory_cannot_be_opened_standalone() {
     let disk = SimDisk::new();
     load(&disk, options(Policy::Always)).unwrap().0.resume(0).unwrap().close(0).unwrap();
+
     let error = support::recover(&disk, options(Policy::Always)).err().expect(
         "a standalone server would lose the \
          vote",
     );
     assert_eq!(error.code(), "replicated");
+
     let error = check(Arc::new(disk), &mut Commits::default()).err().expect(
         "the check must fail if a start would \
          fail",
@@ -352,11 +379,13 @@ fn staged_hard_state_is_persisted_with_the_next_entry() {
     writer.save_hard_state("a vote".into()).unwrap();
     writer.stage_hard_state("a vote, and 1 is committed".into());
     writer.sync().unwrap();
+
     let vote = |disk: SimDisk| {
         let writer = load(&disk, options(Policy::Off)).unwrap().0.resume(0).unwrap();
         writer.hard_state().cloned()
     };
     assert_eq!(vote(disk.after_power_cut(1)), Some("a vote".into()));
+
     let mut member = Member { term: 1, ..crash::Workload::new(1) };
     member.append(&mut writer, &mut Model::default()).unwrap();
     writer.sync().unwrap();
@@ -365,20 +394,24 @@ fn staged_hard_state_is_persisted_with_the_next_entry() {
 
 #[test]
 fn salvage_skips_replaced_entries_even_if_they_are_damaged() {
-    let (disk, mut model) = (SimDisk::new(), Model::default());
+    let disk = SimDisk::new();
+    let mut model = Model::default();
     let mut writer = load(&disk, options(Policy::Off)).unwrap().0.resume(0).unwrap();
     let mut member = Member { term: 1, ..crash::Workload::new(1) };
     member.append(&mut writer, &mut model).unwrap();
     let kept = model.log.len();
     member.append(&mut writer, &mut model).unwrap();
     writer.sync().unwrap();
-    let (first_segment, mut replaced_at) = ("00000000000000000001.journal", 0);
+
+    let first_segment = "00000000000000000001.journal";
+    let mut replaced_at = 0;
     let mut find = |part: kvd_journal::Inspected| {
         if matches!(part.what, PartContents::Group { .. }) {
             replaced_at = part.offset as usize;
         }
     };
     inspect(&disk, first_segment, &mut find).unwrap();
+
     writer.truncate_after(Revision(kept as u64)).unwrap();
     model.log.truncate(kept);
     member.term = 2;

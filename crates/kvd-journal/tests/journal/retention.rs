@@ -16,7 +16,9 @@ fn retaining(disk: &SimDisk) -> Store {
     store.writer.snapshots().retain(KEEP_ALL).unwrap();
     for round in 1..=5 {
         store.now_ms = round * 1_000;
-        (0..4).for_each(|_| _ = store.commit(&[put("key", vec![7; 1_000])]));
+        for _ in 0..4 {
+            store.commit(&[put("key", vec![7; 1_000])]);
+        }
         store.snapshot().unwrap();
         assert_eq!(store.writer.snapshots().purge().unwrap().removed, [""; 0]);
     }
@@ -31,8 +33,10 @@ fn snapshot_times(disk: &SimDisk) -> Vec<u64> {
 fn newest_snapshot_before_the_retained_period_stays() {
     let disk = SimDisk::new();
     let snapshots = retaining(&disk).writer.snapshots();
+
     snapshots.retain(Retention { since_ms: 2_500, ..KEEP_ALL }).unwrap();
     assert_eq!(snapshot_times(&disk), [2_000, 3_000, 4_000, 5_000]);
+
     snapshots.retain(Retention { since_ms: 9_000, ..KEEP_ALL }).unwrap();
     assert_eq!(snapshot_times(&disk), [4_000, 5_000]);
 }
@@ -41,10 +45,13 @@ fn newest_snapshot_before_the_retained_period_stays() {
 fn low_disk_space_removes_retained_files_that_a_reader_can_still_use() {
     let disk = SimDisk::new();
     let snapshots = retaining(&disk).writer.snapshots();
-    let (mut archive, mut commits) = (Archive::open(&disk).unwrap(), 0);
+    let mut archive = Archive::open(&disk).unwrap();
+
     disk.set_capacity(KEEP_ALL.free_bytes_min);
     snapshots.retain(KEEP_ALL).unwrap();
     assert_eq!(snapshot_times(&disk), [4_000, 5_000]);
+
+    let mut commits = 0;
     let last = archive.groups(Revision(0), &mut |_, group| {
         commits += group.commits_count();
         Ok(ControlFlow::Continue(()))
@@ -57,6 +64,7 @@ fn low_disk_space_removes_files_that_an_earlier_process_retained() {
     let disk = SimDisk::new();
     retaining(&disk).writer.close(5_000).unwrap();
     let store = Store::open(&disk, options(Policy::Always)).unwrap();
+
     disk.set_capacity(KEEP_ALL.free_bytes_min);
     store.writer.snapshots().retain(KEEP_ALL).unwrap();
     assert_eq!(snapshot_times(&disk), [3_000, 4_000, 5_000]);

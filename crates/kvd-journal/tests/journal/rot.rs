@@ -33,26 +33,30 @@ impl DiskImage {
         let mut workload = Workload::new(seed);
         let disk = SimDisk::with_geometry(workload.geometry());
         workload.run(&disk, &mut Oracle::default()).expect("nothing fails");
+
         let mut store = Store::open(&disk, options(Policy::Always)).expect("nothing fails");
         store.commit(&[put("last", "1")]);
-        let (last, state) = (store.last, store.replica.state.clone());
+        let last = store.last;
+        let state = store.replica.state.clone();
         store.writer.close(store.now_ms).expect("nothing fails");
+
         let segment = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).expect("a segment exists");
         let mut mark = 0;
-        let mut look = |part: kvd_journal::Inspected| {
+        let mut find_mark = |part: kvd_journal::Inspected| {
             if let PartContents::Mark { clean: true, .. } = part.what {
                 mark = part.offset as usize;
             }
         };
-        inspect(&disk, &segment, &mut look).expect("the segment is intact");
+        inspect(&disk, &segment, &mut find_mark).expect("the segment is intact");
         DiskImage { disk, last, state, mark: (segment, mark) }
     }
 
     /// Corrupts a file at offset `at`, and returns a description of the corruption.
-    fn hurt(&self, name: &str, at: usize, random: &mut SmallRng, names: &[String]) -> &'static str {
+    fn corrupt(&self, name: &str, at: usize, random: &mut SmallRng, names: &[String]) -> &'static str {
         let mut bytes = self.disk.bytes(name);
         let end = if name == self.mark.0 { self.mark.1 } else { bytes.len() };
         let end = end.min(at + [8, 64, 512, 4096][random.random_range(0..4)]);
+
         let what = match random.random_range(0..10) {
             0 => {
                 bytes.truncate(at);
@@ -64,7 +68,9 @@ impl DiskImage {
             }
             2 if at < end => {
                 let other = self.disk.bytes(&names[random.random_range(0..names.len())]);
-                bytes[at..end].iter_mut().zip(other.iter().skip(at)).for_each(|(byte, other)| *byte = *other);
+                for (byte, other) in bytes[at..end].iter_mut().zip(other.iter().skip(at)) {
+                    *byte = *other;
+                }
                 "overwritten"
             }
             _ => {
@@ -72,6 +78,7 @@ impl DiskImage {
                 "flipped"
             }
         };
+
         self.disk.put(name, bytes);
         what
     }
@@ -80,15 +87,16 @@ impl DiskImage {
 /// Corrupts the files of one workload in many ways. Returns the number of cases, or an error if recovery returned a
 /// wrong state.
 fn damage(seed: u64) -> Result<u64, String> {
-    let left = DiskImage::of(seed);
-    let DiskImage { disk, last, state, .. } = &left;
+    let image = DiskImage::of(seed);
+    let DiskImage { disk, last, state, .. } = &image;
     let mut random = SmallRng::seed_from_u64(seed);
     let names = disk.names();
+
     for name in &names {
         let bytes = disk.bytes(name);
         for _ in 0..TRIED {
             let at = random.random_range(0..bytes.len());
-            let what = left.hurt(name, at, &mut random, &names);
+            let what = image.corrupt(name, at, &mut random, &names);
             match recover(disk, options(Policy::Always)) {
                 Ok((replayed, replica)) if replayed.report().last == *last && replica.state == *state => {}
                 Err(Error::Damaged { .. } | Error::NewerFormat { .. }) => {}
@@ -100,6 +108,7 @@ fn damage(seed: u64) -> Result<u64, String> {
             disk.put(name, bytes.clone());
         }
     }
+
     Ok(names.len() as u64 * TRIED)
 }
 

@@ -50,6 +50,7 @@ impl crash::Workload for Workload {
             return Err(Ended::Broken(format!("snapshots are damaged: {:?}", report.snapshots_damaged)));
         }
         oracle.recovered(report.last, &replica.state).map_err(Ended::Broken)?;
+
         let mut writer = replayed.resume(0).map_err(|error| match error {
             Error::DiskFull { .. } => Ended::Full,
             error => ended(disk, "resume fails", &error),
@@ -65,9 +66,11 @@ impl crash::Workload for Workload {
         }
         oracle.resumed(writer.last()).map_err(Ended::Broken)?;
         let mut store = Store::of(writer, replica, report);
+
         for _ in 0..self.steps {
             self.step(&mut store, oracle).map_err(|error| ended(disk, "a step fails", &error))?;
         }
+
         if self.steps > 0 && self.random.random() {
             store.writer.close(store.now_ms).map_err(|error| ended(disk, "close fails", &error))?;
             oracle.acknowledged(store.last);
@@ -83,6 +86,7 @@ impl crash::Workload for Workload {
 impl Workload {
     fn step(&mut self, store: &mut Store, oracle: &mut Oracle) -> Result<(), Error> {
         store.now_ms += self.random.random_range(0..10);
+
         match self.random.random_range(0..100) {
             0..70 => self.commit(store, oracle)?,
             70..76 => store.writer.sync()?,
@@ -97,6 +101,7 @@ impl Workload {
                 }
             }
         }
+
         oracle.acknowledged(store.writer.durable());
         Ok(())
     }
@@ -116,6 +121,7 @@ impl Workload {
                 Err(refused) => panic!("unexpected rejection: {refused}"),
             }
         }
+
         store.writer.append(batches, store.now_ms)?;
         store.writer.sync_if_due(store.now_ms)?;
         oracle.acknowledged(store.writer.durable());
@@ -126,6 +132,7 @@ impl Workload {
         if self.random.random_range(0..25) == 0 {
             return vec![Effect::Clear(kvd_types::Database::ZERO)];
         }
+
         let mut keys = KEYS.to_vec();
         let count = self.random.random_range(1..4);
         let mut effects = Vec::new();
@@ -142,6 +149,7 @@ impl Workload {
             let reason = [Reason::Asked, Reason::Expired, Reason::Evicted][self.random.random_range(0..3)];
             return Effect::Delete { key, reason };
         }
+
         let len = [0, 10, 100, 700, 5000][[0, 0, 1, 1, 1, 2, 2, 2, 3, 4][self.random.random_range(0..10)]];
         Effect::Put {
             key,
@@ -164,6 +172,7 @@ impl Workload {
                 self.commit(store, oracle)?;
             }
         }
+
         let end = store.last;
         if self.random.random() {
             store.writer.sync()?;

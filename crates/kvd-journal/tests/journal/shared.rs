@@ -135,6 +135,7 @@ impl crash::Workload for Node {
 
     fn run(&mut self, disk: &SimDisk, expected: &mut Self::Oracle) -> Result<(), Ended> {
         restore(disk, expected).map_err(|error| ended(disk, format!("recovery failed: {error}")))?;
+
         let mut node =
             Running { disk, random: &mut self.random, replicas: Vec::new(), expected, journal: None, full: None };
         // As in the server, the replicas sync their own segments if the journal cannot be created.
@@ -143,6 +144,7 @@ impl crash::Workload for Node {
             let replica = node.open(partition)?;
             node.replicas.push(replica);
         }
+
         for _ in 0..self.steps {
             let stepped = match node.random.random_range(0..100) {
                 0..65 => node.write_together(),
@@ -176,8 +178,8 @@ fn restore(disk: &SimDisk, expected: &[Expected]) -> Result<(), Error> {
 
 impl Running<'_> {
     fn open(&mut self, partition: usize) -> Result<(Member, Writer), Ended> {
-        let (member, expected): (Member, _) =
-            (crash::Workload::new(self.random.random()), &mut self.expected[partition]);
+        let member: Member = crash::Workload::new(self.random.random());
+        let expected = &mut self.expected[partition];
         let writer = member.open(self.disk, &expected.directory(self.disk, partition), &mut expected.log)?;
         Ok((member, writer))
     }
@@ -198,13 +200,16 @@ impl Running<'_> {
                 member.append(writer, log)?;
             }
         }
+
         let mut added = [false; REPLICAS];
         if let Some(journal) = &mut self.journal {
             added = std::array::from_fn(|partition| journal.add(partition as u16, &self.replicas[partition].1));
             if journal.sync().is_err() {
-                (self.journal, added) = (None, [false; REPLICAS]);
+                self.journal = None;
+                added = [false; REPLICAS];
             }
         }
+
         for (partition, (_, writer)) in self.replicas.iter_mut().enumerate() {
             if added[partition] {
                 writer.note_shared()
@@ -213,6 +218,7 @@ impl Running<'_> {
             }
             self.expected[partition].log.acknowledge(votes[partition]);
         }
+
         if let Some(file) = self.journal.as_mut().and_then(SharedJournal::switch_if_full) {
             self.full = Some(file);
         }
@@ -220,7 +226,9 @@ impl Running<'_> {
     }
 
     fn checkpoint(&mut self) -> Result<(), Error> {
-        let (Some(file), Some(journal)) = (self.full.take(), &mut self.journal) else { return Ok(()) };
+        let Some(file) = self.full.take() else { return Ok(()) };
+        let Some(journal) = &mut self.journal else { return Ok(()) };
+
         self.replicas.iter_mut().try_for_each(|(_, writer)| writer.mark(0).map(drop))?;
         journal.reuse(file.clear()?);
         Ok(())
@@ -256,16 +264,21 @@ fn crashed() -> SimDisk {
     let recovery = Recovery::open(Arc::new(disk.clone()), support::options(Policy::Off)).unwrap().replicate();
     let mut writer = recovery.load(&mut Commits::default()).unwrap().resume(1_700_000_000_000).unwrap();
     writer.start_sharing().unwrap();
+
     let synced: Vec<_> = disk.names().into_iter().filter(|name| name.ends_with(".journal")).collect();
     let synced: Vec<_> = synced.into_iter().map(|name| (disk.bytes(&name), name)).collect();
+
     for value in ["one", "two", "three"] {
         formats::append_unsynced(&mut writer, 3, &[put("key", value)]);
         assert!(journal.add(5, &writer));
         journal.sync().unwrap();
         writer.note_shared();
     }
+
     let disk = disk.copy();
-    synced.into_iter().for_each(|(bytes, name)| disk.put(&name, bytes));
+    for (bytes, name) in synced {
+        disk.put(&name, bytes);
+    }
     disk
 }
 
@@ -275,18 +288,22 @@ fn last_index(disk: Arc<dyn Disk>) -> u64 {
 
 #[test]
 fn format_12_matches_its_fixture_and_opens() {
-    formats::is_kept(12, &crashed());
+    formats::assert_matches_fixture(12, &crashed());
     let disk = fixtures(12);
     assert_eq!(formats::versions(&disk, ""), [12; 3]);
-    let (redo, replica): (_, Arc<dyn Disk>) = (Redo::read(&disk).unwrap(), Arc::new(disk.clone()));
+
+    let redo = Redo::read(&disk).unwrap();
+    let replica: Arc<dyn Disk> = Arc::new(disk.clone());
     redo.check(&replica).unwrap();
     assert_eq!(last_index(redo.overlay(5, Arc::clone(&replica)).unwrap()), 3);
+
     redo.replay(4, &disk).unwrap();
     assert_eq!(
         last_index(Arc::clone(&replica)),
         0,
         "neither an overlay nor another partition's replay changes the files"
     );
+
     redo.replay(5, &disk).unwrap();
     assert_eq!(formats::replayed(&disk, 3), ["one", "two", "three"].map(|value| vec![put("key", value)]));
 }
@@ -308,7 +325,8 @@ fn restarted() -> SimDisk {
 }
 
 fn assert_recovers(disk: &SimDisk) {
-    let (redo, replica): (_, Arc<dyn Disk>) = (Redo::read(disk).unwrap(), Arc::new(disk.clone()));
+    let redo = Redo::read(disk).unwrap();
+    let replica: Arc<dyn Disk> = Arc::new(disk.clone());
     redo.check(&replica).unwrap();
     assert_eq!(last_index(redo.overlay(5, replica).unwrap()), 3);
 }
@@ -327,8 +345,11 @@ fn failed_write_of_a_header_does_not_prevent_recovery() {
 #[test]
 fn retry_after_a_failed_directory_sync_makes_the_files_durable() {
     let disk = restarted();
-    ["shared-journal.0", "shared-journal.1"].iter().for_each(|name| disk.remove(name).unwrap());
+    for name in ["shared-journal.0", "shared-journal.1"] {
+        disk.remove(name).unwrap();
+    }
     disk.sync_dir().unwrap();
+
     disk.fail(Call::SyncDir, 0, io::ErrorKind::Other);
     assert!(SharedJournal::create(&disk, 1 << 10, 8).is_err());
     SharedJournal::create(&disk, 1 << 10, 9).unwrap();
@@ -351,12 +372,14 @@ fn missing_or_damaged_journal_is_refused_until_a_clean_shutdown() {
         &flip(40),
         &flip(100),
     ];
+
     for fault in faults {
         let disk = crashed();
         fault(&disk);
         let check = || Redo::read(&disk).unwrap().check(&(Arc::new(disk.clone()) as Arc<dyn Disk>));
         let error = check().unwrap_err().to_string();
         assert!(error.contains(FIRST_FILE), "{error}");
+
         let mut writer = formats::append(&disk, 3, &[]);
         writer.start_sharing().unwrap();
         writer.close(0).unwrap();

@@ -15,6 +15,7 @@ fn clear_in_the_tail_does_not_remove_later_writes() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("old", "1"), put("gone", "1")]);
+
     let mut snapshot = store.writer.snapshots().begin(store.last).unwrap();
     snapshot.add(&entry(b"old", &store.replica.state[&b"old"[..]])).unwrap();
     store.commit(&[Effect::Clear(kvd_types::Database::ZERO)]);
@@ -23,12 +24,13 @@ fn clear_in_the_tail_does_not_remove_later_writes() {
     store.commit(&[delete("gone"), put("later", "1")]);
     store.writer.sync().unwrap();
     snapshot.finish(store.last, store.writer.durable(), 0).unwrap();
-    let there = store.replica.state.clone();
+    let expected = store.replica.state.clone();
     drop(store);
+
     let (replayed, replica) = support::recover(&disk, options(Policy::Always)).unwrap();
     assert_eq!(replayed.report().snapshot, Some(Revision(4)));
     assert_eq!((replayed.report().snapshot_entries, replayed.report().batches), (2, 3));
-    assert_eq!(replica.state, there);
+    assert_eq!(replica.state, expected);
 }
 
 #[test]
@@ -36,6 +38,7 @@ fn a_snapshot_waits_for_the_journal() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Off)).unwrap();
     store.commit(&[put("key", "1")]);
+
     let snapshot = store.writer.snapshots().begin(store.last).unwrap();
     let error = snapshot.finish(store.last, store.writer.durable(), 0).unwrap_err();
     assert!(matches!(error, Error::NotDurable { end: Revision(1), durable: Revision(0) }), "{error}");
@@ -50,12 +53,13 @@ fn chunks_are_loaded_by_many_threads() {
         store.commit(&[put(&format!("key{index}"), vec![index; 100_000])]);
     }
     store.snapshot().unwrap();
-    let there = store.replica.state.clone();
+    let expected = store.replica.state.clone();
     drop(store);
+
     let mut threads = Threads::default();
     Recovery::open(Arc::new(disk), options(Policy::Off)).unwrap().load(&mut threads).unwrap();
     assert!(threads.chunks_count >= 4, "{}", threads.chunks_count);
-    assert_eq!(threads.replica.state, there);
+    assert_eq!(threads.replica.state, expected);
 }
 
 /// A loader that reads each chunk on its own thread.
@@ -74,6 +78,7 @@ impl Load for Threads {
                 (0..self.chunks_count).map(|index| scope.spawn(move || snapshot.chunk(index).unwrap())).collect();
             loads.into_iter().map(|load| load.join().unwrap()).collect()
         });
+
         for Entry { key, value, content_type, expires_at_ms, revision } in
             chunks.iter().flat_map(Chunk::entries).map(Result::unwrap)
         {
@@ -94,6 +99,7 @@ fn data_loaded_from_a_damaged_snapshot_is_discarded() {
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("gone", "1"), put("stays", "1")]);
     store.snapshot().unwrap();
+
     let mut snapshot = store.writer.snapshots().begin(store.last).unwrap();
     for index in 0..3 {
         store.commit(&[put(&format!("large{index}"), vec![index; 1 << 20])]);
@@ -104,8 +110,9 @@ fn data_loaded_from_a_damaged_snapshot_is_discarded() {
     store.commit(&[delete("gone"), put("tail", vec![7; 1000])]);
     store.writer.sync().unwrap();
     snapshot.finish(store.last, store.writer.durable(), 0).unwrap();
-    let there = store.replica.state.clone();
+    let expected = store.replica.state.clone();
     drop(store);
+
     let newest = disk.names().into_iter().rfind(|name| name.ends_with(".snapshot")).unwrap();
     let bytes = disk.bytes(&newest);
     for at in [100, bytes.len() / 2, bytes.len() - 500, bytes.len() - 1] {
@@ -113,11 +120,12 @@ fn data_loaded_from_a_damaged_snapshot_is_discarded() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;
         copy.put(&newest, damaged);
+
         let (replayed, replica) = support::recover(&copy, options(Policy::Always)).unwrap();
         let report = replayed.report();
         assert_eq!(report.snapshots_damaged.len(), 1, "at {at}");
         assert_eq!((report.snapshot, report.snapshot_entries, report.batches), (Some(Revision(1)), 2, 4), "at {at}");
-        assert_eq!(replica.state, there, "at {at}");
+        assert_eq!(replica.state, expected, "at {at}");
     }
 }
 
@@ -131,9 +139,11 @@ fn a_snapshot_is_read_once() {
         store.snapshot().unwrap();
     }
     store.writer.close(0).unwrap();
+
     let store = Store::open(&disk, options(Policy::Always)).unwrap();
     let newest = disk.names().into_iter().rfind(|name| name.ends_with(".snapshot")).unwrap();
     let size = disk.bytes(&newest).len();
+
     // The newest snapshot was verified at startup. The first purge reads the previous one, and the second purge reads
     // nothing.
     for expected in [1, 0] {
@@ -154,10 +164,12 @@ fn purge_keeps_two_snapshots() {
         }
         store.writer.sync().unwrap();
     };
+
     fill(&mut store);
     store.snapshot().unwrap();
     let purged = store.writer.snapshots().purge().unwrap();
     assert!(purged.removed.is_empty(), "a single snapshot has no fallback, so nothing may be purged: {purged:?}");
+
     for _ in 0..3 {
         fill(&mut store);
         store.snapshot().unwrap();
@@ -165,7 +177,8 @@ fn purge_keeps_two_snapshots() {
     let purged = store.writer.snapshots().purge().unwrap();
     assert_eq!(purged.removed.iter().filter(|name| name.ends_with(".snapshot")).count(), 2, "{purged:?}");
     assert!(purged.removed.iter().filter(|name| name.ends_with(".journal")).count() > 3, "{purged:?}");
-    let there = store.replica.state.clone();
+
+    let expected = store.replica.state.clone();
     let snapshots: Vec<_> = disk.names().into_iter().filter(|name| name.ends_with(".snapshot")).collect();
     assert_eq!(snapshots.len(), 2);
     for damaged in [None, Some(&snapshots[1])] {
@@ -173,7 +186,7 @@ fn purge_keeps_two_snapshots() {
         if let Some(name) = damaged {
             copy.put(name, b"no snapshot".to_vec());
         }
-        assert_eq!(support::recover(&copy, options(Policy::Always)).unwrap().1.state, there);
+        assert_eq!(support::recover(&copy, options(Policy::Always)).unwrap().1.state, expected);
     }
 }
 
@@ -190,7 +203,9 @@ fn the_first_purge_after_a_start_does_not_disturb_a_snapshot_in_progress() {
 
     let last = store.commit(&[put("key", "third")]);
     let mut snapshot = store.writer.snapshots().begin(last).unwrap();
-    store.replica.state.iter().for_each(|(key, version)| snapshot.add(&entry(key, version)).unwrap());
+    for (key, version) in &store.replica.state {
+        snapshot.add(&entry(key, version)).unwrap();
+    }
     store.writer.snapshots().purge().unwrap();
     store.writer.sync().unwrap();
     snapshot.finish(last, store.writer.durable(), 0).unwrap();
@@ -210,6 +225,7 @@ fn purge_does_not_count_a_damaged_snapshot_as_a_fallback() {
         }
         store.snapshot().unwrap();
     }
+
     let newest = disk.names().into_iter().rfind(|name| name.ends_with(".snapshot")).unwrap();
     disk.put(&newest, b"no snapshot".to_vec());
     let purged = store.writer.snapshots().purge().unwrap();
@@ -219,9 +235,10 @@ fn purge_does_not_count_a_damaged_snapshot_as_a_fallback() {
         "two intact snapshots must remain: \
          {purged:?}"
     );
-    let there = store.replica.state.clone();
+
+    let expected = store.replica.state.clone();
     drop(store);
-    assert_eq!(support::recover(&disk, options(Policy::Always)).unwrap().1.state, there);
+    assert_eq!(support::recover(&disk, options(Policy::Always)).unwrap().1.state, expected);
 }
 
 #[test]
@@ -234,13 +251,14 @@ fn gaps_left_by_an_interrupted_purge_are_harmless() {
         }
         store.snapshot().unwrap();
     }
-    let there = store.replica.state.clone();
+    let expected = store.replica.state.clone();
     store.writer.snapshots().purge().unwrap();
+
     let purged = disk.copy();
     let names = disk.names();
     let oldest = names.iter().find(|name| name.ends_with(".journal")).unwrap();
     // Restore an old segment followed by a gap, as if its deletion had been lost.
     let number: u64 = oldest.trim_end_matches(".journal").parse().unwrap();
     purged.put(&format!("{:020}.journal", number - 2), disk.bytes(oldest));
-    assert_eq!(support::recover(&purged, options(Policy::Always)).unwrap().1.state, there);
+    assert_eq!(support::recover(&purged, options(Policy::Always)).unwrap().1.state, expected);
 }

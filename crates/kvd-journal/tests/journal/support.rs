@@ -97,7 +97,8 @@ impl Store {
     }
 
     pub(crate) fn of(writer: Writer, replica: Replica, report: Report) -> Store {
-        let (last, now_ms) = (writer.last(), writer.now_ms());
+        let last = writer.last();
+        let now_ms = writer.now_ms();
         Store { writer, replica, report, last, now_ms, keeps_history: false }
     }
 
@@ -110,10 +111,11 @@ impl Store {
         let encoded = Encoded::at(self.keeps_history.then_some(self.now_ms), effects).unwrap();
         let only_deletes = effects.iter().all(|effect| matches!(effect, Effect::Delete { .. } | Effect::Clear(_)));
         let purpose = if only_deletes { Purpose::Delete } else { Purpose::Write };
-        let room = self.writer.room();
+        let space = self.writer.room();
+
         // An earlier oversized request can use up one attempt.
         for _ in 0..3 {
-            let reserved = room.reserve(encoded.size(), purpose, self.last);
+            let reserved = space.reserve(encoded.size(), purpose, self.last);
             let Err(ReserveError::Wait { .. }) = reserved else {
                 return Ok(reserved.map(|reservation| (encoded, reservation)));
             };
