@@ -81,6 +81,7 @@ impl Output {
             part.bytes.truncate(len.saturating_sub(self.parts_bytes));
             self.push(part);
         }
+
         self.tail.truncate(self.sent + len - self.parts_bytes);
     }
 
@@ -105,14 +106,15 @@ impl Output {
     /// Moves the first `len` bytes of `other` to this buffer. Shared chunks are not copied.
     pub fn take_from(&mut self, other: &mut Output, mut len: usize) {
         assert!(len <= other.len(), "len exceeds the length of the source");
+
         while len > 0 {
-            let some = len.min(other.chunk().len());
+            let chunk_len = len.min(other.chunk().len());
             match other.parts.front() {
-                Some(part) if part.is_shared => self.share(part.bytes.slice(..some)),
-                _ => self.extend(&other.chunk()[..some]),
+                Some(part) if part.is_shared => self.share(part.bytes.slice(..chunk_len)),
+                _ => self.extend(&other.chunk()[..chunk_len]),
             }
-            other.advance(some);
-            len -= some;
+            other.advance(chunk_len);
+            len -= chunk_len;
         }
     }
 
@@ -161,6 +163,7 @@ impl Buf for Output {
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let tail = Some(&self.tail[self.sent..]).filter(|tail| !tail.is_empty());
         let parts = self.parts.iter().map(|part| &part.bytes[..]).chain(tail);
+
         let mut filled = 0;
         for (slice, part) in slices.iter_mut().zip(parts) {
             *slice = IoSlice::new(part);
@@ -171,15 +174,16 @@ impl Buf for Output {
 
     fn advance(&mut self, mut bytes: usize) {
         while let Some(part) = self.parts.front_mut() {
-            let some = bytes.min(part.bytes.len());
-            part.bytes.advance(some);
-            self.parts_bytes -= some;
-            bytes -= some;
+            let consumed = bytes.min(part.bytes.len());
+            part.bytes.advance(consumed);
+            self.parts_bytes -= consumed;
+            bytes -= consumed;
             if !part.bytes.is_empty() {
                 return;
             }
             self.parts.pop_front();
         }
+
         self.sent += bytes;
         if self.sent == self.tail.len() {
             self.clear_tail();
@@ -193,8 +197,8 @@ mod tests {
 
     fn write(large: &Bytes) -> Output {
         let mut output = Output::default();
-        for round in 0..3 {
-            output.extend(&[round; 5]);
+        for byte in 0..3 {
+            output.extend(&[byte; 5]);
             output.share(large.clone());
             output.share(large.slice(..100));
         }
@@ -206,17 +210,19 @@ mod tests {
     fn shared_chunks_are_sent_in_order_without_copying() {
         let large = Bytes::from(vec![7; 50_000]);
         let mut output = write(&large);
-        let expected: Vec<u8> = (0..3).flat_map(|round| [&[round; 5], &large[..], &large[..100]].concat()).collect();
+        let expected: Vec<u8> = (0..3).flat_map(|byte| [&[byte; 5], &large[..], &large[..100]].concat()).collect();
         let expected = [&expected[..], b"end"].concat();
+
         assert!(output.parts.iter().any(|part| part.bytes.as_ptr() == large.as_ptr()), "copied");
         assert_eq!((output.len(), output.own_len()), (expected.len(), 18));
+
         let mut sent = Vec::new();
         while output.has_remaining() {
             let mut slices = [IoSlice::new(&[]); 2];
             let filled = output.chunks_vectored(&mut slices);
-            let some: Vec<u8> = slices[..filled].iter().flat_map(|slice| slice.to_vec()).take(5_000).collect();
-            output.advance(some.len());
-            sent.extend(some);
+            let written: Vec<u8> = slices[..filled].iter().flat_map(|slice| slice.to_vec()).take(5_000).collect();
+            output.advance(written.len());
+            sent.extend(written);
         }
         assert_eq!(sent, expected);
     }
@@ -226,6 +232,7 @@ mod tests {
         let large = Bytes::from(vec![7; 1_000]);
         let mut output = write(&large);
         let whole = output.copy_to_bytes(output.len());
+
         for len in [0, 3, 5, 6, 1_004, 1_005, 1_006, 1_105, 1_110, 2_200, whole.len() - 1, whole.len()] {
             let mut output = write(&large);
             output.truncate(len);

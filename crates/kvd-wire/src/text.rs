@@ -69,15 +69,18 @@ impl Decoder {
                 *self.encoding.insert(encoding)
             }
         };
+
         let unit = match encoding {
             Encoding::AsItIs => return Ok(std::mem::take(&mut self.rest)),
             Encoding::Utf16LittleEndian => u16::from_le_bytes,
             Encoding::Utf16BigEndian => u16::from_be_bytes,
         };
+
         let mut units: Vec<u16> = self.rest.as_chunks().0.iter().map(|bytes| unit(*bytes)).collect();
         // Hold back a trailing high surrogate until the rest of the pair arrives.
         units.pop_if(|last| !is_end && (0xd800..0xdc00).contains(last));
         self.rest.drain(..units.len() * 2);
+
         if is_end && !self.rest.is_empty() {
             return Err(NotText::BrokenUtf16);
         }
@@ -177,19 +180,24 @@ mod tests {
         let unmarked = Err(NotText::Encoding("UTF-16 without a byte order mark"));
         assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), utf32);
         assert_eq!(decode(b"\0\0\xfe\xff\0\0\0a"), utf32);
+
         for text in ["ab", "\u{fc}ber"] {
             for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
                 assert_eq!(decode(&utf16(text, bytes_of)), unmarked);
             }
         }
+
         assert!(matches!(decode(b"PK\x03\x04.."), Err(NotText::Packed(_))));
+
         assert_eq!(check_line_ends(b"a\rb\r"), Err(NotText::OnlyCr));
         assert_eq!(
             [check_line_ends(b"a\r"), check_line_ends(b"a\rb\r\n"), check_line_ends(b"")],
             [Ok(()), Ok(()), Ok(())]
         );
+
         assert_eq!(strip_bom(b"\xef\xbb\xbf{}"), Ok(&b"{}"[..]));
         assert_eq!(strip_bom(b"\xff\xfe{\0}\0"), Err(NotText::Encoding("UTF-16")));
+
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::BrokenUtf16));
         assert_eq!(decode(b"\xff\xfe\0\xd8"), Err(NotText::BrokenUtf16), "unpaired surrogate");
         assert_eq!(decode_utf8(b"a\nb\xe4"), Err(NotText::NotUtf8 { line: 2 }));

@@ -55,6 +55,7 @@ cross-origin-resource-policy: same-origin
 
 <script>\\xff";
     assert_eq!(written(&response), expected);
+
     let response = answered("GET /v1/keys/a", hit(entry(b"", None, u64::MAX)));
     assert_eq!(response.headers()["content-type"], "application/octet-stream");
     assert_eq!(response.headers()["etag"], "\"e1b2c3d4-18446744073709551615\"");
@@ -85,12 +86,14 @@ fn etag_contains_the_store_epoch() {
 fn head_matches_get_without_the_body() {
     let get = answered("GET /v1/keys/a", hit(entry(b"12345", Some("text/plain"), 42)));
     let head = answered("HEAD /v1/keys/a", hit(entry(b"12345", Some("text/plain"), 42)));
+
     assert!(head.body().is_empty());
     assert_eq!(head.headers()["content-length"], "5");
     assert_eq!(head.status(), get.status());
     for (name, value) in get.headers() {
         assert_eq!(head.headers()[name], value);
     }
+
     for target in ["/healthz", "/readyz", "/v1/stats", "/v1/info"] {
         let get = report(&format!("GET {target}"), &[]);
         let head = report(&format!("HEAD {target}"), &[]);
@@ -110,8 +113,10 @@ fn single_key_write_has_no_response_body() {
             written(&response_builder.respond(STORE, &put.command(value), reply).unwrap())
         })
     };
+
     assert_eq!(put(true), "201\netag: \"e1b2c3d4-57\"\nkvd-revision: 57\n\n");
     assert_eq!(put(false), "204\netag: \"e1b2c3d4-57\"\nkvd-revision: 57\n\n");
+
     let deleted = answered("DELETE /v1/keys/a", Reply::Deleted { revision: Revision(58), found: true });
     assert_eq!(written(&deleted), "204\nkvd-revision: 58\n\n");
 }
@@ -122,6 +127,7 @@ fn a_missing_key_is_404_with_the_revision_that_was_read() {
         ("GET /v1/keys/a", Reply::Got { entry: None, revision: Revision(9) }),
         ("DELETE /v1/keys/a", Reply::Deleted { revision: Revision(9), found: false }),
     ];
+
     for (line, reply) in table {
         let (command, response_builder) = run(line, &[]);
         let problem = response_builder.respond(STORE, &command, reply).unwrap_err();
@@ -149,6 +155,7 @@ fn multi_get_preserves_request_order() {
     let reply = Reply::MultiGot { revision: Revision(57), entries };
     let body = br#"{"items":[{"key":"a"},{"key_b64":"AP8="},{"key":"b"}]}"#;
     let response = batched("POST /v1/mget", Format::Json, body, reply.clone());
+
     let expected = concat!(
         r#"{"revision":57,"items":["#,
         r#"{"key":"a","found":true,"value":"1","revision":57,"etag":"e1b2c3d4-57","size":1,"content_type":"text/plain"},"#,
@@ -186,6 +193,7 @@ fn multi_set_and_multi_delete_report_counts() {
         r#"{"key":"a","revision":57,"etag":"e1b2c3d4-57"},{"key_b64":"AP8=","revision":57,"etag":"e1b2c3d4-57"}]}"#,
     );
     assert_eq!(batched("POST /v1/mset", Format::Json, body, reply).body(), expected);
+
     let reply = Reply::MultiDeleted { revision: Revision(58), deleted: 2, missing: 1 };
     let response = batched("POST /v1/mdelete", Format::Json, br#"{"keys":["a","b","a"]}"#, reply);
     assert_eq!(response.body(), r#"{"revision":58,"deleted":2,"missing":1}"#);
@@ -194,7 +202,9 @@ fn multi_set_and_multi_delete_report_counts() {
 
 #[test]
 fn response_uses_the_preferred_format() {
-    let (json, cbor) = ("application/json", "application/cbor");
+    let json = "application/json";
+    let cbor = "application/cbor";
+
     // The columns are the request's content type, its Accept headers, and the expected response type.
     let table: &[(&str, &[&str], &str)] = &[
         (json, &[], json),
@@ -212,8 +222,9 @@ fn response_uses_the_preferred_format() {
         (json, &["text/html, image/gif, *; q=.2, */*; q=.2"], json),
         (json, &["text/html", "application/cbor"], cbor),
     ];
-    for (sent, accept, expected) in table {
-        let mut lines = vec![("content-type", *sent)];
+
+    for (content_type, accept, expected) in table {
+        let mut lines = vec![("content-type", *content_type)];
         lines.extend(accept.iter().map(|value| ("accept", *value)));
         with_request("POST /v1/mget", &lines, |request| {
             let command = Command::MultiGet { keys: vec![], require_all: false };
@@ -222,6 +233,7 @@ fn response_uses_the_preferred_format() {
             assert_eq!(response.headers()["content-type"], *expected, "{lines:?}");
         });
     }
+
     let routes =
         ["POST /v1/mget", "POST /v1/mset", "POST /v1/mdelete", "GET /v1/keys", "GET /v1/stats", "GET /v1/info"];
     for line in routes {
@@ -286,6 +298,7 @@ fn info() -> InfoAnswer {
         body_idle_timeout: Duration::from_secs(9),
         keep_alive_timeout: Duration::from_secs(10),
     };
+
     InfoAnswer {
         version: "0.1.0".into(),
         api: 1,
@@ -311,6 +324,7 @@ fn stats_contain_every_documented_field() {
     );
     let response = report("GET /v1/stats", &[]);
     assert_eq!(response.body(), expected);
+
     for accept in ["application/json", "application/cbor"] {
         let response = report("GET /v1/stats", &[("accept", accept)]);
         assert_eq!(crate::support::decode::<StatsAnswer>(&response), stats());
@@ -329,6 +343,7 @@ fn info_reports_version_and_limits() {
         r#""features":["cbor"],"uptime_s":60}"#,
     );
     assert_eq!(report("GET /v1/info", &[]).body(), expected);
+
     for accept in ["application/json", "application/cbor"] {
         let response = report("GET /v1/info", &[("accept", accept)]);
         assert_eq!(crate::support::decode::<InfoAnswer>(&response), info());
@@ -344,6 +359,7 @@ fn single_item_round_trips() {
         r#"{"key":"a","found":true,"value":"hi","revision":57,"etag":"e1b2c3d4-57","size":2,"#,
         r#""content_type":"application/octet-stream"}"#,
     );
+
     assert_eq!(item.encode(Format::Json, false), json.as_bytes());
     assert_eq!(GetItem::decode(Format::Json, json.as_bytes()), Ok(item));
 }
@@ -352,6 +368,7 @@ fn single_item_round_trips() {
 fn decoding_ignores_unknown_fields_and_rejects_malformed_items() {
     let newer = r#"{"key":"a","found":false,"ttl_ms":5,"more":{"x":[1]}}"#;
     assert_eq!(GetItem::decode(Format::Json, newer.as_bytes()), Ok(GetItem { key: key("a"), found: None }));
+
     let broken = [
         r#"{"found":false}"#,
         r#"{"key":"a"}"#,
@@ -362,6 +379,7 @@ fn decoding_ignores_unknown_fields_and_rejects_malformed_items() {
         "<html>",
         "",
     ];
+
     for body in broken {
         assert!(GetItem::decode(Format::Json, body.as_bytes()).is_err(), "{body}");
     }

@@ -55,9 +55,11 @@ fn cbor_bodies_are_parsed() {
     let body = b"\xa1\x65items\x81\xa3\x63key\x41a\x65value\x42\xff\x00\x62if\xa1\x66exists\xf5";
     let sets = vec![Set { condition: Condition::Exists, ..set("a", b"\xff\x00") }];
     assert_eq!(command("POST /v1/mset", Cbor, body), Command::MultiSet { sets });
+
     // {"keys": [h'00ff', "text"], "require_all": true}
     let body = b"\xa2\x64keys\x82\x42\x00\xff\x64text\x6brequire_all\xf5";
     assert_eq!(command("POST /v1/mget", Cbor, body), get(&[b"\x00\xff", b"text"], true));
+
     // {"items": [{"key_b64": "AAE="}]}
     let body = b"\xa1\x65items\x81\xa1\x67key_b64\x64AAE=";
     assert_eq!(command("POST /v1/mget", Cbor, body), get(&[&[0, 1]], false));
@@ -69,6 +71,7 @@ fn base64_is_read_in_both_alphabets_with_and_without_padding() {
         let body = format!(r#"{{"items":[{{"key_b64":"{text}"}}]}}"#);
         assert_eq!(command("POST /v1/mget", Json, body.as_bytes()), get(&[&[0xfb, 0xff]], false), "{text}");
     }
+
     assert_eq!(command("POST /v1/mget", Json, br#"{"items":[{"key_b64":""}]}"#), get(&[b""], false));
 }
 
@@ -82,10 +85,12 @@ fn every_item_condition_is_parsed() {
         (r#"{"value":""}"#, Condition::Value(Bytes::new())),
         (r#"{"value_b64":"/w=="}"#, Condition::Value(Bytes::from_static(b"\xff"))),
     ];
+
     for (text, condition) in table {
         let body = format!(r#"{{"items":[{{"key":"a","value":"1","if":{text}}}]}}"#);
         let sets = vec![Set { condition: condition.clone(), ..set("a", "1") }];
         assert_eq!(command("POST /v1/mset", Json, body.as_bytes()), Command::MultiSet { sets }, "{text}");
+
         let body = format!(r#"{{"items":[{{"key":"a","if":{text}}}]}}"#);
         let deletes = vec![Delete { key: key("a"), condition }];
         let expected = Command::MultiDelete { deletes, require_all: false };
@@ -167,10 +172,11 @@ fn invalid_item_is_rejected_with_a_pointer() {
         ("mdelete", r#"{"items":[{"key":"a","value":"1"}]}"#, "#/items/0/value"),
         ("mdelete", r#"{"items":[{}]}"#, "#/items/0"),
     ];
+
     for (route, body, pointer) in table {
-        let (status, code, place, problem) = refused(&format!("POST /v1/{route}"), Json, body.as_bytes());
+        let (status, code, actual_pointer, problem) = refused(&format!("POST /v1/{route}"), Json, body.as_bytes());
         assert_eq!(
-            (status, code.as_str(), place.as_str()),
+            (status, code.as_str(), actual_pointer.as_str()),
             (422, "invalid-item", pointer),
             "{route} {body} {problem:?}"
         );
@@ -190,6 +196,7 @@ fn an_item_has_its_own_time_to_live() {
         let sets = vec![Set { ttl: expected, ..set("a", "1") }];
         assert_eq!(command("POST /v1/mset", Json, body.as_bytes()), Command::MultiSet { sets }, "{ttl}");
     }
+
     for ttl in
         ["30", "null", "{\"a\":[]}", "\"30\"", "\"0s\"", "\"-1s\"", "\"1.5s\"", "\"s\"", "\"1h30m\"", "\"36501d\""]
     {
@@ -216,11 +223,13 @@ fn invalid_json_is_a_malformed_body() {
         b"\xa1\x65items\x80",
         b"items=a",
     ];
+
     for body in table {
         let (status, code, _, problem) = refused("POST /v1/mset", Json, body);
         assert_eq!((status, code.as_str()), (400, "malformed-body"), "{}", body.escape_ascii());
         assert!(problem.detail().starts_with("the body is not application/json: "), "{}", problem.detail());
     }
+
     let deep = [b"{\"items\":".repeat(200), b"[".repeat(100_000)].concat();
     assert_eq!(refused("POST /v1/mset", Json, &deep).0, 422, "rejected at the first unexpected nesting level");
 }
@@ -258,11 +267,13 @@ fn malformed_or_indefinite_cbor_is_rejected() {
         ("JSON", b"{\"items\":[]}"),
         ("a tag without content", b"\xc1"),
     ];
+
     for (what, body) in table {
         let (status, code, _, problem) = refused("POST /v1/mget", Cbor, body);
         assert_eq!((status, code.as_str()), (400, "malformed-body"), "{what}: {problem:?}");
         assert!(problem.detail().starts_with("the body is not application/cbor: "), "{}", problem.detail());
     }
+
     let deep = [b"\x81".repeat(1_000_000), b"\x00".to_vec()].concat();
     assert_eq!(refused("POST /v1/mget", Cbor, &deep).1, "malformed-body");
 }
@@ -284,10 +295,16 @@ fn cbor_with_wrong_schema_is_rejected_with_a_pointer() {
         ("an item's field twice", "mget", b"\xa1\x65items\x81\xa2\x63key\x41a\x63key\x41b", "#/items/0"),
         ("eight levels", "mget", b"\xa1\x65items\x81\x81\x81\x81\x81\x81\x81\x00", "#/items/0"),
     ];
+
     for (what, route, body, pointer) in table {
-        let (status, code, place, problem) = refused(&format!("POST /v1/{route}"), Cbor, body);
-        assert_eq!((status, code.as_str(), place.as_str()), (422, "invalid-item", *pointer), "{what}: {problem:?}");
+        let (status, code, actual_pointer, problem) = refused(&format!("POST /v1/{route}"), Cbor, body);
+        assert_eq!(
+            (status, code.as_str(), actual_pointer.as_str()),
+            (422, "invalid-item", *pointer),
+            "{what}: {problem:?}"
+        );
     }
+
     // {"items": [{"key": h'61', "value": h'', "ttl": 5}]}
     let body = b"\xa1\x65items\x81\xa3\x63key\x41a\x65value\x40\x63ttl\x05";
     let (status, code, pointer, _) = refused("POST /v1/mset", Cbor, body);
@@ -298,12 +315,15 @@ fn cbor_with_wrong_schema_is_rejected_with_a_pointer() {
 fn item_limit_is_enforced_while_parsing() {
     let limits = Limits { batch_items_max: 3, ..Limits::DEFAULT };
     let decode = |target: &str, format: Format, body: &[u8]| {
-        let (uri, headers) = (target.parse().unwrap(), headers(&[("content-type", format.content_type())]));
+        let uri = target.parse().unwrap();
+        let headers = headers(&[("content-type", format.content_type())]);
         let mut request = parse(&Method::POST, &uri, &headers, &limits).unwrap();
         let Operation::Batch(batch) = request.operation else { panic!() };
         batch.command(body, &mut request.response_builder).map(drop)
     };
+
     assert_eq!(decode("/v1/mget", Json, br#"{"keys":["a","b","c"]}"#), Ok(()));
+
     // Parsing stops at the fourth item, so the garbage after it is never read.
     let bodies: [(&str, Format, &[u8]); 4] = [
         ("/v1/mget", Json, br#"{"keys":["a","b","c","d",garbage"#),
@@ -353,6 +373,7 @@ fn body_must_have_a_supported_content_type() {
             assert!(batch.command(json, &mut request.response_builder).is_ok(), "{content_type:?}");
         });
     }
+
     let refused = [
         "",
         "text/plain",
@@ -373,10 +394,12 @@ fn body_must_have_a_supported_content_type() {
             problem.detail()
         );
     }
+
     for line in ["POST /v1/mget", "PUT /v1/keys/a", "POST /v1/tx"] {
         let problem = expect_problem(line, &[("content-encoding", "gzip")]);
         assert_eq!(status_and_code(&problem), (415, "unsupported-media-type"), "{line}");
     }
+
     let twice = [("content-type", "application/json"), ("content-type", "application/cbor")];
     assert_eq!(status_and_code(&expect_problem("POST /v1/mset", &twice)), (400, "bad-header"));
 }
@@ -400,10 +423,11 @@ fn only_command_in_borrows_short_values_from_the_body() {
             let mut request = request.unwrap();
             let Operation::Batch(batch) = request.operation else { panic!("expected a batch") };
             let lie_in_body = |command| {
-                let Ok(Command::MultiSet { sets: read }) = command else { panic!("expected a multi-set") };
-                assert_eq!(read, sets);
-                read.iter().map(|set| body.as_ptr_range().contains(&set.value.as_ptr())).collect::<Vec<_>>()
+                let Ok(Command::MultiSet { sets: decoded }) = command else { panic!("expected a multi-set") };
+                assert_eq!(decoded, sets);
+                decoded.iter().map(|set| body.as_ptr_range().contains(&set.value.as_ptr())).collect::<Vec<_>>()
             };
+
             assert_eq!(lie_in_body(batch.command_in(&body, &mut request.response_builder)), [true, false]);
             assert_eq!(lie_in_body(batch.command(&body, &mut request.response_builder)), [false, false]);
         });

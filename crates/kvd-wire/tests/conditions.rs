@@ -28,13 +28,14 @@ fn of_write(lines: &[(&str, &str)]) -> Condition {
 
 #[test]
 fn write_condition_is_parsed_from_headers() {
-    let (one, two) = (etag(42), etag(7));
+    let first = etag(42);
+    let second = etag(7);
     let table = [
         ("If-Match", "*", Condition::Exists),
         ("If-None-Match", "*", Condition::Absent),
-        ("If-Match", "\"e1b2c3d4-42\"", Condition::AnyOf(vec![one])),
-        ("If-Match", "\"e1b2c3d4-42\", \"e1b2c3d4-7\"", Condition::AnyOf(vec![one, two])),
-        ("If-Match", ",\"e1b2c3d4-42\" ,, \"e1b2c3d4-7\",", Condition::AnyOf(vec![one, two])),
+        ("If-Match", "\"e1b2c3d4-42\"", Condition::AnyOf(vec![first])),
+        ("If-Match", "\"e1b2c3d4-42\", \"e1b2c3d4-7\"", Condition::AnyOf(vec![first, second])),
+        ("If-Match", ",\"e1b2c3d4-42\" ,, \"e1b2c3d4-7\",", Condition::AnyOf(vec![first, second])),
         // An ETag that kvd did not issue matches no version, but the request is still conditional.
         ("If-Match", "\"abc\"", Condition::AnyOf(vec![])),
         ("If-Match", "\"\"", Condition::AnyOf(vec![])),
@@ -43,15 +44,17 @@ fn write_condition_is_parsed_from_headers() {
         ("If-Match", "\"E1B2C3D4-42\"", Condition::AnyOf(vec![])),
         // Weak ETags never match in a strong comparison (If-Match), but can match in a weak comparison (If-None-Match).
         ("If-Match", "W/\"e1b2c3d4-42\"", Condition::AnyOf(vec![])),
-        ("If-None-Match", "W/\"e1b2c3d4-42\"", Condition::NoneOf(vec![one])),
-        ("If-None-Match", "\"e1b2c3d4-42\", \"x\"", Condition::NoneOf(vec![one])),
+        ("If-None-Match", "W/\"e1b2c3d4-42\"", Condition::NoneOf(vec![first])),
+        ("If-None-Match", "\"e1b2c3d4-42\", \"x\"", Condition::NoneOf(vec![first])),
     ];
+
     for (name, value, condition) in table {
         assert_eq!(of_write(&[(name, value)]), condition, "{name}: {value}");
     }
+
     assert_eq!(of_write(&[]), Condition::Always);
     let lines = [("if-match", "\"e1b2c3d4-42\""), ("if-match", "\"e1b2c3d4-7\"")];
-    assert_eq!(of_write(&lines), Condition::AnyOf(vec![one, two]));
+    assert_eq!(of_write(&lines), Condition::AnyOf(vec![first, second]));
 }
 
 #[test]
@@ -66,10 +69,12 @@ fn malformed_condition_is_rejected() {
             }
         }
     }
+
     let both = [("If-Match", "*"), ("If-None-Match", "\"x\"")];
     for line in ["PUT /v1/keys/a", "DELETE /v1/keys/a"] {
         assert_eq!(status_and_code(&expect_problem(line, &both)), (400, "bad-header"));
     }
+
     // A batch has many keys, so a condition header would be ambiguous.
     for line in ["POST /v1/mset", "POST /v1/mdelete", "POST /v1/mget"] {
         for condition in both {
@@ -92,6 +97,7 @@ fn condition_headers_round_trip() {
         let (name, value) = to_header(&condition).unwrap();
         assert_eq!(of_write(&[(name.as_str(), value.to_str().unwrap())]), condition);
     }
+
     let headless =
         [Condition::Always, Condition::Revision(Revision(1)), Condition::Value(Bytes::new()), Condition::AnyOf(vec![])];
     for condition in headless {
@@ -122,8 +128,9 @@ fn read_condition_is_evaluated_against_the_version_read() {
         (&[("if-match", "\"x\""), ("range", "bytes=99-")], 412),
         (&[("if-match", ours), ("range", "bytes=0-0")], 206),
     ];
+
     for (lines, status) in table {
-        let (command, answer) = run("GET /v1/keys/a", lines);
+        let (command, response_builder) = run("GET /v1/keys/a", lines);
         let entry = Entry {
             value: Bytes::from_static(b"xyz"),
             collection: None,
@@ -132,7 +139,8 @@ fn read_condition_is_evaluated_against_the_version_read() {
             revision: Revision(42),
         };
         let reply = Reply::Got { entry: Some(entry), revision: Revision(42) };
-        match answer.respond(STORE, &command, reply) {
+
+        match response_builder.respond(STORE, &command, reply) {
             Ok(response) => {
                 assert_eq!(response.status(), *status, "{lines:?}");
                 assert_eq!(response.headers()["etag"], ours);
@@ -151,8 +159,9 @@ fn read_condition_is_evaluated_against_the_version_read() {
 fn missing_key_is_404_regardless_of_condition() {
     // RFC 9110, section 13.2.1: conditions apply only if the response would otherwise be successful.
     for lines in [[("if-match", "\"e1b2c3d4-42\"")], [("if-none-match", "*")], [("range", "bytes=0-1")]] {
-        let (command, answer) = run("GET /v1/keys/a", &lines);
-        let problem = answer.respond(STORE, &command, Reply::Got { entry: None, revision: Revision(9) }).unwrap_err();
+        let (command, response_builder) = run("GET /v1/keys/a", &lines);
+        let problem =
+            response_builder.respond(STORE, &command, Reply::Got { entry: None, revision: Revision(9) }).unwrap_err();
         assert_eq!(status_and_code(&problem), (404, "not-found"), "{lines:?}");
         assert_eq!(problem.respond("r").headers()["kvd-revision"], "9");
     }

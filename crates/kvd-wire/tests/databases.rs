@@ -63,6 +63,7 @@ fn every_key_route_uses_the_selected_database() {
         for database in Database::all() {
             assert_eq!(databases(&format!("{line}db={database}"), body), database.into(), "{line}");
         }
+
         for bad in ["16", "256", "-1", "+1", "1,2", "", "one", "%FF"] {
             let problem = expect_problem(&format!("{line}db={bad}"), &[]);
             assert_eq!(status_and_code(&problem), (400, "bad-query"), "{line}db={bad}");
@@ -76,6 +77,7 @@ fn database_is_rejected_where_it_would_be_ignored() {
     for line in ["GET /v1/stats?db=1", "DELETE /v1/keys?all=true&db=all", "GET /v1/watch?db=all"] {
         assert_eq!(status_and_code(&expect_problem(line, &[])), (400, "bad-query"), "{line}");
     }
+
     let problem = batch("POST /v1/mset", Format::Json, br#"{"items":[{"db":1,"key":"a","value":"1"}]}"#).unwrap_err();
     assert_eq!(problem.errors()[0].pointer.as_deref(), Some("#/items/0/db"));
 }

@@ -14,13 +14,14 @@ use crate::strategies::{entries, formats, keys};
 use crate::support::{EPOCH, expect_problem, key, status_and_code, with_request};
 
 fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec<u8> {
-    let (export, mut file) = (Export { prefix: Key::empty(), all_databases: false, sorted, format }, Vec::new());
-    let mut text = ExportEncoder::begin(&export, Revision(57), false, &mut file);
+    let export = Export { prefix: Key::empty(), all_databases: false, sorted, format };
+    let mut file = Vec::new();
+    let mut encoder = ExportEncoder::begin(&export, Revision(57), false, &mut file);
     for (key, entry) in items.iter().cloned() {
         let mut records = KeyRecords::new(format, PageItem { key, entry }, Now::at(1_000_000));
-        text.add(records.next().unwrap().unwrap(), true, &mut file);
+        encoder.add(records.next().unwrap().unwrap(), true, &mut file);
     }
-    text.end(&mut file);
+    encoder.end(&mut file);
     file
 }
 
@@ -31,19 +32,23 @@ fn entry(value: &[u8]) -> Entry {
 /// Feeds `file` to an import reader `step` bytes at a time. Returns the decoded sets and any error.
 fn read(import: Import, file: &[u8], step: usize) -> (Vec<Set<'static>>, Option<Problem>) {
     let mut reader = ImportReader::new(import);
-    let (mut behind, mut end, mut all) = (0, 0, Vec::new());
+    let mut consumed = 0;
+    let mut end = 0;
+    let mut all = Vec::new();
+
     loop {
         end = (end + step).min(file.len());
         loop {
             let ImportChunk { bytes, commands: sets, decode_error, .. } =
-                reader.read(&file[behind..end], end == file.len(), 3);
+                reader.read(&file[consumed..end], end == file.len(), 3);
             assert!(sets.len() <= 3);
             let owned = |command| match command {
                 kvd_types::Command::Set(set) => set.into_owned(),
                 other => panic!("expected a set: {other:?}"),
             };
             all.extend(sets.into_iter().map(owned));
-            behind += bytes;
+            consumed += bytes;
+
             if decode_error.is_some() {
                 return (all, decode_error);
             }
@@ -51,8 +56,9 @@ fn read(import: Import, file: &[u8], step: usize) -> (Vec<Set<'static>>, Option<
                 break;
             }
         }
+
         if end == file.len() {
-            assert_eq!(behind, end);
+            assert_eq!(consumed, end);
             return (all, None);
         }
     }
@@ -69,10 +75,12 @@ proptest! {
         let file = written(&items, sorted, format);
         prop_assert_eq!(format_of(file[0]), format);
         prop_assert_eq!(items_at_end(format, &file), Some(items.len() as u64));
+
         // Feeding long keys in small steps would be too slow.
         let step = if file.len() > 10_000 { usize::MAX / 2 } else { step };
         let (sets, decode_error) = read(Import { format, ..Import::default() }, &file, step);
         prop_assert_eq!(decode_error, None);
+
         let expected = items.into_iter().map(|(key, entry)| Set {
             key,
             value: entry.value,
@@ -96,7 +104,9 @@ fn export_matches_the_documented_format() {
         "{\"key\":\"z\",\"value_b64\":\"AAAAAA==\"}\n",
         "{\"end\":true,\"items\":3}\n",
     );
+
     assert_eq!(String::from_utf8(written(&items, false, Format::Json)).unwrap(), expected);
+
     // A sorted export omits the revision, so that stores with identical data produce identical files.
     let sorted = expected.replace(",\"revision\":57", "");
     assert_eq!(String::from_utf8(written(&items, true, Format::Json)).unwrap(), sorted);
@@ -119,6 +129,7 @@ fn file_truncated_at_any_byte_is_rejected() {
         let import = Import { format, ..Import::default() };
         let file = written(&items, true, format);
         assert_eq!(read(import, &file, 7).1, None);
+
         // A JSON file is still complete without its final newline.
         let whole = if format == Format::Json { file.len() - 1 } else { file.len() };
         for length in 0..whole {
@@ -163,12 +174,14 @@ fn import_errors_include_the_line_number() {
             "line 2: `ttl` and `expires_at_ms` cannot be used together",
         ),
     ];
+
     for (file, items, code, detail) in table {
         let (sets, decode_error) = read(Import::default(), file.as_bytes(), 11);
         let decode_error = decode_error.unwrap_or_else(|| panic!("{file} was accepted"));
         assert_eq!((sets.len(), decode_error.code()), (items, code), "{file}{decode_error:?}");
         assert!(decode_error.detail().starts_with(detail), "{file}{decode_error:?}");
     }
+
     let (_, decode_error) = read(Import::default(), format!("{begin}{item}{{\"key\":1}}\n").as_bytes(), 99);
     assert_eq!(decode_error.unwrap().errors()[0].pointer.as_deref(), Some("#/items/1/key"));
 }
@@ -178,8 +191,10 @@ fn oversized_key_is_rejected_with_its_line() {
     let item = |len: usize| format!("{{\"key\":\"{}\",\"value\":\"\"}}\n", "k".repeat(len));
     let file = format!("{{\"kvd_export\":1}}\n{}{}", item(65_536), item(65_537));
     let mut reader = ImportReader::new(Import::default());
+
     let ImportChunk { commands: sets, decode_error, .. } = reader.read(file.as_bytes(), true, 10);
     let decode_error = decode_error.unwrap();
+
     assert_eq!((sets.len(), reader.items(), status_and_code(&decode_error)), (1, 1, (413, "limit-exceeded")));
     assert!(decode_error.detail().starts_with("line 3: key_bytes_max is 65536"), "{decode_error:?}");
 }
@@ -196,6 +211,7 @@ fn import_mode_sets_the_condition_and_skip_omits_items() {
         assert_eq!(decode_error, None);
         assert_eq!(sets, [Set { ttl: Ttl::None, condition, ..Set::new(key("b"), "2") }]);
     }
+
     let guarded =
         b"{\"kvd_export\":1}\n{\"key\":\"a\",\"value\":\"1\",\"if\":{\"absent\":true}}\n{\"end\":true,\"items\":1}\n";
     assert_eq!(read(Import::default(), guarded, 99).0[0].condition, Condition::Absent);
@@ -211,27 +227,29 @@ fn import_error_reports_processed_items() {
         problem.detail().ends_with("; items processed before the error: 2000; resume with skip=2000"),
         "{problem:?}"
     );
-    let read = kvd_wire::rest::body::Message::decode(Format::Json, problem.respond("r1").body());
-    assert_eq!(read.map(|read: Problem| read.items_done()), Ok(Some(2_000)));
+
+    let decoded = kvd_wire::rest::body::Message::decode(Format::Json, problem.respond("r1").body());
+    assert_eq!(decoded.map(|decoded: Problem| decoded.items_done()), Ok(Some(2_000)));
 }
 
 #[test]
 fn export_and_import_urls_round_trip() {
     for prefix in [key(""), key("user/&é"), key(b"\x00\xff")] {
         for (sorted, format) in [(false, Format::Json), (true, Format::Cbor)] {
-            let asked = Export { prefix: prefix.clone(), all_databases: false, sorted, format };
+            let expected = Export { prefix: prefix.clone(), all_databases: false, sorted, format };
             let accept = [("accept", format.sequence_type())];
-            with_request(&format!("GET {}", asked.url()), &accept, |request| {
+            with_request(&format!("GET {}", expected.url()), &accept, |request| {
                 let Operation::Export(export) = request.unwrap().operation else { panic!("expected an export") };
-                assert_eq!(export, asked);
+                assert_eq!(export, expected);
             });
         }
     }
+
     for mode in [ImportMode::Upsert, ImportMode::Insert, ImportMode::Replace] {
-        let asked = Import { mode, skip: 7, format: Format::Cbor };
-        with_request(&format!("POST {}", asked.url()), &[("content-type", "application/cbor-seq")], |request| {
+        let expected = Import { mode, skip: 7, format: Format::Cbor };
+        with_request(&format!("POST {}", expected.url()), &[("content-type", "application/cbor-seq")], |request| {
             let Operation::Import(import, None) = request.unwrap().operation else { panic!("expected an import") };
-            assert_eq!(import, asked);
+            assert_eq!(import, expected);
         });
     }
 }
@@ -255,6 +273,7 @@ fn file_format_is_negotiated_strictly() {
             assert_eq!(head.headers()["kvd-revision"], "57");
         });
     }
+
     let form = [("content-type", "application/x-www-form-urlencoded")];
     type Headers<'h> = &'h [(&'h str, &'h str)];
     let refusals: [(&str, Headers<'_>, u16, &str); 8] = [

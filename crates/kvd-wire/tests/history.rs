@@ -43,6 +43,7 @@ fn rev_parameter_selects_a_revision() {
         let (command, _) = run(line, &[]);
         assert_eq!(command, Command::GetAt { key: key(bytes), revision: Revision(revision) }, "{line}");
     }
+
     for line in [
         "GET /v1/keys/a?rev=",
         "GET /v1/keys/a?rev=-1",
@@ -59,6 +60,7 @@ fn rev_parameter_selects_a_revision() {
     ] {
         assert_eq!(status_and_code(&expect_problem(line, &[])), (400, "bad-query"), "{line}");
     }
+
     let inside = [("Kvd-Tx", "00112233445566778899aabbccddeeff")];
     assert_eq!(status_and_code(&expect_problem("GET /v1/keys/a?rev=1", &inside)), (400, "bad-query"));
     for line in ["GET /v1/history/a", "POST /v1/rollback/a"] {
@@ -73,23 +75,29 @@ fn history_routes_accept_every_key_form() {
     {
         assert_eq!(run(&format!("GET {target}"), &[]).0, Command::History { key: key(bytes) }, "{target}");
     }
+
     for target in ["/v1/history/%", "/v1/history64/", "/v1/history64/YQ=="] {
         assert_eq!(status_and_code(&expect_problem(&format!("GET {target}"), &[])), (400, "bad-key"), "{target}");
     }
+
     for target in ["/v1/history", "/v1/history6/a", "/v1/historya", "/v1/rollback64"] {
         assert_eq!(status_and_code(&expect_problem(&format!("GET {target}"), &[])), (404, "no-such-route"), "{target}");
     }
+
     for (target, value) in [("/v1/history64/", "AP8"), ("/v1/history64/AP8", "YQ"), ("/v1/history/%00%FF", "YQ")] {
         let (command, _) = run(&format!("GET {target}"), &[("Kvd-Key", value)]);
         assert_eq!(command, Command::History { key: key(b"\x00\xff") }, "{target}");
     }
+
     for values in [&[("Kvd-Key", "YQ==")][..], &[("Kvd-Key", "")], &[("Kvd-Key", "YQ"), ("Kvd-Key", "YQ")]] {
         assert_eq!(status_and_code(&expect_problem("GET /v1/history64/", values)), (400, "bad-key"), "{values:?}");
     }
+
     let longest = key(vec![0xff; 65_536]);
     let (target, value) = form_in_header("k", &longest);
     assert_eq!(run(&format!("GET {target}"), &[("Kvd-Key", &value)]).0, Command::Get { key: longest });
     assert!(value.len() <= KEY_HEAD_BYTES_MAX);
+
     assert_eq!(form_below("history", &key("a b")), KeyForm::Path("/v1/history/a%20b".into()));
     assert_eq!(form_below("rollback", &key("")), KeyForm::Base64("/v1/rollback64/-".into()));
 }
@@ -103,22 +111,26 @@ fn old_version_is_returned_like_a_value() {
         expiry: Some(Expiry::Wall(1_000_001)),
         revision: Revision(41),
     };
-    let response_builder = |lines: &[(&str, &str)]| {
+    let respond = |lines: &[(&str, &str)]| {
         let (command, response_builder) = run("GET /v1/keys/a?rev=45", lines);
         response_builder.respond(STORE, &command, Reply::Got { entry: Some(entry("hello")), revision: Revision(41) })
     };
-    let whole = response_builder(&[]).unwrap();
+
+    let whole = respond(&[]).unwrap();
     assert_eq!((whole.status().as_u16(), &whole.body()[..]), (200, &b"hello"[..]));
     assert_eq!(whole.headers()["etag"], "\"e1b2c3d4-41\"");
     assert_eq!(whole.headers()["kvd-revision"], "41");
     assert!(!whole.headers().contains_key("kvd-ttl"), "an old version has no remaining TTL");
-    let part = response_builder(&[("Range", "bytes=1-2")]).unwrap();
+
+    let part = respond(&[("Range", "bytes=1-2")]).unwrap();
     assert_eq!((part.status().as_u16(), &part.body()[..]), (206, &b"el"[..]));
-    assert_eq!(response_builder(&[("If-None-Match", "\"e1b2c3d4-41\"")]).unwrap().status(), 304);
+
+    assert_eq!(respond(&[("If-None-Match", "\"e1b2c3d4-41\"")]).unwrap().status(), 304);
     assert_eq!(
-        status_and_code(&response_builder(&[("If-Match", "\"e1b2c3d4-45\"")]).unwrap_err()),
+        status_and_code(&respond(&[("If-Match", "\"e1b2c3d4-45\"")]).unwrap_err()),
         (412, "precondition-failed")
     );
+
     // The key did not exist at this revision.
     let (command, response_builder) = run("GET /v1/keys/a?rev=40", &[]);
     let problem =
@@ -134,6 +146,7 @@ fn history_is_returned_newest_first() {
     let response = response_builder
         .respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() })
         .unwrap();
+
     let expected = concat!(
         r#"{"key":"a","items":[{"revision":57,"op":"set","size":5,"time_ms":1700000000123},"#,
         r#"{"revision":50,"op":"delete","size":0,"time_ms":1700000000000},"#,
@@ -143,20 +156,23 @@ fn history_is_returned_newest_first() {
     assert_eq!(response.body(), expected);
     assert_eq!(response.headers()["kvd-revision"], "60");
     assert_eq!(decode::<HistoryAnswer<'_>>(&response), HistoryAnswer { key: key("a"), items: items() });
+
     let (command, response_builder) = run("GET /v1/history64/AP8", &[("Accept", "application/cbor")]);
     let response = response_builder
         .respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() })
         .unwrap();
     assert_eq!(decode::<HistoryAnswer<'_>>(&response), HistoryAnswer { key: key(b"\x00\xff"), items: items() });
+
     let reply = Reply::History { revision: Revision(60), versions: Vec::new() };
     assert_eq!(status_and_code(&response_builder.respond(STORE, &command, reply).unwrap_err()), (404, "not-found"));
 }
 
 #[test]
 fn rollback_reads_target_revision_from_body() {
-    let wanted = |condition| Command::Rollback(Rollback { key: key("a"), to: Revision(41), condition });
+    let expected = |condition| Command::Rollback(Rollback { key: key("a"), to: Revision(41), condition });
     let (command, response_builder) = rollback("POST /v1/rollback/a", &[], br#"{"to_revision":41}"#).unwrap();
-    assert_eq!(command, wanted(Condition::Always));
+    assert_eq!(command, expected(Condition::Always));
+
     let response = response_builder.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(response.body(), r#"{"key":"a","revision":61,"etag":"e1b2c3d4-61"}"#);
@@ -165,12 +181,14 @@ fn rollback_reads_target_revision_from_body() {
         (&"\"e1b2c3d4-61\"".parse().unwrap(), &61.into())
     );
     assert_eq!(decode::<SetItem<'_>>(&response), SetItem { key: key("a"), etag: Some(etag(61)) });
+
     let cbor = [("Content-Type", "application/cbor"), ("If-Match", "\"e1b2c3d4-57\"")];
     let body = encode_rollback(Revision(41), Format::Cbor);
     let (command, response_builder) = rollback("POST /v1/rollback64/YQ", &cbor, &body).unwrap();
-    assert_eq!(command, wanted(Condition::AnyOf(vec![etag(57)])));
+    assert_eq!(command, expected(Condition::AnyOf(vec![etag(57)])));
     let response = response_builder.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
     assert_eq!(decode::<SetItem<'_>>(&response), SetItem { key: key("a"), etag: Some(etag(61)) });
+
     let json = encode_rollback(Revision(41), Format::Json);
     assert_eq!(json, br#"{"to_revision":41}"#);
 }
@@ -191,6 +209,7 @@ fn rollback_without_valid_revision_is_rejected() {
         let problem = rollback("POST /v1/rollback/a", &[], body).unwrap_err();
         assert_eq!(status_and_code(&problem), (status, code), "{}", body.escape_ascii());
     }
+
     for (lines, status) in [
         ([("Content-Type", "text/plain")], 415),
         ([("Content-Encoding", "gzip")], 415),
@@ -203,7 +222,8 @@ fn rollback_without_valid_revision_is_rejected() {
 #[test]
 fn history_errors_have_their_own_codes() {
     let (command, response_builder) = run("GET /v1/keys/a?rev=41", &[]);
-    let (revision, newest) = (Revision(41), Revision(40));
+    let revision = Revision(41);
+    let newest = Revision(40);
     for (error, status, code) in [
         (Error::HistoryOff, 409, "history-off"),
         (Error::VersionDropped { revision }, 410, "version-dropped"),
@@ -215,7 +235,9 @@ fn history_errors_have_their_own_codes() {
         assert_eq!((problem.detail(), problem.code()), (&*error.to_string(), error.code()));
         assert!(!problem.is_retryable() && !error.is_retryable());
     }
+
     assert!(Error::HistoryOff.to_string().contains("--history N"), "the message explains how to enable history");
+
     // A failed condition reports the key's current ETag.
     let (command, response_builder) =
         rollback("POST /v1/rollback/a", &[("If-Match", "*")], br#"{"to_revision":41}"#).unwrap();

@@ -36,10 +36,11 @@ proptest! {
         cut in any::<prop::sample::Index>(),
     ) {
         let mut request = encode_request(&command, format).unwrap();
-        for (at, byte) in damage {
-            let at = at.index(request.body.len());
-            request.body[at] = byte;
+        for (index, byte) in damage {
+            let index = index.index(request.body.len());
+            request.body[index] = byte;
         }
+
         let line = format!("POST {}", request.path);
         let _ = batch(&line, format, &request.body);
         let _ = batch(&line, format, &request.body[..cut.index(request.body.len())]);
@@ -67,6 +68,7 @@ proptest! {
                 headers.append(HeaderName::from_static(name), value);
             }
         }
+
         let method: Method = method.parse().unwrap();
         let _ = HostAllowlist::new(["db.example"]).unwrap().check(Version::HTTP_11, &method, &uri, &headers);
         if let Ok(request) = parse(&method, &uri, &headers, &Limits::DEFAULT)

@@ -71,6 +71,7 @@ fn key_forms_match_the_documentation() {
         (&[b'k'; 1024], Some("")),
         (&[b'k'; 1025], None),
     ];
+
     for (bytes, path) in table {
         match (form_for(&Key::new(*bytes).unwrap()), path) {
             (KeyForm::Path(_), Some("")) | (KeyForm::Base64(_), None) => {}
@@ -78,6 +79,7 @@ fn key_forms_match_the_documentation() {
             (form, _) => panic!("{} is {form:?}", bytes.escape_ascii()),
         }
     }
+
     assert_eq!(form_for(&Key::empty()), KeyForm::Base64("/v1/k64/-".into()));
     assert!(matches!(form_for(&Key::new(vec![0xff; 47 * 1024]).unwrap()), KeyForm::Base64(_)));
     assert_eq!(form_for(&Key::new(vec![0xff; 47 * 1024 + 1]).unwrap()), KeyForm::Body);

@@ -80,9 +80,11 @@ fn invalid_query_is_rejected() {
         ("/v1/stats?pretty", "bad-query"),
         ("/healthz?x=1", "bad-query"),
     ];
+
     for (target, code) in table {
         assert_eq!(status_and_code(&expect_problem(&format!("GET {target}"), &[])), (400, code), "{target}");
     }
+
     assert_eq!(status_and_code(&expect_problem("POST /v1/mset?enc=base64", &[])), (400, "bad-query"));
     let many = expect_problem("GET /v1/keys?a&b&c&d&e&f&g&h&i&j&k&l&m&n&o&p&q", &[]);
     assert_eq!(many.detail(), "a query can have at most 16 parameters");
@@ -102,12 +104,12 @@ fn list_query_round_trips() {
 
 #[test]
 fn cursor_round_trips() {
-    let places = [(0, 0), (0xe1b2_c3d4, 1), (u32::MAX, u64::MAX), (7, 0x0123_4567_89ab_cdef)];
-    for (epoch, next_hash) in places {
+    let positions = [(0, 0), (0xe1b2_c3d4, 1), (u32::MAX, u64::MAX), (7, 0x0123_4567_89ab_cdef)];
+    for (epoch, next_hash) in positions {
         let cursor = Cursor { epoch: Epoch(epoch), next_hash, is_keyed: epoch == 7 };
-        let (command, answer) = run("GET /v1/keys", &[]);
+        let (command, response_builder) = run("GET /v1/keys", &[]);
         let page = Page { revision: Revision(5), items: vec![], cursor: Some(cursor) };
-        let response = answer.respond(STORE, &command, Reply::Page(page)).unwrap();
+        let response = response_builder.respond(STORE, &command, Reply::Page(page)).unwrap();
         let text = decode::<ListAnswer>(&response).cursor.unwrap();
         let next = list(&for_list(b"p", None, Some(&text), ListValues::Meta));
         assert_eq!(next.cursor, Some(cursor));
@@ -134,13 +136,14 @@ fn page_has_the_requested_level_of_detail() {
             ),
         ),
     ];
+
     for (query, item) in table {
         let entry =
             Entry { value: "1".into(), collection: None, content_type: None, expiry: None, revision: Revision(57) };
         let items = vec![PageItem { key: key("a"), entry }];
-        let (command, answer) = run(&format!("GET /v1/keys?{query}"), &[]);
+        let (command, response_builder) = run(&format!("GET /v1/keys?{query}"), &[]);
         let page = Page { revision: Revision(60), items, cursor: None };
-        let response = answer.respond(STORE, &command, Reply::Page(page)).unwrap();
+        let response = response_builder.respond(STORE, &command, Reply::Page(page)).unwrap();
         assert_eq!(response.headers()["kvd-revision"], "60");
         assert_eq!(response.body(), &format!(r#"{{"revision":60,"items":[{item}]}}"#), "{query}");
     }
@@ -180,12 +183,15 @@ fn sorted_list_query_is_parsed() {
         ("/v1/keys?sort=key&cursor=~YQ", ListSorted { after: Some(key("a")), ..plain.clone() }),
         ("/v1/keys?sort=key&cursor=~YQ.17", ListSorted { after: Some(key("a")), rest: Some(17), ..plain.clone() }),
     ];
+
     for (target, expected) in table {
         assert_eq!(sorted(target), expected, "{target}");
     }
+
     for delimiter in [None, Some(&b"/"[..]), Some(b"\xff&")] {
         let url = for_sorted_list(b"p\xff+", delimiter, Some(3), Some("~YQ"), ListValues::Full);
-        let (prefix, after) = (key(b"p\xff+"), Some(key("a")));
+        let prefix = key(b"p\xff+");
+        let after = Some(key("a"));
         let expected =
             ListSorted { prefix, delimiter: delimiter.map(key), limit: 3, after, rest: None, values: ListValues::Full };
         assert_eq!(sorted(&url), expected);
@@ -195,8 +201,8 @@ fn sorted_list_query_is_parsed() {
 #[test]
 fn sorted_page_has_items_and_common_prefixes() {
     let answer_to = |target: &str, page: SortedPage| {
-        let (command, answer) = run(&format!("GET {target}"), &[]);
-        answer.respond(STORE, &command, Reply::SortedPage(page))
+        let (command, response_builder) = run(&format!("GET {target}"), &[]);
+        response_builder.respond(STORE, &command, Reply::SortedPage(page))
     };
     let entry = Entry {
         value: "1".into(),
@@ -213,14 +219,16 @@ fn sorted_page_has_items_and_common_prefixes() {
         after: Some(key(b"\xff/")),
         rest: Some(17),
     };
+
     let response = answer_to("/v1/keys?delimiter=/&values=none", page.clone()).unwrap();
     let expected = concat!(
         r#"{"revision":60,"items":[{"key":"a"},{"key":"c"}],"prefixes":["b/"],"prefixes_b64":["/y8="],"#,
         r#""cursor":"~_y8.17"}"#,
     );
     assert_eq!(response.body(), expected);
-    let read: ListAnswer = decode(&response);
-    assert_eq!((read.prefixes, read.cursor.as_deref()), (Some(page.prefixes.clone()), Some("~_y8.17")));
+    let listing: ListAnswer = decode(&response);
+    assert_eq!((listing.prefixes, listing.cursor.as_deref()), (Some(page.prefixes.clone()), Some("~_y8.17")));
+
     let meta = SortedPage { prefixes: vec![], after: None, items: vec![item("a")], ..page.clone() };
     let response = answer_to("/v1/keys?delimiter=/", meta.clone()).unwrap();
     let expected = concat!(
@@ -228,34 +236,37 @@ fn sorted_page_has_items_and_common_prefixes() {
         r#""content_type":"application/octet-stream"}],"prefixes":[]}"#,
     );
     assert_eq!(response.body(), expected);
-    let read: ListAnswer = decode(&answer_to("/v1/keys?sort=key", meta).unwrap());
-    assert_eq!(read.prefixes, None, "a listing without a delimiter has no common prefixes");
+    let listing: ListAnswer = decode(&answer_to("/v1/keys?sort=key", meta).unwrap());
+    assert_eq!(listing.prefixes, None, "a listing without a delimiter has no common prefixes");
 
     // The cursor must fit in a URL, so an overlong last key is deferred to the next page. If it is the only item, the
     // page gets a long cursor instead.
     let long = "x".repeat(60_000);
     let page = SortedPage { items: vec![item("a"), item(&long)], prefixes: vec![], after: Some(key(&long)), ..page };
-    let read: ListAnswer = decode(&answer_to("/v1/keys?sort=key&values=none", page.clone()).unwrap());
-    assert_eq!((read.items.len(), read.cursor.as_deref()), (1, Some("~YQ")));
+    let listing: ListAnswer = decode(&answer_to("/v1/keys?sort=key&values=none", page.clone()).unwrap());
+    assert_eq!((listing.items.len(), listing.cursor.as_deref()), (1, Some("~YQ")));
+
     let page = SortedPage { items: vec![item(&long)], ..page };
-    let read: ListAnswer = decode(&answer_to("/v1/keys?sort=key&values=none", page).unwrap());
-    assert_eq!((read.items.len(), read.cursor.map(|cursor| cursor.len())), (1, Some("~.17".len() + 80_000)));
+    let listing: ListAnswer = decode(&answer_to("/v1/keys?sort=key&values=none", page).unwrap());
+    assert_eq!((listing.items.len(), listing.cursor.map(|cursor| cursor.len())), (1, Some("~.17".len() + 80_000)));
 }
 
 #[test]
 fn bulk_delete_requires_an_explicit_prefix_or_all() {
-    let asked = |target: &str| {
+    let deleted_prefix = |target: &str| {
         with_request(&format!("DELETE {target}"), &[], |request| match request.unwrap().operation {
             Operation::DeletePrefix(prefix) => Some(prefix.into_owned()),
             Operation::Run(Command::Clear) => None,
             other => panic!("{other:?}"),
         })
     };
-    assert_eq!(asked("/v1/keys?prefix=a%2Fb"), Some(key("a/b")));
-    assert_eq!(asked("/v1/keys?prefix_b64=_w"), Some(key(b"\xff")));
-    assert_eq!(asked("/v1/keys?all=true"), None);
-    assert_eq!(asked(&for_deletion(b"a\xff&")), Some(key(b"a\xff&")));
-    assert_eq!(asked(&for_deletion(b"")), None);
+
+    assert_eq!(deleted_prefix("/v1/keys?prefix=a%2Fb"), Some(key("a/b")));
+    assert_eq!(deleted_prefix("/v1/keys?prefix_b64=_w"), Some(key(b"\xff")));
+    assert_eq!(deleted_prefix("/v1/keys?all=true"), None);
+    assert_eq!(deleted_prefix(&for_deletion(b"a\xff&")), Some(key(b"a\xff&")));
+    assert_eq!(deleted_prefix(&for_deletion(b"")), None);
+
     let refused = [
         "/v1/keys",
         "/v1/keys?",
@@ -270,8 +281,11 @@ fn bulk_delete_requires_an_explicit_prefix_or_all() {
     for target in refused {
         assert_eq!(status_and_code(&expect_problem(&format!("DELETE {target}"), &[])), (400, "bad-query"), "{target}");
     }
+
     assert_eq!(status_and_code(&expect_problem("DELETE /v1/keys?prefix=a", &[("if-match", "*")])), (400, "bad-header"));
-    let (command, answer) = run("DELETE /v1/keys?all=true", &[]);
-    let response = answer.respond(STORE, &command, Reply::Cleared { revision: Revision(9), deleted: 3 }).unwrap();
+
+    let (command, response_builder) = run("DELETE /v1/keys?all=true", &[]);
+    let response =
+        response_builder.respond(STORE, &command, Reply::Cleared { revision: Revision(9), deleted: 3 }).unwrap();
     assert_eq!(response.body(), r#"{"deleted":3,"revision":9}"#);
 }

@@ -100,14 +100,16 @@ fn every_path_accepts_exactly_its_documented_methods() {
                 });
                 continue;
             }
+
             let refused = expect_problem(&line, &[]);
             assert_eq!(refused.status(), 405, "{line}");
             let allowed: BTreeSet<_> = methods.iter().map(|method| method.as_str().to_owned()).collect();
             let response = refused.respond("r1");
-            let said = response.headers()["allow"].to_str().unwrap().split(", ").map(str::to_owned).collect();
-            assert_eq!(allowed, said, "{path}");
+            let actual = response.headers()["allow"].to_str().unwrap().split(", ").map(str::to_owned).collect();
+            assert_eq!(allowed, actual, "{path}");
         }
     }
+
     assert_eq!(seen, BTreeSet::from(OPERATIONS), "every operation is documented");
 }
 
@@ -116,12 +118,13 @@ fn every_path_accepts_exactly_its_documented_methods() {
 fn the_manual_has_the_table_of_all_routes() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/rest.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let begin = page.find("| Method and path |").expect("docs/rest.md contains the route table");
-    let end = begin + page[begin..].find("\n\n").unwrap() + 1;
+    let start = page.find("| Method and path |").expect("docs/rest.md contains the route table");
+    let end = start + page[start..].find("\n\n").unwrap() + 1;
+
     if std::env::var_os("KVD_BLESS").is_some() {
-        std::fs::write(path, format!("{}{}{}", &page[..begin], openapi::table(), &page[end..])).unwrap();
+        std::fs::write(path, format!("{}{}{}", &page[..start], openapi::table(), &page[end..])).unwrap();
     } else {
-        assert_eq!(&page[begin..end], openapi::table());
+        assert_eq!(&page[start..end], openapi::table());
     }
 }
 
@@ -152,14 +155,14 @@ fn samples(schema: &Value) -> Vec<String> {
 }
 
 /// Returns sample query parameters or headers for each way to supply a parameter.
-fn given(parameter: &Value) -> Vec<(bool, String, String)> {
+fn sample_inputs(parameter: &Value) -> Vec<(bool, String, String)> {
     let is_header = parameter["in"] == "header";
-    let one = |name: &str, schema: &Value| {
+    let inputs_of = |name: &str, schema: &Value| {
         samples(schema).into_iter().map(|value| (is_header, name.to_owned(), value)).collect::<Vec<_>>()
     };
     match parameter["schema"]["properties"].as_object() {
-        Some(properties) => properties.iter().flat_map(|(name, schema)| one(name, schema)).collect(),
-        None => one(parameter["name"].as_str().unwrap(), &parameter["schema"]),
+        Some(properties) => properties.iter().flat_map(|(name, schema)| inputs_of(name, schema)).collect(),
+        None => inputs_of(parameter["name"].as_str().unwrap(), &parameter["schema"]),
     }
 }
 
@@ -175,20 +178,31 @@ fn server_accepts_every_documented_parameter() {
             let parameters: Vec<&Value> = parameters.map(|parameter| resolved(&document, parameter)).collect();
             let free: Vec<_> = parameters.iter().filter(|parameter| parameter["in"] != "path").collect();
             let required: Vec<_> = free.iter().filter(|parameter| parameter["required"] == true).collect();
-            let begin: Vec<_> = required.iter().map(|parameter| given(parameter).swap_remove(0)).collect();
-            let mut requests = vec![begin.clone()];
+
+            let required_inputs: Vec<_> =
+                required.iter().map(|parameter| sample_inputs(parameter).swap_remove(0)).collect();
+            let mut requests = vec![required_inputs.clone()];
             for parameter in &free {
-                let others = required.iter().zip(&begin).filter(|(other, _)| other["name"] != parameter["name"]);
-                let others: Vec<_> = others.map(|(_, given)| given.clone()).collect();
-                requests.extend(given(parameter).into_iter().map(|one| [others.clone(), vec![one]].concat()));
+                let others =
+                    required.iter().zip(&required_inputs).filter(|(other, _)| other["name"] != parameter["name"]);
+                let others: Vec<_> = others.map(|(_, input)| input.clone()).collect();
+                requests
+                    .extend(sample_inputs(parameter).into_iter().map(|input| [others.clone(), vec![input]].concat()));
             }
+
             // Also send all parameters together, except for combinations that the descriptions forbid, such as two
             // conditions on a write or an old revision inside a transaction.
             let is_together = |parameter: &&&&Value| {
                 let is_left_out = parameter["name"] == "Kvd-Tx" || parameter["name"] == "If-None-Match";
                 !is_left_out && parameter["name"] != "Kvd-Key" && parameter["name"] != "cursor"
             };
-            requests.push(free.iter().filter(|one| is_together(one)).map(|one| given(one).swap_remove(0)).collect());
+            requests.push(
+                free.iter()
+                    .filter(|parameter| is_together(parameter))
+                    .map(|parameter| sample_inputs(parameter).swap_remove(0))
+                    .collect(),
+            );
+
             for request in requests {
                 let fields = request.iter().filter(|(is_header, ..)| !is_header);
                 let fields = fields.map(|(_, name, value)| format!("{name}={}", value.replace(' ', "%20")));
@@ -201,6 +215,7 @@ fn server_accepts_every_documented_parameter() {
                     // Only a cursor from a previous page is valid, so a sample value cannot be used.
                     continue;
                 }
+
                 with_request(&line, &headers, |parsed| {
                     assert!(parsed.is_ok(), "{line} {headers:?}: {:?}", parsed.err());
                 });
@@ -208,6 +223,7 @@ fn server_accepts_every_documented_parameter() {
             }
         }
     }
+
     assert!(tried > 200, "only {tried}");
 }
 
@@ -220,7 +236,9 @@ fn documents(document: &Value, schema: &Value) -> Vec<Value> {
     if let Some(values) = ["enum", "examples"].iter().find_map(|name| schema[*name].as_array()) {
         return values.clone();
     }
-    let all = |schemas: &Value| schemas.as_array().unwrap().iter().flat_map(|one| documents(document, one)).collect();
+
+    let all =
+        |schemas: &Value| schemas.as_array().unwrap().iter().flat_map(|schema| documents(document, schema)).collect();
     match schema["type"].as_str() {
         Some("object") => objects(document, schema),
         Some("array") => documents(document, &schema["items"]).into_iter().map(|item| json!([item])).collect(),
@@ -234,22 +252,27 @@ fn documents(document: &Value, schema: &Value) -> Vec<Value> {
 fn objects(document: &Value, schema: &Value) -> Vec<Value> {
     let names =
         |value: &Value| value.as_array().unwrap().iter().map(|name| name.as_str().unwrap().to_owned()).collect();
+
     // Groups of fields from which exactly one must be present.
     let alternatives = schema["allOf"].as_array().into_iter().flatten().chain([schema]);
     let alternatives = alternatives.filter_map(|part| part["oneOf"].as_array());
     let alternatives: Vec<Vec<String>> = alternatives
         .map(|ways| ways.iter().flat_map(|way| -> Vec<String> { names(&way["required"]) }).collect())
         .collect();
+
     let required: Vec<String> = schema.get("required").map(names).unwrap_or_default();
     let first = |name: &String| (name.clone(), documents(document, &schema["properties"][name]).swap_remove(0));
-    let least: Map<String, Value> =
+    let minimal: Map<String, Value> =
         required.iter().chain(alternatives.iter().map(|ways| &ways[0])).map(first).collect();
     let with = |name: &String, value: Value| {
-        let mut object = least.clone();
-        alternatives.iter().filter(|ways| ways.contains(name)).flatten().for_each(|other| drop(object.remove(other)));
+        let mut object = minimal.clone();
+        for other in alternatives.iter().filter(|ways| ways.contains(name)).flatten() {
+            object.remove(other);
+        }
         object.insert(name.clone(), value);
         Value::Object(object)
     };
+
     let fields = schema["properties"].as_object().unwrap();
     let one_more = fields.iter().flat_map(|(name, field)| {
         documents(document, field).into_iter().map(|value| with(name, value)).collect::<Vec<_>>()
@@ -271,6 +294,7 @@ fn server_accepts_every_documented_body() {
             tried += 1;
         }
     }
+
     assert!(tried > 80, "only {tried}");
 }
 
@@ -279,11 +303,20 @@ fn every_reference_resolves() {
     fn walk(document: &Value, value: &Value) {
         resolved(document, value);
         match value {
-            Value::Object(fields) => fields.values().for_each(|value| walk(document, value)),
-            Value::Array(items) => items.iter().for_each(|value| walk(document, value)),
+            Value::Object(fields) => {
+                for field in fields.values() {
+                    walk(document, field);
+                }
+            }
+            Value::Array(items) => {
+                for item in items {
+                    walk(document, item);
+                }
+            }
             _ => {}
         }
     }
+
     let document = document();
     walk(&document, &document);
 }
@@ -291,29 +324,37 @@ fn every_reference_resolves() {
 #[test]
 fn every_problem_code_is_documented_with_its_status() {
     let document = document();
-    let mut written = BTreeSet::new();
+    let mut documented = BTreeSet::new();
     for (name, response) in document["components"]["responses"].as_object().unwrap() {
         let Some(status) = name.strip_prefix("Problem").filter(|status| !status.is_empty()) else { continue };
-        let own = &response["content"]["application/problem+json"]["schema"]["allOf"][1]["properties"];
-        assert_eq!(own["status"]["const"].to_string(), status);
-        let codes = own["code"]["enum"].as_array().unwrap();
-        written.extend(codes.iter().map(|code| (status.parse().unwrap(), code.as_str().unwrap().to_owned())));
+        let properties = &response["content"]["application/problem+json"]["schema"]["allOf"][1]["properties"];
+        assert_eq!(properties["status"]["const"].to_string(), status);
+        let codes = properties["code"]["enum"].as_array().unwrap();
+        documented.extend(codes.iter().map(|code| (status.parse().unwrap(), code.as_str().unwrap().to_owned())));
     }
+
     let built = CODES.iter().map(|code| (code.status.as_u16(), code.name.to_owned()));
-    assert_eq!(written, built.collect::<BTreeSet<(u16, String)>>());
+    assert_eq!(documented, built.collect::<BTreeSet<(u16, String)>>());
 }
 
 #[test]
 fn stats_schema_matches_the_response() {
     fn compare(schema: &Value, answer: &Value, path: &str) {
         let Some(answer) = answer.as_object() else { return };
-        if let Some(each) = schema.get("additionalProperties").filter(|each| each.is_object()) {
-            return answer.values().for_each(|value| compare(each, value, path));
+        if let Some(value_schema) = schema.get("additionalProperties").filter(|schema| schema.is_object()) {
+            for value in answer.values() {
+                compare(value_schema, value, path);
+            }
+            return;
         }
+
         let properties = schema["properties"].as_object().unwrap_or_else(|| panic!("{path} has no properties"));
         assert_eq!(properties.keys().collect::<BTreeSet<_>>(), answer.keys().collect(), "{path}");
-        answer.iter().for_each(|(name, value)| compare(&properties[name], value, &format!("{path}.{name}")));
+        for (name, value) in answer {
+            compare(&properties[name], value, &format!("{path}.{name}"));
+        }
     }
+
     let stats = StatsAnswer { databases: [(1, Default::default())].into(), ..StatsAnswer::default() };
     let mut stats: Value = serde_json::from_slice(&stats.encode(Format::Json, false)).unwrap();
     stats["backup"] = json!(BackupStats { interval_s: 1, last_success_s: None, failures: 0 });

@@ -79,6 +79,7 @@ fn only_allowed_hosts_are_served() {
         ("localhost/", 400),
         ("localhost evil.example", 400),
     ];
+
     for (host, status) in table {
         for method in ["GET", "PUT", "DELETE", "POST", "OPTIONS"] {
             assert_eq!(check(&access(), method, "/v1/keys/a", &[("host", host)]), status, "{method} Host: {host}");
@@ -92,12 +93,14 @@ fn a_request_names_exactly_one_host() {
     assert_eq!(check(&access, "GET", "/", &[]), 400);
     assert_eq!(check(&access, "GET", "/", &[("host", "localhost"), ("host", "localhost")]), 400);
     assert_eq!(check(&access, "GET", "/", &[("host", "localhost"), ("host", "evil.example")]), 400);
+
     // The host in an absolute request target overrides the Host header.
     let absolute = "http://127.0.0.1:7480/v1/keys/a";
     for host in ["127.0.0.1:7480", "127.0.0.1", "localhost:7480", "evil.example"] {
         assert_eq!(check(&access, "GET", absolute, &[("host", host)]), 0, "{host}");
         assert_eq!(check(&access, "GET", "http://evil.example/", &[("host", host)]), 421, "{host}");
     }
+
     assert_eq!(check(&access, "GET", absolute, &[]), 400);
     assert_eq!(check(&access, "GET", "http://user@127.0.0.1/", &[("host", "localhost")]), 421);
     assert_eq!(check(&access, "GET", absolute, &[("host", "127.0.0.1:7480"), ("host", "127.0.0.1:7480")]), 400);
@@ -150,6 +153,7 @@ fn cross_site_requests_are_rejected() {
         ("POST", &[("origin", "chrome-extension://127.0.0.1:7480")], 403),
         ("POST", &[("origin", "http://127.0.0.1:7480"), ("origin", "http://evil.example")], 403),
     ];
+
     for (method, lines, status) in table {
         let lines = [&[host], *lines].concat();
         assert_eq!(check(&access(), method, "/v1/keys/a", &lines), *status, "{method} {lines:?}");
@@ -192,9 +196,12 @@ fn a_wildcard_allows_subdomains_of_any_depth_and_nothing_else() {
 
 #[test]
 fn only_probes_are_served_under_an_unknown_name() {
-    let (access, unknown) = (access(), ("host", "other.example"));
+    let access = access();
+    let unknown = ("host", "other.example");
+
     let admitted = |host| access.check(Version::HTTP_11, &Method::GET, &Uri::from_static("/readyz"), &headers(&[host]));
     assert_eq!([admitted(unknown), admitted(("host", "db.example"))], [Ok(Admission::ProbeOnly), Ok(Admission::Full)]);
+
     for target in ["/healthz/", "/healthz/../v1/keys/a", "/v1/health", "/metrics", "/openapi.json", "/"] {
         assert_eq!(check(&access, "GET", target, &[unknown]), 421, "{target}");
     }

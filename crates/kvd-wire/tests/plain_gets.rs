@@ -37,16 +37,17 @@ fn plain(text: &str) -> Option<Key<'_>> {
 
 #[test]
 fn authorization_header_is_returned() {
-    let said = |headers: &str| match Reader::default()
+    let authorization = |headers: &str| match Reader::default()
         .read(format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}{headers}\r\n").as_bytes(), &access())
     {
-        Next::Get(_, _, said) => Some(said.map(<[u8]>::to_vec)),
+        Next::Get(_, _, authorization) => Some(authorization.map(<[u8]>::to_vec)),
         Next::Incomplete | Next::Other => None,
     };
-    assert_eq!(said(""), Some(None));
-    assert_eq!(said("authorization: Bearer x\r\n"), Some(Some(b"Bearer x".to_vec())));
+
+    assert_eq!(authorization(""), Some(None));
+    assert_eq!(authorization("authorization: Bearer x\r\n"), Some(Some(b"Bearer x".to_vec())));
     assert_eq!(
-        said("Authorization: a\r\nAuthorization: b\r\n"),
+        authorization("Authorization: a\r\nAuthorization: b\r\n"),
         None,
         "duplicate headers are left to the general \
          parser"
@@ -76,6 +77,7 @@ fn partial_request_is_incomplete() {
     for length in 0..whole.len() {
         assert!(matches!(Reader::default().read(&whole.as_bytes()[..length], &access()), Next::Incomplete), "{length}");
     }
+
     let endless = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}X: {}", "x".repeat(10_000));
     assert!(
         matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other),
@@ -150,6 +152,7 @@ pub(crate) fn requests() -> impl Strategy<Value = String> {
         "30s",
         "a:b",
     ];
+
     let method = prop_oneof![9 => Just("GET"), 1 => select(&["HEAD", "PUT", "DELETE", "get"][..])];
     let version = prop_oneof![9 => Just("HTTP/1.1"), 1 => Just("HTTP/1.0")];
     let headers = vec((select(NAMES), select(VALUES)), 0..4);
@@ -196,7 +199,8 @@ proptest! {
         // A request that repeats the previous request's headers is matched against the cached headers instead of being
         // parsed.
         for pair in texts.windows(2) {
-            let (line, headers) = (pair[1].split_once('\n').unwrap().0, pair[repeated].split_once('\n').unwrap().1);
+            let line = pair[1].split_once('\n').unwrap().0;
+            let headers = pair[repeated].split_once('\n').unwrap().1;
             let text = format!("{line}\n{headers}");
             for input in [&pair[0], &text] {
                 prop_assert_eq!(read(&mut reader, input.as_bytes()), read(&mut Reader::default(), input.as_bytes()));
@@ -206,26 +210,31 @@ proptest! {
 
     #[test]
     fn fast_path_and_general_parser_agree(text in requests()) {
-        let Some(short) = plain(&text) else { return Ok(()) };
+        let Some(fast_key) = plain(&text) else { return Ok(()) };
+
         let mut headers = [httparse::EMPTY_HEADER; 16];
         let mut head = httparse::Request::new(&mut headers);
         prop_assert!(head.parse(text.as_bytes()).unwrap().is_complete());
         prop_assert_eq!(head.version, Some(1), "HTTP/1.0 connections close after one request");
-        let (method, uri): (Method, Uri) = (head.method.unwrap().parse().unwrap(), head.path.unwrap().parse().unwrap());
+        let method: Method = head.method.unwrap().parse().unwrap();
+        let uri: Uri = head.path.unwrap().parse().unwrap();
         let mut headers = HeaderMap::new();
         for header in head.headers.iter() {
             headers.append(header.name.parse::<HeaderName>().unwrap(), HeaderValue::from_bytes(header.value).unwrap());
         }
+
         // These headers change the request's framing or the state of the connection.
         for framing in ["content-length", "transfer-encoding", "upgrade", "expect"] {
             prop_assert!(!headers.contains_key(framing));
         }
         prop_assert!(headers.get_all("connection").iter().all(|value| value == "keep-alive"));
+
         access().check(Version::HTTP_11, &method, &uri, &headers).unwrap();
-        let long = request::parse(&method, &uri, &headers, &Limits::DEFAULT).unwrap();
-        prop_assert!(matches!(&long.operation, Operation::Run(Command::Get { key }) if *key == short), "{:?}", long);
-        prop_assert!(long.transaction.is_none());
-        prop_assert_eq!(format!("{:?}", long.response_builder), format!("{:?}", ResponseBuilder::default()));
+        let general = request::parse(&method, &uri, &headers, &Limits::DEFAULT).unwrap();
+        let is_same_get = matches!(&general.operation, Operation::Run(Command::Get { key }) if *key == fast_key);
+        prop_assert!(is_same_get, "{:?}", general);
+        prop_assert!(general.transaction.is_none());
+        prop_assert_eq!(format!("{:?}", general.response_builder), format!("{:?}", ResponseBuilder::default()));
     }
 
     #[test]
@@ -234,37 +243,40 @@ proptest! {
         let heads = HeadWriter::new(EPOCH, date.clone());
         let found = Reply::Got { revision: entry.revision, entry: Some(entry.clone()) };
         let missing = Reply::Got { revision: Revision(7), entry: None };
+
         for reply in [found, missing] {
             let mut output = Output::default();
             match &reply {
                 Reply::Got { entry: Some(Entry { value, collection: None, content_type, expiry, revision }), .. } => {
                     let ttl_ms = expiry.map(|expiry| STORE.now.left_ms(expiry));
-                    let content_type = content_type.as_ref().map(|given| given.as_str().as_bytes());
+                    let content_type = content_type.as_ref().map(|content_type| content_type.as_str().as_bytes());
                     heads.value(&Value { revision: *revision, len: value.len(), ttl_ms, content_type }, &mut output);
                     output.extend(value);
                 }
                 _ => heads.missing(Revision(7), "id", &mut output),
             }
+
             let bytes = output.copy_to_bytes(output.len());
             let mut headers = [httparse::EMPTY_HEADER; 16];
             let mut head = httparse::Response::new(&mut headers);
             let httparse::Status::Complete(length) = head.parse(&bytes).unwrap() else { panic!("{bytes:?}") };
 
-            let long = ResponseBuilder::default().respond(STORE, &Command::Get { key: Key::empty() }, reply);
-            let mut long = long.unwrap_or_else(|problem| problem.respond("id"));
-            caching::set_cache_control(&Method::GET, &HeaderMap::new(), long.headers_mut());
+            let general = ResponseBuilder::default().respond(STORE, &Command::Get { key: Key::empty() }, reply);
+            let mut general = general.unwrap_or_else(|problem| problem.respond("id"));
+            caching::set_cache_control(&Method::GET, &HeaderMap::new(), general.headers_mut());
             // On the general path, hyper adds Content-Length and Date.
-            let body = long.body().len();
-            long.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(body));
-            long.headers_mut().insert(DATE, date.clone());
-            prop_assert_eq!(head.code, Some(long.status().as_u16()));
-            prop_assert_eq!(head.reason, long.status().canonical_reason());
-            prop_assert_eq!(head.headers.len(), long.headers().len());
+            let body_len = general.body().len();
+            general.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(body_len));
+            general.headers_mut().insert(DATE, date.clone());
+
+            prop_assert_eq!(head.code, Some(general.status().as_u16()));
+            prop_assert_eq!(head.reason, general.status().canonical_reason());
+            prop_assert_eq!(head.headers.len(), general.headers().len());
             for header in head.headers.iter() {
-                let expected = long.headers().get(header.name).map(HeaderValue::as_bytes);
+                let expected = general.headers().get(header.name).map(HeaderValue::as_bytes);
                 prop_assert_eq!(Some(header.value), expected, "{}", header.name);
             }
-            prop_assert_eq!(&bytes[length..], &long.body()[..]);
+            prop_assert_eq!(&bytes[length..], &general.body()[..]);
         }
     }
 }

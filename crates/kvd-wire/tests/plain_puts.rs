@@ -22,7 +22,10 @@ fn put(headers: &str) -> String {
 #[test]
 fn only_a_complete_request_uses_the_fast_path() {
     let text = put("Content-Length: 5\r\nContent-Type: text/plain\r\nKvd-TTL: 2s\r\nAuthorization: Bearer x\r\n");
-    (0..text.len()).for_each(|len| assert!(plain_put::read(&text.as_bytes()[..len], &hosts()).is_none(), "{len}"));
+    for len in 0..text.len() {
+        assert!(plain_put::read(&text.as_bytes()[..len], &hosts()).is_none(), "{len}");
+    }
+
     let followed = format!("{text}GET /");
     let put = plain_put::read(followed.as_bytes(), &hosts()).unwrap();
     assert_eq!((put.length, put.authorization), (text.len(), Some(&b"Bearer x"[..])));
@@ -46,8 +49,9 @@ proptest! {
     #[test]
     fn fast_path_and_general_parser_agree(get in requests()) {
         let text = get.replacen("GET", "PUT", 1).replacen("\r\n", "\r\nContent-Length: 5\r\n", 1) + "hello";
-        let Some(short) = plain_put::read(text.as_bytes(), &hosts()) else { return Ok(()) };
-        prop_assert_eq!(short.length, text.len());
+        let Some(fast) = plain_put::read(text.as_bytes(), &hosts()) else { return Ok(()) };
+        prop_assert_eq!(fast.length, text.len());
+
         let mut headers = [httparse::EMPTY_HEADER; 16];
         let mut head = httparse::Request::new(&mut headers);
         prop_assert!(head.parse(text.as_bytes()).unwrap().is_complete() && head.version == Some(1));
@@ -57,12 +61,13 @@ proptest! {
             headers.append(header.name.parse::<HeaderName>().unwrap(), HeaderValue::from_bytes(header.value).unwrap());
         }
         prop_assert!(["transfer-encoding", "upgrade", "expect"].iter().all(|framing| !headers.contains_key(*framing)));
+
         hosts().check(Version::HTTP_11, &Method::PUT, &uri, &headers).unwrap();
-        let long = request::parse(&Method::PUT, &uri, &headers, &Limits::DEFAULT).unwrap();
-        let builder = format!("{:?}", long.response_builder).replace("is_read: false", "is_read: true");
+        let general = request::parse(&Method::PUT, &uri, &headers, &Limits::DEFAULT).unwrap();
+        let builder = format!("{:?}", general.response_builder).replace("is_read: false", "is_read: true");
         prop_assert_eq!(builder, format!("{:?}", ResponseBuilder::default()));
-        prop_assert!(long.transaction.is_none());
-        let Operation::Put(put) = long.operation else { panic!("{text}") };
-        prop_assert_eq!(put.command(Bytes::from_static(b"hello")), Command::Set(short.set));
+        prop_assert!(general.transaction.is_none());
+        let Operation::Put(put) = general.operation else { panic!("{text}") };
+        prop_assert_eq!(put.command(Bytes::from_static(b"hello")), Command::Set(fast.set));
     }
 }

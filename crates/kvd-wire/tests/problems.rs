@@ -51,9 +51,9 @@ fn errors() -> Vec<(Error, u16, &'static str)> {
 
 #[test]
 fn every_error_of_the_store_has_its_status_and_code() {
-    let (command, answer) = batch("POST /v1/mget", Format::Json, br#"{"keys":["a","b"]}"#).unwrap();
+    let (command, response_builder) = batch("POST /v1/mget", Format::Json, br#"{"keys":["a","b"]}"#).unwrap();
     for (error, status, code) in errors() {
-        let problem = answer.command_error(&command, error.clone());
+        let problem = response_builder.command_error(&command, error.clone());
         assert_eq!(status_and_code(&problem), (status, code), "{error:?}");
         assert_eq!((problem.code(), problem.is_retryable()), (error.code(), error.is_retryable()), "{error:?}");
         assert_eq!(problem.detail(), error.to_string());
@@ -76,6 +76,7 @@ fn every_session_error_has_its_status_and_code() {
         (Problem::transaction_ended(), 410, "transaction-ended", false),
         (Problem::transactions_full(limit(Limit::TransactionsBytes, None)), 429, "too-many-transactions", true),
     ];
+
     for (problem, status, code, retryable) in table {
         assert_eq!((status_and_code(&problem), problem.is_retryable()), ((status, code), retryable));
         let response = problem.respond("r1");
@@ -88,13 +89,17 @@ fn every_session_error_has_its_status_and_code() {
 fn manual_lists_exactly_the_existing_codes() {
     let document = include_str!("../../../docs/rest.md");
     let section = document.split_once("## Problem codes").unwrap().1.split("\n## ").next().unwrap();
+
     let mut documented: BTreeMap<(String, u16), (String, bool)> = BTreeMap::new();
     for row in section.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
-        let (code, status, title) = (cells[1].trim_matches('`'), cells[2].parse().unwrap(), cells[3]);
-        let again = documented.insert((code.into(), status), (title.into(), cells[4] == "yes"));
-        assert_eq!(again, None, "{row}");
+        let code = cells[1].trim_matches('`');
+        let status = cells[2].parse().unwrap();
+        let title = cells[3];
+        let duplicate = documented.insert((code.into(), status), (title.into(), cells[4] == "yes"));
+        assert_eq!(duplicate, None, "{row}");
     }
+
     let built = CODES
         .iter()
         .map(|code| ((code.name.to_owned(), code.status.as_u16()), (code.title.to_owned(), code.retryable)));
@@ -105,9 +110,10 @@ fn manual_lists_exactly_the_existing_codes() {
 fn failed_condition_reports_item_key_and_current_etag() {
     let body = br#"{"items":[{"key":"a","value":"1"},{"key_b64":"AP8=","value":"1","if":{"absent":true}},
         {"key":"c","value":"1","if":{"exists":true}}]}"#;
-    let (command, answer) = batch("POST /v1/mset", Format::Json, body).unwrap();
+    let (command, response_builder) = batch("POST /v1/mset", Format::Json, body).unwrap();
     let failures = vec![ItemFailure { index: 1, have: Some(etag(50)) }, ItemFailure { index: 2, have: None }];
-    let problem = answer.command_error(&command, Error::PreconditionFailed { failures, total: 3 });
+    let problem = response_builder.command_error(&command, Error::PreconditionFailed { failures, total: 3 });
+
     let expected = concat!(
         r#"{"type":"urn:kvd:problem:precondition-failed","title":"Precondition failed","status":412,"#,
         r#""code":"precondition-failed","retryable":false,"#,
@@ -124,23 +130,27 @@ fn an_error_points_into_the_array_that_the_client_sent() {
         [(&br#"{"keys":["a","b"]}"#[..], "#/keys/1"), (br#"{"items":[{"key":"a"},{"key":"b"}]}"#, "#/items/1")]
     {
         for line in ["POST /v1/mget", "POST /v1/mdelete"] {
-            let (command, answer) = batch(line, Format::Json, body).unwrap();
-            let problem = answer.command_error(&command, Error::Missing { missing: vec![1], total: 2 });
+            let (command, response_builder) = batch(line, Format::Json, body).unwrap();
+            let problem = response_builder.command_error(&command, Error::Missing { missing: vec![1], total: 2 });
             let [error] = problem.errors() else { panic!("{problem:?}") };
             assert_eq!((error.pointer.as_deref(), error.key.clone()), (Some(pointer), Some(key("b"))));
-            let problem = answer.command_error(&command, limit(Limit::KeyBytes, Some(1)).into());
+            let problem = response_builder.command_error(&command, limit(Limit::KeyBytes, Some(1)).into());
             assert_eq!(problem.errors()[0].pointer.as_deref(), Some(pointer));
         }
     }
-    let (command, answer) = batch("POST /v1/mget", Format::Json, br#"{"keys":[]}"#).unwrap();
-    assert_eq!(answer.command_error(&command, Error::EmptyBatch).errors()[0].pointer.as_deref(), Some("#/keys"));
+
+    let (command, response_builder) = batch("POST /v1/mget", Format::Json, br#"{"keys":[]}"#).unwrap();
+    assert_eq!(
+        response_builder.command_error(&command, Error::EmptyBatch).errors()[0].pointer.as_deref(),
+        Some("#/keys")
+    );
 }
 
 #[test]
 fn duplicate_key_error_points_to_the_second_occurrence() {
     let body = br#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"1"},{"key_b64":"YQ==","value":"2"}]}"#;
-    let (command, answer) = batch("POST /v1/mset", Format::Json, body).unwrap();
-    let problem = answer.command_error(&command, Error::DuplicateKey { first: 0, second: 2 });
+    let (command, response_builder) = batch("POST /v1/mset", Format::Json, body).unwrap();
+    let problem = response_builder.command_error(&command, Error::DuplicateKey { first: 0, second: 2 });
     assert_eq!(status_and_code(&problem), (422, "duplicate-key"));
     let [error] = problem.errors() else { panic!() };
     assert_eq!((error.pointer.as_deref(), error.key.clone()), (Some("#/items/2"), Some(key("a"))));
@@ -148,9 +158,9 @@ fn duplicate_key_error_points_to_the_second_occurrence() {
 
 #[test]
 fn a_request_of_one_key_has_no_pointer() {
-    let (command, answer) = run("DELETE /v1/keys/a", &[("if-match", "\"e1b2c3d4-7\"")]);
+    let (command, response_builder) = run("DELETE /v1/keys/a", &[("if-match", "\"e1b2c3d4-7\"")]);
     let failures = vec![ItemFailure { index: 0, have: None }];
-    let problem = answer.command_error(&command, Error::PreconditionFailed { failures, total: 1 });
+    let problem = response_builder.command_error(&command, Error::PreconditionFailed { failures, total: 1 });
     let [error] = problem.errors() else { panic!() };
     assert_eq!((&error.pointer, &error.key, error.have), (&None, &Some(key("a")), Some(None)));
     assert_eq!(problem.detail(), "the condition on the key was not met; nothing was changed");
@@ -159,14 +169,16 @@ fn a_request_of_one_key_has_no_pointer() {
 #[test]
 fn limit_error_reports_name_maximum_and_actual_value() {
     let limits = Limits { value_bytes_max: 3, ..Limits::DEFAULT };
-    let (command, answer) = batch("POST /v1/mset", Format::Json, br#"{"items":[{"key":"a","value":"1234"}]}"#).unwrap();
+    let (command, response_builder) =
+        batch("POST /v1/mset", Format::Json, br#"{"items":[{"key":"a","value":"1234"}]}"#).unwrap();
     let exceeded = limits.check(&command).unwrap_err();
+
     let expected = concat!(
         r#"{"type":"urn:kvd:problem:limit-exceeded","title":"Limit exceeded","status":413,"code":"limit-exceeded","#,
         r#""retryable":false,"detail":"value_bytes_max is 3, but this request has 4 in item 0","request_id":"r1","#,
         r##""limit_name":"value_bytes_max","limit":3,"actual":4,"errors":[{"pointer":"#/items/0"}]}"##,
     );
-    assert_eq!(answer.command_error(&command, exceeded.into()).respond("r1").body(), expected);
+    assert_eq!(response_builder.command_error(&command, exceeded.into()).respond("r1").body(), expected);
 }
 
 #[test]
@@ -178,18 +190,26 @@ fn problem_details_round_trip() {
         Command::MultiDelete { deletes: vec![delete.clone(), delete], require_all: true },
         Command::Get { key: key("a") },
     ];
+
     for command in commands {
         for (error, ..) in errors() {
             let sent = ResponseBuilder::default().command_error(&command, error);
             let response = sent.respond("request 7");
-            let read = Problem::decode(Format::Json, response.body()).unwrap();
-            assert_eq!(read.request_id(), Some("request 7"));
+            let decoded = Problem::decode(Format::Json, response.body()).unwrap();
+            assert_eq!(decoded.request_id(), Some("request 7"));
             assert_eq!(
-                (read.status(), read.code(), read.detail(), read.is_retryable(), read.limit(), read.errors()),
+                (
+                    decoded.status(),
+                    decoded.code(),
+                    decoded.detail(),
+                    decoded.is_retryable(),
+                    decoded.limit(),
+                    decoded.errors()
+                ),
                 (sent.status(), sent.code(), sent.detail(), sent.is_retryable(), sent.limit(), sent.errors()),
             );
             // The problem also round-trips through CBOR.
-            assert_eq!(Problem::decode(Format::Cbor, &read.encode(Format::Cbor, false)), Ok(read));
+            assert_eq!(Problem::decode(Format::Cbor, &decoded.encode(Format::Cbor, false)), Ok(decoded));
         }
     }
 }

@@ -19,8 +19,8 @@ fn entry(value: &'static [u8]) -> Reply {
 
 /// Returns the status, Content-Range header and body of the response.
 fn get(line: &str, lines: &[(&str, &str)], value: &'static [u8]) -> (u16, String, Bytes) {
-    let (command, answer) = run(line, lines);
-    let response = answer.respond(STORE, &command, entry(value)).unwrap_or_else(|problem| {
+    let (command, response_builder) = run(line, lines);
+    let response = response_builder.respond(STORE, &command, entry(value)).unwrap_or_else(|problem| {
         assert_eq!(status_and_code(&problem), (416, "range-not-satisfiable"));
         problem.respond("r").map(|_| Bytes::new())
     });
@@ -58,6 +58,7 @@ fn single_range_returns_exactly_those_bytes() {
         ("items=0-1", 200, "", b"0123456789"),
         ("bytes 0-1", 200, "", b"0123456789"),
     ];
+
     for (range, status, content_range, body) in table {
         let answer = get("GET /v1/keys/a", &[("range", range)], b"0123456789");
         assert_eq!(answer, (*status, (*content_range).to_owned(), Bytes::from_static(body)), "{range}");
@@ -99,8 +100,9 @@ fn range_shares_the_value_without_copying() {
     let value = Bytes::from(vec![7; 100]);
     let entry =
         Entry { value: value.clone(), collection: None, content_type: None, expiry: None, revision: Revision(1) };
-    let (command, answer) = run("GET /v1/keys/a", &[("range", "bytes=10-19")]);
+    let (command, response_builder) = run("GET /v1/keys/a", &[("range", "bytes=10-19")]);
     let reply = Reply::Got { entry: Some(entry), revision: Revision(1) };
-    let body = answer.respond(STORE, &command, reply).unwrap().into_body();
+
+    let body = response_builder.respond(STORE, &command, reply).unwrap().into_body();
     assert_eq!((body.len(), body.as_ptr()), (10, value[10..].as_ptr()));
 }

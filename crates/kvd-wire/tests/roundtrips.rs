@@ -19,22 +19,23 @@ proptest! {
     #[test]
     fn every_batch_round_trips(command in commands(), format in formats()) {
         let request = encode_request(&command, format).unwrap();
-        let (read, _) = batch(&format!("POST {}", request.path), format, &request.body).unwrap();
-        prop_assert_eq!(read, command);
+        let (decoded, _) = batch(&format!("POST {}", request.path), format, &request.body).unwrap();
+        prop_assert_eq!(decoded, command);
     }
 
     #[test]
     fn single_command_is_encoded_as_a_batch_of_one(set in sets(), delete in deletes(), format in formats()) {
-        let read = |command: &Command<'_>| {
+        let round_trip = |command: &Command<'_>| {
             let request = encode_request(command, format).unwrap();
             batch(&format!("POST {}", request.path), format, &request.body).unwrap().0
         };
+
         let key = set.key.clone();
         let get = Command::MultiGet { keys: vec![key.clone()], require_all: false };
-        prop_assert_eq!(read(&Command::Get { key }), get);
-        prop_assert_eq!(read(&Command::Set(set.clone())), Command::MultiSet { sets: vec![set] });
+        prop_assert_eq!(round_trip(&Command::Get { key }), get);
+        prop_assert_eq!(round_trip(&Command::Set(set.clone())), Command::MultiSet { sets: vec![set] });
         let deletes = Command::MultiDelete { deletes: vec![delete.clone()], require_all: false };
-        prop_assert_eq!(read(&Command::Delete(delete)), deletes);
+        prop_assert_eq!(round_trip(&Command::Delete(delete)), deletes);
     }
 
     #[test]
@@ -53,6 +54,7 @@ proptest! {
             content_type: entry.content_type.clone(),
         };
         let revision = Revision(counts.2);
+
         let get = MultiGetAnswer {
             revision,
             items: items.iter().map(|(key, entry)| GetItem {
@@ -63,8 +65,9 @@ proptest! {
                 }),
             }).collect(),
         };
-        let written = get.encode(format, base64);
-        prop_assert_eq!(MultiGetAnswer::decode(format, &written), Ok(get));
+        let encoded = get.encode(format, base64);
+        prop_assert_eq!(MultiGetAnswer::decode(format, &encoded), Ok(get));
+
         let set = MultiSetAnswer {
             revision,
             created: counts.0.into(),
@@ -74,8 +77,9 @@ proptest! {
                 etag: Some(Etag { epoch: EPOCH, revision }),
             }).collect(),
         };
-        let written = set.encode(format, base64);
-        prop_assert_eq!(MultiSetAnswer::decode(format, &written), Ok(set));
+        let encoded = set.encode(format, base64);
+        prop_assert_eq!(MultiSetAnswer::decode(format, &encoded), Ok(set));
+
         let list = ListAnswer {
             revision,
             items: items.iter().map(|(key, entry)| ListItem {
@@ -89,20 +93,22 @@ proptest! {
             }),
             cursor,
         };
-        let written = list.encode(format, base64);
-        prop_assert_eq!(ListAnswer::decode(format, &written), Ok(list));
+        let encoded = list.encode(format, base64);
+        prop_assert_eq!(ListAnswer::decode(format, &encoded), Ok(list));
+
         let delete = MultiDeleteAnswer { revision, deleted: counts.0.into(), missing: counts.1.into() };
         prop_assert_eq!(MultiDeleteAnswer::decode(format, &delete.encode(format, base64)), Ok(delete));
     }
 
     #[test]
     fn multi_get_response_has_the_requested_keys_and_values(command in commands(), entry in entries(), format in formats()) {
-        let (Command::MultiGet { keys, .. }, request) = (&command, encode_request(&command, format).unwrap()) else {
-            return Ok(());
-        };
-        let (read, answer) = batch("POST /v1/mget", format, &request.body).unwrap();
+        let request = encode_request(&command, format).unwrap();
+        let Command::MultiGet { keys, .. } = &command else { return Ok(()) };
+
+        let (decoded, response_builder) = batch("POST /v1/mget", format, &request.body).unwrap();
         let reply = Reply::MultiGot { revision: Revision(1), entries: vec![Some(entry.clone()); keys.len()] };
-        let response = answer.respond(STORE, &read, reply).unwrap();
+        let response = response_builder.respond(STORE, &decoded, reply).unwrap();
+
         let answer: MultiGetAnswer<'_> = decode(&response);
         prop_assert_eq!(answer.items.len(), keys.len());
         for (item, key) in answer.items.iter().zip(keys) {
@@ -115,10 +121,11 @@ proptest! {
     fn list_page_round_trips(key in keys(), entry in entries(), format in formats()) {
         let lines = [("accept", format.content_type())];
         let url = for_list(b"", Some(LIST_ITEMS_MAX), None, ListValues::Full);
-        let (command, answer) = run(&format!("GET {url}"), &lines);
+        let (command, response_builder) = run(&format!("GET {url}"), &lines);
         let items = vec![PageItem { key: key.clone(), entry: entry.clone() }];
         let page = Page { revision: Revision(1), items, cursor: None };
-        let response = answer.respond(STORE, &command, Reply::Page(page)).unwrap();
+        let response = response_builder.respond(STORE, &command, Reply::Page(page)).unwrap();
+
         let answer: ListAnswer = decode(&response);
         prop_assert_eq!(&answer.items[0].key, &key);
         prop_assert_eq!(answer.items[0].value.as_ref(), Some(&entry.value));
@@ -132,6 +139,7 @@ fn header_only_conditions_have_no_batch_form() {
         let command = Command::Delete(Delete { key: Key::empty(), condition });
         assert!(encode_request(&command, Format::Json).is_err(), "{command:?}");
     }
+
     let (list, _) = run("GET /v1/keys", &[]);
     assert!(encode_request(&list, Format::Json).is_err());
 }

@@ -39,6 +39,7 @@ fn path_key_is_decoded_once_without_normalization() {
         ("/v1/k64/AAE", b"\x00\x01"),
         ("http://127.0.0.1:7480/v1/keys/a%20b", b"a b"),
     ];
+
     for (target, bytes) in table {
         let (command, _) = run(&format!("GET {target}"), &[]);
         assert_eq!(command, Command::Get { key: key(bytes) }, "{target}");
@@ -70,6 +71,7 @@ fn malformed_key_is_rejected_with_its_position() {
         ("/v1/k64/Y%51", "expected base64url"),
         ("/v1/k64/YQ/", "expected base64url"),
     ];
+
     for (target, detail) in table {
         let problem = expect_problem(&format!("GET {target}"), &[]);
         assert_eq!(status_and_code(&problem), (400, "bad-key"), "{target}");
@@ -109,6 +111,7 @@ fn every_route_accepts_its_methods_and_lists_them_in_405() {
         ("/readyz", "GET, HEAD, OPTIONS"),
         ("/openapi.json", "GET, HEAD"),
     ];
+
     for (target, allowed) in table {
         for method in ["GET", "HEAD", "PUT", "DELETE", "POST", "PATCH", "OPTIONS", "TRACE"] {
             let line = format!("{method} {target}");
@@ -174,9 +177,11 @@ fn each_route_maps_to_its_operation() {
         ("HEAD /readyz", "readyz", None),
         ("GET /openapi.json", "openapi", None),
     ];
+
     for (line, name, limit) in table {
         assert_eq!(operation(line), (name, limit), "{line}");
     }
+
     let (command, _) = run("DELETE /v1/keys/a", &[]);
     assert_eq!(command, Command::Delete(Delete { key: key("a"), condition: Default::default() }));
 }
@@ -188,9 +193,10 @@ fn a_put_stores_the_content_type_it_was_given() {
             let Operation::Put(put) = request.unwrap().operation else { panic!() };
             let Command::Set(set) = put.command(Bytes::from_static(b"1")) else { panic!() };
             assert_eq!((set.key, set.value), (key("a"), Bytes::from_static(b"1")));
-            set.content_type.map(|given| given.as_str().to_owned())
+            set.content_type.map(|content_type| content_type.as_str().to_owned())
         })
     };
+
     assert_eq!(stored(&[]), None);
     assert_eq!(
         stored(&[("content-type", "application/octet-stream")]),
@@ -199,6 +205,7 @@ fn a_put_stores_the_content_type_it_was_given() {
          stored"
     );
     assert_eq!(stored(&[("content-type", "text/html; charset=utf-8")]).as_deref(), Some("text/html; charset=utf-8"));
+
     for content_type in ["", "text/\u{e4}", "a\tb", &"x".repeat(256)] {
         let problem = expect_problem("PUT /v1/keys/a", &[("content-type", content_type)]);
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{content_type}");
@@ -218,10 +225,11 @@ fn options_asterisk_lists_the_supported_methods() {
     with_request("OPTIONS *", &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, Operation::Options));
-        let answer = request.response_builder.options();
-        assert_eq!((answer.status().as_u16(), answer.body().len()), (200, 0));
-        assert_eq!(answer.headers()["allow"], "GET, HEAD, PUT, POST, DELETE");
+        let response = request.response_builder.options();
+        assert_eq!((response.status().as_u16(), response.body().len()), (200, 0));
+        assert_eq!(response.headers()["allow"], "GET, HEAD, PUT, POST, DELETE");
     });
+
     for line in ["BREW /v1/keys/a", "PROPFIND /", "get /v1/keys/a"] {
         assert_eq!(status_and_code(&expect_problem(line, &[])), (501, "not-implemented"), "{line}");
     }
@@ -233,6 +241,7 @@ fn only_chunked_and_identity_encodings_are_accepted() {
         let lines: Vec<_> = values.iter().map(|value| (name, *value)).collect();
         with_request("PUT /v1/keys/a", &lines, |request| request.err())
     };
+
     for values in [&["chunked"][..], &["Chunked"], &["identity, chunked"], &[",chunked"]] {
         assert_eq!(put("transfer-encoding", values), None, "{values:?}");
     }
@@ -241,6 +250,7 @@ fn only_chunked_and_identity_encodings_are_accepted() {
         let problem = put("transfer-encoding", values).unwrap();
         assert_eq!(status_and_code(&problem), (501, "not-implemented"), "{values:?}");
     }
+
     for values in [&["identity"][..], &["Identity, identity"], &[""]] {
         assert_eq!(put("content-encoding", values), None, "{values:?}");
     }
@@ -299,6 +309,7 @@ fn unexpected_body_is_rejected() {
 fn delete_accepts_an_empty_json_body() {
     with_request("DELETE /v1/keys/a", &[("Content-Length", "2")], |request| assert!(request.unwrap().has_unused_body));
     with_request("DELETE /v1/keys/a", &[("Content-Length", "0")], |request| assert!(!request.unwrap().has_unused_body));
+
     for nothing in ["", "{}", " { }\r\n"] {
         assert_eq!(check_unused_body(nothing.as_bytes()), Ok(()), "{nothing:?}");
     }

@@ -75,8 +75,9 @@ fn operations() -> impl Strategy<Value = Command<'static>> {
 }
 
 pub(crate) fn transactions() -> impl Strategy<Value = Command<'static>> {
-    let checks = (keys(), conditions().prop_filter("a check needs a condition", |asked| *asked != Condition::Always))
-        .prop_map(|(key, condition)| Check { key, condition });
+    let checks =
+        (keys(), conditions().prop_filter("a check needs a condition", |condition| *condition != Condition::Always))
+            .prop_map(|(key, condition)| Check { key, condition });
     (vec(checks, 0..3), vec(operations(), 1..4), proptest::option::of(vec(operations(), 0..3))).prop_map(
         |(checks, commands, otherwise)| {
             Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort })

@@ -37,6 +37,7 @@ fn documented_transaction_body_is_parsed() {
                {"op":"append","key":"l","value_b64":"/w=="},{"op":"expire","key":"a","ttl":"1m"},
                {"op":"expire","key":"a","ttl":"none"}],
         "else":[{"op":"get","key":"a"}]}"#;
+
     let checks = vec![
         Check { key: key("a"), condition: Condition::Revision(Revision(41)) },
         Check { key: key([0, 1]), condition: Condition::Absent },
@@ -54,6 +55,7 @@ fn documented_transaction_body_is_parsed() {
     let otherwise = Some(vec![Command::Get { key: key("a") }]);
     let expected = Command::Transaction(Transaction { checks, otherwise, ..transaction(commands) });
     assert_eq!(batch("POST /v1/txn", Json, body).unwrap().0, expected);
+
     // The CBOR encoding of {"ops": [{"op": "get", "key": h'ff'}]}. The mode defaults to read-write.
     let body = b"\xa1\x63ops\x81\xa2\x62op\x63get\x63key\x41\xff";
     let expected = Command::Transaction(transaction(vec![Command::Get { key: key(b"\xff") }]));
@@ -119,15 +121,18 @@ fn invalid_transaction_is_rejected_with_a_pointer() {
             "invalid-item",
         ),
     ];
+
     for (body, pointer, code) in table {
         let problem = batch("POST /v1/txn", Json, body.as_bytes()).map(drop).unwrap_err();
-        let place = problem.errors().first().and_then(|error| error.pointer.as_deref());
-        assert_eq!((status_and_code(&problem), place), ((422, code), Some(pointer)), "{body}: {problem:?}");
+        let actual_pointer = problem.errors().first().and_then(|error| error.pointer.as_deref());
+        assert_eq!((status_and_code(&problem), actual_pointer), ((422, code), Some(pointer)), "{body}: {problem:?}");
     }
+
     for body in ["", "{", r#"{"ops":[]}x"#] {
         let problem = batch("POST /v1/txn", Json, body.as_bytes()).map(drop).unwrap_err();
         assert_eq!(status_and_code(&problem), (400, "malformed-body"), "{body}");
     }
+
     assert_eq!(status_and_code(&expect_problem("POST /v1/txn", &[("content-type", "text/plain")])).0, 415);
     assert_eq!(status_and_code(&expect_problem("POST /v1/txn", &[("if-match", "*")])), (400, "bad-header"));
 }
@@ -142,6 +147,7 @@ fn operation_limit_is_enforced_while_parsing() {
         let Operation::Batch(batch) = request.operation else { panic!() };
         batch.command(body, &mut request.response_builder).map(drop)
     };
+
     let bodies: [&[u8]; 3] = [
         br#"{"ops":[{"op":"get","key":"a"},{"op":"get","key":"a"},{"op":"get","key":"a"},garbage"#,
         br#"{"else":[{"op":"get","key":"a"},{"op":"get","key":"a"},{"op":"get","key":"a"},garbage"#,
@@ -152,6 +158,7 @@ fn operation_limit_is_enforced_while_parsing() {
         assert_eq!(status_and_code(&problem), (413, "limit-exceeded"));
         assert_eq!(problem.limit().unwrap().name, "transaction_ops_max");
     }
+
     let Command::Transaction(spread) = batch(
         "POST /v1/txn",
         Json,
@@ -177,8 +184,8 @@ fn entry(value: &'static str, expires_at_ms: Option<u64>, revision: u64) -> Entr
 }
 
 fn answered(body: &[u8], format: Format, reply: Reply) -> Result<http::Response<Bytes>, Problem> {
-    let (command, answer) = batch("POST /v1/txn", format, body).unwrap();
-    answer.respond(STORE, &command, reply)
+    let (command, response_builder) = batch("POST /v1/txn", format, body).unwrap();
+    response_builder.respond(STORE, &command, reply)
 }
 
 #[test]
@@ -189,6 +196,7 @@ fn each_operation_has_its_own_result_fields() {
                {"op":"expire","key":"n","ttl":"1s"},{"op":"expire","key":"n","ttl":"none"},
                {"op":"expire","key":"b","ttl":"1s"}],
         "else":[{"op":"get","key_b64":"/w=="}]}"#;
+
     let revision = Revision(59);
     let modified = |entry: Option<Entry>| Reply::Modified { revision, entry, changed: true };
     let replies = [
@@ -203,6 +211,7 @@ fn each_operation_has_its_own_result_fields() {
         modified(None),
     ];
     let reply = Reply::Transaction { revision, failed_checks: vec![], replies: replies.into_iter().map(Ok).collect() };
+
     let response = answered(body, Json, reply.clone()).unwrap();
     let expected = concat!(
         r#"{"committed":true,"branch":"ops","revision":59,"results":["#,
@@ -218,13 +227,14 @@ fn each_operation_has_its_own_result_fields() {
     );
     assert_eq!(response.body(), expected);
     assert_eq!((response.status().as_u16(), &response.headers()["kvd-revision"]), (200, &59.into()));
+
     // In either format, the client decodes each result as the correct variant.
-    let read = TransactionAnswer::decode(Json, response.body()).unwrap();
-    assert!(read.is_committed());
-    let kinds: Vec<&str> = read.results.iter().map(kind).collect();
+    let decoded = TransactionAnswer::decode(Json, response.body()).unwrap();
+    assert!(decoded.is_committed());
+    let kinds: Vec<&str> = decoded.results.iter().map(kind).collect();
     assert_eq!(kinds, ["get", "get", "set", "delete", "incr", "append", "expire", "expire", "expire"]);
     for format in [Json, Cbor] {
-        assert_eq!(TransactionAnswer::decode(format, &read.encode(format, false)).as_ref(), Ok(&read));
+        assert_eq!(TransactionAnswer::decode(format, &decoded.encode(format, false)).as_ref(), Ok(&decoded));
     }
 
     let failed_checks = vec![ItemFailure { index: 0, have: None }];
@@ -236,9 +246,10 @@ fn each_operation_has_its_own_result_fields() {
         r#""content_type":"application/octet-stream"}]}"#,
     );
     assert_eq!(response.body(), expected);
-    let read = TransactionAnswer::decode(Json, response.body()).unwrap();
-    assert!(!read.is_committed());
-    assert_eq!(read.failed_checks, [0]);
+    let decoded = TransactionAnswer::decode(Json, response.body()).unwrap();
+    assert!(!decoded.is_committed());
+    assert_eq!(decoded.failed_checks, [0]);
+
     // A missing store reply is an internal error.
     let reply = Reply::Transaction { revision, failed_checks: vec![], replies: vec![] };
     assert_eq!(status_and_code(&answered(body, Json, reply).unwrap_err()), (500, "internal"));
@@ -259,10 +270,11 @@ fn kind(result: &OpResult<'_>) -> &'static str {
 fn failed_transaction_points_to_the_check_or_operation() {
     let body = br#"{"checks":[{"key":"a","exists":true},{"key":"b","revision":1}],
         "ops":[{"op":"get","key":"a"},{"op":"incr","key":"n"}],"else":[{"op":"set","key":"e","value":"1"}]}"#;
-    let (command, answer) = batch("POST /v1/txn", Json, body).unwrap();
+    let (command, response_builder) = batch("POST /v1/txn", Json, body).unwrap();
     let failed = |index, error| Error::OperationFailed { index, error: Box::new(error) };
     let condition = |have| Error::PreconditionFailed { failures: vec![ItemFailure { index: 0, have }], total: 1 };
     let too_long = |item| LimitExceeded { limit: Limit::KeyBytes, max: 3, actual: Some(4), item };
+
     let table = [
         (
             Error::PreconditionFailed { failures: vec![ItemFailure { index: 1, have: Some(etag(5)) }], total: 2 },
@@ -276,17 +288,20 @@ fn failed_transaction_points_to_the_check_or_operation() {
         (failed(1, too_long(None).into()), (413, "limit-exceeded"), ("#/ops/1", Some("n"))),
         (too_long(Some(2)).into(), (413, "limit-exceeded"), ("#/else/0", None)),
     ];
+
     for (error, expected, (pointer, name)) in table {
-        let problem = answer.command_error(&command, error.clone());
+        let problem = response_builder.command_error(&command, error.clone());
         let [item] = problem.errors() else { panic!("{problem:?}") };
         let found = (item.pointer.as_deref(), item.key.clone());
         assert_eq!((status_and_code(&problem), found), (expected, (Some(pointer), name.map(key))), "{error:?}");
         assert!(problem.detail().contains(&error.to_string()), "{}", problem.detail());
     }
-    let problem = answer.command_error(&command, failed(1, condition(Some(etag(9)))));
+
+    let problem = response_builder.command_error(&command, failed(1, condition(Some(etag(9)))));
     assert_eq!((problem.errors()[0].have, &problem.errors()[0].detail), (Some(Some(etag(9))), &None));
+
     // A value that the transaction itself wrote has no ETag yet.
-    let problem = answer.command_error(&command, failed(1, condition(Some(etag(0)))));
+    let problem = response_builder.command_error(&command, failed(1, condition(Some(etag(0)))));
     let item = &problem.errors()[0];
     assert_eq!((item.have, item.detail.as_deref()), (None, Some("the key was set by this transaction")));
 }
@@ -301,6 +316,7 @@ fn interactive_transaction_routes_are_parsed() {
             });
         }
     }
+
     with_request("POST /v1/tx", &[], |request| {
         let request = request.unwrap();
         let Operation::Begin(begin) = request.operation else { panic!() };
@@ -311,6 +327,7 @@ fn interactive_transaction_routes_are_parsed() {
             assert_eq!(status_and_code(&problem), (422, "invalid-item"), "{body}");
         }
         assert_eq!(status_and_code(&begin.mode(b"").unwrap_err()), (400, "malformed-body"));
+
         let id = ID.to_owned();
         let begun = BeginAnswer { id, mode: Mode::ReadOnly, revision: Revision(57), idle_timeout_ms: 30_000 };
         let response = request.response_builder.begun(&begun);
@@ -323,6 +340,7 @@ fn interactive_transaction_routes_are_parsed() {
         assert_eq!(response.body(), &expected);
         assert_eq!(BeginAnswer::decode(Json, response.body()), Ok(begun));
     });
+
     with_request(&format!("POST /v1/tx/{ID}/commit"), &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, Operation::Commit(id) if id.to_string() == ID));
@@ -330,17 +348,20 @@ fn interactive_transaction_routes_are_parsed() {
         assert_eq!(response.body(), r#"{"revision":60}"#);
         assert_eq!(CommitAnswer::decode(Json, response.body()), Ok(CommitAnswer { revision: Revision(60) }));
     });
+
     with_request(&format!("DELETE /v1/tx/{ID}"), &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, Operation::RollBack(id) if id.to_string() == ID));
         assert_eq!(request.response_builder.done().status().as_u16(), 204);
     });
+
     for name in ["", "7", "x", &ID[1..], &ID.to_uppercase(), &format!("{ID}0"), &format!("+{}", &ID[1..]), "a/b"] {
         let problem = expect_problem(&format!("DELETE /v1/tx/{name}"), &[]);
         assert_eq!(status_and_code(&problem), (410, "transaction-ended"), "{name}");
         let problem = expect_problem(&format!("POST /v1/tx/{name}/commit"), &[]);
         assert_eq!(status_and_code(&problem), (410, "transaction-ended"), "{name}");
     }
+
     assert_eq!(status_and_code(&expect_problem(&format!("POST /v1/tx/{ID}"), &[])).0, 405);
     let body = [("content-length", "2")];
     assert_eq!(status_and_code(&expect_problem(&format!("POST /v1/tx/{ID}/commit"), &body)), (400, "unexpected-body"));
@@ -365,6 +386,7 @@ fn only_data_routes_accept_a_transaction_id() {
         "GET /v1/keys",
         "GET /v1/keys?sort=key",
     ];
+
     for line in inside {
         with_request(line, &named, |request| assert_eq!(request.unwrap().transaction, Some(id), "{line}"));
         with_request(line, &[], |request| assert_eq!(request.unwrap().transaction, None, "{line}"));
@@ -373,6 +395,7 @@ fn only_data_routes_accept_a_transaction_id() {
         let problem = expect_problem(line, &[("kvd-tx", ID), ("kvd-tx", ID)]);
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{line}");
     }
+
     let commit = format!("POST /v1/tx/{ID}/commit");
     let outside = [
         "POST /v1/txn",
@@ -392,17 +415,19 @@ fn only_data_routes_accept_a_transaction_id() {
 
 #[test]
 fn unsupported_operations_and_conflicts_have_distinct_codes() {
-    let what = Error::NotInTransaction { what: "no" };
+    let error = Error::NotInTransaction { what: "no" };
     for line in ["GET /v1/keys", "GET /v1/keys?sort=key"] {
-        let (command, answer) = run(line, &[]);
+        let (command, response_builder) = run(line, &[]);
         assert_eq!(
-            status_and_code(&answer.command_error(&command, what.clone())),
+            status_and_code(&response_builder.command_error(&command, error.clone())),
             (422, "scan-in-transaction"),
             "{line}"
         );
     }
-    let (command, answer) = run("DELETE /v1/keys/a", &[]);
-    assert_eq!(status_and_code(&answer.command_error(&command, what)), (422, "not-in-transaction"));
+
+    let (command, response_builder) = run("DELETE /v1/keys/a", &[]);
+    assert_eq!(status_and_code(&response_builder.command_error(&command, error)), (422, "not-in-transaction"));
+
     let problem = ResponseBuilder::default().request_error(Error::Conflict { keys: vec![key("a"), key(b"\xff")] });
     assert_eq!(status_and_code(&problem), (409, "conflict"));
     assert!(problem.is_retryable());

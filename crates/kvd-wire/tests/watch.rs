@@ -34,15 +34,19 @@ fn watch_filter_is_parsed_from_the_query() {
         ("/v1/watch?key_b64=-", Filter::Key(Key::empty())),
         ("/v1/watch?key_b64=AP8", Filter::Key(key(b"\x00\xff"))),
     ];
+
     for (target, filter) in table {
         for method in ["GET", "HEAD"] {
             assert_eq!(watch(&format!("{method} {target}"), &[]), Watch::new(filter.clone()));
         }
     }
+
     assert!(watch("GET /v1/watch?enc=base64", &[]).base64);
-    let (prefix, one) = (Filter::Prefix(key("a")), Filter::Key(key("a")));
+
+    let prefix = Filter::Prefix(key("a"));
+    let single = Filter::Key(key("a"));
     assert!(prefix.matches(b"a") && prefix.matches(b"ab") && !prefix.matches(b"") && !prefix.matches(b"ba"));
-    assert!(one.matches(b"a") && !one.matches(b"ab") && !one.matches(b""));
+    assert!(single.matches(b"a") && !single.matches(b"ab") && !single.matches(b""));
 }
 
 #[test]
@@ -54,7 +58,7 @@ fn watch_url_round_trips() {
         Filter::Key(key("")),
     ] {
         for (from, base64) in [(None, false), (Some(Revision(7)), true)] {
-            let asked = Watch {
+            let expected = Watch {
                 from,
                 base64,
                 all_types: base64,
@@ -62,7 +66,7 @@ fn watch_url_round_trips() {
                 timelines: base64,
                 ..Watch::new(filter.clone())
             };
-            assert_eq!(watch(&format!("GET {}", asked.url()), &[]), asked);
+            assert_eq!(watch(&format!("GET {}", expected.url()), &[]), expected);
         }
     }
 }
@@ -99,15 +103,18 @@ fn invalid_watch_query_is_rejected() {
         ("/v1/watch?enc=hex", "`enc` must be `base64`"),
         ("/v1/watch?limit=1", "unknown query parameter `limit` for this route"),
     ];
+
     for (target, detail) in table {
         let problem = expect_problem(&format!("GET {target}"), &[]);
         assert_eq!(status_and_code(&problem), (400, "bad-query"), "{target}");
         assert!(problem.detail().contains(detail), "{target}: {}", problem.detail());
     }
+
     for id in ["", "e1b2c3d4-57", "-1", " 1"] {
         let problem = expect_problem("GET /v1/watch", &[("Last-Event-ID", id)]);
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{id:?}");
     }
+
     let twice = [("Last-Event-ID", "1"), ("Last-Event-ID", "1")];
     assert_eq!(status_and_code(&expect_problem("GET /v1/watch", &twice)), (400, "bad-header"));
 }
@@ -119,6 +126,7 @@ fn accept_header_must_allow_event_streams() {
     {
         watch("GET /v1/watch", &[("accept", accept)]);
     }
+
     for accept in ["application/json", "text/html", "*/*;q=0", "*/*, text/event-stream;q=0", "application/*"] {
         let problem = expect_problem("GET /v1/watch", &[("accept", accept)]);
         assert_eq!(status_and_code(&problem), (406, "not-acceptable"), "{accept}");
@@ -128,18 +136,19 @@ fn accept_header_must_allow_event_streams() {
 
 /// Encodes a commit in chunks, and returns its text and the length of the longest chunk.
 fn text_of(revision: u64, effects: &[Effect<'_>], base64: bool) -> (String, usize) {
-    let mut text = CommitEncoder::new(etag(revision), base64);
-    let (mut all, mut longest) = (Vec::new(), 0);
+    let mut encoder = CommitEncoder::new(etag(revision), base64);
+    let mut all = Vec::new();
+    let mut longest = 0;
     for effect in effects {
         let mut is_written = false;
         while !is_written {
             let mut piece = Vec::new();
-            is_written = text.write(effect, &mut piece);
+            is_written = encoder.write(effect, &mut piece);
             longest = longest.max(piece.len());
             all.extend(piece);
         }
     }
-    text.end(&mut all);
+    encoder.end(&mut all);
     (String::from_utf8(all).unwrap(), longest)
 }
 
@@ -175,6 +184,7 @@ fn a_commit_is_one_event() {
         Effect::Delete { key: key("c"), reason: Reason::Expired },
         Effect::Delete { key: key("d"), reason: Reason::Evicted },
     ];
+
     let expected = concat!(
         "id: 57\nevent: commit\ndata: {\"revision\":57,\"events\":[",
         r#"{"op":"set","key":"a","etag":"e1b2c3d4-57","size":11,"content_type":"text/plain","expires_at_ms":1763841600000,"#,
@@ -185,6 +195,7 @@ fn a_commit_is_one_event() {
         "\n\n",
     );
     assert_eq!(text_of(57, &effects, false).0, expected);
+
     let cleared = "id: 58\nevent: commit\ndata: {\"revision\":58,\"events\":[{\"op\":\"clear\"}]}\n\n";
     assert_eq!(text_of(58, &[Effect::Clear(kvd_types::Database::ZERO)], false).0, cleared);
     assert_eq!(text_of(59, &[], false).0, "", "a commit without changes produces no event");
@@ -202,6 +213,7 @@ fn large_value_is_encoded_in_small_chunks() {
     let broken_late = [text.as_bytes(), &b"\xc3"[..]].concat();
     let broken_early = [&b"\xff"[..], text.as_bytes()].concat();
     let controls = vec![1; large];
+
     for value in [text.into_bytes(), broken_late, broken_early, controls] {
         let effects = [put(value)];
         let (text, longest) = text_of(7, &effects, false);
@@ -214,6 +226,7 @@ fn large_value_is_encoded_in_small_chunks() {
 fn effect() -> impl Strategy<Value = Effect<'static>> {
     let text = vec(select(&["a", "\"", "\\", "\n", "\u{1}", "\u{e4}", "\u{20ac}", "\u{1f511}"][..]), 0..9);
     let part = prop_oneof![text.prop_map(|parts| parts.concat().into_bytes()), vec(any::<u8>(), 0..9)];
+
     // Include sizes near the boundaries at which values are split into chunks.
     let value = (part, prop_oneof![3 => 0_usize..4, 1 => 5_000_usize..40_000]);
     let value = value.prop_map(|(part, times)| part.repeat(times));
@@ -225,6 +238,7 @@ fn effect() -> impl Strategy<Value = Effect<'static>> {
         content_type,
         expires_at_ms,
     });
+
     let reason = prop_oneof![Just(Reason::Asked), Just(Reason::Expired), Just(Reason::Evicted)];
     let delete = (vec(any::<u8>(), 0..20), reason).prop_map(|(name, reason)| Effect::Delete { key: key(name), reason });
     prop_oneof![6 => put, 3 => delete, 1 => Just(Effect::Clear(kvd_types::Database::ZERO))]
@@ -250,6 +264,7 @@ fn position_and_lagged_events_are_encoded() {
     write_lagged(WatchLagged { revision: Revision(57), oldest: Revision(90) }, &mut text);
     let expected = ": quiet\nid: 57\n\nevent: lagged\ndata: {\"revision\":57,\"oldest\":90}\n\n";
     assert_eq!(String::from_utf8(text).unwrap(), expected);
+
     let response = head(EPOCH, Revision(57));
     let header = |name: &str| response.headers()[name].to_str().unwrap();
     assert_eq!((header("content-type"), header("cache-control")), ("text/event-stream", "no-store"));
@@ -263,8 +278,10 @@ fn decoding_ignores_unknown_fields_and_rejects_malformed_events() {
     let newer = r#"{"revision":5,"by":"x","events":[{"op":"delete","key":"a","more":[1]}]}"#;
     let removed = WatchEvent::Removed { key: key("a"), reason: Reason::Asked };
     assert_eq!(decode(newer), Ok(WatchCommit { revision: Revision(5), events: vec![removed] }));
+
     let set = format!(r#"{{"op":"set","key":"a","etag":"{EPOCH}-5","size":1,"value":"1"}}"#);
     assert!(decode(&format!(r#"{{"revision":5,"events":[{set}]}}"#)).is_ok());
+
     let broken = [
         r#"{"op":"rename","key":"a"}"#.to_owned(),
         r#"{"op":"delete"}"#.to_owned(),

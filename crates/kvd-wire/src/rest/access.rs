@@ -51,6 +51,7 @@ pub(crate) fn writer(value: &HeaderValue, is_in_transaction: bool) -> Result<&st
             "an open transaction cannot have a writer; omit Kvd-Writer, or use /v1/txn",
         ));
     }
+
     let name = value.to_str().unwrap_or_default();
     ReadOnly::check_writer(name).map(|()| name).map_err(|why| Problem::new(BAD_HEADER, format!("Kvd-Writer: {why}")))
 }

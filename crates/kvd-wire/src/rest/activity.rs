@@ -180,6 +180,7 @@ mod tests {
             assert_eq!(serde_json::to_string(&key).unwrap(), json);
             assert_eq!(serde_json::from_str::<PopularKey>(json).unwrap(), key);
         }
+
         assert!(serde_json::from_str::<ReportedKey>("{}").is_err());
     }
 }

@@ -50,11 +50,16 @@ pub fn read(header: Option<&[u8]>) -> Result<ClientCredentials, Problem> {
 
 fn claim(header: &[u8]) -> Option<ClientCredentials> {
     let space = header.iter().position(|byte| *byte == b' ')?;
-    let (scheme, rest) = (&header[..space], header[space..].trim_ascii());
+    let scheme = &header[..space];
+    let rest = header[space..].trim_ascii();
     if scheme.eq_ignore_ascii_case(b"bearer") {
         return Some(ClientCredentials { name: None, secret: rest.to_vec() });
     }
-    let pair = BASE64_STANDARD.decode(rest).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic"))?;
+
+    let pair = BASE64_STANDARD.decode(rest).ok()?;
+    if !scheme.eq_ignore_ascii_case(b"basic") {
+        return None;
+    }
     let colon = pair.iter().position(|byte| *byte == b':')?;
     Some(ClientCredentials { name: Some(pair[..colon].to_vec()), secret: pair[colon + 1..].to_vec() })
 }
@@ -70,8 +75,10 @@ impl ResponseBuilder {
     ) -> Response<Bytes> {
         let (read, read_b64) = texts(&grant.reads);
         let (write, write_b64) = texts(&grant.writes);
-        let (name, admin) = (name.map(str::to_owned), grant.is_admin);
+        let name = name.map(str::to_owned);
+        let admin = grant.is_admin;
         let databases = grant.databases.map(|databases| databases.iter().map(Database::number).collect());
+
         self.message(
             revision,
             &WhoamiAnswer { name, read, read_b64, write, write_b64, databases, admin, expires_at_ms },
@@ -83,7 +90,9 @@ impl ResponseBuilder {
 fn texts(prefixes: &[Vec<u8>]) -> (Vec<String>, Vec<String>) {
     let (texts, others): (Vec<_>, Vec<_>) = prefixes.iter().partition(|prefix| str::from_utf8(prefix).is_ok());
     let text = |prefix: &Vec<u8>| String::from_utf8_lossy(prefix).into_owned();
-    (texts.into_iter().map(text).collect(), others.into_iter().map(|prefix| BASE64_STANDARD.encode(prefix)).collect())
+    let texts = texts.into_iter().map(text).collect();
+    let encoded = others.into_iter().map(|prefix| BASE64_STANDARD.encode(prefix)).collect();
+    (texts, encoded)
 }
 
 #[cfg(test)]
@@ -93,17 +102,21 @@ mod tests {
     #[test]
     fn bearer_and_basic_credentials_are_parsed() {
         let claim = |header: &str| read(Some(header.as_bytes())).ok();
-        let of = |name: Option<&[u8]>| {
+        let credentials = |name: Option<&[u8]>| {
             Some(ClientCredentials { name: name.map(<[u8]>::to_vec), secret: b"kvd_x:y".to_vec() })
         };
-        assert_eq!(claim("Bearer kvd_x:y"), of(None));
-        assert_eq!(claim("bearer  kvd_x:y "), of(None));
+
+        assert_eq!(claim("Bearer kvd_x:y"), credentials(None));
+        assert_eq!(claim("bearer  kvd_x:y "), credentials(None));
+
         let basic = |pair: &str| format!("Basic {}", BASE64_STANDARD.encode(pair));
-        assert_eq!(claim(&basic("worker:kvd_x:y")), of(Some(b"worker")));
-        assert_eq!(claim(&basic(":kvd_x:y")), of(Some(b"")));
+        assert_eq!(claim(&basic("worker:kvd_x:y")), credentials(Some(b"worker")));
+        assert_eq!(claim(&basic(":kvd_x:y")), credentials(Some(b"")));
+
         for header in ["", "Bearer", "kvd_x", "Digest kvd_x", "Basic %", &basic("kvd_x")] {
             assert_eq!(claim(header), None, "{header}");
         }
+
         let refused = read(None).unwrap_err();
         assert_eq!((refused.status().as_u16(), refused.code()), (401, "unauthenticated"));
     }

@@ -10,14 +10,15 @@ pub(super) const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache");
 pub(super) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// Adds `Cache-Control` to a response. Only GET and HEAD responses are cacheable, including errors.
-pub fn set_cache_control(method: &Method, request: &HeaderMap, answer: &mut HeaderMap) {
+pub fn set_cache_control(method: &Method, request: &HeaderMap, response: &mut HeaderMap) {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return;
     }
+
     if request.contains_key("kvd-tx") {
         // The response may contain uncommitted writes.
-        answer.insert(CACHE_CONTROL, NO_STORE);
+        response.insert(CACHE_CONTROL, NO_STORE);
     } else {
-        answer.entry(CACHE_CONTROL).or_insert(NO_CACHE);
+        response.entry(CACHE_CONTROL).or_insert(NO_CACHE);
     }
 }

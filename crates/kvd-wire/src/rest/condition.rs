@@ -52,6 +52,7 @@ impl TagList {
             self.any = true;
             return Ok(());
         }
+
         let tags = parse_tags(value.as_bytes()).ok_or_else(|| {
             Problem::new(BAD_HEADER, format!("{header} must be * or a list of entity tags in double quotes"))
         })?;
@@ -99,11 +100,14 @@ fn parse_tags(mut rest: &[u8]) -> Option<Vec<(bool, Option<Etag>)>> {
                 let (weak, quoted) = rest.strip_prefix(b"W/").map_or((false, rest), |quoted| (true, quoted));
                 let opened = quoted.strip_prefix(b"\"")?;
                 let end = opened.iter().position(|&byte| byte == b'"')?;
-                let (tag, after) = (&opened[..end], opened[end + 1..].trim_ascii_start());
+                let tag = &opened[..end];
+                let after = opened[end + 1..].trim_ascii_start();
+
                 // A tag cannot contain spaces or control characters.
                 if tag.iter().any(|&byte| byte <= b' ' || byte == 0x7f) || !matches!(after, [] | [b',', ..]) {
                     return None;
                 }
+
                 tags.push((weak, std::str::from_utf8(tag).ok().and_then(|tag| tag.parse().ok())));
                 rest = after;
             }

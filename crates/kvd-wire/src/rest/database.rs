@@ -65,14 +65,15 @@ impl Query<'_> {
     /// Removes and parses the `db` parameter, if the route accepts it.
     pub(super) fn take_selection(&mut self, field: Option<DbField>) -> Result<Option<Selection>, Problem> {
         let Some(text) = field.and_then(|_| self.take(FIELD)) else { return Ok(None) };
+
         let takes_all = matches!(field, Some(DbField::Export | DbField::Import));
-        let more = match String::from_utf8_lossy(&text).parse() {
+        let hint = match String::from_utf8_lossy(&text).parse() {
             Ok(Selection::All) if !takes_all => "; only export and import accept `all`",
             Ok(selection) => return Ok(Some(selection)),
             Err(UnknownDatabase) if takes_all => ", or `all`",
             Err(UnknownDatabase) => "",
         };
-        Err(Problem::new(BAD_QUERY, format!("`{FIELD}`: {UnknownDatabase}{more}")))
+        Err(Problem::new(BAD_QUERY, format!("`{FIELD}`: {UnknownDatabase}{hint}")))
     }
 }
 
@@ -97,7 +98,7 @@ pub fn of_command(command: &Command<'_>) -> Databases {
         Command::ListSorted(list) => list.prefix.database().into(),
         Command::Clear => Database::ZERO.into(),
         Command::ClearDatabases(databases) => *databases,
-        of_one_key => of_one_key.single_key().map(Key::database).into_iter().collect(),
+        single_key_command => single_key_command.single_key().map(Key::database).into_iter().collect(),
     }
 }
 

@@ -21,11 +21,14 @@ const ONE_CONDITION_FAILED: &str = "the condition on the key was not met; nothin
 impl ResponseBuilder {
     /// Converts the error of a failed command to an error response.
     pub fn command_error(&self, command: &Command<'_>, error: Error) -> Problem {
-        if let (Some(_), Command::Transaction(conditional)) = (&self.members, command) {
+        if self.members.is_some()
+            && let Command::Transaction(conditional) = command
+        {
             // The transaction only carries the request's condition, so the response does not mention it.
             let error = if let Error::OperationFailed { error, .. } = error { *error } else { error };
             return self.command_error(&conditional.commands[0], error);
         }
+
         let detail = error.to_string();
         match error {
             Error::Missing { missing, .. } => {
@@ -106,14 +109,17 @@ impl ResponseBuilder {
         if self.is_wrapped() {
             return self.command_error(failed, error);
         }
-        let (detail, is_condition) =
-            (format!("operation {index}: {error}"), matches!(error, Error::PreconditionFailed { .. }));
+
+        let detail = format!("operation {index}: {error}");
+        let is_condition = matches!(error, Error::PreconditionFailed { .. });
         let problem = self.command_error(failed, error);
+
         let at_fault = self.item(command, index);
         let item = match problem.errors().first() {
             Some(inner) => ItemProblem { have: inner.have, detail: inner.detail.clone(), ..at_fault },
             None => at_fault,
         };
+
         let problem = if is_condition { Problem::new(OPERATION_CONDITION, "") } else { problem };
         problem.with_detail(detail).with_errors(vec![item])
     }

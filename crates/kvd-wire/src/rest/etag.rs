@@ -9,6 +9,7 @@ pub(super) fn quoted(etag: Etag) -> HeaderValue {
     // Allocate the exact length, so that the conversion to a header value does not allocate again.
     let digits = etag.revision.0.checked_ilog10().map_or(1, |log| log as usize + 1);
     let mut text = Vec::with_capacity("\"e1b2c3d4-\"".len() + digits);
+
     text.push(b'"');
     write_etag(etag, &mut text);
     text.push(b'"');
@@ -27,8 +28,8 @@ pub(super) fn write_etag(etag: Etag, to: &mut Vec<u8>) {
 pub(super) fn write_epoch(epoch: Epoch, to: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut text = [b'-'; 9];
-    for (at, digit) in text[..8].iter_mut().enumerate() {
-        *digit = DIGITS[(epoch.0 >> (28 - 4 * at)) as usize & 0xf];
+    for (index, digit) in text[..8].iter_mut().enumerate() {
+        *digit = DIGITS[(epoch.0 >> (28 - 4 * index)) as usize & 0xf];
     }
     to.extend_from_slice(&text);
 }

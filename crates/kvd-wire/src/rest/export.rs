@@ -70,16 +70,12 @@ impl<'a> Export<'a> {
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
         headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
+
         let is_left_out = |database: &Database| !self.databases().contains(*database);
         let others: Vec<String> = used.iter().filter(is_left_out).map(|database| database.to_string()).collect();
         if !others.is_empty() {
-            headers.insert(
-                KVD_OTHER_DATABASES,
-                others.join(",").parse().expect(
-                    "digits and commas are a valid \
-                 header value",
-                ),
-            );
+            let value = others.join(",").parse().expect("digits and commas are a valid header value");
+            headers.insert(KVD_OTHER_DATABASES, value);
         }
         response
     }
@@ -100,6 +96,7 @@ impl KeyRecords {
         let Some(collection) = entry.collection.take() else {
             return KeyRecords { format, string: Some(encode_item(format, key, entry, now)), lines: None };
         };
+
         let ttl = entry.expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
         KeyRecords { format, string: None, lines: Some(Box::new(Lines::new(key, collection, ttl, now.wall_ms()))) }
     }
@@ -125,17 +122,10 @@ pub struct ExportEncoder {
 impl ExportEncoder {
     /// Writes the header record.
     pub fn begin(export: &Export<'_>, revision: Revision, has_collections: bool, to: &mut Vec<u8>) -> ExportEncoder {
-        let text = ExportEncoder { format: export.format, items: 0 };
-        text.push(
-            encode_begin_record(
-                export.format,
-                (!export.sorted).then_some(revision),
-                export.all_databases,
-                has_collections,
-            ),
-            to,
-        );
-        text
+        let encoder = ExportEncoder { format: export.format, items: 0 };
+        let revision = (!export.sorted).then_some(revision);
+        encoder.push(encode_begin_record(export.format, revision, export.all_databases, has_collections), to);
+        encoder
     }
 
     /// Writes an encoded record. The records of one key count as one item, so only the first has `starts_key`.

@@ -30,7 +30,8 @@ pub(crate) struct Head<'h> {
 impl<'h> Head<'h> {
     pub(crate) fn read(headers: &'h HeaderMap) -> Result<Self, Problem> {
         let mut head = Head::default();
-        let (mut transfer_codings, mut only_chunked) = (0, true);
+        let mut transfer_codings = 0;
+        let mut only_chunked = true;
         for (name, value) in headers {
             match name.as_str() {
                 "if-match" => head.if_match.get_or_insert_default().add_strong(value)?,
@@ -54,6 +55,7 @@ impl<'h> Head<'h> {
                 _ => {}
             }
         }
+
         if transfer_codings > 1 || !only_chunked {
             // The HTTP layer decodes only a single `chunked` coding. Any other coding would be mistaken for the body.
             let detail = "unsupported Transfer-Encoding: only chunked is supported";

@@ -56,11 +56,12 @@ impl Import {
         let format = negotiate::sequence_body_format(headers)?;
         let mode = match query.take("mode") {
             None => ImportMode::default(),
-            Some(name) => match MODES.iter().find(|(_, known)| known.as_bytes() == &*name) {
+            Some(name) => match MODES.iter().find(|(_, mode_name)| mode_name.as_bytes() == &*name) {
                 Some((mode, _)) => *mode,
                 None => return Err(Problem::new(BAD_QUERY, "`mode` must be upsert, insert or replace")),
             },
         };
+
         let skip = query.take("skip").map_or(Some(0), |text| digits(&text));
         let skip = skip.ok_or_else(|| Problem::new(BAD_QUERY, "`skip` must be a decimal number of items"))?;
         Ok(Import { mode, skip, format })
@@ -210,36 +211,38 @@ impl ImportReader {
     /// Decodes complete records from the start of `bytes`, producing at most `commands_max` writes. `is_end` marks the end
     /// of the file.
     pub fn read<'b>(&mut self, bytes: &'b [u8], is_end: bool, commands_max: usize) -> ImportChunk<'b> {
-        let mut read = ImportChunk::default();
-        while read.commands.len() < commands_max && read.part.is_none() {
-            let rest = &bytes[read.bytes..];
+        let mut chunk = ImportChunk::default();
+        while chunk.commands.len() < commands_max && chunk.part.is_none() {
+            let rest = &bytes[chunk.bytes..];
             let next = match self.next_record(rest, is_end) {
                 Ok(Some(next)) => next,
                 Ok(None) => {
-                    read.decode_error = if is_end { self.check_end(rest) } else { None };
+                    chunk.decode_error = if is_end { self.check_end(rest) } else { None };
                     break;
                 }
                 Err(problem) => {
-                    read.decode_error = Some(problem);
+                    chunk.decode_error = Some(problem);
                     break;
                 }
             };
-            match self.take(&rest[..next.record], &mut read) {
+
+            match self.take(&rest[..next.record], &mut chunk) {
                 Ok(()) => {}
                 // Report any error in an unterminated last line as a truncated file.
                 Err(_) if next.is_cut && matches!(self.state, State::Begin | State::Items) => {
-                    read.decode_error = self.check_end(rest);
+                    chunk.decode_error = self.check_end(rest);
                     break;
                 }
                 Err(problem) => {
-                    read.decode_error = Some(self.at_record(problem));
+                    chunk.decode_error = Some(self.at_record(problem));
                     break;
                 }
             }
+
             self.records += 1;
-            read.bytes += next.whole;
+            chunk.bytes += next.whole;
         }
-        read
+        chunk
     }
 
     /// Returns the length of the next record, or `None` if the record is incomplete.
@@ -260,15 +263,16 @@ impl ImportReader {
         }
     }
 
-    fn take<'b>(&mut self, record: &'b [u8], read: &mut ImportChunk<'b>) -> Result<(), Problem> {
+    fn take<'b>(&mut self, record: &'b [u8], chunk: &mut ImportChunk<'b>) -> Result<(), Problem> {
         // Skip blank lines, which text editors may add.
         if self.import.format == Format::Json && record.trim_ascii().is_empty() {
             return Ok(());
         }
+
         match self.state {
             State::Begin => {
                 let (ttl, all_databases) = decode_begin_record(self.import.format, record)?;
-                if let Some(target) = self.target.filter(|_| all_databases) {
+                if all_databases && let Some(target) = self.target {
                     return Err(merge_error("the file contains items from all databases", target));
                 }
                 self.ttl = ttl;
@@ -276,16 +280,14 @@ impl ImportReader {
                 Ok(())
             }
             State::Items => match decode_record(self.import.format, record, self.items, self.ttl)? {
-                Record::Line(line) => self.take_line(line, read),
+                Record::Line(line) => self.take_line(line, chunk),
                 _ if self.open.is_some() => Err(self.missing_line()),
                 Record::Item(set) => {
-                    let (condition, key) = (self.under_mode(set.condition)?, self.in_target(set.key)?);
+                    let condition = self.under_mode(set.condition)?;
+                    let key = self.in_target(set.key)?;
                     self.items += 1;
-                    read.commands.extend((self.items > self.import.skip).then_some(Command::Set(Set {
-                        key,
-                        condition,
-                        ..set
-                    })));
+                    let command = Command::Set(Set { key, condition, ..set });
+                    chunk.commands.extend((self.items > self.import.skip).then_some(command));
                     Ok(())
                 }
                 Record::Change(_) if self.target.is_some() || self.import.mode != ImportMode::Upsert => {
@@ -294,7 +296,7 @@ impl ImportReader {
                 }
                 Record::Change(command) => {
                     self.items += 1;
-                    read.commands.extend((self.items > self.import.skip).then_some(command));
+                    chunk.commands.extend((self.items > self.import.skip).then_some(command));
                     Ok(())
                 }
                 Record::End(items) if items == self.items => {
@@ -315,7 +317,7 @@ impl ImportReader {
         }
     }
 
-    fn take_line(&mut self, mut line: Line, read: &mut ImportChunk<'_>) -> Result<(), Problem> {
+    fn take_line(&mut self, mut line: Line, chunk: &mut ImportChunk<'_>) -> Result<(), Problem> {
         line.key = self.in_target(line.key)?;
         let must_exist = match &self.open {
             None if line.part == 0 => false,
@@ -324,18 +326,24 @@ impl ImportReader {
             }
             _ => return Err(self.missing_line()),
         };
-        let (is_first, is_last, is_skipped) = (line.part == 0, !line.has_more, self.items < self.import.skip);
+        let is_first = line.part == 0;
+        let is_last = !line.has_more;
+        let is_skipped = self.items < self.import.skip;
+
         // Resuming an import would skip the rest of a collection whose first line has made its condition false.
         if line.has_more && is_first && line.condition != Condition::Always {
             let detail =
                 "a collection with several lines cannot have `if`: remove it, or use `mode=insert` or `mode=replace`";
             return Err(Problem::invalid_item(format!("#/items/{}/if", self.items), detail));
         }
-        line.condition = match must_exist {
-            _ if is_first => self.under_mode(line.condition)?,
-            true => Condition::Exists,
-            false => Condition::Always,
+        line.condition = if is_first {
+            self.under_mode(line.condition)?
+        } else if must_exist {
+            Condition::Exists
+        } else {
+            Condition::Always
         };
+
         let is_permanent = |member: &Member| !matches!(member, Member::Field { expires_at_ms: Some(_), .. });
         self.open = line.has_more.then(|| OpenKey {
             key: line.key.clone(),
@@ -344,11 +352,15 @@ impl ImportReader {
             must_exist: must_exist || line.members.iter().any(is_permanent),
         });
         self.items += u64::from(is_last);
+        if is_skipped {
+            return Ok(());
+        }
+
         // A stream's line can fail when it is stored. It is stored alone, so that the error can name the line.
-        match is_first && is_last && line.kind != Kind::Stream {
-            _ if is_skipped => {}
-            true => read.commands.push(line.command()),
-            false => read.part = Some(ImportPart { key: line.key.clone(), command: line.command(), is_first, is_last }),
+        if is_first && is_last && line.kind != Kind::Stream {
+            chunk.commands.push(line.command());
+        } else {
+            chunk.part = Some(ImportPart { key: line.key.clone(), command: line.command(), is_first, is_last });
         }
         Ok(())
     }
@@ -361,22 +373,25 @@ impl ImportReader {
 
     fn in_target<'b>(&mut self, key: Key<'b>) -> Result<Key<'b>, Problem> {
         let Some(target) = self.target else { return Ok(key) };
-        let named = key.database();
-        let source = *self.source.get_or_insert(named);
-        if named != source {
-            return Err(merge_error(&format!("the file contains items from databases {source} and {named}"), target));
+        let database = key.database();
+        let source = *self.source.get_or_insert(database);
+        if database != source {
+            return Err(merge_error(
+                &format!("the file contains items from databases {source} and {database}"),
+                target,
+            ));
         }
         Ok(key.in_database(target))
     }
 
-    /// Returns the condition of an item whose own condition is `given`.
-    fn under_mode(&self, given: Condition) -> Result<Condition, Problem> {
+    /// Returns the condition of an item whose own condition is `supplied`.
+    fn under_mode(&self, supplied: Condition) -> Result<Condition, Problem> {
         let condition = match self.import.mode {
-            ImportMode::Upsert => return Ok(given),
+            ImportMode::Upsert => return Ok(supplied),
             ImportMode::Insert => Condition::Absent,
             ImportMode::Replace => Condition::Exists,
         };
-        if given != Condition::Always {
+        if supplied != Condition::Always {
             let pointer = format!("#/items/{}/if", self.items);
             return Err(Problem::invalid_item(pointer, "an item can have an `if` condition only with mode=upsert"));
         }

@@ -150,12 +150,15 @@ fn text(
     text.one("kvd_loaded_bytes", GAUGE, "Size of the keys and values loaded at startup.", durability.loaded_bytes);
     let is_failed = u8::from(durability.error.is_some());
     text.one("kvd_disk_failed", GAUGE, "1 if the disk has failed or is full, otherwise 0.", is_failed);
+
     text.refusals(refusals);
     text.timings(timings);
     if let Some((cluster, health, partitions)) = cluster {
         text.cluster(cluster);
         text.health(health);
-        partitions.into_iter().for_each(|partitions| text.partitions(partitions));
+        if let Some(partitions) = partitions {
+            text.partitions(partitions);
+        }
     }
     text.0
 }
@@ -172,12 +175,14 @@ impl Text {
         if stats.databases.is_empty() {
             return;
         }
-        let mut each = |name, help, figure: fn(&DatabaseStats) -> u64| {
+
+        let mut each = |name, help, value_of: fn(&DatabaseStats) -> u64| {
             self.family(name, GAUGE, help);
             for (number, database) in &stats.databases {
-                self.sample(name, &[("db", &number.to_string())], figure(database));
+                self.sample(name, &[("db", &number.to_string())], value_of(database));
             }
         };
+
         each("kvd_database_keys", "Number of keys in each database other than 0.", |database| database.keys);
         each("kvd_database_expiring_keys", "Number of keys with an expiry in the database.", |database| {
             database.expires
@@ -195,17 +200,26 @@ impl Text {
     }
 
     fn timings(&mut self, Timings { operations, errors, fsyncs, raft_commits, snapshots }: &Timings) {
-        let labels = |one: &OperationTimings| [("protocol", one.protocol), ("operation", one.operation)];
+        let labels = |timing: &OperationTimings| [("protocol", timing.protocol), ("operation", timing.operation)];
         if !operations.is_empty() {
             self.family("kvd_requests_total", COUNTER, "Requests by Redis command or REST operation.");
-            operations.iter().for_each(|one| self.sample("kvd_requests_total", &labels(one), one.requests));
+            for timing in operations {
+                self.sample("kvd_requests_total", &labels(timing), timing.requests);
+            }
+
             let name = "kvd_request_duration_seconds";
             self.family(name, HISTOGRAM, "Time to execute a request and wait for its commit. Plain GETs are sampled.");
-            operations.iter().for_each(|one| self.buckets(name, &labels(one), REQUEST_BOUND_MIN_US, &one.durations));
+            for timing in operations {
+                self.buckets(name, &labels(timing), REQUEST_BOUND_MIN_US, &timing.durations);
+            }
         }
+
         let name = "kvd_request_errors_total";
         self.family(name, COUNTER, "Error responses to Redis commands, and to REST requests for keys.");
-        errors.iter().for_each(|(protocol, count)| self.sample(name, &[("protocol", protocol)], count));
+        for (protocol, count) in errors {
+            self.sample(name, &[("protocol", protocol)], count);
+        }
+
         for (name, help, buckets) in [
             ("kvd_fsync_duration_seconds", "Time to fsync the journal.", fsyncs),
             ("kvd_raft_commit_duration_seconds", "Time for the leader to commit a batch on a quorum.", raft_commits),
@@ -222,6 +236,7 @@ impl Text {
         let seconds = |us: u64| us as f64 / 1e6;
         let finite = buckets.cumulative.iter().filter(|(us, _)| (bound_min_us..=BOUND_MAX_US).contains(us));
         let finite = finite.map(|(us, count)| (seconds(*us).to_string(), *count));
+
         let bucket = format!("{name}_bucket");
         for (bound, count) in finite.chain([("+Inf".to_owned(), buckets.count)]) {
             self.sample(&bucket, &[labels, &[("le", &bound)]].concat(), count);
@@ -240,9 +255,10 @@ impl Text {
             "1 if the cluster has a leader, otherwise 0.",
             u8::from(leader.is_some()),
         );
-        let leads = u8::from(leader.is_some() && leader == *member);
-        self.one("kvd_cluster_leads", GAUGE, "1 if this member is the leader, otherwise 0.", leads);
+        let is_leader = u8::from(leader.is_some() && leader == *member);
+        self.one("kvd_cluster_leads", GAUGE, "1 if this member is the leader, otherwise 0.", is_leader);
         self.one("kvd_cluster_term", GAUGE, "Current Raft term.", term);
+
         let others = || members.iter().filter(|other| Some(other.id) != *member);
         self.each(
             "kvd_cluster_behind_entries",
@@ -270,8 +286,11 @@ impl Text {
         self.one("kvd_cluster_copies", GAUGE, "Fewest up-to-date, reachable voters in any Raft group.", copies);
         let help = "Members that can still fail before a Raft group loses its quorum.";
         self.one("kvd_cluster_tolerated_failures", GAUGE, help, tolerated_failures);
+
         let mut counts = BTreeMap::<_, u64>::new();
-        alarms.iter().for_each(|alarm| *counts.entry((&alarm.code, alarm.member)).or_default() += 1);
+        for alarm in alarms {
+            *counts.entry((&alarm.code, alarm.member)).or_default() += 1;
+        }
         if !counts.is_empty() {
             self.family("kvd_cluster_alarms", GAUGE, "Number of Raft groups that raise this alarm for this member.");
         }
@@ -284,20 +303,20 @@ impl Text {
     /// Writes the partition metrics as seen from this node.
     fn partitions(&mut self, PartitionsAnswer { partitions, .. }: &PartitionsAnswer) {
         self.one("kvd_partitions", GAUGE, "Number of partitions.", partitions.len());
-        let unled = partitions.iter().filter(|one| one.leader.is_none()).count();
-        self.one("kvd_partitions_without_leader", GAUGE, "Number of partitions without a leader.", unled);
-        let missing: usize = partitions.iter().map(|one| one.missing()).sum();
+        let leaderless = partitions.iter().filter(|partition| partition.leader.is_none()).count();
+        self.one("kvd_partitions_without_leader", GAUGE, "Number of partitions without a leader.", leaderless);
+        let missing: usize = partitions.iter().map(|partition| partition.missing()).sum();
         self.one("kvd_replicas_missing", GAUGE, "Number of replicas that still need to be copied.", missing);
     }
 
     /// Writes a gauge with one sample per member, or nothing if there are no samples.
-    fn each(&mut self, name: &str, help: &str, figures: impl Iterator<Item = (u64, f64)>) {
-        let mut figures = figures.peekable();
-        if figures.peek().is_some() {
+    fn each(&mut self, name: &str, help: &str, values: impl Iterator<Item = (u64, f64)>) {
+        let mut values = values.peekable();
+        if values.peek().is_some() {
             self.family(name, GAUGE, help);
         }
-        for (member, figure) in figures {
-            self.sample(name, &[("member", &member.to_string())], figure);
+        for (member, value) in values {
+            self.sample(name, &[("member", &member.to_string())], value);
         }
     }
 

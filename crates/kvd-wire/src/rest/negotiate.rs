@@ -13,14 +13,15 @@ pub(crate) fn body_format(content_type: Option<&HeaderValue>) -> Result<Format, 
     let Some(value) = content_type else { return Ok(Format::Json) };
     let (media_type, mut parameters) = split(value.to_str().unwrap_or_default());
     let utf8 = parameters.all(|(name, value)| !name.eq_ignore_ascii_case("charset") || is_utf8(value));
+
     match [Format::Json, Format::Cbor].into_iter().find(|format| media_type.eq_ignore_ascii_case(format.content_type()))
     {
         Some(format) if utf8 => Ok(format),
         _ => {
             // Quote only the start of the untrusted header.
-            let arrived: String = String::from_utf8_lossy(value.as_bytes()).chars().take(64).collect();
+            let found: String = String::from_utf8_lossy(value.as_bytes()).chars().take(64).collect();
             let detail = format!(
-                "expected application/json in UTF-8 or application/cbor, found `{arrived}`: set the Content-Type \
+                "expected application/json in UTF-8 or application/cbor, found `{found}`: set the Content-Type \
                  header (curl -H 'Content-Type: application/json')"
             );
             Err(Problem::new(UNSUPPORTED_MEDIA_TYPE, detail))
@@ -33,14 +34,18 @@ pub(crate) fn sequence_body_format(headers: &HeaderMap) -> Result<Format, Proble
     let Some(value) = headers.get(CONTENT_TYPE) else { return Ok(Format::Json) };
     let (media_type, mut parameters) = split(value.to_str().unwrap_or_default());
     let utf8 = parameters.all(|(name, value)| !name.eq_ignore_ascii_case("charset") || is_utf8(value));
-    let known = [Format::Json, Format::Cbor].into_iter().find(|format| {
-        [format.sequence_type(), format.content_type()].iter().any(|known| known.eq_ignore_ascii_case(media_type))
+    let format = [Format::Json, Format::Cbor].into_iter().find(|format| {
+        [format.sequence_type(), format.content_type()].iter().any(|name| name.eq_ignore_ascii_case(media_type))
     });
-    known.filter(|_| utf8).ok_or_else(|| {
-        let detail = "expected application/x-ndjson in UTF-8 or application/cbor-seq: set the Content-Type header \
-             (curl -H 'Content-Type: application/x-ndjson')";
-        Problem::new(UNSUPPORTED_MEDIA_TYPE, detail)
-    })
+
+    match format {
+        Some(format) if utf8 => Ok(format),
+        _ => {
+            let detail = "expected application/x-ndjson in UTF-8 or application/cbor-seq: set the Content-Type header \
+                          (curl -H 'Content-Type: application/x-ndjson')";
+            Err(Problem::new(UNSUPPORTED_MEDIA_TYPE, detail))
+        }
+    }
 }
 
 fn is_utf8(charset: &str) -> bool {
@@ -62,7 +67,8 @@ pub(crate) fn response_format(headers: &HeaderMap, default: Format) -> Result<Fo
 
 /// Returns the format of an export. `application/json` and `application/cbor` select the corresponding sequence format.
 pub(crate) fn sequence_format(headers: &HeaderMap) -> Result<Format, Problem> {
-    let (json, cbor) = (Format::Json, Format::Cbor);
+    let json = Format::Json;
+    let cbor = Format::Cbor;
     let names = [json.sequence_type(), json.content_type(), cbor.sequence_type(), cbor.content_type()];
     let Some([lines, json, sequence, cbor]) = qualities(headers, names)? else { return Ok(Format::Json) };
     preferred(lines.max(json), sequence.max(cbor), Format::Json).ok_or_else(|| {
@@ -94,21 +100,22 @@ pub(crate) fn check_accepts(headers: &HeaderMap, media_type: &'static str) -> Re
 
 /// Returns the quality value of each media type, or `None` if the request has no `Accept` header.
 fn qualities<const N: usize>(headers: &HeaderMap, media_types: [&str; N]) -> Result<Option<[f32; N]>, Problem> {
-    let mut wishes = [Preference::default(); N];
+    let mut preferences = [Preference::default(); N];
     let mut lines = headers.get_all(ACCEPT).iter().peekable();
     if lines.peek().is_none() {
         return Ok(None);
     }
+
     for line in lines {
         for range in line.to_str().unwrap_or_default().split(',') {
             let (media_range, parameters) = split(range);
             let quality = quality(parameters)?;
-            for (wish, media_type) in wishes.iter_mut().zip(media_types) {
-                wish.consider(media_range, media_type, quality);
+            for (preference, media_type) in preferences.iter_mut().zip(media_types) {
+                preference.consider(media_range, media_type, quality);
             }
         }
     }
-    Ok(Some(wishes.map(|wish| wish.quality)))
+    Ok(Some(preferences.map(|preference| preference.quality)))
 }
 
 /// A client's preference for one media type: the quality value of the most specific matching media range.
@@ -120,16 +127,17 @@ struct Preference {
 
 impl Preference {
     fn consider(&mut self, media_range: &str, media_type: &str, quality: f32) {
-        let is_of_its_kind = || match (media_range.split_once('/'), media_type.split_once('/')) {
-            (Some((kind, "*")), Some((own, _))) => kind.eq_ignore_ascii_case(own),
+        let matches_main_type = || match (media_range.split_once('/'), media_type.split_once('/')) {
+            (Some((range_type, "*")), Some((main_type, _))) => range_type.eq_ignore_ascii_case(main_type),
             _ => false,
         };
         let specificity = match media_range {
             "*/*" => 1,
-            _ if is_of_its_kind() => 2,
+            _ if matches_main_type() => 2,
             _ if media_range.eq_ignore_ascii_case(media_type) => 3,
             _ => return,
         };
+
         if specificity >= self.specificity {
             *self = Preference { specificity, quality };
         }

@@ -36,11 +36,13 @@ pub fn table() -> String {
          |\n|---|---|---|---|\n",
     );
     for route in ROUTES {
-        for record in route.records {
+        for endpoint in route.endpoints {
             let statuses = |list: Vec<u16>| list.iter().map(u16::to_string).collect::<Vec<_>>().join(" ");
-            let (path, method, summary) = (&route.path.templates()[0], &record.method, record.summary);
-            let success = statuses(record.success_responses.iter().map(|answer| answer.status).collect());
-            let error_statuses = statuses(record.error_statuses.to_vec());
+            let path = &route.path.templates()[0];
+            let method = &endpoint.method;
+            let summary = endpoint.summary;
+            let success = statuses(endpoint.success_responses.iter().map(|spec| spec.status).collect());
+            let error_statuses = statuses(endpoint.error_statuses.to_vec());
             table.push_str(&format!("| {method} `{path}` | {summary} | {success} | {error_statuses} |\n"));
         }
     }
@@ -51,10 +53,12 @@ fn build() -> Value {
     let mut components = COMPONENTS.clone();
     complete_errors(&mut components);
     mark_wide_integers(&mut components);
+
     let paths = ROUTES.iter().flat_map(|route| {
         let templates = route.path.templates().into_iter().enumerate();
         templates.map(move |(spelling, path)| (path, operations(route, spelling == 1)))
     });
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -86,6 +90,7 @@ fn complete_errors(components: &mut Value) {
         errors.insert(format!("Head{name}"), without_body);
         errors.insert(name, error);
     }
+
     // The HTTP parser sends the following two errors itself, so they lack the headers that the other errors share.
     errors.insert("UriTooLong".to_owned(), json!({"description": "The URL is too long"}));
     errors.insert(
@@ -103,9 +108,15 @@ fn mark_wide_integers(value: &mut Value) {
             if is_integer && !schema.contains_key("maximum") {
                 schema.insert("format".to_owned(), "int64".into());
             }
-            schema.values_mut().for_each(mark_wide_integers);
+            for child in schema.values_mut() {
+                mark_wide_integers(child);
+            }
         }
-        Value::Array(items) => items.iter_mut().for_each(mark_wide_integers),
+        Value::Array(items) => {
+            for item in items {
+                mark_wide_integers(item);
+            }
+        }
         _ => {}
     }
 }
@@ -113,51 +124,53 @@ fn mark_wide_integers(value: &mut Value) {
 /// Builds the operations of a path. `is_base64` selects the variant with a base64url key.
 fn operations(route: &Route, is_base64: bool) -> Value {
     let mut operations = Map::new();
-    for record in route.records {
-        let named: &[&str] = match route.path {
+    for endpoint in route.endpoints {
+        let path_parameters: &[&str] = match route.path {
             Path::Exact(_) => &[],
             Path::Key(..) if is_base64 => &["KeyB64", "KeyInHeader"],
             Path::Key(..) => &["Key"],
             Path::Transaction(_) => &["Id"],
         };
-        let name = format!("{}{}", record.name, if is_base64 { "64" } else { "" });
-        operations.insert(record.method.as_str().to_lowercase(), operation(record, &name, named, false));
-        if record.method == Method::GET {
-            operations.insert("head".to_owned(), operation(record, &format!("{name}Head"), named, true));
+        let name = format!("{}{}", endpoint.name, if is_base64 { "64" } else { "" });
+        operations.insert(endpoint.method.as_str().to_lowercase(), operation(endpoint, &name, path_parameters, false));
+        if endpoint.method == Method::GET {
+            operations.insert("head".to_owned(), operation(endpoint, &format!("{name}Head"), path_parameters, true));
         }
     }
     Value::Object(operations)
 }
 
-fn operation(record: &Endpoint, name: &str, named: &[&str], is_head: bool) -> Value {
+fn operation(endpoint: &Endpoint, name: &str, path_parameters: &[&str], is_head: bool) -> Value {
     // HTTP defines range requests only for GET, so omit the range headers for HEAD.
-    let fields = record.fields.iter().filter(|field| !(is_head && matches!(**field, "Range" | "IfRange")));
-    let in_transaction = record.is_in_transaction.then_some(&"Tx");
-    let reads = record.is_read.then_some(&"Read");
-    let db = record.db.map(|field| match field {
+    let fields = endpoint.fields.iter().filter(|field| !(is_head && matches!(**field, "Range" | "IfRange")));
+    let in_transaction = endpoint.is_in_transaction.then_some(&"Tx");
+    let reads = endpoint.is_read.then_some(&"Read");
+    let db = endpoint.db.map(|field| match field {
         DbField::Keys => &"Db",
         DbField::Begin => &"TxDb",
         DbField::Export => &"ExportDb",
         DbField::Import => &"ImportDb",
     });
-    let fields = named.iter().chain(fields).chain(reads).chain(in_transaction).chain(db);
+    let fields = path_parameters.iter().chain(fields).chain(reads).chain(in_transaction).chain(db);
     let fields: Vec<Value> = fields.map(|field| of("parameters", field)).collect();
-    let answers = record.success_responses.iter().filter(|answer| !(is_head && answer.shows == ResponseContent::Part));
+
+    let specs = endpoint.success_responses.iter().filter(|spec| !(is_head && spec.shows == ResponseContent::Part));
     let mut responses: Map<String, Value> =
-        answers.map(|answer| (answer.status.to_string(), response(answer, &record.method, is_head))).collect();
-    let error_statuses = record.error_statuses.iter().filter(|status| !(is_head && **status == 416));
+        specs.map(|spec| (spec.status.to_string(), response(spec, &endpoint.method, is_head))).collect();
+    let error_statuses = endpoint.error_statuses.iter().filter(|status| !(is_head && **status == 416));
     let problem = if is_head { "HeadProblem" } else { "Problem" };
     responses.extend(error_statuses.map(|status| (status.to_string(), of("responses", &format!("{problem}{status}")))));
     for (status, name) in [("414", "UriTooLong"), ("431", "HeadersTooLarge"), ("default", problem)] {
         responses.insert(status.to_owned(), of("responses", name));
     }
+
     let mut operation = json!({
         "operationId": name,
-        "summary": record.summary,
+        "summary": endpoint.summary,
         "parameters": fields,
         "responses": responses,
     });
-    if let Some(body) = body(record.body) {
+    if let Some(body) = body(endpoint.body) {
         operation["requestBody"] = body;
     }
     operation
@@ -200,9 +213,9 @@ const VERSION: &[&str] = &["ETag", "Kvd-Revision"];
 const VALUE: &[&str] =
     &["Kvd-TTL", "X-Content-Type-Options", "Content-Security-Policy", "Cross-Origin-Resource-Policy"];
 
-fn response(answer: &ResponseSpec, method: &Method, is_head: bool) -> Value {
+fn response(spec: &ResponseSpec, method: &Method, is_head: bool) -> Value {
     let any = || Some(json!({"*/*": {"schema": of("schemas", "Any")}}));
-    let (sets, content): (&[&[&str]], Option<Value>) = match answer.shows {
+    let (sets, content): (&[&[&str]], Option<Value>) = match spec.shows {
         ResponseContent::Nothing => (&[], None),
         ResponseContent::Revision => (&[&["Kvd-Revision"]], None),
         ResponseContent::Snapshot => (&[&["Kvd-Revision", "Kvd-Revisions"]], None),
@@ -221,19 +234,23 @@ fn response(answer: &ResponseSpec, method: &Method, is_head: bool) -> Value {
             (&[headers], Some(Value::Object(kinds.collect())))
         }
     };
+
     let caching = (*method == Method::GET).then_some(&"Cache-Control");
     let headers = sets.iter().copied().flatten().chain(caching);
     let headers: Map<String, Value> = headers.map(|name| ((*name).to_owned(), of("headers", name))).collect();
-    let mut response = json!({"description": answer.text, "headers": headers});
-    if answer.shows == ResponseContent::Created {
+
+    let mut response = json!({"description": spec.text, "headers": headers});
+    if spec.shows == ResponseContent::Created {
         // OpenAPI cannot declare a response body as optional, and generated clients reject a response that lacks a
         // declared body.
         let note = "The response has no body unless the request has `Prefer: return=representation`, which returns \
              the stored value";
-        response["description"] = format!("{}. {note}", answer.text).into();
-        VALUE.iter().for_each(|name| response["headers"][*name] = optional(name));
+        response["description"] = format!("{}. {note}", spec.text).into();
+        for name in VALUE {
+            response["headers"][*name] = optional(name);
+        }
     }
-    if let Some(content) = content.filter(|_| !is_head) {
+    if !is_head && let Some(content) = content {
         response["content"] = content;
     }
     response

@@ -94,6 +94,7 @@ impl HostAllowlist {
         if host.is_none() && version >= Version::HTTP_11 {
             return Err(Problem::new(BAD_HEADER, "missing Host header"));
         }
+
         let is_host_ours = host.is_some_and(|host| self.is_allowed(host));
         if !is_host_ours && host.is_some_and(|host| !is_authority(host)) {
             return Err(Problem::new(
@@ -102,15 +103,17 @@ impl HostAllowlist {
                  optional port",
             ));
         }
+
         let (authority, is_ours) = match uri.authority() {
             // The authority of an absolute-form target overrides Host (RFC 9112, section 3.2).
-            Some(named) => (named.as_str(), self.is_allowed(named.as_str())),
+            Some(authority) => (authority.as_str(), self.is_allowed(authority.as_str())),
             // Browsers always send `Host`, so a health probe without it cannot come from a web page.
             None => (host.unwrap_or_default(), is_host_ours || host.is_none() && is_probe(method, uri.path())),
         };
         if !is_ours && !is_probe(method, uri.path()) {
             return Err(unknown_host(authority));
         }
+
         let is_cross_site = from_other_site(method, headers) || from_other_origin(authority, headers);
         if is_cross_site && !console::is_navigation(method, uri, headers) {
             return Err(Problem::new(CROSS_SITE, "cross-origin requests from web pages are not allowed"));
@@ -159,6 +162,7 @@ impl Host {
         if text.parse::<Ipv4Addr>().is_ok() {
             return Some(Host::Address);
         }
+
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
         let named = !text.is_empty() && text.bytes().all(is_name);
         named.then(|| Host::Name(text.to_ascii_lowercase()))

@@ -60,19 +60,25 @@ impl ResponseBuilder {
     /// key's partition.
     pub fn respond_cross_partition(
         &self,
-        CrossPartitionContext { now, revisions, place }: &CrossPartitionContext<'_>,
+        CrossPartitionContext { now, revisions, place: locate }: &CrossPartitionContext<'_>,
         command: &Command<'_>,
         result: Result<Reply, Error>,
     ) -> Result<Response<Bytes>, Problem> {
-        let (revision, store) = (revisions.highest(), |key: &Key<'_>| StoreContext { epoch: place(key).0, now: *now });
+        let revision = revisions.highest();
+        let store = |key: &Key<'_>| StoreContext { epoch: locate(key).0, now: *now };
         let reply = result.map_err(|error| {
             let problem = self.command_error(command, error);
             let mut errors = problem.errors().to_vec();
             for ItemProblem { key, have, .. } in &mut errors {
-                have.iter_mut().flatten().zip(key).for_each(|(have, key)| have.epoch = place(key).0);
+                if let Some(Some(have)) = have
+                    && let Some(key) = key
+                {
+                    have.epoch = locate(key).0;
+                }
             }
             problem.with_errors(errors)
         })?;
+
         Ok(match (reply, command) {
             (Reply::MultiGot { entries, .. }, Command::MultiGet { keys, .. }) => {
                 self.check_strings(command, &entries)?;
@@ -82,7 +88,7 @@ impl ResponseBuilder {
             (Reply::MultiSet { created, replaced, .. }, Command::MultiSet { sets }) => {
                 let keys = sets.iter().map(|set| &set.key);
                 let items =
-                    keys.map(|key| SetItem { key: key.borrow(), etag: store(key).etag(place(key).1) }).collect();
+                    keys.map(|key| SetItem { key: key.borrow(), etag: store(key).etag(locate(key).1) }).collect();
                 self.merged(
                     revisions,
                     &MultiSetAnswer { revision, created: created as u64, replaced: replaced as u64, items },
@@ -91,10 +97,10 @@ impl ResponseBuilder {
             (Reply::MultiDeleted { deleted, missing, .. }, _) => self
                 .merged(revisions, &MultiDeleteAnswer { revision, deleted: deleted as u64, missing: missing as u64 }),
             (Reply::Transferred { outcome, .. }, Command::Transfer(Transfer { to, .. })) => {
-                self.transferred(store(to), to, place(to).1, outcome)?
+                self.transferred(store(to), to, locate(to).1, outcome)?
             }
-            (Reply::Transaction { failed_checks, replies, .. }, Command::Transaction(asked)) => {
-                let results = asked.branch(failed_checks.is_empty()).iter().zip(replies);
+            (Reply::Transaction { failed_checks, replies, .. }, Command::Transaction(transaction)) => {
+                let results = transaction.branch(failed_checks.is_empty()).iter().zip(replies);
                 let results =
                     results.map(|(command, reply)| OpResult::new(store(command.single_key()?), command, reply.ok()?));
                 let results = results.collect::<Option<_>>().ok_or_else(Problem::internal)?;
@@ -109,8 +115,11 @@ impl ResponseBuilder {
     /// adding it to the public message types would break code that constructs or matches them.
     pub fn merged(&self, revisions: &Revisions, message: &impl Message) -> Response<Bytes> {
         let with_body = ResponseBuilder { head: false, ..self.clone() }.message(revisions.highest(), message);
-        let numbers: BTreeMap<_, _> = revisions.0.iter().map(|(one, revision)| (one.to_string(), revision.0)).collect();
-        let (name, numbers) = (encode(self.format, &"revisions"), encode(self.format, &numbers));
+        let numbers: BTreeMap<_, _> =
+            revisions.0.iter().map(|(partition, revision)| (partition.to_string(), revision.0)).collect();
+        let name = encode(self.format, &"revisions");
+        let numbers = encode(self.format, &numbers);
+
         self.finish(with_body.map(|body| {
             let mut body = Vec::from(body);
             match self.format {
@@ -226,10 +235,10 @@ impl ListCursor {
 
     fn parse(text: &str) -> Option<ListCursor> {
         let mut parts = text.split('.');
-        let place = parts.next()?;
-        let (partition, after) = match place.split_once('~') {
+        let position = parts.next()?;
+        let (partition, after) = match position.split_once('~') {
             Some((partition, after)) => (partition, Some(Key::new(URL_SAFE_NO_PAD.decode(after).ok()?).ok()?)),
-            None => (place, None),
+            None => (position, None),
         };
         let partition = if partition.is_empty() { None } else { Some(digits(partition.as_bytes())?) };
         let rest = |text: &str| if text.is_empty() { Some(None) } else { digits(text.as_bytes()).map(Some) };
@@ -288,21 +297,25 @@ mod tests {
 
     #[test]
     fn cursor_round_trips_and_is_rejected_by_other_list_kind() {
-        let (partitions, after) = (Partitions::new(4).unwrap(), Some(Key::new(&b"a.~\xff"[..]).unwrap()));
+        let partitions = Partitions::new(4).unwrap();
+        let after = Some(Key::new(&b"a.~\xff"[..]).unwrap());
         let read = |text: &str, is_sorted| {
             let uri = format!("/v1/keys?cursor={text}").parse().unwrap();
             ListCursor::of_request(&uri, &HeaderMap::new(), partitions, is_sorted)
         };
+
         for cursor in [
             ListCursor { partition: None, after: after.clone(), rests: vec![Some(7), None, Some(0), None] },
             ListCursor { partition: None, after: Some(Key::empty()), rests: vec![] },
             ListCursor { partition: Some(3), after, rests: vec![Some(12)] },
             ListCursor { partition: Some(0), after: None, rests: vec![] },
         ] {
-            let (text, is_sorted) = (cursor.to_string(), cursor.partition.is_none());
+            let text = cursor.to_string();
+            let is_sorted = cursor.partition.is_none();
             assert_eq!(read(&text, is_sorted), Ok(Some(cursor)));
             assert_eq!(read(&text, !is_sorted), Err(bad_cursor()));
         }
+
         for text in ["", "4", "x", "1~!", "1.x"] {
             assert_eq!([read(text, false), read(text, true)], [Err(bad_cursor()), Err(bad_cursor())], "{text}");
         }
@@ -312,10 +325,12 @@ mod tests {
     fn merged_response_has_revisions_and_still_decodes() {
         let revisions = Revisions([(0, Revision(9)), (12, Revision(300))].into());
         let message = DeletePrefixAnswer { deleted: 2, revision: revisions.highest() };
+
         for format in [Format::Json, Format::Cbor] {
             let body =
                 ResponseBuilder { format, ..ResponseBuilder::default() }.merged(&revisions, &message).into_body();
             assert_eq!(DeletePrefixAnswer::decode(format, &body).unwrap(), message);
+
             let all: serde_json::Value = match format {
                 Format::Json => serde_json::from_slice(&body).unwrap(),
                 Format::Cbor => minicbor_serde::from_slice(&body).unwrap(),

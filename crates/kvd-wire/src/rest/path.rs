@@ -123,9 +123,9 @@ pub fn decode_base64url(raw: &str) -> Result<Key<'static>, BadKey> {
 
 /// Decodes the key in the [`KVD_KEY`] header, if the header is present.
 pub(crate) fn key_in_header(headers: &HeaderMap) -> Option<Result<Key<'static>, BadKey>> {
-    let mut given = headers.get_all(KVD_KEY).iter();
-    let value = given.next()?;
-    if given.next().is_some() {
+    let mut values = headers.get_all(KVD_KEY).iter();
+    let value = values.next()?;
+    if values.next().is_some() {
         return Some(Err(BadKey::Twice));
     }
     // The lossy conversion is harmless, because invalid UTF-8 is also invalid base64.
@@ -137,6 +137,7 @@ pub(crate) fn unescape(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadKey> {
     if memchr::memchr(b'%', raw).is_none() {
         return Ok(Cow::Borrowed(raw));
     }
+
     let begins_no_escape = |position: &usize| match raw.get(position + 1..position + 3) {
         Some(digits) => !digits.iter().all(u8::is_ascii_hexdigit),
         None => true,

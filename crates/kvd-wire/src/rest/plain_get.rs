@@ -81,9 +81,10 @@ impl Reader {
         if let Some(next) = self.read_again(input) {
             return next;
         }
+
         let next = parse(input, access);
-        if let Next::Get(_, length, said) = next {
-            self.remember(&input[..length], said);
+        if let Next::Get(_, length, authorization) = next {
+            self.remember(&input[..length], authorization);
         }
         next
     }
@@ -97,29 +98,31 @@ impl Reader {
         if headers.is_empty() || length > HEAD_BYTES_MAX || !constant_time_eq(headers, &self.headers) {
             return None;
         }
-        let said = self.authorization.clone().map(|range| &headers[range]);
-        Some(Next::Get(key_in(path)?, length, said))
+
+        let authorization = self.authorization.clone().map(|range| &headers[range]);
+        Some(Next::Get(key_in(path)?, length, authorization))
     }
 
-    fn remember(&mut self, head: &[u8], said: Option<&[u8]>) {
+    fn remember(&mut self, head: &[u8], authorization: Option<&[u8]>) {
         let line = head.iter().position(|&byte| byte == b'\n').map_or(head.len(), |end| end + 1);
         let headers = &head[line..];
         self.headers.clear();
         if headers.len() > REMEMBERED_BYTES_MAX {
             return;
         }
+
         self.headers.reserve_exact(headers.len());
         self.headers.extend_from_slice(headers);
-        self.authorization = said.map(|said| {
-            let begin = said.as_ptr().addr() - headers.as_ptr().addr();
-            begin..begin + said.len()
+        self.authorization = authorization.map(|authorization| {
+            let start = authorization.as_ptr().addr() - headers.as_ptr().addr();
+            start..start + authorization.len()
         });
     }
 }
 
 /// Compares in constant time, because the headers may contain a secret.
-fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).fold(0, |differ, (one, other)| differ | (one ^ other)) == 0
+fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
+    left.len() == right.len() && left.iter().zip(right).fold(0, |differ, (left, right)| differ | (left ^ right)) == 0
 }
 
 /// Parses one request without using the cached headers.
@@ -131,6 +134,7 @@ fn parse<'b>(input: &'b [u8], access: &HostAllowlist) -> Next<'b> {
     if input.len() < BEGIN.len() {
         return Next::Incomplete;
     }
+
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut []);
     let length = match request.parse_with_uninit_headers(input, &mut headers) {
@@ -138,8 +142,9 @@ fn parse<'b>(input: &'b [u8], access: &HostAllowlist) -> Next<'b> {
         Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Next::Incomplete,
         _ => return Next::Other,
     };
+
     match (key_of(&request), credentials(request.headers, &SLOW_PATH_HEADERS, access)) {
-        (Some(key), Some(said)) => Next::Get(key, length, said),
+        (Some(key), Some(authorization)) => Next::Get(key, length, authorization),
         _ => Next::Other,
     }
 }
@@ -163,11 +168,12 @@ fn in_path(byte: u8) -> bool {
             table[byte] = (byte as u8).is_ascii_alphanumeric();
             byte += 1;
         }
+
         let others = b"-._~!$&'()*+,;=:@%/";
-        let mut at = 0;
-        while at < others.len() {
-            table[others[at] as usize] = true;
-            at += 1;
+        let mut index = 0;
+        while index < others.len() {
+            table[others[index] as usize] = true;
+            index += 1;
         }
         table
     };
@@ -180,7 +186,8 @@ pub(super) fn credentials<'b>(
     slow_path_headers: &[&str],
     access: &HostAllowlist,
 ) -> Option<Option<&'b [u8]>> {
-    let (mut host, mut authorization) = (None, None);
+    let mut host = None;
+    let mut authorization = None;
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
         if is("host") {
@@ -199,6 +206,7 @@ pub(super) fn credentials<'b>(
             return None;
         }
     }
+
     let host = host.and_then(|host| std::str::from_utf8(host).ok());
     host.filter(|host| access.is_allowed(host)).map(|_| authorization)
 }
@@ -229,15 +237,17 @@ impl HeadWriter {
     /// Creates a writer for the store with `epoch`. `date` is the value of the `Date` header.
     pub fn new(epoch: Epoch, date: HeaderValue) -> HeadWriter {
         let mut value = b"HTTP/1.1 200 OK\r\n".to_vec();
-        let differ = [CONTENT_TYPE, ETAG, KVD_REVISION];
-        for (name, same) in VALUE_HEADERS.iter().filter(|(name, _)| !differ.contains(name)) {
-            write_header(name.as_str(), same.as_bytes(), &mut value);
+        let varying = [CONTENT_TYPE, ETAG, KVD_REVISION];
+        for (name, constant) in VALUE_HEADERS.iter().filter(|(name, _)| !varying.contains(name)) {
+            write_header(name.as_str(), constant.as_bytes(), &mut value);
         }
         write_header(CACHE_CONTROL.as_str(), NO_CACHE.as_bytes(), &mut value);
+
         let mut stored = Vec::new();
         write_header(DATE.as_str(), date.as_bytes(), &mut stored);
         stored.extend_from_slice(b"etag: \"");
         write_epoch(epoch, &mut stored);
+
         value.extend_from_slice(&stored);
         HeadWriter { value, stored, date }
     }
@@ -245,14 +255,16 @@ impl HeadWriter {
     /// Writes the head of a 200 response. The caller appends the value.
     #[inline(always)]
     pub fn value(&self, value: &Value<'_>, output: &mut Output) {
-        let (mut revision, mut len) = (itoa::Buffer::new(), itoa::Buffer::new());
-        let revision = revision.format(value.revision.0).as_bytes();
+        let mut revision_digits = itoa::Buffer::new();
+        let mut len_digits = itoa::Buffer::new();
+        let revision = revision_digits.format(value.revision.0).as_bytes();
+
         output.extend(&self.value);
         output.extend(revision);
         output.extend(b"\"\r\nkvd-revision: ");
         output.extend(revision);
         output.extend(b"\r\ncontent-length: ");
-        output.extend(len.format(value.len).as_bytes());
+        output.extend(len_digits.format(value.len).as_bytes());
         output.extend(b"\r\ncontent-type: ");
         output.extend(value.content_type.unwrap_or(ContentType::DEFAULT.as_bytes()));
         if let Some(ttl_ms) = value.ttl_ms {
@@ -278,6 +290,7 @@ impl HeadWriter {
     pub fn stored(&self, revision: Revision, created: bool, output: &mut Output) {
         let mut digits = itoa::Buffer::new();
         let revision = digits.format(revision.0).as_bytes();
+
         output.extend(if created {
             b"HTTP/1.1 201 Created\r\ncontent-length: 0\r\n"
         } else {
@@ -296,7 +309,9 @@ impl HeadWriter {
     }
 
     fn whole(&self, response: &Response<Bytes>, output: &mut Output) {
-        let (status, body) = (response.status(), response.body());
+        let status = response.status();
+        let body = response.body();
+
         let mut head =
             format!("HTTP/1.1 {} {}\r\n", status.as_str(), status.canonical_reason().unwrap_or_default()).into_bytes();
         for (name, value) in response.headers() {
@@ -305,6 +320,7 @@ impl HeadWriter {
         write_header(CONTENT_LENGTH.as_str(), body.len().to_string().as_bytes(), &mut head);
         write_header(DATE.as_str(), self.date.as_bytes(), &mut head);
         head.extend_from_slice(b"\r\n");
+
         output.extend(&head);
         output.extend(body);
     }

@@ -46,6 +46,7 @@ pub fn read<'b>(input: &'b [u8], hosts: &HostAllowlist) -> Option<PlainPut<'b>> 
     if !input.starts_with(b"PUT /v1/keys/") {
         return None;
     }
+
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut []);
     let head_len = match request.parse_with_uninit_headers(input, &mut headers) {
@@ -53,16 +54,18 @@ pub fn read<'b>(input: &'b [u8], hosts: &HostAllowlist) -> Option<PlainPut<'b>> 
         _ => return None,
     };
     let authorization = credentials(request.headers, &SLOW_PATH_HEADERS, hosts)?;
+
     let mut values = [None; 3];
     for header in request.headers.iter() {
         let is = |name: &&str| header.name.eq_ignore_ascii_case(name);
-        if let Some(at) = ["content-length", "content-type", "kvd-ttl"].iter().position(is)
-            && values[at].replace(header.value).is_some()
+        if let Some(index) = ["content-length", "content-type", "kvd-ttl"].iter().position(is)
+            && values[index].replace(header.value).is_some()
         {
             return None;
         }
     }
     let [body_len, content_type, ttl] = values;
+
     let body = input[head_len..].get(..small_length(body_len?)?)?;
     let mut set = Set::new(key_of(&request)?, Bytes::copy_from_slice(body));
     if let Some(text) = content_type.filter(|text| *text != ContentType::DEFAULT.as_bytes()) {
@@ -79,5 +82,5 @@ fn small_length(text: &[u8]) -> Option<usize> {
     let add_digit = |length: usize, digit: &u8| {
         Some(length * 10 + char::from(*digit).to_digit(10)? as usize).filter(|length| *length < LARGE_BYTES)
     };
-    text.iter().try_fold(0, add_digit).filter(|_| !text.is_empty())
+    if text.is_empty() { None } else { text.iter().try_fold(0, add_digit) }
 }

@@ -310,9 +310,8 @@ impl Problem {
             "{exceeded}: open transactions use too much memory; commit or abort one, or try again \
              later"
         );
-        let mut problem = Problem::from(exceeded);
-        let (code, limit) = (TOO_MANY_TRANSACTIONS, problem.0.limit.take());
-        problem = Problem::new(code, detail);
+        let limit = Problem::from(exceeded).0.limit.take();
+        let mut problem = Problem::new(TOO_MANY_TRANSACTIONS, detail);
         problem.0.limit = limit;
         problem
     }

@@ -51,16 +51,17 @@ pub fn into_target(url: String) -> (String, Option<(HeaderName, HeaderValue)>) {
 /// Adds a parameter to the query of a client's request, whether the query is in the URL or in the header.
 pub(super) fn add_field<B>(request: &mut Request<B>, name: &str, value: impl Display) {
     let is_in_header = request.uri().query() == Some(IN_HEADER);
-    if let Some(long) = request.headers_mut().get_mut(KVD_QUERY).filter(|_| is_in_header) {
-        let query = [long.as_bytes(), format!("&{name}={value}").as_bytes()].concat();
-        *long = HeaderValue::try_from(query).expect("the extended query is a valid header value");
+    if is_in_header && let Some(header) = request.headers_mut().get_mut(KVD_QUERY) {
+        let query = [header.as_bytes(), format!("&{name}={value}").as_bytes()].concat();
+        *header = HeaderValue::try_from(query).expect("the extended query is a valid header value");
         return;
     }
+
     let uri = request.uri();
-    let mark = if uri.query().is_some() { '&' } else { '?' };
-    let (url, long) = into_target(format!("{uri}{mark}{name}={value}"));
+    let separator = if uri.query().is_some() { '&' } else { '?' };
+    let (url, header) = into_target(format!("{uri}{separator}{name}={value}"));
     *request.uri_mut() = url.parse().expect("the extended URL is valid");
-    request.headers_mut().extend(long);
+    request.headers_mut().extend(header);
 }
 
 /// Returns the query of a request, from the URL or from the header.
@@ -68,10 +69,14 @@ pub(super) fn of_request<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Result<Opt
     if uri.query() != Some(IN_HEADER) {
         return Ok(uri.query());
     }
+
     let mut values = headers.get_all(KVD_QUERY).iter();
-    let query = values.next().filter(|_| values.next().is_none()).and_then(|value| value.to_str().ok());
-    let refusal = "`query=header` requires exactly one Kvd-Query header that contains the URL-encoded query";
-    query.map(Some).ok_or_else(|| Problem::new(BAD_HEADER, refusal))
+    let query = match (values.next(), values.next()) {
+        (Some(value), None) => value.to_str().ok(),
+        _ => None,
+    };
+    let detail = "`query=header` requires exactly one Kvd-Query header that contains the URL-encoded query";
+    query.map(Some).ok_or_else(|| Problem::new(BAD_HEADER, detail))
 }
 
 /// Appends a key or prefix to a query, as `name` or as `name_b64`.
@@ -147,14 +152,16 @@ impl<'a> Query<'a> {
                 unescape(text.as_bytes())
                     .map_err(|why| Problem::new(BAD_QUERY, format!("query parameter `{}`: {why}", brief(name))))
             };
-            let (name, value) = (decode(name)?, decode(value)?);
-            if parsed.fields.iter().any(|(other, _)| *other == name) {
-                return Err(Problem::new(BAD_QUERY, format!("duplicate query parameter `{}`", lossy(&name))));
+            let decoded_name = decode(name)?;
+            let value = decode(value)?;
+
+            if parsed.fields.iter().any(|(other, _)| *other == decoded_name) {
+                return Err(Problem::new(BAD_QUERY, format!("duplicate query parameter `{}`", lossy(&decoded_name))));
             }
             if parsed.fields.len() == FIELDS_MAX {
                 return Err(Problem::new(BAD_QUERY, format!("a query can have at most {FIELDS_MAX} parameters")));
             }
-            parsed.fields.push((name, value));
+            parsed.fields.push((decoded_name, value));
         }
         Ok(parsed)
     }
@@ -184,6 +191,7 @@ impl<'a> Query<'a> {
         if delimiter.as_ref().is_some_and(Key::is_empty) {
             return Err(Problem::new(BAD_QUERY, "`delimiter` must not be empty"));
         }
+
         // The server may answer an unsorted list with a prefix in key order, and then returns the cursor of a sorted list.
         let continues_sorted =
             !prefix.is_empty() && cursor.as_ref().is_some_and(|text| text.starts_with(&[SORTED_CURSOR]));
@@ -191,6 +199,7 @@ impl<'a> Query<'a> {
             let cursor = cursor.as_deref().map(parse_cursor).transpose()?;
             return Ok(Command::List(List { prefix, limit, cursor, values }));
         }
+
         let (after, rest) = cursor.as_deref().map(parse_sorted_cursor).transpose()?.unzip();
         Ok(Command::ListSorted(ListSorted { prefix, delimiter, limit, after, rest: rest.flatten(), values }))
     }
@@ -234,6 +243,7 @@ impl<'a> Query<'a> {
             Some(b"true") => true,
             Some(_) => return Err(Problem::new(BAD_QUERY, "`all` must be `true`")),
         };
+
         match (self.take_key("prefix", "prefix_b64")?, all) {
             (Some(prefix), false) if !prefix.is_empty() => Ok(Some(prefix)),
             (None, true) => Ok(None),
@@ -347,11 +357,11 @@ pub(crate) fn sorted_cursor_text(after: &Key<'_>, rest: Option<u64>) -> String {
 
 fn parse_sorted_cursor(text: &[u8]) -> Result<(Key<'static>, Option<u64>), Problem> {
     let text = text.strip_prefix(&[SORTED_CURSOR]).ok_or_else(bad_cursor)?;
-    let (place, rest) = match text.iter().position(|byte| *byte == REST) {
+    let (encoded_key, rest) = match text.iter().position(|byte| *byte == REST) {
         Some(at) => (&text[..at], Some(digits(&text[at + 1..]).ok_or_else(bad_cursor)?)),
         None => (text, None),
     };
-    let after = URL_SAFE_NO_PAD.decode(place).ok().and_then(|bytes| Key::new(bytes).ok());
+    let after = URL_SAFE_NO_PAD.decode(encoded_key).ok().and_then(|bytes| Key::new(bytes).ok());
     Ok((after.ok_or_else(bad_cursor)?, rest))
 }
 

@@ -20,14 +20,14 @@ impl Reads {
 
 /// Returns the request's route entry if the request accepts a consistency level.
 fn read(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<&'static Endpoint> {
-    let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
-    record.filter(|record| record.is_read && !headers.contains_key(KVD_TX))
+    let endpoint = Route::find(uri.path()).and_then(|(route, _)| route.endpoint(method));
+    endpoint.filter(|endpoint| endpoint.is_read && !headers.contains_key(KVD_TX))
 }
 
 /// Returns whether all up-to-date members give the same response to a read. This is true for reads of the current
 /// values of named keys. It is not true for old versions, because members may retain different amounts of history.
 pub fn is_member_independent(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
-    let is_of_keys = |record: &Endpoint| matches!(record.name, "get" | "mget" | "getTtl");
+    let is_of_keys = |endpoint: &Endpoint| matches!(endpoint.name, "get" | "mget" | "getTtl");
     let is_of_now = || {
         let query = query::of_request(uri, headers).and_then(Query::parse);
         query.is_ok_and(|mut query| query.take("rev").is_none())
@@ -40,7 +40,7 @@ pub fn is_member_independent(method: &Method, uri: &Uri, headers: &HeaderMap) ->
 pub fn requested_consistency(method: &Method, uri: &Uri, headers: &HeaderMap, default: Reads) -> Option<Reads> {
     read(method, uri, headers)?;
     let mut query = Query::parse(query::of_request(uri, headers).ok()?).ok()?;
-    query.take_reads().ok().map(|said| said.unwrap_or(default))
+    query.take_reads().ok().map(|reads| reads.unwrap_or(default))
 }
 
 #[cfg(test)]
@@ -55,27 +55,29 @@ mod tests {
 
     #[test]
     fn consistency_level_is_added_to_url_or_query_header() {
-        for (url, asked) in [
+        for (url, expected) in [
             ("/v1/keys/a", "/v1/keys/a?read=57"),
             ("/v1/keys?prefix=a", "/v1/keys?prefix=a&read=57"),
             ("/v1/watch", "/v1/watch"),
         ] {
             let mut request = request(Method::GET, url);
             Reads::Local(Revision(57)).ask(&mut request);
-            assert_eq!(request.uri(), asked);
+            assert_eq!(request.uri(), expected);
         }
+
         let (url, query) = query::into_target(format!("/v1/keys?prefix={}", "a".repeat(60 << 10)));
         let mut long = request(Method::GET, &url);
         long.headers_mut().extend(query);
         Reads::Lease.ask(&mut long);
-        let wanted = |request: &Request<()>| {
+
+        let consistency = |request: &Request<()>| {
             requested_consistency(request.method(), request.uri(), request.headers(), Reads::Linearizable)
         };
-        assert_eq!(wanted(&long), Some(Reads::Lease));
-        assert_eq!(wanted(&request(Method::POST, "/v1/mget?read=local")), Some(Reads::Local(Revision(0))));
-        assert_eq!(wanted(&request(Method::GET, "/v1/keys/a")), Some(Reads::Linearizable));
-        assert_eq!(wanted(&request(Method::PUT, "/v1/keys/a?read=local")), None);
-        assert_eq!(wanted(&request(Method::GET, "/v1/keys/a?read=old")), None);
+        assert_eq!(consistency(&long), Some(Reads::Lease));
+        assert_eq!(consistency(&request(Method::POST, "/v1/mget?read=local")), Some(Reads::Local(Revision(0))));
+        assert_eq!(consistency(&request(Method::GET, "/v1/keys/a")), Some(Reads::Linearizable));
+        assert_eq!(consistency(&request(Method::PUT, "/v1/keys/a?read=local")), None);
+        assert_eq!(consistency(&request(Method::GET, "/v1/keys/a?read=old")), None);
     }
 
     #[test]

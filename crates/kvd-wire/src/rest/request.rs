@@ -56,8 +56,8 @@ pub const UNUSED_BODY_BYTES_MAX: usize = 64;
 /// Accepts an empty body or `{}`, which some libraries send with every DELETE. Any other body fails with 400 rather
 /// than being ignored.
 pub fn check_unused_body(body: &[u8]) -> Result<(), Problem> {
-    let said: Vec<u8> = body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    if matches!(&said[..], b"" | b"{}") { Ok(()) } else { Err(Problem::unexpected_body(&Method::DELETE)) }
+    let content: Vec<u8> = body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
+    if matches!(&content[..], b"" | b"{}") { Ok(()) } else { Err(Problem::unexpected_body(&Method::DELETE)) }
 }
 
 /// The operation that a request asks for.
@@ -171,12 +171,12 @@ impl Operation<'_> {
 /// The partly parsed request that is passed to a route's parser.
 struct RouteInput<'a, 'h> {
     method: &'h Method,
-    named: PathParam<'a>,
+    path_param: PathParam<'a>,
     head: Head<'h>,
     headers: &'h HeaderMap,
     query: Query<'a>,
     selection: Option<Selection>,
-    answer: ResponseBuilder,
+    response_builder: ResponseBuilder,
     limits: &'h Limits,
     /// Whether the store has partitions.
     is_routed: bool,
@@ -208,6 +208,7 @@ pub fn parse_for<'a>(
             "unknown method: this server supports GET, HEAD, PUT, POST and DELETE",
         ));
     }
+
     let path = uri.path();
     if method == Method::OPTIONS && matches!(path, "*" | "/") {
         // Some load balancers probe with `OPTIONS /` instead of `OPTIONS *`.
@@ -220,38 +221,44 @@ pub fn parse_for<'a>(
             has_unused_body: false,
         });
     }
-    let Some((route, mut named)) = Route::find(path) else {
+
+    // Find the endpoint.
+    let Some((route, mut path_param)) = Route::find(path) else {
         let detail = "no such route; keys are at /v1/keys/KEY, and server information is at /v1/info";
         return Err(Problem::new(NO_SUCH_ROUTE, detail));
     };
-    if let PathParam::Key(key @ Err(BadKey::NoBase64)) = &mut named
+    if let PathParam::Key(key @ Err(BadKey::NoBase64)) = &mut path_param
         && let Some(in_header) = key_in_header(headers)
     {
         *key = in_header;
     }
-    let record = route.record(method).ok_or_else(|| Problem::method_not_allowed(&route.methods()))?;
+    let endpoint = route.endpoint(method).ok_or_else(|| Problem::method_not_allowed(&route.methods()))?;
+
     let mut query = Query::parse(query::of_request(uri, headers)?)?;
-    if record.method == Method::GET {
+    if endpoint.method == Method::GET {
         // Browser libraries add this parameter to bypass caches.
         query.take("_");
     }
+
+    // Check the headers against what the endpoint accepts.
     let head = Head::read(headers)?;
-    if head.ttl.is_some() && record.refuses_ttl {
+    if head.ttl.is_some() && endpoint.refuses_ttl {
         return Err(Problem::new(
             BAD_HEADER,
             "this route does not accept Kvd-TTL; set the key's expiry with PUT /v1/ttl/{key}",
         ));
     }
-    let takes_body = !matches!(record.body, Body::Nothing | Body::EmptyObject);
+    let takes_body = !matches!(endpoint.body, Body::Nothing | Body::EmptyObject);
     let has_unused_body = head.has_body && !takes_body;
-    if has_unused_body && record.body != Body::EmptyObject {
+    if has_unused_body && endpoint.body != Body::EmptyObject {
         return Err(Problem::unexpected_body(method));
     }
     if head.is_encoded && takes_body {
         return Err(Problem::encoded_body());
     }
+
     let transaction = match head.transaction {
-        Some(_) if !record.is_in_transaction => {
+        Some(_) if !endpoint.is_in_transaction => {
             return Err(Problem::new(BAD_HEADER, "this request cannot run in a transaction; omit the Kvd-Tx header"));
         }
         Some(name) => {
@@ -259,24 +266,27 @@ pub fn parse_for<'a>(
         }
         None => None,
     };
-    let is_in_transaction = transaction.is_some() || matches!(record.name, "begin" | "commit");
+    let is_in_transaction = transaction.is_some() || matches!(endpoint.name, "begin" | "commit");
     let writer = head.writer.map(|value| super::access::writer(value, is_in_transaction)).transpose()?;
-    let reads = if record.is_read { query.take_reads()? } else { None };
+
+    let reads = if endpoint.is_read { query.take_reads()? } else { None };
     if reads.is_some() && transaction.is_some() {
         return Err(consistency::refuse_in_transaction());
     }
-    let is_read = record.is_read && transaction.is_none();
+    let is_read = endpoint.is_read && transaction.is_none();
     let response_builder =
         ResponseBuilder { head: *method == Method::HEAD, is_read, reads, ..ResponseBuilder::default() };
-    let selection = query.take_selection(record.db)?;
-    let mut asked =
-        RouteInput { method, named, head, headers, query, selection, answer: response_builder, limits, is_routed };
-    let operation = (record.read)(&mut asked)?;
-    asked.query.finish()?;
+
+    // Let the endpoint parse the rest.
+    let selection = query.take_selection(endpoint.db)?;
+    let mut input =
+        RouteInput { method, path_param, head, headers, query, selection, response_builder, limits, is_routed };
+    let operation = (endpoint.read)(&mut input)?;
+    input.query.finish()?;
     if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {
         return Err(Problem::new(BAD_QUERY, "`rev` cannot be used in a transaction; omit either `rev` or Kvd-Tx"));
     }
-    Ok(Request { operation, response_builder: asked.answer, transaction, writer, has_unused_body })
+    Ok(Request { operation, response_builder: input.response_builder, transaction, writer, has_unused_body })
 }
 
 type Read<'a> = Result<Operation<'a>, Problem>;
@@ -292,7 +302,7 @@ impl<'a> RouteInput<'a, '_> {
     }
 
     fn key(&mut self) -> Result<Key<'a>, Problem> {
-        match std::mem::replace(&mut self.named, PathParam::Nothing) {
+        match std::mem::replace(&mut self.path_param, PathParam::Nothing) {
             PathParam::Key(Ok(key)) => Ok(key.in_database(self.database())),
             PathParam::Key(Err(why)) => Err(Problem::new(BAD_KEY, format!("invalid key in the URL: {why}"))),
             _ => Err(Problem::internal()),
@@ -300,7 +310,7 @@ impl<'a> RouteInput<'a, '_> {
     }
 
     fn transaction(&self) -> Result<TransactionId, Problem> {
-        match self.named {
+        match self.path_param {
             PathParam::Transaction(id) => id.ok_or_else(Problem::transaction_ended),
             _ => Err(Problem::internal()),
         }
@@ -313,7 +323,7 @@ impl<'a> RouteInput<'a, '_> {
 
     /// Negotiates the response format from `Accept`.
     fn negotiate_response(&mut self, default: Format) -> Result<(), Problem> {
-        self.answer.format = response_format(self.headers, default)?;
+        self.response_builder.format = response_format(self.headers, default)?;
         Ok(())
     }
 
@@ -332,16 +342,17 @@ impl<'a> RouteInput<'a, '_> {
                  in the `if` field of its items",
             ));
         }
+
         let format = self.message_format()?;
         let ttl = if verb == Verb::Set { single_key::ttl(self.head.ttl, &mut self.query)? } else { None };
         Ok(Operation::Batch(Batch { verb, format, ttl, bounds: Bounds::from(self.limits), database: self.database() }))
     }
 }
 
-fn get<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let key = asked.key()?;
-    asked.answer.read = read(&mut asked.head, asked.method);
-    Ok(Operation::Run(match asked.query.take_revision("rev")? {
+fn get<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let key = input.key()?;
+    input.response_builder.read = read(&mut input.head, input.method);
+    Ok(Operation::Run(match input.query.take_revision("rev")? {
         Some(revision) => Command::GetAt { key, revision },
         None => Command::Get { key },
     }))
@@ -349,7 +360,7 @@ fn get<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
 
 /// Returns the conditions and range of a GET or HEAD, or `None` if it has neither. Ranges apply only to GET.
 fn read(head: &mut Head<'_>, method: &Method) -> Option<Box<response::Read>> {
-    let range = head.range.filter(|_| method == Method::GET).and_then(ByteRange::parse);
+    let range = if method == Method::GET { head.range.and_then(ByteRange::parse) } else { None };
     if head.if_match.is_none() && head.if_none_match.is_none() && range.is_none() {
         return None;
     }
@@ -361,130 +372,134 @@ fn read(head: &mut Head<'_>, method: &Method) -> Option<Box<response::Read>> {
     }))
 }
 
-fn put<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let key = asked.key()?;
-    if asked.head.content_range.is_some() {
+fn put<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let key = input.key()?;
+    if input.head.content_range.is_some() {
         return Err(Problem::new(UNSUPPORTED, "PUT replaces the entire value; Content-Range is not supported"));
     }
-    let content_type = asked.head.content_type.map(|value| ContentType::new(value.as_bytes())).transpose();
+
+    let content_type = input.head.content_type.map(|value| ContentType::new(value.as_bytes())).transpose();
     let content_type = content_type.map_err(|why| Problem::new(BAD_HEADER, format!("Content-Type: {why}")))?;
-    let ttl = single_key::ttl(asked.head.ttl, &mut asked.query)?.unwrap_or_default();
-    let condition = asked.condition()?;
-    let returning = single_key::returning(asked.head.wants_representation, &mut asked.query)?;
-    asked.answer.returning = returning;
-    let content_type = content_type.filter(|given| given.as_str() != ContentType::DEFAULT);
+    let ttl = single_key::ttl(input.head.ttl, &mut input.query)?.unwrap_or_default();
+    let condition = input.condition()?;
+    let returning = single_key::returning(input.head.wants_representation, &mut input.query)?;
+    input.response_builder.returning = returning;
+
+    let content_type = content_type.filter(|content_type| content_type.as_str() != ContentType::DEFAULT);
     Ok(Operation::Put(Put { key, content_type, ttl, condition, returning }))
 }
 
-fn delete<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let (key, condition) = (asked.key()?, asked.condition()?);
+fn delete<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let key = input.key()?;
+    let condition = input.condition()?;
     // A deleted key has no new value to return.
-    asked.answer.returning = single_key::returning(false, &mut asked.query)?;
+    input.response_builder.returning = single_key::returning(false, &mut input.query)?;
     let delete = Command::Delete(Delete { key: key.clone(), condition });
-    Ok(Operation::Run(single_key::with_read(delete, key, asked.answer.returning)))
+    Ok(Operation::Run(single_key::with_read(delete, key, input.response_builder.returning)))
 }
 
-fn get_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.answer.base64 = asked.query.take_base64()?;
-    asked.batch(Verb::Get)
+fn get_many<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.response_builder.base64 = input.query.take_base64()?;
+    input.batch(Verb::Get)
 }
 
-fn set_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.batch(Verb::Set)
+fn set_many<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.batch(Verb::Set)
 }
 
-fn delete_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.batch(Verb::Delete)
+fn delete_many<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.batch(Verb::Delete)
 }
 
-fn transact<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.answer.base64 = asked.query.take_base64()?;
-    asked.batch(Verb::Transact)
+fn transact<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.response_builder.base64 = input.query.take_base64()?;
+    input.batch(Verb::Transact)
 }
 
-fn list<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    asked.answer.base64 = asked.query.take_base64()?;
-    if asked.is_routed && asked.head.transaction.is_none() {
-        asked.query.take("cursor");
+fn list<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    input.response_builder.base64 = input.query.take_base64()?;
+    if input.is_routed && input.head.transaction.is_none() {
+        input.query.take("cursor");
     }
-    let list = asked.query.take_list()?;
-    asked.run(list)
+    let list = input.query.take_list()?;
+    input.run(list)
 }
 
-fn delete_prefix<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    if asked.head.if_match.is_some() || asked.head.if_none_match.is_some() {
+fn delete_prefix<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    if input.head.if_match.is_some() || input.head.if_none_match.is_some() {
         return Err(Problem::new(BAD_HEADER, "deleting by prefix does not accept If-Match or If-None-Match"));
     }
-    match asked.query.take_deletion()? {
-        Some(prefix) => Ok(Operation::DeletePrefix(prefix.in_database(asked.database()))),
-        None => asked.run(Command::Clear),
+    match input.query.take_deletion()? {
+        Some(prefix) => Ok(Operation::DeletePrefix(prefix.in_database(input.database()))),
+        None => input.run(Command::Clear),
     }
 }
 
-fn ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    Ok(Operation::Run(Command::Peek { key: asked.key()? }))
+fn ttl<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    Ok(Operation::Run(Command::Peek { key: input.key()? }))
 }
 
-fn set_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let (key, condition) = changed(asked)?;
-    Ok(Operation::Run(single_key::expire(key, asked.head.ttl, &mut asked.query, condition)?))
+fn set_ttl<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let (key, condition) = changed(input)?;
+    Ok(Operation::Run(single_key::expire(key, input.head.ttl, &mut input.query, condition)?))
 }
 
-fn delete_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let (key, condition) = changed(asked)?;
+fn delete_ttl<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let (key, condition) = changed(input)?;
     Ok(Operation::Run(single_key::with_expiry(key, Ttl::None, condition)))
 }
 
-fn increment<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let (key, condition) = changed(asked)?;
-    asked.answer.is_increment = true;
-    Ok(Operation::Run(single_key::increment(key, asked.head.ttl, &mut asked.query, condition)?))
+fn increment<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let (key, condition) = changed(input)?;
+    input.response_builder.is_increment = true;
+    Ok(Operation::Run(single_key::increment(key, input.head.ttl, &mut input.query, condition)?))
 }
 
 /// Parses the key, condition and response options of a request that modifies one key.
-fn changed<'a>(asked: &mut RouteInput<'a, '_>) -> Result<(Key<'a>, Condition), Problem> {
-    asked.negotiate_response(Format::Json)?;
-    asked.answer.returning = asked.head.wants_representation.then_some(Returning::New);
-    Ok((asked.key()?, asked.condition()?))
+fn changed<'a>(input: &mut RouteInput<'a, '_>) -> Result<(Key<'a>, Condition), Problem> {
+    input.negotiate_response(Format::Json)?;
+    input.response_builder.returning = input.head.wants_representation.then_some(Returning::New);
+    Ok((input.key()?, input.condition()?))
 }
 
-fn history<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    Ok(Operation::Run(Command::History { key: asked.key()? }))
+fn history<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    Ok(Operation::Run(Command::History { key: input.key()? }))
 }
 
-fn rollback<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let format = asked.message_format()?;
-    let (condition, key) = (asked.condition()?, asked.key()?);
+fn rollback<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let format = input.message_format()?;
+    let condition = input.condition()?;
+    let key = input.key()?;
     Ok(Operation::Rollback(Rollback::new(key, condition, format)))
 }
 
-fn begin<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Begin(Begin { database: asked.selection.and_then(Selection::one), format: asked.message_format()? }))
+fn begin<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(Operation::Begin(Begin { database: input.selection.and_then(Selection::one), format: input.message_format()? }))
 }
 
-fn commit<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    asked.transaction().map(Operation::Commit)
+fn commit<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    input.transaction().map(Operation::Commit)
 }
 
-fn abort<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.transaction().map(Operation::RollBack)
+fn abort<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.transaction().map(Operation::RollBack)
 }
 
-fn watch<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let watch = Watch::read(asked.database(), &mut asked.query, asked.headers)?;
-    Ok(Operation::Watch(if asked.is_routed { watch } else { watch.resumed(asked.headers)? }))
+fn watch<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let watch = Watch::read(input.database(), &mut input.query, input.headers)?;
+    Ok(Operation::Watch(if input.is_routed { watch } else { watch.resumed(input.headers)? }))
 }
 
-fn export<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Export::read(asked.selection, &mut asked.query, asked.headers).map(Operation::Export)
+fn export<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Export::read(input.selection, &mut input.query, input.headers).map(Operation::Export)
 }
 
-fn import<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    Ok(Operation::Import(Import::read(&mut asked.query, asked.headers)?, asked.selection.and_then(Selection::one)))
+fn import<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    Ok(Operation::Import(Import::read(&mut input.query, input.headers)?, input.selection.and_then(Selection::one)))
 }

@@ -203,10 +203,10 @@ impl ResponseBuilder {
     }
 
     /// Builds the 201 response for a new transaction.
-    pub fn begun(&self, begun: &BeginAnswer) -> Response<Bytes> {
-        let mut response = self.message(begun.revision, begun);
+    pub fn begun(&self, answer: &BeginAnswer) -> Response<Bytes> {
+        let mut response = self.message(answer.revision, answer);
         *response.status_mut() = StatusCode::CREATED;
-        let location = format!("{}/{}", transaction::PATH, begun.id);
+        let location = format!("{}/{}", transaction::PATH, answer.id);
         response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("transaction IDs are ASCII"));
         response
     }
@@ -284,14 +284,9 @@ impl ResponseBuilder {
 
     pub fn options(&self) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
-        let taken = SUPPORTED_METHODS.each_ref().map(Method::as_str).join(", ");
-        response.headers_mut().insert(
-            ALLOW,
-            HeaderValue::try_from(taken).expect(
-                "method names are valid header \
-             values",
-            ),
-        );
+        let methods = SUPPORTED_METHODS.each_ref().map(Method::as_str).join(", ");
+        let methods = HeaderValue::try_from(methods).expect("method names are valid header values");
+        response.headers_mut().insert(ALLOW, methods);
         response
     }
 
@@ -352,12 +347,12 @@ impl ResponseBuilder {
     fn transaction(
         &self,
         store: StoreContext,
-        asked: &Transaction<'_>,
+        transaction: &Transaction<'_>,
         revision: Revision,
         failed_checks: &[ItemFailure],
         replies: Vec<Reply>,
     ) -> Result<Response<Bytes>, Problem> {
-        let commands = asked.branch(failed_checks.is_empty());
+        let commands = transaction.branch(failed_checks.is_empty());
         let results = commands.iter().zip(replies).map(|(command, reply)| OpResult::new(store, command, reply));
         let results: Option<Vec<_>> = results.collect();
         let failed_checks = failed_checks.iter().map(|failure| failure.index as u64).collect();
@@ -375,12 +370,12 @@ impl ResponseBuilder {
         let mut replies = replies.into_iter();
         match (returning, replies.next(), replies.next()) {
             (Returning::Previous, Some(Reply::Got { entry, .. }), Some(written)) => {
-                let (otherwise, etag, revision) = match written {
+                let (status_if_missing, etag, revision) = match written {
                     Reply::Set { revision, .. } => (StatusCode::CREATED, store.etag(revision), revision),
                     Reply::Deleted { revision, .. } => (StatusCode::NO_CONTENT, None, revision),
                     _ => return Err(Problem::internal()),
                 };
-                let Some(entry) = entry else { return Ok(bodiless(otherwise, etag, revision)) };
+                let Some(entry) = entry else { return Ok(bodiless(status_if_missing, etag, revision)) };
                 // The body is the old value, but the ETag and revision describe the write.
                 written_value(store, StatusCode::OK, etag, revision, entry)
             }

@@ -27,7 +27,7 @@ pub(super) enum PathParam<'a> {
 impl Path {
     pub(super) fn read<'a>(&self, path: &'a str) -> Option<PathParam<'a>> {
         match self {
-            Path::Exact(own) => (path == *own).then_some(PathParam::Nothing),
+            Path::Exact(exact) => (path == *exact).then_some(PathParam::Nothing),
             Path::Key(plain, base64) => {
                 let plain = path.strip_prefix(plain).map(decode);
                 plain.or_else(|| path.strip_prefix(base64).map(decode_base64url)).map(PathParam::Key)

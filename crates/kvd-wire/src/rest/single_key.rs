@@ -33,6 +33,7 @@ pub(super) fn returning(wants_new: bool, query: &mut Query<'_>) -> Result<Option
         Some(b"previous") => true,
         Some(_) => return Err(Problem::new(BAD_QUERY, "`return` must be `previous`")),
     };
+
     match (wants_previous, wants_new) {
         (false, false) => Ok(None),
         // `return=previous` overrides the `Prefer` header.
@@ -96,6 +97,7 @@ pub(super) fn increment<'a>(
             Problem::new(BAD_QUERY, format!("`by` must be an integer from {} to {}", i64::MIN, i64::MAX))
         })?,
     };
+
     let increment = Command::Modify(Modify { key: key.clone(), rule: Rule::Increment { by }, condition });
     let ttl = match ttl(header, query)? {
         None | Some(Ttl::Keep) => return Ok(increment),

@@ -29,11 +29,13 @@ pub fn parse(text: &str) -> Result<Ttl, InvalidTtl> {
         "none" => return Ok(Ttl::None),
         _ => {}
     }
+
     let (digits, unit_ms) =
         UNITS.iter().find_map(|(unit, ms)| Some((text.strip_suffix(unit)?, *ms))).ok_or(InvalidTtl)?;
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(InvalidTtl);
     }
+
     let ms = digits.parse::<u64>().ok().and_then(|count| count.checked_mul(unit_ms)).ok_or(InvalidTtl)?;
     if (1..=DAYS_MAX * DAY_MS).contains(&ms) { Ok(Ttl::Ms(ms)) } else { Err(InvalidTtl) }
 }

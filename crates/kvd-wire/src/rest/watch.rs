@@ -142,6 +142,7 @@ impl<'a> Watch<'a> {
             Filter::Prefix(prefix) => push_key(&mut url, "prefix", prefix.as_bytes()),
             Filter::Key(key) => push_key(&mut url, "key", key.as_bytes()),
         }
+
         if let Some(from) = self.from {
             url.push_str(&format!("&from={from}"));
         }
@@ -169,6 +170,7 @@ impl<'a> Watch<'a> {
             (None, prefix) => Filter::Prefix(prefix.unwrap_or(Key::empty()).in_database(database)),
             (Some(_), Some(_)) => return Err(Problem::new(BAD_QUERY, "`key` and `prefix` cannot be used together")),
         };
+
         let base64 = query.take_base64()?;
         let all_types = match query.take("types").as_deref() {
             None => false,
@@ -186,14 +188,15 @@ impl<'a> Watch<'a> {
             Some(b"timeline") => true,
             Some(_) => return Err(Problem::new(BAD_QUERY, "`ids` must be `timeline`")),
         };
+
         Ok(Watch { from: query.take_revision("from")?, base64, all_types, as_import, timelines, ..Watch::new(filter) })
     }
 
     /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.
     pub(super) fn resumed(self, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
-        let Some(seen) = last_event_id(headers)? else { return Ok(self) };
-        let from = Revision(seen.revision.0.saturating_add(1));
-        Ok(Watch { from: Some(from), resumed_timeline: seen.timeline, ..self })
+        let Some(position) = last_event_id(headers)? else { return Ok(self) };
+        let from = Revision(position.revision.0.saturating_add(1));
+        Ok(Watch { from: Some(from), resumed_timeline: position.timeline, ..self })
     }
 }
 
@@ -206,10 +209,10 @@ fn database_of(effect: &Effect<'_>) -> Database {
 
 fn last_event_id(headers: &HeaderMap) -> Result<Option<WatchPosition>, Problem> {
     let mut values = headers.get_all("last-event-id").iter();
-    let (first, second) = (values.next(), values.next());
-    let Some(value) = first else { return Ok(None) };
+    let Some(value) = values.next() else { return Ok(None) };
+    let is_repeated = values.next().is_some();
     match value.to_str().ok().and_then(WatchPosition::parse) {
-        Some(position) if second.is_none() => Ok(Some(position)),
+        Some(position) if !is_repeated => Ok(Some(position)),
         _ => Err(Problem::new(
             BAD_HEADER,
             "Last-Event-ID must be the `id` of an event from this stream: a single \
@@ -218,8 +221,8 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<WatchPosition>, Problem> 
     }
 }
 
-/// Builds the response headers for a stream of the commits after revision `place`.
-pub fn head(epoch: Epoch, place: Revision) -> Response<()> {
+/// Builds the response headers for a stream of the commits after `revision`.
+pub fn head(epoch: Epoch, revision: Revision) -> Response<()> {
     let mut response = Response::new(());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
@@ -227,13 +230,13 @@ pub fn head(epoch: Epoch, place: Revision) -> Response<()> {
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
-    headers.insert(KVD_REVISION, HeaderValue::from(place.0));
+    headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
     response
 }
 
-/// Writes a comment and an event ID. A client that reconnects with this ID resumes after `place`.
-pub fn write_position(comment: &str, place: impl Display, to: &mut Vec<u8>) {
-    write(to, format_args!(": {comment}\nid: {place}\n\n"));
+/// Writes a comment and an event ID. A client that reconnects with this ID resumes after `position`.
+pub fn write_position(comment: &str, position: impl Display, to: &mut Vec<u8>) {
+    write(to, format_args!(": {comment}\nid: {position}\n\n"));
 }
 
 /// Writes the final event of a watch that fell too far behind.
@@ -292,7 +295,7 @@ struct Edits {
 /// A partly encoded value.
 #[derive(Clone, Copy, Debug)]
 struct Value {
-    spelling: ValueEncoding,
+    encoding: ValueEncoding,
     /// The number of value bytes encoded so far.
     written: usize,
 }
@@ -360,7 +363,9 @@ impl CommitEncoder {
             Effect::Patch { key, kind, base, edits, expires_at_ms } if self.all_types => {
                 let mut progress = self.edits.take().unwrap_or_else(|| {
                     self.separate(to);
-                    let (key, value_type, etag) = (key.clone().into_owned(), ValueType::of(*kind), self.etag);
+                    let key = key.clone().into_owned();
+                    let value_type = ValueType::of(*kind);
+                    let etag = self.etag;
                     let patch =
                         Patch { key, value_type, etag, base: *base, expires_at_ms: *expires_at_ms, edits: Vec::new() };
                     to.extend(patch.begin_json(database_of(effect)));
@@ -372,14 +377,16 @@ impl CommitEncoder {
             Effect::Patch { base: Some(_), .. } => return true,
             _ => {}
         }
-        let begun = self.value.take();
-        if begun.is_none() {
+
+        let in_progress = self.value.take();
+        if in_progress.is_none() {
             self.begin(effect, to);
         }
+
         let Some(value) = self.value_of(effect) else { return true };
         let base64 = self.base64 || matches!(effect, Effect::Patch { .. });
-        let spelling = if base64 { ValueEncoding::Base64 } else { ValueEncoding::Unknown { checked: 0 } };
-        let mut unfinished = begun.unwrap_or(Value { spelling, written: 0 });
+        let encoding = if base64 { ValueEncoding::Base64 } else { ValueEncoding::Unknown { checked: 0 } };
+        let mut unfinished = in_progress.unwrap_or(Value { encoding, written: 0 });
         let is_written = unfinished.write(value, to);
         self.value = (!is_written).then_some(unfinished);
         is_written
@@ -436,7 +443,9 @@ impl CommitEncoder {
 impl Edits {
     /// Writes the next edits, each of them whole. Returns whether the patch is complete.
     fn write(&mut self, kind: Kind, edits: &[u8], base64: bool, to: &mut Vec<u8>) -> bool {
-        let (end, mut stored) = (self.read + PIECE_BYTES, Vec::new());
+        let end = self.read + PIECE_BYTES;
+        let mut stored = Vec::new();
+
         // The engine has already applied these edits, so they decode without errors.
         for edit in collections::decode(&edits[self.read..]).flatten() {
             if self.read >= end {
@@ -450,6 +459,7 @@ impl Edits {
                 to.extend(edit.to_json(base64));
             }
         }
+
         to.extend_from_slice(b"]}");
         true
     }
@@ -459,14 +469,15 @@ impl Value {
     fn write(&mut self, value: &[u8], to: &mut Vec<u8>) -> bool {
         if self.written == 0 {
             self.choose(value);
-            match self.spelling {
+            match self.encoding {
                 ValueEncoding::Unknown { .. } => return false,
                 ValueEncoding::Text => to.extend_from_slice(b",\"value\":\""),
                 ValueEncoding::Base64 => to.extend_from_slice(b",\"value_b64\":\""),
             }
         }
+
         let mut end = value.len().min(self.written + PIECE_BYTES);
-        if let ValueEncoding::Text = self.spelling {
+        if let ValueEncoding::Text = self.encoding {
             // Do not split a UTF-8 character.
             while value.get(end).is_some_and(|byte| byte & 0xc0 == 0x80) {
                 end -= 1;
@@ -477,6 +488,7 @@ impl Value {
         } else {
             write(to, format_args!("{}", Base64Display::new(&value[self.written..end], &STANDARD)));
         }
+
         self.written = end;
         let is_written = end == value.len();
         if is_written {
@@ -487,18 +499,18 @@ impl Value {
 
     /// Validates the next chunk of the value as UTF-8, to choose between text and base64.
     fn choose(&mut self, value: &[u8]) {
-        let ValueEncoding::Unknown { checked } = self.spelling else { return };
+        let ValueEncoding::Unknown { checked } = self.encoding else { return };
         let end = value.len().min(checked + CHECKED_BYTES);
         let checked = match std::str::from_utf8(&value[checked..end]) {
             Ok(_) => end,
             // The chunk ends in the middle of a character.
             Err(error) if error.error_len().is_none() && end < value.len() => checked + error.valid_up_to(),
             Err(_) => {
-                self.spelling = ValueEncoding::Base64;
+                self.encoding = ValueEncoding::Base64;
                 return;
             }
         };
-        self.spelling = if checked == value.len() { ValueEncoding::Text } else { ValueEncoding::Unknown { checked } };
+        self.encoding = if checked == value.len() { ValueEncoding::Text } else { ValueEncoding::Unknown { checked } };
     }
 }
 

@@ -176,12 +176,14 @@ impl ListItem {
         if values == ListValues::None {
             return (ListItem { key, meta: None, value: None }, None);
         }
+
         let meta = ItemMeta::new(store, &entry);
         let Some(collection) = entry.collection.as_ref().filter(|collection| collection.kind() != Kind::PagedString)
         else {
             let value = (values == ListValues::Full).then_some(entry.value);
             return (ListItem { key, meta: Some(meta), value }, Some(ValueType::String));
         };
+
         // The content type shows the type to clients that do not know the field `type`.
         let value_type = ValueType::of(collection.kind());
         let meta = ItemMeta { content_type: Some(value_type.content_type()), ..meta };
@@ -229,6 +231,7 @@ impl Listing {
             // valid.
             page.rest = None;
         }
+
         let cursor = page.after.as_ref().map(|after| sorted_cursor_text(after, page.rest));
         let items = page.items.into_iter().map(|item| ListItem::new(store, values, item));
         Listing::from_items(page.revision, items, has_delimiter.then_some(page.prefixes), cursor)

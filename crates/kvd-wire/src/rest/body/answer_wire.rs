@@ -97,6 +97,7 @@ impl AnswerWire<'_> {
     ) -> Vec<u8> {
         /// The estimated encoded size of an item without its key and value, in bytes.
         const ITEM_BYTES: usize = 160;
+
         let mut to = Vec::with_capacity(items.iter().fold(ITEM_BYTES, |sum, item| sum + ITEM_BYTES + bytes_of(item)));
         match format {
             Format::Json => text::encode(self, items.iter().map(|item| wire(item, Format::Json)), &mut to),
@@ -120,7 +121,8 @@ impl<'a> ItemWire<'a> {
 
     #[inline(always)]
     fn with_meta(self, meta: &ItemMeta) -> ItemWire<'a> {
-        let (size, content_type) = (Some(meta.size), Some(MediaType::new(&meta.content_type)));
+        let size = Some(meta.size);
+        let content_type = Some(MediaType::new(&meta.content_type));
         ItemWire { size, ttl_ms: meta.ttl_ms.map(Some), content_type, ..self.with_version(meta.etag) }
     }
 
@@ -221,6 +223,7 @@ impl<'a> ItemWire<'a> {
         if let Some(deleted) = self.deleted {
             return Ok(OpResult::Deleted { key: self.take_key()?, deleted });
         }
+
         match (self.found, &self.etag, self.ttl_ms, self.size) {
             (Some(found), None, Some(ttl_ms), _) => Ok(OpResult::Expired { key: self.take_key()?, found, ttl_ms }),
             (Some(_), ..) => self.into_get().map(OpResult::Got),
@@ -237,8 +240,8 @@ impl<'a> ItemWire<'a> {
     }
 }
 
-fn key_of(bytes: Cow<'_, [u8]>, place: &'static str) -> Result<Key<'static>, InvalidMessage> {
-    Key::new(bytes.into_owned()).map_err(|why| InvalidMessage::invalid(place, why.to_string()))
+fn key_of(bytes: Cow<'_, [u8]>, pointer: &'static str) -> Result<Key<'static>, InvalidMessage> {
+    Key::new(bytes.into_owned()).map_err(|why| InvalidMessage::invalid(pointer, why.to_string()))
 }
 
 fn lacks(what: &str) -> InvalidMessage {
@@ -282,7 +285,8 @@ impl Message for MultiGetAnswer<'_> {
 
 impl Message for MultiSetAnswer<'_> {
     fn encode(&self, format: Format, _base64: bool) -> Vec<u8> {
-        let (created, replaced) = (Some(self.created), Some(self.replaced));
+        let created = Some(self.created);
+        let replaced = Some(self.replaced);
         let frame = AnswerWire { revision: self.revision.0, created, replaced, ..AnswerWire::default() };
         frame.encode(format, &self.items, |item| item.key.len(), ItemWire::of_set)
     }
@@ -298,6 +302,7 @@ impl Message for MultiSetAnswer<'_> {
                 )
             })
         };
+
         Ok(MultiSetAnswer {
             revision: Revision(wire.revision),
             created: count(wire.created)?,
@@ -345,6 +350,7 @@ impl Message for TransactionAnswer<'_> {
                  inconsistent",
             ));
         }
+
         let results = wire.results.into_iter().map(ItemWire::into_op).collect::<Result<_, _>>()?;
         let failed_checks = wire.failed_checks;
         Ok(TransactionAnswer { revision: Revision(wire.revision), failed_checks, results })

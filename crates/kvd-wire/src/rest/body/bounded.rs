@@ -45,7 +45,7 @@ impl ArrayLimit {
 
     /// Returns a seed that deserializes an array within this limit.
     pub(super) fn array<T>(&self) -> ArraySeed<'_, T> {
-        ArraySeed { room: self, items: PhantomData }
+        ArraySeed { array_limit: self, items: PhantomData }
     }
 
     /// Converts a decoding error to an error response, reporting an exceeded limit as such.
@@ -67,7 +67,7 @@ pub(super) fn once<T, E: Error>(slot: &mut Option<T>, name: &'static str, value:
 }
 
 pub(super) struct ArraySeed<'r, T> {
-    room: &'r ArrayLimit,
+    array_limit: &'r ArrayLimit,
     items: PhantomData<T>,
 }
 
@@ -90,8 +90,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ArraySeed<'_, T> {
         // Do not preallocate: the array length declared in CBOR is untrusted.
         let mut items = Vec::new();
         while let Some(item) = array.next_element()? {
-            if items.len() == self.room.items_max {
-                self.room.is_exceeded.set(true);
+            if items.len() == self.array_limit.items_max {
+                self.array_limit.is_exceeded.set(true);
                 return Err(A::Error::custom("too many items"));
             }
             items.push(item);

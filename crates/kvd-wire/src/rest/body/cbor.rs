@@ -44,6 +44,7 @@ pub(in crate::rest) fn item_end(sequence: &[u8]) -> Result<Option<usize>, Error>
     if let Some(end) = flat_map_end(sequence) {
         return Ok(Some(end));
     }
+
     let mut decoder = Decoder::new(sequence);
     match decoder.skip() {
         Ok(()) => Ok(Some(decoder.position())),
@@ -57,16 +58,18 @@ pub(super) fn check_shape(body: &[u8]) -> Result<(), Error> {
     if flat_map_end(body) == Some(body.len()) {
         return Ok(());
     }
+
     let mut decoder = Decoder::new(body);
     // A stack of the remaining item counts of the open arrays and maps. The bottom entry is the body itself.
     let mut open: Vec<u64> = vec![1];
-    while let Some(left) = open.last_mut() {
-        if *left == 0 {
+    while let Some(remaining) = open.last_mut() {
+        if *remaining == 0 {
             open.pop();
             continue;
         }
+
         let position = decoder.position();
-        let inside = match decoder.datatype()? {
+        let child_count = match decoder.datatype()? {
             Type::Array => decoder.array()?,
             Type::Map => decoder.map()?.map(|pairs| pairs.saturating_mul(2)),
             Type::ArrayIndef | Type::MapIndef | Type::BytesIndef | Type::StringIndef | Type::Break => {
@@ -81,13 +84,15 @@ pub(super) fn check_shape(body: &[u8]) -> Result<(), Error> {
                 None
             }
         };
-        *left -= 1;
-        let Some(inside) = inside else { continue };
+
+        *remaining -= 1;
+        let Some(child_count) = child_count else { continue };
         if open.len() > DEPTH_MAX {
             return Err(Error::message(format!("nested more than {DEPTH_MAX} levels deep")).at(position));
         }
-        open.push(inside);
+        open.push(child_count);
     }
+
     if decoder.position() != body.len() {
         return Err(Error::message("unexpected data after the top-level item").at(decoder.position()));
     }
@@ -102,10 +107,11 @@ mod tests {
     fn flat_maps_end_where_the_general_decoder_says() {
         let map = *b"\xa3\x63key\x78\x01k\x61v\x59\x00\x02\xff\x00\x61t\x1b\x00\x00\x01\x00\x00\x00\x00\x00";
         assert_eq!(flat_map_end(&map), Some(map.len()));
-        for (at, byte) in (0..map.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+
+        for (index, byte) in (0..map.len()).flat_map(|index| (0..=u8::MAX).map(move |byte| (index, byte))) {
             let mut changed = map;
-            changed[at] = byte;
-            for input in [&changed[..], &changed[..=at]] {
+            changed[index] = byte;
+            for input in [&changed[..], &changed[..=index]] {
                 let Some(end) = flat_map_end(input) else { continue };
                 let mut decoder = Decoder::new(input);
                 assert!(decoder.skip().is_ok() && decoder.position() == end, "{input:x?}");

@@ -62,7 +62,8 @@ struct ChangeWire<'a> {
 
 impl<'a> ChangeWire<'a> {
     fn of_key(change: Change, key: &'a Key<'_>, format: Format) -> ChangeWire<'a> {
-        let (db, (key, key_b64)) = (shown(key.database()).map(u64::from), pair(key.as_bytes(), format, false));
+        let db = shown(key.database()).map(u64::from);
+        let (key, key_b64) = pair(key.as_bytes(), format, false);
         ChangeWire { change: Some(change), db, key, key_b64, ..ChangeWire::default() }
     }
 }
@@ -92,30 +93,39 @@ pub(in crate::rest) fn encode_change_head(effect: &Effect<'_>) -> Vec<u8> {
 
 /// Decodes a change record into a transaction. Its `on_failure` is `Continue`, which distinguishes it from the line of a
 /// collection: an import skips an expired line, but applies an expired change, which must still remove the previous value.
-pub(super) fn decode_change(format: Format, record: &[u8], place: ItemPosition) -> Result<Command<'static>, Problem> {
-    let Object(wire): Object<ChangeWire<'_>> = decode(format, record).map_err(|why| item_error(why, place))?;
-    let invalid = |detail| Problem::invalid_item(place.pointer("/change"), detail);
+pub(super) fn decode_change(
+    format: Format,
+    record: &[u8],
+    position: ItemPosition,
+) -> Result<Command<'static>, Problem> {
+    let Object(wire): Object<ChangeWire<'_>> = decode(format, record).map_err(|why| item_error(why, position))?;
+    let invalid = |detail| Problem::invalid_item(position.pointer("/change"), detail);
     let change = wire.change.filter(|change| *change != Change::Clear);
     let change = change.ok_or_else(|| invalid("`change` must be set, delete, create or edit"))?;
-    let key = place.key(wire.key, wire.key_b64)?.into_owned().in_database(database_of(wire.db, place)?);
-    let (ttl, condition) = (wire.expires_at_ms.map_or(Ttl::None, Ttl::At), Condition::Always);
+
+    let key = position.key(wire.key, wire.key_b64)?.into_owned().in_database(database_of(wire.db, position)?);
+    let ttl = wire.expires_at_ms.map_or(Ttl::None, Ttl::At);
+    let condition = Condition::Always;
+
     let commands = match change {
         Change::Set => {
-            let (value, content_type) = (place.value(wire.value, wire.value_b64)?, wire.content_type);
-            let content_type = content_type.and_then(MediaType::stored);
+            let value = position.value(wire.value, wire.value_b64)?;
+            let content_type = wire.content_type.and_then(MediaType::stored);
             vec![Command::Set(Set { key, value, content_type, ttl, condition })]
         }
         Change::Create | Change::Edit => {
             let kind = wire.value_type.and_then(ValueType::kind);
             kind.ok_or_else(|| invalid("`create` and `edit` need the `type` of a collection"))?;
-            let edits = place.value(wire.value, wire.value_b64)?;
+            let edits = position.value(wire.value, wire.value_b64)?;
             let checked = collections::decode(&edits).try_for_each(|edit| match edit? {
                 Edit::Put { section, name, value } => collections::stream::check_pair(section, name, value),
                 _ => Ok(()),
             });
             checked.map_err(|damaged| invalid(damaged.0))?;
+
             let (value, _) = pair(&edits, Format::Cbor, false);
-            let (value_type, expires_at_ms) = (wire.value_type, wire.expires_at_ms);
+            let value_type = wire.value_type;
+            let expires_at_ms = wire.expires_at_ms;
             let packed =
                 ChangeWire { value_type, expires_at_ms, value, ..ChangeWire::of_key(change, &key, Format::Cbor) };
             let operation = Operation {
@@ -129,6 +139,7 @@ pub(super) fn decode_change(format: Format, record: &[u8], place: ItemPosition) 
         }
         Change::Delete | Change::Clear => vec![Command::Delete(Delete::new(key))],
     };
+
     Ok(Command::Transaction(Transaction {
         checks: Vec::new(),
         commands,
@@ -159,6 +170,7 @@ fn apply_edits(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer:
         decode(Format::Cbor, &arguments[0]).expect("the record was encoded here");
     let kind: Kind = wire.value_type.and_then(ValueType::kind).expect("the record has a collection's type");
     let edits = unpair((wire.value, None)).expect("the record has edits");
+
     let is_new = wire.change == Some(Change::Create);
     let draft = match operands.get(0, kind) {
         _ if is_new => Some(operands.replace(0, kind)),
@@ -176,6 +188,7 @@ fn apply_edits(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer:
             edit => draft.apply(edit).is_ok(),
         })
     });
+
     if !has_fit {
         operands.replace(0, kind);
     }

@@ -128,6 +128,7 @@ impl<'a> EventWire<'a> {
             let (key, key_b64) = pair(key.as_bytes(), format, false);
             EventWire { op: Cow::Borrowed(op), db, key, key_b64, ..EventWire::default() }
         };
+
         match event {
             WatchEvent::Set { key, etag, content_type, expires_at_ms, value } => EventWire {
                 etag: Some(EtagText(*etag)),
@@ -137,7 +138,7 @@ impl<'a> EventWire<'a> {
                 ..named(SET, key)
             },
             WatchEvent::Removed { key, reason } => {
-                let (_, op) = REMOVALS.iter().find(|(known, _)| known == reason).expect(
+                let (_, op) = REMOVALS.iter().find(|(candidate, _)| candidate == reason).expect(
                     "REMOVALS covers every \
                      reason",
                 );
@@ -158,11 +159,13 @@ impl<'a> EventWire<'a> {
         if self.op == CLEAR {
             return Ok(WatchEvent::Cleared);
         }
+
         let key = unpair((self.key, self.key_b64)).ok_or_else(|| lacks("`key` or `key_b64`"))?;
         let key = Key::new(key.into_owned()).map_err(|why| InvalidMessage::invalid("#/events", why.to_string()))?;
         if let Some((reason, _)) = REMOVALS.iter().find(|(_, op)| *op == self.op) {
             return Ok(WatchEvent::Removed { key, reason: *reason });
         }
+
         if self.op != SET {
             return Err(InvalidMessage::invalid("#/events", format!("unknown `op`: `{}`", self.op)));
         }

@@ -95,6 +95,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Plain<'a> {
                 Ok(Plain::Bytes(Cow::Borrowed(bytes)))
             }
         }
+
         deserializer.deserialize_any(Either)
     }
 }
@@ -153,6 +154,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for PlainOrNumber<'a> {
                 Ok(PlainOrNumber::Plain(Plain::Bytes(Cow::Borrowed(bytes))))
             }
         }
+
         deserializer.deserialize_any(Any)
     }
 }
@@ -235,7 +237,7 @@ impl<'de> Deserialize<'de> for MediaType {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         parsed(deserializer, "a content type", |text| match text {
             ContentType::DEFAULT => Ok(MediaType(None)),
-            _ => ContentType::new(text.as_bytes()).map(|given| MediaType(Some(given))),
+            _ => ContentType::new(text.as_bytes()).map(|content_type| MediaType(Some(content_type))),
         })
     }
 }
@@ -327,6 +329,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
                 T::deserialize(MapAccessDeserializer::new(map)).map(Object)
             }
         }
+
         deserializer.deserialize_map(Fields(PhantomData))
     }
 }
@@ -360,5 +363,6 @@ pub(super) fn parsed<'de, D: Deserializer<'de>, T, E: fmt::Display>(
             (self.parse)(text).map_err(G::custom)
         }
     }
+
     deserializer.deserialize_str(Text { expected, parse })
 }

@@ -45,7 +45,8 @@ impl ItemPosition {
         let bytes = unpair((plain, base64))
             .ok_or_else(|| Problem::invalid_item(self.pointer(""), "expected exactly one of `key` and `key_b64`"))?;
         Key::new(bytes).map_err(|KeyTooLong { actual }| {
-            let (max, actual) = (self.key_bytes_max as u64, Some(actual as u64));
+            let max = self.key_bytes_max as u64;
+            let actual = Some(actual as u64);
             let error = ItemProblem { pointer: Some(self.pointer("")), ..ItemProblem::default() };
             Problem::from(LimitExceeded { limit: Limit::KeyBytes, max, actual, item: Some(self.index) })
                 .with_errors(vec![error])
@@ -117,15 +118,15 @@ impl<'a> KeyWire<'a> {
         KeyWire { key: Some(key), key_b64: None, condition: None }
     }
 
-    pub(super) fn into_get(self, place: ItemPosition) -> Result<Key<'a>, Problem> {
+    pub(super) fn into_get(self, position: ItemPosition) -> Result<Key<'a>, Problem> {
         if self.condition.is_some() {
-            return Err(Problem::invalid_item(place.pointer("/if"), "a read cannot have a condition"));
+            return Err(Problem::invalid_item(position.pointer("/if"), "a read cannot have a condition"));
         }
-        place.key(self.key, self.key_b64)
+        position.key(self.key, self.key_b64)
     }
 
-    pub(super) fn into_delete(self, place: ItemPosition) -> Result<Delete<'a>, Problem> {
-        Ok(Delete { key: place.key(self.key, self.key_b64)?, condition: place.condition(self.condition)? })
+    pub(super) fn into_delete(self, position: ItemPosition) -> Result<Delete<'a>, Problem> {
+        Ok(Delete { key: position.key(self.key, self.key_b64)?, condition: position.condition(self.condition)? })
     }
 }
 
@@ -179,16 +180,17 @@ impl<'a> SetWire<'a> {
         SetWire { value, value_b64, ..self }
     }
 
-    pub(super) fn into_set(self, place: ItemPosition) -> Result<Set<'a>, Problem> {
+    pub(super) fn into_set(self, position: ItemPosition) -> Result<Set<'a>, Problem> {
         if self.db.is_some() {
             let detail = "`db` is allowed only in export records; use `?db=N` to select the database of a batch";
-            return Err(Problem::invalid_item(place.pointer("/db"), detail));
+            return Err(Problem::invalid_item(position.pointer("/db"), detail));
         }
-        let key = place.key(self.key, self.key_b64)?;
-        let value = place.value(self.value, self.value_b64)?;
+
+        let key = position.key(self.key, self.key_b64)?;
+        let value = position.value(self.value, self.value_b64)?;
         let content_type = self.content_type.and_then(MediaType::stored);
-        let ttl = place.ttl(self.ttl, self.expires_at_ms)?;
-        Ok(Set { key, value, content_type, ttl, condition: place.condition(self.condition)? })
+        let ttl = position.ttl(self.ttl, self.expires_at_ms)?;
+        Ok(Set { key, value, content_type, ttl, condition: position.condition(self.condition)? })
     }
 }
 
@@ -231,7 +233,7 @@ impl<'a> ConditionWire<'a> {
 
     fn into_condition(self) -> Option<Condition> {
         let value = |bytes| Condition::Value(owned(bytes));
-        let given = [
+        let candidates = [
             self.etag.map(|EtagText(tag)| Condition::AnyOf(vec![tag])),
             self.revision.map(|revision| Condition::Revision(Revision(revision))),
             self.absent.map(|True| Condition::Absent),
@@ -239,8 +241,10 @@ impl<'a> ConditionWire<'a> {
             self.value.map(Plain::into_bytes).map(value),
             self.value_b64.map(Base64::into_bytes).map(value),
         ];
-        let mut given = given.into_iter().flatten();
-        given.next().filter(|_| given.next().is_none())
+
+        let mut supplied = candidates.into_iter().flatten();
+        let condition = supplied.next()?;
+        supplied.next().is_none().then_some(condition)
     }
 }
 
@@ -253,10 +257,10 @@ pub(super) fn convert<W, T>(
     bounds: Bounds,
     array: &'static str,
     items: Vec<W>,
-    one: impl Fn(W, ItemPosition) -> Result<T, Problem>,
+    convert_item: impl Fn(W, ItemPosition) -> Result<T, Problem>,
 ) -> Result<Vec<T>, Problem> {
-    let place = |index| ItemPosition { array, index, key_bytes_max: bounds.key_bytes_max };
-    items.into_iter().enumerate().map(|(index, item)| one(item, place(index))).collect()
+    let position = |index| ItemPosition { array, index, key_bytes_max: bounds.key_bytes_max };
+    items.into_iter().enumerate().map(|(index, item)| convert_item(item, position(index))).collect()
 }
 
 /// Returns whether base64 is shorter than the escaped text.
@@ -279,15 +283,15 @@ fn base64_bytes(value: &[u8]) -> usize {
     value.len().div_ceil(3) * 4
 }
 
-pub(super) fn database_of(number: Option<u64>, place: ItemPosition) -> Result<Database, Problem> {
+pub(super) fn database_of(number: Option<u64>, position: ItemPosition) -> Result<Database, Problem> {
     let database = u8::try_from(number.unwrap_or(0)).ok().and_then(Database::new);
-    database.ok_or_else(|| Problem::invalid_item(place.pointer("/db"), UnknownDatabase.to_string()))
+    database.ok_or_else(|| Problem::invalid_item(position.pointer("/db"), UnknownDatabase.to_string()))
 }
 
-pub(super) fn item_error(why: InvalidMessage, place: ItemPosition) -> Problem {
+pub(super) fn item_error(why: InvalidMessage, position: ItemPosition) -> Problem {
     match why {
         InvalidMessage::Invalid { pointer, detail } => {
-            Problem::invalid_item(place.pointer(pointer.trim_start_matches('#')), detail)
+            Problem::invalid_item(position.pointer(pointer.trim_start_matches('#')), detail)
         }
         malformed @ InvalidMessage::Malformed { .. } => Problem::new(MALFORMED_BODY, malformed.to_string()),
     }

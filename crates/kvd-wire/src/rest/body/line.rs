@@ -93,10 +93,11 @@ struct StateWire<'a> {
 impl<'a> StateWire<'a> {
     fn new(state: &'a StreamState, spell: Spelling<'_>) -> StateWire<'a> {
         let named = |record, group: &'a [u8], consumer: Option<&'a [u8]>| {
-            let ((group, group_b64), (consumer, consumer_b64)) =
-                (spell(group), consumer.map(spell).unwrap_or_default());
+            let (group, group_b64) = spell(group);
+            let (consumer, consumer_b64) = consumer.map(spell).unwrap_or_default();
             StateWire { record, group, group_b64, consumer, consumer_b64, ..StateWire::default() }
         };
+
         match state {
             StreamState::Header(header) => StateWire {
                 id: Some(IdText(header.last_id)),
@@ -125,7 +126,9 @@ impl<'a> StateWire<'a> {
 
     /// Returns `None` if a required field is missing.
     fn into_state(self) -> Option<StreamState> {
-        let (group, consumer) = (bytes_of((self.group, self.group_b64)), bytes_of((self.consumer, self.consumer_b64)));
+        let group = bytes_of((self.group, self.group_b64));
+        let consumer = bytes_of((self.consumer, self.consumer_b64));
+
         Some(match self.record {
             StateTag::Header => StreamState::Header(Header {
                 last_id: self.id?.0,
@@ -177,26 +180,29 @@ fn encode_line(format: Format, line: &Line) -> Vec<u8> {
     encode(format, &wire)
 }
 
-pub(super) fn decode_line(format: Format, record: &[u8], place: ItemPosition) -> Result<Line, Problem> {
-    let Object(wire): Object<LineWire<'_>> = decode(format, record).map_err(|why| item_error(why, place))?;
-    let (kind, members) = typed_members(Some(wire.value_type), wire.members, &place.pointer(""))?;
-    let convert = |(index, Object(state)): (usize, Object<StateWire<'_>>)| {
-        state.into_state().filter(|_| kind == Kind::Stream).ok_or_else(|| {
+pub(super) fn decode_line(format: Format, record: &[u8], position: ItemPosition) -> Result<Line, Problem> {
+    let Object(wire): Object<LineWire<'_>> = decode(format, record).map_err(|why| item_error(why, position))?;
+    let (kind, members) = typed_members(Some(wire.value_type), wire.members, &position.pointer(""))?;
+
+    let convert = |(index, Object(state)): (usize, Object<StateWire<'_>>)| match state.into_state() {
+        Some(state) if kind == Kind::Stream => Ok(state),
+        _ => {
             let detail = "only a stream has `state`, and each of its records needs the fields that an export writes";
-            Problem::invalid_item(place.pointer(&format!("/state/{index}")), detail)
-        })
+            Err(Problem::invalid_item(position.pointer(&format!("/state/{index}")), detail))
+        }
     };
     let state = wire.state.into_iter().enumerate().map(convert).collect::<Result<_, _>>()?;
     if members.is_empty() && kind != Kind::Stream {
-        return Err(Problem::invalid_item(place.pointer("/members"), "only a stream can have no members"));
+        return Err(Problem::invalid_item(position.pointer("/members"), "only a stream can have no members"));
     }
+
     Ok(Line {
-        key: place.key(wire.key, wire.key_b64)?.into_owned().in_database(database_of(wire.db, place)?),
+        key: position.key(wire.key, wire.key_b64)?.into_owned().in_database(database_of(wire.db, position)?),
         kind,
         part: wire.part.unwrap_or(0),
         has_more: wire.more.is_some(),
-        ttl: place.ttl(wire.ttl, wire.expires_at_ms)?,
-        condition: place.condition(wire.condition)?,
+        ttl: position.ttl(wire.ttl, wire.expires_at_ms)?,
+        condition: position.condition(wire.condition)?,
         members,
         state,
     })

@@ -60,7 +60,8 @@ struct FieldParts<'a> {
 
 impl Serialize for FieldWire<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ((field, field_b64), (value, value_b64)) = (self.0.clone(), self.1.clone());
+        let (field, field_b64) = self.0.clone();
+        let (value, value_b64) = self.1.clone();
         FieldParts { field, field_b64, value, value_b64 }.serialize(serializer)
     }
 }
@@ -88,6 +89,7 @@ impl<'a> MemberWire<'a> {
             let (value, value_b64) = spell(bytes);
             MemberWire { value, value_b64, ..MemberWire::default() }
         };
+
         match member {
             Member::Value(value) => with_value(value),
             Member::Scored { value, score } => MemberWire { score: Some(Score(*score)), ..with_value(value) },
@@ -105,8 +107,11 @@ impl<'a> MemberWire<'a> {
     /// Returns `None` if the fields are not those of any type's members.
     pub(super) fn into_member(self) -> Option<Member> {
         let MemberWire { id, fields, field, field_b64, value, value_b64, score, expires_at_ms } = self;
-        let (has_field, has_value) = (field.is_some() || field_b64.is_some(), value.is_some() || value_b64.is_some());
-        let (field, value) = (bytes_of((field, field_b64)), bytes_of((value, value_b64)));
+        let has_field = field.is_some() || field_b64.is_some();
+        let has_value = value.is_some() || value_b64.is_some();
+        let field = bytes_of((field, field_b64));
+        let value = bytes_of((value, value_b64));
+
         Some(match (fields.is_empty(), id, has_field, score, expires_at_ms) {
             (true, None, false, None, None) => Member::Value(value?),
             (true, None, false, Some(Score(score)), None) => Member::Scored { value: value?, score },
@@ -175,10 +180,12 @@ impl<'de> Deserialize<'de> for Score {
                 Ok(text.parse().unwrap_or(f64::NAN))
             }
         }
-        let score = match deserializer.is_human_readable() {
+
+        let score = if deserializer.is_human_readable() {
             // serde_json's own parser can be wrong in the last bit, which would change scores in an import.
-            true => Number.visit_str(<&RawValue>::deserialize(deserializer)?.get().trim_matches('"'))?,
-            false => deserializer.deserialize_any(Number)?,
+            Number.visit_str(<&RawValue>::deserialize(deserializer)?.get().trim_matches('"'))?
+        } else {
+            deserializer.deserialize_any(Number)?
         };
         if score.is_nan() { Err(D::Error::custom(format!("expected {EXPECTED}"))) } else { Ok(Score(score)) }
     }
@@ -207,6 +214,7 @@ pub(super) fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializ
             Ok(elements)
         }
     }
+
     deserializer.deserialize_seq(Elements(PhantomData))
 }
 
@@ -221,12 +229,14 @@ pub(super) fn typed_members(
 ) -> Result<(Kind, Vec<Member>), Problem> {
     let unknown = || Problem::invalid_item(format!("{below}/type"), "`type` must be hash, set, list, zset or stream");
     let kind = value_type.and_then(ValueType::kind).ok_or_else(unknown)?;
+
     let expected = match kind {
         Kind::Hash => "`field`, `value` and optionally `expires_at_ms`",
         Kind::SortedSet => "`value` and `score`",
         Kind::Stream => "a non-empty array `fields` and optionally `id`",
         _ => "only `value`",
     };
+
     let convert = |(index, Object(wire)): (usize, Object<MemberWire<'_>>)| {
         let detail = match wire.into_member().filter(|member| member.fits(kind)) {
             Some(Member::Field { expires_at_ms: Some(at_ms), .. }) if at_ms > FIELD_EXPIRY_MS_MAX => {
@@ -289,6 +299,7 @@ pub(in crate::rest) fn decode_remove(format: Format, body: &[u8]) -> Result<Vec<
     if names.is_empty() && names_b64.is_empty() {
         return Err(Problem::new(EMPTY_BATCH, "`names` or `names_b64` must have at least one name"));
     }
+
     let names = names.into_iter().map(Plain::into_bytes).chain(names_b64.into_iter().map(Base64::into_bytes));
     Ok(names.map(Cow::into_owned).collect())
 }
@@ -355,7 +366,8 @@ impl Message for MemberPage {
             decode_response(format, body)?;
         let (value_type, size) =
             value_type.zip(size).ok_or_else(|| InvalidMessage::invalid("#", "`type` or `size` is missing"))?;
-        let (etag, members) = (etag.map(|EtagText(etag)| etag), members_of(members)?);
+        let etag = etag.map(|EtagText(etag)| etag);
+        let members = members_of(members)?;
         Ok(MemberPage { value_type, length, size, etag, ttl_ms, members, cursor })
     }
 }

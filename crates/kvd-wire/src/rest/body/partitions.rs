@@ -19,6 +19,7 @@ pub fn decode_revisions(format: Format, body: &[u8]) -> Result<BTreeMap<u16, Rev
         #[serde(default)]
         revisions: BTreeMap<String, u64>,
     }
+
     let Response { revisions } = decode_response(format, body)?;
     let entry = |(partition, revision): (String, u64)| match partition.parse() {
         Ok(partition) => Ok((partition, Revision(revision))),

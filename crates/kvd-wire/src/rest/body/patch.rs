@@ -113,20 +113,21 @@ impl MemberEdit {
             let (name, name_b64) = pair(name, Format::Json, false);
             EditWire { name, name_b64, ..wire(op) }
         };
-        let with = |op, member| EditWire {
+        let with_member = |op, member| EditWire {
             member: Some(Object(MemberWire::new(member, &|bytes| pair(bytes, Format::Json, base64)))),
             ..wire(op)
         };
+
         let element;
         let wire = match self {
-            MemberEdit::Put(member) => with("put", member),
+            MemberEdit::Put(member) => with_member("put", member),
             MemberEdit::Remove(name) => named("remove", name),
             MemberEdit::Expire { field, expires_at_ms } => {
                 EditWire { expires_at_ms: *expires_at_ms, ..named("expire", field) }
             }
             MemberEdit::Insert { rank, value } => {
                 element = Member::Value(value.clone());
-                EditWire { rank: Some(*rank), ..with("insert", &element) }
+                EditWire { rank: Some(*rank), ..with_member("insert", &element) }
             }
             MemberEdit::Cut { rank, count } => EditWire { rank: Some(*rank), count: Some(*count), ..wire("cut") },
             MemberEdit::Event(name) => named("event", name.as_bytes()),
@@ -137,8 +138,9 @@ impl MemberEdit {
 
 impl EditWire<'_> {
     fn into_edit(self) -> Option<MemberEdit> {
-        let (name, member) =
-            (bytes_of((self.name, self.name_b64)), self.member.and_then(|Object(wire)| wire.into_member()));
+        let name = bytes_of((self.name, self.name_b64));
+        let member = self.member.and_then(|Object(wire)| wire.into_member());
+
         Some(match (&*self.op, member) {
             ("put", Some(member)) => MemberEdit::Put(member),
             ("insert", Some(Member::Value(value))) => MemberEdit::Insert { rank: self.rank?, value },
@@ -166,6 +168,7 @@ impl Patch {
             expires_at_ms: self.expires_at_ms,
             edits: Vec::new(),
         };
+
         let mut text = encode(Format::Json, &wire);
         text.truncate(text.len() - "]}".len());
         text
@@ -194,8 +197,11 @@ impl TypedCommit {
             #[serde(borrow)]
             events: Vec<&'a RawValue>,
         }
+
         let unparsed: Unparsed<'_> = decode_response(Format::Json, text)?;
-        let (mut events, mut patches) = (Vec::new(), Vec::new());
+
+        let mut events = Vec::new();
+        let mut patches = Vec::new();
         for text in unparsed.events.iter().map(|event| event.get().as_bytes()) {
             match decode_response::<EventWire<'_>>(Format::Json, text)? {
                 event if event.op == PATCH => patches.push(Patch::from_json(text)?),

@@ -86,6 +86,7 @@ impl Problem {
         let parts = self.parts();
         let mut response = Response::new(Bytes::from(encode_problem(parts, Format::Json, Some(request_id))));
         *response.status_mut() = parts.status;
+
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -106,17 +107,18 @@ impl Message for Problem {
         let wire: ProblemWire<'_> = decode_response(format, body)?;
         let status =
             StatusCode::from_u16(wire.status).map_err(|why| InvalidMessage::invalid("#/status", why.to_string()))?;
-        let own = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
+        let into_owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
         let limit = match (wire.limit_name, wire.limit) {
-            (Some(name), Some(max)) => Some(LimitHit { name: own(name), max, actual: wire.actual }),
+            (Some(name), Some(max)) => Some(LimitHit { name: into_owned(name), max, actual: wire.actual }),
             _ => None,
         };
+
         Ok(Problem::from_parts(Parts {
             status,
-            code: own(wire.code),
-            title: own(wire.title),
+            code: into_owned(wire.code),
+            title: into_owned(wire.title),
             retryable: wire.retryable,
-            detail: own(wire.detail),
+            detail: into_owned(wire.detail),
             request_id: wire.request_id.map(Cow::into_owned),
             limit,
             items_done: wire.items_done,

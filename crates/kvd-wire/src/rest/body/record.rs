@@ -78,6 +78,7 @@ pub(in crate::rest) fn encode_item(format: Format, key: Key<'_>, entry: Entry, n
     let Entry { value, content_type, expiry, .. } = entry;
     let ttl = expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
     let set = Set { key, value, content_type, ttl, condition: Condition::Always };
+
     let mut wire = SetWire::of(&set, format).expect("an unconditional item is always encodable");
     wire.db = shown(set.key.database()).map(u64::from);
     encode(format, &if is_long_as_text(format, &set.value) { wire.with_base64(&set.value) } else { wire })
@@ -136,24 +137,24 @@ pub(in crate::rest) fn decode_record(
     index: u64,
     ttl: Ttl,
 ) -> Result<Record<'_>, Problem> {
-    let place = ItemPosition { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
+    let position = ItemPosition { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
     match decode::<Object<SetWire<'_>>>(format, record) {
         Ok(Object(mut item)) => {
-            let database = database_of(item.db.take(), place)?;
-            let set = item.into_set(place)?;
+            let database = database_of(item.db.take(), position)?;
+            let set = item.into_set(position)?;
             let ttl = if set.ttl == Ttl::Default { ttl } else { set.ttl };
             Ok(Record::Item(Set { key: set.key.in_database(database), ttl, ..set }))
         }
         Err(InvalidMessage::Invalid { pointer, .. }) if pointer == CHANGE_FIELD => {
-            decode_change(format, record, place).map(Record::Change)
+            decode_change(format, record, position).map(Record::Change)
         }
         Err(InvalidMessage::Invalid { pointer, .. }) if LINE_FIELDS.contains(&&*pointer) => {
-            let line = decode_line(format, record, place)?;
+            let line = decode_line(format, record, position)?;
             Ok(Record::Line(Line { ttl: if line.ttl == Ttl::Default { ttl } else { line.ttl }, ..line }))
         }
         Err(why) => match decode::<Object<EndWire>>(format, record) {
             Ok(Object(EndWire { items, .. })) => Ok(Record::End(items)),
-            Err(_) => Err(item_error(why, place)),
+            Err(_) => Err(item_error(why, position)),
         },
     }
 }

@@ -90,7 +90,8 @@ impl Message for StatsWithBackup {
     /// Appends the field to the encoded statistics. `serde(flatten)` would write a CBOR map of indefinite length, which
     /// clients reject.
     fn encode(&self, format: Format, _: bool) -> Vec<u8> {
-        let (stats, backup) = (encode(format, &self.stats), encode(format, &self.backup));
+        let stats = encode(format, &self.stats);
+        let backup = encode(format, &self.backup);
         match format {
             Format::Json => [&stats[..stats.len() - 1], br#","backup":"#, &backup, b"}"].concat(),
             Format::Cbor => {
@@ -108,6 +109,7 @@ impl Message for StatsWithBackup {
         struct Added {
             backup: BackupStats,
         }
+
         let Added { backup } = decode_response(format, body)?;
         Ok(StatsWithBackup { stats: decode_response(format, body)?, backup })
     }

@@ -105,22 +105,20 @@ pub(super) fn decode_any(
     if verb == Verb::Transact {
         return Ok((transaction::decode(format, body, bounds)?, transaction::OPS));
     }
+
     if verb == Verb::Set {
-        let sets =
-            convert(bounds, "items", decode_sets(format, body, bounds)?, |Object(item), place| item.into_set(place))?;
+        let items = decode_sets(format, body, bounds)?;
+        let sets = convert(bounds, "items", items, |Object(item), position| item.into_set(position))?;
         return Ok((Command::MultiSet { sets }, "items"));
     }
+
     let (array, items, require_all) = decode_keys(format, body, bounds)?;
     let command = if verb == Verb::Get {
-        Command::MultiGet {
-            keys: convert(bounds, array, items, |Object(item), place| item.into_get(place))?,
-            require_all,
-        }
+        let keys = convert(bounds, array, items, |Object(item), position| item.into_get(position))?;
+        Command::MultiGet { keys, require_all }
     } else {
-        Command::MultiDelete {
-            deletes: convert(bounds, array, items, |Object(item), place| item.into_delete(place))?,
-            require_all,
-        }
+        let deletes = convert(bounds, array, items, |Object(item), position| item.into_delete(position))?;
+        Command::MultiDelete { deletes, require_all }
     };
     Ok((command, array))
 }
@@ -159,12 +157,13 @@ struct Body<'b, T> {
 }
 
 fn decode_body<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8], bounds: Bounds) -> Result<Body<'b, T>, Problem> {
-    let room = ArrayLimit::new(Limit::BatchItems, bounds.items_max);
-    decode_seed(format, body, || BodySeed { room: &room, items: PhantomData }).map_err(|why| room.to_problem(why))
+    let array_limit = ArrayLimit::new(Limit::BatchItems, bounds.items_max);
+    decode_seed(format, body, || BodySeed { array_limit: &array_limit, items: PhantomData })
+        .map_err(|why| array_limit.to_problem(why))
 }
 
 struct BodySeed<'r, T> {
-    room: &'r ArrayLimit,
+    array_limit: &'r ArrayLimit,
     items: PhantomData<T>,
 }
 
@@ -195,8 +194,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BodySeed<'_, T> {
         let mut body = Body { items: None, keys: None, require_all: None };
         while let Some(field) = map.next_key()? {
             match field {
-                Field::Items => once(&mut body.items, "items", map.next_value_seed(self.room.array())?)?,
-                Field::Keys => once(&mut body.keys, "keys", map.next_value_seed(self.room.array())?)?,
+                Field::Items => once(&mut body.items, "items", map.next_value_seed(self.array_limit.array())?)?,
+                Field::Keys => once(&mut body.keys, "keys", map.next_value_seed(self.array_limit.array())?)?,
                 Field::RequireAll => once(&mut body.require_all, "require_all", map.next_value()?)?,
             }
         }

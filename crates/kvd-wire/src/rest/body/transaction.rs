@@ -127,8 +127,17 @@ struct OpWire<'a> {
 impl<'a> OpWire<'a> {
     fn new(op: Name, key: &'a [u8], format: Format) -> OpWire<'a> {
         let (key, key_b64) = pair(key, format, false);
-        let (value, value_b64, content_type, ttl, by, condition) = (None, None, None, None, None, None);
-        OpWire { op, key, key_b64, value, value_b64, content_type, ttl, by, condition }
+        OpWire {
+            op,
+            key,
+            key_b64,
+            value: None,
+            value_b64: None,
+            content_type: None,
+            ttl: None,
+            by: None,
+            condition: None,
+        }
     }
 
     fn with_value(self, bytes: &'a [u8], format: Format) -> OpWire<'a> {
@@ -169,30 +178,31 @@ impl<'a> OpWire<'a> {
         }
     }
 
-    fn into_command(self, mode: Mode, place: ItemPosition) -> Result<Command<'a>, Problem> {
-        self.check_fields(mode, place)?;
-        let key = place.key(self.key, self.key_b64)?;
-        let condition = place.condition(self.condition)?;
+    fn into_command(self, mode: Mode, position: ItemPosition) -> Result<Command<'a>, Problem> {
+        self.check_fields(mode, position)?;
+        let key = position.key(self.key, self.key_b64)?;
+        let condition = position.condition(self.condition)?;
+
         let modify = |key, rule| Ok(Command::Modify(Modify { key, rule, condition: condition.clone() }));
         match self.op {
             Name::Get => Ok(Command::Get { key }),
             Name::Delete => Ok(Command::Delete(Delete { key, condition })),
             Name::Incr => modify(key, Rule::Increment { by: self.by.unwrap_or(1) }),
-            Name::Append => modify(key, Rule::Append { bytes: place.value(self.value, self.value_b64)? }),
+            Name::Append => modify(key, Rule::Append { bytes: position.value(self.value, self.value_b64)? }),
             Name::Expire => match self.ttl {
                 Some(TtlText(ttl @ (Ttl::Ms(_) | Ttl::None))) => {
                     modify(key, Rule::Expire { ttl, only: ExpiryCondition::Always })
                 }
                 Some(_) => Err(Problem::invalid_item(
-                    place.pointer("/ttl"),
+                    position.pointer("/ttl"),
                     "the `ttl` of `expire` must be a \
                      duration or `none`",
                 )),
-                None => Err(Problem::invalid_item(place.pointer(""), "`expire` requires a `ttl`")),
+                None => Err(Problem::invalid_item(position.pointer(""), "`expire` requires a `ttl`")),
             },
             Name::Set => Ok(Command::Set(Set {
                 key,
-                value: place.value(self.value, self.value_b64)?,
+                value: position.value(self.value, self.value_b64)?,
                 content_type: self.content_type.and_then(MediaType::stored),
                 ttl: self.ttl.map_or(Ttl::Default, |TtlText(ttl)| ttl),
                 condition,
@@ -200,13 +210,14 @@ impl<'a> OpWire<'a> {
         }
     }
 
-    fn check_fields(&self, mode: Mode, place: ItemPosition) -> Result<(), Problem> {
+    fn check_fields(&self, mode: Mode, position: ItemPosition) -> Result<(), Problem> {
         let name = self.op.as_str();
         if mode == Mode::ReadOnly && self.op != Name::Get {
             let detail = format!("`{name}` is not allowed in a read-only transaction");
-            return Err(Problem::invalid_item(place.pointer("/op"), detail));
+            return Err(Problem::invalid_item(position.pointer("/op"), detail));
         }
-        let given = [
+
+        let supplied = [
             ("value", self.value.is_some()),
             ("value_b64", self.value_b64.is_some()),
             ("content_type", self.content_type.is_some()),
@@ -214,10 +225,10 @@ impl<'a> OpWire<'a> {
             ("by", self.by.is_some()),
             ("if", self.condition.is_some()),
         ];
-        match given.iter().find(|(field, is_given)| *is_given && !self.op.fields().contains(field)) {
+        match supplied.iter().find(|(field, is_supplied)| *is_supplied && !self.op.fields().contains(field)) {
             None => Ok(()),
             Some((field, _)) => {
-                let pointer = place.pointer(&format!("/{field}"));
+                let pointer = position.pointer(&format!("/{field}"));
                 Err(Problem::invalid_item(pointer, format!("`{name}` does not accept `{field}`")))
             }
         }
@@ -254,10 +265,10 @@ impl<'a> CheckWire<'a> {
         Ok(CheckWire { key, key_b64, etag, revision, absent, exists, value, value_b64 })
     }
 
-    fn into_check(self, place: ItemPosition) -> Result<Check<'a>, Problem> {
+    fn into_check(self, position: ItemPosition) -> Result<Check<'a>, Problem> {
         let CheckWire { key, key_b64, etag, revision, absent, exists, value, value_b64 } = self;
         let condition = ConditionWire { etag, revision, absent, exists, value, value_b64 };
-        Ok(Check { key: place.key(key, key_b64)?, condition: place.condition_at("", condition)? })
+        Ok(Check { key: position.key(key, key_b64)?, condition: position.condition_at("", condition)? })
     }
 }
 
@@ -295,8 +306,10 @@ fn branch<'c>(commands: &'c [Command<'_>], format: Format) -> Result<Vec<OpWire<
 
 /// Decodes the body of `/v1/txn`.
 pub(super) fn decode(format: Format, body: &[u8], bounds: Bounds) -> Result<Command<'_>, Problem> {
-    let room = ArrayLimit::new(Limit::TransactionOps, bounds.ops_max);
-    let body = decode_seed(format, body, || BodySeed { room: &room }).map_err(|why| room.to_problem(why))?;
+    let array_limit = ArrayLimit::new(Limit::TransactionOps, bounds.ops_max);
+    let body = decode_seed(format, body, || BodySeed { array_limit: &array_limit })
+        .map_err(|why| array_limit.to_problem(why))?;
+
     let mode = body.mode.unwrap_or_default();
     let ops = body.ops.ok_or_else(|| Problem::invalid_item("#", "`ops` is missing"))?;
     let checks = body.checks.unwrap_or_default();
@@ -306,9 +319,10 @@ pub(super) fn decode(format: Format, body: &[u8], bounds: Bounds) -> Result<Comm
             Problem::new(EMPTY_BATCH, "a transaction needs at least one check or operation").with_errors(vec![error])
         );
     }
+
     let otherwise = body.otherwise.map(|ops| commands(bounds, ELSE, ops, mode));
     Ok(Command::Transaction(Transaction {
-        checks: convert(bounds, CHECKS, checks, |Object(check), place| check.into_check(place))?,
+        checks: convert(bounds, CHECKS, checks, |Object(check), position| check.into_check(position))?,
         commands: commands(bounds, OPS, ops, mode)?,
         otherwise: otherwise.transpose()?,
         on_failure: OnFailure::Abort,
@@ -321,7 +335,7 @@ fn commands<'b>(
     ops: Vec<Object<OpWire<'b>>>,
     mode: Mode,
 ) -> Result<Vec<Command<'b>>, Problem> {
-    convert(bounds, array, ops, |Object(op), place| op.into_command(mode, place))
+    convert(bounds, array, ops, |Object(op), position| op.into_command(mode, position))
 }
 
 #[derive(Default)]
@@ -333,7 +347,7 @@ struct Body<'b> {
 }
 
 struct BodySeed<'r> {
-    room: &'r ArrayLimit,
+    array_limit: &'r ArrayLimit,
 }
 
 #[derive(Deserialize)]
@@ -365,9 +379,9 @@ impl<'de> Visitor<'de> for BodySeed<'_> {
         while let Some(field) = map.next_key()? {
             match field {
                 Field::Mode => once(&mut body.mode, "mode", map.next_value()?)?,
-                Field::Checks => once(&mut body.checks, CHECKS, map.next_value_seed(self.room.array())?)?,
-                Field::Ops => once(&mut body.ops, OPS, map.next_value_seed(self.room.array())?)?,
-                Field::Else => once(&mut body.otherwise, ELSE, map.next_value_seed(self.room.array())?)?,
+                Field::Checks => once(&mut body.checks, CHECKS, map.next_value_seed(self.array_limit.array())?)?,
+                Field::Ops => once(&mut body.ops, OPS, map.next_value_seed(self.array_limit.array())?)?,
+                Field::Else => once(&mut body.otherwise, ELSE, map.next_value_seed(self.array_limit.array())?)?,
             }
         }
         Ok(body)

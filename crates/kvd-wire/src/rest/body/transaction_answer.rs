@@ -134,7 +134,9 @@ impl<'a> OpResult<'a> {
     pub(in crate::rest) fn new(store: StoreContext, command: &'a Command<'_>, reply: Reply) -> Option<OpResult<'a>> {
         match (command, reply) {
             (Command::Get { key }, Reply::Got { mut entry, .. }) => {
-                entry.iter_mut().for_each(Entry::join_pages);
+                if let Some(entry) = &mut entry {
+                    entry.join_pages();
+                }
                 let is_string = entry.as_ref().is_none_or(|entry| entry.collection.is_none());
                 is_string.then(|| OpResult::Got(GetItem::new(store, key, entry)))
             }

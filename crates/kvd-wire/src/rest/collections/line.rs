@@ -53,19 +53,32 @@ pub struct LineBuilder {
 
 impl LineBuilder {
     pub fn new(key: Key<'static>, kind: Kind, ttl: Ttl) -> LineBuilder {
-        let (members, state, condition) = Default::default();
-        LineBuilder { line: Line { key, kind, part: 0, has_more: false, ttl, condition, members, state }, bytes: 0 }
+        let line = Line {
+            key,
+            kind,
+            part: 0,
+            has_more: false,
+            ttl,
+            condition: Condition::default(),
+            members: Vec::new(),
+            state: Vec::new(),
+        };
+        LineBuilder { line, bytes: 0 }
     }
 
     /// Adds a part. If the part starts a new line, returns the previous line.
     pub fn push(&mut self, part: LinePart) -> Option<Line> {
         let line = &mut self.line;
-        let full = (line.members.len() + line.state.len() >= LINE_PARTS || self.bytes >= PAGE_BYTES).then(|| {
-            let (members, state) = (std::mem::take(&mut line.members), std::mem::take(&mut line.state));
+        let is_full = line.members.len() + line.state.len() >= LINE_PARTS || self.bytes >= PAGE_BYTES;
+        let full = is_full.then(|| {
+            let members = std::mem::take(&mut line.members);
+            let state = std::mem::take(&mut line.state);
             let full = Line { members, state, has_more: true, ..line.clone() };
-            (line.part, self.bytes) = (line.part + 1, 0);
+            line.part += 1;
+            self.bytes = 0;
             full
         });
+
         match part {
             LinePart::Member(member) => {
                 self.bytes += member.bytes();
@@ -113,7 +126,10 @@ impl Lines {
     }
 
     fn read(&mut self, step: Step) -> Result<(), Damaged> {
-        let (contents, parts, steps) = (&self.collection, &mut self.parts, &mut self.steps);
+        let contents = &self.collection;
+        let parts = &mut self.parts;
+        let steps = &mut self.steps;
+
         match step {
             Step::Members { rank } => {
                 let ranks = rank..contents.len().min(rank + LINE_PARTS);
@@ -143,7 +159,8 @@ impl Lines {
                 let mut next = None;
                 for found in stream::pending_entries(contents, &group, None, first, Id::MAX).take(LINE_PARTS) {
                     let Pending { id, consumer, delivered_at_ms, delivery_count } = found?;
-                    let (group, consumer) = (group.clone(), Bytes::copy_from_slice(consumer));
+                    let group = group.clone();
+                    let consumer = Bytes::copy_from_slice(consumer);
                     parts.push_back(LinePart::State(StreamState::Pending {
                         group,
                         consumer,
@@ -170,6 +187,7 @@ impl Iterator for Lines {
                     return Some(Ok(line));
                 }
             }
+
             let Some(step) = self.steps.pop() else { return self.builder.take()?.finish().map(Ok) };
             if let Err(damaged) = self.read(step) {
                 return Some(Err(damaged.into()));

@@ -54,7 +54,10 @@ impl ValueType {
 
     /// Returns the kind of collection, or `None` if the type is not a collection.
     pub(crate) fn kind(self) -> Option<Kind> {
-        Kind::ALL.into_iter().find(|kind| ValueType::of(*kind) == self).filter(|_| self != ValueType::String)
+        if self == ValueType::String {
+            return None;
+        }
+        Kind::ALL.into_iter().find(|kind| ValueType::of(*kind) == self)
     }
 }
 

@@ -61,7 +61,9 @@ pub(in crate::rest) fn read(
     now_ms: u64,
     bytes_max: usize,
 ) -> Result<(Vec<Member>, usize), Damaged> {
-    let (mut members, mut bytes, mut end) = (Vec::new(), 0, ranks.start);
+    let mut members = Vec::new();
+    let mut bytes = 0;
+    let mut end = ranks.start;
     // Returns whether the page has space for another member.
     let mut push = |member: Option<Member>| {
         bytes += member.as_ref().map_or(0, Member::bytes);
@@ -69,6 +71,7 @@ pub(in crate::rest) fn read(
         end += 1;
         bytes < bytes_max
     };
+
     match contents.kind() {
         Kind::Hash | Kind::Set => {
             let mut pairs = contents.members(ranks);
@@ -110,7 +113,8 @@ pub(in crate::rest) fn id_of(name: &[u8]) -> Option<Id> {
 
 /// Returns a member of a hash or a set, or `None` for an expired field.
 fn unordered(contents: &Contents, name: &[u8], value: &[u8], now_ms: u64) -> Option<Member> {
-    let (copy, expires_at_ms) = (Bytes::copy_from_slice, contents.field_expiry(name));
+    let copy = Bytes::copy_from_slice;
+    let expires_at_ms = contents.field_expiry(name);
     match contents.kind() {
         _ if expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) => None,
         Kind::Hash => Some(Member::Field { field: copy(name), value: copy(value), expires_at_ms }),

@@ -10,37 +10,37 @@ use crate::rest::query::{Query, digits};
 const ENTRIES_DEFAULT: usize = 128;
 const ENTRIES_MAX: usize = 10_000;
 
-pub(super) fn stats<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
+pub(super) fn stats<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
     Ok(Operation::Stats)
 }
 
-pub(super) fn info<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
+pub(super) fn info<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
     Ok(Operation::Info)
 }
 
-pub(super) fn cluster<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
+pub(super) fn cluster<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
     Ok(Operation::Cluster)
 }
 
-pub(super) fn health<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
+pub(super) fn health<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
     Ok(Operation::Health)
 }
 
-pub(super) fn partitions<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
+pub(super) fn partitions<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
     Ok(Operation::Partitions)
 }
 
-pub(super) fn lead<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.query.take_member().map(Operation::Lead)
+pub(super) fn lead<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.query.take_member().map(Operation::Lead)
 }
 
-pub(super) fn remove<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.query.take_member().map(Operation::Remove)
+pub(super) fn remove<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.query.take_member().map(Operation::Remove)
 }
 
 pub(super) fn tokens<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -51,8 +51,8 @@ pub(super) fn create_tokens<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::CreateTokens)
 }
 
-pub(super) fn revoke_token<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.query.take_name().map(Operation::RevokeToken)
+pub(super) fn revoke_token<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.query.take_name().map(Operation::RevokeToken)
 }
 
 pub(super) fn access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -63,31 +63,31 @@ pub(super) fn set_access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::SetAccess)
 }
 
-pub(super) fn whoami<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
+pub(super) fn whoami<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
     Ok(Operation::Whoami)
 }
 
-pub(super) fn snapshot<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Snapshot { wait: asked.query.take_wait()? })
+pub(super) fn snapshot<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(Operation::Snapshot { wait: input.query.take_wait()? })
 }
 
 pub(super) fn metrics<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Metrics)
 }
 
-pub(super) fn samples<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let since_ms = asked.query.take("since").map_or(Some(0), |text| digits(&text));
+pub(super) fn samples<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let since_ms = input.query.take("since").map_or(Some(0), |text| digits(&text));
     let expected = "`since` must be a time in Unix milliseconds, such as the `time_ms` of the last sample";
     since_ms.map(Operation::Samples).ok_or_else(|| Problem::new(BAD_QUERY, expected))
 }
 
-pub(super) fn popular<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    take_limit(&mut asked.query).map(Operation::Popular)
+pub(super) fn popular<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    take_limit(&mut input.query).map(Operation::Popular)
 }
 
-pub(super) fn slow<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    take_limit(&mut asked.query).map(Operation::Slow)
+pub(super) fn slow<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    take_limit(&mut input.query).map(Operation::Slow)
 }
 
 pub(super) fn clear_slow<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -113,8 +113,8 @@ pub(super) fn healthz<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Healthz)
 }
 
-pub(super) fn readyz<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    match asked.query.take("synced").as_deref() {
+pub(super) fn readyz<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    match input.query.take("synced").as_deref() {
         None => Ok(Operation::Readyz),
         Some(b"" | b"true") => Ok(Operation::Synced),
         Some(_) => Err(Problem::new(BAD_QUERY, "`synced` must have no value, or be `true`")),

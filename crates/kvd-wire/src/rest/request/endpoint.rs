@@ -79,28 +79,26 @@ pub(crate) enum ResponseContent {
     Other(&'static [(&'static str, &'static str)], &'static [&'static str]),
 }
 
-pub(super) const fn record(
+pub(super) const fn endpoint(
     method: Method,
     name: &'static str,
     summary: &'static str,
     read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
 ) -> Endpoint {
-    let (body, is_in_transaction, is_open, is_local, is_read) = (Body::Nothing, false, false, false, false);
-    let (fields, success_responses, error_statuses): (&[_], &[_], &[_]) = (&[], &[], &[]);
     Endpoint {
         method,
         name,
         summary,
-        body,
-        is_in_transaction,
-        is_open,
-        is_local,
-        is_read,
+        body: Body::Nothing,
+        is_in_transaction: false,
+        is_open: false,
+        is_local: false,
+        is_read: false,
         refuses_ttl: false,
         db: None,
-        fields,
-        success_responses,
-        error_statuses,
+        fields: &[],
+        success_responses: &[],
+        error_statuses: &[],
         read,
     }
 }
@@ -151,7 +149,8 @@ impl Endpoint {
         success_responses: &'static [ResponseSpec],
         error_statuses: &'static [u16],
     ) -> Endpoint {
-        (self.success_responses, self.error_statuses) = (success_responses, error_statuses);
+        self.success_responses = success_responses;
+        self.error_statuses = error_statuses;
         self
     }
 }

@@ -56,37 +56,45 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Decodes the command, borrowing its keys from `body`. Records the name of the item array in `answer` for error
-    /// pointers.
+    /// Decodes the command, borrowing its keys from `body`. Records the name of the item array in `response_builder`
+    /// for error pointers.
     ///
     /// Fails with 400 if the body is malformed, 422 if it does not match the schema, and 413 if it has too many items.
-    pub fn command<'b>(&self, body: &'b [u8], answer: &mut ResponseBuilder) -> Result<Command<'b>, Problem> {
-        self.command_with(body, None, answer)
+    pub fn command<'b>(&self, body: &'b [u8], response_builder: &mut ResponseBuilder) -> Result<Command<'b>, Problem> {
+        self.command_with(body, None, response_builder)
     }
 
     /// Like [`command`](Batch::command), but for a command that is executed immediately. Short values may reference
     /// `body`, which keeps all of it in memory.
-    pub fn command_in<'b>(&self, body: &'b Bytes, answer: &mut ResponseBuilder) -> Result<Command<'b>, Problem> {
-        self.command_with(body, Some(body), answer)
+    pub fn command_in<'b>(
+        &self,
+        body: &'b Bytes,
+        response_builder: &mut ResponseBuilder,
+    ) -> Result<Command<'b>, Problem> {
+        self.command_with(body, Some(body), response_builder)
     }
 
     fn command_with<'b>(
         &self,
         body: &'b [u8],
         shared: Option<&Bytes>,
-        answer: &mut ResponseBuilder,
+        response_builder: &mut ResponseBuilder,
     ) -> Result<Command<'b>, Problem> {
         let (mut command, array) = body::decode_request(self.verb, self.format, body, shared, self.bounds)?;
         command.select(self.database);
+
         if let Some(ttl) = self.ttl {
             let sets = match &mut command {
                 Command::Set(set) => slice::from_mut(set),
                 Command::MultiSet { sets } => sets,
                 _ => &mut [],
             };
-            sets.iter_mut().filter(|set| set.ttl == Ttl::Default).for_each(|set| set.ttl = ttl);
+            for set in sets.iter_mut().filter(|set| set.ttl == Ttl::Default) {
+                set.ttl = ttl;
+            }
         }
-        answer.array = array;
+
+        response_builder.array = array;
         Ok(command)
     }
 }

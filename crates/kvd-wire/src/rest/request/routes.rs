@@ -6,7 +6,7 @@ mod collections;
 use http::Method;
 
 use super::admin;
-use super::endpoint::{Body, Endpoint, ResponseContent, ResponseSpec, record};
+use super::endpoint::{Body, Endpoint, ResponseContent, ResponseSpec, endpoint};
 use crate::rest::database::DbField;
 use crate::rest::request;
 use crate::rest::response::SUPPORTED_METHODS;
@@ -15,7 +15,7 @@ use crate::rest::route_path::{Path, PathParam};
 /// A path and the methods that it supports.
 pub(crate) struct Route {
     pub(crate) path: Path,
-    pub(crate) records: &'static [Endpoint],
+    pub(crate) endpoints: &'static [Endpoint],
 }
 
 impl Route {
@@ -25,18 +25,18 @@ impl Route {
     }
 
     /// Returns the entry for a method. HEAD uses the entry for GET.
-    pub(crate) fn record(&self, method: &Method) -> Option<&'static Endpoint> {
+    pub(crate) fn endpoint(&self, method: &Method) -> Option<&'static Endpoint> {
         let method = if *method == Method::HEAD { &Method::GET } else { method };
-        self.records.iter().find(|record| record.method == *method)
+        self.endpoints.iter().find(|endpoint| endpoint.method == *method)
     }
 
     /// Returns the methods that the route supports.
     pub(crate) fn methods(&self) -> Vec<Method> {
-        let with_head = |record: &Endpoint| {
-            let head = (record.method == Method::GET).then_some(Method::HEAD);
-            std::iter::once(record.method.clone()).chain(head)
+        let with_head = |endpoint: &Endpoint| {
+            let head = (endpoint.method == Method::GET).then_some(Method::HEAD);
+            std::iter::once(endpoint.method.clone()).chain(head)
         };
-        self.records.iter().flat_map(with_head).collect()
+        self.endpoints.iter().flat_map(with_head).collect()
     }
 }
 
@@ -56,8 +56,8 @@ const STATUS: ResponseContent = ResponseContent::Other(&[("application/json", "S
 pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/keys/", "/v1/k64/"),
-        records: &[
-            record(Method::GET, "get", "get a value, a `Range` of it, or an old version (`?rev=`)", request::get)
+        endpoints: &[
+            endpoint(Method::GET, "get", "get a value, a `Range` of it, or an old version (`?rev=`)", request::get)
                 .in_transaction()
                 .read()
                 .fields(&["Rev", "Range", "IfRange", "IfMatch", "IfNoneMatch"])
@@ -69,7 +69,7 @@ pub(crate) static ROUTES: &[Route] = &[
                     ],
                     &[404, 409, 410, 412, 416, 422],
                 ),
-            record(Method::PUT, "put", "set a key to the body", request::put)
+            endpoint(Method::PUT, "put", "set a key to the body", request::put)
                 .with(Body::Value)
                 .in_transaction()
                 .fields(&["Ttl", "Return", "Prefer", "IfMatch", "IfNoneMatch"])
@@ -81,7 +81,7 @@ pub(crate) static ROUTES: &[Route] = &[
                     ],
                     &[409, 410, 412, 413, 422, 507],
                 ),
-            record(Method::DELETE, "delete", "delete", request::delete)
+            endpoint(Method::DELETE, "delete", "delete", request::delete)
                 .with(Body::EmptyObject)
                 .in_transaction()
                 .fields(&["Return", "IfMatch", "IfNoneMatch"])
@@ -96,7 +96,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/mget"),
-        records: &[record(Method::POST, "mget", "get several keys at one revision", request::get_many)
+        endpoints: &[endpoint(Method::POST, "mget", "get several keys at one revision", request::get_many)
             .with(Body::Message("Keys"))
             .in_transaction()
             .read()
@@ -105,7 +105,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/mset"),
-        records: &[record(Method::POST, "mset", "set several keys atomically", request::set_many)
+        endpoints: &[endpoint(Method::POST, "mset", "set several keys atomically", request::set_many)
             .with(Body::Message("Sets"))
             .in_transaction()
             .fields(&["Ttl"])
@@ -113,14 +113,14 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/mdelete"),
-        records: &[record(Method::POST, "mdelete", "delete several keys atomically", request::delete_many)
+        endpoints: &[endpoint(Method::POST, "mdelete", "delete several keys atomically", request::delete_many)
             .with(Body::Message("Deletes"))
             .in_transaction()
             .success_responses(&[done("ManyDeleted")], &[404, 409, 410, 412, 422, 507])],
     },
     Route {
         path: Path::Exact("/v1/txn"),
-        records: &[record(Method::POST, "txn", "run a transaction in one request", request::transact)
+        endpoints: &[endpoint(Method::POST, "txn", "run a transaction in one request", request::transact)
             .without_ttl()
             .db(DbField::Keys)
             .with(Body::Message("Transaction"))
@@ -129,13 +129,13 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/keys"),
-        records: &[
-            record(Method::GET, "list", "list keys, optionally sorted or grouped", request::list)
+        endpoints: &[
+            endpoint(Method::GET, "list", "list keys, optionally sorted or grouped", request::list)
                 .in_transaction()
                 .read()
                 .fields(&["Prefix", "Sort", "Delimiter", "Limit", "Cursor", "Values", "Enc"])
                 .success_responses(&[done("Page")], &[409, 410, 422]),
-            record(Method::DELETE, "deletePrefix", "delete keys by prefix, or all keys", request::delete_prefix)
+            endpoint(Method::DELETE, "deletePrefix", "delete keys by prefix, or all keys", request::delete_prefix)
                 .db(DbField::Keys)
                 .fields(&["Deletion"])
                 .success_responses(&[done("Deleted")], &[409, 507]),
@@ -143,16 +143,16 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Key("/v1/ttl/", "/v1/ttl64/"),
-        records: &[
-            record(Method::GET, "getTtl", "get a key's expiry", request::ttl)
+        endpoints: &[
+            endpoint(Method::GET, "getTtl", "get a key's expiry", request::ttl)
                 .in_transaction()
                 .read()
                 .success_responses(&[done("Expiry")], &[404, 409, 410, 422]),
-            record(Method::PUT, "putTtl", "set a key's TTL", request::set_ttl)
+            endpoint(Method::PUT, "putTtl", "set a key's TTL", request::set_ttl)
                 .in_transaction()
                 .fields(&["NewTtl", "Prefer", "IfMatch", "IfNoneMatch"])
                 .success_responses(EXPIRED, &[404, 409, 410, 412, 422, 507]),
-            record(Method::DELETE, "deleteTtl", "remove a key's expiry", request::delete_ttl)
+            endpoint(Method::DELETE, "deleteTtl", "remove a key's expiry", request::delete_ttl)
                 .in_transaction()
                 .fields(&["Prefer", "IfMatch", "IfNoneMatch"])
                 .success_responses(EXPIRED, &[404, 409, 410, 412, 422, 507]),
@@ -160,7 +160,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Key("/v1/incr/", "/v1/incr64/"),
-        records: &[record(Method::POST, "incr", "increment an integer value", request::increment)
+        endpoints: &[endpoint(Method::POST, "incr", "increment an integer value", request::increment)
             .in_transaction()
             .fields(&["By", "Ttl", "Prefer", "IfMatch", "IfNoneMatch"])
             .success_responses(
@@ -170,14 +170,14 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Key("/v1/history/", "/v1/history64/"),
-        records: &[record(Method::GET, "history", "list a key's retained versions", request::history)
+        endpoints: &[endpoint(Method::GET, "history", "list a key's retained versions", request::history)
             .db(DbField::Keys)
             .read()
             .success_responses(&[done("History")], &[404, 409])],
     },
     Route {
         path: Path::Key("/v1/rollback/", "/v1/rollback64/"),
-        records: &[record(Method::POST, "rollback", "restore an old version of a key", request::rollback)
+        endpoints: &[endpoint(Method::POST, "rollback", "restore an old version of a key", request::rollback)
             .without_ttl()
             .db(DbField::Keys)
             .with(Body::Message("RollbackTo"))
@@ -195,24 +195,24 @@ pub(crate) static ROUTES: &[Route] = &[
     collections::RENAME,
     Route {
         path: Path::Exact("/v1/tx"),
-        records: &[record(Method::POST, "begin", "begin a transaction", request::begin)
+        endpoints: &[endpoint(Method::POST, "begin", "begin a transaction", request::begin)
             .db(DbField::Begin)
             .with(Body::Message("Begin"))
             .success_responses(&[answer(201, "Open", ResponseContent::Message("Begun", &["Location"]))], &[422, 429])],
     },
     Route {
         path: Path::Transaction("/commit"),
-        records: &[record(Method::POST, "commit", "commit a transaction", request::commit)
+        endpoints: &[endpoint(Method::POST, "commit", "commit a transaction", request::commit)
             .success_responses(&[done("Committed")], &[409, 410, 507])],
     },
     Route {
         path: Path::Transaction(""),
-        records: &[record(Method::DELETE, "abort", "abort a transaction", request::abort)
+        endpoints: &[endpoint(Method::DELETE, "abort", "abort a transaction", request::abort)
             .success_responses(&[answer(204, "Aborted", ResponseContent::Nothing)], &[409, 410])],
     },
     Route {
         path: Path::Exact("/v1/watch"),
-        records: &[record(Method::GET, "watch", "stream new and recent commits", request::watch)
+        endpoints: &[endpoint(Method::GET, "watch", "stream new and recent commits", request::watch)
             .db(DbField::Keys)
             .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat", "WatchIds"])
             .success_responses(
@@ -222,7 +222,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/export"),
-        records: &[record(Method::GET, "export", "export keys at one revision", request::export)
+        endpoints: &[endpoint(Method::GET, "export", "export keys at one revision", request::export)
             .db(DbField::Export)
             .read()
             .fields(&["Prefix", "Sort"])
@@ -230,7 +230,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/import"),
-        records: &[record(Method::POST, "import", "import keys from an export", request::import)
+        endpoints: &[endpoint(Method::POST, "import", "import keys from an export", request::import)
             .without_ttl()
             .db(DbField::Import)
             .with(Body::File)
@@ -239,13 +239,13 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/stats"),
-        records: &[record(Method::GET, "stats", "show statistics", admin::stats)
+        endpoints: &[endpoint(Method::GET, "stats", "show statistics", admin::stats)
             .local()
             .success_responses(&[done("Stats")], &[])],
     },
     Route {
         path: Path::Exact("/metrics"),
-        records: &[record(Method::GET, "metrics", "show Prometheus metrics", admin::metrics)
+        endpoints: &[endpoint(Method::GET, "metrics", "show Prometheus metrics", admin::metrics)
             .local()
             .success_responses(
                 &[answer(200, "The metrics", ResponseContent::Other(&[("text/plain", "Text")], &[]))],
@@ -254,7 +254,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/samples"),
-        records: &[record(Method::GET, "samples", "show activity per second", admin::samples)
+        endpoints: &[endpoint(Method::GET, "samples", "show activity per second", admin::samples)
             .local()
             .fields(&["Since"])
             .success_responses(
@@ -264,7 +264,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/popular"),
-        records: &[record(Method::GET, "popular", "list hot keys", admin::popular)
+        endpoints: &[endpoint(Method::GET, "popular", "list hot keys", admin::popular)
             .local()
             .fields(&["Entries"])
             .success_responses(
@@ -274,15 +274,15 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/slow"),
-        records: &[
-            record(Method::GET, "slow", "list slow requests", admin::slow)
+        endpoints: &[
+            endpoint(Method::GET, "slow", "list slow requests", admin::slow)
                 .local()
                 .fields(&["Entries"])
                 .success_responses(
                     &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Slow")], &[]))],
                     &[],
                 ),
-            record(Method::DELETE, "clearSlow", "empty the slow log", admin::clear_slow)
+            endpoint(Method::DELETE, "clearSlow", "empty the slow log", admin::clear_slow)
                 .with(Body::EmptyObject)
                 .local()
                 .success_responses(&[answer(204, "Emptied", ResponseContent::Nothing)], &[]),
@@ -290,35 +290,35 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/info"),
-        records: &[record(Method::GET, "info", "show version and limits", admin::info)
+        endpoints: &[endpoint(Method::GET, "info", "show version and limits", admin::info)
             .local()
             .success_responses(&[done("Info")], &[])],
     },
     Route {
         path: Path::Exact("/v1/cluster"),
-        records: &[record(Method::GET, "cluster", "list the members and their roles", admin::cluster)
+        endpoints: &[endpoint(Method::GET, "cluster", "list the members and their roles", admin::cluster)
             .success_responses(&[done("Cluster")], &[])],
     },
     Route {
         path: Path::Exact("/v1/health"),
-        records: &[record(Method::GET, "health", "show redundancy and alarms", admin::health)
+        endpoints: &[endpoint(Method::GET, "health", "show redundancy and alarms", admin::health)
             .local()
             .success_responses(&[done("Health")], &[])],
     },
     Route {
         path: Path::Exact("/v1/partitions"),
-        records: &[record(Method::GET, "partitions", "list nodes and partitions", admin::partitions)
+        endpoints: &[endpoint(Method::GET, "partitions", "list nodes and partitions", admin::partitions)
             .local()
             .success_responses(&[done("Partitions")], &[])],
     },
     Route {
         path: Path::Exact("/v1/whoami"),
-        records: &[record(Method::GET, "whoami", "show your identity and permissions", admin::whoami)
+        endpoints: &[endpoint(Method::GET, "whoami", "show your identity and permissions", admin::whoami)
             .success_responses(&[done("Whoami")], &[])],
     },
     Route {
         path: Path::Exact("/v1/admin/snapshot"),
-        records: &[record(
+        endpoints: &[endpoint(
             Method::POST,
             "snapshot",
             "take a snapshot; with `?wait=true`, respond when it is complete",
@@ -333,7 +333,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/admin/reload"),
-        records: &[record(Method::POST, "reload", "reload the configuration", admin::reload)
+        endpoints: &[endpoint(Method::POST, "reload", "reload the configuration", admin::reload)
             .local()
             .success_responses(
                 &[
@@ -349,7 +349,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/admin/settings"),
-        records: &[record(Method::GET, "settings", "list the server's settings", admin::settings)
+        endpoints: &[endpoint(Method::GET, "settings", "list the server's settings", admin::settings)
             .local()
             .success_responses(
                 &[answer(200, "The settings", ResponseContent::Other(&[("application/json", "Settings")], &[]))],
@@ -358,60 +358,60 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/admin/lead"),
-        records: &[record(Method::POST, "lead", "transfer leadership to a member", admin::lead)
+        endpoints: &[endpoint(Method::POST, "lead", "transfer leadership to a member", admin::lead)
             .fields(&["Member"])
             .success_responses(&[answer(204, "Transferred", ResponseContent::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/remove"),
-        records: &[record(Method::POST, "remove", "remove a member from the cluster", admin::remove)
+        endpoints: &[endpoint(Method::POST, "remove", "remove a member from the cluster", admin::remove)
             .fields(&["Member"])
             .success_responses(&[answer(204, "Removed", ResponseContent::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/tokens"),
-        records: &[
-            record(Method::GET, "tokens", "list tokens in tokens.toml format", admin::tokens)
+        endpoints: &[
+            endpoint(Method::GET, "tokens", "list tokens in tokens.toml format", admin::tokens)
                 .success_responses(&[answer(200, "The tokens, without secrets", TOML)], &[]),
-            record(Method::POST, "createTokens", "create tokens on all members", admin::create_tokens)
+            endpoint(Method::POST, "createTokens", "create tokens on all members", admin::create_tokens)
                 .with(Body::Value)
                 .success_responses(&[answer(204, "Created", ResponseContent::Nothing)], &[409, 422]),
-            record(Method::DELETE, "revokeToken", "revoke a token on all members", admin::revoke_token)
+            endpoint(Method::DELETE, "revokeToken", "revoke a token on all members", admin::revoke_token)
                 .fields(&["Name"])
                 .success_responses(&[answer(204, "Revoked", ResponseContent::Nothing)], &[409, 422]),
         ],
     },
     Route {
         path: Path::Exact("/v1/admin/access"),
-        records: &[
-            record(Method::GET, "access", "show the access mode", admin::access).success_responses(
+        endpoints: &[
+            endpoint(Method::GET, "access", "show the access mode", admin::access).success_responses(
                 &[answer(200, "The access mode", ResponseContent::Other(&[("application/json", "Access")], &[]))],
                 &[409],
             ),
-            record(Method::PUT, "setAccess", "make the store read-only or read-write", admin::set_access)
+            endpoint(Method::PUT, "setAccess", "make the store read-only or read-write", admin::set_access)
                 .with(Body::Value)
                 .success_responses(&[answer(204, "Changed", ResponseContent::Nothing)], &[409, 422]),
         ],
     },
     Route {
         path: Path::Exact("/healthz"),
-        records: &[
-            record(Method::GET, "healthz", "check liveness", admin::healthz)
+        endpoints: &[
+            endpoint(Method::GET, "healthz", "check liveness", admin::healthz)
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
-            record(Method::OPTIONS, "healthzOptions", "check liveness with OPTIONS", admin::healthz)
+            endpoint(Method::OPTIONS, "healthzOptions", "check liveness with OPTIONS", admin::healthz)
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
         ],
     },
     Route {
         path: Path::Exact("/readyz"),
-        records: &[
-            record(Method::GET, "readyz", "check readiness", admin::readyz)
+        endpoints: &[
+            endpoint(Method::GET, "readyz", "check readiness", admin::readyz)
                 .fields(&["Synced"])
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
-            record(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", admin::readyz)
+            endpoint(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", admin::readyz)
                 .fields(&["Synced"])
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
@@ -419,7 +419,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/openapi.json"),
-        records: &[record(Method::GET, "openapi", "get the OpenAPI 3.1 document", admin::openapi)
+        endpoints: &[endpoint(Method::GET, "openapi", "get the OpenAPI 3.1 document", admin::openapi)
             .open()
             .success_responses(
                 &[answer(200, "The document", ResponseContent::Other(&[("application/json", "Any")], &[]))],

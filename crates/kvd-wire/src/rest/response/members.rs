@@ -99,9 +99,11 @@ impl ResponseBuilder {
                 "the elements of a list have no names; select them by rank with `cursor`",
             ));
         }
+
         if let Some(not_modified) = self.check_read_conditions(store, entry.revision)? {
             return Ok(not_modified);
         }
+
         let (members, cursor) =
             query.read(collection, now_ms).map_err(|damaged| Problem::internal().with_detail(damaged.to_string()))?;
         let page = MemberPage {
@@ -120,8 +122,10 @@ impl ResponseBuilder {
     fn changed(&self, store: StoreContext, revision: Revision, reply: &Reply) -> Option<Response<Bytes>> {
         let Reply::Answered { answer, changed, .. } = reply else { return None };
         let mut items = answer.items();
-        let (Item::Integer(exists), Item::Bytes(encoded)) = (items.next()?, items.next()?) else { return None };
-        let etag = store.etag(revision).filter(|_| *changed && exists == 1);
+        let Item::Integer(exists) = items.next()? else { return None };
+        let Item::Bytes(encoded) = items.next()? else { return None };
+
+        let etag = if *changed && exists == 1 { store.etag(revision) } else { None };
         let result = MembersChanged { etag, ..MembersChanged::decode(Format::Cbor, encoded).ok()? };
         Some(self.tagged(revision, etag, &result))
     }

@@ -22,13 +22,16 @@ impl ResponseBuilder {
         store: StoreContext,
         revision: Revision,
     ) -> Result<Option<Response<Bytes>>, Problem> {
-        let (Some(read), etag) = (&self.read, store.etag(revision)) else { return Ok(None) };
+        let etag = store.etag(revision);
+        let Some(read) = &self.read else { return Ok(None) };
+
         if read.if_match.as_ref().is_some_and(|list| !list.matches(etag)) {
             let error =
                 ItemProblem { have: Some(Some(Etag { epoch: store.epoch, revision })), ..ItemProblem::default() };
             return Err(Problem::new(PRECONDITION_FAILED, "If-Match does not match the key's current version")
                 .with_errors(vec![error]));
         }
+
         let is_unchanged = read.if_none_match.as_ref().is_some_and(|list| list.matches(etag));
         Ok(is_unchanged.then(|| bodiless(StatusCode::NOT_MODIFIED, etag, revision)))
     }
@@ -36,25 +39,32 @@ impl ResponseBuilder {
     /// Builds the response to a GET or HEAD of a key. Only HEAD accepts a collection.
     pub(super) fn value(&self, store: StoreContext, mut entry: Entry) -> Result<Response<Bytes>, Problem> {
         entry.join_pages();
-        if let Some(collection) = entry.collection.as_ref().filter(|_| !self.head) {
+        if !self.head
+            && let Some(collection) = &entry.collection
+        {
             return Err(Problem::not_a_string(collection.kind()));
         }
         if let Some(not_modified) = self.check_read_conditions(store, entry.revision)? {
             return Ok(not_modified);
         }
-        let (etag, ttl_ms, len) = (store.etag(entry.revision), store.ttl_ms(&entry), entry.value.len());
+
+        let etag = store.etag(entry.revision);
+        let ttl_ms = store.ttl_ms(&entry);
+        let len = entry.value.len();
         let part = self.read.as_ref().map_or(Part::Whole, |read| read.part(etag, len));
         let (status, body) = match &part {
             Part::Whole => (StatusCode::OK, entry.value),
             Part::Slice(range) => (StatusCode::PARTIAL_CONTENT, entry.value.slice(range.clone())),
             Part::Unsatisfiable => return Err(Problem::range_not_satisfiable(len)),
         };
+
         let mut response = Response::new(body);
         *response.status_mut() = status;
         *response.headers_mut() = value_headers(etag, entry.revision, ttl_ms, entry.content_type);
         if let Part::Slice(range) = part {
             response.headers_mut().insert(CONTENT_RANGE, content_range(range, len));
         }
+
         let mut response = self.finish(response);
         if let Some(collection) = &entry.collection {
             ResponseBuilder::describe(collection, response.headers_mut());
@@ -84,6 +94,7 @@ pub(super) fn written_value(
     if let Some(collection) = &entry.collection {
         return Err(Problem::not_a_string(collection.kind()));
     }
+
     let mut headers = value_headers(etag, revision, store.ttl_ms(&entry), entry.content_type);
     headers.remove(ACCEPT_RANGES);
     let mut response = Response::new(entry.value);
@@ -99,9 +110,9 @@ fn value_headers(
     content_type: Option<ContentType>,
 ) -> HeaderMap {
     let mut headers = VALUE_HEADERS.clone();
-    if let Some(given) = content_type {
-        let given = HeaderValue::from_maybe_shared(given.as_bytes().clone()).expect("stored content types are valid");
-        headers.insert(CONTENT_TYPE, given);
+    if let Some(content_type) = content_type {
+        let value = HeaderValue::from_maybe_shared(content_type.as_bytes().clone());
+        headers.insert(CONTENT_TYPE, value.expect("stored content types are valid"));
     }
     match etag {
         Some(etag) => headers.insert(ETAG, quoted(etag)),

@@ -21,13 +21,14 @@ const MAP: u8 = 0xa0;
 pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl ExactSizeIterator<Item = ItemWire<'a>>, to: &mut Vec<u8>) {
     let mut bytes = Vec::new();
     write_other(frame, &mut bytes);
-    let place = memchr::memmem::find(&bytes, NO_ITEMS).expect("`items` is always serialized") + NO_ITEMS.len();
-    to.extend_from_slice(&bytes[..place - 1]);
+    let items_end = memchr::memmem::find(&bytes, NO_ITEMS).expect("`items` is always serialized") + NO_ITEMS.len();
+
+    to.extend_from_slice(&bytes[..items_end - 1]);
     write_head(ARRAY, items.len() as u64, to);
     for item in items {
         write_item(&item, to);
     }
-    to.extend_from_slice(&bytes[place..]);
+    to.extend_from_slice(&bytes[items_end..]);
 }
 
 #[inline(always)]
@@ -47,7 +48,8 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         content_type,
         value_type,
     } = item;
-    let begin = to.len();
+
+    let start = to.len();
     to.push(MAP);
     let fields = field(to, b"\x63key", key, write_plain)
         + field(to, b"\x67key_b64", key_b64, write_other)
@@ -63,10 +65,13 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         + field(to, b"\x64etag", etag, write_tag)
         + field(to, b"\x64size", size, |size, to| write_head(NUMBER, *size, to))
         + field(to, b"\x66ttl_ms", ttl_ms, write_other)
-        + field(to, b"\x6ccontent_type", content_type, |given, to| write_string(TEXT, given.as_str().as_bytes(), to))
+        + field(to, b"\x6ccontent_type", content_type, |media_type, to| {
+            write_string(TEXT, media_type.as_str().as_bytes(), to)
+        })
         + field(to, b"\x64type", value_type, write_other);
+
     // A map length of up to 23 fits in the initial byte.
-    to[begin] = MAP | fields;
+    to[start] = MAP | fields;
 }
 
 /// Writes the field if it is present, and returns the number of fields written (0 or 1).
@@ -130,20 +135,21 @@ mod tests {
     fn specialized_encoder_matches_serde() {
         // Values on both sides of each boundary between CBOR integer widths.
         let numbers = [0, 1, 23, 24, 255, 256, 65_535, 65_536, (1 << 32) - 1, 1 << 32, (1 << 53) - 1_u64];
-        let item = |at: usize| {
-            let number = numbers[at % numbers.len()];
+        let item = |index: usize| {
+            let number = numbers[index % numbers.len()];
             let meta = ItemMeta {
                 etag: (number > 0).then_some(Etag { epoch: Epoch(0x0123_abcd), revision: Revision(number) }),
                 size: number,
-                ttl_ms: at.is_multiple_of(2).then_some(number),
-                content_type: at.is_multiple_of(3).then(|| ContentType::new(b"text/plain; a=\"b\"").unwrap()),
+                ttl_ms: index.is_multiple_of(2).then_some(number),
+                content_type: index.is_multiple_of(3).then(|| ContentType::new(b"text/plain; a=\"b\"").unwrap()),
             };
-            let value = Bytes::from(vec![[b'v', b'"', 0xff][at % 3]; number.min(70_000) as usize]);
+            let value = Bytes::from(vec![[b'v', b'"', 0xff][index % 3]; number.min(70_000) as usize]);
             GetItem {
-                key: Key::new(vec![at as u8; at]).unwrap(),
-                found: (at % 7 != 6).then_some(Found { meta, value }),
+                key: Key::new(vec![index as u8; index]).unwrap(),
+                found: (index % 7 != 6).then_some(Found { meta, value }),
             }
         };
+
         for (count, revision) in [0, 1, 23, 24, 260].into_iter().zip(numbers.into_iter().rev()) {
             let answer = MultiGetAnswer { revision: Revision(revision), items: (0..count).map(item).collect() };
             for (format, base64) in [(Format::Cbor, false), (Format::Cbor, true), (Format::Json, false)] {

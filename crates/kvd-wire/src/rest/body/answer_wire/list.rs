@@ -13,7 +13,7 @@ use crate::rest::collections::ValueType;
 
 fn typed(item: &ListItem, value_type: Option<ValueType>, format: Format, base64: bool) -> ItemWire<'_> {
     ItemWire {
-        value_type: value_type.filter(|own| *own != ValueType::String),
+        value_type: value_type.filter(|value_type| *value_type != ValueType::String),
         ..ItemWire::of_list(item, format, base64)
     }
 }
@@ -39,6 +39,7 @@ fn encode_page(page: &ListAnswer, types: &[Option<ValueType>], format: Format, b
     let cursor = page.cursor.as_deref().map(Cow::Borrowed);
     let (prefixes, prefixes_b64) = page.prefixes.as_ref().map(|prefixes| pairs(prefixes, format)).unwrap_or_default();
     let frame = AnswerWire { revision: page.revision.0, prefixes, prefixes_b64, cursor, ..AnswerWire::default() };
+
     let items: Vec<_> = page.items.iter().zip(types.iter().copied().chain(std::iter::repeat(None))).collect();
     let bytes = |(item, _): &(&ListItem, _)| item.key.len() + item.value.as_ref().map_or(0, Bytes::len);
     frame.encode(format, &items, bytes, |(item, value_type), format| typed(item, *value_type, format, base64))
@@ -56,6 +57,7 @@ impl Message for Listing {
             wire.into_list().map(|item| (item, value_type))
         };
         let items = wire.items.into_iter().map(convert).collect::<Result<Vec<_>, _>>()?;
+
         let prefixes = unpairs(wire.prefixes, wire.prefixes_b64)?;
         Ok(Listing::from_items(Revision(wire.revision), items, prefixes, wire.cursor.map(Cow::into_owned)))
     }
@@ -73,10 +75,11 @@ impl Message for ListAnswer {
 
 /// Splits keys into those that `format` can represent directly and those that need base64.
 fn pairs<'a>(keys: &'a [Key<'_>], format: Format) -> (Option<Vec<Plain<'a>>>, Option<Vec<Base64<'a>>>) {
-    let (mut plain, mut base64) = (Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut base64 = Vec::new();
     for key in keys {
-        let (as_it_is, encoded) = pair(key.as_bytes(), format, false);
-        plain.extend(as_it_is);
+        let (unencoded, encoded) = pair(key.as_bytes(), format, false);
+        plain.extend(unencoded);
         base64.extend(encoded);
     }
     (Some(plain), (!base64.is_empty()).then_some(base64))
@@ -90,6 +93,7 @@ fn unpairs(
     if plain.is_none() && base64.is_none() {
         return Ok(None);
     }
+
     let plain = plain.into_iter().flatten().map(Plain::into_bytes);
     let all = plain.chain(base64.into_iter().flatten().map(Base64::into_bytes));
     let mut keys = all.map(|bytes| key_of(bytes, "#/prefixes")).collect::<Result<Vec<_>, _>>()?;

@@ -10,15 +10,16 @@ use crate::rest::etag::write_etag;
 pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl Iterator<Item = ItemWire<'a>>, to: &mut Vec<u8>) {
     let frame = serde_json::to_vec(frame).expect("all map keys are strings");
     // Only numeric fields precede `items`, so the first `[` opens that array.
-    let place = frame.iter().position(|byte| *byte == b'[').expect("`items` is always serialized") + 1;
-    to.extend_from_slice(&frame[..place]);
+    let items_start = frame.iter().position(|byte| *byte == b'[').expect("`items` is always serialized") + 1;
+
+    to.extend_from_slice(&frame[..items_start]);
     for (index, item) in items.enumerate() {
         if index > 0 {
             to.push(b',');
         }
         write_item(&item, to);
     }
-    to.extend_from_slice(&frame[place..]);
+    to.extend_from_slice(&frame[items_start..]);
 }
 
 #[inline(always)]
@@ -38,7 +39,8 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         content_type,
         value_type,
     } = item;
-    let begin = to.len();
+
+    let start = to.len();
     field(to, b",\"key\":", key, write_plain);
     field(to, b",\"key_b64\":", key_b64, write_other);
     field(to, b",\"found\":", found, |found, to| to.extend_from_slice(if *found { b"true" } else { b"false" }));
@@ -57,13 +59,17 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
     });
     field(to, b",\"size\":", size, write_number);
     field(to, b",\"ttl_ms\":", ttl_ms, write_other);
-    field(to, b",\"content_type\":", content_type, |given, to| match given.is_default() {
-        true => to.extend_from_slice(b"\"application/octet-stream\""),
-        false => write_text(given.as_str(), to),
+    field(to, b",\"content_type\":", content_type, |media_type, to| {
+        if media_type.is_default() {
+            to.extend_from_slice(b"\"application/octet-stream\"");
+        } else {
+            write_text(media_type.as_str(), to);
+        }
     });
     field(to, b",\"type\":", value_type, write_other);
+
     // Replace the comma before the key, which is always present, with the opening brace.
-    to[begin] = b'{';
+    to[start] = b'{';
     to.push(b'}');
 }
 
@@ -92,6 +98,7 @@ fn write_text(text: &str, to: &mut Vec<u8>) {
     if has_escapes {
         return write_other(text, to);
     }
+
     to.push(b'"');
     to.extend_from_slice(text.as_bytes());
     to.push(b'"');

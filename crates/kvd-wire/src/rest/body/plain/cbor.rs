@@ -35,8 +35,8 @@ impl<'b> Syntax<'b> for Cbor<'b> {
 
     #[inline(always)]
     fn is_named(&mut self, name: &str) -> bool {
-        let behind_head = self.rest().strip_prefix(&[TEXT | name.len() as u8]);
-        let is_named = behind_head.is_some_and(|rest| rest.starts_with(name.as_bytes()));
+        let after_head = self.rest().strip_prefix(&[TEXT | name.len() as u8]);
+        let is_named = after_head.is_some_and(|rest| rest.starts_with(name.as_bytes()));
         if is_named {
             self.0.set_position(self.0.position() + 1 + name.len());
         }

@@ -79,11 +79,11 @@ impl<'b> Syntax<'b> for Json<'b> {
     #[inline(always)]
     fn is_named(&mut self, name: &str) -> bool {
         self.skip_space();
-        let behind = || self.0.strip_prefix(b"\"")?.strip_prefix(name.as_bytes())?.strip_prefix(b"\"");
-        let Some(mut behind) = behind().map(Json) else { return false };
-        let is_named = behind.take(b":");
+        let after_name = || self.0.strip_prefix(b"\"")?.strip_prefix(name.as_bytes())?.strip_prefix(b"\"");
+        let Some(mut after_name) = after_name().map(Json) else { return false };
+        let is_named = after_name.take(b":");
         if is_named {
-            *self = behind;
+            *self = after_name;
         }
         is_named
     }

@@ -50,6 +50,7 @@ pub(super) fn decode<'b>(
         (Cow::<[u8]>::Borrowed(value), Some(shared)) if value.len() < LARGE_BYTES => shared.slice_ref(value),
         (value, _) => owned(value),
     };
+
     match format {
         _ if verb == Verb::Transact => None,
         Format::Json => read(json::Json::new(body)?, verb, bounds.items_max, value_of),
@@ -81,12 +82,14 @@ fn read<'b, S: Syntax<'b>>(
             _ => (Command::MultiDelete { deletes: keys.into_iter().map(Delete::new).collect(), require_all }, array),
         }
     };
+
     body.is_at_end().then_some(decoded)
 }
 
 /// Returns the name of the array, its keys and the `require_all` flag.
 fn keys<'b, S: Syntax<'b>>(body: &mut S, items_max: usize) -> Option<(&'static str, Vec<Key<'b>>, bool)> {
-    let (mut array, mut require_all) = (None, None);
+    let mut array = None;
+    let mut require_all = None;
     body.map(|body| {
         if array.is_none() && body.is_named("keys") {
             array = Some(("keys", items(body, items_max, |body| Key::new(body.key()?).ok())?));
@@ -100,6 +103,7 @@ fn keys<'b, S: Syntax<'b>>(body: &mut S, items_max: usize) -> Option<(&'static s
         }
         Some(())
     })?;
+
     array.map(|(name, keys)| (name, keys, require_all.unwrap_or(false)))
 }
 
@@ -118,7 +122,8 @@ type Item<'b> = (Key<'b>, Option<Cow<'b, [u8]>>);
 
 #[inline(always)]
 fn item<'b>(body: &mut impl Syntax<'b>) -> Option<Item<'b>> {
-    let (mut key, mut value) = (None, None);
+    let mut key = None;
+    let mut value = None;
     body.map(|body| {
         if key.is_none() && body.is_named("key") {
             key = Some(body.key()?);
@@ -129,6 +134,7 @@ fn item<'b>(body: &mut impl Syntax<'b>) -> Option<Item<'b>> {
         }
         Some(())
     })?;
+
     Some((Key::new(key?).ok()?, value))
 }
 
@@ -154,11 +160,13 @@ mod tests {
         let deletes = keys.iter().cloned().map(Delete::new).collect();
         let bare = json!({ "require_all": require_all, "keys": pairs.iter().map(|(key, _)| key).collect::<Vec<_>>() });
         let items: Vec<_> = pairs.iter().map(|(key, value)| json!({ "key": key, "value": value })).collect();
+
         let mut bodies = vec![
             (Verb::Get, Format::Cbor, minicbor_serde::to_vec(&bare).unwrap()),
             (Verb::Delete, Format::Json, serde_json::to_vec_pretty(&bare).unwrap()),
             (Verb::Set, Format::Json, serde_json::to_vec_pretty(&json!({ "items": items })).unwrap()),
         ];
+
         for (verb, command) in [
             (Verb::Set, Command::MultiSet { sets }),
             (Verb::Delete, Command::MultiDelete { deletes, require_all }),
@@ -188,6 +196,7 @@ mod tests {
                             prop_assert_eq!(Some(plain), decode_any(verb, format, &body, bounds).ok());
                         }
                     }
+
                     let Some((at, kind, byte)) = damage else { break };
                     let at = at.index(body.len());
                     match kind {

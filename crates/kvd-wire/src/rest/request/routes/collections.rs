@@ -11,70 +11,79 @@ use crate::rest::collections::{End, MemberRequest};
 use crate::rest::member_writes::{ChangeVerb, PendingChange, pop_command};
 use crate::rest::problem::Problem;
 use crate::rest::query::{Query, digits};
-use crate::rest::request::endpoint::{Body, ResponseContent, ResponseSpec, record};
+use crate::rest::request::endpoint::{Body, ResponseContent, ResponseSpec, endpoint};
 use crate::rest::request::{Operation, Read, RouteInput};
 use crate::rest::route_path::Path;
 
 /// Cursors are below 2^53, so that JavaScript reads them exactly.
 const CURSOR_END: u64 = 1 << 53;
 
-fn members<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    asked.answer.base64 = asked.query.take_base64()?;
-    let cursor = asked.query.take("cursor").map_or(Some(0), |text| digits(&text)).filter(|cursor| *cursor < CURSOR_END);
+fn members<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    input.response_builder.base64 = input.query.take_base64()?;
+
+    let cursor = input.query.take("cursor").map_or(Some(0), |text| digits(&text)).filter(|cursor| *cursor < CURSOR_END);
     let cursor = cursor
         .ok_or_else(|| Problem::new(BAD_CURSOR, "`cursor` must be the number that the previous page returned"))?;
-    let limit = take_count(&mut asked.query, "limit", LIST_ITEMS_DEFAULT)?;
-    let query = match asked.query.take_key("name", "name_b64")? {
+    let limit = take_count(&mut input.query, "limit", LIST_ITEMS_DEFAULT)?;
+    let query = match input.query.take_key("name", "name_b64")? {
         Some(_) if cursor != 0 => return Err(Problem::new(BAD_QUERY, "`name` and `cursor` cannot be used together")),
         Some(name) => PageQuery::Named(name.as_bytes().to_vec()),
         None => PageQuery::From { cursor, limit },
     };
-    asked.answer.members = Some(Box::new(MemberRequest::Page(query)));
-    crate::rest::request::get(asked)
+
+    input.response_builder.members = Some(Box::new(MemberRequest::Page(query)));
+    crate::rest::request::get(input)
 }
 
-fn add<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    let end = take_end(&mut asked.query)?;
-    change(asked, ChangeVerb::Add(end))
+fn add<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let end = take_end(&mut input.query)?;
+    change(input, ChangeVerb::Add(end))
 }
 
-fn remove<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    change(asked, ChangeVerb::Remove)
+fn remove<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    change(input, ChangeVerb::Remove)
 }
 
-fn change<'a>(asked: &mut RouteInput<'a, '_>, verb: ChangeVerb) -> Read<'a> {
-    let (format, key, condition) = (asked.message_format()?, asked.key()?.into_owned(), asked.condition()?);
-    asked.answer.members = Some(Box::new(MemberRequest::Change));
+fn change<'a>(input: &mut RouteInput<'a, '_>, verb: ChangeVerb) -> Read<'a> {
+    let format = input.message_format()?;
+    let key = input.key()?.into_owned();
+    let condition = input.condition()?;
+    input.response_builder.members = Some(Box::new(MemberRequest::Change));
     Ok(Operation::ChangeMembers(PendingChange { key, condition, format, verb }))
 }
 
-fn pop<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    asked.answer.base64 = asked.query.take_base64()?;
-    asked.answer.members = Some(Box::new(MemberRequest::Change));
-    let (count, end) = (take_count(&mut asked.query, "count", 1)?, take_end(&mut asked.query)?);
-    Ok(Operation::Run(pop_command(asked.key()?, count, end.unwrap_or(End::Front), asked.condition()?)))
+fn pop<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    input.response_builder.base64 = input.query.take_base64()?;
+    input.response_builder.members = Some(Box::new(MemberRequest::Change));
+
+    let count = take_count(&mut input.query, "count", 1)?;
+    let end = take_end(&mut input.query)?;
+    Ok(Operation::Run(pop_command(input.key()?, count, end.unwrap_or(End::Front), input.condition()?)))
 }
 
-fn copy<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    transfer(asked, true)
+fn copy<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    transfer(input, true)
 }
 
-fn rename<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    transfer(asked, false)
+fn rename<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    transfer(input, false)
 }
 
-fn transfer<'a>(asked: &mut RouteInput<'a, '_>, keep: bool) -> Read<'a> {
-    asked.negotiate_response(Format::Json)?;
-    if asked.head.if_match.is_some() || asked.head.if_none_match.is_some() {
+fn transfer<'a>(input: &mut RouteInput<'a, '_>, keep: bool) -> Read<'a> {
+    input.negotiate_response(Format::Json)?;
+    if input.head.if_match.is_some() || input.head.if_none_match.is_some() {
         return Err(Problem::new(BAD_HEADER, "copy and rename do not accept If-Match or If-None-Match"));
     }
-    let (from, to) = (asked.key()?, asked.query.take_key("to", "to_b64")?);
+
+    let from = input.key()?;
+    let to = input.query.take_key("to", "to_b64")?;
     let to = to.map(|to| to.in_database(from.database())).filter(|to| *to != from);
     let to = to
         .ok_or_else(|| Problem::new(BAD_QUERY, "`to` or `to_b64` must name a destination other than the source key"))?;
-    let replace = match asked.query.take("replace").as_deref() {
+
+    let replace = match input.query.take("replace").as_deref() {
         None => false,
         Some(b"true") => true,
         Some(_) => return Err(Problem::new(BAD_QUERY, "`replace` must be `true`")),
@@ -99,7 +108,7 @@ const TRANSFERRED: &[ResponseSpec] = &[answer(200, "Done", ResponseContent::Mess
 
 pub(super) const MEMBERS: Route = Route {
     path: Path::Key("/v1/members/", "/v1/members64/"),
-    records: &[record(Method::GET, "members", "get a page of a collection's members", members)
+    endpoints: &[endpoint(Method::GET, "members", "get a page of a collection's members", members)
         .in_transaction()
         .read()
         .fields(&["MemberCursor", "Limit", "MemberName", "Rev", "Enc", "IfMatch", "IfNoneMatch"])
@@ -114,7 +123,7 @@ pub(super) const MEMBERS: Route = Route {
 
 pub(super) const ADD: Route = Route {
     path: Path::Key("/v1/add/", "/v1/add64/"),
-    records: &[record(Method::POST, "addMembers", "add members to a collection", add)
+    endpoints: &[endpoint(Method::POST, "addMembers", "add members to a collection", add)
         .without_ttl()
         .with(Body::Message("NewMembers"))
         .in_transaction()
@@ -124,7 +133,7 @@ pub(super) const ADD: Route = Route {
 
 pub(super) const REMOVE: Route = Route {
     path: Path::Key("/v1/remove/", "/v1/remove64/"),
-    records: &[record(Method::POST, "removeMembers", "remove members from a collection", remove)
+    endpoints: &[endpoint(Method::POST, "removeMembers", "remove members from a collection", remove)
         .with(Body::Message("MemberNames"))
         .in_transaction()
         .fields(&["IfMatch", "IfNoneMatch"])
@@ -133,7 +142,7 @@ pub(super) const REMOVE: Route = Route {
 
 pub(super) const POP: Route = Route {
     path: Path::Key("/v1/pop/", "/v1/pop64/"),
-    records: &[record(Method::POST, "popMembers", "remove and return members of a list, set or sorted set", pop)
+    endpoints: &[endpoint(Method::POST, "popMembers", "remove and return members of a list, set or sorted set", pop)
         .in_transaction()
         .fields(&["Count", "End", "Enc", "IfMatch", "IfNoneMatch"])
         .success_responses(CHANGED, &[409, 410, 412, 422, 507])],
@@ -141,7 +150,7 @@ pub(super) const POP: Route = Route {
 
 pub(super) const COPY: Route = Route {
     path: Path::Key("/v1/copy/", "/v1/copy64/"),
-    records: &[record(Method::POST, "copy", "copy a key of any type", copy)
+    endpoints: &[endpoint(Method::POST, "copy", "copy a key of any type", copy)
         .without_ttl()
         .in_transaction()
         .fields(&["To", "Replace"])
@@ -150,7 +159,7 @@ pub(super) const COPY: Route = Route {
 
 pub(super) const RENAME: Route = Route {
     path: Path::Key("/v1/rename/", "/v1/rename64/"),
-    records: &[record(Method::POST, "rename", "rename a key of any type", rename)
+    endpoints: &[endpoint(Method::POST, "rename", "rename a key of any type", rename)
         .without_ttl()
         .in_transaction()
         .fields(&["To", "Replace"])
