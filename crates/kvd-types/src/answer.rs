@@ -93,10 +93,12 @@ impl Answer {
             self.dropped_bytes += HEAD_BYTES + string.len();
             return;
         }
+
         if self.encoded.capacity() == 0 {
             let is_aggregate = tag >= 6 && number > 1;
             self.encoded = Vec::with_capacity(if is_aggregate { AGGREGATE_BYTES } else { HEAD_BYTES + string.len() });
         }
+
         let mut head = [tag; HEAD_BYTES];
         head[1..].copy_from_slice(&number.to_le_bytes());
         self.encoded.extend_from_slice(&head);
@@ -127,9 +129,9 @@ impl Answer {
         open
     }
 
-    pub fn close(&mut self, OpenItem(at): OpenItem, len: usize) {
+    pub fn close(&mut self, OpenItem(offset): OpenItem, len: usize) {
         // The aggregate is absent if the answer was already incomplete when it was opened.
-        if let Some(number) = self.encoded.get_mut(at + 1..at + HEAD_BYTES) {
+        if let Some(number) = self.encoded.get_mut(offset + 1..offset + HEAD_BYTES) {
             number.copy_from_slice(&(len as u64).to_le_bytes());
         }
     }
@@ -152,6 +154,7 @@ impl Answer {
             let len = number as usize;
             let string;
             (string, rest) = after.split_at(if matches!(tag, 2 | 5) { len } else { 0 });
+
             Some(match tag {
                 0 => Item::Null,
                 1 => Item::NullArray,

@@ -351,6 +351,7 @@ impl Command<'_> {
     /// Makes the command operate on `database`.
     pub fn select(&mut self, database: Database) {
         let select = |key: &mut Key<'_>| key.select(database);
+
         match self {
             Command::Get { key }
             | Command::Peek { key }
@@ -361,16 +362,44 @@ impl Command<'_> {
             | Command::Modify(Modify { key, .. })
             | Command::Rollback(Rollback { key, .. })
             | Command::List(List { prefix: key, .. }) => select(key),
-            Command::MultiGet { keys, .. } => keys.iter_mut().for_each(select),
-            Command::MultiSet { sets } => sets.iter_mut().for_each(|set| select(&mut set.key)),
-            Command::MultiDelete { deletes, .. } => deletes.iter_mut().for_each(|delete| select(&mut delete.key)),
-            Command::Transfer(Transfer { from, to, .. }) => [from, to].into_iter().for_each(select),
-            Command::Transaction(Transaction { checks, commands, otherwise, .. }) => {
-                checks.iter_mut().for_each(|check| select(&mut check.key));
-                commands.iter_mut().chain(otherwise.iter_mut().flatten()).for_each(|one| one.select(database));
+            Command::MultiGet { keys, .. } => {
+                for key in keys {
+                    select(key);
+                }
             }
-            Command::ListSorted(list) => list.after.iter_mut().chain([&mut list.prefix]).for_each(select),
-            Command::Operation(operation) => operation.keys.iter_mut().for_each(|own| select(&mut own.key)),
+            Command::MultiSet { sets } => {
+                for set in sets {
+                    select(&mut set.key);
+                }
+            }
+            Command::MultiDelete { deletes, .. } => {
+                for delete in deletes {
+                    select(&mut delete.key);
+                }
+            }
+            Command::Transfer(Transfer { from, to, .. }) => {
+                select(from);
+                select(to);
+            }
+            Command::Transaction(Transaction { checks, commands, otherwise, .. }) => {
+                for check in checks {
+                    select(&mut check.key);
+                }
+                for command in commands.iter_mut().chain(otherwise.iter_mut().flatten()) {
+                    command.select(database);
+                }
+            }
+            Command::ListSorted(list) => {
+                if let Some(after) = &mut list.after {
+                    select(after);
+                }
+                select(&mut list.prefix);
+            }
+            Command::Operation(operation) => {
+                for operand in &mut operation.keys {
+                    select(&mut operand.key);
+                }
+            }
             Command::Clear if database == Database::ZERO => {}
             Command::Clear | Command::ClearDatabases(_) => *self = Command::ClearDatabases(database.into()),
         }
@@ -422,7 +451,10 @@ impl Set<'_> {
 impl<'a> Transaction<'a> {
     /// Returns `otherwise` if it exists and a check failed, or else `commands`.
     pub fn branch(&self, checks_hold: bool) -> &[Command<'a>] {
-        self.otherwise.as_ref().filter(|_| !checks_hold).unwrap_or(&self.commands)
+        match &self.otherwise {
+            Some(otherwise) if !checks_hold => otherwise,
+            _ => &self.commands,
+        }
     }
 
     fn into_owned(self) -> Transaction<'static> {

@@ -40,7 +40,8 @@ impl Entry {
         if let Some(pages) = &self.collection
             && let Some(Cow::Owned(joined)) = ValueRef::Collection(pages).string()
         {
-            (self.value, self.collection) = (joined.into(), None);
+            self.value = joined.into();
+            self.collection = None;
         }
     }
 
@@ -80,7 +81,9 @@ impl<'v> ValueRef<'v> {
             ValueRef::String(plain) => Cow::Borrowed(&plain[range]),
             ValueRef::Collection(pages) => {
                 let mut joined = Vec::with_capacity(range.len());
-                pages.slices(range).for_each(|slice| joined.extend_from_slice(slice));
+                for slice in pages.slices(range) {
+                    joined.extend_from_slice(slice);
+                }
                 Cow::Owned(joined)
             }
         }

@@ -23,13 +23,14 @@ const FLOAT_FROM: f64 = (1_u128 << 120) as f64;
 /// Adds two decimal numbers. Returns `None` if `number` is not a finite number. The sum may be an infinite
 /// `Sum::Float`.
 pub fn sum(number: &str, by: &str) -> Option<Sum> {
-    let about = number.parse::<f64>().ok().filter(|number| number.is_finite())? + by.parse::<f64>().ok()?;
-    if about.is_nan() || about.abs() >= FLOAT_FROM {
-        return Some(Sum::Float(about));
+    let estimate = number.parse::<f64>().ok().filter(|number| number.is_finite())? + by.parse::<f64>().ok()?;
+    if estimate.is_nan() || estimate.abs() >= FLOAT_FROM {
+        return Some(Sum::Float(estimate));
     }
-    if about.abs() > WHOLE_FROM {
+    if estimate.abs() > WHOLE_FROM {
         return Some(Sum::Whole(long_double_sum(number, by)?.to_i128(128).value));
     }
+
     let exact = || units(number)?.checked_add(units(by)?);
     exact().or_else(|| rounded(number, by)).map(Sum::Units)
 }
@@ -66,16 +67,20 @@ fn long_double_sum(number: &str, by: &str) -> Option<X87DoubleExtended> {
 fn rounded(number: &str, by: &str) -> Option<i128> {
     let bits = long_double_sum(number, by)?.to_bits();
     // The x87 format has a sign bit, a 15-bit exponent and a 64-bit mantissa with an explicit integer bit.
-    let (is_negative, exponent, mantissa) = (bits >> 79 & 1 == 1, (bits >> 64) as u32 & 0x7fff, bits as u64);
+    let is_negative = bits >> 79 & 1 == 1;
+    let exponent = (bits >> 64) as u32 & 0x7fff;
+    let mantissa = bits as u64;
+
     let product = u128::from(mantissa) * ONE as u128;
-    let places = (16_383 + 63_u32).checked_sub(exponent).filter(|places| *places > 0)?;
-    let units = match (product.checked_shr(places), product.checked_shr(places - 1)) {
+    let shift = (16_383 + 63_u32).checked_sub(exponent).filter(|shift| *shift > 0)?;
+    let units = match (product.checked_shr(shift), product.checked_shr(shift - 1)) {
         (Some(units), Some(doubled)) => {
-            let is_half = product.trailing_zeros() == places - 1;
+            let is_half = product.trailing_zeros() == shift - 1;
             units + u128::from(doubled & 1 == 1 && !(is_half && units & 1 == 0))
         }
         _ => 0,
     };
+
     let units = units as i128;
     Some(if is_negative { -units } else { units })
 }
@@ -87,8 +92,9 @@ impl std::fmt::Display for Sum {
             Sum::Whole(number) => write!(f, "{number}"),
             Sum::Units(units) => {
                 let sign = if *units < 0 { "-" } else { "" };
-                let (whole, rest) = (units.abs() / ONE, units.abs() % ONE);
-                let text = format!("{sign}{whole}.{rest:0DECIMALS$}");
+                let whole = units.abs() / ONE;
+                let fraction = units.abs() % ONE;
+                let text = format!("{sign}{whole}.{fraction:0DECIMALS$}");
                 f.write_str(text.trim_end_matches('0').trim_end_matches('.'))
             }
         }

@@ -75,6 +75,7 @@ impl Grant {
     pub fn allows(&self, command: &Command<'_>) -> Result<(), Forbidden> {
         let read = |key: &Key<'_>| self.judge(false, key);
         let write = |key: &Key<'_>| self.judge(true, key);
+
         // No wildcard arm, so that a new command fails to compile until it has a permission check.
         match command {
             Command::Get { key } | Command::Peek { key } | Command::GetAt { key, .. } | Command::History { key } => {
@@ -95,10 +96,12 @@ impl Grant {
                 for (index, Check { key, condition: _ }) in transaction.checks.iter().enumerate() {
                     read(key).map_err(|forbidden| Forbidden { part: Part::Check(index), ..forbidden })?;
                 }
-                each(transaction.commands.iter().chain(transaction.otherwise.iter().flatten()), |one| self.allows(one))
+                each(transaction.commands.iter().chain(transaction.otherwise.iter().flatten()), |command| {
+                    self.allows(command)
+                })
             }
             Command::Operation(operation) => {
-                operation.keys.iter().try_for_each(|own| self.judge(own.is_written, &own.key))
+                operation.keys.iter().try_for_each(|operand| self.judge(operand.is_written, &operand.key))
             }
             Command::List(list) => read(&list.prefix),
             Command::ListSorted(list) => read(&list.prefix),
@@ -142,6 +145,7 @@ mod tests {
         assert!(grant.reads(b"config/a") && grant.reads(b"config/") && grant.reads(b"jobs/1"));
         assert!(!grant.reads(b"config") && !grant.reads(b"") && !grant.reads(b"Config/a"));
         assert!(grant.writes(b"jobs/1") && !grant.writes(b"config/a"));
+
         assert!(!Grant::default().reads(b"a") && Grant::all().writes(b""));
         let everything = Grant { writes: vec![Vec::new()], ..Grant::default() };
         assert!(everything.writes(b"") && everything.reads(b"a"));
@@ -159,7 +163,9 @@ mod tests {
             let checks = vec![Check { key: key(checked), condition: Condition::Exists }];
             Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort })
         };
-        let (read, write) = (false, true);
+        let read = false;
+        let write = true;
+
         for (command, expected) in [
             (get("config/a"), None),
             (get("other"), Some((read, Part::Whole))),

@@ -14,9 +14,11 @@ pub struct Partitions(u16);
 
 /// The lookup table for CRC-16/XMODEM.
 const CRC: [u16; 256] = {
-    let (mut table, mut byte) = ([0; 256], 0);
+    let mut table = [0; 256];
+    let mut byte = 0;
     while byte < table.len() {
-        let (mut crc, mut bit) = ((byte as u16) << 8, 0);
+        let mut crc = (byte as u16) << 8;
+        let mut bit = 0;
         while bit < 8 {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
             bit += 1;
@@ -72,25 +74,48 @@ impl Partitions {
 }
 
 impl<'a> Command<'a> {
-    /// Calls `see` for each key that the command names. Lists and clears name no keys.
-    pub fn each_key<'c>(&'c self, see: &mut impl FnMut(&'c Key<'a>)) {
+    /// Calls `visit` for each key that the command names. Lists and clears name no keys.
+    pub fn each_key<'c>(&'c self, visit: &mut impl FnMut(&'c Key<'a>)) {
         match self {
             Command::Get { key } | Command::Peek { key } | Command::GetAt { key, .. } | Command::History { key } => {
-                see(key);
+                visit(key);
             }
-            Command::Set(set) => see(&set.key),
-            Command::Delete(delete) => see(&delete.key),
-            Command::Modify(modify) => see(&modify.key),
-            Command::Rollback(rollback) => see(&rollback.key),
-            Command::MultiGet { keys, .. } => keys.iter().for_each(see),
-            Command::MultiSet { sets } => sets.iter().for_each(|set| see(&set.key)),
-            Command::MultiDelete { deletes, .. } => deletes.iter().for_each(|delete| see(&delete.key)),
-            Command::Transfer(Transfer { from, to, .. }) => [from, to].into_iter().for_each(see),
+            Command::Set(set) => visit(&set.key),
+            Command::Delete(delete) => visit(&delete.key),
+            Command::Modify(modify) => visit(&modify.key),
+            Command::Rollback(rollback) => visit(&rollback.key),
+            Command::MultiGet { keys, .. } => {
+                for key in keys {
+                    visit(key);
+                }
+            }
+            Command::MultiSet { sets } => {
+                for set in sets {
+                    visit(&set.key);
+                }
+            }
+            Command::MultiDelete { deletes, .. } => {
+                for delete in deletes {
+                    visit(&delete.key);
+                }
+            }
+            Command::Transfer(Transfer { from, to, .. }) => {
+                visit(from);
+                visit(to);
+            }
             Command::Transaction(Transaction { checks, commands, otherwise, .. }) => {
-                checks.iter().for_each(|check| see(&check.key));
-                commands.iter().chain(otherwise.iter().flatten()).for_each(|command| command.each_key(see));
+                for check in checks {
+                    visit(&check.key);
+                }
+                for command in commands.iter().chain(otherwise.iter().flatten()) {
+                    command.each_key(visit);
+                }
             }
-            Command::Operation(operation) => operation.keys.iter().for_each(|own| see(&own.key)),
+            Command::Operation(operation) => {
+                for operand in &operation.keys {
+                    visit(&operand.key);
+                }
+            }
             Command::List(_) | Command::ListSorted(_) | Command::Clear | Command::ClearDatabases(_) => {}
         }
     }
@@ -112,7 +137,8 @@ mod tests {
     #[test]
     fn each_slot_belongs_to_exactly_one_partition() {
         for partitions in [2, 3, 12, 64, 255].map(|count| Partitions::new(count).unwrap()) {
-            let ranges = (0..partitions.count()).flat_map(|one| partitions.slots(one).map(move |slot| (slot, one)));
+            let ranges = (0..partitions.count())
+                .flat_map(|partition| partitions.slots(partition).map(move |slot| (slot, partition)));
             assert!(ranges.eq((0..SLOTS).map(|slot| (slot, partitions.of_slot(slot)))));
         }
     }

@@ -70,6 +70,7 @@ impl ReadOnly {
                 "the store is read-write and has no writer, so a write must not send Kvd-Writer".into(),
             );
         };
+
         // Reopening is bad advice if a restore or a mirror has closed the store, and both give a reason.
         Error::ReadOnly(match mode.reason() {
             Some(reason) => format!("the store is read-only ({reason})").into(),

@@ -73,6 +73,7 @@ mod tests {
         let tag = Etag { epoch: Epoch(0x0b2c3d4), revision: Revision(42) };
         assert_eq!(tag.to_string(), "00b2c3d4-42");
         assert_eq!("00b2c3d4-42".parse(), Ok(tag));
+
         for other in ["b2c3d4-42", "00B2C3D4-42", "00b2c3d4-042", "00b2c3d4-+42", "00b2c3d4-", "-42", "x", ""] {
             assert_eq!(other.parse::<Etag>(), Err(()), "{other}");
         }

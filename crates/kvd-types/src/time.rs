@@ -74,7 +74,9 @@ mod tests {
             [(0, hour), (hour as i64 / 2, hour / 2), (2 * hour as i64, 0), (-(hour as i64), 2 * hour)]
         {
             let now = Now { elapsed_ms: 100 * hour, offset_ms };
-            let (duration, moment) = (Expiry::Elapsed(101 * hour), Expiry::Wall(101 * hour));
+            let duration = Expiry::Elapsed(101 * hour);
+            let moment = Expiry::Wall(101 * hour);
+
             assert_eq!((now.left_ms(duration), now.is_past(duration)), (hour, false), "{offset_ms}");
             assert_eq!((now.left_ms(moment), now.is_past(moment)), (left_ms, left_ms == 0), "{offset_ms}");
             assert_eq!(now.wall_ms_at(duration), (101 * hour).saturating_add_signed(offset_ms), "{offset_ms}");

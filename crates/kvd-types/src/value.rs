@@ -65,6 +65,7 @@ mod tests {
         for good in ["text/plain", "text/plain; charset=utf-8", "x"] {
             assert_eq!(ContentType::new(good.as_bytes()).unwrap().as_str(), good);
         }
+
         for bad in ["", " text/plain", "text/plain ", "a\nb", "a\u{7f}", "\u{e4}", &"x".repeat(256)] {
             assert_eq!(ContentType::new(bad.as_bytes()), Err(InvalidContentType), "{bad:?}");
         }
