@@ -30,6 +30,7 @@ impl Advertised {
             Ok(ip) => !ip.is_unspecified() && ip.is_ipv6() == bracketed.is_some(),
             Err(_) => is_name,
         };
+
         let port = port.parse().ok().filter(|port| is_valid && *port != 0)?;
         Some(Advertised { host: host.to_owned(), port, is_tls: text.starts_with(TLS) })
     }
@@ -68,6 +69,7 @@ mod tests {
         for text in ["db1.example:6379", "tls:db1.example:6380", "203.0.113.7:1", "tls:[2001:db8::1]:6380"] {
             assert_eq!(Advertised::parse(text).unwrap().to_string(), text);
         }
+
         for text in
             ["", "db1", ":1", "tls:6380", "db1:0", "0.0.0.0:1", "[::]:1", "::1:1", "[db1]:1", "a b:1", "unix:/a"]
         {

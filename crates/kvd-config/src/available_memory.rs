@@ -53,6 +53,7 @@ impl AvailableMemory {
         // systemd unit hides it.
         let reported = field(&text(&root.join("proc/meminfo")), "MemTotal:").and_then(|kib| kib.checked_mul(1024));
         let machine = reported.map_or(physical, |reported| reported.min(physical));
+
         // Ignore limits above the machine's memory, because cgroup v1 reports "unlimited" as a huge number.
         let limit = cgroup_limit(root).filter(|limit| *limit < machine);
         AvailableMemory { bytes: limit.unwrap_or(machine), is_cgroup_limit: limit.is_some() }
@@ -113,25 +114,32 @@ fn physical_bytes() -> usize {
 
 /// Returns the lowest limit of the process's cgroup and its ancestors.
 fn cgroup_limit(root: &Path) -> Option<usize> {
-    let (groups, mounts) = (text(&root.join("proc/self/cgroup")), text(&root.join("proc/self/mountinfo")));
+    let groups = text(&root.join("proc/self/cgroup"));
+    let mounts = text(&root.join("proc/self/mountinfo"));
+
     let limit_in = |mount: Mount| {
         let group = groups.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
             (if mount.is_v2 { controllers.is_empty() } else { has_memory(controllers) }).then_some(Path::new(path))
         })?;
+
         // A container may have only its own part of the hierarchy mounted. A path with `..` is outside the cgroup namespace.
-        let group =
-            group.strip_prefix(&mount.top).ok().filter(|_| !group.components().any(|c| c == Component::ParentDir))?;
+        if group.components().any(|component| component == Component::ParentDir) {
+            return None;
+        }
+        let group = group.strip_prefix(&mount.top).ok()?;
         let point = root.join(mount.point.strip_prefix("/").ok()?);
         if mount.is_v2 {
             return group.ancestors().filter_map(|group| number(&point.join(group).join("memory.max"))).min();
         }
+
         // In cgroup v1, `hierarchical_memory_limit` also accounts for ancestor cgroups that are not mounted. Read the
         // limit files too, because some sandboxes provide only those.
         let inherited = field(&text(&point.join(group).join("memory.stat")), "hierarchical_memory_limit");
         let visible = group.ancestors().filter_map(|group| number(&point.join(group).join("memory.limit_in_bytes")));
         visible.chain(inherited).min()
     };
+
     mounts.lines().filter_map(Mount::parse).filter_map(limit_in).min()
 }
 
@@ -152,6 +160,7 @@ impl Mount {
             ["cgroup", _, options] if has_memory(options) => false,
             _ => return None,
         };
+
         // The names of systemd units can contain backslashes, which the kernel escapes in mountinfo but not in
         // /proc/self/cgroup.
         let unescape = |path: &str| path.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\").into();

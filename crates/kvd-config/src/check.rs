@@ -87,6 +87,7 @@ fn check_counts(settings: &Settings) -> Result<(), Problem> {
         ("watch.retain_bytes", settings.watch.retain_bytes, WATCH_BYTES_MIN, usize::MAX),
         ("storage.snapshot_journal_bytes", settings.storage.snapshot_journal_bytes, SNAPSHOT_BYTES_MIN, usize::MAX),
     ];
+
     for (key, value, min, max) in counts {
         if value < min {
             return Err(Problem { key, text: format!("expected at least {min}, found {value}") });
@@ -126,6 +127,7 @@ fn check_timeouts(settings: &Settings) -> Result<(), Problem> {
         ("limits.body_idle_timeout", limits.body_idle_timeout),
         ("limits.keep_alive_timeout", limits.keep_alive_timeout),
     ];
+
     match timeouts.into_iter().find(|(_, timeout)| timeout.is_zero() || *timeout > TIMEOUT_MAX) {
         Some((key, _)) => Err(Problem { key, text: "expected a duration above 0 and at most 24h".to_owned() }),
         None => Ok(()),
@@ -136,6 +138,7 @@ fn check_backup(settings: &Settings) -> Result<(), Problem> {
     if !BACKUP_INTERVALS.contains(&settings.backup.every) {
         return Err(Problem { key: "backup.every", text: "expected a duration from 1s to 365d".to_owned() });
     }
+
     let Some(to) = settings.backup.to.as_ref().map(|to| to.to_string_lossy()) else { return Ok(()) };
     let is_valid = match to.strip_prefix("s3://") {
         // Credentials in the location would appear in the list of settings.
@@ -164,6 +167,7 @@ fn check_sizes_fit(settings: &Settings, layers: &Layers) -> Result<(), Problem> 
     let batch = ("limits.batch_bytes_max", limits.batch_bytes_max);
     let inbound = ("limits.inbound_bytes_max", limits.inbound_bytes_max);
     let transactions = ("limits.transactions_bytes_max", limits.transactions_bytes_max);
+
     for ((key, bytes), (outer, outer_bytes)) in [(value, batch), (batch, inbound), (batch, transactions)] {
         if bytes > outer_bytes {
             let origin = layers.origin(outer);
@@ -190,17 +194,19 @@ fn check_hosts(settings: &Settings) -> Result<(), Problem> {
 
 /// Validates the member addresses and the election timeout, and rejects in-memory mode for cluster members.
 fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Problem> {
-    let own = cluster.address.iter().map(|address| ("cluster.address", address));
-    let mut addresses = own.chain(cluster.join.iter().map(|address| ("cluster.join", address)));
+    let configured = cluster.address.iter().map(|address| ("cluster.address", address));
+    let mut addresses = configured.chain(cluster.join.iter().map(|address| ("cluster.join", address)));
     if let Some((key, text)) = addresses.find_map(|(key, address)| Some((key, member_address_error(address)?))) {
         return Err(Problem { key, text });
     }
+
     // The upper bound lets an election, which can take 1.4 times the election timeout, finish within the 10 s that
     // requests wait for a leader.
     if !(Duration::from_millis(200)..=Duration::from_secs(5)).contains(&cluster.election_timeout) {
         let text = format!("expected 200ms to 5s, found {}", humantime::format_duration(cluster.election_timeout));
         return Err(Problem { key: "cluster.election_timeout", text });
     }
+
     if storage.in_memory && (cluster.address.is_some() || !cluster.join.is_empty() || !cluster.nodes.is_empty()) {
         let text = "a cluster member must persist its Raft votes and data on disk; remove --in-memory";
         return Err(Problem { key: "storage.in_memory", text: text.to_owned() });
@@ -218,6 +224,7 @@ fn check_nodes(cluster: &Cluster) -> Result<(), Problem> {
             "a node with --nodes (cluster.nodes) finds the cluster by itself: remove --join (cluster.join)",
         );
     }
+
     let has_one_port = nodes.iter().all(|node| port(node) == port(&nodes[0]));
     if !has_one_port && cluster.listen.is_none() && cluster.address.is_none() {
         return fail("cluster.nodes", "the nodes have different ports, so set this node's port with cluster.listen");
@@ -228,6 +235,7 @@ fn check_nodes(cluster: &Cluster) -> Result<(), Problem> {
     if !cluster.listen.iter().all(has_port) {
         return fail("cluster.listen", "expected HOST:PORT, such as 0.0.0.0:7490");
     }
+
     if cluster.partitions != 0 && Partitions::new(cluster.partitions).is_none() {
         return fail("cluster.partitions", &format!("expected a number from 2 to {}, or 0 for none", Partitions::MAX));
     }
@@ -241,12 +249,15 @@ fn check_nodes(cluster: &Cluster) -> Result<(), Problem> {
 
 fn check_advertise(Settings { resp, .. }: &Settings) -> Result<(), Problem> {
     for (is_tls, kind) in [(false, "plain"), (true, "TLS")] {
-        let is_served = resp.listen.iter().any(|one| one.tcp().is_some() && matches!(one, Address::Tls(_)) == is_tls);
-        let text = match resp.advertise.iter().filter(|one| one.is_tls == is_tls).collect::<Vec<_>>()[..] {
-            [one, other, ..] => format!("expected at most one {kind} address, found {one} and {other}: remove one"),
-            [one] if !is_served && !resp.listen.is_empty() => format!(
-                "{one} is for {kind} connections, but resp.listen has no {kind} TCP address: use the prefix tls: in both \
-                 settings or in neither"
+        let is_served =
+            resp.listen.iter().any(|address| address.tcp().is_some() && matches!(address, Address::Tls(_)) == is_tls);
+        let text = match resp.advertise.iter().filter(|address| address.is_tls == is_tls).collect::<Vec<_>>()[..] {
+            [first, second, ..] => {
+                format!("expected at most one {kind} address, found {first} and {second}: remove one")
+            }
+            [first] if !is_served && !resp.listen.is_empty() => format!(
+                "{first} is for {kind} connections, but resp.listen has no {kind} TCP address: use the prefix tls: in \
+                 both settings or in neither"
             ),
             _ => continue,
         };
@@ -259,10 +270,10 @@ fn check_listen(settings: &Settings) -> Result<(), Problem> {
     if settings.server.listen.is_empty() {
         return Err(Problem { key: "server.listen", text: "expected at least one address".to_owned() });
     }
-    let (rest, resp) = (&settings.server.listen, &settings.resp.listen);
-    let addresses = rest.iter().map(|address| ("server.listen", address));
-    let addresses = addresses.chain(resp.iter().map(|address| ("resp.listen", address)));
-    for (key, address) in addresses {
+
+    let rest = settings.server.listen.iter().map(|address| ("server.listen", address));
+    let resp = settings.resp.listen.iter().map(|address| ("resp.listen", address));
+    for (key, address) in rest.chain(resp) {
         if let Some(text) = missing_security(address, settings) {
             return Err(Problem { key, text: format!("{address} {text}") });
         }
@@ -279,13 +290,15 @@ fn missing_security(address: &Address, Settings { security, tls, .. }: &Settings
              settings to add",
         );
     }
+
     // Unix sockets are protected by their file mode. IPv4-mapped addresses are treated as IPv4.
     let is_public = address.tcp().is_some_and(|address| !address.ip().to_canonical().is_loopback());
     if !is_public || security.insecure_no_auth {
         return None;
     }
-    let is_asked = security.has_tokens() || is_tls && tls.client_ca.is_some();
-    match (is_asked, is_tls || security.insecure_no_tls) {
+
+    let requires_auth = security.has_tokens() || is_tls && tls.client_ca.is_some();
+    match (requires_auth, is_tls || security.insecure_no_tls) {
         (true, true) => None,
         (false, _) => Some(
             "is reachable from other machines, so anyone who connects could read and change all data: require \
@@ -314,6 +327,7 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
         let text = "without TLS anyone on the network path can read keys, values and tokens";
         (!is_tls).then(|| format!("{address} is reachable from other machines, and {text}"))
     };
+
     let is_ignored = cluster.address.is_some() && storage.fsync != Fsync::default();
     let ignored = is_ignored.then(|| {
         let text = "storage.fsync is ignored in a cluster: a write is acknowledged once a quorum has it on disk";

@@ -62,28 +62,32 @@ pub struct Setting {
 impl Layers {
     /// Applies the settings of a configuration file on top of the current ones.
     pub(super) fn read_file(&mut self, path: &Path, text: &str) -> Result<(), ConfigError> {
-        let at = |offset| {
+        let location = |offset| {
             let (line, column) = line_and_column(text, offset);
             format!("{}:{line}:{column}", path.display())
         };
-        let refuse = |error: toml::de::Error, keys: &[KeyInFile]| {
+        let to_error = |error: toml::de::Error, keys: &[KeyInFile]| {
             let Some(span) = error.span() else {
                 return ConfigError::new(format!("{}: {}", path.display(), error.message()));
             };
             let key = keys.iter().find(|key| key.value.contains(&span.start));
             let example = key.map(|key| example(&key.name, "")).unwrap_or_default();
-            ConfigError::new(format!("{}: {}{example}", at(span.start), error.message()))
+            ConfigError::new(format!("{}: {}{example}", location(span.start), error.message()))
         };
-        let document = DeTable::parse(text).map_err(|error| refuse(error, &[]))?;
+
+        // Check the syntax, then the names, then the types, so that each error has a precise location.
+        let document = DeTable::parse(text).map_err(|error| to_error(error, &[]))?;
         let keys = keys_in(document.get_ref());
         for key in &keys {
-            check_known(&key.name).map_err(|unknown| ConfigError::new(format!("{}: {unknown}", at(key.start))))?;
+            check_known(&key.name)
+                .map_err(|unknown| ConfigError::new(format!("{}: {unknown}", location(key.start))))?;
         }
-        toml::from_str::<Settings>(text).map_err(|error| refuse(error, &keys))?;
-        let values: Table = toml::from_str(text).map_err(|error| refuse(error, &keys))?;
+        toml::from_str::<Settings>(text).map_err(|error| to_error(error, &keys))?;
+
+        let values: Table = toml::from_str(text).map_err(|error| to_error(error, &keys))?;
         for key in keys {
             if let Some(value) = find(&values, &key.name) {
-                self.settings.insert(key.name, Setting { value: value.clone(), origin: at(key.start) });
+                self.settings.insert(key.name, Setting { value: value.clone(), origin: location(key.start) });
             }
         }
         Ok(())
@@ -98,22 +102,25 @@ impl Layers {
             let variable = variable.to_string_lossy();
             let Some(name) = variable.strip_prefix("KVD_") else { continue };
             let origin = format!("environment variable {variable}");
-            let refuse = |problem: &str| ConfigError::new(format!("{origin}: {problem}"));
+            let to_error = |problem: &str| ConfigError::new(format!("{origin}: {problem}"));
+
             let Some((section, key)) = name.split_once("__") else {
                 // Variables such as KVD_CONFIG and KVD_URL are not settings. But a name that differs from a setting
                 // only by a missing underscore is probably a typo.
                 match key_with_one_underscore(name) {
-                    Some(meant) => return Err(refuse(&format!("unknown setting; did you mean {meant}?"))),
+                    Some(suggestion) => return Err(to_error(&format!("unknown setting; did you mean {suggestion}?"))),
                     None => continue,
                 }
             };
-            let capitals = variable.to_uppercase();
-            if variable != capitals {
-                return Err(refuse(&format!("the name must be in upper case: {capitals}")));
+
+            let upper_case = variable.to_uppercase();
+            if variable != upper_case {
+                return Err(to_error(&format!("the name must be in upper case: {upper_case}")));
             }
+
             let name = format!("{section}.{key}").to_lowercase();
-            check_known(&name).map_err(|unknown| refuse(&unknown))?;
-            let text = text.to_str().ok_or_else(|| refuse("its value is not UTF-8"))?;
+            check_known(&name).map_err(|unknown| to_error(&unknown))?;
+            let text = text.to_str().ok_or_else(|| to_error("its value is not UTF-8"))?;
             self.assign_text(&name, text, origin)?;
         }
         Ok(())
@@ -219,6 +226,7 @@ fn example(name: &str, origin: &str) -> String {
     let Some(default) = find(&KNOWN, name) else { return String::new() };
     let first = default.as_array().and_then(|items| items.first()).unwrap_or(default);
     let plain = first.as_str().map_or_else(|| first.to_string(), str::to_owned);
+
     let example = if origin.starts_with("--set ") {
         format!("--set {name}={plain}")
     } else if origin.starts_with("--") {
@@ -242,6 +250,7 @@ fn check_known(name: &str) -> Result<(), String> {
     if find(&KNOWN, name).is_some() {
         return Ok(());
     }
+
     let (section, key) = name.split_once('.').unwrap_or((name, ""));
     if KNOWN.contains_key(name) {
         return Err(format!("{name:?} is a table; set its keys individually, as {name}.KEY"));
@@ -250,10 +259,12 @@ fn check_known(name: &str) -> Result<(), String> {
         Some(table) => closest(key, table.keys()).map(|key| format!("{section}.{key}")).into_iter().collect(),
         // Either the table name is missing or it is misspelled.
         None => {
-            let in_tables: Vec<_> = known_keys().filter(|known| known.ends_with(&format!(".{section}"))).collect();
+            let in_tables: Vec<_> =
+                known_keys().filter(|candidate| candidate.ends_with(&format!(".{section}"))).collect();
             if in_tables.is_empty() { closest_in_tables(section, key).into_iter().collect() } else { in_tables }
         }
     };
+
     let what = if key.is_empty() { "unknown table or key" } else { "unknown key" };
     if hints.is_empty() {
         return Err(format!("{what} {name:?}; `kvd config --help` lists all keys"));
@@ -272,13 +283,13 @@ fn closest_in_tables(section: &str, key: &str) -> Option<String> {
 /// Returns the correct variable name if `name` matches a setting but has only one underscore between section and key.
 fn key_with_one_underscore(name: &str) -> Option<String> {
     let name = name.to_lowercase();
-    let known = known_keys().find(|known| known.replace('.', "_") == name)?;
-    Some(format!("KVD_{}", known.replace('.', "__").to_uppercase()))
+    let key = known_keys().find(|key| key.replace('.', "_") == name)?;
+    Some(format!("KVD_{}", key.replace('.', "__").to_uppercase()))
 }
 
 /// Returns the known name most similar to `name`, if any is similar enough.
-fn closest<'k>(name: &str, known: impl Iterator<Item = &'k String>) -> Option<&'k String> {
-    known
+fn closest<'k>(name: &str, candidates: impl Iterator<Item = &'k String>) -> Option<&'k String> {
+    candidates
         .map(|candidate| (strsim::jaro_winkler(name, candidate), candidate))
         .filter(|(similarity, _)| *similarity > 0.8)
         .max_by(|(left, _), (right, _)| left.total_cmp(right))
@@ -308,12 +319,14 @@ mod tests {
     #[test]
     fn example_file_sets_every_key_to_its_default() {
         assert_eq!(settings_of(EXAMPLE), Settings::default());
+
         // Machine-dependent settings are commented out in the example, but must be valid too.
         let all = EXAMPLE.replace("\n#workers", "\nworkers").replace("\n#dir", "\ndir").replace("\n#max", "\nmax");
         let keys = "tokens admin_token_file cert key client_ca address listen secret_file extra_secret_file batch_items_max \
                     transaction_ops_max to";
         let all = keys.split(' ').fold(all, |all, key| all.replace(&format!("\n#{key} ="), &format!("\n{key} =")));
         settings_of(&all);
+
         let document: Table = toml::from_str(&all).unwrap();
         for name in known_keys() {
             assert!(find(&document, &name).is_some(), "kvd.example.toml lacks {name}");
@@ -332,7 +345,7 @@ mod tests {
 
     #[test]
     fn only_similar_names_are_suggested() {
-        for (name, meant) in [
+        for (name, suggestion) in [
             ("server.lisen", Some("server.listen")),
             ("limits.value_max_bytes", Some("limits.value_bytes_max")),
             ("limits.header_time_out", Some("limits.header_timeout")),
@@ -346,8 +359,8 @@ mod tests {
             ("", None),
         ] {
             let error = check_known(name).unwrap_err();
-            match meant {
-                Some(meant) => assert!(error.ends_with(&format!("did you mean \"{meant}\"?")), "{error}"),
+            match suggestion {
+                Some(suggestion) => assert!(error.ends_with(&format!("did you mean \"{suggestion}\"?")), "{error}"),
                 None => assert!(error.ends_with("`kvd config --help` lists all keys"), "{error}"),
             }
         }

@@ -142,7 +142,9 @@ impl Config {
     /// settings that `next` omits, because removing them requires a restart. Returns the names of the token and TLS
     /// settings that were copied.
     pub fn retain_security_settings(&self, next: &mut Config) -> Vec<&'static str> {
-        (next.listen, next.resp) = (self.listen.clone(), self.resp.clone());
+        next.listen = self.listen.clone();
+        next.resp = self.resp.clone();
+
         let guards = [
             ("security.tokens", &self.tokens, &mut next.tokens),
             ("security.admin_token_file", &self.admin_token_file, &mut next.admin_token_file),
@@ -150,13 +152,14 @@ impl Config {
             ("tls.key", &self.tls.key, &mut next.tls.key),
             ("tls.client_ca", &self.tls.client_ca, &mut next.tls.client_ca),
         ];
-        let lacks = guards.into_iter().filter(|(_, now, next)| now.is_some() && next.is_none());
-        lacks
-            .map(|(name, now, next)| {
-                next.clone_from(now);
-                name
-            })
-            .collect()
+        let mut retained = Vec::new();
+        for (name, current, reloaded) in guards {
+            if current.is_some() && reloaded.is_none() {
+                reloaded.clone_from(current);
+                retained.push(name);
+            }
+        }
+        retained
     }
 
     /// Returns the name of the persistence policy, as shown in the startup line.
@@ -214,8 +217,8 @@ impl Loaded {
 }
 
 /// Returns the keys whose values differ between two configurations, as `section.key`.
-pub fn differences(one: &Table, other: &Table) -> Vec<String> {
-    known_keys().filter(|name| layer::find(one, name) != layer::find(other, name)).collect()
+pub fn differences(left: &Table, right: &Table) -> Vec<String> {
+    known_keys().filter(|name| layer::find(left, name) != layer::find(right, name)).collect()
 }
 
 /// Returns the names and values of the limits that apply to the Redis protocol only when set explicitly.
@@ -236,6 +239,7 @@ fn count_warnings(resp_limits: &Limits) -> impl Iterator<Item = String> {
 
 /// Reads, merges and validates all configuration sources. An error describes the first problem and names its source.
 pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
+    // Merge the sources in increasing precedence.
     let mut layers = Layers::default();
     let dir = &command_line.dir;
     let file = read_file(command_line.file, dir)?;
@@ -249,19 +253,23 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     for (name, flag, value) in &command_line.flags {
         layers.assign(name, value.clone(), (*flag).to_owned())?;
     }
+
     let mut settings = layers.resolve().map_err(|error| ConfigError::new(error.message()))?;
     check::check(&settings, &layers, command_line.skips_listen_checks)?;
-    let refuse = |key: &str, error| ConfigError::new(format!("{key} ({}): {error:#}", layers.origin(key)));
-    let written = match settings.storage.dir {
+
+    // Make all paths absolute.
+    let to_error = |key: &str, error| ConfigError::new(format!("{key} ({}): {error:#}", layers.origin(key)));
+    let configured_dir = match settings.storage.dir {
         Some(dir) => dir,
         None => locate::default_data_dir(settings.storage.in_memory)?,
     };
-    let data_dir = data_dir(dir, &written).map_err(|error| refuse("storage.dir", error))?;
+    let data_dir = data_dir(dir, &configured_dir).map_err(|error| to_error("storage.dir", error))?;
     settings.storage.dir = Some(data_dir.path.clone());
     for (key, listen) in [("server.listen", &mut settings.server.listen), ("resp.listen", &mut settings.resp.listen)] {
         let completed = listen.iter_mut().try_for_each(|address| paths::complete(dir, address));
-        completed.map_err(|error| refuse(key, error))?;
+        completed.map_err(|error| to_error(key, error))?;
     }
+
     let files = [
         ("security.tokens", &mut settings.security.tokens),
         ("tls.cert", &mut settings.tls.cert),
@@ -273,12 +281,13 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     ];
     for (key, path) in files {
         if let Some(path) = path {
-            *path = paths::absolute(dir, path).map_err(|error| refuse(key, error))?;
+            *path = paths::absolute(dir, path).map_err(|error| to_error(key, error))?;
         }
     }
     if let Some(to) = settings.backup.to.as_mut().filter(|to| !to.to_string_lossy().starts_with("s3://")) {
-        *to = paths::absolute(dir, to).map_err(|error| refuse("backup.to", error))?;
+        *to = paths::absolute(dir, to).map_err(|error| to_error("backup.to", error))?;
     }
+
     if settings.security.admin_token_file.is_some() {
         settings.security.tokens.get_or_insert_with(|| data_dir.path.join("tokens.toml"));
     }
@@ -299,6 +308,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         transaction_ops_max: if_set("limits.transaction_ops_max", limits.transaction_ops_max),
         ..limits
     };
+
     let config = Config {
         warnings: check::warnings(&settings).into_iter().chain(count_warnings(&resp_limits)).collect(),
         data_dir: data_dir.path,
@@ -355,13 +365,14 @@ fn list_settings(layers: &Layers, effective: &Table) -> Vec<SettingEntry> {
 }
 
 /// Reads the file given by `--config` or `KVD_CONFIG`, which must exist, or else the first default file that exists.
-fn read_file(named: Option<&Path>, dir: &Path) -> Result<Option<(PathBuf, String)>, ConfigError> {
-    if let Some(path) = named {
+fn read_file(explicit: Option<&Path>, dir: &Path) -> Result<Option<(PathBuf, String)>, ConfigError> {
+    if let Some(path) = explicit {
         return read(path, dir, "--config").map(Some);
     }
     if let Some(path) = env::var_os("KVD_CONFIG") {
         return read(Path::new(&path), dir, "KVD_CONFIG").map(Some);
     }
+
     for path in locate::config_candidates() {
         match read_text(&dir.join(&path)) {
             Ok(text) => return Ok(Some((path, text))),
@@ -375,8 +386,8 @@ fn read_file(named: Option<&Path>, dir: &Path) -> Result<Option<(PathBuf, String
 fn read(path: &Path, dir: &Path, named_by: &str) -> Result<(PathBuf, String), ConfigError> {
     let path = expand_in(dir, path).map_err(|error| ConfigError::new(format!("{named_by}: {error}")))?;
     let text = read_text(&dir.join(&path)).map_err(|error| {
-        let make = if error.kind() == ErrorKind::NotFound { "; create one with `kvd config init FILE`" } else { "" };
-        unreadable(&path, &error, &format!(", specified by {named_by}{make}"))
+        let hint = if error.kind() == ErrorKind::NotFound { "; create one with `kvd config init FILE`" } else { "" };
+        unreadable(&path, &error, &format!(", specified by {named_by}{hint}"))
     })?;
     Ok((path, text))
 }
@@ -386,19 +397,19 @@ fn read_text(path: &Path) -> io::Result<String> {
     decode_utf8(&fs::read(path)?).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
-fn unreadable(path: &Path, error: &std::io::Error, more: &str) -> ConfigError {
-    ConfigError::new(format!("cannot read the configuration file {}: {error}{more}", path.display()))
+fn unreadable(path: &Path, error: &std::io::Error, suffix: &str) -> ConfigError {
+    ConfigError::new(format!("cannot read the configuration file {}: {error}{suffix}", path.display()))
 }
 
 /// Parses and resolves the addresses given to `flag`, using the syntax of `server.listen`.
 pub fn addresses(flag: &str, texts: &[String]) -> Result<Vec<Address>, ConfigError> {
     let mut addresses = Vec::new();
     for text in texts {
-        let refuse = |error: &dyn std::fmt::Display| ConfigError::new(format!("{flag}: {error:#}"));
-        let mut named = units::resolve::<serde::de::value::Error>(text).map_err(|error| refuse(&error))?;
-        let completed = named.iter_mut().try_for_each(|address| paths::complete(Path::new(""), address));
-        completed.map_err(|error| refuse(&error))?;
-        addresses.append(&mut named);
+        let to_error = |error: &dyn std::fmt::Display| ConfigError::new(format!("{flag}: {error:#}"));
+        let mut resolved = units::resolve::<serde::de::value::Error>(text).map_err(|error| to_error(&error))?;
+        let completed = resolved.iter_mut().try_for_each(|address| paths::complete(Path::new(""), address));
+        completed.map_err(|error| to_error(&error))?;
+        addresses.append(&mut resolved);
     }
     Ok(addresses)
 }

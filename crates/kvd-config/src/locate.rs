@@ -34,6 +34,7 @@ pub fn in_memory_dir() -> Result<PathBuf, ConfigError> {
     if is_root() {
         return Ok(PathBuf::from("/run"));
     }
+
     // Use a subdirectory of the state directory. Unlike /tmp, it is private to the user, and it keeps the files
     // separate from those of a persistent server.
     Ok(default_state_dir()?.join("in-memory"))

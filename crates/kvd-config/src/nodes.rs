@@ -15,6 +15,7 @@ pub(super) fn expand(patterns: &[String]) -> Result<Vec<String>, String> {
             nodes.push(pattern.clone());
             continue;
         };
+
         let range = rest.split_once('}').and_then(|(range, after)| {
             let (first, last) = range.split_once("..")?;
             // As in a shell, a leading zero gives all numbers the same width.
@@ -26,12 +27,13 @@ pub(super) fn expand(patterns: &[String]) -> Result<Vec<String>, String> {
             .ok_or_else(|| format!("expected one ascending range such as kvd-{{0..2}}:7490, found {pattern:?}"))?;
         nodes.extend(numbers.take(NODES_MAX + 1).map(|number| format!("{before}{number:0width$}{after}")));
     }
+
     if nodes.len() > NODES_MAX {
         return Err(format!("expected at most {NODES_MAX} nodes"));
     }
-    for (at, address) in nodes.iter().enumerate() {
+    for (index, address) in nodes.iter().enumerate() {
         member_address_error(address).map_or(Ok(()), Err)?;
-        if nodes[..at].contains(address) {
+        if nodes[..index].contains(address) {
             return Err(format!("{address} is listed twice"));
         }
     }
@@ -41,12 +43,13 @@ pub(super) fn expand(patterns: &[String]) -> Result<Vec<String>, String> {
 /// Returns an error message if other members could not connect to `address`.
 pub fn member_address_error(address: &str) -> Option<String> {
     let authority = address.parse::<Authority>().ok();
-    let is_one = authority.is_some_and(|authority| {
-        let everywhere = authority.host().trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-        !authority.host().is_empty() && !everywhere && authority.port_u16().is_some_and(|port| port > 0)
+    let is_valid = authority.is_some_and(|authority| {
+        let is_unspecified =
+            authority.host().trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+        !authority.host().is_empty() && !is_unspecified && authority.port_u16().is_some_and(|port| port > 0)
     });
     let advice = "use a HOST:PORT that other members can reach, such as 10.0.0.1:7490";
-    (!is_one).then(|| format!("invalid member address {address:?}; {advice}"))
+    (!is_valid).then(|| format!("invalid member address {address:?}; {advice}"))
 }
 
 #[cfg(test)]

@@ -17,11 +17,12 @@ pub struct DataDir {
     pub warning: Option<String>,
 }
 
-/// Resolves the data directory `written` relative to the directory `beginning`.
-pub fn data_dir(beginning: &Path, written: &Path) -> anyhow::Result<DataDir> {
-    let literal = std::path::absolute(beginning.join(written))?;
+/// Resolves the data directory `written` relative to the directory `base`.
+pub fn data_dir(base: &Path, written: &Path) -> anyhow::Result<DataDir> {
+    let literal = std::path::absolute(base.join(written))?;
     if written.starts_with("~") && is_used(&literal) {
-        let (written, literal_shown) = (written.display(), literal.display());
+        let written = written.display();
+        let literal_shown = literal.display();
         let warning = format!(
             "{written} normally refers to your home directory, but kvd is using an existing store in a directory \
              literally named `~`. Replace {written} with {literal_shown} so that the store is found from any \
@@ -29,20 +30,20 @@ pub fn data_dir(beginning: &Path, written: &Path) -> anyhow::Result<DataDir> {
         );
         return Ok(DataDir { path: literal, warning: Some(warning) });
     }
-    Ok(DataDir { path: absolute(beginning, written)?, warning: None })
+    Ok(DataDir { path: absolute(base, written)?, warning: None })
 }
 
 /// Makes the path of a Unix socket absolute.
-pub(super) fn complete(beginning: &Path, address: &mut Address) -> anyhow::Result<()> {
+pub(super) fn complete(base: &Path, address: &mut Address) -> anyhow::Result<()> {
     if let Address::Unix(path) = address {
-        *path = absolute(beginning, path)?;
+        *path = absolute(base, path)?;
     }
     Ok(())
 }
 
 /// Expands `~` and makes a path absolute. This is needed because a daemon changes its working directory.
-pub(super) fn absolute(beginning: &Path, written: &Path) -> anyhow::Result<PathBuf> {
-    Ok(std::path::absolute(beginning.join(expand_in(beginning, written)?))?)
+pub(super) fn absolute(base: &Path, written: &Path) -> anyhow::Result<PathBuf> {
+    Ok(std::path::absolute(base.join(expand_in(base, written)?))?)
 }
 
 /// Returns whether `dir` contains a store or a server's pid file.

@@ -221,15 +221,17 @@ pub(super) fn resolve<E: de::Error>(text: &str) -> Result<Vec<Address>, E> {
         }
         return Ok(vec![Address::Unix(path.into())]);
     }
-    let (address, of): (_, fn(SocketAddr) -> Address) = match text.strip_prefix(TLS) {
+
+    let (address, to_address): (_, fn(SocketAddr) -> Address) = match text.strip_prefix(TLS) {
         Some(address) => (address, Address::Tls),
         None => (text, Address::Tcp),
     };
+
     // A bare port binds to loopback. Listening on all interfaces must be requested explicitly.
     if let Ok(port) = address.strip_prefix(':').unwrap_or(address).parse::<u16>() {
-        return Ok(vec![of((Ipv4Addr::LOCALHOST, port).into())]);
+        return Ok(vec![to_address((Ipv4Addr::LOCALHOST, port).into())]);
     }
-    address.to_socket_addrs().map(|addresses| addresses.map(of).collect()).map_err(|error| {
+    address.to_socket_addrs().map(|addresses| addresses.map(to_address).collect()).map_err(|error| {
         E::custom(format_args!(
             "expected a listen address (HOST:PORT, tls:HOST:PORT or unix:PATH), found {text:?}: {error}"
         ))

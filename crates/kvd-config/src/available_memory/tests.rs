@@ -31,28 +31,32 @@ fn machine(bytes: usize) -> AvailableMemory {
 
 #[test]
 fn cgroup_v2_uses_the_lowest_ancestor_limit() {
-    let limits = |group, own, parent| {
-        let (own, parent) = (("cg/pod/a:b/memory.max", own), ("cg/pod/memory.max", parent));
-        read(&[(MOUNTS, V2), (GROUPS, group), own, parent, ("cg/other/memory.max", "1\n")])
+    let limits = |group, leaf_limit, parent_limit| {
+        let leaf = ("cg/pod/a:b/memory.max", leaf_limit);
+        let parent = ("cg/pod/memory.max", parent_limit);
+        read(&[(MOUNTS, V2), (GROUPS, group), leaf, parent, ("cg/other/memory.max", "1\n")])
     };
+
     assert_eq!(limits("0::/pod/a:b\n", "500\n", "700\n"), cgroup(500));
     assert_eq!(limits("0::/pod/a:b\n", "900\n", "700\n"), cgroup(700));
     assert_eq!(limits("0::/pod/a:b\n", "max\n", "700\n"), cgroup(700));
     assert_eq!(limits("0::/pod/a:b\n", "max\n", "max\n"), machine(MACHINE));
     assert_eq!(limits("0::/pod/a:b\n", "2000000\n", "max\n"), machine(MACHINE));
     assert_eq!(limits("0::/../cg/other\n", "max\n", "max\n"), machine(MACHINE));
+
     let namespace = [(MOUNTS, V2), (GROUPS, "0::/\n"), ("cg/memory.max", "300\n")];
     assert_eq!(read(&namespace), cgroup(300));
 }
 
 #[test]
 fn cgroup_v1_uses_the_lowest_ancestor_limit() {
-    let host = |parent| {
-        let (own, parent) =
-            (("cg/mem/a/b/memory.limit_in_bytes", UNLIMITED_V1), ("cg/mem/a/memory.limit_in_bytes", parent));
-        read(&[(MOUNTS, HYBRID), (GROUPS, "5:cpu:/c\n4:memory:/a/b\n0::/\n"), own, parent])
+    let host = |parent_limit| {
+        let leaf = ("cg/mem/a/b/memory.limit_in_bytes", UNLIMITED_V1);
+        let parent = ("cg/mem/a/memory.limit_in_bytes", parent_limit);
+        read(&[(MOUNTS, HYBRID), (GROUPS, "5:cpu:/c\n4:memory:/a/b\n0::/\n"), leaf, parent])
     };
     assert_eq!((host("700\n"), host(UNLIMITED_V1)), (cgroup(700), machine(MACHINE)));
+
     let container = |stat| {
         let groups = (GROUPS, "4:cpuset,memory:/docker/a\\x2db c\n");
         read(&[(MOUNTS, DOCKER_V1), groups, ("cg/mem/memory.limit_in_bytes", "500\n"), ("cg/mem/memory.stat", stat)])
@@ -72,8 +76,9 @@ fn truncated_files_never_yield_the_limit_of_another_cgroup() {
     let groups = "4:memory:/a\n0::/a\n";
     let cuts = (0..=HYBRID.len()).map(|end| (&HYBRID[..end], groups));
     for (mounts, groups) in cuts.chain((0..=groups.len()).map(|end| (HYBRID, &groups[..end]))) {
-        let (own, other) = (("cg/mem/a/memory.limit_in_bytes", "500"), ("cg/cpu/a/memory.limit_in_bytes", "1"));
-        let found = read(&[(MOUNTS, mounts), (GROUPS, groups), own, other]);
+        let leaf = ("cg/mem/a/memory.limit_in_bytes", "500");
+        let other = ("cg/cpu/a/memory.limit_in_bytes", "1");
+        let found = read(&[(MOUNTS, mounts), (GROUPS, groups), leaf, other]);
         assert!([cgroup(500), machine(MACHINE)].contains(&found), "{mounts:?} {groups:?}: {found:?}");
     }
 }
@@ -82,6 +87,7 @@ fn truncated_files_never_yield_the_limit_of_another_cgroup() {
 fn a_percentage_is_above_0_and_at_most_100() {
     let shares = ["75%", "87.5%", "100%", " 1 % "].map(|text| cgroup(1_000).share(text));
     assert_eq!(shares, [750, 875, 1_000, 10].map(Some));
+
     for text in ["0%", "-5%", "100.1%", "%", "75", "75%%", "NaN%", "inf%", "7,5%", "1GiB%"] {
         assert_eq!(cgroup(1_000).share(text), None, "{text}");
     }
@@ -89,7 +95,9 @@ fn a_percentage_is_above_0_and_at_most_100() {
 
 #[test]
 fn missing_or_excessive_limit_causes_a_warning() {
-    let (container, host) = (cgroup(512 << 20), machine(8 << 30));
+    let container = cgroup(512 << 20);
+    let host = machine(8 << 30);
+
     let missing = container.warning(None, false).unwrap();
     assert!(missing.starts_with("memory.max is not set, but the cgroup's memory limit is 512.0 MiB"), "{missing}");
     assert_eq!(host.warning(None, false), None);
