@@ -59,7 +59,8 @@ impl Certificate {
         let parsed = yasna::parse_ber(der, |reader| {
             reader.read_sequence(|signed| {
                 let certificate = read_fields(signed.next(), der)?;
-                let (_algorithm, _signature) = (signed.next().read_der()?, signed.next().read_der()?);
+                let _algorithm = signed.next().read_der()?;
+                let _signature = signed.next().read_der()?;
                 Ok(certificate)
             })
         });
@@ -82,7 +83,8 @@ impl Certificate {
     pub fn hosts(&self) -> Vec<&str> {
         match &self.alt_names {
             Some(names) => names.iter().map(String::as_str).collect(),
-            None => self.common_name().filter(|_| self.is_self_issued()).into_iter().collect(),
+            None if self.is_self_issued() => self.common_name().into_iter().collect(),
+            None => Vec::new(),
         }
     }
 
@@ -131,7 +133,8 @@ impl Certificate {
 fn read_fields(reader: BERReader<'_, '_>, der: &CertificateDer<'_>) -> ASN1Result<Certificate> {
     reader.read_sequence(|fields| {
         let _version = fields.read_optional(|field| field.read_tagged(Tag::context(0), |version| version.read_u8()))?;
-        let (_serial, _algorithm) = (fields.next().read_der()?, fields.next().read_der()?);
+        let _serial = fields.next().read_der()?;
+        let _algorithm = fields.next().read_der()?;
         let issuer = read_name(fields.next())?;
         let (not_before_s, not_after_s) =
             fields.next().read_sequence(|validity| Ok((read_time(validity.next())?, read_time(validity.next())?)))?;
@@ -146,10 +149,11 @@ fn read_fields(reader: BERReader<'_, '_>, der: &CertificateDer<'_>) -> ASN1Resul
             alt_names: None,
             allows_server_auth: true,
         };
+
         while let Some(field) = fields.read_optional(|field| field.read_tagged_der())? {
             if field.tag() == Tag::context(3) {
                 yasna::parse_ber(field.value(), |list| {
-                    list.read_sequence_of(|one| read_extension(one, &mut certificate))
+                    list.read_sequence_of(|extension| read_extension(extension, &mut certificate))
                 })?;
             }
         }
@@ -173,7 +177,8 @@ fn read_name(reader: BERReader<'_, '_>) -> ASN1Result<Vec<NameAttribute>> {
     let sets = reader.collect_sequence_of(|set| {
         set.collect_set_of(|attribute| {
             attribute.read_sequence(|pair| {
-                let (oid, value) = (pair.next().read_oid()?, pair.next().read_tagged_der()?);
+                let oid = pair.next().read_oid()?;
+                let value = pair.next().read_tagged_der()?;
                 Ok(NameAttribute {
                     oid: oid.components().clone(),
                     tag: value.tag().tag_number,
@@ -200,7 +205,11 @@ fn host(name: &TaggedDerValue) -> Option<String> {
     if name.tag() == Tag::context(2) {
         return Some(value.escape_ascii().to_string());
     }
+    if name.tag() != Tag::context(7) {
+        return None;
+    }
+
     let address =
         <[u8; 4]>::try_from(value).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from));
-    address.ok().filter(|_| name.tag() == Tag::context(7)).map(|address| address.to_string())
+    address.ok().map(|address| address.to_string())
 }

@@ -26,18 +26,21 @@ impl Identity {
         let chain: Option<Vec<_>> = ders.iter().map(Certificate::parse).collect();
         let chain = chain.ok_or_else(|| malformed(cert))?;
         ParsedCertificate::try_from(&ders[0]).map_err(|error| unsupported(cert, &error))?;
+
         let signing_key = provider.key_provider.load_private_key(read_key(key)?).map_err(|_| {
             let reason = "the key is damaged or of an unsupported type. Expected RSA with at least 2048 bits, ECDSA with \
                           P-256, P-384 or P-521, or Ed25519. `kvd cert` creates a new key and certificate";
             FileError::new(key, reason)
         })?;
+
         let public_key = signing_key.public_key().map(|public_key| public_key.to_vec());
         let position = chain.iter().position(|certificate| Some(&certificate.public_key) == public_key.as_ref());
         let certified_key = CertifiedKey::new(ders, signing_key);
         match (certified_key.keys_match(), position) {
             (Ok(()), _) => Ok(Identity { chain, certified_key }),
             (Err(_), Some(position)) => {
-                let (key, number) = (key.display(), position + 1);
+                let key = key.display();
+                let number = position + 1;
                 let reason = format!(
                     "the key {key} matches certificate {number} in this file. Move that certificate to the top"
                 );
@@ -56,7 +59,8 @@ impl Identity {
 
 /// Reads a file of trusted CA certificates. Returns a rustls root store and the raw certificates.
 pub fn read_roots(path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), FileError> {
-    let (mut roots, certificates) = (RootCertStore::empty(), read_certificates(path)?);
+    let mut roots = RootCertStore::empty();
+    let certificates = read_certificates(path)?;
     for certificate in &certificates {
         roots.add(certificate.clone()).map_err(|_| malformed(path))?;
     }

@@ -14,10 +14,12 @@ const BEGIN: &str = "-----BEGIN ";
 pub fn read_text(path: &Path) -> Result<String, FileError> {
     let bytes = fs::read(path).map_err(|error| FileError::new(path, error))?;
     let decoded = kvd_wire::text::decode(&bytes).map_err(|error| FileError::new(path, error))?;
+
     // Decode lossily, because text outside the PEM blocks may be in any encoding. Concatenated PEM files may have a
     // byte order mark in the middle and no line break between them.
     let text = String::from_utf8_lossy(&decoded).replace('\u{feff}', "");
     let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
+
     if text.contains("B\0E\0G\0I\0N") {
         return Err(FileError::new(path, "it mixes UTF-8 and UTF-16: save each part as UTF-8, then join them again"));
     }
@@ -40,6 +42,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Fi
     if !certificates.is_empty() {
         return Ok(certificates);
     }
+
     let remedy = match first_label(&text) {
         Some("PKCS7") => format!("Convert it with `openssl pkcs7 -print_certs -in {}`", quote(path)),
         Some("TRUSTED CERTIFICATE") => format!("Convert it with `openssl x509 -in {}`", quote(path)),
