@@ -69,12 +69,12 @@ impl AtomicFile {
 
     fn finish(
         self,
-        name: impl FnOnce(NamedTempFile, &Path) -> Result<File, tempfile::PersistError>,
+        persist: impl FnOnce(NamedTempFile, &Path) -> Result<File, tempfile::PersistError>,
         sync_name: impl FnOnce(&File, &Path) -> io::Result<()>,
     ) -> io::Result<()> {
         // Sync before the rename, so that a crash cannot leave a partial file under the final name.
         self.file.as_file().sync_all()?;
-        let file = name(self.file, &self.target)?;
+        let file = persist(self.file, &self.target)?;
         sync_name(&file, directory_of(&self.target))
     }
 }
@@ -94,18 +94,20 @@ impl Write for AtomicFile {
 pub(crate) fn fill(directory: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     make_dir(directory, 0o777)?;
     let make = || {
-        let new = Builder::new().prefix(PREFIX).tempdir_in(directory)?;
-        let path = new.path().to_owned();
-        Ok((new, path))
+        let staging = Builder::new().prefix(PREFIX).tempdir_in(directory)?;
+        let path = staging.path().to_owned();
+        Ok((staging, path))
     };
-    let (new, _unfinished) = SignalCleanup::create(|path| fs::remove_dir_all(path), make)?;
-    write(new.path())?;
-    for entry in fs::read_dir(new.path())? {
+    let (staging, _unfinished) = SignalCleanup::create(|path| fs::remove_dir_all(path), make)?;
+
+    write(staging.path())?;
+    for entry in fs::read_dir(staging.path())? {
         let entry = entry?;
         File::open(entry.path())?.sync_all()?;
         fs::rename(entry.path(), directory.join(entry.file_name()))?;
     }
-    new.close()?;
+
+    staging.close()?;
     sync_dir(directory)
 }
 
@@ -148,12 +150,15 @@ mod tests {
         let target = directory.path().join("file");
         fs::write(&target, "old").unwrap();
         fs::set_permissions(&target, Permissions::from_mode(0o640)).unwrap();
+
         drop(draft(&target, "given up"));
         let new = draft(&target, "new");
         assert_eq!(fs::read_to_string(&target).unwrap(), "old");
+
         new.replace().unwrap();
         assert_eq!(fs::read_to_string(&target).unwrap(), "new");
         assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o777, 0o640);
+
         let refused = draft(&target, "newer").keep_existing().unwrap_err();
         assert_eq!(
             (refused.kind(), fs::read_to_string(&target).unwrap()),
@@ -171,6 +176,7 @@ mod tests {
             assert_eq!((synced, fs::read_to_string(&target).unwrap()), (directory.path(), "new".to_owned()));
             Err(ErrorKind::Other.into())
         };
+
         assert_eq!(draft(&target, "new").finish(persist, fail).unwrap_err().kind(), ErrorKind::Other);
         assert_eq!(directory_of(Path::new("file")), Path::new("."));
     }
@@ -179,10 +185,14 @@ mod tests {
     fn failed_fill_leaves_the_directory_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("a"), "old").unwrap();
-        let refused = fill(directory.path(), |new| fs::write(new.join("a"), "half").and(Err(ErrorKind::Other.into())));
+
+        let refused =
+            fill(directory.path(), |staging| fs::write(staging.join("a"), "half").and(Err(ErrorKind::Other.into())));
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::Other);
         assert_eq!(fs::read_to_string(directory.path().join("a")).unwrap(), "old");
-        fill(directory.path(), |new| fs::write(new.join("a"), "new").and(fs::write(new.join("b"), ""))).unwrap();
+
+        fill(directory.path(), |staging| fs::write(staging.join("a"), "new").and(fs::write(staging.join("b"), "")))
+            .unwrap();
         assert_eq!(fs::read_to_string(directory.path().join("a")).unwrap(), "new");
         assert_eq!(names(directory.path()), ["a", "b"]);
     }

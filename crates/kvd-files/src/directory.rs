@@ -33,13 +33,19 @@ pub fn sync_dir(directory: &Path) -> io::Result<()> {
 fn make(directory: &Path, mode: u32, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let parents = parents_of_missing(directory);
     DirBuilder::new().recursive(true).mode(mode).create(directory)?;
+
     for parent in &parents {
         if let Err(error) = sync(parent) {
             // Remove the new directories, or a retry would assume that they are durable. `remove_dir` does not remove a
             // directory that is no longer empty.
-            directory.ancestors().take(parents.len()).take_while(|new| remove_dir(new).is_ok()).for_each(drop);
-            let what = format!("cannot sync the directory {}: {error}", parent.display());
-            return Err(io::Error::new(error.kind(), what));
+            for created in directory.ancestors().take(parents.len()) {
+                if remove_dir(created).is_err() {
+                    break;
+                }
+            }
+
+            let message = format!("cannot sync the directory {}: {error}", parent.display());
+            return Err(io::Error::new(error.kind(), message));
         }
     }
     Ok(())
@@ -64,20 +70,25 @@ mod tests {
 
     #[test]
     fn parents_of_all_new_directories_are_found() {
-        let there = tempfile::tempdir().unwrap();
-        let (there, new) = (there.path(), there.path().join("new"));
-        assert_eq!(parents_of_missing(&new.join("data")), [&new, there]);
-        assert!(parents_of_missing(there).is_empty());
+        let temp_dir = tempfile::tempdir().unwrap();
+        let existing = temp_dir.path();
+        let new = existing.join("new");
+
+        assert_eq!(parents_of_missing(&new.join("data")), [&new, existing]);
+        assert!(parents_of_missing(existing).is_empty());
         assert_eq!(parents_of_missing(Path::new("no such/data")), [Path::new("no such"), Path::new(".")]);
     }
 
     #[test]
     fn new_directory_is_removed_if_sync_fails() {
-        let there = tempfile::tempdir().unwrap();
-        let (there, new) = (there.path(), there.path().join("new"));
-        let fail = |parent: &Path| if parent == there { Err(ErrorKind::Other.into()) } else { Ok(()) };
+        let temp_dir = tempfile::tempdir().unwrap();
+        let existing = temp_dir.path();
+        let new = existing.join("new");
+
+        let fail = |parent: &Path| if parent == existing { Err(ErrorKind::Other.into()) } else { Ok(()) };
         make(&new.join("data"), 0o700, fail).unwrap_err();
-        assert!(!new.exists() && there.exists());
+        assert!(!new.exists() && existing.exists());
+
         make(&new.join("data"), 0o700, |_| Ok(())).unwrap();
         make(&new.join("data"), 0o700, |_| panic!("an existing directory needs no sync")).unwrap();
     }

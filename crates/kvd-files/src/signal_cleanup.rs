@@ -67,9 +67,9 @@ impl SignalCleanup {
     ) -> io::Result<(T, SignalCleanup)> {
         let mut registry = registry();
         registry.watch(&[SIGINT, SIGTERM, SIGHUP])?;
-        let (made, path) = make()?;
+        let (created, path) = make()?;
         registry.paths.push((path.clone(), remove));
-        Ok((made, SignalCleanup { path }))
+        Ok((created, SignalCleanup { path }))
     }
 }
 
@@ -87,24 +87,28 @@ fn registry() -> MutexGuard<'static, Registry> {
 impl Registry {
     /// Starts the signal thread on the first call; later calls have no effect. The thread runs until the process exits,
     /// because removing a handler would not restore the default action.
-    fn watch(&mut self, ending: &[i32]) -> io::Result<()> {
+    fn watch(&mut self, fatal_signals: &[i32]) -> io::Result<()> {
         if self.is_watched {
             return Ok(());
         }
+
         // Do not handle signals that the process ignores, or `nohup` would stop working.
         let ignored = ignored();
-        let mut signals = Signals::new(ending.iter().filter(|signal| ignored & (1 << (**signal - 1)) == 0))?;
+        let mut signals = Signals::new(fatal_signals.iter().filter(|signal| ignored & (1 << (**signal - 1)) == 0))?;
         let wait = move || {
             if let Some(signal) = signals.forever().next() {
                 let registry = registry();
                 // The process is terminating, so errors cannot be reported.
-                registry.paths.iter().for_each(|(path, remove)| drop(remove(path)));
+                for (path, remove) in &registry.paths {
+                    drop(remove(path));
+                }
                 if let Some(restore) = registry.restore_terminal {
                     restore();
                 }
                 drop(emulate_default_handler(signal));
             }
         };
+
         thread::Builder::new().name("signals".into()).spawn(wait)?;
         self.is_watched = true;
         Ok(())

@@ -23,10 +23,10 @@ pub fn expand(path: &Path) -> Result<PathBuf, TildeError> {
     expand_in(Path::new(""), path)
 }
 
-/// Like [`expand`], for a path that is relative to `beginning`. The base is used only to check whether a `~user` path
+/// Like [`expand`], for a path that is relative to `base`. The base is used only to check whether a `~user` path
 /// exists, and is not prepended to the result.
-pub fn expand_in(beginning: &Path, path: &Path) -> Result<PathBuf, TildeError> {
-    expand_with(path, env::home_dir(), |path| beginning.join(path).exists())
+pub fn expand_in(base: &Path, path: &Path) -> Result<PathBuf, TildeError> {
+    expand_with(path, env::home_dir(), |path| base.join(path).exists())
 }
 
 fn expand_with(path: &Path, home: Option<PathBuf>, exists: impl Fn(&Path) -> bool) -> Result<PathBuf, TildeError> {
@@ -71,6 +71,7 @@ mod tests {
         let other = TildeError::OtherUser { path: "~you/data".to_owned() };
         assert_eq!(expand_with(Path::new("~you/data"), home(), |_| false), Err(other));
         assert_eq!(expand_with(Path::new("~you/data"), home(), |_| true).unwrap(), Path::new("~you/data"));
+
         for home in [None, Some(PathBuf::new())] {
             let none = TildeError::NoHome { path: "~/x".to_owned() };
             assert_eq!(expand_with(Path::new("~/x"), home, |_| true), Err(none));
