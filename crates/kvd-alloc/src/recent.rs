@@ -122,7 +122,7 @@ fn prefetch(address: *const u8) {
 pub(crate) unsafe fn keep(block: *mut u8, layout: Layout) -> bool {
     let Some(words) = words(layout) else { return false };
     LISTS.with(|lists| {
-        let Some(room) = lists.capacity_left.get().checked_sub(words * WORD) else {
+        let Some(capacity_left) = lists.capacity_left.get().checked_sub(words * WORD) else {
             // Empty the cache when it is full. Otherwise, block sizes that are freed more often than allocated would
             // fill it permanently.
             if lists.is_on.get() {
@@ -130,7 +130,8 @@ pub(crate) unsafe fn keep(block: *mut u8, layout: Layout) -> bool {
             }
             return false;
         };
-        lists.capacity_left.set(room);
+
+        lists.capacity_left.set(capacity_left);
         // SAFETY: the caller gives up the block, which is word-aligned and at least one word long.
         unsafe { block.cast::<*mut u8>().write(lists.newest[words].replace(block)) };
         true
@@ -159,7 +160,7 @@ mod tests {
 
         fn is_all(&self, byte: u8) -> bool {
             // SAFETY: `new` initialized the whole block.
-            unsafe { std::slice::from_raw_parts(self.0, self.1.size()) }.iter().all(|own| *own == byte)
+            unsafe { std::slice::from_raw_parts(self.0, self.1.size()) }.iter().all(|stored| *stored == byte)
         }
     }
 
@@ -182,12 +183,14 @@ mod tests {
         drop(blocks);
         assert_eq!((kept_bytes(), Block::new(96, 2).0), (3 * 96, last));
         reuse.release();
+
         // The first block that does not fit flushes the cache and is freed too.
         let fit = KEPT_BYTES_MAX / BLOCK_BYTES_MAX;
         drop((0..fit + 3).map(|_| Block::new(BLOCK_BYTES_MAX, 3)).collect::<Vec<_>>());
         assert_eq!(kept_bytes(), 2 * BLOCK_BYTES_MAX);
         reuse.release();
         assert_eq!(kept_bytes(), 0);
+
         drop(reuse);
         drop(Block::new(90, 4));
         assert_eq!(take(Layout::new::<[u8; 90]>()), None);
