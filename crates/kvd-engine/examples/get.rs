@@ -28,8 +28,10 @@ fn main() {
     let mut worker = engine.worker();
     let key = || Key::new(b"key").expect("the key is valid");
     kvd_assembly_execute(&engine, &mut worker, &Command::Set(Set::new(key(), "value"))).expect("the engine is open");
+
     assert_eq!(kvd_assembly_get(&engine, &mut worker, b"key"), 5);
     assert_eq!(kvd_assembly_many(&engine, &mut worker, &[b"key", b"none"]), 5);
+
     let got = kvd_assembly_execute(&engine, &mut worker, &Command::Get { key: key() });
     assert!(matches!(got, Ok(Reply::Got { entry: Some(entry), .. }) if entry.value.len() == 5));
 }

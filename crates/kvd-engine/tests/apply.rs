@@ -27,10 +27,12 @@ fn pair() -> [Key<'static>; 2] {
 }
 
 /// Executes a read command and returns the entry that it finds. Entries from the two engines have comparable revisions.
-fn held(engine: &Engine, worker: &mut Worker, command: Command<'_>) -> Option<Entry> {
+fn read_entry(engine: &Engine, worker: &mut Worker, command: Command<'_>) -> Option<Entry> {
     match engine.execute(worker, &command).unwrap() {
         Reply::Got { mut entry, .. } => {
-            entry.iter_mut().for_each(Entry::join_pages);
+            if let Some(entry) = &mut entry {
+                entry.join_pages();
+            }
             entry
         }
         other => panic!("{other:?}"),
@@ -38,7 +40,12 @@ fn held(engine: &Engine, worker: &mut Worker, command: Command<'_>) -> Option<En
 }
 
 /// Applies the source's new commits. Returns whether the watch has ended.
-fn follow(watch: &mut Watch, to: &Engine, worker: &mut Worker, mut applied: impl FnMut(&mut Worker, Revision)) -> bool {
+fn follow(
+    watch: &mut Watch,
+    follower: &Engine,
+    worker: &mut Worker,
+    mut applied: impl FnMut(&mut Worker, Revision),
+) -> bool {
     let mut context = Context::from_waker(Waker::noop());
     while let Poll::Ready(commits) = watch.poll_commits(&mut context, 100) {
         let commits = commits.unwrap();
@@ -46,7 +53,7 @@ fn follow(watch: &mut Watch, to: &Engine, worker: &mut Worker, mut applied: impl
             return true;
         }
         for commit in commits {
-            to.apply(worker, commit.revision(), &commit.effects()).unwrap();
+            follower.apply(worker, commit.revision(), &commit.effects()).unwrap();
             applied(worker, commit.revision());
             watch.advance_past(commit.revision());
         }
@@ -56,7 +63,8 @@ fn follow(watch: &mut Watch, to: &Engine, worker: &mut Worker, mut applied: impl
 
 /// Performs a write whose kind and key are selected by the pseudo-random `number`.
 fn write(engine: &Engine, worker: &mut Worker, number: u64) {
-    let (key, text) = (key(number % KEYS), number.to_string());
+    let key = key(number % KEYS);
+    let text = number.to_string();
     let command = match number / KEYS % 6 {
         0 => Command::Delete(Delete::new(key)),
         1 => Command::Set(Set { ttl: Ttl::At(1_000_000 + number % 1_000), ..Set::new(key, vec![1; 20_000]) }),
@@ -69,45 +77,57 @@ fn write(engine: &Engine, worker: &mut Worker, number: u64) {
 
 #[test]
 fn follower_matches_the_source_at_every_revision() {
-    let from = Engine::open(Config { history: 1_000_000, watch_bytes: u64::MAX, ..Config::default() });
-    let to = Engine::open(Config::default());
-    let mut watch = from.watch(None).unwrap();
-    let (is_written, is_over) = (AtomicBool::new(false), AtomicBool::new(false));
+    let source = Engine::open(Config { history: 1_000_000, watch_bytes: u64::MAX, ..Config::default() });
+    let follower = Engine::open(Config::default());
+    let mut watch = source.watch(None).unwrap();
+    let is_written = AtomicBool::new(false);
+    let is_over = AtomicBool::new(false);
+
     thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                let from = &from;
+                let source = &source;
                 scope.spawn(move || {
-                    let mut worker = from.worker();
+                    let mut worker = source.worker();
                     let numbers = (0..WRITES).map(|turn| (turn * WRITERS + writer).wrapping_mul(0x9e37_79b9) >> 8);
-                    numbers.for_each(|number| write(from, &mut worker, number));
+                    for number in numbers {
+                        write(source, &mut worker, number);
+                    }
                 })
             })
             .collect();
+
         scope.spawn(|| {
-            let mut worker = to.worker();
+            let mut worker = follower.worker();
             let pair = pair();
             // Relaxed: this is only a stop flag, and seeing it late is harmless.
             while !is_over.load(Ordering::Relaxed) {
                 let read = Command::MultiGet { keys: pair.to_vec(), require_all: false };
-                let Ok(Reply::MultiGot { entries, .. }) = to.execute(&mut worker, &read) else {
+                let Ok(Reply::MultiGot { entries, .. }) = follower.execute(&mut worker, &read) else {
                     panic!("the multi-get failed")
                 };
                 assert_eq!(entries[0], entries[1], "a commit must be visible atomically");
             }
         });
+
         scope.spawn(|| {
-            let (mut other, mut worker) = (from.worker(), to.worker());
+            let mut source_worker = source.worker();
+            let mut worker = follower.worker();
             let mut compared = 0;
             loop {
                 // Acquire: pairs with the Release store to `is_written` after the last write.
                 let was_written = is_written.load(Ordering::Acquire);
-                from.flush(0).unwrap();
-                follow(&mut watch, &to, &mut worker, |worker, revision| {
+                source.flush(0).unwrap();
+                follow(&mut watch, &follower, &mut worker, |worker, revision| {
                     for number in 0..KEYS {
-                        let then = held(&from, &mut other, Command::GetAt { key: key(number), revision });
-                        let now = held(&to, worker, Command::Get { key: key(number) });
-                        assert_eq!(then, now.map(|entry| Entry { expiry: None, ..entry }), "{number} at {revision}");
+                        let expected =
+                            read_entry(&source, &mut source_worker, Command::GetAt { key: key(number), revision });
+                        let found = read_entry(&follower, worker, Command::Get { key: key(number) });
+                        assert_eq!(
+                            expected,
+                            found.map(|entry| Entry { expiry: None, ..entry }),
+                            "{number} at {revision}"
+                        );
                     }
                     compared += 1;
                 });
@@ -115,26 +135,36 @@ fn follower_matches_the_source_at_every_revision() {
                     break;
                 }
             }
-            assert_eq!(compared, from.revision().0);
+
+            assert_eq!(compared, source.revision().0);
             is_over.store(true, Ordering::Relaxed); // Relaxed: this stop flag publishes no other data.
         });
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+
+        for writer in writers {
+            writer.join().unwrap();
+        }
         is_written.store(true, Ordering::Release); // Release: pairs with the Acquire load of `is_written`.
     });
-    let (mut one, mut other) = (from.worker(), to.worker());
+
+    let mut source_worker = source.worker();
+    let mut follower_worker = follower.worker();
     for number in 0..KEYS {
         let command = || Command::Peek { key: key(number) };
-        assert_eq!(held(&from, &mut one, command()), held(&to, &mut other, command()));
+        assert_eq!(
+            read_entry(&source, &mut source_worker, command()),
+            read_entry(&follower, &mut follower_worker, command())
+        );
     }
+
     let sizes = |engine: &Engine| {
         let totals = engine.stats().totals;
         (totals.keys, totals.expiring, totals.key_bytes, totals.value_bytes, engine.stats().databases)
     };
-    assert_eq!(sizes(&from), sizes(&to));
+    assert_eq!(sizes(&source), sizes(&follower));
 }
 
 /// Returns every key with its revision, value and wall-clock expiry time.
-fn all(engine: &Engine) -> BTreeMap<Key<'static>, (Revision, Vec<u8>, Option<u64>)> {
+fn contents(engine: &Engine) -> BTreeMap<Key<'static>, (Revision, Vec<u8>, Option<u64>)> {
     let items = |database| {
         let list =
             List { prefix: Key::empty().in_database(database), limit: 1_000, cursor: None, values: ListValues::Full };
@@ -144,46 +174,55 @@ fn all(engine: &Engine) -> BTreeMap<Key<'static>, (Revision, Vec<u8>, Option<u64
         assert_eq!(page.cursor, None);
         page.items
     };
-    let held = |item: PageItem| {
+
+    let summary = |item: PageItem| {
         let expires_at = item.entry.expiry.map(|expiry| engine.now().wall_ms_at(expiry));
         (item.key, (item.entry.revision, item.entry.value.to_vec(), expires_at))
     };
-    Database::all().flat_map(items).map(held).collect()
+    Database::all().flat_map(items).map(summary).collect()
 }
 
 #[test]
 fn expiry_eviction_and_clears_are_replicated() {
     let limits = Config { memory_bytes_max: 1 << 20, memory_policy: MemoryPolicy::Evict, ..Config::default() };
-    let (from, to) = (Engine::open(limits), Engine::open(Config::default()));
-    let (mut worker, mut other, mut watch) = (from.worker(), to.worker(), from.watch(None).unwrap());
-    let mut equal = |keys: std::ops::Range<usize>| {
-        to.tick_to(from.now());
-        from.flush(0).unwrap();
-        follow(&mut watch, &to, &mut other, |_, _| {});
-        assert_eq!((all(&from), from.revision()), (all(&to), to.revision()));
-        assert!(keys.contains(&all(&to).len()), "{}", all(&to).len());
+    let source = Engine::open(limits);
+    let follower = Engine::open(Config::default());
+    let mut worker = source.worker();
+    let mut follower_worker = follower.worker();
+    let mut watch = source.watch(None).unwrap();
+    let mut assert_in_sync = |keys: std::ops::Range<usize>| {
+        follower.tick_to(source.now());
+        source.flush(0).unwrap();
+        follow(&mut watch, &follower, &mut follower_worker, |_, _| {});
+        assert_eq!((contents(&source), source.revision()), (contents(&follower), follower.revision()));
+        assert!(keys.contains(&contents(&follower).len()), "{}", contents(&follower).len());
     };
+
     for number in 0..100 {
         let ttl = [Ttl::None, Ttl::Ms(50), Ttl::Ms(5_000), Ttl::At(10_000)][number as usize % 4];
-        from.execute(&mut worker, &Command::Set(Set { ttl, ..Set::new(key(number), "v") })).unwrap();
+        source.execute(&mut worker, &Command::Set(Set { ttl, ..Set::new(key(number), "v") })).unwrap();
     }
-    equal(100..101);
-    from.tick(100);
-    while !from.has_swept_all() || from.stats().operations.expired < 25 {
-        from.sweep(&mut worker, 64);
+    assert_in_sync(100..101);
+
+    source.tick(100);
+    while !source.has_swept_all() || source.stats().operations.expired < 25 {
+        source.sweep(&mut worker, 64);
     }
-    equal(75..76);
+    assert_in_sync(75..76);
+
     for number in 100..200 {
-        from.execute(&mut worker, &Command::Set(Set::new(key(number), vec![1; 50_000]))).unwrap();
+        source.execute(&mut worker, &Command::Set(Set::new(key(number), vec![1; 50_000]))).unwrap();
         // Compare after every write, because a small store retains only a few commits for watches.
-        equal(1..100);
+        assert_in_sync(1..100);
     }
-    assert!(from.stats().operations.evicted > 0);
-    from.execute(&mut worker, &Command::Clear).unwrap();
-    equal(1..100);
-    from.execute(&mut worker, &Command::ClearDatabases(Databases::ALL)).unwrap();
-    from.execute(&mut worker, &Command::Set(Set::new(key(1), "v"))).unwrap();
-    equal(1..2);
+    assert!(source.stats().operations.evicted > 0);
+
+    source.execute(&mut worker, &Command::Clear).unwrap();
+    assert_in_sync(1..100);
+
+    source.execute(&mut worker, &Command::ClearDatabases(Databases::ALL)).unwrap();
+    source.execute(&mut worker, &Command::Set(Set::new(key(1), "v"))).unwrap();
+    assert_in_sync(1..2);
 }
 
 #[test]
@@ -193,39 +232,51 @@ fn inapplicable_commit_changes_nothing() {
     let put = || Effect::Put { key: key(1), value: "1".into(), content_type: None, expires_at_ms: None };
     let delete = |number| Effect::Delete { key: key(number), reason: Reason::Asked };
     let mut apply = |revision, effects: &[Effect<'_>]| engine.apply(&mut worker, Revision(revision), effects);
+
     assert_eq!(apply(2, &[put()]), Err(NotApplied::OutOfOrder { next: Revision(1) }));
     assert_eq!(apply(1, &[put(), delete(2)]), Err(NotApplied::Diverged));
     assert_eq!((engine.revision(), engine.stats().totals.keys), (Revision(0), 0));
+
     assert_eq!(
         [apply(1, &[put()]), apply(2, &[delete(1)]), apply(3, &[put()]), apply(4, &[Effect::Clear(key(1).database())])],
         [const { Ok(()) }; 4]
     );
     assert_eq!((engine.revision(), engine.stats().totals.keys), (Revision(4), 0));
     assert_eq!((apply(5, &[]), engine.revision()), (Ok(()), Revision(5)));
+
     engine.close();
     assert_eq!(apply(6, &[put()]), Err(NotApplied::Refused(Error::Closed)));
 }
 
 /// Replicates edits of an expiring collection to a follower whose clock is past the expiry. Returns whether the stores match.
 fn follow_with_clock_ahead(kind: Kind) -> Result<bool, NotApplied> {
-    let (from, to) = (Engine::open(Config { journal: true, ..Config::default() }), Engine::open(Config::default()));
-    let (mut client, mut worker) = (from.worker(), to.worker());
+    let source = Engine::open(Config { journal: true, ..Config::default() });
+    let follower = Engine::open(Config::default());
+    let mut client = source.worker();
+    let mut worker = follower.worker();
+
     let expire = |ttl| {
         let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
         Command::Modify(Modify { key: key(0), rule, condition: Condition::Always })
     };
     let edit = |seed| random_edits(key(0), kind, 200, seed);
     for command in [edit(1), expire(Ttl::At(1_000)), edit(2), expire(Ttl::None)] {
-        from.execute(&mut client, &command).unwrap();
+        source.execute(&mut client, &command).unwrap();
     }
-    to.tick_to(Now::at(2_000));
-    from.seal().1.iter().try_for_each(|batch| to.apply(&mut worker, batch.revision, &batch.effects()))?;
-    Ok(held(&from, &mut client, Command::Peek { key: key(0) }) == held(&to, &mut worker, Command::Peek { key: key(0) }))
+
+    follower.tick_to(Now::at(2_000));
+    source.seal().1.iter().try_for_each(|batch| follower.apply(&mut worker, batch.revision, &batch.effects()))?;
+
+    let expected = read_entry(&source, &mut client, Command::Peek { key: key(0) });
+    let found = read_entry(&follower, &mut worker, Command::Peek { key: key(0) });
+    Ok(expected == found)
 }
 
 #[test]
 fn a_follower_applies_a_patch_whose_base_has_expired_by_its_own_clock() {
-    Kind::ALL.into_iter().for_each(|kind| assert_eq!(follow_with_clock_ahead(kind), Ok(true), "{kind:?}"));
+    for kind in Kind::ALL {
+        assert_eq!(follow_with_clock_ahead(kind), Ok(true), "{kind:?}");
+    }
 }
 
 #[test]

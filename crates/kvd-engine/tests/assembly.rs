@@ -72,17 +72,23 @@ type Functions = BTreeMap<String, Vec<String>>;
 #[ignore = "needs a release build: make test-full"]
 fn get_uses_no_locked_instruction_or_fence() {
     let functions = disassemble(&build());
-    for way in READ_PATHS {
-        let (met, forbidden) = follow(&functions, way.begin);
-        assert!(forbidden.is_empty(), "{} reaches forbidden instructions: {forbidden:#?}", way.begin);
-        for part in way.meets {
-            assert!(met.iter().any(|name| name.contains(part)), "{} does not reach {part}: {met:#?}", way.begin);
+
+    for path in READ_PATHS {
+        let (reached, forbidden) = follow(&functions, path.begin);
+        assert!(forbidden.is_empty(), "{} reaches forbidden instructions: {forbidden:#?}", path.begin);
+        for part in path.meets {
+            assert!(
+                reached.iter().any(|name| name.contains(part)),
+                "{} does not reach {part}: {reached:#?}",
+                path.begin
+            );
         }
-        for instruction in way.runs {
+        for instruction in path.runs {
             let runs = |name: &String| functions.get(name).is_some_and(|lines| has(lines, instruction));
-            assert!(met.iter().any(runs), "{} does not run {instruction}", way.begin);
+            assert!(reached.iter().any(runs), "{} does not run {instruction}", path.begin);
         }
     }
+
     // Check the detector itself: a commit locks its bucket, so the write path must contain a locked instruction.
     let (_, forbidden) = follow(&functions, "run_other");
     assert!(forbidden.iter().any(|found| found.contains("lock cmpxchg")), "{forbidden:#?}");
@@ -91,9 +97,12 @@ fn get_uses_no_locked_instruction_or_fence() {
 /// Returns the functions reachable from `begin`, including itself, and the forbidden instructions in them.
 fn follow(functions: &Functions, begin: &str) -> (BTreeSet<String>, Vec<String>) {
     let begin = functions.keys().find(|name| name.contains(begin)).expect("the example has the function");
-    let (mut met, mut forbidden, mut to_do) = (BTreeSet::new(), Vec::new(), vec![begin.clone()]);
-    while let Some(name) = to_do.pop() {
-        if !met.insert(name.clone()) || name != *begin && is_one_of(NOT_FOLLOWED, &name) {
+    let mut reached = BTreeSet::new();
+    let mut forbidden = Vec::new();
+    let mut pending = vec![begin.clone()];
+
+    while let Some(name) = pending.pop() {
+        if !reached.insert(name.clone()) || name != *begin && is_one_of(NOT_FOLLOWED, &name) {
             continue;
         }
         // C library functions, such as allocation, `memcmp` and `memcpy`, are not part of the binary.
@@ -102,10 +111,11 @@ fn follow(functions: &Functions, begin: &str) -> (BTreeSet<String>, Vec<String>)
             if is_forbidden(line) || calls_by_address(line) && !is_one_of(CALLS_BY_ADDRESS, &name) {
                 forbidden.push(format!("{name}: {line}"));
             }
-            to_do.extend(called(line));
+            pending.extend(called(line));
         }
     }
-    (met, forbidden)
+
+    (reached, forbidden)
 }
 
 fn is_one_of(parts: &[(&str, &str)], name: &str) -> bool {
@@ -152,6 +162,7 @@ fn disassemble(program: &PathBuf) -> Functions {
     let output = Command::new("objdump").args(["--disassemble", "--no-show-raw-insn"]).arg(program).output();
     let output = output.expect("objdump (from binutils) must be installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let mut functions = BTreeMap::new();
     let mut lines: &mut Vec<String> = functions.entry(String::new()).or_default();
     for line in String::from_utf8_lossy(&output.stdout).lines() {

@@ -44,10 +44,12 @@ fn clear_removes_all_keys_at_once_and_frees_memory_in_slices() {
     assert_eq!(totals.history_bytes, full.memory_bytes(), "all of it is kept for the view");
     assert!(totals.index_bytes < 1_000, "a new index of {} bytes", totals.index_bytes);
     assert!((0..key_count).step_by(10_007).all(|number| !is_found(&engine, &mut worker, number)));
+
     for number in (0..key_count).step_by(10_007) {
         let entry = view.get(&engine, &mut worker, &key(number)).unwrap();
         assert_eq!(entry.expect("the view began before the clear").value.len(), 300);
     }
+
     fill(&engine, &mut worker, 100, &Bytes::from_static(b"new"));
     while engine.maintain(&mut worker) {}
     let list = List { prefix: Key::empty(), limit: 1_000, cursor: None, values: ListValues::None };
@@ -57,14 +59,22 @@ fn clear_removes_all_keys_at_once_and_frees_memory_in_slices() {
 
     drop(view);
     // Each maintenance step frees only part of the memory, because freeing a gigabyte at once would stall the thread.
-    let mut left = Vec::new();
+    let mut retired_bytes = Vec::new();
     while engine.maintain(&mut worker) {
         let totals = engine.stats().totals;
         assert_eq!(totals.history_bytes, 0, "no reader needs the cleared data");
-        left.push(totals.retired_bytes);
+        retired_bytes.push(totals.retired_bytes);
     }
-    assert!(left.len() > 2 && left.is_sorted_by(|before, after| before >= after), "{left:?} bytes after each slice");
-    assert!(left[0] > full.memory_bytes() / 4, "{} of {} bytes after one slice", left[0], full.memory_bytes());
+    assert!(
+        retired_bytes.len() > 2 && retired_bytes.is_sorted_by(|before, after| before >= after),
+        "{retired_bytes:?} bytes after each slice"
+    );
+    assert!(
+        retired_bytes[0] > full.memory_bytes() / 4,
+        "{} of {} bytes after one slice",
+        retired_bytes[0],
+        full.memory_bytes()
+    );
     let totals = engine.stats().totals;
     assert_eq!((totals.keys, totals.value_bytes, totals.retired_bytes, totals.history_bytes), (100, 300, 0, 0));
 }
@@ -76,10 +86,13 @@ fn cleared_data_is_reclaimed_under_memory_pressure_and_readers_fail() {
     let mut worker = engine.worker();
     let value = Bytes::from(vec![b'v'; 1_000]);
     fill(&engine, &mut worker, KEYS, &value);
-    let (view, mut update) = (engine.view().unwrap(), engine.update().unwrap());
+
+    let view = engine.view().unwrap();
+    let mut update = engine.update().unwrap();
     assert!(update.get(&engine, &mut worker, &key(1)).unwrap().is_some());
     assert_eq!(clear(&engine, &mut worker), KEYS as u64);
     assert!(view.get(&engine, &mut worker, &key(1)).unwrap().is_some());
+
     // The cleared and the new keys do not fit in memory together, so refilling forces the cleared keys to be freed.
     fill(&engine, &mut worker, KEYS, &value);
     let too_old = |error: Error| assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}");
@@ -87,6 +100,7 @@ fn cleared_data_is_reclaimed_under_memory_pressure_and_readers_fail() {
     too_old(update.get(&engine, &mut worker, &key(1)).unwrap_err());
     let list = List { prefix: Key::empty(), limit: 10, cursor: None, values: ListValues::None };
     too_old(view.list(&engine, &mut worker, &list).unwrap_err());
+
     while engine.maintain(&mut worker) {}
     let totals = engine.stats().totals;
     assert_eq!((totals.keys, totals.history_bytes, totals.retired_bytes), (KEYS as u64, 0, 0));
@@ -104,23 +118,26 @@ fn each_view_keeps_its_state_across_successive_clears() {
         assert_eq!(clear(&engine, &mut worker), 100 * round as u64);
         while engine.maintain(&mut worker) {}
     }
+
     let held = engine.stats().totals.history_bytes;
     // Drop the oldest view last, so that views in the middle of the chain are released first.
     views.rotate_left(1);
     let mut last = held;
     while !views.is_empty() {
         for (round, view) in &views {
-            for (number, there) in [(0, true), (100 * round - 1, true), (100 * round, false)] {
+            for (number, exists) in [(0, true), (100 * round - 1, true), (100 * round, false)] {
                 let entry = view.get(&engine, &mut worker, &key(number)).unwrap();
-                assert_eq!(entry.map(|entry| entry.value), there.then(|| Bytes::from(round.to_string())));
+                assert_eq!(entry.map(|entry| entry.value), exists.then(|| Bytes::from(round.to_string())));
             }
         }
+
         views.remove(0);
         while engine.maintain(&mut worker) {}
         let held = engine.stats().totals.history_bytes;
         assert!(held <= last, "{held} bytes kept, {last} before");
         last = held;
     }
+
     assert_eq!(last, 0);
     assert_eq!(engine.stats().totals.retired_bytes, 0);
 }
@@ -138,11 +155,13 @@ fn many_successive_clears_are_freed() {
             engine.execute(&mut worker, &Command::Set(Set::new(key(1), "v"))).unwrap();
             clear(&engine, &mut worker);
         }
+
         engine.stats();
         let (sealed, _) = engine.seal();
         engine.make_visible(sealed);
         drop(view);
         while engine.maintain(&mut worker) {}
+
         let totals = engine.stats().totals;
         assert_eq!((totals.keys, totals.history_bytes, totals.retired_bytes), (0, 0, 0));
     }

@@ -33,10 +33,12 @@ fn a_reader_never_sees_half_a_commit() {
     let names = ["k1", "k2"];
     let done = AtomicBool::new(false);
     let barrier = Barrier::new(4);
+
     thread::scope(|scope| {
         let _stop = StopAtEnd(&done);
         let writer = |mark: &'static str| {
-            let (engine, barrier) = (&engine, &barrier);
+            let engine = &engine;
+            let barrier = &barrier;
             scope.spawn(move || {
                 let mut worker = engine.worker();
                 barrier.wait();
@@ -53,6 +55,7 @@ fn a_reader_never_sees_half_a_commit() {
             })
         };
         let writers = [writer("a"), writer("b")];
+
         for _ in 0..2 {
             scope.spawn(|| {
                 let mut worker = engine.worker();
@@ -71,6 +74,7 @@ fn a_reader_never_sees_half_a_commit() {
                 }
             });
         }
+
         for writer in writers {
             writer.join().unwrap();
         }
@@ -84,11 +88,12 @@ fn exactly_one_conditional_writer_wins() {
     let engine = Engine::open(Config::default());
     let barrier = Barrier::new(WRITERS);
     engine.execute(&mut engine.worker(), &Command::Set(set("k", "", Condition::Always))).unwrap();
+
     // Check the results afterwards: a panic between two barriers would block the other threads forever.
-    let answers: Vec<Result<Reply, Error>> = thread::scope(|scope| {
+    let results: Vec<Result<Reply, Error>> = thread::scope(|scope| {
         let writer = || {
             let mut worker = engine.worker();
-            let mut answers = Vec::new();
+            let mut results = Vec::new();
             for _ in 0..ROUNDS {
                 // All threads read the same revision, and then each writes on the condition that this revision is still
                 // current.
@@ -96,17 +101,19 @@ fn exactly_one_conditional_writer_wins() {
                 let revision = engine.get_with(&mut worker, b"k", |found| found.map(|found| found.revision()));
                 barrier.wait();
                 let condition = Condition::Revision(revision.unwrap_or_default());
-                answers.push(engine.execute(&mut worker, &Command::Set(set("k", "", condition))));
+                results.push(engine.execute(&mut worker, &Command::Set(set("k", "", condition))));
             }
-            answers
+            results
         };
         let writers: Vec<_> = (0..WRITERS).map(|_| scope.spawn(writer)).collect();
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     });
-    let (won, lost): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
+
+    let (won, lost): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
     assert_eq!(won.len(), ROUNDS);
-    let is_refusal = |answer: &Result<_, _>| matches!(answer, Err(Error::PreconditionFailed { .. }));
-    assert!(lost.iter().all(is_refusal), "{:?}", lost.iter().find(|answer| !is_refusal(answer)));
+    let is_rejection = |result: &Result<_, _>| matches!(result, Err(Error::PreconditionFailed { .. }));
+    assert!(lost.iter().all(is_rejection), "{:?}", lost.iter().find(|result| !is_rejection(result)));
+
     let stats = engine.stats();
     assert_eq!(stats.revision, Revision(ROUNDS as u64 + 1));
     assert_eq!(stats.operations.rejected, (ROUNDS * (WRITERS - 1)) as u64);
@@ -120,6 +127,7 @@ fn scan_returns_every_stable_key_exactly_once() {
     for name in &stable {
         engine.execute(&mut worker, &Command::Set(set(name, "", Condition::Always))).unwrap();
     }
+
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         let _stop = StopAtEnd(&done);
@@ -138,6 +146,7 @@ fn scan_returns_every_stable_key_exactly_once() {
                 }
             }
         });
+
         for _ in 0..20 {
             let mut seen = Vec::new();
             let mut cursor = None;
@@ -152,6 +161,7 @@ fn scan_returns_every_stable_key_exactly_once() {
                     break;
                 }
             }
+
             seen.sort();
             let mut expected = stable.clone();
             expected.sort();
@@ -180,6 +190,7 @@ fn sizes_are_exact_after_contended_writes() {
             });
         }
     });
+
     let list = List { prefix: Key::empty(), limit: 1_000, cursor: None, values: ListValues::Full };
     let Ok(Reply::Page(page)) = engine.execute(&mut engine.worker(), &Command::List(list)) else { panic!("refused") };
     let stats = engine.stats();
@@ -200,15 +211,18 @@ fn batches_of_new_keys_fill_shared_buckets() {
             let sets = batch.iter().map(|name| set(name, name, Condition::Absent)).collect();
             engine.execute(&mut worker, &Command::MultiSet { sets }).unwrap();
         }
+
         for name in &names {
             engine.get_with(&mut worker, name.as_bytes(), |found| {
                 assert_eq!(found.map(|found| found.value()), Some(name.as_bytes()));
             });
         }
+
         for batch in names.chunks(2_000) {
             let deletes = batch.iter().map(|name| Delete::new(key(name))).collect();
             engine.execute(&mut worker, &Command::MultiDelete { deletes, require_all: true }).unwrap();
         }
+
         let totals = engine.stats().totals;
         assert_eq!((totals.keys, totals.key_bytes, totals.value_bytes, totals.record_bytes), (0, 0, 0, 0));
         assert!(totals.index_bytes < 100_000, "the empty index still uses {} bytes", totals.index_bytes);

@@ -29,31 +29,35 @@ fn any_command(random: &mut StdRng) -> Command<'static> {
         let ttl = if random.random_ratio(1, 3) { Ttl::At(1_000_000) } else { Ttl::None };
         Set { ttl, ..Set::new(key(random.random_range(0..KEYS)), vec![7; random.random_range(0..200)]) }
     };
-    let (one, key) = (set(), set().key);
+    let first_set = set();
+    let key = set().key;
+
     match random.random_range(0..20) {
         0 => Command::ClearDatabases(Databases::ALL),
-        19 => Command::ClearDatabases(Databases::from(key.database()).with(one.key.database())),
+        19 => Command::ClearDatabases(Databases::from(key.database()).with(first_set.key.database())),
         1..6 => Command::Delete(Delete::new(key)),
         6..9 => Command::MultiDelete {
             deletes: (0..KEYS / 2).map(|at| Delete::new(self::key(at))).collect(),
             require_all: false,
         },
         9..12 => Command::MultiSet { sets: (0..KEYS / 3).map(|at| Set::new(self::key(at * 2), "many")).collect() },
-        _ => Command::Set(one),
+        _ => Command::Set(first_set),
     }
 }
 
 /// Returns everything that readers can observe: each key at each revision, and the size totals.
-fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
+fn observable_state(engine: &Engine, worker: &mut Worker) -> Vec<String> {
     if engine.history_versions() == 0 {
         // Versions of paged strings are kept for watches for a second, and count as history bytes.
         engine.age(2_000);
     }
     while engine.maintain(worker) {}
+
     let newest: Vec<_> = (0..KEYS).map(|at| engine.execute(worker, &Command::Peek { key: key(at) })).collect();
     let revisions = 1..=if engine.history_versions() > 0 { engine.revision().0 } else { 0 };
     let at = |revision: u64| (0..KEYS).map(move |at| Command::GetAt { key: key(at), revision: Revision(revision) });
     let older: Vec<_> = revisions.flat_map(at).map(|command| engine.execute(worker, &command)).collect();
+
     let totals = engine.stats().totals;
     let sizes = (
         totals.keys,
@@ -66,75 +70,90 @@ fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
     );
     // With history enabled, the time at which an unneeded version node is freed varies, so do not compare history
     // bytes.
-    let held = if engine.history_versions() > 0 { None } else { Some(totals.history_bytes) };
+    let history_bytes = if engine.history_versions() > 0 { None } else { Some(totals.history_bytes) };
+
     let members = |found: &Result<Reply, Error>| match found {
         Ok(Reply::Got { entry: Some(Entry { collection: Some(collection), .. }), .. }) => collection.checksum(),
         _ => 0,
     };
     let all = newest.into_iter().chain(older).map(|found| format!("{found:?} {}", members(&found)));
-    all.chain([format!("{} {sizes:?} {held:?}", engine.revision())]).collect()
+    all.chain([format!("{} {sizes:?} {history_bytes:?}", engine.revision())]).collect()
 }
 
-fn taken_back(seed: u64) {
+fn check_discard(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let history = [0, 0, 2, 1_000][seed as usize % 4];
     let open = |visibility| {
         Engine::open(Config { visibility, history, segment_buckets_max: 1, journal: true, ..Config::default() })
     };
-    let (one, other) = (open(Visibility::WhenDurable), open(Visibility::WhenDurable));
-    let (mut worker, mut another) = (one.worker(), other.worker());
+    let engine = open(Visibility::WhenDurable);
+    let reference = open(Visibility::WhenDurable);
+    let mut worker = engine.worker();
+    let mut reference_worker = reference.worker();
     let mut lost: Vec<Batch> = Vec::new();
     let mut follow = |batches: &[Batch]| {
-        batches.iter().for_each(|batch| other.apply(&mut another, batch.revision, &batch.effects()).unwrap());
-        other.make_visible(other.seal().0);
-        everything(&other, &mut another)
+        for batch in batches {
+            reference.apply(&mut reference_worker, batch.revision, &batch.effects()).unwrap();
+        }
+        reference.make_visible(reference.seal().0);
+        observable_state(&reference, &mut reference_worker)
     };
+
     for _ in 0..random.random_range(0..30) {
-        one.execute(&mut worker, &any_command_or_edit(&mut random)).unwrap();
+        engine.execute(&mut worker, &any_command_or_edit(&mut random)).unwrap();
         if random.random_ratio(1, 6) {
-            let (sealed, batches) = one.seal();
+            let (sealed, batches) = engine.seal();
             lost.extend(batches);
             if random.random_bool(0.6) {
-                one.make_visible(sealed);
+                engine.make_visible(sealed);
                 follow(&std::mem::take(&mut lost));
             }
         }
         if random.random_ratio(1, 8) {
-            one.maintain(&mut worker);
+            engine.maintain(&mut worker);
         }
     }
-    one.discard_uncommitted(&mut worker, &lost);
-    assert_eq!(everything(&one, &mut worker), follow(&[]), "seed {seed}");
+
+    engine.discard_uncommitted(&mut worker, &lost);
+    assert_eq!(observable_state(&engine, &mut worker), follow(&[]), "seed {seed}");
 
     // Both stores then apply commits from a third store that has the same keys.
     let third = open(Visibility::Immediate);
     let mut client = third.worker();
     for at in 0..KEYS {
-        if let Ok(Reply::Got { entry: Some(entry), .. }) = one.execute(&mut worker, &Command::Peek { key: key(at) }) {
+        if let Ok(Reply::Got { entry: Some(entry), .. }) = engine.execute(&mut worker, &Command::Peek { key: key(at) })
+        {
             third.execute(&mut client, &Command::Set(Set::new(key(at), entry.value))).unwrap();
         }
     }
     third.seal();
-    (0..10).for_each(|_| drop(third.execute(&mut client, &any_command(&mut random)).unwrap()));
+    for _ in 0..10 {
+        third.execute(&mut client, &any_command(&mut random)).unwrap();
+    }
+
     let mut next = third.seal().1;
     for (at, batch) in next.iter_mut().enumerate() {
-        batch.revision = Revision(one.revision().0 + 1 + at as u64);
+        batch.revision = Revision(engine.revision().0 + 1 + at as u64);
     }
     for batch in &next {
-        one.apply(&mut worker, batch.revision, &batch.effects()).unwrap();
+        engine.apply(&mut worker, batch.revision, &batch.effects()).unwrap();
     }
-    one.make_visible(one.seal().0);
-    assert_eq!(everything(&one, &mut worker), follow(&next), "seed {seed}, later");
+    engine.make_visible(engine.seal().0);
+    assert_eq!(observable_state(&engine, &mut worker), follow(&next), "seed {seed}, later");
 }
 
 #[test]
 fn discarded_commits_leave_no_trace() {
-    (0..STORES).for_each(taken_back);
+    for seed in 0..STORES {
+        check_discard(seed);
+    }
 }
 
 #[test]
 #[should_panic(expected = "seed")]
 fn detects_patches_that_are_not_discarded() {
     inject(Some(Fault::DiscardSkipsPatches));
-    (0..STORES).for_each(taken_back);
+    for seed in 0..STORES {
+        check_discard(seed);
+    }
 }

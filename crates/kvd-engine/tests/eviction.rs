@@ -31,7 +31,7 @@ fn set(engine: &Engine, worker: &mut Worker, number: u64, bytes: usize) -> Resul
     engine.execute(worker, &Command::Set(Set::new(key(number), vec![number as u8; bytes])))
 }
 
-fn is_there(engine: &Engine, worker: &mut Worker, number: u64) -> bool {
+fn exists(engine: &Engine, worker: &mut Worker, number: u64) -> bool {
     engine.get_with(worker, key(number).as_bytes(), |found| found.is_some())
 }
 
@@ -54,8 +54,8 @@ impl Replayed {
                         self.entries.insert(key.as_bytes().to_vec(), (value, batch.revision));
                     }
                     Effect::Delete { key, reason } => {
-                        let gone = self.entries.remove(key.as_bytes());
-                        assert!(gone.is_some(), "{key:?} was deleted ({reason:?}) but does not exist");
+                        let removed = self.entries.remove(key.as_bytes());
+                        assert!(removed.is_some(), "{key:?} was deleted ({reason:?}) but does not exist");
                         self.evicted += u64::from(reason == Reason::Evicted);
                     }
                     Effect::Clear(_) => self.entries.clear(),
@@ -65,7 +65,7 @@ impl Replayed {
         }
     }
 
-    fn assert_is(&self, engine: &Engine, worker: &mut Worker) {
+    fn assert_matches(&self, engine: &Engine, worker: &mut Worker) {
         let stats = engine.stats();
         assert_eq!(stats.operations.evicted, self.evicted);
         assert_eq!(stats.revision.0, self.revision);
@@ -73,6 +73,7 @@ impl Replayed {
         let key_bytes: usize = self.entries.keys().map(Vec::len).sum();
         let value_bytes: usize = self.entries.values().map(|(value, _)| value.len()).sum();
         assert_eq!((stats.totals.key_bytes, stats.totals.value_bytes), (key_bytes as u64, value_bytes as u64));
+
         for (key, (value, revision)) in &self.entries {
             let found = engine.get_with(worker, key, |found| {
                 found.map(|found| (Bytes::copy_from_slice(found.value()), found.revision()))
@@ -119,17 +120,20 @@ proptest! {
         let engine = full_store(Config { segment_buckets_max, journal: true, ..Config::default() });
         let mut worker = engine.worker();
         let mut replayed = Replayed::default();
+
         // Start with a nearly full store.
         for number in 0..400 {
             set(&engine, &mut worker, number, 2_000).unwrap();
         }
         // Commits queued for the journal count towards the limit, and this test has no flusher to drain them.
         replayed.apply(&engine.seal().1);
+
         // An open view keeps old versions alive until memory pressure revokes it.
         let view = with_view.then(|| engine.view().unwrap());
         if is_rekeyed {
             engine.rekey(&mut worker);
         }
+
         for step in &steps {
             let mut numbers = Vec::new();
             match step {
@@ -147,21 +151,23 @@ proptest! {
                     engine.execute(&mut worker, &Command::Delete(Delete::new(key(*number)))).unwrap();
                 }
                 Step::Get(number) => {
-                    is_there(&engine, &mut worker, *number);
+                    exists(&engine, &mut worker, *number);
                 }
                 Step::Maintain => while engine.maintain(&mut worker) {},
                 Step::Clear => {
                     engine.execute(&mut worker, &Command::Clear).unwrap();
                 }
             }
+
             for number in numbers {
-                prop_assert!(is_there(&engine, &mut worker, number), "a key that was just written must exist");
+                prop_assert!(exists(&engine, &mut worker, number), "a key that was just written must exist");
             }
             let used = engine.stats().totals.memory_bytes();
             prop_assert!(used <= MAX + MARGIN, "{} bytes of {}", used, MAX);
             replayed.apply(&engine.seal().1);
         }
-        replayed.assert_is(&engine, &mut worker);
+
+        replayed.assert_matches(&engine, &mut worker);
         drop(view);
     }
 }
@@ -170,25 +176,28 @@ proptest! {
 fn hot_keys_survive_a_scan() {
     const HOT: u64 = 500;
     let engine = full_store(Config::default());
-    let (mut worker, mut background) = (engine.worker(), engine.worker());
+    let mut worker = engine.worker();
+    let mut background = engine.worker();
     for number in 0..HOT {
         set(&engine, &mut worker, number, 500).unwrap();
         // Read the key often enough to distinguish it from keys that are used once.
         for _ in 0..4 {
-            is_there(&engine, &mut worker, number);
+            exists(&engine, &mut worker, number);
         }
     }
+
     for scanned in 0..20_000 {
         // Access one new key, as a scan through a cache would, and one hot key.
-        assert!(!is_there(&engine, &mut worker, HOT + scanned));
+        assert!(!exists(&engine, &mut worker, HOT + scanned));
         set(&engine, &mut worker, HOT + scanned, 500).unwrap();
-        is_there(&engine, &mut worker, scanned % HOT);
+        exists(&engine, &mut worker, scanned % HOT);
         if scanned % 1_000 == 0 {
             while engine.maintain(&mut background) {}
         }
     }
-    let left = (0..HOT).filter(|number| is_there(&engine, &mut worker, *number)).count();
-    assert!(left as u64 > HOT * 98 / 100, "{left} of {HOT}");
+
+    let remaining = (0..HOT).filter(|number| exists(&engine, &mut worker, *number)).count();
+    assert!(remaining as u64 > HOT * 98 / 100, "{remaining} of {HOT}");
     assert!(engine.stats().operations.evicted > 18_000);
 }
 
@@ -201,6 +210,7 @@ fn peeked_keys_are_evicted_before_read_keys() {
     for number in 0..2 * EACH {
         set(&engine, &mut worker, number, 500).unwrap();
     }
+
     for scanned in 0..20_000 {
         let number = scanned % EACH;
         engine.execute(&mut worker, &Command::Peek { key: key(number) }).unwrap();
@@ -210,9 +220,12 @@ fn peeked_keys_are_evicted_before_read_keys() {
         engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
         set(&engine, &mut worker, 2 * EACH + scanned, 500).unwrap();
     }
-    let mut left = |from| (from..from + EACH).filter(|number| is_there(&engine, &mut worker, *number)).count() as u64;
-    let (asked_about, read) = (left(0), left(EACH));
-    assert!(asked_about < EACH / 10 && read > EACH * 9 / 10, "{asked_about} and {read} of {EACH}");
+
+    let mut remaining =
+        |from| (from..from + EACH).filter(|number| exists(&engine, &mut worker, *number)).count() as u64;
+    let peeked = remaining(0);
+    let read = remaining(EACH);
+    assert!(peeked < EACH / 10 && read > EACH * 9 / 10, "{peeked} and {read} of {EACH}");
 }
 
 #[test]
@@ -233,8 +246,8 @@ fn background_eviction_does_nothing_if_buffers_alone_exceed_the_limit() {
     // Eviction resumes once it can bring usage below the limit.
     buffers.remove(MAX / 2);
     while engine.maintain(&mut worker) {}
-    let left = engine.stats().totals.keys;
-    assert!((keys / 4..keys * 3 / 4).contains(&left), "{left} of {keys}");
+    let remaining = engine.stats().totals.keys;
+    assert!((keys / 4..keys * 3 / 4).contains(&remaining), "{remaining} of {keys}");
 }
 
 #[test]
@@ -246,11 +259,12 @@ fn new_keys_are_not_evicted_first() {
         // Read all keys equally often, so that eviction can prefer the new keys only because they were used more
         // recently.
         for back in [1, 10, 50] {
-            is_there(&engine, &mut worker, number.saturating_sub(back));
+            exists(&engine, &mut worker, number.saturating_sub(back));
         }
     }
-    let left = (9_900..10_000).filter(|number| is_there(&engine, &mut worker, *number)).count();
-    assert!(left > 90, "{left} of the last 100");
+
+    let remaining = (9_900..10_000).filter(|number| exists(&engine, &mut worker, *number)).count();
+    assert!(remaining > 90, "{remaining} of the last 100");
 }
 
 #[test]
@@ -261,7 +275,8 @@ fn large_value_is_evicted_for_many_small_ones() {
     for number in 1..5_000 {
         set(&engine, &mut worker, number, 200).unwrap();
     }
-    assert!(!is_there(&engine, &mut worker, 0));
+
+    assert!(!exists(&engine, &mut worker, 0));
     assert!(engine.stats().totals.keys > 3_000);
 }
 
@@ -273,14 +288,17 @@ fn value_that_cannot_fit_is_rejected_without_evicting() {
     for number in 0..100 {
         set(&engine, &mut worker, number, 500).unwrap();
     }
+
     let refused = set(&engine, &mut worker, 1_000, 2 << 20);
     assert!(matches!(refused, Err(Error::NeverFits { most, .. }) if most < MAX), "{refused:?}");
+
     // Buffers outside the store count towards its limit.
     buffers.add(MAX - (200 << 10));
     let refused = set(&engine, &mut worker, 1_000, 300 << 10);
     assert!(matches!(refused, Err(Error::MemoryFull { .. })), "{refused:?}");
     let stats = engine.stats();
     assert_eq!((stats.totals.keys, stats.operations.evicted, stats.operations.rejected), (100, 0, 2));
+
     set(&engine, &mut worker, 1_000, 150 << 10).unwrap();
     buffers.remove(MAX - (200 << 10));
     assert!(engine.stats().operations.evicted > 0);
@@ -289,13 +307,16 @@ fn value_that_cannot_fit_is_rejected_without_evicting() {
 #[test]
 fn background_eviction_keeps_memory_free_for_writers() {
     let engine = full_store(Config::default());
-    let (mut worker, mut background) = (engine.worker(), engine.worker());
+    let mut worker = engine.worker();
+    let mut background = engine.worker();
+
     for number in 0..3_000 {
         set(&engine, &mut worker, number, 500).unwrap();
         let before = engine.stats().operations.evicted;
         while engine.maintain(&mut background) {}
         let slack = MAX - engine.stats().totals.memory_bytes();
         assert!(slack >= MAX / 128, "{slack} bytes are free");
+
         set(&engine, &mut worker, 10_000 + number, 500).unwrap();
         assert!(engine.stats().operations.evicted <= before + 16, "only a few keys are evicted per write");
     }
@@ -307,6 +328,7 @@ fn pending_evictions_do_not_trigger_more_evictions() {
     let engine = full_store(Config { visibility: Visibility::WhenDurable, journal: true, ..Config::default() });
     let mut worker = engine.worker();
     let mut evicted = 0;
+
     for number in 0..4_000 {
         match set(&engine, &mut worker, number, 500) {
             Ok(_) => {}
@@ -319,15 +341,18 @@ fn pending_evictions_do_not_trigger_more_evictions() {
             }
             Err(error) => panic!("{error}"),
         }
+
         let stats = engine.stats();
         assert!(stats.totals.memory_bytes() <= MAX + MARGIN);
         assert!(stats.operations.evicted <= evicted + 300, "{} at once", stats.operations.evicted - evicted);
         evicted = stats.operations.evicted;
+
         if number % 50 == 0 {
             let (sealed, _) = engine.seal();
             engine.make_visible(sealed);
         }
     }
+
     assert!(engine.stats().totals.keys > 1_000, "{} keys are left", engine.stats().totals.keys);
 }
 
@@ -337,13 +362,17 @@ fn pending_evictions_do_not_trigger_more_evictions() {
 fn concurrent_writes_succeed_at_the_memory_limit() {
     const WRITES: u64 = 1_500;
     let engine = full_store(Config { journal: true, ..Config::default() });
-    let (running, most_used) = (AtomicBool::new(true), AtomicU64::new(0));
+    let running = AtomicBool::new(true);
+    let peak_bytes = AtomicU64::new(0);
     let batches = Mutex::new(Vec::new());
     // The writers drain the commit queue themselves, because it counts towards the limit.
     let take_queued = || batches.lock().unwrap().extend(engine.seal().1);
+
     thread::scope(|scope| {
         let writers = [0, 1].map(|writer| {
-            let (engine, most_used, take_queued) = (&engine, &most_used, &take_queued);
+            let engine = &engine;
+            let peak_bytes = &peak_bytes;
+            let take_queued = &take_queued;
             scope.spawn(move || {
                 let mut worker = engine.worker();
                 for at in 0..WRITES {
@@ -352,7 +381,7 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
                     if at % 16 == 0 {
                         take_queued();
                         let used = engine.stats().totals.memory_bytes();
-                        most_used.fetch_max(used, Ordering::Relaxed); // Relaxed: this maximum publishes no other data.
+                        peak_bytes.fetch_max(used, Ordering::Relaxed); // Relaxed: this maximum publishes no other data.
                     }
                     if at % 5 == 0 {
                         engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();
@@ -360,8 +389,10 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
                 }
             })
         });
+
         for reader in 0..2 {
-            let (engine, running) = (&engine, &running);
+            let engine = &engine;
+            let running = &running;
             scope.spawn(move || {
                 let mut worker = engine.worker();
                 let mut number = reader;
@@ -375,6 +406,7 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
                 }
             });
         }
+
         let background = scope.spawn(|| {
             let mut worker = engine.worker();
             // Acquire: pairs with the Release store to `running`.
@@ -382,16 +414,21 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
                 engine.maintain(&mut worker);
             }
         });
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+
+        for writer in writers {
+            writer.join().unwrap();
+        }
         running.store(false, Ordering::Release); // Release: pairs with the Acquire loads of `running`.
         background.join().unwrap();
     });
+
     take_queued();
     let batches = batches.into_inner().unwrap();
-    let most_used = most_used.into_inner();
-    assert!(most_used <= MAX + 2 * MARGIN, "{most_used} bytes of {MAX}");
+    let peak_bytes = peak_bytes.into_inner();
+    assert!(peak_bytes <= MAX + 2 * MARGIN, "{peak_bytes} bytes of {MAX}");
+
     let mut replayed = Replayed::default();
     replayed.apply(&batches);
     assert!(replayed.evicted > 300, "{}", replayed.evicted);
-    replayed.assert_is(&engine, &mut engine.worker());
+    replayed.assert_matches(&engine, &mut engine.worker());
 }

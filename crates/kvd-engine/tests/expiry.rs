@@ -30,7 +30,8 @@ fn fill(engine: &Engine, worker: &mut Worker, keys: u32, value_bytes: usize) {
 fn mass_expiry_uses_short_commits_interleaved_with_requests() {
     const KEYS: u32 = 200_000;
     let engine = Engine::open(Config { journal: true, ..Config::default() });
-    let (mut client, mut sweeper) = (engine.worker(), engine.worker());
+    let mut client = engine.worker();
+    let mut sweeper = engine.worker();
     fill(&engine, &mut client, KEYS, 20);
     engine.execute(&mut client, &Command::Set(Set::new(key(KEYS), "stays"))).unwrap();
     engine.seal();
@@ -38,16 +39,17 @@ fn mass_expiry_uses_short_commits_interleaved_with_requests() {
     assert_eq!((engine.sweep(&mut sweeper, usize::MAX), engine.stats().totals), (0, full), "nothing was due");
 
     engine.tick(1_500);
-    let is_there =
-        |client: &mut Worker, number| engine.get_with(client, key(number).as_bytes(), |found| found.is_some());
+    let exists = |client: &mut Worker, number| engine.get_with(client, key(number).as_bytes(), |found| found.is_some());
     assert!(
-        (0..KEYS).step_by(97).all(|number| !is_there(&mut client, number)),
+        (0..KEYS).step_by(97).all(|number| !exists(&mut client, number)),
         "expired keys must be missing \
          immediately"
     );
-    let (mut removed, mut back) = (BTreeSet::new(), 0);
+
+    let mut removed = BTreeSet::new();
+    let mut rewritten = 0;
     let mut lag_ms = 0;
-    while removed.len() + back < KEYS as usize {
+    while removed.len() + rewritten < KEYS as usize {
         lag_ms = engine.sweep(&mut sweeper, 1).max(lag_ms);
         let (_, batches) = engine.seal();
         assert!(batches.len() <= 1, "at most one commit per segment");
@@ -58,25 +60,28 @@ fn mass_expiry_uses_short_commits_interleaved_with_requests() {
             let number = u32::from_le_bytes(key.as_bytes().try_into().unwrap());
             assert!(removed.insert(number), "{number} was removed twice");
         }
+
         // Meanwhile a client reads, and sets a key whose removal may still be pending.
-        assert!(is_there(&mut client, KEYS));
-        let again = (0..KEYS).rev().step_by(1_009).nth(back).filter(|number| !removed.contains(number));
-        if let Some(number) = again {
+        assert!(exists(&mut client, KEYS));
+        let to_rewrite = (0..KEYS).rev().step_by(1_009).nth(rewritten).filter(|number| !removed.contains(number));
+        if let Some(number) = to_rewrite {
             engine.execute(&mut client, &Command::Set(Set::new(key(number), "new"))).unwrap();
             engine.seal();
-            back += 1;
+            rewritten += 1;
         }
     }
+
     assert_eq!(lag_ms, 500);
-    assert!(back > 10, "{back} keys were set again before they were removed");
+    assert!(rewritten > 10, "{rewritten} keys were set again before they were removed");
     let stats = engine.stats();
     assert_eq!(stats.operations.expired, removed.len() as u64);
-    assert_eq!((stats.totals.keys, stats.totals.key_bytes), (1 + back as u64, 4 * (1 + back as u64)));
-    assert_eq!(stats.totals.value_bytes, 5 + 3 * back as u64);
+    assert_eq!((stats.totals.keys, stats.totals.key_bytes), (1 + rewritten as u64, 4 * (1 + rewritten as u64)));
+    assert_eq!(stats.totals.value_bytes, 5 + 3 * rewritten as u64);
     assert_eq!(engine.sweep(&mut sweeper, usize::MAX), 0, "nothing is left to be removed");
+
     while engine.maintain(&mut sweeper) {}
-    let left = engine.stats().totals.memory_bytes();
-    assert!(left < full.memory_bytes() / 10, "{left} bytes are left of {}", full.memory_bytes());
+    let remaining = engine.stats().totals.memory_bytes();
+    assert!(remaining < full.memory_bytes() / 10, "{remaining} bytes are left of {}", full.memory_bytes());
 }
 
 /// Removed keys must count towards memory usage until they are freed, even during a sweep. Otherwise writers would
@@ -85,25 +90,28 @@ fn mass_expiry_uses_short_commits_interleaved_with_requests() {
 fn expired_keys_count_towards_memory_until_freed() {
     const VALUE_BYTES: usize = 1_000;
     let engine = Engine::open(Config::default());
-    let (mut reader, mut sweeper) = (engine.worker(), engine.worker());
+    let mut reader = engine.worker();
+    let mut sweeper = engine.worker();
     fill(&engine, &mut reader, 40_000, VALUE_BYTES);
     while engine.maintain(&mut reader) {}
+
     engine.tick(1_500);
     let full = engine.stats().totals.memory_bytes();
-    let least = thread::scope(|scope| {
+    let min_bytes = thread::scope(|scope| {
         // Nothing can be freed while a read is in progress.
         engine.get_with(&mut reader, b"", |_| {
             let sweep = scope.spawn(|| engine.sweep(&mut sweeper, usize::MAX));
-            let mut least = full;
+            let mut min_bytes = full;
             while !sweep.is_finished() {
-                least = least.min(engine.stats().totals.memory_bytes());
+                min_bytes = min_bytes.min(engine.stats().totals.memory_bytes());
             }
-            least
+            min_bytes
         })
     });
+
     // The margin covers retired memory that a worker has not yet submitted for reclamation, one commit, and the
     // shrinking of the index.
     let margin = (256 << 10) + (SEGMENT_KEYS * (VALUE_BYTES + 100)) as u64 + (2 << 20);
-    assert!(least + margin > full, "{least} bytes were counted of {full}");
+    assert!(min_bytes + margin > full, "{min_bytes} bytes were counted of {full}");
     assert_eq!(engine.stats().totals.keys, 0);
 }

@@ -44,10 +44,11 @@ fn assert_found(engine: &Engine, worker: &mut Worker, keys: &[Key<'static>]) {
     }
 }
 
-/// Lists up to `most` keys in hash order, page by page.
-fn list(engine: &Engine, worker: &mut Worker, most: usize) -> Vec<Key<'static>> {
-    let (mut keys, mut cursor) = (Vec::new(), None);
-    while keys.len() < most {
+/// Lists up to `count` keys in hash order, page by page.
+fn list(engine: &Engine, worker: &mut Worker, count: usize) -> Vec<Key<'static>> {
+    let mut keys = Vec::new();
+    let mut cursor = None;
+    while keys.len() < count {
         let list = List { prefix: Key::empty(), limit: 1_000, cursor, values: ListValues::None };
         let Ok(Reply::Page(page)) = engine.execute(worker, &Command::List(list)) else { panic!("refused") };
         keys.extend(page.items.into_iter().map(|item| item.key));
@@ -56,24 +57,29 @@ fn list(engine: &Engine, worker: &mut Worker, most: usize) -> Vec<Key<'static>> 
             break;
         }
     }
-    keys.truncate(most);
+
+    keys.truncate(count);
     keys
 }
 
-/// Returns the `most` candidate keys whose hashes have the most leading zeros.
-fn chosen(most: usize) -> Vec<Key<'static>> {
+/// Returns the `count` candidate keys whose hashes have the most leading zeros.
+fn chosen(count: usize) -> Vec<Key<'static>> {
     let (engine, mut worker) = open(63);
     let keys: Vec<_> = (0..CANDIDATES).map(candidate).collect();
-    keys.chunks(1_000).for_each(|keys| multi_set(&engine, &mut worker, keys));
+    for keys in keys.chunks(1_000) {
+        multi_set(&engine, &mut worker, keys);
+    }
     assert_eq!(engine.stats().rekeyed, 0, "ordinary keys must not trigger a rehash");
-    list(&engine, &mut worker, most)
+    list(&engine, &mut worker, count)
 }
 
 /// Asserts that exactly `keys` are readable, counted and listed.
-fn assert_whole(engine: &Engine, worker: &mut Worker, keys: &[Key<'static>]) {
+fn assert_contents(engine: &Engine, worker: &mut Worker, keys: &[Key<'static>]) {
     assert_found(engine, worker, keys);
     assert_eq!(engine.stats().totals.keys, keys.len() as u64);
-    let (mut listed, mut expected) = (list(engine, worker, usize::MAX), keys.to_vec());
+
+    let mut listed = list(engine, worker, usize::MAX);
+    let mut expected = keys.to_vec();
     listed.sort();
     expected.sort();
     assert!(listed == expected, "each key is listed once");
@@ -91,10 +97,12 @@ fn keys_with_adjacent_hashes_trigger_a_rehash_and_stay_readable() {
                 assert_found(&engine, &mut worker, &keys[..=number]);
             }
         }
+
         assert_eq!(engine.stats().rekeyed, 1, "{segment_buckets_max} buckets a segment");
-        assert_whole(&engine, &mut worker, &keys);
+        assert_contents(&engine, &mut worker, &keys);
+
         while engine.maintain(&mut worker) {}
-        assert_whole(&engine, &mut worker, &keys);
+        assert_contents(&engine, &mut worker, &keys);
         let totals = engine.stats().totals;
         assert!(totals.index_bytes < 100 * totals.keys, "{} bytes for {} keys", totals.index_bytes, totals.keys);
         assert_eq!(totals.retired_bytes, 0);
@@ -116,20 +124,25 @@ fn keys_with_equal_hashes_trigger_a_rehash_and_stay_readable() {
     let unchosen: Vec<_> = (0..20_000).map(candidate).collect();
     for batch in [1, 100, 2_000] {
         let (engine, mut worker) = open(63);
-        unchosen.chunks(1_000).for_each(|keys| multi_set(&engine, &mut worker, keys));
+        for keys in unchosen.chunks(1_000) {
+            multi_set(&engine, &mut worker, keys);
+        }
         for keys in keys.chunks(batch) {
             multi_set(&engine, &mut worker, keys);
         }
+
         assert_eq!(engine.stats().rekeyed, 1, "batches of {batch}");
         assert_found(&engine, &mut worker, &keys);
-        assert_whole(&engine, &mut worker, &[&keys[..], &unchosen].concat());
+        assert_contents(&engine, &mut worker, &[&keys[..], &unchosen].concat());
     }
 }
 
 #[test]
 fn ordinary_keys_do_not_trigger_a_rehash() {
     let (engine, mut worker) = open(63);
-    (0..UNCHOSEN).for_each(|number| set(&engine, &mut worker, &candidate(number)));
+    for number in 0..UNCHOSEN {
+        set(&engine, &mut worker, &candidate(number));
+    }
     assert_eq!(engine.stats().rekeyed, 0);
 }
 
@@ -138,7 +151,9 @@ fn batches_of_ordinary_keys_do_not_trigger_a_rehash() {
     for segment_buckets_max in [1, 63] {
         let (engine, mut worker) = open(segment_buckets_max);
         let keys: Vec<_> = (0..UNCHOSEN).map(|number| candidate(CANDIDATES + number)).collect();
-        keys.chunks(10_000).for_each(|keys| multi_set(&engine, &mut worker, keys));
+        for keys in keys.chunks(10_000) {
+            multi_set(&engine, &mut worker, keys);
+        }
         assert_eq!(engine.stats().rekeyed, 0, "{segment_buckets_max} buckets a segment");
     }
 }
@@ -150,22 +165,32 @@ fn deletions_in_hash_order_do_not_trigger_a_rehash() {
         for at_once in [1, 100, 1_000, 5_000] {
             let (engine, mut worker) = open(63);
             let keys: Vec<_> = (0..keys).map(candidate).collect();
-            keys.chunks(1_000).for_each(|keys| multi_set(&engine, &mut worker, keys));
+            for keys in keys.chunks(1_000) {
+                multi_set(&engine, &mut worker, keys);
+            }
             let full = engine.stats().totals.index_bytes;
+
             let listed = list(&engine, &mut worker, usize::MAX);
             for (round, deleted) in listed.chunks(at_once).enumerate() {
                 let deletes = deleted.iter().cloned().map(Delete::new).collect();
                 engine.execute(&mut worker, &Command::MultiDelete { deletes, require_all: true }).unwrap();
                 // Add one key for every twenty deleted, in both the emptied and the full hash ranges.
-                let new = (round * at_once / 20..(round + 1) * at_once / 20).map(|n| candidate(CANDIDATES + n));
-                new.for_each(|key| set(&engine, &mut worker, &key));
+                for n in round * at_once / 20..(round + 1) * at_once / 20 {
+                    set(&engine, &mut worker, &candidate(CANDIDATES + n));
+                }
             }
+
             assert_eq!(engine.stats().rekeyed, 0, "{} keys, {at_once} at once", keys.len());
-            let left = list(&engine, &mut worker, usize::MAX);
-            assert_eq!(engine.stats().totals.keys, left.len() as u64);
-            assert_found(&engine, &mut worker, &left);
+            let remaining = list(&engine, &mut worker, usize::MAX);
+            assert_eq!(engine.stats().totals.keys, remaining.len() as u64);
+            assert_found(&engine, &mut worker, &remaining);
             let totals = engine.stats().totals;
-            assert!(totals.index_bytes < full / 3, "{} of {full} bytes for {} keys", totals.index_bytes, left.len());
+            assert!(
+                totals.index_bytes < full / 3,
+                "{} of {full} bytes for {} keys",
+                totals.index_bytes,
+                remaining.len()
+            );
         }
     }
 }

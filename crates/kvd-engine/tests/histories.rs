@@ -40,7 +40,8 @@ fn record<T: Send>(
     client: impl Fn(u64, &LogicalClock) -> Vec<kvd_testkit::history::Record<T>> + Sync,
 ) -> Vec<kvd_testkit::history::Record<T>> {
     let clock = LogicalClock::new();
-    let (client, clock) = (&client, &clock);
+    let client = &client;
+    let clock = &clock;
     thread::scope(|scope| {
         let threads: Vec<_> = (1..=THREADS).map(|id| scope.spawn(move || client(id, clock))).collect();
         merge(threads.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>())
@@ -54,6 +55,7 @@ fn one_key(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, key_numb
         _ => (Condition::Always, single::Condition::Always),
     };
     let key = key(key_number);
+
     match numbers.below(4) {
         0 => {
             let set = Set { condition: condition.0, ..Set::new(key, value(unique)) };
@@ -89,21 +91,24 @@ fn single_keys_are_linearizable() {
         let mut worker = engine.worker();
         let mut numbers = Numbers(id);
         let mut process = Process::new(id as u32, || clock.tick());
+
         for n in 0..OPERATIONS {
             // Use a few contended keys, plus unrelated keys that make segments split and merge.
             let key_number = numbers.below(12);
-            let stranger = key(1_000 + numbers.below(100));
+            let unrelated_key = key(1_000 + numbers.below(100));
             let command = match numbers.below(2) {
-                0 => Command::Set(Set::new(stranger, "x")),
-                _ => Command::Delete(Delete::new(stranger)),
+                0 => Command::Set(Set::new(unrelated_key, "x")),
+                _ => Command::Delete(Delete::new(unrelated_key)),
             };
             engine.execute(&mut worker, &command).unwrap();
+
             let invocation = process.invoke();
             let operation = one_key(&engine, &mut worker, &mut numbers, key_number, id << 32 | n);
             process.respond(invocation, KeyOperation { key: key_number, operation });
         }
         process.into_records()
     });
+
     assert_eq!(records.len() as u64, THREADS * OPERATIONS);
     linearizable::assert_linearizable(&records);
 }
@@ -126,6 +131,7 @@ fn transaction(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, uniq
     let mut keys = [numbers.below(KEYS), numbers.below(KEYS), numbers.below(KEYS)].to_vec();
     keys.sort_unstable();
     keys.dedup();
+
     match numbers.below(8) {
         0 | 1 => {
             let writes: Writes = keys.iter().map(|number| (*number, Some(unique))).collect();
@@ -165,7 +171,7 @@ fn transaction(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, uniq
         5 | 6 => one_shot(engine, worker, &keys, unique),
         _ => {
             let mut update = engine.update().unwrap();
-            let begun = update.revision();
+            let read_revision = update.revision();
             let (written, read) = keys.split_first().unwrap();
             let reads: Vec<_> = read
                 .iter()
@@ -174,6 +180,7 @@ fn transaction(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, uniq
                     (*number, entry.as_ref().map(version))
                 })
                 .collect();
+
             update.set(Set::new(key(*written), value(unique))).unwrap();
             let writes = vec![(*written, Some(unique))];
             let outcome = match update.commit(engine, worker) {
@@ -181,7 +188,7 @@ fn transaction(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, uniq
                 Err(Error::Conflict { .. }) => Outcome::Aborted,
                 Err(other) => panic!("{other}"),
             };
-            Transaction { mode: Mode::Update, outcome, read_revision: Some(begun.0), reads, writes }
+            Transaction { mode: Mode::Update, outcome, read_revision: Some(read_revision.0), reads, writes }
         }
     }
 }
@@ -197,9 +204,11 @@ fn one_shot(engine: &Engine, worker: &mut Worker, keys: &[u64], unique: u64) -> 
         otherwise: Some(gets().collect()),
         on_failure: OnFailure::Abort,
     });
+
     let Ok(Reply::Transaction { revision, failed_checks, replies }) = engine.execute(worker, &command) else {
         panic!("a transaction with an else branch must succeed")
     };
+
     let read = |(number, reply): (&u64, &Result<Reply, Error>)| match reply {
         Ok(Reply::Got { entry, .. }) => (*number, entry.as_ref().map(version)),
         other => panic!("{other:?}"),
@@ -225,9 +234,11 @@ fn transactions_are_strictly_serialisable() {
                 let transaction = transaction(&engine, &mut worker, &mut numbers, id << 32 | n);
                 process.respond(invocation, transaction);
             }
+
             while engine.maintain(&mut worker) {}
             process.into_records()
         });
+
         serializable::assert_serializable(&records);
         while engine.maintain(&mut engine.worker()) {}
         let totals = engine.stats().totals;

@@ -39,7 +39,7 @@ struct World {
     engine: Engine,
     worker: Worker,
     depth: Depth,
-    chronicle: HistoryModel,
+    history_model: HistoryModel,
     last: Revision,
     now_ms: u64,
     views: Vec<View>,
@@ -49,21 +49,21 @@ struct World {
 impl World {
     fn new(older: usize, deletions: usize, is_durable: bool) -> World {
         let visibility = if is_durable { Visibility::WhenDurable } else { Visibility::Immediate };
-        let (history, history_deleted_max) = (older, deletions);
         let config = Config {
             visibility,
-            history,
-            history_deleted_max,
+            history: older,
+            history_deleted_max: deletions,
             journal: true,
             segment_buckets_max: 1,
             ..Config::default()
         };
         let engine = Engine::open(config);
+
         World {
             worker: engine.worker(),
             engine,
             depth: Depth { older, deletions },
-            chronicle: HistoryModel::default(),
+            history_model: HistoryModel::default(),
             last: Revision(0),
             now_ms: 0,
             views: Vec::new(),
@@ -76,10 +76,10 @@ impl World {
     }
 
     /// Adds the queued journal commits to the reference model of the history.
-    fn chronicle(&mut self) {
+    fn record_commits(&mut self) {
         let (last, batches) = self.engine.seal();
         for batch in batches {
-            self.chronicle.commit(batch.revision, self.now_ms, batch.effects());
+            self.history_model.commit(batch.revision, self.now_ms, batch.effects());
         }
         self.last = last;
     }
@@ -123,22 +123,24 @@ impl World {
             Step::Sync if self.is_durable => self.engine.make_visible(self.last),
             Step::Rekey | Step::Sync => {}
         }
-        self.chronicle();
+
+        self.record_commits();
         self.check();
     }
 
     fn rollback(&mut self, number: u8, back: u64, condition: Condition) {
         let key = key(number);
         let to = Revision(self.last.0.saturating_sub(back));
-        let old = self.chronicle.at(&key, to, self.depth, self.last);
-        let newest = self.chronicle.at(&key, self.last, self.depth, self.last).unwrap();
+        let old = self.history_model.at(&key, to, self.depth, self.last);
+        let newest = self.history_model.at(&key, self.last, self.depth, self.last).unwrap();
         let alive = newest.filter(|entry| entry.expiry.is_none_or(|expiry| !Now::at(self.now_ms).is_past(expiry)));
         let holds = match &condition {
             Condition::Absent => alive.is_none(),
             Condition::AnyOf(tags) => alive.is_some_and(|entry| tags[0].revision == entry.revision),
             _ => true,
         };
-        let may_be_cut = self.chronicle.may_be_cut(&key, self.depth, self.last);
+        let may_be_cut = self.history_model.may_be_cut(&key, self.depth, self.last);
+
         let reply = self.run(&Command::Rollback(Rollback { key: key.clone(), to, condition }));
         match old {
             Err(error) => assert_eq!(reply, Err(error)),
@@ -148,8 +150,8 @@ impl World {
             Ok(Some(old)) => {
                 let revision = Revision(self.last.0 + 1);
                 assert_eq!(reply, Ok(Reply::RolledBack { revision }));
-                self.chronicle();
-                let new = self.chronicle.at(&key, revision, self.depth, revision).unwrap().unwrap();
+                self.record_commits();
+                let new = self.history_model.at(&key, revision, self.depth, revision).unwrap().unwrap();
                 let expected = Entry { expiry: None, revision, ..old };
                 assert_eq!(new, expected, "a rollback restores the value and content type, but not the expiry");
             }
@@ -160,14 +162,15 @@ impl World {
         let newest = self.engine.revision();
         for number in 0..KEYS {
             let key = key(number);
-            let versions = self.chronicle.history(&key, self.depth, newest);
+            let versions = self.history_model.history(&key, self.depth, newest);
             let reply = self.run(&Command::History { key: key.clone() });
             assert_eq!(reply, Ok(Reply::History { revision: newest, versions }), "{key:?}");
+
             for revision in (0..=newest.0 + 1).map(Revision) {
-                let expected = self.chronicle.at(&key, revision, self.depth, newest);
+                let expected = self.history_model.at(&key, revision, self.depth, newest);
                 let found = self.run(&Command::GetAt { key: key.clone(), revision });
                 let is_cut = found == Err(Error::VersionDropped { revision });
-                if is_cut && expected == Ok(None) && self.chronicle.may_be_cut(&key, self.depth, newest) {
+                if is_cut && expected == Ok(None) && self.history_model.may_be_cut(&key, self.depth, newest) {
                     continue;
                 }
                 let expected = expected.map(|entry| {
@@ -238,6 +241,7 @@ proptest! {
         for step in steps {
             world.step(step);
         }
+
         // After a clear, no history memory may remain.
         world.step(Step::EndViews);
         world.step(Step::Clear);
@@ -268,6 +272,7 @@ fn history_commands_fail_when_history_is_off() {
     let (engine, mut worker) = open(0);
     set(&engine, &mut worker, 1, "1");
     let rollback = Rollback { key: key(1), to: Revision(1), condition: Condition::Always };
+
     for command in [
         Command::GetAt { key: key(1), revision: Revision(1) },
         Command::History { key: key(1) },
@@ -286,7 +291,8 @@ fn disabled_history_uses_no_memory() {
         set(&engine, &mut worker, 5, "v");
         engine.stats().totals
     };
-    let (without, with) = (record_bytes(0), record_bytes(1));
+    let without = record_bytes(0);
+    let with = record_bytes(1);
     assert_eq!((without.record_bytes, without.history_bytes), (10, 0), "the record has no timestamp");
     assert_eq!((with.record_bytes, with.history_bytes), (26, 0), "the record includes a timestamp");
 }
@@ -297,6 +303,7 @@ fn retained_versions_are_counted_until_dropped() {
     let node = 32;
     let record = |value: u64| (16 + 5 + value).next_multiple_of(16);
     let held = |engine: &Engine| engine.stats().totals.history_bytes;
+
     set(&engine, &mut worker, 5, vec![1; 10]);
     assert_eq!(held(&engine), 0);
     set(&engine, &mut worker, 5, vec![1; 20]);
@@ -305,6 +312,7 @@ fn retained_versions_are_counted_until_dropped() {
     assert_eq!(held(&engine), 2 * node + record(10) + record(20));
     set(&engine, &mut worker, 5, vec![1; 80]);
     assert_eq!(held(&engine), 3 * node + record(20) + record(40), "the third node marks the history as truncated");
+
     delete(&engine, &mut worker, 5);
     assert_eq!(held(&engine), 3 * node + record(40) + record(80));
     let totals = engine.stats().totals;
@@ -317,11 +325,14 @@ fn clear_is_remembered_during_a_rehash() {
     let (engine, mut worker) = open(5);
     set(&engine, &mut worker, 1, "1");
     engine.execute(&mut worker, &Command::Clear).unwrap();
-    (1..=200).for_each(|number| set(&engine, &mut worker, number, "2"));
+    for number in 1..=200 {
+        set(&engine, &mut worker, number, "2");
+    }
     engine.rekey(&mut worker);
+
     let to = Revision(1);
-    for moves_some in 1..=200 {
-        set(&engine, &mut worker, moves_some, "3");
+    for written in 1..=200 {
+        set(&engine, &mut worker, written, "3");
         for number in 1..=200 {
             let rollback = Rollback { key: key(number), to, condition: Condition::Always };
             let found = engine.execute(&mut worker, &Command::Rollback(rollback));
@@ -337,6 +348,7 @@ fn rollback_creates_a_new_version() {
     set(&engine, &mut worker, 1, "two");
     let tag = |revision| Condition::AnyOf(vec![Etag { epoch: Epoch(0), revision: Revision(revision) }]);
     let rollback = |condition| Command::Rollback(Rollback { key: key(1), to: Revision(1), condition });
+
     assert_eq!(engine.execute(&mut worker, &rollback(tag(2))), Ok(Reply::RolledBack { revision: Revision(3) }));
     let refused = engine.execute(&mut worker, &rollback(tag(1)));
     assert!(
@@ -344,6 +356,7 @@ fn rollback_creates_a_new_version() {
         "the old version's ETag must not match the \
          new version"
     );
+
     let Ok(Reply::Got { entry: Some(entry), .. }) = engine.execute(&mut worker, &Command::Get { key: key(1) }) else {
         panic!("it has a value")
     };
@@ -369,22 +382,25 @@ fn histories_of_deleted_keys_are_bounded() {
     let engine = Engine::open(Config { history: 3, history_deleted_max: 100, ..Config::default() });
     let mut worker = engine.worker();
     let numbered = |number: u64| Key::new(number.to_le_bytes().to_vec()).unwrap();
-    let mut most = 0;
+    let mut peak_bytes = 0;
+
     for number in 0..10_000 {
         for value in ["1", "2"] {
             engine.execute(&mut worker, &Command::Set(Set::new(numbered(number), value))).unwrap();
         }
         engine.execute(&mut worker, &Command::Delete(Delete::new(numbered(number)))).unwrap();
-        most = most.max(engine.stats().totals.history_bytes);
+        peak_bytes = peak_bytes.max(engine.stats().totals.history_bytes);
     }
+
     // The history may use at most two records and two version nodes per key.
-    assert!(most <= 101 * 2 * (32 + 32), "{most} bytes");
+    assert!(peak_bytes <= 101 * 2 * (32 + 32), "{peak_bytes} bytes");
     let has_history = |number: u64| {
         let command = Command::History { key: numbered(number) };
         let Ok(Reply::History { versions, .. }) = engine.execute(&mut engine.worker(), &command) else { panic!() };
         !versions.is_empty()
     };
     assert!((9_900..10_000).all(has_history) && !(0..9_900).any(has_history));
+
     // The index must also have released the dropped keys.
     while engine.maintain(&mut worker) {}
     assert!(engine.stats().totals.index_bytes < 64 << 10, "{:?}", engine.stats().totals);
@@ -396,18 +412,21 @@ fn histories_of_deleted_keys_are_dropped_under_memory_pressure() {
     let engine = Engine::open(Config { history: 1, memory_bytes_max: max, ..Config::default() });
     let mut worker = engine.worker();
     let numbered = |number: u64| Key::new(number.to_le_bytes().to_vec()).unwrap();
+
     for number in 0..1_000 {
         let set = Set::new(numbered(number), vec![7; 50_000]);
         engine.execute(&mut worker, &Command::Set(set)).expect("the histories of deleted keys are reclaimed");
         engine.execute(&mut worker, &Command::Delete(Delete::new(numbered(number)))).unwrap();
         assert!(engine.stats().totals.memory_bytes() <= max + (256 << 10), "{:?}", engine.stats().totals);
     }
-    let asked = engine.execute(&mut worker, &Command::GetAt { key: numbered(0), revision: Revision(1) });
-    assert_eq!(asked, Err(Error::VersionDropped { revision: Revision(1) }), "the read must report a dropped version");
+
+    let result = engine.execute(&mut worker, &Command::GetAt { key: numbered(0), revision: Revision(1) });
+    assert_eq!(result, Err(Error::VersionDropped { revision: Revision(1) }), "the read must report a dropped version");
+
     // Live keys keep their history even under memory pressure, so writes eventually fail.
-    let full = (0..1_000).any(|number| {
+    let is_full = (0..1_000).any(|number| {
         let set = Set::new(numbered(number % 10), vec![number as u8; 250_000]);
         matches!(engine.execute(&mut worker, &Command::Set(set)), Err(Error::MemoryFull { .. }))
     });
-    assert!(full);
+    assert!(is_full);
 }

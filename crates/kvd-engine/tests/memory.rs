@@ -25,8 +25,10 @@ fn full_store_rejects_writes_accepts_deletes_and_recovers() {
             Err(error) => break error,
         }
     };
+
     assert!(matches!(refused, Error::MemoryFull { max, used, needed } if used + needed > max), "{refused}");
     assert!((800..1_049).contains(&stored), "{stored} values of 1,000 bytes fit 1 MiB");
+
     let before = engine.stats().totals;
     let sets = vec![Set::new(key(0), "replaced"), Set::new(key(9_999), vec![0; 100_000])];
     assert!(matches!(engine.execute(&mut worker, &Command::MultiSet { sets }), Err(Error::MemoryFull { .. })));
@@ -36,6 +38,7 @@ fn full_store_rejects_writes_accepts_deletes_and_recovers() {
             engine.get_with(&mut worker, key(number).as_bytes(), |found| found.map(|found| found.value().len()));
         assert_eq!(found, Some(1_000));
     }
+
     for number in 0..100 {
         engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();
     }
@@ -54,6 +57,7 @@ fn write_that_can_never_fit_is_rejected_without_evicting() {
             engine.execute(&mut worker, &set(number, 1_000)).unwrap();
         }
         let keys = engine.stats().totals.keys;
+
         let most = engine.write_bytes_max();
         assert!((MAX - 4_096..MAX).contains(&most), "{most}");
         let value_len = (most - RECORD_OVERHEAD_BYTES - key(0).len() as u64) as usize;
@@ -66,9 +70,9 @@ fn write_that_can_never_fit_is_rejected_without_evicting() {
         if memory_policy == MemoryPolicy::Reject {
             let refused = engine.execute(&mut worker, &fits).unwrap_err();
             assert!(matches!(refused, Error::MemoryFull { .. }) && refused.is_retryable(), "{refused}");
-            (0..900).for_each(|number| {
+            for number in 0..900 {
                 engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();
-            });
+            }
         }
         engine.execute(&mut worker, &fits).unwrap();
         engine.execute(&mut worker, &set(0, value_len / 2)).unwrap();
@@ -88,10 +92,12 @@ fn the_limit_can_change_while_the_store_is_used() {
     for number in 0..2_000 {
         engine.execute(&mut worker, &set(number, 1_000)).unwrap();
     }
+
     engine.set_memory_limit(1 << 20);
     let refused = engine.execute(&mut worker, &set(0, 1_001)).unwrap_err();
     assert!(matches!(refused, Error::MemoryFull { max: 1_048_576, .. }), "{refused}");
     assert_eq!(engine.stats().totals.keys, 2_000, "existing keys must be kept");
+
     engine.set_memory_limit(8 << 20);
     engine.execute(&mut worker, &set(0, 1_001)).unwrap();
     engine.set_memory_limit(u64::MAX);
@@ -108,6 +114,7 @@ fn view_fails_once_its_versions_are_reclaimed() {
     let view = engine.view().unwrap();
     let mut update = engine.update().unwrap();
     assert!(update.get(&engine, &mut worker, &key(7)).unwrap().is_some());
+
     // Delete the keys, so that a reader that ignored its revoked pin would wrongly see them as missing.
     for round in 0..4 {
         for number in 0..1_000 {
@@ -117,12 +124,14 @@ fn view_fails_once_its_versions_are_reclaimed() {
             engine.execute(&mut worker, &set(number, 900 + round)).unwrap();
         }
     }
+
     for number in 0..1_000 {
         match view.get(&engine, &mut worker, &key(number)) {
             Ok(entry) => assert_eq!(entry.expect("it was there at the view's revision").value.len(), 1_000),
             Err(error) => assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}"),
         }
     }
+
     // Exceed the limit, which forces the versions pinned by the view and the update to be reclaimed.
     for number in 2_000..8_000 {
         if engine.execute(&mut worker, &set(number, 1_000)).is_err() {
@@ -132,6 +141,7 @@ fn view_fails_once_its_versions_are_reclaimed() {
     assert!(matches!(view.get(&engine, &mut worker, &key(0)), Err(Error::SnapshotTooOld { .. })));
     let list = List { prefix: Key::empty(), limit: 10, cursor: None, values: ListValues::Meta };
     assert!(matches!(view.list(&engine, &mut worker, &list), Err(Error::SnapshotTooOld { .. })));
+
     update.set(Set::new(key(7), "x")).unwrap();
     assert!(matches!(update.commit(&engine, &mut worker), Err(Error::SnapshotTooOld { .. })));
 }
@@ -152,10 +162,12 @@ fn large_values_are_shared_and_freed() {
     let mut worker = engine.worker();
     let value = Bytes::from(vec![7; 8 << 20]);
     engine.execute(&mut worker, &Command::Set(Set::new(key(1), value.clone()))).unwrap();
+
     let Ok(Reply::Got { entry: Some(entry), .. }) = engine.execute(&mut worker, &Command::Get { key: key(1) }) else {
         panic!("it was set")
     };
     assert_eq!(entry.value.as_ptr(), value.as_ptr(), "the value must not be copied");
+
     engine.execute(&mut worker, &Command::Delete(Delete::new(key(1)))).unwrap();
     drop(entry);
     while engine.maintain(&mut worker) {}
@@ -182,6 +194,7 @@ fn keys_and_values_of_every_length_class_round_trip() {
     let mut worker = engine.worker();
     let content_type = ContentType::new(b"text/plain; charset=utf-8").unwrap();
     let lengths = [0, 1, 255, 256, 16_383, 16_384, 65_535, 65_536, 70_000];
+
     for key_len in lengths.into_iter().filter(|len| *len <= KEY_BYTES_CEILING) {
         for value_len in lengths {
             for (content_type, ttl) in
@@ -191,6 +204,7 @@ fn keys_and_values_of_every_length_class_round_trip() {
                 let value = Bytes::from(vec![b'v'; value_len]);
                 let set = Set { content_type: content_type.clone(), ttl, ..Set::new(key.clone(), value.clone()) };
                 engine.execute(&mut worker, &Command::Set(set)).unwrap();
+
                 let reply = engine.execute(&mut worker, &Command::Get { key: key.clone() });
                 let Ok(Reply::Got { entry: Some(entry), .. }) = reply else { panic!("{key_len} {value_len}") };
                 assert_eq!((entry.value, entry.content_type), (value, content_type.clone()));
@@ -198,6 +212,7 @@ fn keys_and_values_of_every_length_class_round_trip() {
             }
         }
     }
+
     let totals = engine.stats().totals;
     assert_eq!(totals.key_bytes, lengths.into_iter().filter(|len| *len <= KEY_BYTES_CEILING).sum::<usize>() as u64);
 }
@@ -205,7 +220,8 @@ fn keys_and_values_of_every_length_class_round_trip() {
 #[test]
 #[should_panic(expected = "must use the engine that started it")]
 fn transaction_panics_if_used_with_another_engine() {
-    let (engine, other) = (Engine::open(Config::default()), Engine::open(Config::default()));
+    let engine = Engine::open(Config::default());
+    let other = Engine::open(Config::default());
     let view = engine.view().unwrap();
     let _ = view.get(&other, &mut other.worker(), &key(1));
 }
@@ -224,22 +240,21 @@ fn overfull(config: Config) -> (Engine, kvd_engine::Worker) {
 #[test]
 fn a_full_store_admits_only_commits_that_free_more_than_they_take() {
     let delete = |number| Command::Delete(Delete::new(key(number)));
-    let together = |commands| {
+    let transaction = |commands| {
         Command::Transaction(Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort })
     };
+
     for history in [0, 2] {
         let (engine, mut worker) = overfull(Config { history, ..Config::default() });
-        for (case, (command, is_admitted)) in [
-            (together(vec![set(100, 200), delete(0)]), true),
-            (together(vec![set(101, 50_001), delete(1)]), false),
-            (together(vec![set(102, 200), delete(999)]), false),
+        let cases = [
+            (transaction(vec![set(100, 200), delete(0)]), true),
+            (transaction(vec![set(101, 50_001), delete(1)]), false),
+            (transaction(vec![set(102, 200), delete(999)]), false),
             (set(2, 49_999), history == 0),
             (set(3, 50_000), false),
             (Command::MultiSet { sets: vec![Set::new(key(4), "v"), Set::new(key(103), "v")] }, history == 0),
-        ]
-        .into_iter()
-        .enumerate()
-        {
+        ];
+        for (case, (command, is_admitted)) in cases.into_iter().enumerate() {
             match engine.execute(&mut worker, &command) {
                 Ok(_) => assert!(is_admitted, "case {case}, history {history}"),
                 Err(error) => assert!(!is_admitted && matches!(error, Error::MemoryFull { .. }), "{case}: {error}"),
@@ -259,6 +274,7 @@ fn an_update_of_a_full_store_may_write_less_than_it_has_deleted() {
     let commands =
         [set(100, 200), Command::Delete(Delete::new(key(0))), set(101, 30_000), set(102, 30_000), set(1, 10)];
     assert_eq!(commands.map(&mut is_full), [true, false, false, true, false]);
+
     update.commit(&engine, &mut worker).unwrap();
     assert_eq!(engine.stats().totals.value_bytes, 38 * 50_000 + 30_000 + 10);
 }
@@ -276,8 +292,10 @@ fn failed_large_commit_releases_its_index_memory() {
     let sets = |condition: Condition| Command::MultiSet {
         sets: (0..20_000).map(|number| Set { condition: condition.clone(), ..Set::new(key(number), "v") }).collect(),
     };
+
     assert!(matches!(engine.execute(&mut worker, &sets(Condition::Absent)), Err(Error::PreconditionFailed { .. })));
     assert!(engine.stats().totals.index_bytes < 4_096, "{:?}", engine.stats().totals);
+
     assert!(matches!(engine.execute(&mut worker, &sets(Condition::Always)), Ok(Reply::MultiSet { replaced: 1, .. })));
     assert!((0..20_000).all(|number| engine.get_with(&mut worker, key(number).as_bytes(), |found| found.is_some())));
 }
@@ -289,6 +307,7 @@ fn a_large_delete_finishes_while_its_keys_expire_and_others_are_inserted() {
     let mut worker = engine.worker();
     let expiring = |number: usize| Set { ttl: Ttl::Ms(1 + number as u64), ..Set::new(key(number), "v") };
     engine.execute(&mut worker, &Command::MultiSet { sets: (0..KEYS).map(expiring).collect() }).unwrap();
+
     let deletes = (0..KEYS).map(|number| Delete::new(key(number))).collect();
     let delete = Command::MultiDelete { deletes, require_all: false };
     std::thread::scope(|scope| {
@@ -302,6 +321,7 @@ fn a_large_delete_finishes_while_its_keys_expire_and_others_are_inserted() {
             let Ok(Reply::Set { revision, .. }) = inserted else { panic!("{inserted:?}") };
             revisions.push(revision);
         }
+
         let Reply::MultiDeleted { revision, deleted, missing } = deleting.join().unwrap() else { panic!("no count") };
         let ticks = revisions.partition_point(|inserted| *inserted < revision);
         assert!((ticks..=ticks + 1).contains(&missing), "{missing} keys were missing after {ticks} ticks");

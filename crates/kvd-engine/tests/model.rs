@@ -34,7 +34,7 @@ impl Model {
         }
     }
 
-    fn judge(&self, items: &[(&Key<'_>, &Condition)]) -> Result<(), Error> {
+    fn check_conditions(&self, items: &[(&Key<'_>, &Condition)]) -> Result<(), Error> {
         let failed = items.iter().enumerate().filter(|(_, (key, condition))| !self.holds(key, condition));
         let failures: Vec<_> = failed
             .map(|(index, (key, _))| {
@@ -50,6 +50,7 @@ impl Model {
         self.revision += 1;
         self.operations.sets += sets.len() as u64;
         let revision = Revision(self.revision);
+
         let insert = |set: &Set<'_>| {
             self.written = self.written.with(set.key.database());
             let entry = Entry {
@@ -75,7 +76,11 @@ impl Model {
 
     fn read(&mut self, key: &Key<'_>) -> Option<Entry> {
         let entry = self.entries.get(key).cloned();
-        *(if entry.is_some() { &mut self.operations.hits } else { &mut self.operations.misses }) += 1;
+        if entry.is_some() {
+            self.operations.hits += 1;
+        } else {
+            self.operations.misses += 1;
+        }
         entry
     }
 
@@ -106,7 +111,7 @@ impl Model {
                 Ok(Reply::MultiGot { revision: Revision(self.revision), entries })
             }
             Command::Set(set) => {
-                self.judge(&[(&set.key, &set.condition)])?;
+                self.check_conditions(&[(&set.key, &set.condition)])?;
                 let replaced = self.put(std::slice::from_ref(set));
                 Ok(Reply::Set { revision: Revision(self.revision), created: replaced == 0 })
             }
@@ -119,13 +124,14 @@ impl Model {
                         return Err(Error::DuplicateKey { first, second });
                     }
                 }
-                self.judge(&sets.iter().map(|set| (&set.key, &set.condition)).collect::<Vec<_>>())?;
+
+                self.check_conditions(&sets.iter().map(|set| (&set.key, &set.condition)).collect::<Vec<_>>())?;
                 let replaced = self.put(sets);
                 let revision = Revision(self.revision);
                 Ok(Reply::MultiSet { revision, created: sets.len() - replaced, replaced })
             }
             Command::Delete(delete) => {
-                self.judge(&[(&delete.key, &delete.condition)])?;
+                self.check_conditions(&[(&delete.key, &delete.condition)])?;
                 let found = self.remove(std::slice::from_ref(delete));
                 Ok(Reply::Deleted { revision: Revision(self.revision), found: found == 1 })
             }
@@ -133,7 +139,10 @@ impl Model {
                 if deletes.is_empty() {
                     return Err(Error::EmptyBatch);
                 }
-                self.judge(&deletes.iter().map(|delete| (&delete.key, &delete.condition)).collect::<Vec<_>>())?;
+                self.check_conditions(
+                    &deletes.iter().map(|delete| (&delete.key, &delete.condition)).collect::<Vec<_>>(),
+                )?;
+
                 let mut seen = BTreeSet::new();
                 let is_missing = |item: &usize| {
                     let key = &deletes[*item].key;
@@ -143,6 +152,7 @@ impl Model {
                 if *require_all && !missing.is_empty() {
                     return Err(Error::Missing { missing, total: deletes.len() });
                 }
+
                 let deleted = self.remove(deletes);
                 let missing = deletes.len() - deleted;
                 Ok(Reply::MultiDeleted { revision: Revision(self.revision), deleted, missing })
@@ -170,14 +180,14 @@ impl Model {
     }
 
     fn totals(&self) -> [DatabaseTotals; Database::COUNT] {
-        let mut all = [DatabaseTotals::default(); Database::COUNT];
+        let mut databases = [DatabaseTotals::default(); Database::COUNT];
         for (key, entry) in &self.entries {
-            let totals = &mut all[key.database().index()];
+            let totals = &mut databases[key.database().index()];
             totals.keys += 1;
             totals.key_bytes += key.len() as u64;
             totals.value_bytes += entry.value.len() as u64;
         }
-        all
+        databases
     }
 }
 
@@ -199,6 +209,7 @@ fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, limit: usize) ->
             break;
         }
     }
+
     items.sort_by(|a, b| a.0.cmp(&b.0));
     items
 }
@@ -262,6 +273,7 @@ proptest! {
         let engine = Engine::open(Config { segment_buckets_max, ..Config::default() });
         let mut worker = engine.worker();
         let mut model = Model::default();
+
         for command in &commands {
             prop_assert_eq!(engine.execute(&mut worker, command), model.execute(command), "{:?}", command);
             let stats = engine.stats();
@@ -273,6 +285,7 @@ proptest! {
             prop_assert_eq!(stats.totals.value_bytes, value_bytes);
             prop_assert_eq!(stats.databases, model.totals());
         }
+
         for (prefix, limit) in [(&b""[..], 3), (b"kkkk", 1), (b"x", 10)] {
             for database in Database::all() {
                 let expected: Vec<_> = model.entries.clone().into_iter()

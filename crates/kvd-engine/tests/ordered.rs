@@ -36,7 +36,9 @@ impl Store {
     }
 
     fn fill(&mut self, numbers: std::ops::Range<usize>) {
-        numbers.for_each(|n| drop(self.set(&format!("folder{}/{n:06}", n % 100)).unwrap()));
+        for n in numbers {
+            self.set(&format!("folder{}/{n:06}", n % 100)).unwrap();
+        }
     }
 
     fn maintain(&mut self) -> bool {
@@ -50,7 +52,8 @@ impl Store {
 
     /// Returns a sorted page without the ID of its cache entry, and the number of keys that it examined.
     fn page(&mut self, view: Option<usize>, list: &ListSorted<'static>) -> (SortedPage, u64) {
-        let (before, command) = (self.engine.stats().listed, Command::ListSorted(list.clone()));
+        let before = self.engine.stats().listed;
+        let command = Command::ListSorted(list.clone());
         let reply = match view {
             Some(view) => self.views[view].execute(&self.engine, &mut self.worker, &command),
             None => self.engine.execute(&mut self.worker, &command),
@@ -66,7 +69,8 @@ impl Store {
         limit: usize,
         mut between: impl FnMut(&mut Store),
     ) -> (Vec<Key<'static>>, usize) {
-        let (mut keys, mut cursor) = (Vec::new(), None);
+        let mut keys = Vec::new();
+        let mut cursor = None;
         for pages in 1.. {
             let list = Command::List(List { prefix: key(prefix), limit, cursor, values: ListValues::None });
             let Ok(Reply::Page(page)) = self.engine.execute(&mut self.worker, &list) else { panic!("no page") };
@@ -91,6 +95,7 @@ fn random_write(random: &mut StdRng) -> Command<'static> {
         let ttl = if random.random_ratio(1, 5) { Ttl::Ms(random.random_range(1..20)) } else { Ttl::None };
         Set { ttl, ..Set::new(random_name(random, 4), "v") }
     };
+
     match random.random_range(0..100) {
         0 => Command::Clear,
         1..30 => Command::Delete(Delete::new(random_name(random, 4))),
@@ -134,14 +139,17 @@ fn pages_are_the_same_with_and_without_the_index() {
     for seed in 0..kvd_testkit::scaled(300) as u64 {
         let mut random = StdRng::seed_from_u64(seed);
         let visibility = [Visibility::Immediate, Visibility::WhenDurable][seed as usize % 2];
-        let (history, journal) = ([0, 0, 2][seed as usize % 3], visibility == Visibility::WhenDurable);
+        let history = [0, 0, 2][seed as usize % 3];
+        let journal = visibility == Visibility::WhenDurable;
         let config = Config { visibility, history, journal, segment_buckets_max: 1, ..Config::default() };
-        let [mut with, mut without] = [OrderedIndexPolicy::Always, OrderedIndexPolicy::Never]
+        let [mut indexed, mut unindexed] = [OrderedIndexPolicy::Always, OrderedIndexPolicy::Never]
             .map(|ordered_index| Store::open(Config { ordered_index, ..config.clone() }));
+
         for _ in 0..300 {
             let step = random.random();
-            random_step(&mut with, StdRng::seed_from_u64(step), visibility);
-            random_step(&mut without, StdRng::seed_from_u64(step), visibility);
+            random_step(&mut indexed, StdRng::seed_from_u64(step), visibility);
+            random_step(&mut unindexed, StdRng::seed_from_u64(step), visibility);
+
             let list = ListSorted {
                 prefix: random_name(&mut random, 2),
                 delimiter: random.random_bool(0.5).then(|| key(["/", "ab"][random.random_range(0..2)])),
@@ -149,26 +157,29 @@ fn pages_are_the_same_with_and_without_the_index() {
                 ..sorted("", random.random_range(1..30))
             };
             // Revisions and entries can differ, because the stores sweep expired keys in different groups.
-            let view = with.views.len().checked_sub(1).filter(|_| random.random_bool(0.5));
+            let uses_view = !indexed.views.is_empty() && random.random_bool(0.5);
+            let view = uses_view.then(|| indexed.views.len() - 1);
             let names = |store: &mut Store| {
                 let (page, _) = store.page(view, &list);
                 (page.items.into_iter().map(|item| item.key).collect::<Vec<_>>(), page.prefixes, page.after)
             };
-            assert_eq!(names(&mut with), names(&mut without), "seed {seed}: {list:?}");
-            assert_eq!(with.unsorted("a", 3, |_| {}).0, without.unsorted("a", 3, |_| {}).0, "seed {seed}");
-            indexed_pages += usize::from(with.is_indexed());
+            assert_eq!(names(&mut indexed), names(&mut unindexed), "seed {seed}: {list:?}");
+            assert_eq!(indexed.unsorted("a", 3, |_| {}).0, unindexed.unsorted("a", 3, |_| {}).0, "seed {seed}");
+            indexed_pages += usize::from(indexed.is_indexed());
         }
+
         if history == 0 {
-            with.views.clear();
+            indexed.views.clear();
             if journal {
-                with.engine.make_visible(with.engine.seal().0);
+                indexed.engine.make_visible(indexed.engine.seal().0);
             }
-            while with.engine.maintain(&mut with.worker) {}
-            assert!(with.maintain());
-            let examined = with.page(None, &sorted("", 1_000)).1;
-            assert_eq!(examined, with.engine.stats().totals.keys, "seed {seed}: the index has keys that are gone");
+            while indexed.engine.maintain(&mut indexed.worker) {}
+            assert!(indexed.maintain());
+            let examined = indexed.page(None, &sorted("", 1_000)).1;
+            assert_eq!(examined, indexed.engine.stats().totals.keys, "seed {seed}: the index has keys that are gone");
         }
     }
+
     assert!(indexed_pages > kvd_testkit::scaled(300) * 150, "only {indexed_pages} pages used the index");
 }
 
@@ -178,6 +189,7 @@ fn the_first_listing_makes_later_ones_cost_their_result() {
     store.fill(0..50_000);
     let bytes = store.engine.stats().totals.index_bytes;
     assert!(!store.engine.has_ordered_index_work(&mut store.worker) && !store.maintain());
+
     let folders = ListSorted { delimiter: Some(key("/")), ..sorted("", 50) };
     let scanned = [&sorted("folder7/", 100), &folders].map(|list| store.page(None, list));
     assert_eq!((scanned[0].1, store.engine.stats().totals.index_bytes), (50_000, bytes));
@@ -203,13 +215,16 @@ fn cursors_stay_valid_when_the_index_is_built_and_dropped() {
     store.fill(0..20_000);
     let expected: Vec<_> =
         store.page(None, &sorted("folder7/", 1_000)).0.items.into_iter().map(|item| item.key).collect();
+
     let toggle = |store: &mut Store| {
         let was_indexed = store.is_indexed();
         store.engine.tick(store.engine.now().elapsed_ms + if was_indexed { 3_600_000 } else { 0 });
         assert_eq!(store.maintain(), !was_indexed);
     };
     assert_eq!(store.unsorted("folder7/", 20, toggle).0, expected);
-    let (mut list, mut listed) = (sorted("folder7/", 20), Vec::new());
+
+    let mut list = sorted("folder7/", 20);
+    let mut listed = Vec::new();
     loop {
         let (page, _) = store.page(None, &list);
         listed.extend(page.items.into_iter().map(|item| item.key));
@@ -229,6 +244,7 @@ fn the_index_yields_its_memory_before_a_write_is_rejected_or_a_key_evicted() {
             let mut store = Store::open(Config { memory_bytes_max: 1 << 20, memory_policy, ..Config::default() });
             store.fill(0..1_000);
             assert_eq!(is_listed && !store.is_indexed() && store.maintain(), is_listed);
+
             let mut keys = 1_000;
             while store.set(&format!("more/{keys}")).is_ok() && store.engine.stats().operations.evicted == 0 {
                 keys += 1;
@@ -243,8 +259,8 @@ fn the_index_yields_its_memory_before_a_write_is_rejected_or_a_key_evicted() {
 #[test]
 fn a_follower_drops_the_index_at_the_memory_limit() {
     let config = Config { journal: true, visibility: Visibility::WhenDurable, ..Config::default() };
-    let (mut leader, mut follower) =
-        (Store::open(config.clone()), Store::open(Config { memory_bytes_max: 1 << 20, ..config }));
+    let mut leader = Store::open(config.clone());
+    let mut follower = Store::open(Config { memory_bytes_max: 1 << 20, ..config });
     follower.engine.discard_uncommitted(&mut follower.worker, &[]);
     let mut replicate = |follower: &mut Store, numbers| {
         leader.fill(numbers);
@@ -254,6 +270,7 @@ fn a_follower_drops_the_index_at_the_memory_limit() {
         follower.engine.make_visible(follower.engine.seal().0);
         while follower.engine.maintain(&mut follower.worker) {}
     };
+
     replicate(&mut follower, 0..1_000);
     assert!(!follower.is_indexed() && follower.maintain());
     for round in 1.. {
@@ -268,14 +285,19 @@ fn a_follower_drops_the_index_at_the_memory_limit() {
 
 #[test]
 fn an_index_that_must_stay_follows_evictions() {
-    let (ordered_index, memory_policy) = (OrderedIndexPolicy::Always, MemoryPolicy::Evict);
-    let mut store =
-        Store::open(Config { ordered_index, memory_policy, memory_bytes_max: 256 << 10, ..Config::default() });
+    let mut store = Store::open(Config {
+        ordered_index: OrderedIndexPolicy::Always,
+        memory_policy: MemoryPolicy::Evict,
+        memory_bytes_max: 256 << 10,
+        ..Config::default()
+    });
     for round in 0..40 {
         store.fill(round * 500..(round + 1) * 500);
         assert!(store.maintain());
     }
-    let ((page, examined), stats) = (store.page(None, &sorted("", 10_000)), store.engine.stats());
+
+    let (page, examined) = store.page(None, &sorted("", 10_000));
+    let stats = store.engine.stats();
     assert!(stats.operations.evicted > 0);
     assert_eq!((page.items.len() as u64, examined), (stats.totals.keys, stats.totals.keys));
 }
@@ -285,9 +307,13 @@ fn writers_drop_the_index_instead_of_waiting_for_it() {
     let mut store = Store::open(Config::default());
     store.fill(0..1_000);
     assert!(!store.is_indexed() && store.maintain());
-    (0..5_000).for_each(|n| drop(store.set(&format!("long/{n:04000}")).unwrap()));
+
+    for n in 0..5_000 {
+        store.set(&format!("long/{n:04000}")).unwrap();
+    }
     assert!(!store.is_indexed(), "the logs exceed their limit");
     assert_eq!(store.page(None, &sorted("long/", 10_000)).0.items.len(), 5_000);
+
     assert!(!store.maintain() && !store.is_indexed() && store.maintain());
     assert_eq!(store.page(None, &sorted("long/", 10_000)).0.items.len(), 5_000);
 }
@@ -297,8 +323,12 @@ fn a_build_in_several_runs_keeps_up_with_a_writer() {
     let mut store = Store::open(Config::default());
     // The keys are so long that they need several runs.
     let name = |n: usize| format!("{n:06}{:1000}", "");
-    (0..40_000).for_each(|n| drop(store.set(&name(n)).unwrap()));
-    let (engine, is_built) = (store.engine.clone(), AtomicBool::new(false));
+    for n in 0..40_000 {
+        store.set(&name(n)).unwrap();
+    }
+
+    let engine = store.engine.clone();
+    let is_built = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut worker = engine.worker();
@@ -311,6 +341,7 @@ fn a_build_in_several_runs_keeps_up_with_a_writer() {
         assert!(!store.is_indexed() && store.maintain());
         is_built.store(true, Ordering::Relaxed); // Relaxed: the flag publishes no other data
     });
+
     for first in 0..5 {
         let (page, examined) = store.page(None, &sorted(&format!("0{first}"), 10_000));
         assert_eq!(page.items.len() as u64, examined);

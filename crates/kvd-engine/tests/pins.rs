@@ -15,8 +15,8 @@ fn set(engine: &Engine, worker: &mut Worker, name: &str, value: &str) {
     engine.execute(worker, &Command::Set(Set::new(key(name), value.to_owned()))).unwrap();
 }
 
-fn is_too_many(begun: &Result<View, Error>) -> bool {
-    matches!(begun, Err(Error::TooManyTransactions { max: 1 }))
+fn is_too_many(result: &Result<View, Error>) -> bool {
+    matches!(result, Err(Error::TooManyTransactions { max: 1 }))
 }
 
 #[test]
@@ -25,25 +25,27 @@ fn lists_do_not_count_towards_the_transaction_limit() {
     for number in 0..5_000 {
         set(&engine, &mut engine.worker(), &format!("k{number}"), "v");
     }
+
     thread::scope(|scope| {
-        let (begins, lists) = mpsc::sync_channel(0);
+        let (sender, receiver) = mpsc::sync_channel(0);
         let engine = &engine;
         scope.spawn(move || {
             let mut worker = engine.worker();
             for _ in 0..20 {
-                if begins.send(()).is_err() {
+                if sender.send(()).is_err() {
                     return;
                 }
                 let list = List { prefix: Key::empty(), limit: 10_000, cursor: None, values: ListValues::None };
                 engine.execute(&mut worker, &Command::List(list)).unwrap();
             }
         });
-        while lists.recv().is_ok() {
+        while receiver.recv().is_ok() {
             for _ in 0..1_000 {
                 engine.view().expect("no other transaction is open");
             }
         }
     });
+
     let view = engine.view();
     assert!(is_too_many(&engine.view()), "one is open");
     drop(view);
@@ -56,7 +58,8 @@ fn revoked_transaction_releases_its_slot_only_once() {
     let engine = Engine::open(Config { transactions_max: 1, memory_bytes_max: 4 << 20, ..Config::default() });
     let mut worker = engine.worker();
     set(&engine, &mut worker, "k", "v");
-    let ended = engine.view().unwrap();
+    let old_view = engine.view().unwrap();
+
     // Write data for a view to pin. Later writes create enough memory pressure to revoke that view.
     let value = "v".repeat(1_000);
     for number in 0..HELD {
@@ -64,18 +67,20 @@ fn revoked_transaction_releases_its_slot_only_once() {
     }
     let second = engine.view();
     assert!(is_too_many(&second), "one is open");
-    drop(ended);
-    let ended = engine.view().unwrap();
+    drop(old_view);
+
+    let old_view = engine.view().unwrap();
     for number in 0..HELD {
         engine.execute(&mut worker, &Command::Delete(Delete::new(key(&format!("held{number}"))))).unwrap();
     }
     let mut number = 0;
-    while ended.get(&engine, &mut worker, &key("k")).is_ok() {
+    while old_view.get(&engine, &mut worker, &key("k")).is_ok() {
         set(&engine, &mut worker, &format!("new{number}"), &value);
         number += 1;
     }
+
     let view = engine.view().expect("the previous view was revoked");
-    drop(ended);
+    drop(old_view);
     assert!(is_too_many(&engine.view()), "one transaction is still open");
     drop(view);
     engine.view().unwrap();
@@ -87,17 +92,20 @@ fn hundreds_of_views_each_keep_their_state() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     set(&engine, &mut worker, "both", "");
+
     let mut views = Vec::new();
     for number in 0..VIEWS {
         set(&engine, &mut worker, "k", &number.to_string());
         views.push((number, engine.view().unwrap()));
     }
+
     // Use a fresh worker, which has not yet seen this many pins.
     let mut worker = engine.worker();
     for value in ["one", "two", "three"] {
         let sets = vec![Set::new(key("k"), value), Set::new(key("both"), value)];
         engine.execute(&mut worker, &Command::MultiSet { sets }).unwrap();
     }
+
     let held = engine.stats().totals.history_bytes;
     while !views.is_empty() {
         for (number, view) in &views {
@@ -108,6 +116,7 @@ fn hundreds_of_views_each_keep_their_state() {
         views = views.into_iter().enumerate().filter(|(at, _)| at % 3 != 0).map(|(_, view)| view).collect();
         while engine.maintain(&mut worker) {}
     }
+
     assert!(held > (VIEWS * 8) as u64, "{held} bytes held at first");
     assert_eq!(engine.stats().totals.history_bytes, 0);
 }
@@ -121,17 +130,20 @@ fn group_becomes_visible_only_when_all_of_it_is_durable() {
         let sets = ["x", "y"].map(|name| Set::new(key(name), value.to_owned())).to_vec();
         engine.execute(&mut engine.worker(), &Command::MultiSet { sets }).unwrap();
     };
+
     both("1");
     engine.make_visible(engine.seal().0);
     both("2");
     set(&engine, &mut worker, "x", "3");
     let (sealed, _) = engine.seal();
+
     let mut read = || {
         ["x", "y"].map(|name| match engine.execute(&mut worker, &Command::Get { key: key(name) }) {
             Ok(Reply::Got { entry: Some(entry), .. }) => String::from_utf8(entry.value.to_vec()).unwrap(),
             other => panic!("{other:?}"),
         })
     };
+
     // Only the first of the group's two commits has reached the disk.
     engine.make_visible(Revision(sealed.0 - 1));
     assert_eq!((read(), engine.revision()), (["1", "1"].map(str::to_owned), Revision(1)));

@@ -21,6 +21,7 @@ fn command(random: &mut SmallRng) -> Command<'static> {
     let key = Key::new(random.random_range(0..60).to_string().into_bytes()).unwrap().in_database(database);
     let conditions = [Condition::Absent, Condition::Exists];
     let condition = conditions.get(random.random_range(0..12)).cloned().unwrap_or(Condition::Always);
+
     match random.random_range(0..20) {
         0 => Command::Get { key },
         1..4 => Command::Delete(Delete { condition, ..Delete::new(key) }),
@@ -51,14 +52,19 @@ fn journal(engine: &Engine, disk: &SimDisk) -> Vec<Commit> {
 #[test]
 fn pipeline_equals_single_commands() {
     for seed in 0..4 {
-        let (mut random, disks) = (SmallRng::seed_from_u64(seed), [SimDisk::new(), SimDisk::new()]);
+        let mut random = SmallRng::seed_from_u64(seed);
+        let disks = [SimDisk::new(), SimDisk::new()];
         let [piped, single] = disks.each_ref().map(|disk| open(disk, u64::MAX));
-        let (mut piped_worker, mut single_worker) = (piped.worker(), single.worker());
+        let mut piped_worker = piped.worker();
+        let mut single_worker = single.worker();
+
         for now_ms in (0..1_000).step_by(10) {
-            [&piped, &single].iter().for_each(|engine| engine.tick(now_ms));
+            piped.tick(now_ms);
+            single.tick(now_ms);
             // An open view makes commits keep old versions.
             let _view = random.random_ratio(1, 10).then(|| piped.view().unwrap());
             let commands: Vec<_> = (0..random.random_range(1..40)).map(|_| command(&mut random)).collect();
+
             let mut next = 0;
             piped.execute_batch(&mut piped_worker, &commands, Position::NONE, |at, result, position| {
                 assert_eq!(at, next);
@@ -71,6 +77,7 @@ fn pipeline_equals_single_commands() {
             });
             assert_eq!(next, commands.len());
         }
+
         assert!(journal(&piped, &disks[0]) == journal(&single, &disks[1]), "seed {seed}");
         let [piped, single] = [piped, single].map(|engine| engine.stats());
         assert_eq!((piped.operations, piped.databases), (single.operations, single.databases));
@@ -85,11 +92,14 @@ fn pipeline_stops_at_the_memory_limit_and_on_a_full_disk() {
         disk.set_capacity(disk_bytes);
         let engine = open(&disk, memory_bytes_max);
         let set = |number: u32| Command::Set(Set::new(Key::new(number.to_le_bytes().to_vec()).unwrap(), vec![0; 200]));
-        let (commands, mut stored): (Vec<_>, _) = ((0..4_000).map(set).collect(), 0);
+        let commands: Vec<_> = (0..4_000).map(set).collect();
+
+        let mut stored = 0;
         engine.execute_batch(&mut engine.worker(), &commands, Position::NONE, |_, result, _| match result {
             Ok(_) => stored += 1,
             Err(error) => assert!(matches!(error, Error::MemoryFull { .. } | Error::DiskFull { .. }), "{error}"),
         });
+
         let totals = engine.stats().totals;
         assert!((300..2_500).contains(&stored) && totals.value_bytes <= memory_bytes_max, "{stored} keys, {totals:?}");
         assert_eq!((totals.keys, journal(&engine, &disk).len() as u64), (stored, stored));

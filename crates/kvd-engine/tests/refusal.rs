@@ -126,7 +126,7 @@ impl Model {
     }
 
     /// Returns an upper bound on the bytes that a write allocates.
-    fn brings(&self, write: Write) -> u64 {
+    fn allocated_bytes_max(&self, write: Write) -> u64 {
         let len = |key| self.stored.get(&key).map_or(0, |stored| stored.value.len());
         let value_len = match write {
             Write::Set { len, .. } => len,
@@ -143,14 +143,14 @@ impl Model {
         self.stored.values().map(|stored| stored.value.len() as u64).sum()
     }
 
-    /// Returns whether an allocation of `brought` bytes is certain to fit within the memory limit.
-    fn has_room(&self, brought: u64) -> bool {
+    /// Returns whether an allocation of `allocated` bytes is certain to fit within the memory limit.
+    fn has_space(&self, allocated: u64) -> bool {
         let allocated_bytes: usize =
             self.stored.values().map(|stored| kvd_tree::allocated_bytes(stored.value.len() + 32)).sum();
-        allocated_bytes as u64 + self.stored.len() as u64 * BYTES_PER_KEY + brought <= MAX
+        allocated_bytes as u64 + self.stored.len() as u64 * BYTES_PER_KEY + allocated <= MAX
     }
 
-    fn assert_is(&self, engine: &Engine, worker: &mut Worker) {
+    fn assert_matches(&self, engine: &Engine, worker: &mut Worker) {
         for number in 0..KEYS {
             let found = engine.get_with(worker, key(number).as_bytes(), |found| {
                 let ends_at =
@@ -177,22 +177,24 @@ struct World {
 }
 
 impl World {
-    /// Executes a command that allocates at most `brought` bytes. If it succeeds, applies `then` to the model.
-    fn execute(&mut self, command: &Command<'_>, brought: u64, then: impl FnOnce(&mut Model)) {
+    /// Executes a command that allocates at most `allocated` bytes. If it succeeds, applies `update_model` to the model.
+    fn execute(&mut self, command: &Command<'_>, allocated: u64, update_model: impl FnOnce(&mut Model)) {
         let before = self.engine.stats();
         match self.engine.execute(&mut self.worker, command) {
-            Ok(_) => then(&mut self.model),
+            Ok(_) => update_model(&mut self.model),
             Err(Error::MemoryFull { needed, used, max }) => {
                 assert!(used + needed > max);
                 assert!(
-                    self.keeps_versions || !self.model.has_room(brought),
-                    "{brought} more bytes fit, but the \
+                    self.keeps_versions || !self.model.has_space(allocated),
+                    "{allocated} more bytes fit, but the \
                      write was rejected: {command:?}"
                 );
                 let after = self.engine.stats();
                 assert_eq!((after.revision, after.totals.keys), (before.revision, before.totals.keys));
             }
-            Err(Error::NeverFits { needed, most }) => assert!(needed > most && most > MAX - 4_096 && brought >= needed),
+            Err(Error::NeverFits { needed, most }) => {
+                assert!(needed > most && most > MAX - 4_096 && allocated >= needed)
+            }
             Err(Error::VersionDropped { .. } | Error::NoVersion { .. }) if matches!(command, Command::Rollback(_)) => {}
             Err(error) => panic!("{error}: {command:?}"),
         }
@@ -201,33 +203,37 @@ impl World {
     fn step(&mut self, at: usize, step: &Step) {
         match step {
             Step::Alone(write) => {
-                let (command, brings) = (command(*write, at), self.model.brings(*write));
-                self.execute(&command, brings, |model| model.write(*write, at));
+                let command = command(*write, at);
+                let allocated = self.model.allocated_bytes_max(*write);
+                self.execute(&command, allocated, |model| model.write(*write, at));
             }
             Step::Together(writes) => {
                 let commands = writes.iter().map(|write| command(*write, at)).collect();
                 let on_failure = OnFailure::Abort;
                 let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure };
+
                 let mut model = self.model.clone();
-                let mut brings = |write: &Write| {
+                let mut allocated = 0;
+                for write in writes {
                     // The engine reserves memory based on both the stored state and the transaction's earlier writes.
-                    let brings = self.model.brings(*write) + model.brings(*write);
+                    allocated += self.model.allocated_bytes_max(*write) + model.allocated_bytes_max(*write);
                     model.write(*write, at);
-                    brings
-                };
-                let brought = writes.iter().map(&mut brings).sum();
+                }
+
                 // An expired key that is set and then deleted is left unchanged, so it remains until the sweep.
                 for (key, expired) in self.model.stored.iter().filter(|(key, _)| self.model.alive(**key).is_none()) {
                     model.stored.entry(*key).or_insert_with(|| expired.clone());
                 }
-                self.execute(&Command::Transaction(transaction), brought, |now| *now = model);
+                self.execute(&Command::Transaction(transaction), allocated, |current| *current = model);
             }
             Step::MultiSet(items) => {
                 let sets = items.iter().map(|(number, len)| Set::new(key(*number), value(at, *len))).collect();
                 let writes = items.iter().map(|(key, len)| Write::Set { key: *key, len: *len, ttl: Ttl::None });
-                let brought = writes.clone().map(|write| self.model.brings(write)).sum();
-                self.execute(&Command::MultiSet { sets }, brought, |model| {
-                    writes.for_each(|write| model.write(write, at));
+                let allocated = writes.clone().map(|write| self.model.allocated_bytes_max(write)).sum();
+                self.execute(&Command::MultiSet { sets }, allocated, |model| {
+                    for write in writes {
+                        model.write(write, at);
+                    }
                 });
             }
             Step::Rollback { key: number, back } => {
@@ -253,12 +259,14 @@ impl World {
             Step::View => unreachable!("views are opened by the caller"),
             Step::Maintain => while self.engine.maintain(&mut self.worker) {},
         }
+
         self.engine.seal();
         let revision = self.engine.revision().0 as usize;
         if self.states.len() <= revision {
             self.states.resize(revision, None);
             self.states.push(Some(self.model.clone()));
         }
+
         let totals = self.engine.stats().totals;
         assert_eq!((totals.keys, totals.value_bytes), (self.model.stored.len() as u64, self.model.value_bytes()));
         assert!(totals.memory_bytes() <= MAX + MARGIN, "{} bytes of {MAX} after {step:?}", totals.memory_bytes());
@@ -305,13 +313,17 @@ proptest! {
         with_views in any::<bool>(),
     ) {
         let engine = Engine::open(Config { memory_bytes_max: MAX, history, journal, ..Config::default() });
-        let (worker, model) = (engine.worker(), Model::default());
-        let (states, keeps_versions) = (vec![Some(model.clone())], history > 0 || with_views);
+        let worker = engine.worker();
+        let model = Model::default();
+        let states = vec![Some(model.clone())];
+        let keeps_versions = history > 0 || with_views;
         let mut world = World { engine, worker, model, states, keeps_versions };
+
         // Start with a nearly full store.
         for key in 0..KEYS {
             world.step(0, &Step::Alone(Write::Set { key, len: 9_000, ttl: Ttl::None }));
         }
+
         let mut view = None;
         for (at, step) in steps.iter().enumerate() {
             match step {
@@ -320,8 +332,9 @@ proptest! {
                 step => world.step(at + 1, step),
             }
         }
-        world.model.assert_is(&world.engine, &mut world.worker);
+        world.model.assert_matches(&world.engine, &mut world.worker);
         drop(view);
+
         // Deleting all keys must free all memory, including history.
         for key in 0..KEYS {
             world.step(0, &Step::Alone(Write::Delete { key }));
@@ -338,14 +351,16 @@ fn changing_the_expiry_of_a_large_value_needs_no_memory() {
     let mut worker = engine.worker();
     let value = Bytes::from(vec![b'v'; 900_000]);
     engine.execute(&mut worker, &Command::Set(Set::new(key(1), value.clone()))).unwrap();
+
     for ms in 1..50 {
         let expire = command(Write::Expire { key: 1, ms: 1_000 * ms }, 0);
         let alone = engine.execute(&mut worker, &expire);
         assert!(matches!(alone, Ok(Reply::Modified { changed: true, .. })), "{alone:?}");
-        let (commands, on_failure) = (vec![expire], OnFailure::Abort);
-        let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure };
+        let transaction =
+            Transaction { checks: vec![], commands: vec![expire], otherwise: None, on_failure: OnFailure::Abort };
         engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
     }
+
     let refused = engine.execute(&mut worker, &command(Write::Append { key: 1, len: 1 }, 0));
     assert!(matches!(refused, Err(Error::MemoryFull { .. })), "an append must copy the value: {refused:?}");
 }

@@ -30,14 +30,17 @@ fn sweep_follows_rehashed_keys() {
     for first in (0..KEYS).step_by(1_000) {
         multi_set(&engine, &mut worker, first..first + 1_000, "ends", Ttl::At(10));
     }
+
     engine.rekey(&mut worker);
     assert!(engine.maintain(&mut worker), "one slice must not finish the rehash");
     multi_set(&engine, &mut worker, 0..KEYS, "ends later", Ttl::At(20));
+
     engine.tick(10);
     engine.sweep(&mut worker, usize::MAX);
     assert_eq!(engine.stats().totals.keys, KEYS as u64, "no key has expired yet");
     while engine.maintain(&mut worker) {}
     assert!((0..KEYS).all(|number| value_is(&engine, &mut worker, number, "ends later")));
+
     engine.tick(20);
     for _ in 0..2 {
         engine.sweep(&mut worker, usize::MAX);
@@ -46,13 +49,17 @@ fn sweep_follows_rehashed_keys() {
     assert_eq!(engine.stats().operations.expired, KEYS as u64);
 }
 
-/// Lists all keys page by page and asserts that there are at least `least`, unless the cursor becomes stale.
-fn walk(engine: &Engine, worker: &mut Worker, least: usize) {
-    let (mut met, mut cursor) = (0, None);
+/// Lists all keys page by page and asserts that there are at least `count_min`, unless the cursor becomes stale.
+fn walk(engine: &Engine, worker: &mut Worker, count_min: usize) {
+    let mut count = 0;
+    let mut cursor = None;
     loop {
         let list = List { prefix: Key::empty(), limit: 1_000, cursor, values: ListValues::None };
         match engine.execute(worker, &Command::List(list)) {
-            Ok(Reply::Page(page)) => (met, cursor) = (met + page.items.len(), page.cursor),
+            Ok(Reply::Page(page)) => {
+                count += page.items.len();
+                cursor = page.cursor;
+            }
             Err(Error::StaleCursor) => return,
             other => panic!("unexpected reply to a list: {other:?}"),
         }
@@ -60,7 +67,7 @@ fn walk(engine: &Engine, worker: &mut Worker, least: usize) {
             break;
         }
     }
-    assert!(met >= least, "the scan returned {met} keys, but {least} always exist");
+    assert!(count >= count_min, "the scan returned {count} keys, but {count_min} always exist");
 }
 
 /// Each commit on this thread rehashes two buckets, and a reader takes one step between commits. A scan then finishes
@@ -75,6 +82,7 @@ fn concurrent_readers_find_all_keys_during_a_rehash() {
     for first in (0..STABLE).step_by(1_000) {
         multi_set(&engine, &mut worker, first..first + 1_000, "stays", Ttl::None);
     }
+
     thread::scope(|scope| {
         let (step, steps) = mpsc::sync_channel(0);
         let engine = &engine;
@@ -87,11 +95,13 @@ fn concurrent_readers_find_all_keys_during_a_rehash() {
                 }
             }
         });
+
         // Insert and then delete extra keys, so that the tables grow and shrink during the rehash.
         let mut slice = |at: usize| {
-            let (at, goes) = (at % SLICES % (SLICES / 2), at % SLICES >= SLICES / 2);
+            let is_deleting = at % SLICES >= SLICES / 2;
+            let at = at % SLICES % (SLICES / 2);
             let numbers = STABLE + at * PASSING..STABLE + (at + 1) * PASSING;
-            if goes {
+            if is_deleting {
                 let deletes = numbers.map(|number| Delete::new(key(number))).collect();
                 engine.execute(&mut worker, &Command::MultiDelete { deletes, require_all: true }).unwrap();
             } else {
@@ -99,12 +109,18 @@ fn concurrent_readers_find_all_keys_during_a_rehash() {
             }
             steps.recv().expect("the reader is still running");
         };
+
         engine.rekey(&mut engine.worker());
-        (0..SLICES).for_each(&mut slice);
+        for at in 0..SLICES {
+            slice(at);
+        }
         assert!(engine.maintain(&mut engine.worker()), "the rehash must still be in progress");
+
         let walker = scope.spawn(|| {
             let mut worker = engine.worker();
-            (0..3).for_each(|_| walk(engine, &mut worker, STABLE));
+            for _ in 0..3 {
+                walk(engine, &mut worker, STABLE);
+            }
         });
         let mut at = 0;
         while !walker.is_finished() || at % SLICES > 0 {
@@ -112,6 +128,7 @@ fn concurrent_readers_find_all_keys_during_a_rehash() {
             at += 1;
         }
     });
+
     while engine.maintain(&mut worker) {}
     let stats = engine.stats();
     assert_eq!((stats.totals.keys, stats.totals.history_bytes, stats.rekeyed), (STABLE as u64, 0, 1));

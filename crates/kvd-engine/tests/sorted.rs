@@ -41,29 +41,30 @@ fn walk(
     mut list: ListSorted<'static>,
     mut next: impl FnMut(ListSorted<'static>) -> SortedPage,
 ) -> Vec<(Vec<u8>, bool)> {
-    let mut all = Vec::new();
+    let mut listed = Vec::new();
     loop {
         let page = next(list.clone());
         assert!(page.items.len() + page.prefixes.len() <= list.limit, "{page:?}");
-        all.extend(names(&page));
+        listed.extend(names(&page));
         match page.after {
             Some(after) => {
                 assert_eq!(
                     Some(after.as_bytes()),
-                    all.last().map(|(name, _)| &**name),
+                    listed.last().map(|(name, _)| &**name),
                     "the cursor must be the \
                      last name on the page"
                 );
-                (list.after, list.rest) = (Some(after), page.rest);
+                list.after = Some(after);
+                list.rest = page.rest;
             }
-            None => return all,
+            None => return listed,
         }
     }
 }
 
 /// Returns the names that a listing of `keys` should produce.
 fn expected(keys: impl Iterator<Item = Vec<u8>>, prefix: &[u8], delimiter: Option<&[u8]>) -> Vec<(Vec<u8>, bool)> {
-    let place = |key: Vec<u8>| {
+    let name_of = |key: Vec<u8>| {
         let rest = key.strip_prefix(prefix)?;
         let at = delimiter.and_then(|delimiter| (0..rest.len()).find(|at| rest[*at..].starts_with(delimiter)));
         Some(match (at, delimiter) {
@@ -71,7 +72,7 @@ fn expected(keys: impl Iterator<Item = Vec<u8>>, prefix: &[u8], delimiter: Optio
             _ => (key.clone(), false),
         })
     };
-    keys.filter_map(place).collect::<BTreeSet<_>>().into_iter().collect()
+    keys.filter_map(name_of).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
@@ -98,6 +99,7 @@ proptest! {
         if is_rekeyed {
             engine.rekey(&mut worker);
         }
+
         let alive = || keys.iter().filter(|(_, ttl)| **ttl != Some(1)).map(|(name, _)| name.clone());
         let expected = expected(alive(), &prefix, delimiter.as_deref());
         let list = ListSorted {
@@ -110,9 +112,10 @@ proptest! {
         };
         let view = engine.view().unwrap();
         prop_assert_eq!(&walk(list.clone(), |list| page(&engine, &mut worker, list)), &expected);
+
         // A listing in a view is unaffected by concurrent writes.
         let mut turn = 0_u32;
-        let shown = walk(list, |list| {
+        let listed = walk(list, |list| {
             turn += 1;
             let name = key(format!("a{turn}"));
             engine.execute(&mut worker, &Command::Set(Set::new(name, "new"))).unwrap();
@@ -124,7 +127,7 @@ proptest! {
                 other => panic!("{other:?}"),
             }
         });
-        prop_assert_eq!(shown, expected);
+        prop_assert_eq!(listed, expected);
     }
 }
 
@@ -136,6 +139,7 @@ fn stable_keys_are_listed_once_during_concurrent_writes() {
     for name in &stable {
         engine.execute(&mut worker, &Command::Set(Set::new(key(name), "v"))).unwrap();
     }
+
     let ended = AtomicBool::new(false);
     thread::scope(|scope| {
         let churn = scope.spawn(|| {
@@ -148,6 +152,7 @@ fn stable_keys_are_listed_once_during_concurrent_writes() {
                 engine.execute(&mut worker, &command).unwrap();
             }
         });
+
         for limit in [7, 50, 1_000] {
             let list = ListSorted {
                 prefix: key("stable/"),
@@ -158,17 +163,18 @@ fn stable_keys_are_listed_once_during_concurrent_writes() {
                 values: ListValues::None,
             };
             let mut last_revision = Revision(0);
-            let shown = walk(list, |list| {
+            let listed = walk(list, |list| {
                 let page = page(&engine, &mut worker, list);
                 assert!(page.revision >= last_revision);
                 last_revision = page.revision;
                 page
             });
-            assert!(shown.is_sorted_by(|one, next| one < next), "each once and in order");
+            assert!(listed.is_sorted_by(|name, next| name < next), "each once and in order");
             let stayed: Vec<Vec<u8>> =
-                shown.into_iter().map(|(name, _)| name).filter(|name| name.len() == stable[0].len()).collect();
+                listed.into_iter().map(|(name, _)| name).filter(|name| name.len() == stable[0].len()).collect();
             assert_eq!(stayed, stable);
         }
+
         ended.store(true, Ordering::Relaxed); // Relaxed: this stop flag publishes no other data.
         churn.join().unwrap();
     });
@@ -185,6 +191,7 @@ fn a_page_is_bounded_in_bytes_and_has_at_least_one_item() {
     for name in ["f", "d", "c", "e", "b", "a"] {
         engine.execute(&mut worker, &Command::Set(Set::new(key(name), vec![b'x'; sizes[name]]))).unwrap();
     }
+
     let pages = |values| {
         let mut worker = engine.worker();
         let list = ListSorted { prefix: Key::empty(), delimiter: None, limit: 100, after: None, rest: None, values };
@@ -196,6 +203,7 @@ fn a_page_is_bounded_in_bytes_and_has_at_least_one_item() {
         });
         pages
     };
+
     assert_eq!(pages(ListValues::Full), ["ab", "c", "d", "ef"]);
     assert_eq!(pages(ListValues::Meta), ["abcdef"], "large values are shared, so metadata pages do not count them");
 }
@@ -212,9 +220,11 @@ fn sorted_listing_is_rejected_in_an_update_and_above_the_limit() {
         rest: None,
         values: ListValues::None,
     };
+
     let mut update = engine.update().unwrap();
     let refused = update.execute(&engine, &mut worker, &Command::ListSorted(list.clone()));
     assert!(matches!(refused, Err(Error::NotInTransaction { .. })), "{refused:?}");
+
     let too_many = engine.execute(&mut worker, &Command::ListSorted(ListSorted { limit: LIST_ITEMS_MAX + 1, ..list }));
     assert!(matches!(too_many, Err(Error::LimitExceeded(_))), "{too_many:?}");
 }
@@ -242,8 +252,8 @@ fn listing_needs_few_scans_regardless_of_page_count() {
     for limit in [100, 1_000] {
         let before = engine.stats().listed;
         assert_eq!(walk(all(limit), |list| page(&engine, &mut worker, list)).len(), KEYS);
-        let looks = (engine.stats().listed - before) as usize;
-        assert!(looks <= 3 * KEYS, "examined {looks} entries for {KEYS} keys and {} pages", KEYS / limit);
+        let examined = (engine.stats().listed - before) as usize;
+        assert!(examined <= 3 * KEYS, "examined {examined} entries for {KEYS} keys and {} pages", KEYS / limit);
     }
     assert_eq!(buffers.bytes(), 0, "a finished listing must release its cache");
 
@@ -258,8 +268,8 @@ fn list_cache_is_counted_and_can_be_dropped() {
     let (engine, buffers) = filled(Config { memory_bytes_max, ..Config::default() }, 10_000);
     let mut worker = engine.worker();
     let first = page(&engine, &mut worker, all(10));
-    let left = buffers.bytes();
-    assert!((100_000..600_000).contains(&left), "{left} bytes are cached after one page");
+    let cached = buffers.bytes();
+    assert!((100_000..600_000).contains(&cached), "{cached} bytes are cached after one page");
     let next = || ListSorted { after: first.after.clone(), rest: first.rest, ..all(10) };
 
     // Abandon many listings, so that the oldest cache entries are evicted.
@@ -283,6 +293,7 @@ fn writes_reclaim_memory_from_the_list_cache() {
     let mut worker = engine.worker();
     page(&engine, &mut worker, all(10));
     assert!(buffers.bytes() > 0);
+
     let set = |n: usize| Command::Set(Set::new(key(format!("large {n}")), vec![b'x'; 10_000]));
     let refused = (0..).find_map(|n| engine.execute(&mut worker, &set(n)).err());
     assert!(matches!(refused, Some(Error::MemoryFull { .. })), "{refused:?}");
@@ -299,19 +310,28 @@ fn page_reflects_the_state_at_the_time_of_its_request() {
     let delete = |worker: &mut Worker, name: &str| {
         engine.execute(worker, &Command::Delete(Delete::new(key(name)))).unwrap();
     };
+
     for folder in 0..9 {
-        (0..9).for_each(|n| set(&mut worker, &format!("{folder}/{n}")));
+        for n in 0..9 {
+            set(&mut worker, &format!("{folder}/{n}"));
+        }
     }
+
     let folders = |worker: &mut Worker, after: Option<Key<'static>>, rest| {
         page(&engine, worker, ListSorted { delimiter: Some(key("/")), after, rest, ..all(3) })
     };
     let first = folders(&mut worker, None, None);
     assert_eq!(first.prefixes, ["0/", "1/", "2/"].map(key));
+
     // Delete all keys under one prefix, and all but one key under three other prefixes. This probably deletes the key
     // that the listing cached for each of those prefixes.
-    (0..9).for_each(|n| delete(&mut worker, &format!("4/{n}")));
+    for n in 0..9 {
+        delete(&mut worker, &format!("4/{n}"));
+    }
     for folder in [3, 5, 6] {
-        (0..8).for_each(|n| delete(&mut worker, &format!("{folder}/{n}")));
+        for n in 0..8 {
+            delete(&mut worker, &format!("{folder}/{n}"));
+        }
     }
     let second = folders(&mut worker, first.after.clone(), first.rest);
     assert_eq!(second.prefixes, ["3/", "5/", "6/"].map(key));
@@ -330,10 +350,12 @@ fn abandoned_scan_stops_early() {
     worker.scan_while(waiter.awaited());
     page(&engine, &mut worker, all(10));
     let before = engine.stats().listed;
+
     drop(waiter);
     assert_eq!(engine.execute(&mut worker, &Command::ListSorted(all(10))), Err(Error::Abandoned));
-    let looks = engine.stats().listed - before;
-    assert!(looks < KEYS as u64 / 2, "examined {looks} of {KEYS} keys");
+    let examined = engine.stats().listed - before;
+    assert!(examined < KEYS as u64 / 2, "examined {examined} of {KEYS} keys");
+
     engine.forget_idle_lists();
     engine.forget_idle_lists();
     assert_eq!(buffers.bytes(), 0);
@@ -347,17 +369,26 @@ fn worker_that_keeps_returned_names_resumes_without_rescanning() {
     for name in ["a", "b/1", "b/2", "c", "d", "e"] {
         engine.execute(&mut worker, &Command::Set(Set::new(key(name), "v"))).unwrap();
     }
-    let (prefix, delimiter, values) = (key(""), Some(key("/")), ListValues::None);
-    let mut list = ListSorted { prefix, delimiter, limit: 3, after: None, rest: None, values };
+
+    let mut list = ListSorted {
+        prefix: key(""),
+        delimiter: Some(key("/")),
+        limit: 3,
+        after: None,
+        rest: None,
+        values: ListValues::None,
+    };
     let mut pages = Vec::new();
     // Consume only the first name of each page.
     loop {
-        let shown = page(&engine, &mut worker, list.clone());
-        let Some((first, _)) = names(&shown).into_iter().next() else { break };
-        pages.push(String::from_utf8(names(&shown).into_iter().flat_map(|(name, _)| name).collect()).unwrap());
-        (list.after, list.rest) = (Some(key(first)), shown.rest);
+        let listed = page(&engine, &mut worker, list.clone());
+        let Some((first, _)) = names(&listed).into_iter().next() else { break };
+        pages.push(String::from_utf8(names(&listed).into_iter().flat_map(|(name, _)| name).collect()).unwrap());
+        list.after = Some(key(first));
+        list.rest = listed.rest;
         // Add a key that the listing would return only if it scanned the index a second time.
         engine.execute(&mut worker, &Command::Set(Set::new(key("z"), "v"))).unwrap();
     }
+
     assert_eq!(pages, ["ab/c", "b/cd", "cde", "de", "e"]);
 }

@@ -143,7 +143,8 @@ impl World {
     fn step(&mut self, step: &Step) {
         match step {
             Step::Set { key: number, size, ttl } => {
-                let (key, value) = (key(*number), Bytes::from(vec![b'v'; *size]));
+                let key = key(*number);
+                let value = Bytes::from(vec![b'v'; *size]);
                 let existed = alive(&self.state, self.now_ms, &key).is_some();
                 let set = Set { ttl: *ttl, ..Set::new(key.clone(), value.clone()) };
                 let reply = self.engine.execute(&mut self.worker, &Command::Set(set)).unwrap();
@@ -156,7 +157,9 @@ impl World {
                 let set = |number: &u8| Set { ttl: *ttl, ..Set::new(key(*number), value.clone()) };
                 let sets: Vec<_> = keys.iter().map(set).collect();
                 self.engine.execute(&mut self.worker, &Command::MultiSet { sets }).unwrap();
-                keys.iter().for_each(|number| self.put(&key(*number), value.clone(), *ttl));
+                for number in keys {
+                    self.put(&key(*number), value.clone(), *ttl);
+                }
                 self.committed();
             }
             Step::Delete { key: number } => {
@@ -195,6 +198,7 @@ impl World {
                     self.is_rekeying = false;
                     self.engine.sweep(&mut self.worker, usize::MAX);
                 }
+
                 // A sweep makes one commit per segment with expired keys, so take the number of commits from the
                 // engine.
                 let now_ms = self.now_ms;
@@ -233,10 +237,10 @@ impl World {
                 self.update = Some((update, self.state.clone(), self.now_ms, BTreeMap::new()));
             }
             Step::ReadInUpdate { key: number } => {
-                let Some((update, begun, now_ms, reads)) = &mut self.update else { return };
+                let Some((update, state, now_ms, reads)) = &mut self.update else { return };
                 let key = key(*number);
                 let entry = update.get(&self.engine, &mut self.worker, &key).unwrap().map(stored);
-                assert_eq!(entry, alive(begun, *now_ms, &key));
+                assert_eq!(entry, alive(state, *now_ms, &key));
                 reads.insert(key.as_bytes().to_vec(), entry.map(|stored| stored.revision));
             }
             Step::CommitUpdate { key: number } => {
@@ -248,6 +252,7 @@ impl World {
                     alive(&self.state, self.now_ms, &key).map(|stored| stored.revision)
                 };
                 let unchanged = reads.iter().all(|(key, revision)| now(key) == *revision);
+
                 let committed = update.commit(&self.engine, &mut self.worker);
                 assert_eq!(committed.is_ok(), unchanged, "{committed:?} after {reads:?}");
                 if unchanged {
@@ -272,11 +277,13 @@ impl World {
             Step::Sync if self.durable => {
                 self.engine.make_visible(Revision(self.sealed as u64));
                 if self.sealed > self.visible {
-                    (self.visible, self.readers_ms) = (self.sealed, self.sealed_ms);
+                    self.visible = self.sealed;
+                    self.readers_ms = self.sealed_ms;
                 }
             }
             Step::EndView { .. } | Step::Sync => {}
         }
+
         self.check();
     }
 
@@ -285,6 +292,7 @@ impl World {
         if self.visible + 1 == self.history.len() {
             self.readers_ms = self.now_ms;
         }
+
         for number in 0..KEYS {
             let key = key(number);
             let expected = alive(&self.history[self.visible], self.readers_ms, &key);
@@ -297,6 +305,7 @@ impl World {
                 assert_eq!(entry, alive(state, *now_ms, &key), "{key:?} at {}", view.revision());
             }
         }
+
         let keys: Vec<_> = (0..KEYS).map(key).collect();
         let command = Command::MultiGet { keys, require_all: false };
         let Ok(Reply::MultiGot { entries, .. }) = self.engine.execute(&mut self.worker, &command) else {
@@ -306,6 +315,7 @@ impl World {
             let expected = alive(&self.history[self.visible], self.readers_ms, &key(number as u8));
             assert_eq!(entry.map(stored), expected);
         }
+
         for (view, state, now_ms) in &self.views {
             let list = List { prefix: Key::empty(), limit: 1_000, cursor: None, values: ListValues::Full };
             let page = view.list(&self.engine, &mut self.worker, &list).unwrap();
@@ -315,6 +325,7 @@ impl World {
             let alive = state.iter().filter(|(_, stored)| stored.expires_at_ms.is_none_or(|at| at > *now_ms));
             assert_eq!(listed, alive.map(|(key, stored)| (key.clone(), stored.clone())).collect::<Vec<_>>());
         }
+
         let totals = self.engine.stats().totals;
         assert_eq!(totals.keys, self.state.len() as u64);
         assert_eq!(totals.value_bytes, self.state.values().map(|stored| stored.value.len() as u64).sum::<u64>());
@@ -382,6 +393,7 @@ proptest! {
         for step in &steps {
             world.step(step);
         }
+
         // Once no reader uses an older revision, no old versions may remain.
         world.views.clear();
         world.update = None;

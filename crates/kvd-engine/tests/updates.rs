@@ -24,7 +24,7 @@ fn open(limits: Limits) -> (Engine, Worker) {
     (engine, worker)
 }
 
-fn broken(result: Result<impl std::fmt::Debug, Error>) -> Limit {
+fn exceeded_limit(result: Result<impl std::fmt::Debug, Error>) -> Limit {
     match result {
         Err(Error::LimitExceeded(exceeded)) => exceeded.limit,
         other => panic!("expected a limit error, found {other:?}"),
@@ -40,9 +40,11 @@ fn keys_read_and_written_together_are_bounded() {
     }
     update.set(set("both", Ttl::None)).unwrap();
     update.delete(key("w1")).unwrap();
-    assert_eq!(broken(update.get(&engine, &mut worker, &key("r3"))), Limit::BatchItems);
-    assert_eq!(broken(update.set(set("w2", Ttl::None))), Limit::BatchItems);
-    assert_eq!(broken(update.delete(key("w2"))), Limit::BatchItems);
+
+    assert_eq!(exceeded_limit(update.get(&engine, &mut worker, &key("r3"))), Limit::BatchItems);
+    assert_eq!(exceeded_limit(update.set(set("w2", Ttl::None))), Limit::BatchItems);
+    assert_eq!(exceeded_limit(update.delete(key("w2"))), Limit::BatchItems);
+
     // Reading a key that the transaction already tracks does not count towards its limit again, and the rejected
     // operations have had no effect.
     update.get(&engine, &mut worker, &key("r1")).unwrap();
@@ -57,21 +59,24 @@ fn bytes_of_keys_and_of_values_to_be_written_are_bounded() {
     let (engine, mut worker) = open(Limits { key_bytes_max: 20, batch_bytes_max: 100, ..Limits::DEFAULT });
     let put = |update: &mut Update, name: &str, len| update.set(Set::new(key(name), Bytes::from(vec![0; len])));
     let mut update = engine.update().unwrap();
+
     put(&mut update, "k1", 48).unwrap();
     put(&mut update, "k2", 48).unwrap();
-    assert_eq!(broken(put(&mut update, "k3", 0)), Limit::BatchBytes);
-    assert_eq!(broken(put(&mut update, "k2", 49)), Limit::BatchBytes);
-    assert_eq!(broken(update.get(&engine, &mut worker, &key("k3"))), Limit::BatchBytes);
-    assert_eq!(broken(put(&mut update, &"k".repeat(21), 0)), Limit::KeyBytes);
+    assert_eq!(exceeded_limit(put(&mut update, "k3", 0)), Limit::BatchBytes);
+    assert_eq!(exceeded_limit(put(&mut update, "k2", 49)), Limit::BatchBytes);
+    assert_eq!(exceeded_limit(update.get(&engine, &mut worker, &key("k3"))), Limit::BatchBytes);
+    assert_eq!(exceeded_limit(put(&mut update, &"k".repeat(21), 0)), Limit::KeyBytes);
+
     // Replacing a buffered value with a shorter one frees capacity, as does a delete. Reading a buffered write uses
     // none.
     put(&mut update, "k2", 40).unwrap();
     update.set(Set { ttl: Ttl::Keep, ..Set::new(key("k3"), "666666") }).unwrap();
     assert!(update.get(&engine, &mut worker, &key("k3")).unwrap().is_some());
-    assert_eq!(broken(put(&mut update, "k4", 0)), Limit::BatchBytes);
+    assert_eq!(exceeded_limit(put(&mut update, "k4", 0)), Limit::BatchBytes);
     update.delete(key("k1")).unwrap();
     put(&mut update, "k4", 46).unwrap();
-    assert_eq!(broken(put(&mut update, "k5", 0)), Limit::BatchBytes);
+    assert_eq!(exceeded_limit(put(&mut update, "k5", 0)), Limit::BatchBytes);
+
     update.commit(&engine, &mut worker).unwrap();
     assert_eq!(engine.stats().totals.value_bytes, 40 + 6 + 46);
 }
@@ -109,6 +114,7 @@ fn buffered_write_reads_as_it_will_be_committed() {
             engine.execute(&mut worker, &Command::Set(set("k", *ttl))).unwrap();
         }
         engine.tick(1_000);
+
         // Run each case twice: once reading the key inside the transaction, and once after committing it.
         let write = |update: &mut Update| {
             for write in *writes {
@@ -118,6 +124,7 @@ fn buffered_write_reads_as_it_will_be_committed() {
                 }
             }
         };
+
         let mut update = engine.update().unwrap();
         write(&mut update);
         let before = engine.stats().operations;
@@ -125,6 +132,7 @@ fn buffered_write_reads_as_it_will_be_committed() {
         assert_eq!(seen, *expected, "read before the commit: {case:?}");
         assert_eq!(engine.stats().operations.gets(), before.gets() + 1, "one key was read: {case:?}");
         drop(update);
+
         let mut update = engine.update().unwrap();
         write(&mut update);
         update.commit(&engine, &mut worker).unwrap();
@@ -144,6 +152,7 @@ fn an_expiry_that_was_seen_and_changed_is_a_conflict() {
         if is_seen {
             update.get(&engine, &mut worker, &key("k")).unwrap();
         }
+
         engine.execute(&mut worker, &Command::Set(set("k", Ttl::At(20)))).unwrap();
         let committed = update.commit(&engine, &mut worker);
         assert_eq!(committed.is_err(), is_seen, "{committed:?}");
@@ -208,11 +217,13 @@ fn relative_ttl_starts_at_the_commit() {
     let (engine, mut worker) = open(Limits::DEFAULT);
     engine.tick(1_000);
     engine.execute(&mut worker, &Command::Set(Set::new(key("k"), "v"))).unwrap();
+
     let mut update = engine.update().unwrap();
     let rule = Rule::Expire { ttl: Ttl::Ms(50), only: ExpiryCondition::Always };
     let expire = Command::Modify(Modify { key: key("k"), rule, condition: Condition::Always });
     update.execute(&engine, &mut worker, &expire).unwrap();
     update.execute(&engine, &mut worker, &Command::Set(set("set", Ttl::Ms(50)))).unwrap();
+
     engine.tick(2_000);
     update.commit(&engine, &mut worker).unwrap();
     for name in ["k", "set"] {

@@ -32,8 +32,8 @@ fn set(engine: &Engine, worker: &mut Worker, name: &str, value: impl Into<bytes:
 }
 
 /// Polls the watch once without blocking.
-fn poll(watch: &mut Watch, most: usize) -> Option<Result<Vec<Change>, NotRetained>> {
-    match watch.poll_commits(&mut Context::from_waker(Waker::noop()), most) {
+fn poll(watch: &mut Watch, count_max: usize) -> Option<Result<Vec<Change>, NotRetained>> {
+    match watch.poll_commits(&mut Context::from_waker(Waker::noop()), count_max) {
         Poll::Ready(commits) => Some(commits),
         Poll::Pending => None,
     }
@@ -64,12 +64,10 @@ fn contents(engine: &Engine) -> State {
     let mut worker = engine.worker();
     let list = List { prefix: Key::empty(), limit: 10_000, cursor: None, values: ListValues::Full };
     let Ok(Reply::Page(page)) = engine.execute(&mut worker, &Command::List(list)) else {
-        panic!(
-            "the list command \
-         failed"
-        )
+        panic!("the list command failed")
     };
     assert!(page.cursor.is_none(), "there are few keys");
+
     let version = |entry: Entry| {
         let Entry { value, collection: _, content_type, expiry, revision } = entry;
         let expires_at_ms = expiry.map(|expiry| Now::default().wall_ms_at(expiry));
@@ -88,9 +86,9 @@ impl Wake for Unpark {
 }
 
 /// Blocks until there are new commits. Returns an empty list once the watch has ended.
-fn wait(watch: &mut Watch, most: usize) -> Result<Vec<Change>, NotRetained> {
+fn wait(watch: &mut Watch, count_max: usize) -> Result<Vec<Change>, NotRetained> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut commits = pin!(poll_fn(|context| watch.poll_commits(context, most)));
+    let mut commits = pin!(poll_fn(|context| watch.poll_commits(context, count_max)));
     loop {
         match commits.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(commits) => return commits,
@@ -111,7 +109,9 @@ fn relay(engine: &Engine, stop: &AtomicBool) {
 
 /// Makes random commits of every kind and advances the clock.
 fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
-    let (mut worker, mut random) = (engine.worker(), SmallRng::seed_from_u64(seed));
+    let mut worker = engine.worker();
+    let mut random = SmallRng::seed_from_u64(seed);
+
     for _ in 0..steps {
         let keys: Vec<Key<'static>> =
             (0..random.random_range(1..5)).map(|_| key([random.random_range(0..40)])).collect();
@@ -131,8 +131,8 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
                 let rule = Rule::Append { bytes: "more".into() };
                 let modify = |key| Command::Modify(Modify { key, rule: rule.clone(), condition: Condition::Always });
                 let commands = keys.into_iter().map(modify).collect();
-                let (checks, otherwise, on_failure) = (Vec::new(), None, OnFailure::Abort);
-                let transaction = Transaction { checks, commands, otherwise, on_failure };
+                let transaction =
+                    Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Abort };
                 engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
             }
             70..85 => {
@@ -155,12 +155,16 @@ fn beside_writers<T: Send>(engine: &Engine, steps: u32, watch: impl FnOnce(Watch
     // The watchers rebuild the store from puts and deletes, so appends must not split strings into pages.
     engine.allow_collections(false);
     let stop = AtomicBool::new(false);
-    let begun = engine.watch(None).unwrap();
+    let initial_watch = engine.watch(None).unwrap();
+
     thread::scope(|scope| {
-        let watcher = scope.spawn(|| watch(begun));
+        let watcher = scope.spawn(|| watch(initial_watch));
         let relaying = scope.spawn(|| relay(engine, &stop));
         let writers: Vec<_> = (0..3).map(|seed| scope.spawn(move || write_at_random(engine, seed, steps))).collect();
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+
+        for writer in writers {
+            writer.join().unwrap();
+        }
         stop.store(true, Ordering::Release); // Release: pairs with the Acquire load in `relay`.
         engine.wake_flusher();
         relaying.join().unwrap();
@@ -190,6 +194,7 @@ fn a_store_can_be_rebuilt_from_its_commits() {
                 }
             }
         });
+
         // Exclude expired keys, which the listing does not return.
         let now_ms = engine.now().wall_ms();
         let alive = |state: State| -> State {
@@ -203,7 +208,8 @@ fn a_store_can_be_rebuilt_from_its_commits() {
 fn lagging_watch_gets_an_error_instead_of_missing_commits() {
     let engine = Engine::open(Config { watch_bytes: 4 * KIB, ..Config::default() });
     let (seen, lagged) = beside_writers(&engine, 3_000, |mut watch| {
-        let (mut seen, mut lagged) = (0, 0);
+        let mut seen = 0;
+        let mut lagged = 0;
         loop {
             match wait(&mut watch, 1) {
                 Ok(commits) if commits.is_empty() => return (seen, lagged),
@@ -220,6 +226,7 @@ fn lagging_watch_gets_an_error_instead_of_missing_commits() {
             }
         }
     });
+
     assert!(seen > 0);
     assert_eq!(engine.stats().watching.lagged, lagged);
     assert_eq!(engine.stats().watching.watches, 0);
@@ -230,6 +237,7 @@ fn watch_reports_the_effects_of_each_commit() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     let mut watch = engine.watch(None).unwrap();
+
     set(&engine, &mut worker, "a", "1");
     let sets = vec![
         Set {
@@ -252,8 +260,10 @@ fn watch_reports_the_effects_of_each_commit() {
     update.delete(key("c")).unwrap();
     update.commit(&engine, &mut worker).unwrap();
     engine.execute(&mut worker, &Command::Clear).unwrap();
+
     assert!(poll(&mut watch, 1).is_none(), "nothing has been published yet");
     assert_eq!(engine.flush(0).unwrap().commits, 6);
+
     let content_type = Some(ContentType::new(b"text/plain").unwrap());
     let expiring = Effect::Put { key: key("b"), value: "2".into(), content_type, expires_at_ms: Some(5) };
     let seen = drain(&mut watch);
@@ -281,12 +291,14 @@ fn filtered_effects_are_skipped() {
     let sets = sets.map(|(name, value)| Set::new(key(name), value.to_vec())).to_vec();
     engine.execute(&mut worker, &Command::MultiSet { sets }).unwrap();
     engine.flush(0).unwrap();
+
     let commits = poll(&mut watch, 1).unwrap().unwrap();
     assert_eq!(commits[0].effects_count(), 4);
     for (wanted, found) in [("bd", vec!["b", "d"]), ("ac", vec!["a", "c"]), ("c", vec!["c"]), ("x", vec![])] {
         let is_wanted = |key: &[u8]| wanted.as_bytes().contains(&key[0]);
-        let (mut place, mut keys) = (EffectCursor::default(), Vec::new());
-        while let Some(Effect::Put { key, value, .. }) = commits[0].next_effect(&mut place, is_wanted) {
+        let mut cursor = EffectCursor::default();
+        let mut keys = Vec::new();
+        while let Some(Effect::Put { key, value, .. }) = commits[0].next_effect(&mut cursor, is_wanted) {
             assert_eq!(value.len(), [1, 100_000, 0, 100_000][usize::from(key.as_bytes()[0] - b'a')]);
             keys.push(key.as_text().unwrap().to_owned());
         }
@@ -302,12 +314,15 @@ fn a_store_without_a_journal_queues_nothing_until_someone_watches() {
         set(&engine, &mut worker, "a", "1");
     }
     engine.execute(&mut worker, &Command::Clear).unwrap();
+
     assert_eq!(engine.flush(0).unwrap().commits, 0);
     assert!(engine.seal().1.is_empty());
     assert_eq!(engine.stats().totals.watch_bytes, 0);
+
     let old = engine.watch(Some(Revision(5))).err().unwrap();
     assert_eq!(old, NotRetained { wanted: Revision(5), oldest: Revision(12), newest: Revision(11) });
     assert!(old.to_string().contains("revision 5 is no longer retained, the oldest is 12"), "{old}");
+
     // Even a failed watch request makes the engine start retaining commits, so a retry finds all later commits.
     set(&engine, &mut worker, "a", "2");
     engine.flush(0).unwrap();
@@ -323,12 +338,14 @@ fn watch_from_a_future_revision_is_rejected() {
     assert!(engine.watch(Some(Revision(0))).is_ok(), "0 means the first revision");
     assert!(engine.watch(Some(Revision(1))).is_ok(), "the next one");
     assert!(engine.watch(Some(Revision(2))).is_err());
+
     set(&engine, &mut worker, "a", "1");
     // The commit is visible to readers but not yet published to watches.
     assert!(engine.watch(Some(Revision(2))).is_ok());
     let error = engine.watch(Some(Revision(1_000))).err().unwrap();
     assert!(error.to_string().contains("revision 1000 does not exist yet, the newest is 1"), "{error}");
     assert!(engine.watch(Some(Revision(u64::MAX))).is_err());
+
     engine.flush(0).unwrap();
     let mut watch = engine.watch(Some(Revision(0))).unwrap();
     assert_eq!(drain(&mut watch), [(1, vec![put("a", "1")])]);
@@ -340,6 +357,7 @@ fn retained_commits_stay_close_to_the_configured_size() {
     let mut worker = engine.worker();
     let mut slow = engine.watch(None).unwrap();
     let kept = || engine.stats().totals.watch_bytes;
+
     for n in 0..1_000_u32 {
         let before = kept();
         let len = [10, 3_000, 20_000][n as usize % 3];
@@ -349,6 +367,7 @@ fn retained_commits_stay_close_to_the_configured_size() {
         assert!(kept() <= 64 * KIB + 21 * KIB, "{} kept", kept());
         assert!(kept() >= (before + commit.bytes()).min(64 * KIB), "{} kept", kept());
     }
+
     for _ in 0..2 {
         let error = poll(&mut slow, 1).unwrap().unwrap_err();
         assert_eq!((error.wanted, error.newest), (Revision(1), Revision(1_000)));
@@ -356,6 +375,7 @@ fn retained_commits_stay_close_to_the_configured_size() {
         assert!(engine.watch(Some(Revision(error.oldest.0 - 1))).is_err());
     }
     assert_eq!(engine.stats().watching.lagged, 1);
+
     // A commit larger than the limit is retained until the commits after it reach the limit.
     let large = set(&engine, &mut worker, "large", vec![0; 1 << 20]);
     for _ in 0..3 {
@@ -364,6 +384,7 @@ fn retained_commits_stay_close_to_the_configured_size() {
     engine.flush(0).unwrap();
     let mut watch = engine.watch(Some(large)).unwrap();
     assert_eq!(drain(&mut watch).len(), 4);
+
     for _ in 0..4 {
         set(&engine, &mut worker, "medium", vec![0; 20_000]);
     }
@@ -382,6 +403,7 @@ fn retention_uses_at_most_an_eighth_of_the_memory_limit_and_rejects_no_write() {
         set(&engine, &mut worker, &(n % 4).to_string(), vec![0; 500_000]);
         engine.flush(0).unwrap();
     }
+
     let totals = engine.stats().totals;
     assert!(totals.watch_bytes <= LIMIT / 8 + 501_000, "{totals:?}");
     assert!(totals.memory_bytes() <= LIMIT + 501_000 + 64 * KIB, "{totals:?}");
@@ -391,15 +413,18 @@ fn retention_uses_at_most_an_eighth_of_the_memory_limit_and_rejects_no_write() {
 fn ended_watches_deliver_remaining_commits_first() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
-    let (mut ahead, mut behind) = (engine.watch(None).unwrap(), engine.watch(None).unwrap());
+    let mut ahead = engine.watch(None).unwrap();
+    let mut behind = engine.watch(None).unwrap();
     set(&engine, &mut worker, "a", "1");
     engine.flush(0).unwrap();
     assert_eq!(drain(&mut ahead).len(), 1);
+
     thread::scope(|scope| {
         let waiting = scope.spawn(|| wait(&mut ahead, 1).unwrap().is_empty());
         engine.end_watches();
         assert!(waiting.join().unwrap());
     });
+
     let commits = wait(&mut behind, 1).unwrap();
     assert_eq!(commits.len(), 1);
     behind.advance_past(commits[0].revision());
@@ -417,6 +442,7 @@ fn restart_discards_retained_commits_and_rejects_skipped_revisions() {
     for _ in 0..3 {
         set(&engine, &mut worker, "a", "1");
     }
+
     assert!(engine.watch(Some(Revision(2))).is_err(), "readers don't see commit 1 yet");
     let mut watch = engine.watch(None).unwrap();
     assert!(drain(&mut watch).is_empty(), "nothing is on disk");
@@ -440,13 +466,13 @@ fn restart_discards_retained_commits_and_rejects_skipped_revisions() {
     let engine = open();
     let last = 4 + REVISION_JUMP;
     assert_eq!(engine.revision(), Revision(last));
-    let inside_is_refused = |engine: &Engine, inside: &[u64], oldest: u64| {
-        for inside in inside {
-            let error = engine.watch(Some(Revision(*inside))).err().unwrap();
-            assert_eq!(error.oldest, Revision(oldest), "{inside}");
+    let assert_rejected = |engine: &Engine, revisions: &[u64], oldest: u64| {
+        for revision in revisions {
+            let error = engine.watch(Some(Revision(*revision))).err().unwrap();
+            assert_eq!(error.oldest, Revision(oldest), "{revision}");
         }
     };
-    inside_is_refused(&engine, &[4, 6, last - 1, last], last + 1);
+    assert_rejected(&engine, &[4, 6, last - 1, last], last + 1);
     assert!(engine.watch(Some(Revision(last + 1))).is_ok());
     // A watch that had seen all surviving commits has missed nothing and can resume.
     assert_eq!(engine.watch(Some(Revision(5))).unwrap().place(), Revision(last));
@@ -457,7 +483,7 @@ fn restart_discards_retained_commits_and_rejects_skipped_revisions() {
     let engine = open();
     let newest = last + REVISION_JUMP;
     assert_eq!(engine.revision(), Revision(newest));
-    inside_is_refused(&engine, &[4, 6, last, last + 2, newest], newest + 1);
+    assert_rejected(&engine, &[4, 6, last, last + 2, newest], newest + 1);
     let mut watches = [5, last + 1, newest + 1].map(|from| engine.watch(Some(Revision(from))).unwrap());
     set(&engine, &mut engine.worker(), "a", "3");
     engine.flush(0).unwrap();

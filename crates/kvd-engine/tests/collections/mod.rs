@@ -17,8 +17,8 @@ fn key(name: &str) -> Key<'static> {
 /// Parses a Redis command on collections, whose words are separated by spaces.
 fn command(line: &str) -> Command<'static> {
     let words: Vec<Cow<'static, [u8]>> = line.split(' ').map(|word| word.as_bytes().to_vec().into()).collect();
-    let mut all = kvd_operations::TABLES.iter().flat_map(|(_, table)| *table);
-    let definition = all.find(|definition| definition.name.as_bytes() == &*words[0]).expect("a known command");
+    let mut definitions = kvd_operations::TABLES.iter().flat_map(|(_, table)| *table);
+    let definition = definitions.find(|definition| definition.name.as_bytes() == &*words[0]).expect("a known command");
     Command::Operation(definition.operation(words, Database::ZERO).unwrap())
 }
 
@@ -78,7 +78,9 @@ impl Client {
 
     fn get(&mut self, name: &str) -> Option<Entry> {
         let Reply::Got { mut entry, .. } = self.execute(&Command::Get { key: key(name) }).unwrap() else { panic!() };
-        entry.iter_mut().for_each(Entry::join_pages);
+        if let Some(entry) = &mut entry {
+            entry.join_pages();
+        }
         entry
     }
 

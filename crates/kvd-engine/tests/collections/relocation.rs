@@ -15,6 +15,7 @@ fn filled(heap: &Heap, history: usize) -> Client {
     client.fill("zadd sorted", 5_000);
     client.run("hset packed field value");
     client.run("xadd stream 1-1 field value");
+
     for (name, len) in [("short", 10), ("shared", 20_000), ("deleted", 300)] {
         client.execute(&Command::Set(Set::new(key(name), vec![7; len]))).unwrap();
         client.execute(&expire_at(name, 1 << 40)).unwrap();
@@ -79,6 +80,7 @@ fn a_view_reads_its_versions_after_they_have_moved() {
         let reply = view.execute(&client.engine, &mut client.worker, &Command::Get { key: key(name) });
         assert!(matches!(reply, Ok(Reply::Got { entry, .. }) if entry == expected), "{name}");
     }
+
     drop(view);
     assert_eq!(client.settled().history_bytes, 0);
 }

@@ -9,21 +9,24 @@ use super::*;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
 fn random_command(random: &mut StdRng) -> Command<'static> {
-    let [one, other] = [0; 2].map(|_| KEYS[random.random_range(0..KEYS.len()).min(random.random_range(0..KEYS.len()))]);
-    let (member, time_ms) = (random.random_range(0..4), random.random_range(1..2_000));
+    let [name, other] =
+        [0; 2].map(|_| KEYS[random.random_range(0..KEYS.len()).min(random.random_range(0..KEYS.len()))]);
+    let member = random.random_range(0..4);
+    let time_ms = random.random_range(1..2_000);
+
     match random.random_range(0..16) {
-        0..3 => command(&format!("rpush {one} {member}")),
-        3..6 => command(&format!("lpop {one}")),
-        6 => command(&format!("lmove {one} {other} left right")),
-        7 => command(&format!("lrange {one} 0 -1")),
-        8 => command(&format!("hset {one} {member} {time_ms}")),
-        9 => command(&format!("hpexpireat {one} {time_ms} fields 1 {member}")),
-        10 => command(&format!("hdel {one} {member}")),
-        11 => command(&format!("lset {one} {member} changed")),
-        12 => expire_at(one, time_ms),
-        13 => rename(one, other),
-        14 => Command::Set(Set::new(key(one), "string")),
-        _ => Command::Delete(Delete::new(key(one))),
+        0..3 => command(&format!("rpush {name} {member}")),
+        3..6 => command(&format!("lpop {name}")),
+        6 => command(&format!("lmove {name} {other} left right")),
+        7 => command(&format!("lrange {name} 0 -1")),
+        8 => command(&format!("hset {name} {member} {time_ms}")),
+        9 => command(&format!("hpexpireat {name} {time_ms} fields 1 {member}")),
+        10 => command(&format!("hdel {name} {member}")),
+        11 => command(&format!("lset {name} {member} changed")),
+        12 => expire_at(name, time_ms),
+        13 => rename(name, other),
+        14 => Command::Set(Set::new(key(name), "string")),
+        _ => Command::Delete(Delete::new(key(name))),
     }
 }
 
@@ -42,9 +45,13 @@ fn every_way_of_running_commands_agrees_and_replicates() {
         let mut random = StdRng::seed_from_u64(seed);
         let mut leaders = [0; 4].map(|_| Client::new(journaled()));
         let mut followers = [0; 4].map(|_| Client::new(Config::default()));
+
         for time_ms in (0..2_000).step_by(20) {
             let commands: Vec<_> = (0..random.random_range(1..8)).map(|_| random_command(&mut random)).collect();
-            leaders.iter().chain(&followers).for_each(|client| client.engine.tick(time_ms));
+            for client in leaders.iter().chain(&followers) {
+                client.engine.tick(time_ms);
+            }
+
             let [alone, pipelined, multi, script] = &mut leaders;
             let expected: Vec<_> = commands.iter().map(|command| visible(&alone.execute(command))).collect();
             let Ok(Reply::Transaction { replies, .. }) =
@@ -52,15 +59,20 @@ fn every_way_of_running_commands_agrees_and_replicates() {
             else {
                 panic!("the transaction failed")
             };
+
             let mut attempt = script.engine.attempt();
             attempt.begin(Scope::Brief).unwrap();
             let scripted: Vec<_> =
                 commands.iter().map(|command| attempt.execute(&script.engine, command).unwrap()).collect();
             attempt.commit().unwrap();
+
             for results in [pipelined.pipeline(&commands), replies, scripted] {
                 assert_eq!(results.iter().map(visible).collect::<Vec<_>>(), expected, "seed {seed}: {commands:?}");
             }
-            leaders.iter_mut().for_each(|leader| _ = leader.engine.sweep(&mut leader.worker, usize::MAX));
+
+            for leader in &mut leaders {
+                leader.engine.sweep(&mut leader.worker, usize::MAX);
+            }
             let expected = contents(&mut leaders[0]);
             for (leader, follower) in leaders.iter_mut().zip(&mut followers) {
                 for batch in leader.engine.seal().1 {
@@ -99,6 +111,7 @@ fn a_write_journals_its_member_and_not_its_collection() {
     let mut client = Client::new(journaled());
     client.fill("sadd big", 50_000);
     client.journal_bytes();
+
     for command in [command("sadd big new"), expire_at("big", 1_000), command("spop big")] {
         client.execute(&command).unwrap();
         assert!((1..100).contains(&client.journal_bytes()), "{command:?}");
@@ -109,8 +122,10 @@ fn a_write_journals_its_member_and_not_its_collection() {
 fn a_failed_transaction_or_script_keeps_no_edit() {
     let mut client = Client::new(Config::default());
     client.run("rpush q a");
+
     let failed = client.execute(&transaction(["rpush q b", "hget q f"].map(command).to_vec(), OnFailure::Abort));
     assert_eq!(failed, Err(Error::OperationFailed { index: 1, error: Box::new(Error::WrongType) }));
+
     let mut script = client.engine.attempt();
     script.begin(Scope::Brief).unwrap();
     script.execute(&client.engine, &command("rpush q c")).unwrap().unwrap();
@@ -128,6 +143,7 @@ fn a_script_conflicts_with_a_concurrent_edit() {
     let mut script = client.engine.attempt();
     script.begin(Scope::Brief).unwrap();
     script.execute(&client.engine, &command("lpop q")).unwrap().unwrap();
+
     client.run("rpush q b");
     assert_eq!(script.commit(), Err(Abort::Conflict(Some(key("q")))));
 }
@@ -136,6 +152,7 @@ fn a_script_conflicts_with_a_concurrent_edit() {
 fn long_commands_leave_the_request_thread() {
     let mut client = Client::new(Config::default());
     client.fill("rpush q", 10_000);
+
     for long in [command("lrem q 0 9999"), command("sort q by weight:* limit 0 1"), rename("q", "r")] {
         let results = client.pipeline(&[command("llen q"), long.clone(), command("llen q")]);
         assert!(matches!(results[..], [Ok(_), Err(Error::TooLong)]), "{long:?}: {results:?}");
@@ -150,6 +167,7 @@ fn history_keeps_and_restores_versions() {
     client.run("hset h f 1");
     client.run("hset h f 2 g 3");
     client.execute(&Command::Set(Set::new(key("h"), "string"))).unwrap();
+
     client
         .execute(&Command::Rollback(Rollback { key: key("h"), to: Revision(1), condition: Condition::Always }))
         .unwrap();
@@ -162,6 +180,7 @@ fn the_sweep_removes_expired_fields_and_then_the_key() {
     client.run("hset h early 1 late 2");
     client.run("hpexpireat h 100 fields 1 early");
     client.run("hpexpireat h 200 fields 1 late");
+
     for (time_ms, fields) in [(99, Some(2)), (100, Some(1)), (200, None)] {
         client.engine.tick(time_ms);
         client.engine.sweep(&mut client.worker, usize::MAX);
@@ -171,8 +190,12 @@ fn the_sweep_removes_expired_fields_and_then_the_key() {
 
 #[test]
 fn a_follower_rejects_a_patch_of_another_version() {
-    let (mut leader, mut follower) = (Client::new(journaled()), Client::new(Config::default()));
-    ["rpush q a", "rpush q b", "rpush q c"].iter().for_each(|line| _ = leader.run(line));
+    let mut leader = Client::new(journaled());
+    let mut follower = Client::new(Config::default());
+    for line in ["rpush q a", "rpush q b", "rpush q c"] {
+        leader.run(line);
+    }
+
     let batches = leader.engine.seal().1;
     follower.engine.apply(&mut follower.worker, Revision(1), &batches[0].effects()).unwrap();
     assert_eq!(
@@ -186,6 +209,7 @@ fn pipelines_on_a_large_collection_prefetch_without_changing_the_results() {
     let mut client = Client::new(Config::default());
     client.fill("sadd large", 150_000);
     client.run("sadd small 1");
+
     let lines =
         ["sismember large 7", "srem large 7", "sismember small 1", "sismember large 7", "scard large", "sadd large x"];
     let replies = client.pipeline(&lines.map(command));
@@ -196,11 +220,20 @@ fn pipelines_on_a_large_collection_prefetch_without_changing_the_results() {
 fn a_few_keys_get_a_full_segment_that_still_grows_and_shrinks() {
     let mut client = Client::new(Config { spreads_few_keys: true, ..Config::default() });
     let empty = client.settled().index_bytes;
-    (0..2).for_each(|number| _ = client.run(&format!("sadd s{number} m")));
+
+    for number in 0..2 {
+        client.run(&format!("sadd s{number} m"));
+    }
     let spread = client.settled().index_bytes;
     assert_eq!(spread - empty, 62 * 64);
-    (2..2_000).for_each(|number| assert_eq!(client.run(&format!("sadd s{number} m")), "1"));
+
+    for number in 2..2_000 {
+        assert_eq!(client.run(&format!("sadd s{number} m")), "1");
+    }
     assert!(client.settled().index_bytes > 4 * spread);
-    (2..2_000).for_each(|number| assert_eq!(client.run(&format!("spop s{number}")), "m"));
+
+    for number in 2..2_000 {
+        assert_eq!(client.run(&format!("spop s{number}")), "m");
+    }
     assert_eq!(client.settled().index_bytes, spread);
 }

@@ -50,10 +50,14 @@ impl Store {
     fn step_snapshot(&mut self) -> bool {
         self.snapshot = match self.snapshot.take() {
             None => self.engine.begin_snapshot(&mut self.worker).unwrap(),
-            Some(mut run) => match run.advance(&mut self.worker, 1).unwrap() {
-                true => Some(run),
-                false => run.finish(0).map(|_| None).unwrap(),
-            },
+            Some(mut run) => {
+                if run.advance(&mut self.worker, 1).unwrap() {
+                    Some(run)
+                } else {
+                    run.finish(0).unwrap();
+                    None
+                }
+            }
         };
         self.snapshot.is_some()
     }
@@ -82,28 +86,32 @@ impl Store {
 }
 
 fn random_write(random: &mut SmallRng) -> Command<'static> {
-    let [one, other] = [(); 2].map(|()| random.random_range(0..KEYS));
+    let [number, other] = [(); 2].map(|()| random.random_range(0..KEYS));
     // A key usually keeps its type, so that most patches have a base.
-    let kind = Kind::ALL[usize::from(if random.random_ratio(1, 12) { other } else { one }) % Kind::ALL.len()];
+    let kind = Kind::ALL[usize::from(if random.random_ratio(1, 12) { other } else { number }) % Kind::ALL.len()];
+
     match random.random_range(0..40) {
         0 => Command::Clear,
-        1..6 => Command::Delete(Delete::new(key(one))),
-        6 | 7 => Command::Set(Set::new(key(one), "string")),
-        8 | 9 => Command::Transfer(Transfer { from: key(one), to: key(other), replace: true, keep: random.random() }),
+        1..6 => Command::Delete(Delete::new(key(number))),
+        6 | 7 => Command::Set(Set::new(key(number), "string")),
+        8 | 9 => {
+            Command::Transfer(Transfer { from: key(number), to: key(other), replace: true, keep: random.random() })
+        }
         10 | 11 => {
             let rule = Rule::Expire { ttl: Ttl::At(1_000_000 + u64::from(other)), only: ExpiryCondition::Always };
-            Command::Modify(Modify { key: key(one), rule, condition: Condition::Always })
+            Command::Modify(Modify { key: key(number), rule, condition: Condition::Always })
         }
-        12..16 => random_edits(key(one), kind, 300, random.random()),
-        _ => random_edits(key(one), kind, random.random_range(1..4), random.random()),
+        12..16 => random_edits(key(number), kind, 300, random.random()),
+        _ => random_edits(key(number), kind, random.random_range(1..4), random.random()),
     }
 }
 
 /// Makes random writes during snapshots, and compares the store before and after each of several restarts.
 fn restart_repeatedly(seed: u64, threads: usize) -> Result<(), String> {
     let config = Config { history: [0, 3][seed as usize % 2], ..Config::default() };
-    let (mut random, mut store) =
-        (SmallRng::seed_from_u64(seed), Store::open(SimDisk::new(), config.clone(), threads)?);
+    let mut random = SmallRng::seed_from_u64(seed);
+    let mut store = Store::open(SimDisk::new(), config.clone(), threads)?;
+
     for restart in 0..3 {
         for _ in 0..40 {
             if random.random_ratio(1, 4) {
@@ -112,6 +120,7 @@ fn restart_repeatedly(seed: u64, threads: usize) -> Result<(), String> {
                 store.execute(&random_write(&mut random));
             }
         }
+
         let before = store.contents();
         store = Store::open(store.close(), config.clone(), threads)?;
         if store.contents() != before {
@@ -123,7 +132,9 @@ fn restart_repeatedly(seed: u64, threads: usize) -> Result<(), String> {
 
 #[test]
 fn every_type_and_its_history_survive_restarts() {
-    (0..scaled(400)).for_each(|seed| restart_repeatedly(seed, [1, 1, 3][seed as usize % 3]).unwrap());
+    for seed in 0..scaled(400) {
+        restart_repeatedly(seed, [1, 1, 3][seed as usize % 3]).unwrap();
+    }
 }
 
 fn first_failure(bug: Fault) -> String {
@@ -147,10 +158,13 @@ fn detects_deleted_base_in_the_tail_taken_for_damage() {
 fn rotate(first: u64, count: u64) -> Command<'static> {
     fn run(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], _: &mut Answer) -> Result<(), Error> {
         let list = operands.edit(0, Kind::List)?;
-        arguments.iter().for_each(|element| list.insert(list.len(), element));
+        for element in arguments {
+            list.insert(list.len(), element);
+        }
         list.cut(0..list.len().saturating_sub(3_000));
         Ok(())
     }
+
     let arguments = (first..first + count).map(|number| format!("{number:1000}").into_bytes().into()).collect();
     let keys = vec![OperationKey { key: key(0), is_written: true }];
     Command::Operation(Operation { function: run, keys, arguments, adds_data: true })
@@ -160,12 +174,14 @@ fn rotate(first: u64, count: u64) -> Command<'static> {
 fn rotating_list_survives() -> bool {
     let mut store = Store::with_history(SimDisk::new(), 0);
     store.execute(&rotate(0, 3_000));
+
     let mut steps = 0;
     while store.step_snapshot() {
         steps += 1;
         store.execute(&rotate(3_000 + steps, 1));
     }
     assert!(steps > 3, "each piece takes a step of its own");
+
     let before = store.contents();
     Store::open(store.close(), Config::default(), 2).is_ok_and(|mut store| store.contents() == before)
 }
@@ -185,27 +201,40 @@ fn detects_pieces_from_different_versions() {
 fn older_versions_of_large_collections_multiply_neither_the_snapshot_nor_memory() {
     let mut store = Store::with_history(SimDisk::new(), 8);
     let edit = |store: &mut Store, count, seed| {
-        (1..).zip(Kind::ALL).for_each(|(at, kind)| drop(store.execute(&random_edits(key(at), kind, count, seed))));
+        for (number, kind) in (1..).zip(Kind::ALL) {
+            store.execute(&random_edits(key(number), kind, count, seed));
+        }
     };
+
     edit(&mut store, 4_000, 0);
     while store.step_snapshot() {}
     let one_version = store.snapshot_bytes();
-    (1..=8).for_each(|seed| edit(&mut store, 1, seed));
+
+    for seed in 1..=8 {
+        edit(&mut store, 1, seed);
+    }
     while store.step_snapshot() {}
     assert!(store.snapshot_bytes() < 2 * one_version, "{} and {one_version} bytes", store.snapshot_bytes());
+
     store.execute(&rotate(0, 3_000));
-    (3_000..3_008).for_each(|number| drop(store.execute(&rotate(number, 1))));
+    for number in 3_000..3_008 {
+        store.execute(&rotate(number, 1));
+    }
     while store.step_snapshot() {}
     assert!(store.snapshot_bytes() < 4 << 20);
     assert!(store.snapshot_bytes() as u64 <= store.engine.snapshot_bytes(), "the reserved disk space suffices");
+
     let newest = |store: &mut Store| [0, 1, 3, 5].map(|at| store.execute(&Command::Peek { key: key(at) }));
-    let (before, last) = (newest(&mut store), store.engine.revision());
+    let before = newest(&mut store);
+    let last = store.engine.revision();
     let oldest = Command::GetAt { key: key(0), revision: Revision(last.0 - 8) };
     let first = store.execute(&oldest);
+
     let mut store = Store::with_history(store.close(), 8);
     assert_eq!(store.execute(&oldest), first);
     let totals = store.engine.stats().totals;
     assert!(totals.history_bytes < totals.node_bytes, "{totals:?}");
+
     // A store with less history, or none, loads the same files.
     for history in [2, 0] {
         store = Store::with_history(store.close(), history);
@@ -227,12 +256,14 @@ fn directory_with(effects: &[Effect<'_>], has_snapshot: bool) -> SimDisk {
     let disk = SimDisk::new();
     let recovery = Recovery::open(std::sync::Arc::new(disk.clone()), options(Policy::Always)).unwrap();
     let mut writer = recovery.load(&mut Replica::default()).unwrap().resume(0).unwrap();
+
     for (revision, effect) in (1..).map(Revision).zip(effects) {
         let encoded = Encoded::new([effect]).unwrap();
         let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
         writer.append(vec![Batch { revision, term: 0, encoded, reservation }], 0).unwrap();
     }
     writer.sync().unwrap();
+
     if has_snapshot {
         writer.snapshots().begin(Revision(0)).unwrap().finish(writer.last(), writer.last(), 0).unwrap();
     }
@@ -246,8 +277,10 @@ fn a_patch_that_does_not_fit_its_key_is_damage() {
         let base = (base > 0).then_some(Revision(base));
         Effect::Patch { key: key(0), kind, base, edits: edits.into(), expires_at_ms: None }
     };
-    let (push, delete) = (&b"\x30\x00\x01x"[..], Effect::Delete { key: key(0), reason: Reason::Asked });
+    let push = &b"\x30\x00\x01x"[..];
+    let delete = Effect::Delete { key: key(0), reason: Reason::Asked };
     let list = |base| patch(Kind::List, base, push);
+
     for (effects, has_snapshot, flaw) in [
         (vec![list(0), list(1), list(1)], false, "expected the key at revision 1, found revision 2"),
         (vec![list(0), patch(Kind::Set, 1, b"")], false, "a value of another type"),
@@ -262,6 +295,7 @@ fn a_patch_that_does_not_fit_its_key_is_damage() {
             assert!(matches!(error, JournalError::Damaged { .. }) && error.to_string().contains(flaw), "{error}");
         }
     }
+
     for explanation in [delete, Effect::Clear(Database::ZERO), list(0)] {
         Store::open(directory_with(&[list(9), explanation], true), Config::default(), 2).unwrap();
     }
@@ -279,9 +313,11 @@ fn only_files_with_collections_get_the_newer_format() {
             versions.sort_unstable();
             versions
         };
+
         let old = 1 + history as u8;
         store.execute(&Command::Set(Set::new(key(0), "string")));
         assert_eq!(versions(&mut store), [old, old]);
+
         store.execute(&random_edits(key(1), Kind::List, count, 0));
         assert_eq!(versions(&mut store), [old, old + 6, old + 6]);
     }

@@ -43,17 +43,20 @@ fn value_of(entry: Entry) -> Vec<u8> {
 
 /// Returns the store's contents in the oracle's format.
 fn state(engine: &Engine, worker: &mut Worker) -> State {
-    let (mut state, mut counts) = (State::new(), [0; Database::COUNT]);
+    let mut state = State::new();
+    let mut counts = [0; Database::COUNT];
     for number in 0..KEYS {
         let Ok(Reply::Got { entry, .. }) = engine.execute(worker, &Command::Get { key: key(number) }) else {
             panic!("the get failed")
         };
         if let Some(entry) = entry {
-            let (revision, value) = (entry.revision, value_of(entry).into());
+            let revision = entry.revision;
+            let value = value_of(entry).into();
             state.insert(vec![number], Version { revision, value, content_type: None, expires_at_ms: None });
             counts[key(number).database().index()] += 1;
         }
     }
+
     assert_eq!(engine.stats().databases.map(|totals| totals.keys), counts);
     state
 }
@@ -66,6 +69,7 @@ fn unmarked_file(disk: &SimDisk) -> Option<String> {
         Effect::Patch { .. } => 7,
         Effect::Clear(database) => of_database(*database),
     };
+
     let names = disk.names().into_iter().filter(|name| name.ends_with(".journal") || name.ends_with(".snapshot"));
     names.filter(|name| disk.bytes(name)[8] < 7).find(|name| {
         let mut needed = BTreeSet::new();
@@ -76,8 +80,8 @@ fn unmarked_file(disk: &SimDisk) -> Option<String> {
             PartContents::Entries(entries) => {
                 needed.extend(entries.iter().map(|entry| of_database(entry.key.database())))
             }
-            PartContents::Histories(all) => {
-                needed.extend(all.iter().map(|history| of_database(history.key.database())))
+            PartContents::Histories(histories) => {
+                needed.extend(histories.iter().map(|history| of_database(history.key.database())))
             }
             PartContents::Pieces(_) => needed.extend([7]),
             _ => {}
@@ -101,9 +105,11 @@ impl<const HAS_COLLECTIONS: bool> Workload<HAS_COLLECTIONS> {
     fn write(&mut self) -> (Command<'static>, Vec<Effect<'static>>) {
         let random = &mut self.random;
         if HAS_COLLECTIONS && random.random_ratio(2, 3) {
-            let (number, count) = (random.random_range(0..KEYS / 2), [1, 1, 2, 200][random.random_range(0..4)]);
+            let number = random.random_range(0..KEYS / 2);
+            let count = [1, 1, 2, 200][random.random_range(0..4)];
             return (random_edits(key(number), Kind::ALL[usize::from(number)], count, random.random()), Vec::new());
         }
+
         let numbers: BTreeSet<u8> = (0..random.random_range(1..4)).map(|_| random.random_range(0..KEYS)).collect();
         let numbers = numbers.iter().copied();
         match random.random_range(0..6) {
@@ -129,7 +135,11 @@ impl<const HAS_COLLECTIONS: bool> Workload<HAS_COLLECTIONS> {
 }
 
 /// Starts a snapshot, advances it by one bucket, or finishes it.
-fn go_on(engine: &Engine, worker: &mut Worker, run: Option<SnapshotRun>) -> Result<Option<SnapshotRun>, JournalError> {
+fn step_snapshot(
+    engine: &Engine,
+    worker: &mut Worker,
+    run: Option<SnapshotRun>,
+) -> Result<Option<SnapshotRun>, JournalError> {
     let Some(mut run) = run else { return engine.begin_snapshot(worker) };
     if run.advance(worker, 1)? { Ok(Some(run)) } else { run.finish(0).map(|_| None) }
 }
@@ -155,9 +165,11 @@ impl<const HAS_COLLECTIONS: bool> crash::Workload for Workload<HAS_COLLECTIONS> 
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
             error => Ended::Broken(error.to_string()),
         };
+
         if let Some(name) = unmarked_file(&disk.fork()) {
             return Err(Ended::Broken(format!("{name} has an older version than its content")));
         }
+
         let config = Config { history: self.history, ..Config::default() };
         let threads = [1, 1, 1, 3][self.random.random_range(0..4)];
         // Recover a copy first: the oracle must know the recovered state even if the power fails during the real
@@ -170,21 +182,25 @@ impl<const HAS_COLLECTIONS: bool> crash::Workload for Workload<HAS_COLLECTIONS> 
         if self.steps == 0 {
             return Ok(());
         }
+
         let (engine, _) = open_with(config, disk, options(self.policy), 0, threads).map_err(ended)?;
         let durability = || engine.durability().expect("it has a journal");
         if durability().durable < engine.last() {
             return Err(Ended::Full);
         }
         oracle.resumed(engine.last()).map_err(Ended::Broken)?;
-        let (mut worker, mut snapshot) = (engine.worker(), None);
+
+        let mut worker = engine.worker();
+        let mut snapshot = None;
         for _ in 0..self.steps {
             match self.random.random_range(0..20) {
                 _ if durability().is_full => return Err(Ended::Full),
                 0 => engine.rekey(&mut worker),
                 1..4 => engine.flush(0).map(drop).map_err(ended)?,
-                4..10 => snapshot = go_on(&engine, &mut worker, snapshot).map_err(ended)?,
+                4..10 => snapshot = step_snapshot(&engine, &mut worker, snapshot).map_err(ended)?,
                 _ => {
-                    let ((command, effects), before) = (self.write(), engine.last());
+                    let (command, effects) = self.write();
+                    let before = engine.last();
                     match engine.execute(&mut worker, &command) {
                         Ok(Reply::Answered { changed: true, .. }) => {
                             let mut newest =
@@ -232,13 +248,15 @@ fn databases_that_were_never_written_leave_no_trace_in_the_files() {
         for command in set.iter().chain(commands).chain(&set) {
             engine.execute(&mut worker, command).unwrap();
         }
+
         let mut run = engine.begin_snapshot(&mut worker).unwrap();
         while run.is_some() {
-            run = go_on(&engine, &mut worker, run).unwrap();
+            run = step_snapshot(&engine, &mut worker, run).unwrap();
         }
         disk.names().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>()
     };
-    let looks = [
+
+    let commands = [
         Command::Get { key: key(1) },
         Command::Delete(Delete::new(key(1))),
         Command::Transfer(Transfer { from: key(1), to: key(2), replace: true, keep: false }),
@@ -246,5 +264,5 @@ fn databases_that_were_never_written_leave_no_trace_in_the_files() {
         Command::ClearDatabases(key(1).database().into()),
         Command::ClearDatabases(Databases::ALL),
     ];
-    assert!(files(&looks) == files(&[Command::Clear]));
+    assert!(files(&commands) == files(&[Command::Clear]));
 }

@@ -60,18 +60,20 @@ fn read(engine: &Engine, worker: &mut Worker, number: u64) -> Option<u64> {
 
 impl Evicting {
     /// Reads a key and checks the result. A missing key is always allowed, because it may have been evicted.
-    fn look(&mut self, engine: &Engine, worker: &mut Worker, number: u64) -> Result<(), Ended> {
+    fn check_read(&mut self, engine: &Engine, worker: &mut Worker, number: u64) -> Result<(), Ended> {
         let found = read(engine, worker, number);
         let visible = engine.revision();
         let possible = self.possible.entry(number).or_default();
+
         let is_possible =
             |value: u64| possible.seen == Some(value) || possible.written.iter().any(|(_, written)| *written == value);
         if let Some(value) = found.filter(|value| !is_possible(*value)) {
-            let (seen, written) = (possible.seen, &possible.written);
+            let Possible { seen, written } = possible;
             return Err(Ended::Broken(format!(
                 "key {number} is {value}, after it was found {seen:?}; since then {written:?} were written"
             )));
         }
+
         possible.seen = found;
         possible.written.retain(|(position, _)| *position > visible);
         Ok(())
@@ -81,6 +83,7 @@ impl Evicting {
         self.next += 1;
         let mut value = self.next.to_le_bytes().to_vec();
         value.resize(VALUE_BYTES, 0);
+
         let result = engine.execute(worker, &Command::Set(Set::new(key(number), value)));
         let position = if result.is_ok() { worker.position().revision() } else { Revision(u64::MAX) };
         self.possible.entry(number).or_default().written.push((position, self.next));
@@ -107,13 +110,14 @@ impl crash::Workload for Evicting {
 
     fn run(&mut self, disk: &SimDisk, _: &mut Oracle) -> Result<(), Ended> {
         let options = Options { segment_bytes: 64 << 10, ..options(Policy::Always) };
-        let dead = |error: kvd_journal::Error| match error {
+        let ended = |error: kvd_journal::Error| match error {
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
             kvd_journal::Error::DiskFull { .. } => Ended::Full,
             error => Ended::Broken(format!("recovery failed: {error}")),
         };
-        let (_, state) = replica(disk, options).map_err(dead)?;
-        let engine = open(disk, options).map_err(dead)?;
+
+        let (_, state) = replica(disk, options).map_err(ended)?;
+        let engine = open(disk, options).map_err(ended)?;
         let mut worker = engine.worker();
         if engine.stats().totals.keys != state.len() as u64 {
             return Err(Ended::Broken(format!(
@@ -122,19 +126,22 @@ impl crash::Workload for Evicting {
                 state.len()
             )));
         }
+
         for number in 0..KEYS {
-            self.look(&engine, &mut worker, number)?;
+            self.check_read(&engine, &mut worker, number)?;
         }
+
         for _ in 0..self.steps {
             let number = self.random.random_range(0..KEYS);
             match self.random.random_range(0..10) {
                 0..5 => self.set(&engine, &mut worker, number, disk)?,
-                5..8 => self.look(&engine, &mut worker, number)?,
-                8 => engine.flush(0).map(drop).map_err(dead)?,
+                5..8 => self.check_read(&engine, &mut worker, number)?,
+                8 => engine.flush(0).map(drop).map_err(ended)?,
                 _ => {
                     engine.maintain(&mut worker);
                 }
             }
+
             // Exclude memory retired during replay, which the next write frees.
             let totals = engine.stats().totals;
             let used = totals.memory_bytes() - totals.retired_bytes;
@@ -142,8 +149,9 @@ impl crash::Workload for Evicting {
                 return Err(Ended::Broken(format!("{used} bytes are in use")));
             }
         }
+
         for number in 0..KEYS {
-            self.look(&engine, &mut worker, number)?;
+            self.check_read(&engine, &mut worker, number)?;
         }
         Ok(())
     }
@@ -165,8 +173,8 @@ fn detects_eviction_missing_from_the_journal() {
     inject(Some(Fault::EvictionNotJournalled));
     let found = crash::explore::<Evicting>(1, 50_000).expect_err("the injected bug must be detected");
     // An evicted key that reappears is detected by a read, by the key count, or by exceeding the memory limit.
-    let shows = ["after it was found", "and the journal has", "bytes of memory, but the limit is"];
-    assert!(shows.iter().any(|text| found.contains(text)), "{found}");
+    let symptoms = ["after it was found", "and the journal has", "bytes of memory, but the limit is"];
+    assert!(symptoms.iter().any(|text| found.contains(text)), "{found}");
 }
 
 #[test]
@@ -174,6 +182,7 @@ fn full_durable_store_accepts_every_write_by_evicting() {
     let disk = SimDisk::new();
     let engine = open(&disk, Options { segment_bytes: 64 << 10, ..options(Policy::Always) }).unwrap();
     let mut worker = engine.worker();
+
     for number in 0..500_u64 {
         // There is no flusher thread, so the writer must flush commits itself before evicted versions can be freed.
         let set = Set::new(key(number), vec![7; VALUE_BYTES]);
@@ -181,5 +190,6 @@ fn full_durable_store_accepts_every_write_by_evicting() {
         let totals = engine.stats().totals;
         assert!(number < 8 || totals.keys >= 5, "{} keys are left after {number}", totals.keys);
     }
+
     assert!(engine.stats().operations.evicted >= 480);
 }

@@ -120,6 +120,7 @@ impl Model {
             Ttl::Ms(ms) => Some(Expiry::Elapsed(now.elapsed_ms + ms)),
             Ttl::At(at_ms) => Some(Expiry::Wall(at_ms)),
         };
+
         match write {
             Write::Set(number, lifetime) => drop(self.ends.insert(number, end(lifetime, self.alive(number)))),
             Write::Append(number) => drop(self.ends.insert(number, end(Lifetime::Keep, self.alive(number)))),
@@ -132,7 +133,9 @@ impl Model {
                 }
             }
             Write::Copy(from, to) => {
-                if let Some(end) = self.alive(from).filter(|_| from != to) {
+                if let Some(end) = self.alive(from)
+                    && from != to
+                {
                     self.ends.insert(to, end);
                 }
             }
@@ -173,6 +176,7 @@ fn step() -> impl Strategy<Value = Step> {
         ]
     };
     let restart = (any::<bool>(), by_ms(), prop::option::of(1u64..100));
+
     prop_oneof![
         8 => any_write().prop_map(Step::Alone),
         2 => vec(any_write(), 1..4).prop_map(Step::Together),
@@ -206,6 +210,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
     let mut disk = SimDisk::new();
     let mut model = Model { ends: Ends::new(), now: Now::at(10 * YEAR_MS), default_ttl_ms: None };
     let (mut engine, mut worker) = open(&disk, &model);
+
     for step in steps {
         match step {
             Step::Alone(write) => {
@@ -217,7 +222,9 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 let transaction =
                     Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort };
                 engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
-                writes.into_iter().for_each(|write| model.write(write));
+                for write in writes {
+                    model.write(write);
+                }
             }
             Step::Pass(ms) => {
                 model.now.elapsed_ms += ms;
@@ -250,6 +257,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                     snapshot(&engine, &mut worker, model.now);
                 }
                 prop_assert_eq!(engine.revision(), engine.stats().revision);
+
                 if !is_crash {
                     engine.close();
                     engine.finish(model.now.elapsed_ms).unwrap();
@@ -257,25 +265,28 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 // The engine and its worker keep the directory locked.
                 drop((worker, engine));
                 disk = disk.after_power_cut(7);
+
                 let on_disk = model.on_disk();
                 let now = Now::at(model.now.wall_ms().saturating_add_signed(wall_by_ms));
                 model = Model { ends: on_disk, now, default_ttl_ms };
                 (engine, worker) = open(&disk, &model);
+
                 engine.sweep(&mut worker, usize::MAX);
                 for (number, end) in std::mem::take(&mut model.ends) {
-                    let wanted = end.map_or(u64::MAX, |expiry| now.wall_ms_at(expiry));
+                    let expected = end.map_or(u64::MAX, |expiry| now.wall_ms_at(expiry));
                     let found = stored_expiry(&engine, &mut worker, number);
                     let at_ms = match found {
                         Some(expiry) => expiry.map_or(u64::MAX, |expiry| now.wall_ms_at(expiry)),
-                        None => wanted.min(now.wall_ms()),
+                        None => expected.min(now.wall_ms()),
                     };
-                    let wrong_ms = at_ms.abs_diff(wanted);
-                    prop_assert!(wrong_ms <= WRONG_MS_MAX, "{number} goes at {at_ms}, and should at {wanted}");
+                    let wrong_ms = at_ms.abs_diff(expected);
+                    prop_assert!(wrong_ms <= WRONG_MS_MAX, "{number} goes at {at_ms}, and should at {expected}");
                     // The recovered expiry time is within the allowed error, so copy it into the model.
                     model.ends.extend(found.map(|end| (number, end)));
                 }
             }
         }
+
         for number in 0..KEYS {
             let found = stored_expiry(&engine, &mut worker, number);
             // The clock that readers use for expiry does not advance while a commit waits for fsync, so compare only
@@ -321,12 +332,14 @@ fn key_renewed_just_before_expiry_is_never_missing() {
     engine.tick(100);
     engine.execute(&mut worker, &Command::Set(set)).unwrap();
     engine.make_visible(engine.seal().0);
+
     engine.tick(109);
     let rule = Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Always };
     let persist = Command::Modify(Modify { key: key(1), rule, condition: Condition::Always });
     engine.execute(&mut worker, &persist).unwrap();
     engine.tick(110);
     assert_eq!(stored_expiry(&engine, &mut worker, 1), Some(Some(Expiry::Elapsed(110))));
+
     let (sealed, _) = engine.seal();
     engine.tick(120);
     engine.make_visible(sealed);
@@ -340,23 +353,28 @@ fn commits_after_a_clock_change_stay_invisible_until_a_snapshot() {
     let model = Model { ends: Ends::new(), now: Now::at(10 * YEAR_MS), default_ttl_ms: None };
     let (engine, mut worker) = open(&disk, &model);
     let mut watch = engine.watch(None).unwrap();
-    let mut shown = move || match watch.poll_commits(&mut Context::from_waker(Waker::noop()), 9) {
+    let mut poll_count = move || match watch.poll_commits(&mut Context::from_waker(Waker::noop()), 9) {
         Poll::Pending => 0,
         Poll::Ready(commits) => {
             let commits = commits.unwrap();
-            commits.iter().for_each(|commit| watch.advance_past(commit.revision()));
+            for commit in &commits {
+                watch.advance_past(commit.revision());
+            }
             commits.len()
         }
     };
+
     engine.execute(&mut worker, &command(Write::Set(0, Lifetime::For(HOUR_MS)), model.now)).unwrap();
     engine.flush(model.now.elapsed_ms).unwrap();
-    assert_eq!(shown(), 1);
+    assert_eq!(poll_count(), 1);
+
     let now = Now { offset_ms: HOUR_MS as i64, ..model.now };
     engine.tick_to(now);
     let before = engine.revision();
     engine.execute(&mut worker, &command(Write::Set(1, Lifetime::Forever), now)).unwrap();
     engine.flush(now.elapsed_ms).unwrap();
-    assert_eq!((engine.revision(), shown()), (before, 0));
+    assert_eq!((engine.revision(), poll_count()), (before, 0));
+
     snapshot(&engine, &mut worker, now);
-    assert_eq!((engine.revision(), shown() > 0), (engine.stats().revision, true));
+    assert_eq!((engine.revision(), poll_count() > 0), (engine.stats().revision, true));
 }

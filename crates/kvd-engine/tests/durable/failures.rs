@@ -26,7 +26,7 @@ fn set(engine: &Engine, worker: &mut Worker, name: &str, len: usize) -> Result<R
     }
 }
 
-fn holds(engine: &Engine, worker: &mut Worker, name: &str) -> bool {
+fn exists(engine: &Engine, worker: &mut Worker, name: &str) -> bool {
     engine.get_with(worker, name.as_bytes(), |found| found.is_some())
 }
 
@@ -49,6 +49,7 @@ fn commits_are_synced_within_the_fsync_interval() {
     let mut worker = engine.worker();
     let mut due_ms = None;
     let mut waiting = Vec::new();
+
     for now_ms in 1..20_000 {
         // Write rarely, so that some commits arrive soon after an fsync and must wait for the next one.
         if now_ms % 883 == 0 {
@@ -56,6 +57,7 @@ fn commits_are_synced_within_the_fsync_interval() {
         } else if due_ms != Some(now_ms) {
             continue;
         }
+
         due_ms = engine.flush(now_ms).unwrap().due_ms;
         let durable = engine.durability().unwrap().durable;
         waiting.retain(|(_, revision)| *revision > durable);
@@ -71,23 +73,25 @@ fn response_waits_for_fsync_and_is_woken() {
     let mut worker = engine.worker();
     let revision = set(&engine, &mut worker, "a", 1).unwrap();
     assert_eq!(worker.position().revision(), revision);
-    assert!(!holds(&engine, &mut worker, "a"), "the write is not durable yet");
+    assert!(!exists(&engine, &mut worker, "a"), "the write is not durable yet");
+
     let woken = Arc::new(Woken::default());
     let waker = Waker::from(Arc::clone(&woken));
     let mut context = Context::from_waker(&waker);
-    let mut answer = pin!(engine.reached(worker.position()));
-    let mut given_up = Box::pin(engine.reached(worker.position()));
+    let mut response = pin!(engine.reached(worker.position()));
+    let mut cancelled = Box::pin(engine.reached(worker.position()));
     for _ in 0..2 {
-        assert_eq!(answer.as_mut().poll(&mut context), Poll::Pending);
-        assert_eq!(given_up.as_mut().poll(&mut context), Poll::Pending);
+        assert_eq!(response.as_mut().poll(&mut context), Poll::Pending);
+        assert_eq!(cancelled.as_mut().poll(&mut context), Poll::Pending);
     }
-    drop(given_up);
+    drop(cancelled);
+
     assert_eq!(engine.flush(1).unwrap().commits, 1);
     // Relaxed: only one thread accesses the counter.
     assert_eq!(woken.0.load(Ordering::Relaxed), 1, "only the remaining waiter is woken, and only once");
-    assert_eq!(answer.as_mut().poll(&mut context), Poll::Ready(Ok(())));
+    assert_eq!(response.as_mut().poll(&mut context), Poll::Ready(Ok(())));
     assert_eq!(engine.wait(revision.into()), Ok(()));
-    assert!(holds(&engine, &mut worker, "a"));
+    assert!(exists(&engine, &mut worker, "a"));
     assert_eq!(worker.position().revision(), revision, "a successful get does not change the position");
 }
 
@@ -97,6 +101,7 @@ fn rejected_writes_wait_for_fsync_but_reads_do_not() {
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
     let revision = set(&engine, &mut worker, "a", 1).unwrap();
+
     let run = |worker: &mut Worker, command| (engine.execute(worker, &command).is_ok(), worker.position().revision());
     assert_eq!(run(&mut worker, Command::Get { key: key("a") }), (true, Revision(0)));
     let absent = Set { condition: Condition::Absent, ..Set::new(key("a"), "") };
@@ -105,6 +110,7 @@ fn rejected_writes_wait_for_fsync_but_reads_do_not() {
     let deletes = vec![Delete::new(key("a")), Delete::new(key("b"))];
     assert_eq!(run(&mut worker, Command::MultiDelete { deletes, require_all: true }), (false, revision));
     assert_eq!(run(&mut worker, Command::MultiSet { sets: Vec::new() }), (false, Revision(0)));
+
     assert_eq!(engine.update().unwrap().position().revision(), revision);
     assert_eq!(engine.view().unwrap().revision(), Revision(0));
 }
@@ -117,42 +123,47 @@ fn failed_fsync_rejects_writes_but_serves_reads() {
         let mut worker = engine.worker();
         set(&engine, &mut worker, "a", 1).unwrap();
         engine.flush(1).unwrap();
+
         let unknown = set(&engine, &mut worker, "b", 1).unwrap();
         disk.fail(call, 0, ErrorKind::Other);
         assert!(matches!(engine.flush(2), Err(JournalError::Io { .. })));
         assert_eq!(engine.wait(unknown.into()), Err(Error::OutcomeUnknown));
+
         assert_eq!(set(&engine, &mut worker, "c", 1), Err(Error::JournalFailed));
         assert_eq!(worker.position().revision(), Revision(0), "the rejection does not depend on any data");
         let clear = engine.execute(&mut worker, &Command::Clear);
         assert_eq!(clear, Err(Error::JournalFailed));
-        assert!(holds(&engine, &mut worker, "a"));
-        assert!(!holds(&engine, &mut worker, "b"), "readers must not see writes that can be lost");
+        assert!(exists(&engine, &mut worker, "a"));
+        assert!(!exists(&engine, &mut worker, "b"), "readers must not see writes that can be lost");
         assert!(engine.durability().unwrap().failure.is_some());
         assert!(engine.flush(3).is_err() && engine.mark(3).is_err(), "the fsync must not be retried");
+
         engine.close();
         assert!(engine.finish(4).is_err(), "the shutdown must not count as clean");
         drop((engine, worker));
         disk.restart();
+
         let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
-        assert!(holds(&engine, &mut engine.worker(), "a"));
-        assert!(!holds(&engine, &mut engine.worker(), "c"), "the write was rejected");
+        assert!(exists(&engine, &mut engine.worker(), "a"));
+        assert!(!exists(&engine, &mut engine.worker(), "c"), "the write was rejected");
     }
 }
 
 #[test]
 fn detects_readers_seeing_writes_that_can_be_lost() {
-    let sees_it = || {
+    let is_visible = || {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
         let mut worker = engine.worker();
         set(&engine, &mut worker, "a", 1).unwrap();
         disk.fail(Call::Sync, 0, ErrorKind::Other);
         engine.flush(1).unwrap_err();
-        holds(&engine, &mut worker, "a")
+        exists(&engine, &mut worker, "a")
     };
-    assert!(!sees_it());
+
+    assert!(!is_visible());
     inject(Some(Fault::FailureShowsAll));
-    assert!(sees_it(), "the injected bug must be detected");
+    assert!(is_visible(), "the injected bug must be detected");
 }
 
 #[test]
@@ -170,17 +181,20 @@ fn failed_directory_fsync_during_a_snapshot_rejects_writes() {
             while run.advance(worker, 64)? {}
             run.finish(0)
         };
+
         disk.fail(Call::SyncDir, nth, ErrorKind::Other);
         if nth > 0 {
             snapshot(&mut worker).unwrap();
             set(&engine, &mut worker, "between", 1).unwrap();
         }
+
         let error = snapshot(&mut worker).unwrap_err();
         assert_eq!(error.code(), "journal-failed", "{error}");
+
         assert!(engine.durability().unwrap().failure.is_some_and(|cause| cause.contains("fsync the directory")));
         assert_eq!(set(&engine, &mut worker, "after", 1), Err(Error::JournalFailed));
         assert!(snapshot(&mut worker).is_err());
-        assert!(holds(&engine, &mut worker, "before"), "reads must still work");
+        assert!(exists(&engine, &mut worker, "before"), "reads must still work");
     }
 }
 
@@ -196,22 +210,26 @@ fn panic_in_the_journal_writer_fails_the_journal() {
     let (engine, _) =
         Engine::recover(Config::default(), Arc::new(busy.clone()), options(Policy::Always), 0, 1, &|_| {}).unwrap();
     let mut worker = engine.worker();
+
     set(&engine, &mut worker, "a", 1).unwrap();
     engine.flush(1).unwrap();
     let unknown = set(&engine, &mut worker, "b", 1).unwrap();
+
     is_due.store(true, Ordering::Relaxed); // Relaxed: the threads never run concurrently.
-    let beside = engine.clone();
-    std::thread::spawn(move || beside.flush(2)).join().unwrap_err();
+    let flusher_engine = engine.clone();
+    std::thread::spawn(move || flusher_engine.flush(2)).join().unwrap_err();
     is_due.store(false, Ordering::Relaxed); // Relaxed: the threads never run concurrently.
+
     assert_eq!(engine.wait(unknown.into()), Err(Error::OutcomeUnknown));
     assert_eq!(set(&engine, &mut worker, "c", 1), Err(Error::JournalFailed));
-    assert!(holds(&engine, &mut worker, "a") && !holds(&engine, &mut worker, "b"));
+    assert!(exists(&engine, &mut worker, "a") && !exists(&engine, &mut worker, "b"));
     assert!(engine.durability().unwrap().failure.is_some());
+
     engine.close();
     assert!(engine.finish(3).is_err(), "the shutdown must not count as clean");
     drop((engine, worker));
     let (engine, _) = open(&busy.disk, options(Policy::Always), 1).unwrap();
-    assert!(holds(&engine, &mut engine.worker(), "a"));
+    assert!(exists(&engine, &mut engine.worker(), "a"));
 }
 
 #[test]
@@ -228,14 +246,16 @@ fn snapshot_supersedes_a_damaged_segment() {
             schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap().purged
         };
         assert_eq!(snapshot("before").damaged, []);
+
         let damaged = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).unwrap();
         disk.make_unreadable(&damaged, damage);
         let purged = snapshot("at once");
         assert!(purged.damaged.iter().any(|(file, _)| *file == damaged), "{purged:?}");
+
         let killed = disk.fork();
         killed.remove(&damaged).unwrap();
         let (other, _) = open(&killed, options, 1).unwrap();
-        assert!(holds(&other, &mut other.worker(), "before") && holds(&other, &mut other.worker(), "at once"));
+        assert!(exists(&other, &mut other.worker(), "before") && exists(&other, &mut other.worker(), "at once"));
         assert_eq!(snapshot("later").removed.last(), Some(&damaged));
     }
 }
@@ -245,22 +265,32 @@ fn snapshot_replaces_externally_deleted_files() {
     let files = |disk: &SimDisk, suffix: &str| {
         disk.names().into_iter().filter(|name| name.ends_with(suffix)).collect::<Vec<_>>()
     };
-    let remove = |disk: &SimDisk, names: &[String]| names.iter().for_each(|name| disk.remove(name).unwrap());
+    let remove = |disk: &SimDisk, names: &[String]| {
+        for name in names {
+            disk.remove(name).unwrap();
+        }
+    };
     let cut = |disk: &SimDisk, name: &String| disk.truncate(name, 0).unwrap();
-    let harms: [&dyn Fn(&SimDisk); 5] = [
+    let faults: [&dyn Fn(&SimDisk); 5] = [
         &|disk| remove(disk, &files(disk, ".journal")[..1]),
         &|disk| remove(disk, &files(disk, ".snapshot")),
-        &|disk| files(disk, ".snapshot").iter().for_each(|name| cut(disk, name)),
+        &|disk| {
+            for name in &files(disk, ".snapshot") {
+                cut(disk, name);
+            }
+        },
         &|disk| cut(disk, files(disk, ".journal").last().unwrap()),
         &|disk| disk.remove(files(disk, ".journal").last().unwrap()).unwrap(),
     ];
-    for (number, harm) in harms.into_iter().enumerate() {
+
+    for (number, fault) in faults.into_iter().enumerate() {
         let disk = SimDisk::new();
         // Segments that are kept for watches would make up for the lost snapshots.
         let config = Config { watch_bytes: 0, ..Config::default() };
         let (engine, _) = open_with(config, &disk, options(Policy::Always), 0, 1).unwrap();
         let mut worker = engine.worker();
         let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
+
         let snapshots = if [1, 2].contains(&number) { 3 } else { 0 };
         for round in 0..=snapshots {
             for number in 0..20 {
@@ -272,11 +302,13 @@ fn snapshot_replaces_externally_deleted_files() {
         }
         engine.flush(1).unwrap();
         assert!(!schedule.is_due(&engine, 1_000));
-        harm(&disk);
+
+        fault(&disk);
         assert!(schedule.is_due(&engine, 2_000));
-        let made = schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 1).unwrap().unwrap();
-        assert!(!made.purged.damaged.is_empty());
+        let result = schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 1).unwrap().unwrap();
+        assert!(!result.purged.damaged.is_empty());
         assert!(!schedule.is_due(&engine, 3_000));
+
         let (other, _) = open(&disk.fork(), options(Policy::Always), 1).unwrap();
         assert_eq!(other.stats().totals.keys, 20 * (snapshots + 1));
     }
@@ -290,7 +322,10 @@ fn deleted_segment_is_detected_without_writes() {
         engine.flush(1).unwrap();
         engine.mark(1).unwrap();
         engine.mark(2).unwrap();
-        disk.names().iter().for_each(|name| disk.remove(name).unwrap());
+
+        for name in disk.names() {
+            disk.remove(&name).unwrap();
+        }
         assert!(engine.lost_file().is_none(), "the store has no data yet");
         assert_eq!(disk.names().len(), 1, "the journal continues in a new segment");
     }
@@ -304,23 +339,28 @@ fn writes_after_a_deleted_segment_are_not_durable_until_a_snapshot() {
     let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
     set(&engine, &mut worker, "before", 1).unwrap();
     engine.flush(1).unwrap();
-    disk.names().iter().for_each(|name| disk.remove(name).unwrap());
+
+    for name in disk.names() {
+        disk.remove(&name).unwrap();
+    }
     assert!(engine.lost_file().is_some());
     for name in ["during", "after"] {
         set(&engine, &mut worker, name, 1).unwrap();
         engine.flush(2).unwrap();
-        assert!(!holds(&engine, &mut worker, name), "recovery would not find this write");
+        assert!(!exists(&engine, &mut worker, name), "recovery would not find this write");
         assert!(open(&disk.fork(), options(Policy::Always), 1).is_err());
     }
+
     assert!(schedule.is_due(&engine, 1_000));
     schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 2).unwrap().unwrap();
     engine.flush(3).unwrap();
     assert!(!schedule.is_due(&engine, 2_000));
+
     set(&engine, &mut worker, "later", 1).unwrap();
     engine.flush(4).unwrap();
     let (other, _) = open(&disk.fork(), options(Policy::Always), 1).unwrap();
     for name in ["before", "during", "after", "later"] {
-        assert!(holds(&engine, &mut worker, name) && holds(&other, &mut other.worker(), name), "{name}");
+        assert!(exists(&engine, &mut worker, name) && exists(&other, &mut other.worker(), name), "{name}");
     }
 }
 
@@ -330,6 +370,7 @@ fn full_disk_rejects_writes_accepts_deletes_and_recovers() {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(policy), 1).unwrap();
         let mut worker = engine.worker();
+
         disk.set_capacity(disk.used());
         let mut count = 0;
         let refused = loop {
@@ -341,13 +382,16 @@ fn full_disk_rejects_writes_accepts_deletes_and_recovers() {
         assert!(matches!(refused, Error::DiskFull { .. }), "{refused}");
         assert!(count > 5 && engine.durability().unwrap().is_full);
         assert!(matches!(set(&engine, &mut worker, "refused", 1000), Err(Error::DiskFull { .. })));
+
         engine.execute(&mut worker, &Command::Delete(Delete::new(key("a")))).expect("space is reserved for deletes");
         engine.flush(5).unwrap();
-        assert!(!holds(&engine, &mut worker, "a") && !holds(&engine, &mut worker, "refused"));
+        assert!(!exists(&engine, &mut worker, "a") && !exists(&engine, &mut worker, "refused"));
+
         disk.set_capacity(u64::MAX);
         engine.flush(6).unwrap();
         assert!(!engine.durability().unwrap().is_full);
         set(&engine, &mut worker, "b", 1000).unwrap();
+
         engine.close();
         engine.finish(7).unwrap();
         drop((engine, worker));
@@ -362,16 +406,19 @@ fn unwritten_commit_has_an_unknown_outcome_until_space_is_freed() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
-    let under_way = set(&engine, &mut worker, "in flight", 1).unwrap();
+    let in_flight = set(&engine, &mut worker, "in flight", 1).unwrap();
+
     disk.fail(Call::Write, 0, ErrorKind::StorageFull);
     engine.flush(1).unwrap();
-    assert_eq!(engine.wait(under_way.into()), Err(Error::OutcomeUnknown), "waiters must be released");
-    assert!(!holds(&engine, &mut worker, "in flight"));
+    assert_eq!(engine.wait(in_flight.into()), Err(Error::OutcomeUnknown), "waiters must be released");
+    assert!(!exists(&engine, &mut worker, "in flight"));
     assert!(matches!(set(&engine, &mut worker, "refused", 1), Err(Error::DiskFull { .. })));
     let durability = engine.durability().unwrap();
     assert!(durability.is_full && matches!(durability.pause, Some(Pause::Unwritten(_))), "{durability:?}");
+
     engine.flush(2).unwrap();
-    assert_eq!((engine.wait(under_way.into()), engine.durability().unwrap().pause), (Ok(()), None));
+    assert_eq!((engine.wait(in_flight.into()), engine.durability().unwrap().pause), (Ok(()), None));
+
     let after = set(&engine, &mut worker, "after", 1).unwrap();
     engine.flush(3).unwrap();
     assert_eq!(engine.wait(after.into()), Ok(()));
@@ -381,22 +428,25 @@ fn unwritten_commit_has_an_unknown_outcome_until_space_is_freed() {
 
 #[test]
 fn pause_reason_is_set_before_waiters_are_woken() {
-    struct Asks(Engine, AtomicBool);
-    impl Wake for Asks {
+    struct PauseProbe(Engine, AtomicBool);
+    impl Wake for PauseProbe {
         fn wake(self: Arc<Self>) {
-            let is_known = matches!(self.0.durability().unwrap().pause, Some(Pause::Unwritten(_)));
-            self.1.store(is_known, Ordering::Relaxed); // only one thread accesses the flag
+            let has_reason = matches!(self.0.durability().unwrap().pause, Some(Pause::Unwritten(_)));
+            self.1.store(has_reason, Ordering::Relaxed); // only one thread accesses the flag
         }
     }
+
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
-    let under_way = set(&engine, &mut engine.worker(), "in flight", 1).unwrap();
-    let asks = Arc::new(Asks(engine.clone(), AtomicBool::new(false)));
-    let (waker, reached) = (Waker::from(Arc::clone(&asks)), pin!(engine.reached(under_way.into())));
+    let in_flight = set(&engine, &mut engine.worker(), "in flight", 1).unwrap();
+    let probe = Arc::new(PauseProbe(engine.clone(), AtomicBool::new(false)));
+    let waker = Waker::from(Arc::clone(&probe));
+    let reached = pin!(engine.reached(in_flight.into()));
     assert!(reached.poll(&mut Context::from_waker(&waker)).is_pending());
+
     disk.fail(Call::Write, 0, ErrorKind::StorageFull);
     engine.flush(1).unwrap();
-    assert!(asks.1.load(Ordering::Relaxed)); // only one thread accesses the flag
+    assert!(probe.1.load(Ordering::Relaxed)); // only one thread accesses the flag
 }
 
 #[test]
@@ -404,15 +454,19 @@ fn running_out_of_file_descriptors_rejects_writes_temporarily() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
-    (0..10).for_each(|nth| disk.fail(Call::Create, nth, Errno::MFILE));
+
+    for nth in 0..10 {
+        disk.fail(Call::Create, nth, Errno::MFILE);
+    }
     assert_eq!(set(&engine, &mut worker, "refused", 100_000), Err(Error::Shortage));
     let pause = engine.durability().unwrap().pause;
     assert!(matches!(&pause, Some(Pause::System(reason)) if reason.contains("LimitNOFILE")), "{pause:?}");
     engine.execute(&mut worker, &Command::Delete(Delete::new(key("refused")))).unwrap();
+
     disk.restart();
     set(&engine, &mut worker, "after", 100_000).unwrap();
     engine.flush(1).unwrap();
-    assert!(engine.durability().unwrap().pause.is_none() && holds(&engine, &mut worker, "after"));
+    assert!(engine.durability().unwrap().pause.is_none() && exists(&engine, &mut worker, "after"));
 }
 
 #[test]
@@ -422,23 +476,28 @@ fn start_on_a_full_disk_serves_reads_and_accepts_writes_once_space_is_freed() {
     set(&engine, &mut engine.worker(), "before", 1).unwrap();
     engine.flush(1).unwrap();
     drop(engine);
+
     disk.restart();
     disk.set_capacity(0);
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
-    let (mut worker, mut schedule) = (engine.worker(), Schedule::new(u64::MAX, Duration::MAX, 0));
-    assert!(holds(&engine, &mut worker, "before"));
+    let mut worker = engine.worker();
+    let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
+    assert!(exists(&engine, &mut worker, "before"));
     assert!(matches!(engine.durability().unwrap().pause, Some(Pause::Space(_))));
     assert!(matches!(set(&engine, &mut worker, "refused", 1), Err(Error::DiskFull { .. })));
+
     // A little free space is not enough for a snapshot, because the journal has not recorded the current revision yet.
     disk.set_capacity(disk.used() + 4096);
     let refused = schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap_err();
     assert!(matches!(refused, JournalError::DiskFull { .. }), "{refused}");
     open(&disk.fork(), options(Policy::Always), 1).unwrap();
+
     disk.set_capacity(u64::MAX);
     engine.flush(2).unwrap();
     let after = set(&engine, &mut worker, "after", 1).unwrap();
     engine.flush(3).unwrap();
     assert_eq!((engine.wait(after.into()), engine.durability().unwrap().pause), (Ok(()), None));
+
     schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap().unwrap();
     engine.close();
     engine.finish(4).unwrap();
@@ -451,10 +510,12 @@ fn commit_above_the_journal_size_limit_is_rejected() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
+
     // All keys share one buffer, so the value is never copied.
     let value = bytes::Bytes::from(vec![0; 60 << 20]);
     let set = |number: usize| Set::new(Key::new(format!("{number}").into_bytes()).unwrap(), value.clone());
     let sets = (0..40).map(set).collect();
+
     let refused = engine.execute(&mut worker, &Command::MultiSet { sets }).unwrap_err();
     assert!(matches!(refused, Error::LimitExceeded(_)), "{refused}");
     assert_eq!(engine.stats().revision, Revision(0));
@@ -470,9 +531,11 @@ fn large_and_small_commits_can_alternate() {
         set(&engine, &mut worker, "b", 10).unwrap();
         engine.flush(round).unwrap();
     }
+
     engine.close();
     engine.finish(21).unwrap();
     drop((engine, worker));
+
     let (report, state) = replica(&disk, options(Policy::Always)).unwrap();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     assert_eq!(report.last, Revision(40));
@@ -486,9 +549,11 @@ fn idle_store_can_restart_on_a_full_disk_and_serve_reads() {
     set(&engine, &mut engine.worker(), "a", 1).unwrap();
     engine.flush(0).unwrap();
     drop(engine);
+
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     engine.mark(1).unwrap();
     drop(engine);
+
     // Simulate other processes filling the disk, including any space that the journal segment releases.
     disk.set_capacity(0);
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();

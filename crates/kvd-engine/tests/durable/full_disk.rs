@@ -56,17 +56,19 @@ impl SmallDiskStore {
             .into_iter()
             .map(|name| (disk.bytes(&name).len(), name))
             .partition(|(_, name)| name.ends_with(".journal"));
-        let (count, bytes) = (segments.len(), segments.iter().map(|(len, _)| len).sum::<usize>());
-        let (free, durability) = (self.engine.disk_free_bytes(), self.engine.durability());
+        let count = segments.len();
+        let bytes: usize = segments.iter().map(|(len, _)| len).sum();
+        let free = self.engine.disk_free_bytes();
+        let durability = self.engine.durability();
         format!("{count} segments of {bytes} bytes, {others:?}, {free} bytes left, {durability:?}")
     }
 
     /// Retries a write while the disk is full. Returns the number of schedule checks needed, or `None` after
     /// `RETRIES_MAX`.
     fn write_with_retries(&mut self, command: &Command<'_>) -> Option<usize> {
-        for looks in 0..=RETRIES_MAX {
+        for checks in 0..=RETRIES_MAX {
             match self.engine.execute(&mut self.worker, command) {
-                Ok(_) => return Some(looks),
+                Ok(_) => return Some(checks),
                 Err(Error::DiskFull { .. }) => self.tick(),
                 Err(error) => panic!("{error}"),
             }
@@ -86,14 +88,18 @@ fn history(random: &mut SmallRng) -> usize {
 
 fn overwrite(seed: u64) -> Result<u64, String> {
     let mut random = SmallRng::seed_from_u64(seed);
-    let (count, len) = (random.random_range(1..60), random.random_range(1 << 10..100 << 10));
-    let (history, segment_bytes) = (history(&mut random), 1 << random.random_range(12..27));
+    let count = random.random_range(1..60);
+    let len = random.random_range(1 << 10..100 << 10);
+    let history = history(&mut random);
+    let segment_bytes = 1 << random.random_range(12..27);
     let data = (count * len * (history + 1)) as u64;
     let policy = [Policy::Always, Policy::Interval(100), Policy::Off][random.random_range(0..3)];
+
     let disk = SimDisk::new();
     let capacity = 4 * data + (2 << 20);
     disk.set_capacity(capacity);
     let mut store = SmallDiskStore::new(&disk, history, segment_bytes, policy);
+
     let writes = 4 * capacity / len as u64;
     for number in 0..writes {
         let command = set(random.random_range(0..count), len);
@@ -115,25 +121,29 @@ fn partially_written_commits_are_not_visible() {
     let both =
         |len: usize| Command::MultiSet { sets: ["x", "y"].map(|name| Set::new(key(name), vec![7; len])).to_vec() };
     let mut execute = |command: &Command<'_>| store.engine.execute(&mut store.worker, command).unwrap();
+
     execute(&both(1));
     store.engine.flush(0).unwrap();
+
     // These commits are large enough to be written separately.
     execute(&both(3 << 20));
     execute(&Command::Set(Set::new(key("x"), vec![7; 6 << 20])));
     disk.fail(Call::Write, 1, ErrorKind::StorageFull);
     store.engine.flush(0).unwrap();
+
     let mut seen = || {
         let lens = ["x", "y"].map(|name| match execute(&Command::Peek { key: key(name) }) {
             Reply::Got { entry: Some(entry), .. } => entry.value.len(),
             other => panic!("{other:?}"),
         });
-        let shown = match watch.poll_commits(&mut Context::from_waker(Waker::noop()), 100) {
+        let watched = match watch.poll_commits(&mut Context::from_waker(Waker::noop()), 100) {
             Poll::Ready(commits) => commits.unwrap().last().map(|commit| commit.revision().0),
             Poll::Pending => None,
         };
-        (lens, shown)
+        (lens, watched)
     };
     assert_eq!(seen(), ([1, 1], Some(1)));
+
     store.engine.flush(0).unwrap();
     assert_eq!(seen(), ([6 << 20, 3 << 20], Some(3)));
 }
@@ -144,9 +154,14 @@ fn idle_store_does_not_rewrite_a_full_disk() {
     disk.set_capacity(10 << 20);
     let mut store = SmallDiskStore::new(&disk, 0, 64 << 20, Policy::Always);
     let count = (0..).take_while(|number| store.write_with_retries(&set(*number, 50_000)).is_some()).count();
-    (0..20).for_each(|_| store.tick());
+    for _ in 0..20 {
+        store.tick();
+    }
+
     let files = disk.names();
-    (0..1000).for_each(|_| store.tick());
+    for _ in 0..1000 {
+        store.tick();
+    }
     assert_eq!(disk.names(), files, "{count} keys");
 }
 
@@ -160,15 +175,18 @@ fn disk_a_few_times_the_data_size_accepts_writes_indefinitely() {
 /// With history enabled it also clears the store, because deleted versions are retained.
 fn fill_and_delete(seed: u64) -> Result<u64, String> {
     let mut random = SmallRng::seed_from_u64(seed);
-    let (len, segment_bytes) = (random.random_range(1 << 10..100 << 10), 1 << random.random_range(12..27));
+    let len = random.random_range(1 << 10..100 << 10);
+    let segment_bytes = 1 << random.random_range(12..27);
     let disk = SimDisk::new();
     disk.set_capacity(random.random_range(2 << 20..16 << 20));
     let history = history(&mut random);
     let mut store = SmallDiskStore::new(&disk, history, segment_bytes, Policy::Interval(100));
+
     let mut count = 0;
     while store.write_with_retries(&set(count, len)).is_some() {
         count += 1;
     }
+
     if random.random() {
         disk.set_capacity((2 << 20) + 4 * (count * len * (history + 1)) as u64);
         store
@@ -176,6 +194,7 @@ fn fill_and_delete(seed: u64) -> Result<u64, String> {
             .ok_or_else(|| format!("full of {count} keys, after adding disk space: {}", store.describe(&disk)))?;
         return Ok(count as u64);
     }
+
     // The remaining keys must be few enough not to keep the disk full.
     let deleted = random.random_range(count / 2..=count);
     for number in 0..deleted {
@@ -187,11 +206,13 @@ fn fill_and_delete(seed: u64) -> Result<u64, String> {
             store.tick();
         }
     }
+
     if history > 0 {
         store
             .write_with_retries(&Command::Clear)
             .ok_or_else(|| format!("the clear was rejected: {}", store.describe(&disk)))?;
     }
+
     store
         .write_with_retries(&set(0, len))
         .ok_or_else(|| format!("full of {count} keys, {deleted} of them deleted: {}", store.describe(&disk)))?;

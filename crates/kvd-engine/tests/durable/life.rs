@@ -51,7 +51,7 @@ pub(crate) struct Workload {
     /// The number of older versions kept per key, which is the same after every restart.
     history: usize,
     /// A reference model of all commits that have survived, across all restarts.
-    chronicle: HistoryModel,
+    history_model: HistoryModel,
 }
 
 /// Reports a violated guarantee with the given message.
@@ -64,7 +64,7 @@ struct StoreRun<'w> {
     random: &'w mut SmallRng,
     times: &'w mut BTreeMap<Revision, u64>,
     history: usize,
-    chronicle: &'w mut HistoryModel,
+    history_model: &'w mut HistoryModel,
     disk: &'w SimDisk,
     oracle: &'w mut Oracle,
     policy: Policy,
@@ -74,7 +74,7 @@ struct StoreRun<'w> {
     model: Model,
     now_ms: u64,
     /// Pending responses: the revision that must be visible before each is sent, and the revision that it reveals.
-    answers: Vec<(Revision, Revision)>,
+    responses: Vec<(Revision, Revision)>,
 }
 
 /// Replays a directory into a plain map, independently of the engine.
@@ -108,6 +108,7 @@ pub(crate) fn compare(engine: &Engine, worker: &mut Worker, state: &State, now_m
     if found != expected {
         return Err(format!("the sizes are {found:?}, and should be {expected:?}"));
     }
+
     for key in KEYS.map(key) {
         let expected = state.get(key.as_bytes()).filter(|version| is_alive(version, now_ms));
         let found = get(engine, worker, &key);
@@ -140,8 +141,15 @@ impl crash::Workload for Workload {
         let options = Options { entropy: random.random(), ..options(policy) };
         let steps = random.random_range(5..40);
         let history = [0, 0, 1, 3][random.random_range(0..4)];
-        let (times, chronicle) = (BTreeMap::new(), HistoryModel::default());
-        Workload { options, geometry: Geometry { page, sector }, random, steps, times, history, chronicle }
+        Workload {
+            options,
+            geometry: Geometry { page, sector },
+            random,
+            steps,
+            times: BTreeMap::new(),
+            history,
+            history_model: HistoryModel::default(),
+        }
     }
 
     fn geometry(&self) -> Geometry {
@@ -154,11 +162,13 @@ impl crash::Workload for Workload {
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
             error => Ended::Broken(format!("{what}: {error}")),
         };
+
         let (report, state) = replica(disk, self.options).map_err(|error| ended("recovery failed", error))?;
         if !report.snapshots_damaged.is_empty() {
             return broken(format!("snapshots are damaged: {:?}", report.snapshots_damaged));
         }
         oracle.recovered(report.last, &state).map_err(Ended::Broken)?;
+
         let config = Config { history: self.history, ..Config::default() };
         let threads = [1, 1, 1, 3][self.random.random_range(0..4)];
         // Restart with the system clock at its last value.
@@ -168,6 +178,7 @@ impl crash::Workload for Workload {
         if found != report {
             return broken(format!("the engine recovered {found:?}, expected {report:?}"));
         }
+
         let last = engine.stats().revision;
         if engine.durability().expect("it has a journal").durable < last {
             // The disk has no space for a new segment. Readers see the recovered data, so it counts as acknowledged.
@@ -179,20 +190,25 @@ impl crash::Workload for Workload {
             engine.flush(0).map_err(|error| ended("the delayed journal start failed", error))?;
         }
         oracle.resumed(last).map_err(Ended::Broken)?;
+
         let mut worker = engine.worker();
         compare(&engine, &mut worker, &state, now_ms).map_err(Ended::Broken)?;
+
         // An earlier start that crashed may already have skipped revisions.
-        report.jumps.iter().for_each(|jump| self.chronicle.resume(jump.from, jump.to));
-        self.chronicle.resume(report.last, last);
+        for jump in &report.jumps {
+            self.history_model.resume(jump.from, jump.to);
+        }
+        self.history_model.resume(report.last, last);
         if self.history > 0 {
-            past::compare_past(&engine, &mut worker, &self.chronicle, past::depth(self.history), last)
+            past::compare_past(&engine, &mut worker, &self.history_model, past::depth(self.history), last)
                 .map_err(Ended::Broken)?;
         }
-        let mut life = StoreRun {
+
+        let mut run = StoreRun {
             random: &mut self.random,
             times: &mut self.times,
             history: self.history,
-            chronicle: &mut self.chronicle,
+            history_model: &mut self.history_model,
             disk,
             oracle,
             policy: self.options.policy,
@@ -201,21 +217,23 @@ impl crash::Workload for Workload {
             worker,
             model: Model::new(last, state),
             now_ms,
-            answers: Vec::new(),
+            responses: Vec::new(),
         };
-        if self.steps > 0 && life.random.random() {
-            life.flush()?;
-            let sets = KEYS.map(|name| Set { key: key(name), condition: Condition::Always, ..life.set() }).to_vec();
-            life.run(&Command::MultiSet { sets })?;
+
+        if self.steps > 0 && run.random.random() {
+            run.flush()?;
+            let sets = KEYS.map(|name| Set { key: key(name), condition: Condition::Always, ..run.set() }).to_vec();
+            run.run(&Command::MultiSet { sets })?;
         }
+
         for _ in 0..self.steps {
-            let stepped = life.step();
+            let stepped = run.step();
             // Check the watch even after a power cut: whatever is visible now was also visible just before the cut.
-            life.watch()?;
+            run.watch()?;
             stepped?;
-            life.answer();
+            run.acknowledge_responses();
         }
-        if self.steps > 0 { life.end() } else { Ok(()) }
+        if self.steps > 0 { run.end() } else { Ok(()) }
     }
 
     fn idle(&self) -> Workload {
@@ -244,13 +262,13 @@ impl StoreRun<'_> {
     }
 
     /// Reports to the oracle the responses that may now be sent.
-    fn answer(&mut self) {
+    fn acknowledge_responses(&mut self) {
         if self.policy == Policy::Always {
             let visible = self.engine.revision();
             let oracle = &mut *self.oracle;
-            self.answers.retain(|(position, told)| {
+            self.responses.retain(|(position, revealed)| {
                 if *position <= visible {
-                    oracle.acknowledged(*told);
+                    oracle.acknowledged(*revealed);
                 }
                 *position > visible
             });
@@ -277,7 +295,8 @@ impl StoreRun<'_> {
 
     fn run(&mut self, command: &Command<'static>) -> Result<(), Ended> {
         let expected = self.model.expect(command, self.now_ms);
-        let told = self.model.revealed_revision(command);
+        let revealed = self.model.revealed_revision(command);
+
         let result = self.engine.execute(&mut self.worker, command);
         let revision = match &result {
             Ok(
@@ -293,6 +312,7 @@ impl StoreRun<'_> {
             Err(Error::PreconditionFailed { .. } | Error::OperationFailed { .. }) => Revision(0),
             Err(error) => return self.refused(error),
         };
+
         match expected {
             Expected::Refused if result.is_err() => {}
             Expected::Effects(effects) if effects.is_empty() && result.is_ok() => {}
@@ -301,13 +321,13 @@ impl StoreRun<'_> {
             }
             _ => return broken(format!("unexpected result for {command:?}: {result:?}")),
         }
-        self.answers.push((self.worker.position().revision(), told));
+        self.responses.push((self.worker.position().revision(), revealed));
         Ok(())
     }
 
     fn committed(&mut self, revision: Revision, effects: Vec<Effect<'static>>) -> Result<(), Ended> {
         self.note(revision, effects)?;
-        self.answers.push((self.worker.position().revision(), revision));
+        self.responses.push((self.worker.position().revision(), revision));
         Ok(())
     }
 
@@ -316,9 +336,10 @@ impl StoreRun<'_> {
         if revision.0 != self.model.last().0 + 1 {
             return broken(format!("a commit has revision {revision} after {}", self.model.last()));
         }
+
         self.model.commit(revision, &effects);
         self.times.insert(revision, self.now_ms);
-        self.chronicle.commit(revision, self.now_ms, effects.clone());
+        self.history_model.commit(revision, self.now_ms, effects.clone());
         self.oracle.tried(revision, effects);
         Ok(())
     }
@@ -336,12 +357,13 @@ impl StoreRun<'_> {
         while self.engine.maintain(&mut self.worker) {}
         let effects = self.model.expect_sweep(self.now_ms);
         self.engine.sweep(&mut self.worker, 100);
+
         let last = self.engine.stats().revision;
-        let full = self.engine.durability().expect("it has a journal").is_full;
+        let is_full = self.engine.durability().expect("it has a journal").is_full;
         if last == self.model.last() {
             return match () {
                 () if self.disk.is_dead() || self.disk.has_failed() => Err(Ended::Dead),
-                () if effects.is_empty() || full => Ok(()),
+                () if effects.is_empty() || is_full => Ok(()),
                 () => broken("the sweep did not remove expired keys".to_owned()),
             };
         }
@@ -350,15 +372,18 @@ impl StoreRun<'_> {
 
     /// Runs an uncontended transaction that reads one key and writes another.
     fn update(&mut self) -> Result<(), Ended> {
-        let (read, set) = (self.key(), Set { condition: Condition::Always, ..self.set() });
+        let read = self.key();
+        let set = Set { condition: Condition::Always, ..self.set() };
+
         let mut update = self.engine.update().expect("few transactions are open");
-        let begun = update.revision();
-        self.answers.push((update.position().revision(), begun));
+        let start = update.revision();
+        self.responses.push((update.position().revision(), start));
         let found = update.get(&self.engine, &mut self.worker, &read).expect("there is no memory limit");
         let expected = self.model.alive(read.as_bytes(), self.now_ms);
-        if begun != self.model.last() || found.map(|entry| entry.revision) != expected.map(|version| version.revision) {
-            return broken(format!("an update at {begun} read the wrong version of {read:?}"));
+        if start != self.model.last() || found.map(|entry| entry.revision) != expected.map(|version| version.revision) {
+            return broken(format!("an update at {start} read the wrong version of {read:?}"));
         }
+
         update.set(set.clone()).expect("it is small");
         let Expected::Effects(effects) = self.model.expect(&Command::Set(set), self.now_ms) else {
             panic!("no condition");
@@ -377,14 +402,17 @@ impl StoreRun<'_> {
         let Some(state) = self.model.at(visible) else {
             return broken(format!("readers see revision {visible}, which was never assigned"));
         };
+
         let now_ms = self.engine.readers_now().wall_ms();
         if now_ms > self.now_ms || visible == self.model.last() && now_ms < self.now_ms {
             return broken(format!("reader time is {now_ms} at {}", self.now_ms));
         }
+
         let expected = state.get(key.as_bytes()).filter(|version| is_alive(version, now_ms));
         if found.as_ref() != expected {
             return broken(format!("at {visible} {key:?} is {found:?}, and should be {expected:?}"));
         }
+
         if self.policy == Policy::Always {
             self.oracle.acknowledged(visible);
         }
@@ -395,10 +423,12 @@ impl StoreRun<'_> {
     fn watch(&mut self) -> Result<(), Ended> {
         while let Poll::Ready(commits) = self.watch.poll_commits(&mut Context::from_waker(Waker::noop()), 3) {
             for commit in commits.expect("the change feed retains more than this test writes") {
-                let (revision, place) = (commit.revision(), self.watch.place());
-                if revision.0 != place.0 + 1 || self.model.at(revision).is_none() {
-                    return broken(format!("commit {revision} is shown after {place}"));
+                let revision = commit.revision();
+                let position = self.watch.place();
+                if revision.0 != position.0 + 1 || self.model.at(revision).is_none() {
+                    return broken(format!("commit {revision} is shown after {position}"));
                 }
+
                 self.watch.advance_past(revision);
                 if self.policy == Policy::Always {
                     self.oracle.acknowledged(revision);
@@ -425,8 +455,8 @@ impl StoreRun<'_> {
         if self.random.random() {
             self.engine.close();
             self.unless_dead(self.engine.finish(self.now_ms))?;
-            self.answer();
-            if !self.answers.is_empty() && self.policy == Policy::Always {
+            self.acknowledge_responses();
+            if !self.responses.is_empty() && self.policy == Policy::Always {
                 return broken("responses are still pending after a clean shutdown".to_owned());
             }
         }
@@ -439,7 +469,8 @@ impl StoreRun<'_> {
     }
 
     fn keys(&mut self) -> Vec<Key<'static>> {
-        let mut keys = KEYS[..[HOT_KEYS, HOT_KEYS, KEYS.len()][self.random.random_range(0..3)]].to_vec();
+        let key_count = [HOT_KEYS, HOT_KEYS, KEYS.len()][self.random.random_range(0..3)];
+        let mut keys = KEYS[..key_count].to_vec();
         let count = self.random.random_range(1..4);
         (0..count).map(|_| key(keys.swap_remove(self.random.random_range(0..keys.len())))).collect()
     }
@@ -466,7 +497,9 @@ impl StoreRun<'_> {
             0 => Command::Set(self.set()),
             1 => self.append(),
             2 => {
-                let (from, to, keep) = (self.key(), self.key(), self.random.random());
+                let from = self.key();
+                let to = self.key();
+                let keep = self.random.random();
                 Command::Transfer(Transfer { from, to, replace: true, keep })
             }
             _ => Command::Delete(Delete::new(self.key())),

@@ -36,10 +36,12 @@ impl ReplicatedLog for Log {
 
 #[test]
 fn a_snapshot_fails_if_its_tail_would_contain_the_batch_of_a_deposed_leader() {
-    let (disk, options) = (SimDisk::new(), options(Policy::Off));
+    let disk = SimDisk::new();
+    let options = options(Policy::Off);
     let (standalone, _) = open_with(Config::default(), &disk, options, 0, 1).unwrap();
     standalone.make_first_snapshot(&mut standalone.worker(), Bytes::from("note"), 0).unwrap();
     drop(standalone);
+
     let Member { engine, applied, shared, writer: _writer, .. } =
         Engine::recover_member(Config::default(), Arc::new(disk), options, 0, 1, &|_| {}).unwrap();
     let log = Arc::new(Log { applied, shared, last_ignored: AtomicU64::new(0) });

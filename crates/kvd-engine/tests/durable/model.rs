@@ -44,15 +44,16 @@ impl Model {
 
     /// Returns the newest revision that a response to `command` reveals.
     pub(crate) fn revealed_revision(&self, command: &Command<'_>) -> Revision {
-        let of = |key: &Key<'_>| self.changed.get(key.as_bytes()).copied().unwrap_or_default().max(self.all_changed);
+        let changed_at =
+            |key: &Key<'_>| self.changed.get(key.as_bytes()).copied().unwrap_or_default().max(self.all_changed);
         match command {
-            Command::Set(set) => of(&set.key),
-            Command::Delete(delete) => of(&delete.key),
-            Command::Modify(modify) => of(&modify.key),
-            Command::Rollback(rollback) => of(&rollback.key),
-            Command::MultiSet { sets } => sets.iter().map(|set| of(&set.key)).max().unwrap_or_default(),
+            Command::Set(set) => changed_at(&set.key),
+            Command::Delete(delete) => changed_at(&delete.key),
+            Command::Modify(modify) => changed_at(&modify.key),
+            Command::Rollback(rollback) => changed_at(&rollback.key),
+            Command::MultiSet { sets } => sets.iter().map(|set| changed_at(&set.key)).max().unwrap_or_default(),
             Command::MultiDelete { deletes, .. } => {
-                deletes.iter().map(|delete| of(&delete.key)).max().unwrap_or_default()
+                deletes.iter().map(|delete| changed_at(&delete.key)).max().unwrap_or_default()
             }
             _ => self.last(),
         }
@@ -74,7 +75,9 @@ impl Model {
             }
             Command::Delete(delete) => self.delete(delete, now_ms, &mut effects),
             Command::MultiDelete { deletes, .. } => {
-                deletes.iter().for_each(|delete| self.delete(delete, now_ms, &mut effects));
+                for delete in deletes {
+                    self.delete(delete, now_ms, &mut effects);
+                }
             }
             Command::Modify(modify) => effects.extend(self.append(modify, now_ms)),
             Command::Transfer(transfer) => self.transfer(transfer, now_ms, &mut effects),
@@ -90,6 +93,7 @@ impl Model {
         let holds = transaction.checks.iter().all(|check| self.holds(&check.key, &check.condition, now_ms));
         let branch = if holds { Some(&transaction.commands) } else { transaction.otherwise.as_ref() };
         let Some(branch) = branch else { return Expected::Refused };
+
         let mut scratch = Model::new(self.last(), self.newest().clone());
         let mut last = BTreeMap::new();
         for command in branch {
@@ -101,8 +105,9 @@ impl Model {
                 }
             }
         }
-        let was_there = |key: &Vec<u8>| self.alive(key, now_ms).is_some();
-        let differs = |(key, effect): &(Vec<u8>, Effect<'_>)| matches!(effect, Effect::Put { .. }) || was_there(key);
+
+        let existed = |key: &Vec<u8>| self.alive(key, now_ms).is_some();
+        let differs = |(key, effect): &(Vec<u8>, Effect<'_>)| matches!(effect, Effect::Put { .. }) || existed(key);
         Expected::Effects(last.into_iter().filter(differs).map(|(_, effect)| effect).collect())
     }
 
@@ -122,8 +127,12 @@ impl Model {
         for effect in effects {
             match effect {
                 Effect::Put { key, value, content_type, expires_at_ms } => {
-                    let (value, content_type) = (value.clone(), content_type.clone());
-                    let version = Version { revision, value, content_type, expires_at_ms: *expires_at_ms };
+                    let version = Version {
+                        revision,
+                        value: value.clone(),
+                        content_type: content_type.clone(),
+                        expires_at_ms: *expires_at_ms,
+                    };
                     state.insert(key.as_bytes().to_vec(), version);
                     self.changed.insert(key.as_bytes().to_vec(), revision);
                 }
@@ -138,6 +147,7 @@ impl Model {
                 Effect::Patch { .. } => unreachable!("these tests use only strings"),
             }
         }
+
         self.states.push((revision, state));
     }
 
@@ -166,8 +176,13 @@ impl Model {
 
     /// Adds the effects of a rename or copy, which always replaces the destination.
     fn transfer(&self, transfer: &Transfer<'_>, now_ms: u64, effects: &mut Vec<Effect<'static>>) {
-        let (from, to) = (transfer.from.borrow().into_owned(), transfer.to.borrow().into_owned());
-        let Some(source) = self.alive(from.as_bytes(), now_ms).filter(|_| from != to) else { return };
+        let from = transfer.from.borrow().into_owned();
+        let to = transfer.to.borrow().into_owned();
+        let Some(source) = self.alive(from.as_bytes(), now_ms) else { return };
+        if from == to {
+            return;
+        }
+
         let Version { value, content_type, expires_at_ms, .. } = source.clone();
         effects.push(Effect::Put { key: to, value, content_type, expires_at_ms });
         if !transfer.keep {
@@ -185,9 +200,14 @@ impl Model {
             Ttl::Ms(ms) => Some(now_ms + ms),
             Ttl::At(at) => Some(at),
         };
+
         let key = set.key.borrow().into_owned();
-        let (value, content_type) = (set.value.clone(), set.content_type.clone());
-        effects.push(Effect::Put { key, value, content_type, expires_at_ms });
+        effects.push(Effect::Put {
+            key,
+            value: set.value.clone(),
+            content_type: set.content_type.clone(),
+            expires_at_ms,
+        });
         holds
     }
 

@@ -76,6 +76,7 @@ fn history_is_unchanged_after_a_shutdown_or_crash() {
                     set(&engine, &mut worker, name, value);
                 }
             }
+
             engine.tick(9);
             // Delete five keys, of which only two deletions are retained. One key is set again below.
             for name in &KEYS[..5] {
@@ -86,17 +87,20 @@ fn history_is_unchanged_after_a_shutdown_or_crash() {
             }
             set(&engine, &mut worker, KEYS[4], "back");
             set(&engine, &mut worker, KEYS[5], "55555");
+
             let newest = engine.revision().0;
             let before = all_past(&engine, &mut worker, newest);
             assert_eq!(before[3].0.iter().map(|item| item.size).collect::<Vec<_>>(), [0, 4, 3], "remembered");
             assert_eq!((before[3].0[0].time_ms, before[3].0[1].time_ms), (Some(9), Some(7)));
             assert!(before[0].0.is_empty(), "forgotten");
+
             if is_killed {
                 drop((engine, worker));
             } else {
                 stop(engine, worker);
             }
             let disk = if is_killed { disk.after_power_cut(1) } else { disk };
+
             for _ in 0..2 {
                 let (engine, mut worker) = start(&disk, 2, 2);
                 assert_eq!(
@@ -124,6 +128,7 @@ fn changed_history_depth_applies_after_a_restart() {
     let revisions = |engine: &Engine, worker: &mut Worker| {
         versions(engine, worker, &key("a")).iter().map(|item| item.revision.0).collect::<Vec<_>>()
     };
+
     let (engine, mut worker) = start(&disk, 3, 10);
     set(&engine, &mut worker, "other", "");
     for value in ["1", "2", "3", "4"] {
@@ -133,11 +138,13 @@ fn changed_history_depth_applies_after_a_restart() {
     assert_eq!(at(&engine, &mut worker, 1), Ok(None), "the key did not exist yet");
     snapshot(&engine, &mut worker);
     stop(engine, worker);
+
     // Restarting with a lower history depth drops the excess versions, and reading them reports that they were dropped.
     let (engine, mut worker) = start(&disk, 1, 10);
     assert_eq!(revisions(&engine, &mut worker), [5, 4]);
     assert_eq!((at(&engine, &mut worker, 4), at(&engine, &mut worker, 3)), (Ok(Some(4)), dropped(3)));
     stop(engine, worker);
+
     // Restarting with a higher history depth restores all versions in the snapshot, which was taken before the depth
     // was lowered.
     let (engine, mut worker) = start(&disk, 5, 10);
@@ -145,17 +152,20 @@ fn changed_history_depth_applies_after_a_restart() {
     set(&engine, &mut worker, "a", "6");
     assert_eq!((revisions(&engine, &mut worker), at(&engine, &mut worker, 1)), (vec![6, 5, 4, 3, 2], Ok(None)));
     stop(engine, worker);
+
     // With history disabled, no old versions are loaded, and the next snapshot contains no old versions.
     let (engine, mut worker) = start(&disk, 0, 10);
     assert_eq!(at(&engine, &mut worker, 5), Err(Error::HistoryOff));
     set(&engine, &mut worker, "a", "7");
     snapshot(&engine, &mut worker);
     stop(engine, worker);
+
     // After history is enabled again, the versions from before it was disabled are no longer available.
     let (engine, mut worker) = start(&disk, 5, 10);
     assert_eq!(revisions(&engine, &mut worker), [7]);
     assert_eq!(versions(&engine, &mut worker, &key("a"))[0].time_ms, None, "no time was kept");
     assert_eq!((at(&engine, &mut worker, 7), at(&engine, &mut worker, 6)), (Ok(Some(7)), dropped(6)));
+
     engine.tick(1_000);
     set(&engine, &mut worker, "a", "8");
     assert_eq!(revisions(&engine, &mut worker), [8, 7]);
@@ -169,18 +179,20 @@ fn revisions_skipped_after_a_crash_cannot_be_read() {
     let (engine, mut worker) = start(&disk, 1, 10);
     set(&engine, &mut worker, "a", "1");
     drop((engine, worker));
+
     let jump = 1 << 24;
-    let ask = |engine: &Engine, revision| {
+    let get_at = |engine: &Engine, revision| {
         engine.execute(&mut engine.worker(), &Command::GetAt { key: key("a"), revision: Revision(revision) })
     };
     for has_snapshot in [false, true, false] {
         let (engine, mut worker) = start(&disk, 1, 10);
         for revision in [2, 1000, jump] {
-            assert_eq!(ask(&engine, revision), Err(Error::VersionDropped { revision: Revision(revision) }));
+            assert_eq!(get_at(&engine, revision), Err(Error::VersionDropped { revision: Revision(revision) }));
         }
         for revision in [1, 1 + jump] {
-            assert!(matches!(ask(&engine, revision), Ok(Reply::Got { entry: Some(_), .. })), "{revision}");
+            assert!(matches!(get_at(&engine, revision), Ok(Reply::Got { entry: Some(_), .. })), "{revision}");
         }
+
         if has_snapshot {
             // Take two snapshots, so that the earlier journal is purged.
             for _ in 0..2 {
@@ -198,6 +210,7 @@ fn revisions_skipped_before_history_was_enabled_cannot_be_read() {
     let (engine, mut worker) = start(&disk, 0, 10);
     set(&engine, &mut worker, "a", "1");
     drop((engine, worker));
+
     // Take enough snapshots to purge the earlier journal.
     for _ in 0..3 {
         let (engine, mut worker) = start(&disk, 0, 10);
@@ -205,20 +218,22 @@ fn revisions_skipped_before_history_was_enabled_cannot_be_read() {
         snapshot(&engine, &mut worker);
         stop(engine, worker);
     }
+
     let jump = 1 << 24;
     for has_snapshot in [true, false] {
         let (engine, mut worker) = start(&disk, 1, 10);
-        let mut ask =
+        let mut get_at =
             |revision| engine.execute(&mut worker, &Command::GetAt { key: key("a"), revision: Revision(revision) });
         for revision in [2, 1000, jump] {
-            assert_eq!(ask(revision), Err(Error::VersionDropped { revision: Revision(revision) }));
+            assert_eq!(get_at(revision), Err(Error::VersionDropped { revision: Revision(revision) }));
         }
         for revision in [1, jump + 4] {
             assert!(
-                matches!(ask(revision), Ok(Reply::Got { entry: Some(_), .. })),
+                matches!(get_at(revision), Ok(Reply::Got { entry: Some(_), .. })),
                 "{revision} is the key's own revision or the latest one"
             );
         }
+
         if has_snapshot {
             snapshot(&engine, &mut worker);
         }
@@ -234,6 +249,7 @@ fn loading_history_can_be_skipped_if_it_exceeds_memory() {
         let config = Config { history, history_loaded, memory_bytes_max: 1 << 20, ..Config::default() };
         open_with(config, disk, options, 0, threads)
     };
+
     let (engine, _) = start(&disk, 0, true, 1).unwrap();
     let mut worker = engine.worker();
     for number in 0..1_000 {
@@ -242,20 +258,23 @@ fn loading_history_can_be_skipped_if_it_exceeds_memory() {
     }
     engine.execute(&mut worker, &Command::Delete(Delete::new(key(KEYS[0])))).unwrap();
     stop(engine, worker);
+
     for threads in [1, 3] {
         assert!(matches!(start(&disk, 100, true, threads), Err(kvd_journal::Error::MemoryFull { .. })));
         let (engine, _) = start(&disk.fork(), 100, false, threads).unwrap();
         let mut worker = engine.worker();
         assert_eq!(engine.stats().totals.keys, 9);
-        let mut ask = |name, revision| {
+
+        let mut get_at = |name, revision| {
             engine.execute(&mut worker, &Command::GetAt { key: key(name), revision: Revision(revision) })
         };
         for (name, revision) in [(KEYS[0], 991), (KEYS[1], 982), (KEYS[1], 991)] {
-            assert_eq!(ask(name, revision), Err(Error::VersionDropped { revision: Revision(revision) }));
+            assert_eq!(get_at(name, revision), Err(Error::VersionDropped { revision: Revision(revision) }));
         }
-        let is_there = |found| matches!(found, Ok(Reply::Got { entry, .. }) if entry.is_some());
-        assert!(is_there(ask(KEYS[1], 992)), "{:?}", ask(KEYS[1], 992).map(drop));
-        assert!(!is_there(ask(KEYS[0], 1_001)));
+        let exists = |found| matches!(found, Ok(Reply::Got { entry, .. }) if entry.is_some());
+        assert!(exists(get_at(KEYS[1], 992)), "{:?}", get_at(KEYS[1], 992).map(drop));
+        assert!(!exists(get_at(KEYS[0], 1_001)));
+
         // New versions are recorded from here on.
         set(&engine, &mut worker, KEYS[1], "new");
         assert_eq!(versions(&engine, &mut worker, &key(KEYS[1])).len(), 2);
@@ -278,6 +297,7 @@ fn history_is_restored_from_a_snapshot_taken_under_load() {
         let mut worker = engine.worker();
         (0..2 * COUNT).map(|number| (number, versions(engine, &mut worker, &numbered(number)))).collect()
     };
+
     let (engine, _) = start(1);
     let has_stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -303,6 +323,7 @@ fn history_is_restored_from_a_snapshot_taken_under_load() {
             }
             has_stopped.store(true, Ordering::Release); // Release: pairs with the Acquire load of `has_stopped`.
         });
+
         let mut worker = engine.worker();
         let mut snapshots = 0;
         // Acquire: pairs with the Release store to `has_stopped`.
@@ -313,18 +334,20 @@ fn history_is_restored_from_a_snapshot_taken_under_load() {
             snapshots += 1;
         }
     });
+
     let expected = past(&engine);
-    let (held, deleted) =
-        (engine.stats().totals.history_bytes, expected.values().flatten().filter(|item| item.gone.is_some()));
-    assert!(held > 0 && deleted.count() > 100);
+    let history_bytes = engine.stats().totals.history_bytes;
+    let deleted = expected.values().flatten().filter(|item| item.gone.is_some());
+    assert!(history_bytes > 0 && deleted.count() > 100);
     engine.close();
     engine.finish(10_000).unwrap();
     drop(engine);
+
     for threads in [1, 4] {
         let (engine, report) = start(threads);
         assert!(report.clean && report.snapshot.is_some(), "{report:?}");
         assert!(past(&engine) == expected);
-        assert_eq!(engine.stats().totals.history_bytes, held, "history size must match exactly");
+        assert_eq!(engine.stats().totals.history_bytes, history_bytes, "history size must match exactly");
         engine.close();
         engine.finish(10_000).unwrap();
     }
@@ -354,14 +377,16 @@ fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
                 }
             }
             stop(engine, worker);
+
             for threads in [1, 3] {
                 let disk = disk.fork();
                 let (engine, _) = open_with(config(), &disk, options(Policy::Off), 0, threads).unwrap();
                 let totals = engine.stats().totals;
                 // Allow an eighth over the limit, plus the retired memory that each thread has not yet submitted for
                 // reclamation.
-                let most = (1 << 20) + (1 << 17) + threads as u64 * (256 << 10);
-                assert!(totals.keys == 0 && totals.memory_bytes() <= most, "{totals:?}");
+                let bytes_max = (1 << 20) + (1 << 17) + threads as u64 * (256 << 10);
+                assert!(totals.keys == 0 && totals.memory_bytes() <= bytes_max, "{totals:?}");
+
                 let mut worker = engine.worker();
                 let newest = Key::new(999_u64.to_le_bytes().to_vec()).unwrap();
                 assert_eq!(versions(&engine, &mut worker, &newest).len(), 2, "the newest deletions must be retained");

@@ -41,15 +41,19 @@ fn own_writes_are_seen() -> Result<(), String> {
         let is_right = results.iter().all(|results| *results == (value.clone(), position));
         if is_right { Ok(()) } else { Err(format!("{results:?}, and should be {value:?} at {position}")) }
     };
+
     let batch = [&[set][..], &reads].concat();
     expect(run(&engine, &mut worker, 0, &batch).split_off(1), Some("1"), 1)?;
     assert_eq!(worker.position().revision(), Revision(1), "a batch's position is that of its latest command");
     expect(run(&engine, &mut worker, 1, &reads), Some("1"), 1)?;
+
     // Simulate another client, which has no pending responses.
     expect(run(&engine, &mut worker, 0, &reads), None, 0)?;
+
     let (sealed, _) = engine.seal();
     engine.make_visible(sealed);
     expect(run(&engine, &mut worker, 1, &reads), Some("1"), 0)?;
+
     let delete = Command::Delete(Delete::new(key("a")));
     expect(run(&engine, &mut worker, 1, &[&[delete][..], &reads].concat()).split_off(1), None, 2)
 }
@@ -57,6 +61,7 @@ fn own_writes_are_seen() -> Result<(), String> {
 #[test]
 fn a_client_sees_its_own_writes_and_others_do_not() {
     own_writes_are_seen().unwrap();
+
     let (engine, mut worker) = open();
     run(&engine, &mut worker, 0, &[Command::Set(Set::new(key("a"), "1")), Command::Get { key: key("a") }]);
     let operations = engine.stats().operations;

@@ -22,21 +22,20 @@ fn numbered(number: u64) -> Key<'static> {
 /// Returns all entries sorted by key, and the size totals.
 fn contents(engine: &Engine) -> (Vec<(Key<'static>, Entry)>, [u64; 3]) {
     let mut worker = engine.worker();
-    let (mut all, mut cursor) = (Vec::new(), None);
+    let mut entries = Vec::new();
+    let mut cursor = None;
+
     loop {
         let list = List { prefix: Key::new(b"").unwrap(), limit: 10_000, cursor, values: ListValues::Full };
         let Ok(Reply::Page(page)) = engine.execute(&mut worker, &Command::List(list)) else {
-            panic!(
-                "the list command \
-             failed"
-            )
+            panic!("the list command failed")
         };
-        all.extend(page.items.into_iter().map(|item| (item.key, item.entry)));
+        entries.extend(page.items.into_iter().map(|item| (item.key, item.entry)));
         cursor = page.cursor;
         if cursor.is_none() {
-            all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+            entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
             let totals = engine.stats().totals;
-            return (all, [totals.keys, totals.key_bytes, totals.value_bytes]);
+            return (entries, [totals.keys, totals.key_bytes, totals.value_bytes]);
         }
     }
 }
@@ -48,11 +47,12 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
     let options = Options { segment_bytes: 1 << 20, ..options(Policy::Interval(5)) };
     let start = |threads| {
         let progress = AtomicU64::new(0);
-        let told = |loading: kvd_engine::Loading| {
+        let on_progress = |loading: kvd_engine::Loading| {
             progress.fetch_max(loading.entries, Ordering::Relaxed); // Relaxed: this counter publishes no other data.
         };
         let disk = Arc::clone(&disk);
-        let (engine, report) = Engine::recover(Config::default(), disk, options, 1, threads, &told).unwrap();
+        let (engine, report) = Engine::recover(Config::default(), disk, options, 1, threads, &on_progress).unwrap();
+
         // the loader threads have finished
         assert_eq!(
             progress.load(Ordering::Relaxed),
@@ -62,6 +62,7 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
         );
         (engine, report)
     };
+
     let (engine, _) = start(1);
     let mut worker = engine.worker();
     for number in 0..KEYS {
@@ -69,6 +70,7 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
         engine.execute(&mut worker, &Command::Set(set)).unwrap();
     }
     engine.flush(2).unwrap();
+
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -86,6 +88,7 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
             stop.store(true, Ordering::Release); // Release: pairs with the Acquire loads of `stop`.
             engine.wake_flusher();
         });
+
         scope.spawn(|| {
             let mut now_ms = 3;
             // Acquire: pairs with the Release store to `stop`.
@@ -95,6 +98,7 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
                 engine.flush(now_ms).unwrap();
             }
         });
+
         let mut worker = engine.worker();
         let mut snapshots = 0;
         // Acquire: pairs with the Release store to `stop`.
@@ -106,10 +110,12 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
             snapshots += 1;
         }
     });
+
     let expected = contents(&engine);
     engine.close();
     engine.finish(1_000).unwrap();
     drop((engine, worker));
+
     for threads in [1, 4] {
         let (engine, report) = start(threads);
         assert!(report.clean && report.snapshot.is_some(), "{report:?}");
@@ -149,6 +155,7 @@ fn sleeping_flusher_wakes_to_acknowledge_concurrent_writers() {
             engine.flush(1).unwrap();
         }
     };
+
     std::thread::scope(|scope| {
         let flusher = scope.spawn(flusher);
         let writers = [0, 1, 2].map(|writer| {
@@ -162,15 +169,19 @@ fn sleeping_flusher_wakes_to_acknowledge_concurrent_writers() {
                 }
             })
         });
-        writers.into_iter().for_each(|writer| writer.join().unwrap());
+
+        for writer in writers {
+            writer.join().unwrap();
+        }
         running.store(false, Ordering::Release); // Release: pairs with the Acquire load of `running`.
         let mut worker = engine.worker();
         engine.execute(&mut worker, &Command::Set(Set::new(key("last"), ""))).unwrap();
         flusher.join().unwrap();
     });
+
     let copy = disk.after_power_cut(1);
-    let (again, _) = open(&copy, options(Policy::Always), 1).unwrap();
-    assert!(again.stats().totals.keys >= 900);
+    let (recovered, _) = open(&copy, options(Policy::Always), 1).unwrap();
+    assert!(recovered.stats().totals.keys >= 900);
 }
 
 #[test]
@@ -183,6 +194,7 @@ fn cursor_from_before_a_restart_is_rejected() {
             other => panic!("{other:?}"),
         }
     };
+
     let mut cursor = None;
     for hash_key in [[1, 2], [3, 4]] {
         let config = Config { hash_key, ..Config::default() };
@@ -192,6 +204,7 @@ fn cursor_from_before_a_restart_is_rejected() {
             // The scan order has changed, so continuing with the old cursor would skip keys.
             assert_eq!(page(&engine, cursor), Err(Error::StaleCursor));
         }
+
         let mut worker = engine.worker();
         for number in 0..10 {
             engine.execute(&mut worker, &Command::Set(Set::new(numbered(number), ""))).unwrap();
@@ -316,10 +329,12 @@ fn is_seen_too_early() -> bool {
     let busy = Busy { disk: SimDisk::new(), meanwhile };
     let options = Options { segment_bytes: 1 << 20, ..options(Policy::Always) };
     let (opened, _) = Engine::recover(Config::default(), Arc::new(busy), options, 0, 1, &|_| {}).unwrap();
+
     let mut worker = opened.worker();
     opened.execute(&mut worker, &Command::Set(Set::new(key("first"), ""))).unwrap();
     assert!(engine.set(opened.clone()).is_ok());
     opened.flush(1).unwrap();
+
     assert!(opened.get_with(&mut worker, b"first", |found| found.is_some()));
     opened.get_with(&mut worker, b"late", |found| found.is_some())
 }

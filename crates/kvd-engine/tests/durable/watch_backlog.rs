@@ -49,12 +49,13 @@ fn snapshot_twice(engine: &Engine) {
 
 /// Reads and checks all commits up to the newest one, and returns the most memory that the feed used meanwhile.
 fn catch_up(engine: &Engine, watch: &mut Watch) -> Result<u64, NotRetained> {
-    let mut most = 0;
+    let mut peak_bytes = 0;
     while watch.place() < engine.revision() {
         let Poll::Ready(commits) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 10) else {
             assert!(engine.load_for_watches(Waker::noop()).unwrap(), "a waiting watch must request its commits");
             continue;
         };
+
         for commit in commits? {
             assert_eq!(commit.revision().0, watch.place().0 + 1);
             let put = |set: Set<'static>| Effect::Put {
@@ -66,9 +67,10 @@ fn catch_up(engine: &Engine, watch: &mut Watch) -> Result<u64, NotRetained> {
             assert!(commit.effects() == sets(commit.revision().0).into_iter().map(put).collect::<Vec<_>>());
             watch.advance_past(commit.revision());
         }
-        most = most.max(engine.stats().totals.watch_bytes);
+
+        peak_bytes = peak_bytes.max(engine.stats().totals.watch_bytes);
     }
-    Ok(most)
+    Ok(peak_bytes)
 }
 
 fn journal_bytes(disk: &SimDisk) -> u64 {
@@ -100,12 +102,14 @@ fn live_watch_reads_no_file_and_a_slow_one_needs_little_memory() {
     let config = Config { watch_bytes: 16 << 20, ..Config::default() };
     let engine = open_with(config, &disk, Options { segment_bytes: 1 << 20, ..options(Policy::Off) }, 0, 1).unwrap().0;
     let [mut live, mut slow] = [None, None].map(|from| engine.watch(from).unwrap());
+
     let read_before = disk.bytes_read();
     for _ in 0..130 {
         write(&engine, 100);
         assert!(catch_up(&engine, &mut live).unwrap() < 5 << 20);
     }
     assert_eq!(disk.bytes_read(), read_before);
+
     assert!(catch_up(&engine, &mut slow).unwrap() < 5 << 20);
     assert!(disk.bytes_read() > read_before);
 }
@@ -115,12 +119,15 @@ fn nearly_full_disk_is_purged_and_the_commits_move_to_memory() {
     let disk = SimDisk::new();
     let engine = open(&disk, 0);
     write(&engine, 1_000);
+
     disk.set_capacity(disk.used() + RETAINED_BYTES);
     snapshot_twice(&engine);
     assert!(journal_bytes(&disk) < RETAINED_BYTES / 3, "{}", journal_bytes(&disk));
+
     for _ in 0..2 {
         catch_up(&engine, &mut engine.watch(Some(Revision(1))).unwrap()).unwrap();
     }
+
     write(&engine, 1_500);
     assert_eq!(engine.stats().totals.watch_bytes, 0, "the commits in memory age out");
 }
@@ -142,6 +149,7 @@ fn unreadable_commits_end_only_the_watches_that_need_them() {
     bytes[1_000] ^= 1;
     disk.put(&first, bytes);
     assert!(matches!(engine.load_for_watches(Waker::noop()), Err(kvd_journal::Error::Damaged { .. })));
+
     let oldest = catch_up(&engine, &mut watch).unwrap_err().oldest;
     write(&engine, 10);
     catch_up(&engine, &mut engine.watch(Some(oldest)).unwrap()).unwrap();

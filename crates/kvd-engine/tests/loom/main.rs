@@ -38,13 +38,16 @@ fn explore(name: &str, preemptions: usize, model: fn() -> Verdict) -> Verdict {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(preemptions);
     builder.max_branches = 1_000_000;
-    let (begin, runs) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+
+    let begin = Instant::now();
+    let runs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&runs);
     let run = move || {
         counted.fetch_add(1, Ordering::Relaxed); // only one OS thread accesses the counter
-        model().unwrap_or_else(|promise| panic!("{BROKEN}: {promise}"));
+        model().unwrap_or_else(|violation| panic!("{BROKEN}: {violation}"));
     };
     let result = catch_unwind(AssertUnwindSafe(|| builder.check(run)));
+
     let runs = runs.load(Ordering::Relaxed); // only one OS thread accesses the counter
     report(&format!("{name}: {runs} executions, {:.1} s", begin.elapsed().as_secs_f32()));
     assert!(runs > 1 || result.is_err(), "{name}: the model has only one execution, so it checks nothing");
@@ -71,6 +74,7 @@ fn catches(bug: Fault, preemptions: usize, model: fn() -> Verdict) {
     inject(Some(bug));
     let verdict = explore(&format!("{bug:?}"), preemptions, model);
     inject(None);
+
     let message = verdict.expect_err("the injected bug was not found");
     assert!(
         message.starts_with(BROKEN) || message.contains(UNPUBLISHED),
@@ -86,17 +90,19 @@ fn catches_apart(test: &str, preemptions: usize, model: fn() -> Verdict) {
     if std::env::var_os(CHILD).is_some() {
         return catches(Fault::RelaxedPublish, preemptions, model);
     }
+
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
     child.args(["--exact", test, "--nocapture"]).env(CHILD, "1");
     let output = child.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() || said.contains(UNPUBLISHED), "{said}");
-    assert!(said.contains(UNPUBLISHED) || said.contains(BROKEN), "{said}");
-    assert!(!said.contains("was not found"), "{said}");
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() || stderr.contains(UNPUBLISHED), "{stderr}");
+    assert!(stderr.contains(UNPUBLISHED) || stderr.contains(BROKEN), "{stderr}");
+    assert!(!stderr.contains("was not found"), "{stderr}");
 }
 
-fn promise(kept: bool, what: impl FnOnce() -> String) -> Verdict {
-    if kept { Ok(()) } else { Err(what()) }
+fn ensure(condition: bool, describe: impl FnOnce() -> String) -> Verdict {
+    if condition { Ok(()) } else { Err(describe()) }
 }
 
 fn key(name: &str) -> Key<'_> {
@@ -170,8 +176,8 @@ impl Client {
         let keys = names.iter().map(|name| key(name)).collect();
         match self.execute(&Command::MultiGet { keys, require_all: false }) {
             Ok(Reply::MultiGot { revision, entries }) => {
-                let of = |entry: Option<Entry>| entry.map_or(0, |entry| entry.revision.0);
-                (revision.0, entries.into_iter().map(of).collect())
+                let entry_revision = |entry: Option<Entry>| entry.map_or(0, |entry| entry.revision.0);
+                (revision.0, entries.into_iter().map(entry_revision).collect())
             }
             other => panic!("unexpected reply to a multi-get: {other:?}"),
         }
@@ -185,6 +191,7 @@ fn store<const N: usize>(config: Config) -> (Engine, [Client; N]) {
     let first: &mut Client = &mut clients[0];
     first.set("x");
     first.set("y");
+
     let (sealed, _) = engine.seal();
     engine.make_visible(sealed);
     while engine.maintain(&mut first.worker) {}
@@ -194,6 +201,7 @@ fn store<const N: usize>(config: Config) -> (Engine, [Client; N]) {
 /// Races two single-key commits with two readers that read the keys in opposite orders.
 fn two_commits_and_two_readers() -> Verdict {
     let (_engine, [x_writer, x_reader, y_reader, mut main]) = store(Config::default());
+
     let x_writer = x_writer.spawn(|client| client.set("x"));
     let x_reader = x_reader.spawn(|client| client.get_each(["x", "y"]));
     let y_reader = y_reader.spawn(|client| client.get_each(["y", "x"]));
@@ -201,10 +209,11 @@ fn two_commits_and_two_readers() -> Verdict {
     let (_x, x_new) = x_writer.join().unwrap();
     let (_reader, [x_first, y_second]) = x_reader.join().unwrap();
     let (_reader, [y_first, x_second]) = y_reader.join().unwrap();
-    promise(!(x_first == x_new && y_new < x_new) || y_second == y_new, || {
+
+    ensure(!(x_first == x_new && y_new < x_new) || y_second == y_new, || {
         format!("x at {x_first}, then y at {y_second}, though y is older: {y_new}")
     })?;
-    promise(!(y_first == y_new && x_new < y_new) || x_second == x_new, || {
+    ensure(!(y_first == y_new && x_new < y_new) || x_second == x_new, || {
         format!("y at {y_first}, then x at {x_second}, though x is older: {x_new}")
     })
 }
@@ -217,10 +226,11 @@ fn two_commits_and_a_reader() -> Verdict {
     let y_new = main.set("y");
     let (_x, x_new) = x_writer.join().unwrap();
     let (_reader, [x, y, x_again]) = reader.join().unwrap();
+
     let seen = || format!("x at {x}, y at {y}, x at {x_again}, of commits {x_new} and {y_new}");
-    promise(!(x == x_new && y_new < x_new) || y == y_new, seen)?;
-    promise(!(y == y_new && x_new < y_new) || x_again == x_new, seen)?;
-    promise(x <= x_again, seen)
+    ensure(!(x == x_new && y_new < x_new) || y == y_new, seen)?;
+    ensure(!(y == y_new && x_new < y_new) || x_again == x_new, seen)?;
+    ensure(x <= x_again, seen)
 }
 
 #[test]
@@ -245,7 +255,7 @@ fn a_commit_of_two_keys_and_gets(names: [&'static str; 2]) -> Verdict {
     let reader = reader.spawn(move |client| client.get_each(names));
     let both = main.multi_set(&["x", "y"]);
     let (_reader, seen) = reader.join().unwrap();
-    promise(seen[0] < both || seen[1] == both, || format!("{names:?} at {seen:?}, of a commit {both} of both"))
+    ensure(seen[0] < both || seen[1] == both, || format!("{names:?} at {seen:?}, of a commit {both} of both"))
 }
 
 fn a_commit_of_two_keys_and_gets_in_order() -> Verdict {
@@ -271,7 +281,7 @@ fn a_commit_of_two_keys_and_a_multi_get() -> Verdict {
     let (at, seen) = main.multi_get(&["x", "y"]);
     let (_writer, both) = writer.join().unwrap();
     let state = if at < both { [1, 2] } else { [both, both] };
-    promise(seen == state, || format!("{seen:?} at {at}, where it was {state:?}"))
+    ensure(seen == state, || format!("{seen:?} at {at}, where it was {state:?}"))
 }
 
 #[test]
@@ -284,6 +294,7 @@ fn multi_get_reads_one_revision() {
 fn two_commits_that_become_visible_later() -> Verdict {
     let config = Config { visibility: Visibility::WhenDurable, ..Config::default() };
     let (engine, [reader, mut main]) = store(config);
+
     let flusher = thread::spawn(move || {
         let (sealed, _) = engine.seal();
         engine.make_visible(sealed);
@@ -293,9 +304,10 @@ fn two_commits_that_become_visible_later() -> Verdict {
     main.set("x");
     flusher.join().unwrap();
     let (_reader, [before, x, after]) = reader.join().unwrap();
+
     // At revision 2, the newest version of `x` is revision 1.
-    let least = if before == 2 { 1 } else { before };
-    promise(least <= x && x <= after, || format!("x at {x}, where {before} to {after} was visible"))
+    let oldest = if before == 2 { 1 } else { before };
+    ensure(oldest <= x && x <= after, || format!("x at {x}, where {before} to {after} was visible"))
 }
 
 #[test]
@@ -319,15 +331,17 @@ fn a_split(set: fn(&mut Client) -> u64) -> Verdict {
     let engine = Engine::open(Config { segment_buckets_max: 1, ..Config::default() });
     let [mut main, writer, reader] = std::array::from_fn(|_| Client::new(&engine));
     let old = main.set("x");
+
     let writer = writer.spawn(move |client| (set(client), client.get("x")));
     let reader = reader.spawn(|client| client.get("x"));
     let y = main.set("y");
-    let (_writer, (new, own)) = writer.join().unwrap();
+    let (_writer, (new, read_back)) = writer.join().unwrap();
     let (_reader, seen) = reader.join().unwrap();
     let last = main.get_each(["x", "y"]);
-    promise(own == new, || format!("x at {own} after its own write {new}"))?;
-    promise(seen == old || seen == new, || format!("x at {seen} of {old}, {new}"))?;
-    promise(last == [new, y], || format!("x and y at {last:?} in the end, of {new} and {y}"))
+
+    ensure(read_back == new, || format!("x at {read_back} after its own write {new}"))?;
+    ensure(seen == old || seen == new, || format!("x at {seen} of {old}, {new}"))?;
+    ensure(last == [new, y], || format!("x and y at {last:?} in the end, of {new} and {y}"))
 }
 
 fn a_split_beside_a_set() -> Verdict {
@@ -377,6 +391,7 @@ fn memory_under_a_reader() -> Verdict {
     let freed = Arc::new(AtomicBool::new(false));
     let set = Set::new(key("x"), Bytes::from_owner(Watched(Arc::clone(&freed))));
     main.execute(&Command::Set(set)).unwrap();
+
     let seen = Arc::clone(&freed);
     let reader = reader.spawn(move |client| {
         client.engine.get_with(&mut client.worker, b"x", |found| {
@@ -387,14 +402,16 @@ fn memory_under_a_reader() -> Verdict {
             before || is_freed()
         })
     });
+
     main.set("x");
     while engine.maintain(&mut main.worker) {}
     while engine.maintain(&mut main.worker) {}
     let (_reader, seen_freed) = reader.join().unwrap();
     while engine.maintain(&mut main.worker) {}
-    promise(!seen_freed, || "a value was freed while it was being read".to_owned())?;
+
+    ensure(!seen_freed, || "a value was freed while it was being read".to_owned())?;
     // loom runs the model on one OS thread
-    promise(freed.load(Ordering::Relaxed), || "an unreachable value was not freed".to_owned())
+    ensure(freed.load(Ordering::Relaxed), || "an unreachable value was not freed".to_owned())
 }
 
 #[test]
@@ -412,10 +429,10 @@ fn two_writers_of_one_absent_key() -> Verdict {
     let engine = Engine::open(Config::default());
     let clients: [Client; 2] = std::array::from_fn(|_| Client::new(&engine));
     let writers = clients.map(|client| client.spawn(|client| client.set_if("x", Condition::Absent, Ttl::None)));
-    let [(mut client, one), (_, other)] = writers.map(|writer| writer.join().unwrap());
-    promise(one.is_some() != other.is_some(), || format!("won: {one:?} and {other:?}"))?;
+    let [(mut client, first), (_, second)] = writers.map(|writer| writer.join().unwrap());
+    ensure(first.is_some() != second.is_some(), || format!("won: {first:?} and {second:?}"))?;
     let x = client.get("x");
-    promise(Some(x) == one.or(other), || format!("x at {x}, won: {one:?} and {other:?}"))
+    ensure(Some(x) == first.or(second), || format!("x at {x}, won: {first:?} and {second:?}"))
 }
 
 #[test]
@@ -443,7 +460,7 @@ fn a_write_to_what_exists_and_the_end() -> Verdict {
     });
     writer.join().unwrap();
     let (_reader, seen) = reader.join().unwrap();
-    promise(seen[0] != 0 || seen[1] == 0, || format!("x expired and then reappeared: {seen:?}"))
+    ensure(seen[0] != 0 || seen[1] == 0, || format!("x expired and then reappeared: {seen:?}"))
 }
 
 #[test]

@@ -7,7 +7,7 @@ use kvd_engine::{Config, Visibility};
 use kvd_failpoints::Fault;
 use kvd_types::{Command, Reply};
 
-use super::{Client, Verdict, catches, catches_apart, holds, promise, store};
+use super::{Client, Verdict, catches, catches_apart, ensure, holds, store};
 
 fn clear(client: &mut Client) -> u64 {
     match client.execute(&Command::Clear) {
@@ -23,8 +23,9 @@ fn a_clear_and_gets() -> Verdict {
     clear(&mut main);
     let new = main.set("y");
     let (_reader, [x, y, x_again]) = reader.join().unwrap();
-    promise(x == 1 || y != 2, || format!("x was cleared, then y at {y} was there"))?;
-    promise(y == 2 || x_again == 0, || format!("y at {y} of 2 and {new}, then x at {x_again} was there"))
+
+    ensure(x == 1 || y != 2, || format!("x was cleared, then y at {y} was there"))?;
+    ensure(y == 2 || x_again == 0, || format!("y at {y} of 2 and {new}, then x at {x_again} was there"))
 }
 
 /// Races a view with a clear and with the maintenance that prunes the old root once the view is dropped.
@@ -42,9 +43,10 @@ fn a_clear_a_cut_and_a_view() -> Verdict {
     let cleared = clear(&mut main);
     engine.maintain(&mut main.worker);
     let (_reader, (at, seen, last)) = reader.join().unwrap();
+
     let state = if at < cleared { [1, 2] } else { [0, 0] };
-    promise(seen == state, || format!("{seen:?} in a view of {at}, cleared at {cleared}"))?;
-    promise(last == 0 || last == 1 && at < cleared, || format!("x at {last} after a view of {at}"))
+    ensure(seen == state, || format!("{seen:?} in a view of {at}, cleared at {cleared}"))?;
+    ensure(last == 0 || last == 1 && at < cleared, || format!("x at {last} after a view of {at}"))
 }
 
 /// Races a get with the thread that makes a clear visible and prunes the old root.
@@ -57,8 +59,9 @@ fn a_clear_that_becomes_visible_later() -> Verdict {
     engine.make_visible(sealed);
     engine.maintain(&mut main.worker);
     let (_reader, [before, seen, after]) = reader.join().unwrap();
-    promise(seen == 1 || after == 3, || format!("x was missing while {after} was visible"))?;
-    promise(seen == 0 || before < 3, || format!("x at {seen} was there while {before} was visible"))
+
+    ensure(seen == 1 || after == 3, || format!("x was missing while {after} was visible"))?;
+    ensure(seen == 0 || before < 3, || format!("x at {seen} was there while {before} was visible"))
 }
 
 /// Races a set with a clear. The set must be ordered entirely before or after the clear.
@@ -68,7 +71,7 @@ fn a_clear_and_a_set() -> Verdict {
     let cleared = clear(&mut main);
     let (_writer, new) = writer.join().unwrap();
     let x = main.get("x");
-    promise(x == if new < cleared { 0 } else { new }, || format!("x at {x}, of {new}, cleared at {cleared}"))
+    ensure(x == if new < cleared { 0 } else { new }, || format!("x at {x}, of {new}, cleared at {cleared}"))
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use kvd_engine::{Config, Engine};
 use kvd_types::{Condition, Ttl};
 
-use super::{Client, Verdict, holds, promise};
+use super::{Client, Verdict, ensure, holds};
 
 /// A key outside the bucket that the sweep locks.
 const KEY: &str = "a";
@@ -17,19 +17,22 @@ fn a_set_beside_a_sweep() -> Verdict {
     writer.set(KEY);
     writer.set_if("gone", Condition::Always, Ttl::At(20));
     engine.tick(20);
+
     // This sweep removes the expired key but leaves the segment's earliest-expiry bound unchanged. The concurrent sweep
     // below resets that bound.
     engine.sweep(&mut sweeper.worker, 1);
+
     let writer = writer.spawn(|client| client.set_if(KEY, Condition::Always, Ttl::At(30)));
     let sweeper = sweeper.spawn(|client| client.engine.sweep(&mut client.worker, 1));
     let (mut sweeper, _lag_ms) = sweeper.join().unwrap();
     writer.join().unwrap();
+
     engine.tick(30);
-    (0..2).for_each(|_| {
+    for _ in 0..2 {
         engine.sweep(&mut sweeper.worker, 1);
-    });
+    }
     let keys = engine.stats().totals.keys;
-    promise(keys == 0, || format!("{keys} expired keys are never swept"))
+    ensure(keys == 0, || format!("{keys} expired keys are never swept"))
 }
 
 #[test]

@@ -5,7 +5,7 @@ use kvd_engine::{Config, Engine};
 use kvd_failpoints::Fault;
 use kvd_types::Set;
 
-use super::{Client, Verdict, catches, holds, key, promise, store};
+use super::{Client, Verdict, catches, ensure, holds, key, store};
 
 /// Races a get followed by a view with an overwrite.
 fn a_get_and_then_a_view() -> Verdict {
@@ -18,9 +18,10 @@ fn a_get_and_then_a_view() -> Verdict {
     });
     let new = main.set("x");
     let (_reader, (seen, at, [first, second])) = reader.join().unwrap();
+
     let state = if at < new { 1 } else { new };
-    promise(first == state && second == state, || format!("x at {first} and {second} in a view of {at}"))?;
-    promise(seen <= first, || format!("x at {seen}, then at {first} in a view"))
+    ensure(first == state && second == state, || format!("x at {first} and {second} in a view of {at}"))?;
+    ensure(seen <= first, || format!("x at {seen}, then at {first} in a view"))
 }
 
 #[test]
@@ -39,7 +40,7 @@ fn an_update_beside_a_commit_of_two_keys() -> Verdict {
     });
     let both = main.multi_set(&["x", "y"]);
     let (_reader, seen) = reader.join().unwrap();
-    promise(seen == [1, 2] || seen == [both, both], || format!("x and y at {seen:?} in one transaction"))
+    ensure(seen == [1, 2] || seen == [both, both], || format!("x and y at {seen:?} in one transaction"))
 }
 
 #[test]
@@ -50,22 +51,23 @@ fn an_update_reads_one_state() {
 
 /// Tests write skew: each of two transactions creates its key if the other's key is absent.
 fn two_updates_that_exclude_each_other() -> Verdict {
-    fn create(client: &mut Client, own: &'static str, other: &str) -> bool {
+    fn create(client: &mut Client, name: &'static str, other: &str) -> bool {
         let engine = client.engine.clone();
         let mut update = engine.update().unwrap();
         let is_free = update.get(&engine, &mut client.worker, &key(other)).unwrap().is_none();
         if is_free {
-            update.set(Set::new(key(own), "v")).unwrap();
+            update.set(Set::new(key(name), "v")).unwrap();
         }
         update.commit(&engine, &mut client.worker).is_ok() && is_free
     }
+
     let engine = Engine::open(Config::default());
-    let [one, other] = std::array::from_fn(|_| Client::new(&engine));
-    let one = one.spawn(|client| create(client, "x", "y"));
-    let other = other.spawn(|client| create(client, "y", "x"));
-    let (_one, x) = one.join().unwrap();
-    let (_other, y) = other.join().unwrap();
-    promise(!(x && y), || "both were created, each because the other was absent".to_owned())
+    let [first, second] = std::array::from_fn(|_| Client::new(&engine));
+    let first = first.spawn(|client| create(client, "x", "y"));
+    let second = second.spawn(|client| create(client, "y", "x"));
+    let (_first, x) = first.join().unwrap();
+    let (_second, y) = second.join().unwrap();
+    ensure(!(x && y), || "both were created, each because the other was absent".to_owned())
 }
 
 #[test]

@@ -21,9 +21,11 @@ fn deleted_and_back_under_a_view() {
     let mut client = Client::new(&engine);
     client.set(X, 1);
     let view = engine.view().unwrap();
+
     client.delete(X);
     client.set(X, 2);
     assert_eq!(client.get_once(X), Some((2, 3)), "the new value is there");
+
     let seen = client.look(&view, &[X]);
     drop((view, client));
     Journal::of(&engine).check(&seen);
@@ -45,11 +47,13 @@ fn an_update_across_a_tick() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
     client.try_set(put_until(X, 1, END_MS)).unwrap();
+
     let mut update = engine.update().unwrap();
     assert!(client.read(&mut update, X).is_some());
     engine.tick(END_MS);
     update.set(put(Y, 1)).unwrap();
     assert_eq!(client.commit(update), None, "the key that it read has expired");
+
     client.sweep();
     drop(client);
     Journal::of(&engine);
@@ -68,7 +72,10 @@ fn overwritten_after_its_end() {
 
 /// Lists all keys in pages of `limit`, and calls `after_first` after the first page.
 fn pages(client: &mut Client, limit: usize, after_first: impl FnOnce(&mut Client)) -> Vec<Key<'static>> {
-    let (mut keys, mut cursor, mut after_first): (Vec<_>, Option<Cursor>, _) = (Vec::new(), None, Some(after_first));
+    let mut keys = Vec::new();
+    let mut cursor: Option<Cursor> = None;
+    let mut after_first = Some(after_first);
+
     loop {
         let list = List { prefix: Key::new(b"").unwrap(), limit, cursor, values: ListValues::None };
         let Ok(Reply::Page(page)) = client.execute(&Command::List(list)) else { panic!("the list command failed") };
@@ -90,6 +97,7 @@ fn pages_of_a_directory_that_changes() {
     let mut client = Client::new(&engine);
     let stable: Vec<u64> = (0..40).collect();
     client.multi_set(&stable.iter().map(|number| (*number, 1)).collect::<Vec<_>>());
+
     let more: Vec<u64> = (100..400).collect();
     let grow = |client: &mut Client| {
         client.multi_set(&more.iter().map(|number| (*number, 1)).collect::<Vec<_>>());
@@ -99,6 +107,7 @@ fn pages_of_a_directory_that_changes() {
     };
     let grown = pages(&mut client, 15, grow);
     let shrunk = pages(&mut client, 150, shrink);
+
     for listed in [grown, shrunk] {
         for number in &stable {
             let times = listed.iter().filter(|key| **key == crate::client::key(*number)).count();
@@ -124,6 +133,7 @@ fn pages_of_equal_hashes() {
     for key in equal.iter().cloned().chain([crate::client::key(X), crate::client::key(Y)]) {
         client.execute(&Command::Set(Set::new(key, "v"))).unwrap();
     }
+
     let mut listed = pages(&mut client, 1, |_| ());
     let first = listed.iter().position(|key| equal.contains(key)).expect("they are there");
     let on_one_page = listed[first..].iter().take(4).all(|key| equal.contains(key));

@@ -33,7 +33,9 @@ fn increments() {
             repeat(engine, scope, |attempt| attempt.execute(engine, &increment(1, 1))).unwrap();
         })
     });
-    adders.into_iter().for_each(|adder| adder.join().unwrap());
+    for adder in adders {
+        adder.join().unwrap();
+    }
     assert_eq!(Client::new(&engine).get(1).unwrap().0, 2, "an increment was lost");
 }
 
@@ -72,7 +74,9 @@ fn set_beside_a_swap() {
 
 #[test]
 fn optimistic_transactions_are_serialisable() {
-    [increments, write_skew_by_creation, reads_beside_a_clear, set_beside_a_swap].into_iter().for_each(passes);
+    for scenario in [increments, write_skew_by_creation, reads_beside_a_clear, set_beside_a_swap] {
+        passes(scenario);
+    }
 }
 
 #[test]

@@ -17,6 +17,7 @@ fn increments() {
     let adder = |by: i64| spawn(&engine, move |client| [client.increment(X, by).0, client.increment(X, by).0]);
     let adders = [adder(1), adder(10), adder(100)];
     let mut sums: Vec<u64> = adders.into_iter().flat_map(|adder| adder.join().unwrap()).collect();
+
     sums.sort_unstable();
     let steps = || sums.iter().zip([0].iter().chain(&sums)).map(|(sum, before)| sum - before);
     assert!(steps().all(|step| [1, 10, 100].contains(&step)), "an increment was lost: {sums:?}");
@@ -37,7 +38,10 @@ fn appends() {
         })
     };
     let threads = [append("1"), append("22")];
-    threads.into_iter().for_each(|thread| thread.join().unwrap());
+    for thread in threads {
+        thread.join().unwrap();
+    }
+
     let digits = Client::new(&engine).get(X).unwrap().0.to_string();
     assert_eq!((digits.matches('1').count(), digits.matches("22").count(), digits.len()), (2, 2, 6), "{digits}");
     Journal::of(&engine);
@@ -47,6 +51,7 @@ fn appends() {
 fn transfers() {
     let (engine, x, y) = open_with_two_far_apart();
     Client::new(&engine).set(x, 7);
+
     let mover = spawn(&engine, move |client| {
         for (from, to) in [(x, y), (y, x), (x, y)] {
             let transfer = Transfer { from: key(from), to: key(to), replace: false, keep: false };
@@ -58,6 +63,7 @@ fn transfers() {
     let reader = spawn(&engine, move |client| [client.multi_get(&[x, y]), client.multi_get(&[x, y])]);
     mover.join().unwrap();
     let all_seen = reader.join().unwrap();
+
     let journal = Journal::of(&engine);
     for seen in all_seen {
         let values: Vec<u64> = [x, y].into_iter().filter_map(|number| Some(seen.of(number)?.0)).collect();
@@ -70,7 +76,8 @@ fn transfers() {
 fn write_skew_by_checks() {
     let (engine, x, y) = open_with_two_far_apart();
     let create = |mine: u64, other: u64| spawn(&engine, move |client| client.set_if_absent(&[other], &[(mine, 1)]));
-    let (first, second) = (create(x, y), create(y, x));
+    let first = create(x, y);
+    let second = create(y, x);
     let created = [first.join().unwrap(), second.join().unwrap()];
     assert_eq!(created.iter().flatten().count(), 1, "{created:?}");
     Journal::of(&engine);
@@ -81,12 +88,12 @@ fn write_skew_by_checks() {
 fn reads_are_of_the_commit() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(X, 1), (Y, 1)]);
+
     let writer = spawn(&engine, |client| [client.multi_set(&[(X, 2), (Y, 2)]), client.multi_set(&[(X, 3), (Y, 3)])]);
     let reader = spawn(&engine, |client| {
         let get = |number| Command::Get { key: key(number) };
         let commands = vec![get(X), get(Y), increment(X, 10), increment(Y, 10)];
-        let (checks, otherwise, on_failure) = (vec![], None, OnFailure::Abort);
-        let transaction = Transaction { checks, commands, otherwise, on_failure };
+        let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort };
         let Ok(Reply::Transaction { revision, replies, .. }) = client.execute(&Command::Transaction(transaction))
         else {
             panic!("refused")
@@ -99,6 +106,7 @@ fn reads_are_of_the_commit() {
         };
         (revision.0, [value(0), value(1), value(2), value(3)])
     });
+
     writer.join().unwrap();
     let (revision, [x, y, x_after, y_after]) = reader.join().unwrap();
     assert_eq!((x, x_after, y_after), (y, x + 10, y + 10), "the transaction read two different states");

@@ -41,11 +41,13 @@ fn writes_beside_a_clear(visibility: Visibility) {
         client.set(4, 4);
         (cleared, client.engine.seal())
     });
+
     writer.join().unwrap();
     let updates = updater.join().unwrap();
     let ((at, deleted), (sealed, group)) = clearer.join().unwrap();
     engine.make_visible(sealed);
     batches.extend(group);
+
     let journal = Journal::after(&engine, batches);
     assert_eq!(deleted, journal.state(at - 1).len() as u64, "the number of cleared keys");
     for (read, revision) in updates.into_iter().flatten() {
@@ -90,7 +92,8 @@ fn reads_beside_a_clear(visibility: Visibility) {
     });
     let viewer = spawn(&engine, |client| {
         let view = client.engine.view().unwrap();
-        let (first, page) = (client.look(&view, &[X, Y, 3]), client.page(Some(&view)));
+        let first = client.look(&view, &[X, Y, 3]);
+        let page = client.page(Some(&view));
         let seen = [first, client.look(&view, &[3, Y, X])];
         drop(view);
         client.maintain();
@@ -98,16 +101,22 @@ fn reads_beside_a_clear(visibility: Visibility) {
     });
     let reader = spawn(&engine, |client| {
         let (before, bound) = client.get_bounded(X);
-        let (seen, page) = (client.multi_get(&[X, Y, 3]), client.page(None));
+        let seen = client.multi_get(&[X, Y, 3]);
+        let page = client.page(None);
         assert!(bound <= seen.revision && seen.revision <= page.revision.0, "a client's reads must be monotonic");
         (before, seen, page)
     });
+
     batches.extend(writer.join().unwrap());
     let (views, viewed) = viewer.join().unwrap();
     let (x, seen, page) = reader.join().unwrap();
+
     let journal = Journal::after(&engine, batches);
-    views.iter().chain([&seen]).for_each(|seen| journal.check(seen));
-    [&viewed, &page].into_iter().for_each(|page| journal.check_page(page));
+    for seen in views.iter().chain([&seen]) {
+        journal.check(seen);
+    }
+    journal.check_page(&viewed);
+    journal.check_page(&page);
     assert!(x.is_none_or(|(_, revision)| revision <= seen.revision), "an earlier read saw a newer X");
 }
 
@@ -130,8 +139,11 @@ fn absences_beside_clears() {
     let reader = spawn(&engine, |client| [client.multi_get(&[X, Y]), client.multi_get(&[Y, 3, X])]);
     writer.join().unwrap();
     let seen = reader.join().unwrap();
+
     let journal = Journal::after(&engine, batches);
-    seen.iter().for_each(|seen| journal.check(seen));
+    for seen in &seen {
+        journal.check(seen);
+    }
 }
 
 /// Checks that when a delete finds nothing, the key was missing at the reported revision.
@@ -144,12 +156,13 @@ fn a_delete_of_nothing_beside_a_clear() {
     });
     let deleter = spawn(&engine, move |client| (client.delete(x), client.multi_delete(&[x])));
     writer.join().unwrap();
-    let ((one, found), many) = deleter.join().unwrap();
+    let ((delete_revision, found), multi_delete_revision) = deleter.join().unwrap();
+
     let journal = Journal::of(&engine);
     if !found {
-        assert_eq!(journal.state(one).get(&x), None, "there at revision {one}");
+        assert_eq!(journal.state(delete_revision).get(&x), None, "there at revision {delete_revision}");
     }
-    assert_eq!(journal.state(many).get(&x), None, "there at revision {many}");
+    assert_eq!(journal.state(multi_delete_revision).get(&x), None, "there at revision {multi_delete_revision}");
 }
 
 /// Races two clears. Each removed key must be counted by exactly one of them.
@@ -165,10 +178,12 @@ fn clears_beside_each_other() {
             (cleared, seen)
         })
     };
+
     let clears = [clear(), clear()];
     let writer = spawn(&engine, |client| client.multi_set(&[(Y, 2), (3, 2)]));
     let clears = clears.map(|clear| clear.join().unwrap());
     writer.join().unwrap();
+
     let journal = Journal::after(&engine, batches);
     for ((at, deleted), seen) in &clears {
         assert_eq!(*deleted, journal.state(at - 1).len() as u64, "the number of cleared keys");
@@ -185,6 +200,7 @@ fn a_clear_beside_the_close() {
     engine.close();
     let cleared = clearer.join().unwrap();
     let (x, y) = reader.join().unwrap();
+
     batches.extend(engine.seal().1);
     let journal = Journal::replay(&batches);
     match cleared {
@@ -195,7 +211,9 @@ fn a_clear_beside_the_close() {
         }
     }
     assert!(x.is_some() || y.is_none(), "Y was visible after X had been cleared");
-    let (mut client, last) = (Client::new(&engine), engine.revision().0);
+
+    let mut client = Client::new(&engine);
+    let last = engine.revision().0;
     assert_eq!(client.get_once(X), journal.state(last).get(&X).copied());
     assert_eq!(engine.stats().totals.keys, journal.state(last).len() as u64);
     client.maintain();
@@ -206,6 +224,7 @@ fn a_clear_beside_the_close() {
 fn a_clear_beside_rekeying() {
     let (engine, batches) = open_with_both(Visibility::Immediate);
     Client::new(&engine).multi_set(&[(3, 1), (4, 1), (5, 1), (6, 1), (7, 1)]);
+
     let rekeyer = spawn(&engine, |client| {
         client.rekey();
         client.set(Y, 2);
@@ -216,18 +235,24 @@ fn a_clear_beside_rekeying() {
     });
     let viewer = spawn(&engine, |client| {
         let view = client.engine.view().unwrap();
-        let (first, page) = (client.look(&view, &[X, Y, 3, 8]), client.page(Some(&view)));
+        let first = client.look(&view, &[X, Y, 3, 8]);
+        let page = client.page(Some(&view));
         let seen = [first, client.look(&view, &[7, Y, 8, X]), client.multi_get(&[X, 8])];
         drop(view);
         (seen, page)
     });
+
     rekeyer.join().unwrap();
     clearer.join().unwrap();
     let (seen, page) = viewer.join().unwrap();
+
     let journal = Journal::after(&engine, batches);
-    seen.iter().for_each(|seen| journal.check(seen));
+    for seen in &seen {
+        journal.check(seen);
+    }
     journal.check_page(&page);
     assert_eq!(engine.stats().rekeyed, 1);
+
     Client::new(&engine).rekey();
     assert_eq!(engine.stats().rekeyed, 1, "a clear must not restore the fast hash");
 }

@@ -30,23 +30,25 @@ pub(crate) fn open_with_two_far_apart() -> (Engine, u64, u64) {
 /// Like `open_with_two_far_apart`, for an empty store whose segments have one bucket.
 pub(crate) fn with_two_far_apart(engine: Engine) -> (Engine, u64, u64) {
     let mut client = Client::new(&engine);
-    (10..20).for_each(|number| {
+    for number in 10..20 {
         client.set(number, number);
-    });
+    }
+
     let by_hash = client.list(100);
-    let (x, y) = (by_hash[0], by_hash[by_hash.len() - 1]);
+    let x = by_hash[0];
+    let y = by_hash[by_hash.len() - 1];
     client.delete(x);
     client.delete(y);
     (engine, x, y)
 }
 
-/// Spawns a thread that runs `story` with its own client.
+/// Spawns a thread that runs `body` with its own client.
 pub(crate) fn spawn<T: Send + 'static>(
     engine: &Engine,
-    story: impl FnOnce(&mut Client) -> T + Send + 'static,
+    body: impl FnOnce(&mut Client) -> T + Send + 'static,
 ) -> JoinHandle<T> {
     let engine = engine.clone();
-    thread::spawn(move || story(&mut Client::new(&engine)))
+    thread::spawn(move || body(&mut Client::new(&engine)))
 }
 
 pub(crate) struct Client {
@@ -118,10 +120,11 @@ impl Client {
     pub(crate) fn get_batch(&mut self, numbers: &[u64]) -> Vec<Found> {
         let keys: Vec<Key<'static>> = numbers.iter().map(|number| key(*number)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(Key::as_bytes).collect();
-        let mut all = vec![None; keys.len()];
-        let take = |at: usize, entry: Option<kvd_engine::Found<'_>>| all[at] = found(entry.map(|found| found.entry()));
+        let mut results = vec![None; keys.len()];
+        let take =
+            |at: usize, entry: Option<kvd_engine::Found<'_>>| results[at] = found(entry.map(|found| found.entry()));
         self.engine.get_many(&mut self.worker, &keys, take);
-        all
+        results
     }
 
     /// Reads a key. Also returns a lower bound on the revision at which the key was read.
@@ -230,15 +233,13 @@ impl Client {
 
     /// Lists all keys in pages of `limit`.
     pub(crate) fn list(&mut self, limit: usize) -> Vec<u64> {
-        let (mut keys, mut cursor) = (Vec::new(), None);
+        let mut keys = Vec::new();
+        let mut cursor = None;
         loop {
             let prefix = Key::new(b"").unwrap();
             let list = List { prefix, limit, cursor, values: ListValues::Full };
             let Reply::Page(page) = self.execute(&Command::List(list)).unwrap() else {
-                panic!(
-                    "unexpected reply to \
-                 a list"
-                )
+                panic!("unexpected reply to a list")
             };
             keys.extend(page.items.iter().map(|item| number(&item.key)));
             match page.cursor {
@@ -250,8 +251,7 @@ impl Client {
 
     /// Lists all keys and values in a single page, for `Journal::check_page`.
     pub(crate) fn page(&mut self, view: Option<&View>) -> Page {
-        let (prefix, limit) = (Key::new(b"").unwrap(), 1_000);
-        let list = List { prefix, limit, cursor: None, values: ListValues::Full };
+        let list = List { prefix: Key::new(b"").unwrap(), limit: 1_000, cursor: None, values: ListValues::Full };
         match view {
             Some(view) => view.list(&self.engine, &mut self.worker, &list).unwrap(),
             None => match self.execute(&Command::List(list)).unwrap() {
@@ -321,6 +321,7 @@ impl Journal {
             Ok(())
         };
         kvd_journal::between(disk, Revision(0), engine.revision(), &mut collect).unwrap();
+
         let journal = Journal::of_commits(commits.into_iter());
         journal.compare(engine);
         journal
@@ -331,6 +332,7 @@ impl Journal {
         for (before, (found, effects)) in commits.enumerate() {
             let revision = before as u64 + 1;
             assert_eq!(found, Revision(revision), "the journal has a gap or is out of order");
+
             let mut state = states[before].clone();
             for effect in &effects {
                 match effect {
@@ -369,13 +371,16 @@ impl Journal {
         let last = self.states.last().expect("the initial state is always present");
         let mut client = Client::new(engine);
         client.maintain();
+
         assert_eq!(engine.revision().0, self.states.len() as u64 - 1, "the newest revision");
         for number in self.states.iter().flat_map(State::keys) {
             assert_eq!(client.get(*number), last.get(number).copied(), "k{number} in memory differs from the journal");
         }
+
         let mut listed = client.list(1_000);
         listed.sort_unstable();
         assert_eq!(listed, last.keys().copied().collect::<Vec<_>>(), "the list at the end");
+
         let totals = engine.stats().totals;
         assert_eq!(totals.keys, last.len() as u64, "the count of keys");
         let value_bytes: usize = last.values().map(|(value, _)| value.to_string().len()).sum();

@@ -25,9 +25,14 @@ fn set(client: &mut Client, keys: [Key<'_>; 2]) -> Revision {
 fn found(client: &mut Client, is_locked: bool) -> [bool; 2] {
     let mut read = Command::MultiGet { keys: both().to_vec(), require_all: false };
     if is_locked {
-        let (checks, commands) = (Vec::new(), vec![read]);
-        read = Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort });
+        read = Command::Transaction(Transaction {
+            checks: Vec::new(),
+            commands: vec![read],
+            otherwise: None,
+            on_failure: OnFailure::Abort,
+        });
     }
+
     let reply = match client.engine.execute(&mut client.worker, &read).unwrap() {
         Reply::Transaction { mut replies, .. } => replies.remove(0).unwrap(),
         reply => reply,
@@ -41,13 +46,15 @@ fn writers_beside_a_clear_of_the_second() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
     set(&mut client, both());
+
     let [first, second] = both();
     let clear = Command::ClearDatabases(second.database().into());
     let writers = [both(), [second, first]].map(|keys| spawn(&engine, |client| set(client, keys)));
     let cleared = commit(&mut client, &clear);
-    let is_back = writers.map(|writer| writer.join().unwrap()).iter().any(|written| *written > cleared);
-    assert_eq!(found(&mut client, false), [true, is_back]);
-    assert_eq!(engine.stats().databases[1].keys, u64::from(is_back));
+
+    let is_rewritten = writers.map(|writer| writer.join().unwrap()).iter().any(|written| *written > cleared);
+    assert_eq!(found(&mut client, false), [true, is_rewritten]);
+    assert_eq!(engine.stats().databases[1].keys, u64::from(is_rewritten));
 }
 
 fn the_first_write_beside_a_clear_of_all() {
@@ -55,8 +62,8 @@ fn the_first_write_beside_a_clear_of_all() {
     let mut client = Client::new(&engine);
     let writer = spawn(&engine, |client| set(client, both()));
     let cleared = commit(&mut client, &Command::ClearDatabases(Databases::ALL));
-    let is_back = writer.join().unwrap() > cleared;
-    assert_eq!(found(&mut client, false), [is_back; 2]);
+    let is_rewritten = writer.join().unwrap() > cleared;
+    assert_eq!(found(&mut client, false), [is_rewritten; 2]);
 }
 
 fn readers_beside_a_clear_of_all() {

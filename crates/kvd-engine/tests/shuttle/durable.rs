@@ -16,7 +16,8 @@ const Y: u64 = 2;
 /// Seals and publishes `groups` groups of commits, and reads `keys` after each. No other thread advances the visible
 /// revision, so each read must match that revision.
 fn flush(client: &mut Client, groups: usize, keys: &[u64]) -> (Vec<Batch>, Vec<Seen>) {
-    let (mut batches, mut seen) = (Vec::new(), Vec::new());
+    let mut batches = Vec::new();
+    let mut seen = Vec::new();
     for _ in 0..groups {
         let (sealed, group) = client.engine.seal();
         batches.extend(group);
@@ -24,6 +25,7 @@ fn flush(client: &mut Client, groups: usize, keys: &[u64]) -> (Vec<Batch>, Vec<S
         let keys = keys.iter().map(|number| (*number, client.get(*number))).collect();
         seen.push(Seen { revision: sealed.0, keys });
     }
+
     client.maintain();
     (batches, seen)
 }
@@ -54,12 +56,16 @@ fn hot_key() {
         client.maintain();
         seen
     });
+
     writer.join().unwrap();
     let (flushed, at_visible) = flusher.join().unwrap();
     let viewed = reader.join().unwrap();
     batches.extend(flushed);
+
     let journal = Journal::after(&engine, batches);
-    at_visible.iter().chain(&viewed).for_each(|seen| journal.check(seen));
+    for seen in at_visible.iter().chain(&viewed) {
+        journal.check(seen);
+    }
 }
 
 /// Checks that gets of a key that always exists never miss it and never go backwards.
@@ -72,10 +78,12 @@ fn get_beside_overwrites() {
     });
     let flusher = spawn(&engine, |client| flush(client, 2, &[X]));
     let reader = spawn(&engine, |client| {
-        let (first, second) = (client.get_once(X), client.get_once(X));
+        let first = client.get_once(X);
+        let second = client.get_once(X);
         assert!(first.is_some() && second.is_some(), "a key that always exists was missing");
         assert!(first <= second, "{first:?}, then {second:?}");
     });
+
     writer.join().unwrap();
     batches.extend(flusher.join().unwrap().0);
     reader.join().unwrap();
@@ -89,6 +97,7 @@ fn batches_beside_overwrites() {
     Client::new(&engine).multi_set(&[(X, 1), (Y, 1)]);
     let (sealed, mut batches) = engine.seal();
     engine.make_visible(sealed);
+
     let writer = spawn(&engine, |client| {
         client.multi_set(&[(X, 2), (Y, 2)]);
         client.multi_set(&[(X, 3), (Y, 3)]);
@@ -99,6 +108,7 @@ fn batches_beside_overwrites() {
         assert!(found.iter().all(Option::is_some), "a key that always exists was missing: {found:?}");
         assert!(found.is_sorted(), "X, Y and X again, of commits of both: {found:?}");
     });
+
     writer.join().unwrap();
     batches.extend(flusher.join().unwrap().0);
     reader.join().unwrap();
@@ -124,16 +134,21 @@ fn multi_get_beside_visible() {
     client.multi_set(&[(X, 1), (Y, 1)]);
     let (sealed, mut batches) = engine.seal();
     client.delete(X);
+
     let flusher = spawn(&engine, move |client| {
         client.engine.make_visible(sealed);
         flush(client, 1, &[X, Y])
     });
     let reader = spawn(&engine, |client| [client.multi_get(&[X, Y]), client.multi_get(&[Y, X])]);
+
     let (flushed, at_visible) = flusher.join().unwrap();
     let seen = reader.join().unwrap();
     batches.extend(flushed);
+
     let journal = Journal::after(&engine, batches);
-    at_visible.iter().chain(&seen).for_each(|seen| journal.check(seen));
+    for seen in at_visible.iter().chain(&seen) {
+        journal.check(seen);
+    }
 }
 
 #[test]
@@ -195,7 +210,10 @@ fn answers_beside_a_flusher() {
         }
         batches
     });
-    writers.into_iter().for_each(|writer| writer.join().unwrap());
+
+    for writer in writers {
+        writer.join().unwrap();
+    }
     Journal::after(&engine, flusher.join().unwrap());
 }
 

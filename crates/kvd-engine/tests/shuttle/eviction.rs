@@ -15,8 +15,13 @@ const MEMORY_BYTES: u64 = 10_000;
 const VALUE_BYTES: usize = 1_000;
 
 fn open() -> Engine {
-    let (memory_bytes_max, memory_policy) = (MEMORY_BYTES, MemoryPolicy::Evict);
-    Engine::open(Config { memory_bytes_max, memory_policy, segment_buckets_max: 1, journal: true, ..Config::default() })
+    Engine::open(Config {
+        memory_bytes_max: MEMORY_BYTES,
+        memory_policy: MemoryPolicy::Evict,
+        segment_buckets_max: 1,
+        journal: true,
+        ..Config::default()
+    })
 }
 
 /// Sets the keys and returns their commits. The queue is drained after each set, because it counts towards the memory
@@ -31,7 +36,7 @@ fn write(client: &mut Client, numbers: impl Iterator<Item = u64>) -> Vec<Batch> 
     batches
 }
 
-fn is_there(client: &mut Client, number: u64) -> bool {
+fn exists(client: &mut Client, number: u64) -> bool {
     client.engine.get_with(&mut client.worker, key(number).as_bytes(), |found| found.is_some())
 }
 
@@ -40,14 +45,16 @@ fn writers_at_the_limit() {
     let engine = open();
     let mut client = Client::new(&engine);
     let mut batches = write(&mut client, 0..6);
+
     let writers = [10, 20].map(|first| spawn(&engine, move |client| write(client, first..first + 3)));
     let background = spawn(&engine, |client| {
         client.engine.maintain(&mut client.worker);
     });
     let reader = spawn(&engine, |client| {
-        let seen = [0; 3].map(|number| is_there(client, number));
+        let seen = [0; 3].map(|number| exists(client, number));
         assert!(seen.is_sorted_by(|before, after| before >= after), "an evicted key reappeared: {seen:?}");
     });
+
     for writer in writers {
         batches.extend(writer.join().unwrap());
     }
@@ -74,11 +81,12 @@ fn writers_at_the_limit() {
             }
         }
     }
+
     let stats = engine.stats();
     assert_eq!((stats.totals.keys, stats.operations.evicted), (replayed.len() as u64, 12 - replayed.len() as u64));
     assert!(stats.operations.evicted > 0);
     for number in (0..6).chain(10..13).chain(20..23) {
-        assert_eq!(is_there(&mut client, number), replayed.contains_key(&key(number)), "{number}");
+        assert_eq!(exists(&mut client, number), replayed.contains_key(&key(number)), "{number}");
     }
 }
 

@@ -29,23 +29,30 @@ fn roll_back(client: &mut Client, number: u64, to: u64) -> u64 {
 fn rollback_beside_readers() {
     let engine = open(4);
     let first = Client::new(&engine).set(X, 1);
+
     let writer = spawn(&engine, move |client| {
-        let over = client.set(X, 2);
+        let overwritten = client.set(X, 2);
         client.set(Y, 2);
-        (over, roll_back(client, X, first))
+        (overwritten, roll_back(client, X, first))
     });
     let tag = Etag { epoch: Epoch(0), revision: Revision(first) };
     let owner = spawn(&engine, move |client| client.try_set(put_if(X, 3, Condition::AnyOf(vec![tag]))));
     let reader = spawn(&engine, |client| [client.multi_get(&[X, Y]), client.multi_get(&[Y, X])]);
-    let (over, back) = writer.join().unwrap();
+
+    let (overwritten, rolled_back) = writer.join().unwrap();
     match owner.join().unwrap() {
-        Ok(revision) => assert!(revision < over, "the ETag of revision {first} matched the rollback at {back}"),
+        Ok(revision) => {
+            assert!(revision < overwritten, "the ETag of revision {first} matched the rollback at {rolled_back}")
+        }
         Err(error) => assert!(matches!(error, Error::PreconditionFailed { .. }), "{error}"),
     }
     let seen = reader.join().unwrap();
+
     let journal = Journal::replay(&engine.seal().1);
-    seen.iter().for_each(|seen| journal.check(seen));
-    assert_eq!(journal.state(back)[&X], (1, back));
+    for seen in &seen {
+        journal.check(seen);
+    }
+    assert_eq!(journal.state(rolled_back)[&X], (1, rolled_back));
 }
 
 /// Races history reads with a writer, while a view pins a version older than the retained history.
@@ -55,30 +62,34 @@ fn the_past_beside_a_writer() {
     let first = client.set(X, 1);
     let view = engine.view().unwrap();
     client.set(X, 2);
+
     let writer = spawn(&engine, move |client| {
         client.set(X, 3);
         client.delete(X);
         client.set(X, 4);
     });
     let reader = spawn(&engine, move |client| {
-        let mut told = Vec::new();
+        let mut reads = Vec::new();
         for revision in first..first + 3 {
             match client.execute(&Command::GetAt { key: key(X), revision: Revision(revision) }) {
-                Ok(Reply::Got { entry, .. }) => told.push((revision, entry.map(|entry| entry.revision.0))),
+                Ok(Reply::Got { entry, .. }) => reads.push((revision, entry.map(|entry| entry.revision.0))),
                 Err(Error::VersionDropped { .. } | Error::FutureRevision { .. }) => {}
                 other => panic!("{other:?}"),
             }
         }
+
         let Ok(Reply::History { revision, versions }) = client.execute(&Command::History { key: key(X) }) else {
             panic!()
         };
-        (told, revision, versions)
+        (reads, revision, versions)
     });
+
     writer.join().unwrap();
-    let (told, newest, versions) = reader.join().unwrap();
+    let (reads, newest, versions) = reader.join().unwrap();
     drop(view);
+
     let journal = Journal::replay(&engine.seal().1);
-    for (revision, found) in told {
+    for (revision, found) in reads {
         let expected = journal.state(revision).get(&X).map(|(_, written)| *written);
         assert_eq!(found, expected, "at revision {revision}");
     }

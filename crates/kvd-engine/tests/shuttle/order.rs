@@ -25,6 +25,7 @@ fn two_writers() {
 fn sizes_beside_writers() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(X, 1), (3, 333)]);
+
     let writer = spawn(&engine, |client| {
         client.set(Y, 22);
         client.set(X, 4444);
@@ -32,9 +33,11 @@ fn sizes_beside_writers() {
     });
     let clearer = spawn(&engine, |client| client.clear());
     let counter = spawn(&engine, |client| [client.engine.stats(), client.engine.stats(), client.engine.stats()]);
+
     writer.join().unwrap();
     clearer.join().unwrap();
     let counted = counter.join().unwrap();
+
     let journal = Journal::of(&engine);
     for stats in counted {
         let state = journal.state(stats.revision.0);
@@ -51,6 +54,7 @@ fn a_view_that_loses_its_versions() {
     let set = |number: u64, bytes: usize| Command::Set(Set::new(key(number), vec![b'1'; bytes]));
     client.execute(&set(X, 40_000)).unwrap();
     let view = engine.view().unwrap();
+
     let writer = spawn(&engine, move |client| {
         client.delete(X);
         // The write may be rejected while the reclaimed version is still being read.
@@ -65,6 +69,7 @@ fn a_view_that_loses_its_versions() {
             }
         }
     });
+
     writer.join().unwrap();
     reader.join().unwrap();
     client.execute(&set(3, 20_000)).expect("the write fits once the view's versions are freed");

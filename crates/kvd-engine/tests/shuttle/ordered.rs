@@ -43,7 +43,9 @@ fn page(client: &mut Client) -> Page {
 fn check(engine: &Engine, pages: &[Page]) {
     let last = page(&mut Client::new(engine));
     let journal = Journal::of(engine);
-    pages.iter().chain([&last]).for_each(|page| journal.check_page(page));
+    for page in pages.iter().chain([&last]) {
+        journal.check_page(page);
+    }
 }
 
 fn beside_writers() {
@@ -82,6 +84,7 @@ fn beside_the_loss_of_the_index() {
     client.multi_set(&[(1, 1), (2, 2)]);
     page(&mut client);
     assert!(maintain(&mut client));
+
     let writer = spawn(&engine, |client| {
         client.engine.set_memory_limit(client.engine.stats().totals.memory_bytes());
         // The write drops the index, whether or not that frees enough memory.
@@ -91,6 +94,7 @@ fn beside_the_loss_of_the_index() {
     });
     let rebuilder = spawn(&engine, |client| (maintain(client), page(client), maintain(client)).1);
     let during = page(&mut client);
+
     writer.join().unwrap();
     let other = rebuilder.join().unwrap();
     check(&engine, &[during, other]);

@@ -29,7 +29,10 @@ fn opposite_orders() {
     let (engine, x, y) = with_two_far_apart(open(&disk));
     let writers = [(x, y), (y, x)]
         .map(|(a, b)| spawn(&engine, move |client| client.pipeline(&[increment(a, 1), increment(b, 1)])));
-    writers.into_iter().for_each(|writer| drop(writer.join().unwrap()));
+    for writer in writers {
+        writer.join().unwrap();
+    }
+
     let mut client = Client::new(&engine);
     assert_eq!([x, y].map(|number| client.get(number).unwrap().0), [2, 2]);
     Journal::on_disk(&engine, &disk);
@@ -40,6 +43,7 @@ fn beside_readers() {
     let disk = SimDisk::new();
     let (engine, x, y) = with_two_far_apart(open(&disk));
     Client::new(&engine).multi_set(&[(x, 1), (y, 1)]);
+
     let writer =
         spawn(&engine, move |client| client.pipeline(&[set(x, 2), set(y, 2), Command::Delete(Delete::new(key(x)))]));
     let viewer = spawn(&engine, move |client| {
@@ -47,17 +51,21 @@ fn beside_readers() {
         client.look(&view, &[x, y])
     });
     let reader = spawn(&engine, move |client| {
-        let (later, earlier) = (client.get(y), client.get(x));
+        let later = client.get(y);
+        let earlier = client.get(x);
         assert!(
             later.unwrap().0 == 1 || earlier.is_none_or(|(value, _)| value == 2),
             "{later:?} was visible before {earlier:?}"
         );
         client.multi_get(&[x, y])
     });
+
     writer.join().unwrap();
     let seen = [viewer, reader].map(|reader| reader.join().unwrap());
     let journal = Journal::on_disk(&engine, &disk);
-    seen.iter().for_each(|seen| journal.check(seen));
+    for seen in &seen {
+        journal.check(seen);
+    }
 }
 
 /// Inserts keys while another writer splits segments and clears the store. The keys must match the journal.
@@ -75,6 +83,7 @@ fn beside_splits_and_a_clear() {
 fn beside_the_clock() {
     let engine = open(&SimDisk::new());
     Client::new(&engine).try_set(put_until(1, 1, 10)).unwrap();
+
     let writer = spawn(&engine, |client| {
         let commands = [Command::Set(put_if(1, 2, Condition::Exists)), set(2, 2)];
         client.engine.execute_batch(&mut client.worker, &commands, Default::default(), |_, _, _| {});
@@ -83,6 +92,7 @@ fn beside_the_clock() {
         client.engine.tick(10);
         client.get(1)
     });
+
     writer.join().unwrap();
     if reader.join().unwrap().is_none() {
         assert_eq!(Client::new(&engine).get(1), None, "an expired key has come back");
@@ -93,15 +103,19 @@ fn beside_the_clock() {
 fn beside_the_flusher() {
     let disk = SimDisk::new();
     let engine = open(&disk);
+
     let first = spawn(&engine, |client| (client.pipeline(&[set(1, 1), set(2, 1)]), client.set(1, 2)).0);
     let second = spawn(&engine, |client| {
         client.clear();
         client.pipeline(&[set(2, 3), increment(3, 1)])
     });
-    (0..2).for_each(|_| _ = engine.flush(0).unwrap());
+    for _ in 0..2 {
+        engine.flush(0).unwrap();
+    }
     for replies in [first, second].map(|writer| writer.join().unwrap()) {
         assert!(matches!(replies[0], Reply::Set { .. }));
     }
+
     let state = |engine: &Engine| (engine.revision(), [1, 2, 3].map(|number| Client::new(engine).get(number)));
     let before = state(&engine);
     engine.close();

@@ -25,6 +25,7 @@ fn get_then_view() {
         assert!(view.revision().0 >= bound, "got {got:?}, then viewed {}", view.revision());
         seen
     });
+
     writer.join().unwrap();
     let seen = reader.join().unwrap();
     Journal::of(&engine).check(&seen);
@@ -49,10 +50,13 @@ fn view_beside_overwrite_and_delete() {
         }
         seen
     });
+
     writer.join().unwrap();
     let seen = reader.join().unwrap();
     let journal = Journal::of(&engine);
-    seen.iter().for_each(|seen| journal.check(seen));
+    for seen in &seen {
+        journal.check(seen);
+    }
 }
 
 /// Prunes a key's old versions using a list of pinned revisions that was collected before the key's newest versions
@@ -64,6 +68,7 @@ fn view_beside_late_settling() {
     let before = engine.view().unwrap();
     client.set(X, 2);
     drop(before);
+
     let cleaner = spawn(&engine, |client| client.maintain());
     let reader = spawn(&engine, |client| {
         client.set(X, 3);
@@ -71,6 +76,7 @@ fn view_beside_late_settling() {
         client.set(X, 4);
         client.look(&view, &[X])
     });
+
     cleaner.join().unwrap();
     let seen = reader.join().unwrap();
     drop(client);
@@ -86,12 +92,14 @@ fn multi_set_is_one_step() {
     });
     let reader = spawn(&engine, |client| {
         let revision = |found: Option<(u64, u64)>| found.map_or(0, |(_, revision)| revision);
-        let (x, y) = (revision(client.get(X)), revision(client.get(Y)));
+        let x = revision(client.get(X));
+        let y = revision(client.get(Y));
         assert!(x <= y, "X of commit {x} was seen, then Y of {y}");
         let x = revision(client.get(X));
         assert!(y <= x, "Y of commit {y} was seen, then X of {x}");
         client.multi_get(&[X, Y])
     });
+
     writer.join().unwrap();
     let seen = reader.join().unwrap();
     Journal::of(&engine).check_any(&seen);
@@ -101,6 +109,7 @@ fn multi_set_is_one_step() {
 fn one_of_two_is_always_there() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).set(X, 1);
+
     let writer = spawn(&engine, |client| {
         client.set(Y, 1);
         client.delete(X);
@@ -110,13 +119,16 @@ fn one_of_two_is_always_there() {
         client.delete(X);
     });
     let reader = spawn(&engine, |client| [client.multi_get(&[Y, X]), client.multi_get(&[Y, X])]);
+
     writer.join().unwrap();
     let seen = reader.join().unwrap();
     for seen in &seen {
         assert!(seen.of(X).is_some() || seen.of(Y).is_some(), "both are missing");
     }
     let journal = Journal::of(&engine);
-    seen.iter().for_each(|seen| journal.check_any(seen));
+    for seen in &seen {
+        journal.check_any(seen);
+    }
 }
 
 /// Checks that a multi-get's results, including missing keys, match the revision that it reports.
@@ -129,10 +141,13 @@ fn multi_get_says_its_revision() {
         client.multi_delete(&[X, Y]);
     });
     let reader = spawn(&engine, |client| [client.multi_get(&[X, Y]), client.multi_get(&[Y, X])]);
+
     writer.join().unwrap();
     let seen = reader.join().unwrap();
     let journal = Journal::of(&engine);
-    seen.iter().for_each(|seen| journal.check(seen));
+    for seen in &seen {
+        journal.check(seen);
+    }
 }
 
 /// Creates and deletes X between the two passes of a multi-get (an ABA case). Being absent in both passes does not
@@ -162,12 +177,16 @@ fn what_a_client_sees_only_gets_newer() {
         client.set(Y, 2);
     });
     let reader = spawn(&engine, |client| {
-        let (y, x, both) = (client.get(Y), client.get(X), client.multi_get(&[X, Y]));
+        let y = client.get(Y);
+        let x = client.get(X);
+        let both = client.multi_get(&[X, Y]);
         (y, x, both)
     });
+
     first.join().unwrap();
     second.join().unwrap();
     let (y, x, both) = reader.join().unwrap();
+
     let journal = Journal::of(&engine);
     journal.check(&both);
     assert!(y.is_none_or(|(_, revision)| revision <= both.revision), "an earlier read saw a newer Y");

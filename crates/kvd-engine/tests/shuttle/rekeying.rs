@@ -38,9 +38,11 @@ fn writes_beside_rekeying(visibility: Visibility) {
         client.set(12, 5);
         committed.map(|revision| (read, revision))
     });
+
     rekeyer.join().unwrap();
     writer.join().unwrap();
     let updated = updater.join().unwrap();
+
     let journal = Journal::of(&engine);
     if let Some((read, revision)) = updated {
         assert_eq!(
@@ -73,6 +75,7 @@ fn gets_beside_rekeying() {
             assert!(client.get_once(number).is_some(), "k{number} always exists, and was missing");
         }
     });
+
     rekeyer.join().unwrap();
     writer.join().unwrap();
     reader.join().unwrap();
@@ -83,9 +86,10 @@ fn gets_beside_rekeying() {
 fn states_beside_rekeying(visibility: Visibility) {
     let engine = open_with_stable_keys(visibility);
     let mut client = Client::new(&engine);
-    let begun = engine.view().unwrap();
+    let old_view = engine.view().unwrap();
     client.set(X, 2);
     client.delete(Y);
+
     let rekeyer = spawn(&engine, |client| client.rekey());
     let writer = spawn(&engine, |client| {
         client.multi_set(&[(X, 3), (Y, 3), (10, 3)]);
@@ -94,23 +98,29 @@ fn states_beside_rekeying(visibility: Visibility) {
     let reader = spawn(&engine, move |client| {
         let view = client.engine.view().unwrap();
         let seen = [
-            client.look(&begun, &[X, Y, 3, 10]),
+            client.look(&old_view, &[X, Y, 3, 10]),
             client.multi_get(&[X, Y, 3, 10]),
             client.look(&view, &[10, 3, Y, X]),
-            client.look(&begun, &[10, Y, X]),
+            client.look(&old_view, &[10, Y, X]),
         ];
-        let pages = [client.page(Some(&view)), client.page(Some(&begun)), client.page(None)];
-        drop((view, begun));
+        let pages = [client.page(Some(&view)), client.page(Some(&old_view)), client.page(None)];
+        drop((view, old_view));
         client.maintain();
         (seen, pages)
     });
+
     rekeyer.join().unwrap();
     writer.join().unwrap();
     let (seen, pages) = reader.join().unwrap();
     drop(client);
+
     let journal = Journal::of(&engine);
-    seen.iter().for_each(|seen| journal.check(seen));
-    pages.iter().for_each(|page| journal.check_page(page));
+    for seen in &seen {
+        journal.check(seen);
+    }
+    for page in &pages {
+        journal.check_page(page);
+    }
 }
 
 fn states_beside_rekeying_seen_at_once() {
@@ -124,7 +134,8 @@ fn states_beside_rekeying_seen_when_durable() {
 /// Lists all keys in small pages. A cursor from the old hash order must either be rejected or continue without gaps and
 /// duplicates.
 fn walk(client: &mut Client) -> Result<Vec<Key<'static>>, Error> {
-    let (mut keys, mut cursor): (Vec<_>, Option<Cursor>) = (Vec::new(), None);
+    let mut keys = Vec::new();
+    let mut cursor: Option<Cursor> = None;
     loop {
         let list = List { prefix: Key::new(b"").unwrap(), limit: 2, cursor, values: ListValues::None };
         let Reply::Page(page) = client.execute(&Command::List(list))? else { panic!("unexpected reply to a list") };
@@ -142,6 +153,7 @@ fn walks_beside_rekeying() {
         client.multi_delete(&[10, 11]);
     });
     let reader = spawn(&engine, |client| [walk(client), walk(client)]);
+
     rekeyer.join().unwrap();
     writer.join().unwrap();
     for walked in reader.join().unwrap() {
@@ -171,6 +183,7 @@ fn splits_beside_rekeying() {
             assert!(client.get_once(number).is_some(), "k{number} always exists, and was missing");
         }
     });
+
     rekeyer.join().unwrap();
     writer.join().unwrap();
     reader.join().unwrap();
@@ -192,6 +205,7 @@ fn deletes_beside_rekeying() {
         batches
     });
     let rekeyer = spawn(&engine, |client| client.rekey());
+
     writer.join().unwrap();
     let batches = flusher.join().unwrap();
     rekeyer.join().unwrap();
@@ -205,6 +219,7 @@ fn ends_beside_rekeying() {
     for number in [X, Y, 3, 10] {
         client.try_set(put_until(number, 2, END_MS)).unwrap();
     }
+
     let rekeyer = spawn(&engine, |client| client.rekey());
     let clock = spawn(&engine, |client| {
         client.engine.tick(END_MS);
@@ -215,9 +230,11 @@ fn ends_beside_rekeying() {
         client.set(3, 3);
         client.try_set(put_until(11, 3, 2 * END_MS)).unwrap();
     });
+
     rekeyer.join().unwrap();
     clock.join().unwrap();
     writer.join().unwrap();
+
     engine.tick(2 * END_MS);
     client.maintain();
     client.sweep();
@@ -233,6 +250,7 @@ fn counts_beside_rekeying() {
     let engine = open_with_stable_keys(Visibility::Immediate);
     let view = engine.view().unwrap();
     Client::new(&engine).multi_set(&[(X, 2), (Y, 2)]);
+
     let rekeyer = spawn(&engine, |client| client.rekey());
     let writer = spawn(&engine, move |client| {
         client.set(3, 2);
@@ -245,6 +263,7 @@ fn counts_beside_rekeying() {
             assert!(totals.history_bytes < 1 << 20, "{} bytes of older versions", totals.history_bytes);
         }
     });
+
     rekeyer.join().unwrap();
     writer.join().unwrap();
     counter.join().unwrap();

@@ -49,30 +49,32 @@ impl Scheduler for Bursts {
 }
 
 /// Asserts that a scenario passes under many schedules.
-pub(crate) fn passes(story: fn()) {
+pub(crate) fn passes(scenario: fn()) {
     let times = std::env::var("KVD_SCHEDULES").ok();
     let times = times.map_or(1, |times| times.parse().expect("KVD_SCHEDULES must be an integer multiplier"));
-    run(story, SCHEDULES * times);
+    run(scenario, SCHEDULES * times);
 }
 
 /// Runs a single-threaded scenario, which has only one schedule.
-pub(crate) fn passes_once(story: fn()) {
-    run(story, 1);
+pub(crate) fn passes_once(scenario: fn()) {
+    run(scenario, 1);
 }
 
 /// Asserts that a scenario fails under some schedule with `bug` injected.
-pub(crate) fn catches(bug: Fault, story: fn()) {
+pub(crate) fn catches(bug: Fault, scenario: fn()) {
     let runs = Arc::new(AtomicUsize::new(0));
     let counted = {
         let runs = Arc::clone(&runs);
         move || {
             runs.fetch_add(1, Ordering::Relaxed); // shuttle runs all tasks on one OS thread
-            story();
+            scenario();
         }
     };
+
     inject(Some(bug));
     let outcome = catch_unwind(AssertUnwindSafe(|| run(counted, CAUGHT_SCHEDULES_MAX)));
     inject(None);
+
     let runs = runs.load(Ordering::Relaxed); // shuttle runs all tasks on one OS thread
     assert!(outcome.is_err(), "{bug:?} was not caught in {runs} schedules");
     report(bug, runs);
@@ -83,15 +85,16 @@ fn report(bug: Fault, runs: usize) {
     eprintln!("{bug:?} was caught in schedule {runs}");
 }
 
-fn run(story: impl Fn() + Send + Sync + 'static, schedules: usize) {
-    let story = Arc::new(story);
+fn run(scenario: impl Fn() + Send + Sync + 'static, schedules: usize) {
+    let scenario = Arc::new(scenario);
     let mut config = Config::new();
     // A debug build of the engine needs more than the default stack size.
     config.stack_size = 256 << 10;
     // Shuttle warns that it treats all orderings as SeqCst. The loom tests cover weaker orderings.
     config.silence_warnings = true;
+
     let bursts = Bursts { random: RandomScheduler::new_from_seed(SEED, schedules), schedules: 0 };
-    let by_bursts = Arc::clone(&story);
+    let by_bursts = Arc::clone(&scenario);
     Runner::new(bursts, config.clone()).run(move || by_bursts());
-    Runner::new(PctScheduler::new_from_seed(SEED, PCT_DEPTH, schedules), config).run(move || story());
+    Runner::new(PctScheduler::new_from_seed(SEED, PCT_DEPTH, schedules), config).run(move || scenario());
 }

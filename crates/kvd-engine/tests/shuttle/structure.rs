@@ -26,6 +26,7 @@ fn multi_sets_into_tiny_segments() {
         client.multi_set(&[(21, 1), (22, 1), (23, 1), (10, 2)]);
         client.delete(20);
     });
+
     first.join().unwrap();
     second.join().unwrap();
     Journal::of(&engine);
@@ -35,12 +36,14 @@ fn multi_sets_into_tiny_segments() {
 fn splits_beside_gets_and_sets() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(2, 1), (3, 1), (4, 1), (5, 1)]);
+
     let clock = Arc::new(AtomicU64::new(0));
     let process = |id: u32| {
         let clock = Arc::clone(&clock);
         // SeqCst gives all events one order; shuttle uses one OS thread
         Process::new(id, move || clock.fetch_add(1, Ordering::SeqCst))
     };
+
     let growing = spawn(&engine, |client| {
         client.multi_set(&[(10, 1), (11, 1), (12, 1)]);
         client.maintain();
@@ -56,6 +59,7 @@ fn splits_beside_gets_and_sets() {
                 let answer = WriteResult::Done { revision: Some(client.set(X, value)) };
                 let operation = Operation::Set { value, condition: Condition::Always, answer };
                 process.respond(invocation, KeyOperation { key: X, operation });
+
                 let invocation = process.invoke();
                 let (found, at_least) = client.get_bounded(X);
                 let found = found.map(|(value, revision)| Version { value, revision: Some(revision) });
@@ -66,6 +70,7 @@ fn splits_beside_gets_and_sets() {
         })
     };
     let clients = [client(1), client(2)];
+
     growing.join().unwrap();
     let records = clients.map(|client| client.join().unwrap());
     assert_linearizable(&merge(records));
@@ -81,12 +86,13 @@ fn walk_beside_splits_and_merges() {
         client.multi_delete(&[10, 11, 12, 13]);
     });
     let reader = spawn(&engine, |client| client.list(2));
+
     writer.join().unwrap();
     let mut listed = reader.join().unwrap();
     listed.sort_unstable();
-    let stays = |number: &u64| *number < 10;
+    let is_stable = |number: &u64| *number < 10;
     assert_eq!(
-        listed.iter().copied().filter(stays).collect::<Vec<_>>(),
+        listed.iter().copied().filter(is_stable).collect::<Vec<_>>(),
         [1, 2, 3, 4],
         "each stable key must be \
          listed once"

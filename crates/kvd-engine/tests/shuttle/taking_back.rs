@@ -28,12 +28,14 @@ fn open_with_both() -> (Engine, Vec<Batch>) {
 
 /// Publishes the commits made so far, discards any later ones, and then applies `others` from a new leader. Returns the
 /// published batches.
-fn take_back_the_second_group(client: &mut Client, others: &[&[Effect<'_>]]) -> Vec<Batch> {
+fn discard_second_group(client: &mut Client, others: &[&[Effect<'_>]]) -> Vec<Batch> {
     let (sealed, decided) = client.engine.seal();
     client.engine.make_visible(sealed);
+
     let (_, lost) = client.engine.seal();
     client.engine.discard_uncommitted(&mut client.worker, &lost);
     assert_eq!(client.engine.revision(), sealed);
+
     for (revision, effects) in (sealed.0 + 1..).zip(others) {
         client.engine.apply(&mut client.worker, Revision(revision), effects).unwrap();
     }
@@ -54,15 +56,17 @@ fn writes_beside_taking_back() {
         let multi_set = Command::MultiSet { sets: vec![put(X, 3), put(3, 3)] };
         try_all(client, &[Command::Set(put(X, 2)), multi_set, Command::Delete(Delete::new(key(Y)))]);
     });
-    let taker = spawn(&engine, |client| {
-        take_back_the_second_group(client, &[&[effect(Y, 10), effect(4, 10)], &[effect(X, 11)]])
-    });
+    let discarder =
+        spawn(&engine, |client| discard_second_group(client, &[&[effect(Y, 10), effect(4, 10)], &[effect(X, 11)]]));
     let reader = spawn(&engine, |client| [client.multi_get(&[X, Y, 3]), client.multi_get(&[4, X])]);
+
     writer.join().unwrap();
-    batches.extend(taker.join().unwrap());
+    batches.extend(discarder.join().unwrap());
     let seen = reader.join().unwrap();
     let journal = Journal::after(&engine, batches);
-    seen.iter().for_each(|seen| journal.check(seen));
+    for seen in &seen {
+        journal.check(seen);
+    }
 }
 
 /// Discards a sequence of commits that has a clear in the middle.
@@ -72,23 +76,26 @@ fn a_clear_taken_back() {
         try_all(client, &[Command::Set(put(X, 2)), Command::Clear, Command::Set(put(3, 3)), Command::Set(put(X, 4))]);
         client.engine.maintain(&mut client.worker);
     });
-    let taker = spawn(&engine, |client| take_back_the_second_group(client, &[&[effect(Y, 10)], &[effect(3, 11)]]));
+    let discarder = spawn(&engine, |client| discard_second_group(client, &[&[effect(Y, 10)], &[effect(3, 11)]]));
     let reader = spawn(&engine, |client| {
         let view = client.engine.view().unwrap();
         [client.look(&view, &[X, Y, 3]), client.multi_get(&[3, X])]
     });
+
     writer.join().unwrap();
-    batches.extend(taker.join().unwrap());
+    batches.extend(discarder.join().unwrap());
     let seen = reader.join().unwrap();
     let journal = Journal::after(&engine, batches);
-    seen.iter().for_each(|seen| journal.check(seen));
+    for seen in &seen {
+        journal.check(seen);
+    }
 }
 
 /// Races gets of a key with the discarding of its commit and the reuse of that commit's revision.
 fn a_get_beside_the_same_revision() {
     let (engine, mut batches) = open_with_both();
     Client::new(&engine).set(X, 2);
-    let taker = spawn(&engine, |client| {
+    let discarder = spawn(&engine, |client| {
         client.engine.discard_uncommitted(&mut client.worker, &[]);
         client.engine.apply(&mut client.worker, Revision(2), &[effect(X, 3)]).unwrap();
         let (sealed, batches) = client.engine.seal();
@@ -96,10 +103,11 @@ fn a_get_beside_the_same_revision() {
         batches
     });
     let reader = spawn(&engine, |client| [client.get_once(X), client.get_once(X)]);
+
     let found = reader.join().unwrap();
-    batches.extend(taker.join().unwrap());
-    let was: [Found; 2] = [Some((1, 1)), Some((3, 2))];
-    assert!(found.iter().all(|found| was.contains(found)) && found.is_sorted(), "{found:?}");
+    batches.extend(discarder.join().unwrap());
+    let expected: [Found; 2] = [Some((1, 1)), Some((3, 2))];
+    assert!(found.iter().all(|found| expected.contains(found)) && found.is_sorted(), "{found:?}");
     Journal::after(&engine, batches);
 }
 
@@ -111,16 +119,17 @@ fn an_update_beside_taking_back() {
         let mut update = client.engine.update().unwrap();
         let mut get = |key: &Key<'_>| update.get(&client.engine, &mut client.worker, key);
         let found = (get(&key(X)), get(&key(X)));
-        if let (Ok(one), Ok(other)) = found {
-            assert_eq!(one, other, "an update reads one state");
+        if let (Ok(first), Ok(second)) = found {
+            assert_eq!(first, second, "an update reads one state");
         }
         update.set(put(Y, 5)).unwrap();
         // The commit may still get a revision and then be discarded.
         let _ = update.commit(&client.engine, &mut client.worker);
     });
-    let taker = spawn(&engine, |client| take_back_all(client));
+    let discarder = spawn(&engine, discard_all);
+
     updater.join().unwrap();
-    batches.extend(taker.join().unwrap());
+    batches.extend(discarder.join().unwrap());
     Journal::after(&engine, batches);
 }
 
@@ -131,20 +140,21 @@ fn an_answer_beside_taking_back() {
         client.execute(&Command::Set(put(X, 2))).is_ok()
             && block_on(client.engine.reached(client.worker.position())).is_ok()
     });
-    let taker = spawn(&engine, |client| {
-        let decided = take_back_the_second_group(client, &[&[effect(Y, 10)]]);
+    let discarder = spawn(&engine, |client| {
+        let decided = discard_second_group(client, &[&[effect(Y, 10)]]);
         let (sealed, others) = client.engine.seal();
         client.engine.make_visible(sealed);
         decided.into_iter().chain(others).collect::<Vec<_>>()
     });
-    let is_told = writer.join().unwrap();
-    batches.extend(taker.join().unwrap());
+
+    let is_acknowledged = writer.join().unwrap();
+    batches.extend(discarder.join().unwrap());
     let found = Client::new(&engine).get(X);
-    assert!(!is_told || found == Some((2, 2)), "an acknowledged write is missing: {found:?}");
+    assert!(!is_acknowledged || found == Some((2, 2)), "an acknowledged write is missing: {found:?}");
     Journal::after(&engine, batches);
 }
 
-fn take_back_all(client: &mut Client) -> Vec<Batch> {
+fn discard_all(client: &mut Client) -> Vec<Batch> {
     client.engine.discard_uncommitted(&mut client.worker, &[]);
     client.engine.apply(&mut client.worker, Revision(2), &[effect(X, 3)]).unwrap();
     Vec::new()

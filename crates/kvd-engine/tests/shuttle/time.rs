@@ -19,12 +19,14 @@ fn refused_by_time() {
     let mut client = Client::new(&engine);
     client.set(X, 1);
     client.try_set(put_until(EXPIRING, 1, END_MS)).unwrap();
+
     let writer = spawn(&engine, |client| {
         let sets = vec![put(X, 2), put_if(EXPIRING, 2, Condition::Exists)];
         client.try_multi_set(sets)
     });
     let clock = spawn(&engine, |client| client.engine.tick(END_MS));
     let reader = spawn(&engine, |client| client.get(X).expect("nobody deletes it"));
+
     clock.join().unwrap();
     let seen = reader.join().unwrap();
     match writer.join().unwrap() {
@@ -39,6 +41,7 @@ fn refused_by_time() {
         }
         Err(other) => panic!("only the condition may fail: {other}"),
     }
+
     client.set(X, 3);
     client.sweep();
     drop(client);
@@ -51,13 +54,17 @@ fn alive_at_the_commit() {
     let (engine, expiring, mark) = open_with_two_far_apart();
     let mut client = Client::new(&engine);
     client.try_set(put_until(expiring, 1, END_MS)).unwrap();
+
     let writer = spawn(&engine, move |client| client.try_set(put_if(expiring, 2, Condition::Exists)).ok());
     let clock = spawn(&engine, move |client| {
         client.engine.tick(END_MS);
         client.set(mark, 1)
     });
-    let (marked, set) = (clock.join().unwrap(), writer.join().unwrap());
+
+    let marked = clock.join().unwrap();
+    let set = writer.join().unwrap();
     assert!(set.is_none_or(|revision| revision < marked), "a set-if-exists succeeded after the key expired");
+
     client.sweep();
     drop(client);
     Journal::of(&engine);
@@ -68,22 +75,27 @@ fn alive_at_the_end_of_an_update() {
     let (engine, expiring, mark) = open_with_two_far_apart();
     let mut client = Client::new(&engine);
     client.try_set(put_until(expiring, 1, END_MS)).unwrap();
+
     let updater = spawn(&engine, move |client| {
         let mut update = client.engine.update().unwrap();
         let read = client.read(&mut update, expiring);
         update.set(put(X, 1)).unwrap();
-        client.commit(update).filter(|_| read.is_some())
+        let committed = client.commit(update);
+        if read.is_some() { committed } else { None }
     });
     let clock = spawn(&engine, move |client| {
         client.engine.tick(END_MS);
         client.set(mark, 1)
     });
-    let (marked, updated) = (clock.join().unwrap(), updater.join().unwrap());
+
+    let marked = clock.join().unwrap();
+    let updated = updater.join().unwrap();
     assert!(
         updated.is_none_or(|revision| revision < marked),
         "the update committed after a key that it read had \
          expired"
     );
+
     client.sweep();
     drop(client);
     Journal::of(&engine);
@@ -102,6 +114,7 @@ fn renewed_in_time() {
         assert!(client.get_once(X).is_some(), "a key that was renewed in time was missing");
         assert!(client.multi_get(&[X]).of(X).is_some(), "a key that was renewed in time was missing in a multi-get");
     });
+
     writer.join().unwrap();
     reader.join().unwrap();
     Journal::of(&engine);
@@ -113,6 +126,7 @@ fn renewed_before_a_sync() {
     Client::new(&engine).try_set(put_until(X, 1, END_MS)).unwrap();
     let sync = |engine: &kvd_engine::Engine| engine.make_visible(engine.seal().0);
     sync(&engine);
+
     let writer = spawn(&engine, move |client| {
         client.set(X, 2);
         client.engine.tick(END_MS);
@@ -122,6 +136,7 @@ fn renewed_before_a_sync() {
         assert!(client.get_once(X).is_some(), "a key that was renewed in time was missing");
         assert!(client.multi_get(&[X]).of(X).is_some(), "a key that was renewed in time was missing in a multi-get");
     });
+
     writer.join().unwrap();
     reader.join().unwrap();
 }
@@ -136,6 +151,7 @@ fn given_while_the_clock_is_set() {
     });
     writer.join().unwrap();
     clock.join().unwrap();
+
     let effects: Vec<Effect<'_>> = engine.seal().1.iter().flat_map(kvd_engine::Batch::effects).collect();
     let [Effect::Put { expires_at_ms, .. }] = &effects[..] else { panic!("one commit of one key: {effects:?}") };
     let is_right = *expires_at_ms == Some(HOUR_MS + END_MS);
@@ -149,6 +165,7 @@ fn swept_beside_splits() {
     let until = |numbers: &[u64], at: u64| numbers.iter().map(|number| put_until(*number, 1, at)).collect();
     client.try_multi_set(until(&[1, 2], END_MS)).unwrap();
     client.try_multi_set(until(&[3, 4], 2 * END_MS)).unwrap();
+
     let clock = spawn(&engine, |client| {
         client.engine.tick(END_MS);
         client.sweep();
@@ -157,8 +174,10 @@ fn swept_beside_splits() {
         client.multi_set(&[(10, 1), (11, 1), (12, 1)]);
         client.multi_delete(&[10, 11]);
     });
+
     clock.join().unwrap();
     writer.join().unwrap();
+
     engine.tick(2 * END_MS);
     client.sweep();
     drop(client);

@@ -27,9 +27,11 @@ fn write_skew_by_creation() {
             client.commit(update)
         })
     };
-    let (first, second) = (create(x, y), create(y, x));
+    let first = create(x, y);
+    let second = create(y, x);
     first.join().unwrap();
     second.join().unwrap();
+
     let mut client = Client::new(&engine);
     assert!(client.get(x).is_none() || client.get(y).is_none(), "both found the other's key absent");
     drop(client);
@@ -44,8 +46,10 @@ fn constant_sum() {
         spawn(&engine, |client| {
             let mut update = client.engine.update().unwrap();
             let value = |found: Found| found.expect("nobody deletes it").0;
-            let (x, y) = (value(client.read(&mut update, X)), value(client.read(&mut update, Y)));
+            let x = value(client.read(&mut update, X));
+            let y = value(client.read(&mut update, Y));
             assert_eq!(x + y, 100, "a mix of two states at revision {}", update.revision());
+
             update.set(put(X, x - 10)).unwrap();
             update.set(put(Y, y + 10)).unwrap();
             let committed = client.commit(update);
@@ -53,6 +57,7 @@ fn constant_sum() {
             committed
         })
     };
+
     let transfers = [transfer(), transfer()];
     let committed = transfers.into_iter().filter_map(|transfer| transfer.join().unwrap()).count();
     let x = Client::new(&engine).get(X).expect("nobody deletes it").0;
@@ -75,7 +80,10 @@ fn increments_inside_updates() {
         })
     };
     let adders = [adder(), adder()];
-    adders.into_iter().for_each(|adder| adder.join().unwrap());
+    for adder in adders {
+        adder.join().unwrap();
+    }
+
     assert_eq!(Client::new(&engine).get(X).unwrap().0, 2, "an increment was lost");
     Journal::of(&engine);
 }
@@ -90,9 +98,12 @@ fn reads_hold_at_the_commit() {
         Process::new(id, move || clock.fetch_add(1, Ordering::SeqCst))
     };
     let version = |found: Found| found.map(|(value, revision)| Version { value, revision: Some(revision) });
-    let (mut one, mut two, mut three) = (process(1), process(2), process(3));
+    let mut updater = process(1);
+    let mut writer = process(2);
+    let mut reader = process(3);
+
     let first = spawn(&engine, move |client| {
-        let invocation = one.invoke();
+        let invocation = updater.invoke();
         let mut update = client.engine.update().unwrap();
         let read_revision = Some(update.revision().0);
         let reads = vec![(X, version(client.read(&mut update, X)))];
@@ -100,30 +111,38 @@ fn reads_hold_at_the_commit() {
         let committed = client.commit(update);
         let outcome = committed.map_or(Outcome::Aborted, |revision| Outcome::Committed { revision: Some(revision) });
         let writes = vec![(Y, Some(1))];
-        one.respond(invocation, Transaction { mode: Mode::Update, outcome, read_revision, reads, writes });
-        one.into_records()
+        updater.respond(invocation, Transaction { mode: Mode::Update, outcome, read_revision, reads, writes });
+        updater.into_records()
     });
+
     let second = spawn(&engine, move |client| {
         for value in 1..=2 {
-            let invocation = two.invoke();
+            let invocation = writer.invoke();
             let outcome = Outcome::Committed { revision: Some(client.set(X, value)) };
-            let (mode, reads, writes) = (Mode::OneShot, vec![], vec![(X, Some(value))]);
-            two.respond(invocation, Transaction { mode, outcome, read_revision: None, reads, writes });
+            let writes = vec![(X, Some(value))];
+            writer.respond(
+                invocation,
+                Transaction { mode: Mode::OneShot, outcome, read_revision: None, reads: vec![], writes },
+            );
         }
-        two.into_records()
+        writer.into_records()
     });
+
     let third = spawn(&engine, move |client| {
         for _ in 0..2 {
-            let invocation = three.invoke();
+            let invocation = reader.invoke();
             let seen = client.multi_get(&[X, Y]);
             let reads = seen.keys.iter().map(|(number, found)| (*number, version(*found))).collect();
             let read_revision = Some(seen.revision);
             let outcome = Outcome::Committed { revision: None };
-            let (mode, writes) = (Mode::OneShot, vec![]);
-            three.respond(invocation, Transaction { mode, outcome, read_revision, reads, writes });
+            reader.respond(
+                invocation,
+                Transaction { mode: Mode::OneShot, outcome, read_revision, reads, writes: vec![] },
+            );
         }
-        three.into_records()
+        reader.into_records()
     });
+
     let records = [first.join().unwrap(), second.join().unwrap(), third.join().unwrap()];
     assert_serializable(&merge(records));
     Journal::of(&engine);

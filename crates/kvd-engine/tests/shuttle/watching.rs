@@ -17,7 +17,7 @@ const X: u64 = 1;
 const Y: u64 = 2;
 
 /// Consumes commits from a watch and returns the keys that each commit changed.
-fn take_in(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>) -> Vec<Vec<u64>> {
+fn consume(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>) -> Vec<Vec<u64>> {
     let keys = |effect: Effect<'_>| match effect {
         Effect::Put { key: named, .. } | Effect::Delete { key: named, .. } => {
             if named == key(X) {
@@ -29,6 +29,7 @@ fn take_in(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>)
         Effect::Clear(_) => 0,
         Effect::Patch { .. } => unreachable!("these tests use only strings"),
     };
+
     let mut seen = Vec::new();
     for commit in commits {
         assert_eq!(commit.revision(), Revision(watch.place().0 + 1), "commits must arrive once and in order");
@@ -55,10 +56,11 @@ fn watching_beside_writers() {
         let mut seen = Vec::new();
         while seen.len() < 2 {
             let commits = block_on(poll_fn(|context| watch.poll_commits(context, 1))).unwrap();
-            seen.extend(take_in(&client.engine, &mut watch, commits));
+            seen.extend(consume(&client.engine, &mut watch, commits));
         }
         seen
     });
+
     for writer in writers {
         writer.join().unwrap();
     }
@@ -79,18 +81,21 @@ fn the_first_watch() {
     });
     let watcher = spawn(&engine, |client| client.engine.watch(None).unwrap());
     let relay = spawn(&engine, |client| client.engine.flush(0).unwrap());
+
     writer.join().unwrap();
     relay.join().unwrap();
     let mut watch = watcher.join().unwrap();
-    let begun = watch.place().0;
+
+    let start = watch.place().0;
     engine.flush(0).unwrap();
     let mut seen = Vec::new();
     while let Poll::Ready(commits) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 1) {
         let commits = commits.expect("all commits since the watch started are retained");
-        seen.extend(take_in(&engine, &mut watch, commits));
+        seen.extend(consume(&engine, &mut watch, commits));
     }
-    let all = [vec![X], vec![X, Y], vec![0], vec![Y]];
-    assert_eq!(seen, all[usize::try_from(begun).unwrap()..], "the watch started after {begun}");
+
+    let expected = [vec![X], vec![X, Y], vec![0], vec![Y]];
+    assert_eq!(seen, expected[usize::try_from(start).unwrap()..], "the watch started after {start}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ proptest! {
     fn optimistic_transaction_applies_atomically_at_commit_or_not_at_all(
         first in vec(command(), 0..10),
         mut kept in vec(command(), 1..8),
-        taken_back in vec(command(), 0..4),
+        rolled_back in vec(command(), 0..4),
         others in vec(command(), 0..2),
         scope in prop::sample::select(vec![Scope::Brief, Scope::Long]),
     ) {
@@ -37,28 +37,35 @@ proptest! {
         let on_both = |command| {
             assert_eq!(engine.execute(&mut engine.worker(), command), twin.execute(&mut twin.worker(), command));
         };
-        first.iter().for_each(on_both);
+        for command in &first {
+            on_both(command);
+        }
+
         let mut attempt = engine.attempt();
         attempt.begin(scope).unwrap();
         for (at, command) in kept.iter().enumerate() {
             prop_assert!(attempt.execute(&engine, command).is_ok());
             if at == kept.len() / 2 {
                 attempt.savepoint();
-                prop_assert!(taken_back.iter().all(|command| attempt.execute(&engine, command).is_ok()));
+                prop_assert!(rolled_back.iter().all(|command| attempt.execute(&engine, command).is_ok()));
                 attempt.rollback_to_savepoint();
             }
         }
-        let begun = engine.revision();
-        others.iter().for_each(on_both);
+
+        let start = engine.revision();
+        for command in &others {
+            on_both(command);
+        }
+
         match attempt.commit() {
             // A long transaction without writes is serialised at its start.
-            Ok(position) if scope == Scope::Long && position.revision() == begun => {}
+            Ok(position) if scope == Scope::Long && position.revision() == start => {}
             Ok(_) => {
-                let (checks, on_failure) = (Vec::new(), OnFailure::Continue);
-                let transaction = Transaction { checks, commands: kept, otherwise: None, on_failure };
+                let on_failure = OnFailure::Continue;
+                let transaction = Transaction { checks: Vec::new(), commands: kept, otherwise: None, on_failure };
                 twin.execute(&mut twin.worker(), &Command::Transaction(transaction)).unwrap();
             }
-            Err(abort) => prop_assert!(matches!(abort, Abort::Conflict(_)) && engine.revision() > begun, "{abort:?}"),
+            Err(abort) => prop_assert!(matches!(abort, Abort::Conflict(_)) && engine.revision() > start, "{abort:?}"),
         }
         prop_assert_eq!(contents(&engine), contents(&twin));
     }

@@ -53,8 +53,9 @@ impl World {
     fn step(&mut self, step: &Step) {
         match step {
             Step::Run(command) => {
-                let (answer, expected) = (self.engine.execute(&mut self.worker, command), self.model.execute(command));
-                assert_eq!(answer, expected, "{command:?}");
+                let result = self.engine.execute(&mut self.worker, command);
+                let expected = self.model.execute(command);
+                assert_eq!(result, expected, "{command:?}");
             }
             Step::Tick { ms } => {
                 self.model.now_ms += ms;
@@ -74,6 +75,7 @@ impl World {
             Step::Rekey => self.engine.rekey(&mut self.worker),
             Step::Maintain => while self.engine.maintain(&mut self.worker) {},
         }
+
         self.replay();
         let stats = self.engine.stats();
         assert_eq!(stats.operations, self.model.operations, "{step:?}");
@@ -81,6 +83,7 @@ impl World {
         assert_eq!(stats.totals.keys, self.model.state.len() as u64, "{step:?}");
         let values = self.model.state.values().map(|entry| entry.value.len() as u64);
         assert_eq!(stats.totals.value_bytes, values.sum::<u64>(), "{step:?}");
+
         let by_wall = |entry: &Entry| Entry {
             expiry: entry.expiry.map(|expiry| Now::default().wall_ms_at(expiry)).map(Expiry::Wall),
             ..entry.clone()
@@ -132,6 +135,7 @@ proptest! {
             world.step(step);
         }
         world.compare();
+
         while world.engine.maintain(&mut world.worker) {}
         let totals = world.engine.stats().totals;
         prop_assert_eq!(totals.retired_bytes, 0);

@@ -31,8 +31,12 @@ fn copy_of(from: &str, to: &str) -> Command<'static> {
 /// Returns a transaction that takes its else branch, which the initial reservation does not cover.
 fn otherwise(commands: Vec<Command<'static>>) -> Command<'static> {
     let checks = vec![Check { key: key("k"), condition: Condition::Absent }];
-    let (otherwise, on_failure) = (Some(commands), OnFailure::Abort);
-    Command::Transaction(Transaction { checks, commands: vec![], otherwise, on_failure })
+    Command::Transaction(Transaction {
+        checks,
+        commands: vec![],
+        otherwise: Some(commands),
+        on_failure: OnFailure::Abort,
+    })
 }
 
 /// Returns a transaction that enlarges a value and then copies it.
@@ -62,15 +66,18 @@ fn result_that_does_not_fit_is_rejected() {
         transaction(vec![copy("to")]),
         grown(),
     ];
+
     for (nth, command) in too_much.iter().enumerate() {
         let refused = engine.execute(&mut worker, command);
         assert!(matches!(refused, Err(Error::MemoryFull { .. })), "{nth}: {refused:?}");
     }
+
     let after = engine.stats();
     assert_eq!((after.totals.keys, after.totals.value_bytes, after.revision), (1, 60 << 10, before.revision));
     // The `rejected` counter counts only the keys in a transaction's main branch: zero for the third command, and three
     // for the last command.
     assert_eq!(after.operations.rejected - before.operations.rejected, 1 + 1 + 1 + 1 + 3);
+
     // Smaller writes and deletes still succeed.
     engine.execute(&mut worker, &transaction(vec![append("l", 1)])).unwrap();
     engine.execute(&mut worker, &transaction(vec![Command::Delete(Delete::new(key("k")))])).unwrap();
@@ -84,14 +91,18 @@ fn update_buffers_are_counted_and_released() {
     let bytes = || engine.stats().totals.transactions_bytes;
     let mut update = engine.update().unwrap();
     let set = |name: &str, len| Command::Set(Set::new(key(name), vec![b'x'; len]));
+
     update.execute(&engine, &mut worker, &set("l", 30 << 10)).unwrap();
     assert_eq!(bytes(), 1 + (30 << 10));
+
     let refused = update.execute(&engine, &mut worker, &set("m", 60 << 10));
     assert!(matches!(refused, Err(Error::MemoryFull { .. })), "{refused:?}");
     assert_eq!(bytes(), 1 + (30 << 10));
+
     // The transaction's buffer also limits other clients' writes.
     let refused = engine.execute(&mut worker, &set("other", 40 << 10));
     assert!(matches!(refused, Err(Error::MemoryFull { .. })), "{refused:?}");
+
     drop(update);
     assert_eq!(bytes(), 0);
     engine.execute(&mut worker, &set("other", 40 << 10)).unwrap();
@@ -106,14 +117,17 @@ fn command_that_exceeds_a_limit_leaves_the_update_unchanged() {
     let mut update = engine.update().unwrap();
     let set = |name: &str, len| Set::new(key(name), vec![b'x'; len]);
     update.execute(&engine, &mut worker, &Command::Set(set("a", 20))).unwrap();
+
     let sets = vec![set("a", 1), set("b", 30), set("c", 90)];
     let refused = update.execute(&engine, &mut worker, &Command::MultiSet { sets });
     assert!(matches!(refused, Err(Error::LimitExceeded(_))), "{refused:?}");
+
     let mut len = |name: &str| {
         let entry = update.get(&engine, &mut worker, &key(name)).unwrap();
         entry.map(|entry| entry.value.len())
     };
     assert_eq!([len("a"), len("b"), len("c")], [Some(20), None, None]);
+
     update.commit(&engine, &mut worker).unwrap();
     let stats = engine.stats();
     assert_eq!((stats.totals.keys, stats.totals.value_bytes), (1, 20));

@@ -82,6 +82,7 @@ fn got(value: Option<&str>, written: u64, revision: u64) -> Result<Reply, Error>
 fn commands_see_earlier_writes_and_share_one_revision() {
     let mut client = Client::new(Config::default());
     client.execute(set("old", "1")).unwrap();
+
     let (revision, replies) =
         client.replies(vec![get("old"), increment("old", 1), get("old"), set("new", "x"), get("new"), get("none")]);
     assert_eq!(revision, 2);
@@ -99,6 +100,7 @@ fn transaction_without_changes_makes_no_commit() {
     client.execute(set("old", "1")).unwrap();
     let (revision, replies) = client.replies(vec![]);
     assert_eq!((revision, replies.len(), client.worker.position().revision()), (1, 0, Revision(1)));
+
     // None of these changes anything: a set followed by a delete, an increment by zero, and a delete of a missing key.
     let commands = vec![set("new", "x"), get("new"), delete("new"), increment("old", 0), delete("none"), get("old")];
     let (revision, replies) = client.replies(commands);
@@ -114,6 +116,7 @@ fn a_key_that_is_deleted_and_set_again_is_one_put() {
     let mut client = Client::new(Config::default());
     client.execute(set("k", "1")).unwrap();
     client.engine.seal();
+
     client.replies(vec![delete("k"), set("k", "2"), set("k", "3")]);
     let batches = client.engine.seal().1;
     let effects: Vec<_> = batches.iter().flat_map(|batch| batch.effects()).collect();
@@ -128,8 +131,10 @@ fn checks_choose_the_branch() {
     client.execute(set("k", "1")).unwrap();
     let checks = || vec![check("k", Condition::Revision(Revision(1))), check("none", Condition::Absent)];
     let transaction = |otherwise| Transaction { checks: checks(), otherwise, ..all(vec![set("k", "2")]) };
+
     let first = client.run(transaction(Some(vec![get("k")]))).unwrap();
     assert!(matches!(&first, Reply::Transaction { failed_checks, .. } if failed_checks.is_empty()), "{first:?}");
+
     // When the transaction runs a second time, its first check fails.
     let second = client.run(transaction(Some(vec![get("k"), set("else", "x")]))).unwrap();
     let Reply::Transaction { revision, failed_checks, replies } = second else { panic!("{second:?}") };
@@ -137,6 +142,7 @@ fn checks_choose_the_branch() {
     assert_eq!(failed_checks, [ItemFailure { index: 0, have }]);
     assert_eq!((revision, &replies[0]), (Revision(3), &got(Some("2"), 2, 3)));
     assert_eq!(client.value("else").as_deref(), Some("x"));
+
     let third = client.run(transaction(None));
     assert_eq!(third, Err(Error::PreconditionFailed { failures: vec![ItemFailure { index: 0, have }], total: 2 }));
     assert_eq!(client.worker.position().revision(), Revision(3));
@@ -169,6 +175,7 @@ fn commands_without_explicit_keys_are_rejected_in_transactions() {
     let mut client = Client::new(Config::default());
     let list = List { prefix: Key::empty(), limit: 1, cursor: None, values: ListValues::Meta };
     let others = [Command::Clear, Command::List(list), Command::Transaction(all(vec![]))];
+
     for other in others {
         for transaction in [
             all(vec![set("k", "1"), other.clone()]),
@@ -178,6 +185,7 @@ fn commands_without_explicit_keys_are_rejected_in_transactions() {
             let refused = client.run(transaction);
             assert!(matches!(refused, Err(Error::NotInTransaction { .. })), "{refused:?}");
         }
+
         let mut update = client.engine.update().unwrap();
         let refused = update.execute(&client.engine, &mut client.worker, &other);
         assert!(matches!(refused, Err(Error::NotInTransaction { .. })), "{refused:?}");
@@ -191,6 +199,7 @@ fn transfer_preserves_value_content_type_and_expiry() {
     let content_type = Some(ContentType::new(b"text/plain").unwrap());
     let from = Set { content_type, ttl: Ttl::At(50), ..Set::new(key("from"), "v") };
     client.execute(Command::Set(from)).unwrap();
+
     let mut transfer = |from: &str, to: &str, replace, keep| {
         let transfer = Transfer { from: key(from), to: key(to), replace, keep };
         match client.execute(Command::Transfer(transfer)) {
@@ -198,12 +207,14 @@ fn transfer_preserves_value_content_type_and_expiry() {
             other => panic!("{other:?}"),
         }
     };
+
     assert_eq!(transfer("none", "to", true, false), (1, Transferred::NoSource));
     assert_eq!(transfer("from", "from", true, false), (1, Transferred::Done));
     assert_eq!(transfer("from", "from", false, false), (1, Transferred::TargetExists));
     assert_eq!(transfer("from", "copy", false, true), (2, Transferred::Done));
     assert_eq!(transfer("from", "copy", false, false), (2, Transferred::TargetExists));
     assert_eq!(transfer("from", "copy", true, false), (3, Transferred::Done));
+
     assert_eq!(client.value("from"), None);
     let found = client.engine.get_with(&mut client.worker, b"copy", |found| found.unwrap().entry());
     assert_eq!(found.expiry, Some(Expiry::Wall(50)));
@@ -218,6 +229,7 @@ fn transfer_preserves_value_content_type_and_expiry() {
 fn response_waits_for_the_commits_that_it_reveals() {
     let mut client = Client::new(Config { visibility: Visibility::WhenDurable, ..Config::default() });
     client.execute(set("k", "1")).unwrap();
+
     let (revision, _) = client.replies(vec![get("k")]);
     assert_eq!(
         (revision, client.worker.position().revision()),
@@ -225,6 +237,7 @@ fn response_waits_for_the_commits_that_it_reveals() {
         "a transaction reads the latest \
          state"
     );
+
     client.execute(Command::Peek { key: key("k") }).unwrap();
     assert_eq!(client.worker.position().revision(), Revision(0), "a peek reads what is visible");
     client.execute(increment("k", 1)).unwrap();
@@ -243,6 +256,7 @@ fn default_ttl_applies_only_when_none_is_given() {
     client.engine.tick(100);
     let with = |name: &str, ttl| Command::Set(Set { ttl, ..Set::new(key(name), "1") });
     let in_ms = |at_ms| Some(Expiry::Elapsed(at_ms));
+
     let expected = [
         (with("k", Ttl::Default), in_ms(110)),
         (with("k", Ttl::None), None),
@@ -266,20 +280,25 @@ fn view_executes_reads_and_rejects_writes() {
     client.execute(set("k", "1")).unwrap();
     let view = client.engine.view().unwrap();
     client.execute(set("k", "2")).unwrap();
+
     let Client { engine, worker } = &mut client;
     assert_eq!(view.execute(engine, worker, &get("k")), got(Some("1"), 1, 1));
     assert_eq!(view.execute(engine, worker, &Command::Peek { key: key("none") }), got(None, 0, 1));
+
     let many = Command::MultiGet { keys: vec![key("k"), key("none")], require_all: false };
     let Ok(Reply::MultiGot { revision, entries }) = view.execute(engine, worker, &many) else { panic!("refused") };
     assert_eq!(
         (revision, entries[0].as_ref().unwrap().revision, entries[1].is_none()),
         (Revision(1), Revision(1), true)
     );
+
     let list = List { prefix: Key::empty(), limit: 10, cursor: None, values: ListValues::Full };
     let page = view.execute(engine, worker, &Command::List(list));
     assert!(matches!(&page, Ok(Reply::Page(page)) if page.revision == Revision(1)), "{page:?}");
+
     let refused = view.execute(engine, worker, &set("k", "3"));
     assert!(matches!(refused, Err(Error::NotInTransaction { .. })), "{refused:?}");
+
     let counted = engine.stats().operations;
     assert_eq!((counted.hits, counted.misses, counted.rejected), (2, 1, 1));
 }

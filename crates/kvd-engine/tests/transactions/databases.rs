@@ -38,6 +38,7 @@ fn key_moved_concurrently_in_both_directions_is_always_in_one_database() {
     set(engine, key(1, "k"), "v");
     run(engine, transfer(1, 2)).unwrap();
     assert_eq!([1, 2].map(|number| get(engine, key(number, "k"))), [None, Some("v".into())]);
+
     std::thread::scope(|scope| {
         for (from, to) in [(1, 2), (2, 1)] {
             scope.spawn(move || {
@@ -57,18 +58,25 @@ fn update_conflicts_only_with_a_database_that_it_read() {
     for (cleared, is_conflict) in [(0, false), (1, true), (2, false)] {
         let engine = Engine::open(Config::default());
         let mut worker = engine.worker();
-        (0..3).for_each(|number| set(&engine, key(number, "k"), "old"));
-        let (view, mut update) = (engine.view().unwrap(), engine.update().unwrap());
+        for number in 0..3 {
+            set(&engine, key(number, "k"), "old");
+        }
+
+        let view = engine.view().unwrap();
+        let mut update = engine.update().unwrap();
         update.set(Set::new(key(2, "k"), "own")).unwrap();
         assert_eq!(update.get(&engine, &mut worker, &key(1, "k")).unwrap().unwrap().value, "old");
         assert_eq!(update.get(&engine, &mut worker, &key(2, "k")).unwrap().unwrap().value, "own");
+
         run(&engine, Command::ClearDatabases(database(cleared).into())).unwrap();
         let conflict = is_conflict.then(|| Error::Conflict { keys: vec![key(1, "k")] });
         assert_eq!(update.commit(&engine, &mut worker).err(), conflict);
+
         for number in 0..3 {
             assert_eq!(view.get(&engine, &mut worker, &key(number, "k")).unwrap().unwrap().value, "old");
         }
         assert!(engine.stats().totals.history_bytes > 0);
+
         drop(view);
         while engine.maintain(&mut worker) {}
         assert_eq!(engine.stats().totals.history_bytes, 0, "the view's versions must be freed in every database");
@@ -81,18 +89,17 @@ fn cursors_and_cached_listings_are_scoped_to_one_database() {
     for (number, name) in [(1, "a"), (1, "c"), (2, "a"), (2, "b/1"), (2, "c")] {
         set(&engine, key(number, name), "v");
     }
+
     let cursor = Some(engine.cursor_in(&mut engine.worker(), database(1), 0));
     let values = ListValues::Full;
     let list = |number| run(&engine, Command::List(List { prefix: key(number, ""), limit: 9, cursor, values }));
     assert!(matches!(list(1), Ok(Reply::Page(page)) if page.items.len() == 2));
     assert_eq!(list(2), Err(Error::StaleCursor));
+
     let sorted = |number, after, rest| {
         let list = ListSorted { prefix: key(number, ""), delimiter: Some(key(0, "/")), after, rest, limit: 1, values };
         let Ok(Reply::SortedPage(page)) = run(&engine, Command::ListSorted(list)) else {
-            panic!(
-                "the list command \
-             failed"
-            )
+            panic!("the list command failed")
         };
         page
     };
@@ -109,12 +116,13 @@ fn clear_drops_only_the_history_of_its_own_database() {
         set(&engine, key(number, "k"), value);
     }
     run(&engine, Command::ClearDatabases(database(2).into())).unwrap();
+
     let to = Revision(2);
-    let back =
+    let roll_back =
         |number| run(&engine, Command::Rollback(Rollback { key: key(number, "k"), to, condition: Condition::Always }));
-    assert_eq!(back(0), Err(Error::NoVersion { revision: to }));
-    assert_eq!(back(2), Err(Error::VersionDropped { revision: to }));
-    back(1).unwrap();
+    assert_eq!(roll_back(0), Err(Error::NoVersion { revision: to }));
+    assert_eq!(roll_back(2), Err(Error::VersionDropped { revision: to }));
+    roll_back(1).unwrap();
     assert_eq!(get(&engine, key(1, "k")).unwrap(), "one");
 }
 
@@ -129,13 +137,16 @@ fn one_sweep_cycle_covers_every_database() {
     }
     engine.rekey(&mut worker);
     while engine.maintain(&mut worker) {}
+
     engine.tick(10);
     engine.sweep(&mut worker, 1);
     while !engine.has_swept_all() {
         engine.sweep(&mut worker, 1);
     }
-    let left = [0, 3, 4, 15].map(|number| engine.stats().databases[number]).map(|left| (left.keys, left.expires));
-    assert_eq!(left, [(50, 0), (0, 0), (50, 50), (0, 0)]);
+
+    let totals = [0, 3, 4, 15].map(|number| engine.stats().databases[number]);
+    let remaining = totals.map(|totals| (totals.keys, totals.expires));
+    assert_eq!(remaining, [(50, 0), (0, 0), (50, 50), (0, 0)]);
 }
 
 #[test]
@@ -145,6 +156,7 @@ fn eviction_spans_databases_and_spares_a_small_busy_one() {
         Engine::open(Config { memory_bytes_max: MAX, memory_policy: MemoryPolicy::Evict, ..Config::default() });
     let value = "v".repeat(1_000);
     set(&engine, key(2, "busy"), &value);
+
     for (number, count) in [(1, 800), (9, 4_000)] {
         for name in 0..count {
             set(&engine, key(number, &name.to_string()), &value);
@@ -153,6 +165,7 @@ fn eviction_spans_databases_and_spares_a_small_busy_one() {
             engine.maintain(&mut engine.worker());
         }
     }
+
     let stats = engine.stats();
     assert!(stats.totals.memory_bytes() <= MAX, "{stats:?}");
     assert!(stats.databases[1].keys < 80 && stats.databases[9].keys > 700, "{stats:?}");

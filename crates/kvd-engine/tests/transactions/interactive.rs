@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use kvd_engine::{Config, Engine};
+use kvd_engine::{Config, Engine, Operations};
 use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
@@ -41,33 +41,35 @@ proptest! {
         for command in &first {
             prop_assert_eq!(engine.execute(&mut worker, command), model.execute(command));
         }
+
         let mut update = engine.update().unwrap();
-        let begun = model.clone();
-        let mut run = begun.run(begun.revision);
+        let initial = model.clone();
+        let mut run = initial.run(initial.revision);
         // The commit's revision is not known yet.
-        run.own_revision = Revision(0);
+        run.write_revision = Revision(0);
         for command in &inside {
-            let answer = update.execute(&engine, &mut worker, command);
-            let expected = match begun.limits.check(command) {
+            let result = update.execute(&engine, &mut worker, command);
+            let expected = match initial.limits.check(command) {
                 Ok(()) => run.execute(command),
                 Err(error) => Err(error.into()),
             };
-            prop_assert_eq!(&answer, &expected, "{:?}", command);
-            if answer.is_err() {
+            prop_assert_eq!(&result, &expected, "{:?}", command);
+            if result.is_err() {
                 model.operations.rejected += keys_written(command);
             }
         }
+
         for command in &others {
             prop_assert_eq!(engine.execute(&mut worker, command), model.execute(command));
         }
         model.now_ms += passes_ms;
         engine.tick(model.now_ms);
-        let (sets, deletes) = (run.counted.sets, run.counted.deletes);
-        let (hits, misses) = (run.counted.hits, run.counted.misses);
-        let conflict = run.looked_at.intersection(&changed(&begun, &model)).count() > 0;
+
+        let Operations { sets, deletes, hits, misses, .. } = run.counted;
+        let conflict = run.read_set.intersection(&changed(&initial, &model)).count() > 0;
         let committed = update.commit(&engine, &mut worker);
-        if run.own.is_empty() {
-            prop_assert_eq!(committed, Ok(Revision(begun.revision)));
+        if run.writes.is_empty() {
+            prop_assert_eq!(committed, Ok(Revision(initial.revision)));
             model.count(run.counted);
         } else if conflict {
             prop_assert!(matches!(committed, Err(Error::Conflict { .. })), "{committed:?}");
@@ -78,10 +80,11 @@ proptest! {
             prop_assert!(committed.is_ok(), "{committed:?}");
             model.count(run.counted);
         }
+
         prop_assert_eq!(engine.stats().operations, model.operations);
         prop_assert_eq!(engine.stats().totals.transactions_bytes, 0);
-        if !run.own.is_empty() && !conflict && passes_ms == 0 {
-            for (key, entry) in run.own {
+        if !run.writes.is_empty() && !conflict && passes_ms == 0 {
+            for (key, entry) in run.writes {
                 let found = engine.get_with(&mut worker, &key, |found| found.map(|found| found.entry()));
                 let content = |entry: Entry| (entry.value, entry.content_type, entry.expiry);
                 let expected = entry.filter(|entry| entry.expiry.is_none_or(|expiry| !Now::at(model.now_ms).is_past(expiry)));

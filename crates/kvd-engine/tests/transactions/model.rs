@@ -26,12 +26,12 @@ pub(crate) struct Run<'m> {
     /// The revision reported by replies that do not involve the transaction's own writes.
     pub(crate) revision: Revision,
     /// The revision reported for the transaction's own writes.
-    pub(crate) own_revision: Revision,
+    pub(crate) write_revision: Revision,
     /// The buffered writes, with `None` for a delete.
-    pub(crate) own: BTreeMap<Vec<u8>, Option<Entry>>,
+    pub(crate) writes: BTreeMap<Vec<u8>, Option<Entry>>,
     pub(crate) counted: Operations,
     /// The read set: the stored keys that some reply depends on.
-    pub(crate) looked_at: BTreeSet<Vec<u8>>,
+    pub(crate) read_set: BTreeSet<Vec<u8>>,
 }
 
 impl Model {
@@ -43,9 +43,9 @@ impl Model {
     }
 
     pub(crate) fn run(&self, revision: u64) -> Run<'_> {
-        let (own, counted, looked_at) = Default::default();
+        let (writes, counted, read_set) = Default::default();
         let revision = Revision(revision);
-        Run { model: self, revision, own_revision: revision, own, counted, looked_at }
+        Run { model: self, revision, write_revision: revision, writes, counted, read_set }
     }
 
     /// Executes a command and commits its effects.
@@ -65,11 +65,14 @@ impl Model {
         let mut run = self.run(revision);
         let mut result = run.execute(command);
         if let (Command::MultiGet { keys, .. }, Err(Error::Missing { missing, .. })) = (command, &result) {
-            (run.counted.hits, run.counted.misses) = ((keys.len() - missing.len()) as u64, missing.len() as u64);
+            run.counted.hits = (keys.len() - missing.len()) as u64;
+            run.counted.misses = missing.len() as u64;
         }
-        let (own, counted) = (run.own, run.counted);
+
+        let Run { writes, counted, .. } = run;
         self.count(counted);
-        self.commit(own, revision);
+        self.commit(writes, revision);
+
         if let Ok(Reply::Got { entry: Some(entry), revision }) = &mut result {
             *revision = entry.revision;
         }
@@ -83,8 +86,9 @@ impl Model {
                 return Err(Error::NotInTransaction { what: "" });
             }
         }
-        let judged: Vec<_> = checks.iter().map(|check| (&check.key, &check.condition)).collect();
-        let failed_checks = match self.run(0).judge(&judged) {
+
+        let conditions: Vec<_> = checks.iter().map(|check| (&check.key, &check.condition)).collect();
+        let failed_checks = match self.run(0).check_conditions(&conditions) {
             Err(Error::PreconditionFailed { failures, .. }) => failures,
             _ => Vec::new(),
         };
@@ -94,7 +98,8 @@ impl Model {
             Some(otherwise) => (otherwise, commands.len()),
             None => return Err(Error::PreconditionFailed { failures: failed_checks, total: checks.len() }),
         };
-        let carry_out = |run: &mut Run<'_>| -> Result<Vec<Result<Reply, Error>>, Error> {
+
+        let execute_branch = |run: &mut Run<'_>| -> Result<Vec<Result<Reply, Error>>, Error> {
             let mut replies = Vec::new();
             for (index, command) in (first..).zip(branch) {
                 let reply = run.execute(command);
@@ -108,27 +113,29 @@ impl Model {
             }
             Ok(replies)
         };
+
         // Do a dry run with revision 0, because the error of an aborted transaction reports its own writes without a
         // revision.
-        carry_out(&mut self.run(0))?;
-        let revision = self.revision_of(|run| drop(carry_out(run)));
+        execute_branch(&mut self.run(0))?;
+        let revision = self.revision_of(|run| drop(execute_branch(run)));
         let mut run = self.run(revision);
-        let replies = carry_out(&mut run)?;
-        let (own, counted) = (run.own, run.counted);
+        let replies = execute_branch(&mut run)?;
+
+        let Run { writes, counted, .. } = run;
         self.count(counted);
-        self.commit(own, revision);
+        self.commit(writes, revision);
         Ok(Reply::Transaction { revision: Revision(revision), failed_checks, replies })
     }
 
-    /// Returns the next revision if `carry_out` changes anything, and the current revision otherwise.
-    fn revision_of(&self, carry_out: impl Fn(&mut Run<'_>)) -> u64 {
+    /// Returns the next revision if `execute` changes anything, and the current revision otherwise.
+    fn revision_of(&self, execute: impl Fn(&mut Run<'_>)) -> u64 {
         let mut run = self.run(0);
-        carry_out(&mut run);
-        self.revision + u64::from(run.own.iter().any(|(key, entry)| entry.is_some() || self.alive(key).is_some()))
+        execute(&mut run);
+        self.revision + u64::from(run.writes.iter().any(|(key, entry)| entry.is_some() || self.alive(key).is_some()))
     }
 
-    pub(crate) fn commit(&mut self, own: BTreeMap<Vec<u8>, Option<Entry>>, revision: u64) {
-        for (key, entry) in own {
+    pub(crate) fn commit(&mut self, writes: BTreeMap<Vec<u8>, Option<Entry>>, revision: u64) {
+        for (key, entry) in writes {
             match entry {
                 Some(entry) => drop(self.state.insert(key, entry)),
                 None if self.alive(&key).is_some() => drop(self.state.remove(&key)),
@@ -159,14 +166,14 @@ impl Model {
 }
 
 impl Run<'_> {
-    fn look(&mut self, key: &Key<'_>) -> Option<Entry> {
+    fn lookup(&mut self, key: &Key<'_>) -> Option<Entry> {
         let key = key.as_bytes();
-        match self.own.get(key) {
-            Some(own) => own
+        match self.writes.get(key) {
+            Some(write) => write
                 .clone()
                 .filter(|entry| entry.expiry.is_none_or(|expiry| !Now::at(self.model.now_ms).is_past(expiry))),
             None => {
-                self.looked_at.insert(key.to_vec());
+                self.read_set.insert(key.to_vec());
                 self.model.alive(key)
             }
         }
@@ -178,15 +185,15 @@ impl Run<'_> {
         match ttl {
             Ttl::Default => default,
             Ttl::None => None,
-            Ttl::Keep => self.look(key).map_or(default, |entry| entry.expiry),
+            Ttl::Keep => self.lookup(key).map_or(default, |entry| entry.expiry),
             Ttl::Ms(ms) => Some(Expiry::Elapsed(now_ms + ms)),
             Ttl::At(at_ms) => Some(Expiry::Wall(at_ms)),
         }
     }
 
     fn put(&mut self, key: &Key<'_>, value: Bytes, content_type: Option<ContentType>, expiry: Option<Expiry>) {
-        let entry = Entry { value, collection: None, content_type, expiry, revision: self.own_revision };
-        self.own.insert(key.as_bytes().to_vec(), Some(entry));
+        let entry = Entry { value, collection: None, content_type, expiry, revision: self.write_revision };
+        self.writes.insert(key.as_bytes().to_vec(), Some(entry));
     }
 
     fn set(&mut self, set: &Set<'_>) {
@@ -196,9 +203,9 @@ impl Run<'_> {
     }
 
     fn delete(&mut self, key: &Key<'_>) -> bool {
-        let found = self.look(key).is_some();
+        let found = self.lookup(key).is_some();
         if found {
-            self.own.insert(key.as_bytes().to_vec(), None);
+            self.writes.insert(key.as_bytes().to_vec(), None);
         }
         self.counted.deletes += 1;
         self.counted.delete_misses += u64::from(!found);
@@ -206,8 +213,8 @@ impl Run<'_> {
     }
 
     fn holds(&mut self, key: &Key<'_>, condition: &Condition) -> bool {
-        let entry = self.look(key);
-        let has_revision = !self.own.contains_key(key.as_bytes());
+        let entry = self.lookup(key);
+        let has_revision = !self.writes.contains_key(key.as_bytes());
         let is_of = |entry: &Entry, revision: Revision| has_revision && entry.revision == revision;
         let tagged = |tags: &[Etag], entry: &Entry| tags.iter().any(|tag| is_of(entry, tag.revision));
         match condition {
@@ -221,11 +228,11 @@ impl Run<'_> {
         }
     }
 
-    fn judge(&mut self, items: &[(&Key<'_>, &Condition)]) -> Result<(), Error> {
+    fn check_conditions(&mut self, items: &[(&Key<'_>, &Condition)]) -> Result<(), Error> {
         let mut failures = Vec::new();
         for (index, (key, condition)) in items.iter().enumerate() {
             if !self.holds(key, condition) {
-                let have = self.look(key).map(|entry| Etag { epoch: Epoch(0), revision: entry.revision });
+                let have = self.lookup(key).map(|entry| Etag { epoch: Epoch(0), revision: entry.revision });
                 failures.push(ItemFailure { index, have });
             }
         }
@@ -233,19 +240,25 @@ impl Run<'_> {
     }
 
     fn read(&mut self, key: &Key<'_>) -> Option<Entry> {
-        let entry = self.look(key);
-        *(if entry.is_some() { &mut self.counted.hits } else { &mut self.counted.misses }) += 1;
+        let entry = self.lookup(key);
+        if entry.is_some() {
+            self.counted.hits += 1;
+        } else {
+            self.counted.misses += 1;
+        }
         entry
     }
 
     pub(crate) fn execute(&mut self, command: &Command<'_>) -> Result<Reply, Error> {
-        let (revision, own_revision) = (self.revision, self.own_revision);
-        let after = |has_written| if has_written { own_revision } else { revision };
+        let revision = self.revision;
+        let write_revision = self.write_revision;
+        let after = |has_written| if has_written { write_revision } else { revision };
+
         match command {
             Command::Get { key } => Ok(Reply::Got { entry: self.read(key), revision }),
-            Command::Peek { key } => Ok(Reply::Got { entry: self.look(key), revision }),
+            Command::Peek { key } => Ok(Reply::Got { entry: self.lookup(key), revision }),
             Command::MultiGet { keys, require_all } => {
-                let missing: Vec<usize> = (0..keys.len()).filter(|at| self.look(&keys[*at]).is_none()).collect();
+                let missing: Vec<usize> = (0..keys.len()).filter(|at| self.lookup(&keys[*at]).is_none()).collect();
                 if *require_all && !missing.is_empty() {
                     return Err(Error::Missing { missing, total: keys.len() });
                 }
@@ -253,10 +266,10 @@ impl Run<'_> {
                 Ok(Reply::MultiGot { revision, entries })
             }
             Command::Set(set) => {
-                let created = self.look(&set.key).is_none();
-                self.judge(&[(&set.key, &set.condition)])?;
+                let created = self.lookup(&set.key).is_none();
+                self.check_conditions(&[(&set.key, &set.condition)])?;
                 self.set(set);
-                Ok(Reply::Set { revision: own_revision, created })
+                Ok(Reply::Set { revision: write_revision, created })
             }
             Command::MultiSet { sets } => {
                 if sets.is_empty() {
@@ -267,14 +280,17 @@ impl Run<'_> {
                         return Err(Error::DuplicateKey { first, second });
                     }
                 }
-                let replaced = sets.iter().filter(|set| self.look(&set.key).is_some()).count();
-                self.judge(&sets.iter().map(|set| (&set.key, &set.condition)).collect::<Vec<_>>())?;
-                sets.iter().for_each(|set| self.set(set));
-                Ok(Reply::MultiSet { revision: own_revision, created: sets.len() - replaced, replaced })
+
+                let replaced = sets.iter().filter(|set| self.lookup(&set.key).is_some()).count();
+                self.check_conditions(&sets.iter().map(|set| (&set.key, &set.condition)).collect::<Vec<_>>())?;
+                for set in sets {
+                    self.set(set);
+                }
+                Ok(Reply::MultiSet { revision: write_revision, created: sets.len() - replaced, replaced })
             }
             Command::Delete(delete) => {
-                self.look(&delete.key);
-                self.judge(&[(&delete.key, &delete.condition)])?;
+                self.lookup(&delete.key);
+                self.check_conditions(&[(&delete.key, &delete.condition)])?;
                 let found = self.delete(&delete.key);
                 Ok(Reply::Deleted { revision: after(found), found })
             }
@@ -301,27 +317,30 @@ impl Run<'_> {
         if deletes.is_empty() {
             return Err(Error::EmptyBatch);
         }
-        self.judge(&deletes.iter().map(|delete| (&delete.key, &delete.condition)).collect::<Vec<_>>())?;
+        self.check_conditions(&deletes.iter().map(|delete| (&delete.key, &delete.condition)).collect::<Vec<_>>())?;
+
         let mut seen = BTreeSet::new();
         let mut missing = Vec::new();
         for (at, delete) in deletes.iter().enumerate() {
             let is_twice = !seen.insert(delete.key.as_bytes());
-            if self.look(&delete.key).is_none() || is_twice {
+            if self.lookup(&delete.key).is_none() || is_twice {
                 missing.push(at);
             }
         }
         if require_all && !missing.is_empty() {
             return Err(Error::Missing { missing, total: deletes.len() });
         }
+
         let deleted = deletes.iter().filter(|delete| self.delete(&delete.key)).count();
-        let revision = if deleted > 0 { self.own_revision } else { self.revision };
+        let revision = if deleted > 0 { self.write_revision } else { self.revision };
         Ok(Reply::MultiDeleted { revision, deleted, missing: missing.len() })
     }
 
     fn modify(&mut self, modify: &Modify<'_>) -> Result<Reply, Error> {
         let Modify { key, rule, condition } = modify;
-        let before = self.look(key);
-        self.judge(&[(key, condition)])?;
+        let before = self.lookup(key);
+        self.check_conditions(&[(key, condition)])?;
+
         let old = before.as_ref().map(|entry| entry.value.to_vec());
         let new = match rule {
             Rule::Increment { by } => {
@@ -346,22 +365,30 @@ impl Run<'_> {
             Rule::Expire { ttl, only } => return Ok(self.expire(key, before, *ttl, *only)),
             Rule::IncrementFloat { .. } | Rule::IncrementDecimal { .. } => panic!("not used here"),
         };
+
         self.model.limits.check_value_bytes(new.len(), old.as_ref().map_or(0, Vec::len))?;
         if old.as_ref() == Some(&new) {
             return Ok(Reply::Modified { revision: self.revision, entry: before, changed: false });
         }
+
         let expiry = self.expiry(key, Ttl::Keep);
         self.put(key, new.into(), before.and_then(|entry| entry.content_type), expiry);
         self.counted.sets += 1;
-        Ok(Reply::Modified { revision: self.own_revision, entry: self.look(key), changed: true })
+        Ok(Reply::Modified { revision: self.write_revision, entry: self.lookup(key), changed: true })
     }
 
     fn expire(&mut self, key: &Key<'_>, before: Option<Entry>, ttl: Ttl, only: ExpiryCondition) -> Reply {
         let unchanged = |run: &Self, entry| Reply::Modified { revision: run.revision, entry, changed: false };
-        let Some(entry) = before.clone().filter(|_| ttl != Ttl::Keep) else { return unchanged(self, before) };
-        let (old, new) = (entry.expiry, self.expiry(key, ttl));
+        let Some(entry) = before.clone() else { return unchanged(self, before) };
+        if ttl == Ttl::Keep {
+            return unchanged(self, before);
+        }
+
+        let old = entry.expiry;
+        let new = self.expiry(key, ttl);
         let end = |expiry: Option<Expiry>| expiry.map_or(u64::MAX, |expiry| Now::default().wall_ms_at(expiry));
-        let (old_end, new_end) = (end(old), end(new));
+        let old_end = end(old);
+        let new_end = end(new);
         let holds = match only {
             ExpiryCondition::Always => true,
             ExpiryCondition::Absent => old.is_none(),
@@ -373,22 +400,24 @@ impl Run<'_> {
         if !holds || old.is_none() && new.is_none() {
             return unchanged(self, before);
         }
+
         if new_end <= self.model.now_ms {
-            self.own.insert(key.as_bytes().to_vec(), None);
+            self.writes.insert(key.as_bytes().to_vec(), None);
         } else {
             self.put(key, entry.value, entry.content_type, new);
         }
-        Reply::Modified { revision: self.own_revision, entry: self.look(key), changed: true }
+        Reply::Modified { revision: self.write_revision, entry: self.lookup(key), changed: true }
     }
 
     fn transfer(&mut self, transfer: &Transfer<'_>) -> Transferred {
         let Transfer { from, to, replace, keep } = transfer;
-        let source = self.look(from);
-        let target_exists = !replace && self.look(to).is_some();
+        let source = self.lookup(from);
+        let target_exists = !replace && self.lookup(to).is_some();
         let Some(entry) = source else { return Transferred::NoSource };
         if target_exists {
             return Transferred::TargetExists;
         }
+
         if from != to {
             self.put(to, entry.value, entry.content_type, entry.expiry);
             self.counted.sets += 1;

@@ -13,11 +13,13 @@ fn apply(value: Option<&str>, rule: Rule) -> Result<Option<String>, Error> {
     if let Some(value) = value {
         engine.execute(&mut worker, &Command::Set(Set::new(key(), value.to_owned()))).unwrap();
     }
+
     let before = engine.stats().revision;
     let modify = Modify { key: key(), rule, condition: Condition::Always };
     let reply = engine.execute(&mut worker, &Command::Modify(modify))?;
     let Reply::Modified { revision, entry, changed } = reply else { panic!("{reply:?}") };
     assert_eq!(revision.0, before.0 + u64::from(changed));
+
     let (stored, _) = match engine.execute(&mut worker, &Command::Get { key: key() }) {
         Ok(Reply::Got { entry, revision }) => (entry, revision),
         other => panic!("{other:?}"),
@@ -135,7 +137,8 @@ fn adding_a_tenth_100_times_gives_ten() {
     let mut value = "0".to_owned();
     for n in 1..=100 {
         value = apply(Some(&value), Rule::IncrementFloat { by: 0.1 }).unwrap().unwrap();
-        let (whole, tenths) = (n / 10, n % 10);
+        let whole = n / 10;
+        let tenths = n % 10;
         assert_eq!(value, if tenths == 0 { whole.to_string() } else { format!("{whole}.{tenths}") });
     }
 }
@@ -146,7 +149,8 @@ proptest! {
     fn hundredths_add_up(a in -1_000_000_000_000i64..1_000_000_000_000, b in -1_000_000_000_000i64..1_000_000_000_000) {
         let text = |hundredths: i64| {
             let sign = if hundredths < 0 { "-" } else { "" };
-            let (whole, rest) = (hundredths.abs() / 100, hundredths.abs() % 100);
+            let whole = hundredths.abs() / 100;
+            let rest = hundredths.abs() % 100;
             let digits = format!("{sign}{whole}.{rest:02}");
             digits.trim_end_matches('0').trim_end_matches('.').to_owned()
         };
@@ -162,10 +166,12 @@ fn non_finite_and_malformed_numbers_are_rejected() {
         let sum = apply(Some(value), Rule::IncrementFloat { by: 1.0 });
         assert_eq!(sum, Err(Error::NotANumber), "{value:?}");
     }
+
     let max = f64::MAX.to_string();
     assert_eq!(apply(Some(&max), Rule::IncrementFloat { by: f64::MAX }), Err(Error::Overflow));
     assert_eq!(apply(Some("1"), Rule::IncrementFloat { by: f64::INFINITY }), Err(Error::Overflow));
     assert_eq!(apply(Some("1"), Rule::IncrementFloat { by: f64::NAN }), Err(Error::Overflow));
+
     // The largest finite values must round-trip exactly.
     for edge in [f64::MAX, f64::MIN] {
         let kept = apply(Some(&edge.to_string()), Rule::IncrementFloat { by: 0.0 }).unwrap().unwrap();
@@ -180,6 +186,7 @@ fn append_and_set_range_modify_bytes() {
     assert_eq!(append(None, "ab").as_deref(), Ok("ab"));
     assert_eq!(append(Some("ab"), "c").as_deref(), Ok("abc"));
     assert_eq!(append(Some("ab"), "").as_deref(), Ok("ab"));
+
     let range = |value, offset, bytes: &'static str| apply(value, Rule::SetRange { offset, bytes: bytes.into() });
     let cases = [
         (None, 0, "", None),
@@ -193,6 +200,7 @@ fn append_and_set_range_modify_bytes() {
     for (value, offset, bytes, expected) in cases {
         assert_eq!(range(value, offset, bytes).unwrap().as_deref(), expected, "{value:?} {offset} {bytes:?}");
     }
-    let broken = range(Some("abc"), 398, "abc").unwrap_err();
-    assert!(matches!(broken, Error::LimitExceeded(LimitExceeded { limit: Limit::ValueBytes, .. })), "{broken:?}");
+
+    let error = range(Some("abc"), 398, "abc").unwrap_err();
+    assert!(matches!(error, Error::LimitExceeded(LimitExceeded { limit: Limit::ValueBytes, .. })), "{error:?}");
 }

@@ -19,22 +19,24 @@ pub(super) fn depth(older: usize) -> Depth {
 pub(super) fn compare_past(
     engine: &Engine,
     worker: &mut Worker,
-    chronicle: &HistoryModel,
+    history_model: &HistoryModel,
     depth: Depth,
     newest: Revision,
 ) -> Result<(), String> {
     for key in KEYS.map(key) {
-        let versions = chronicle.history(&key, depth, newest);
+        let versions = history_model.history(&key, depth, newest);
         let mut revisions: Vec<Revision> =
             versions.iter().flat_map(|item| [item.revision, Revision(item.revision.0 - 1)]).collect();
         revisions.extend([newest, Revision(newest.0 + 1), Revision(newest.0.saturating_sub(1)), Revision(0)]);
+
         let expected = Ok(Reply::History { revision: newest, versions });
         let found = engine.execute(worker, &Command::History { key: key.borrow() });
         if found != expected {
             return Err(format!("the history of {key:?} is {found:?}, and should be {expected:?}"));
         }
+
         for revision in revisions {
-            let expected = chronicle.at(&key, revision, depth, newest);
+            let expected = history_model.at(&key, revision, depth, newest);
             let expected = expected
                 .map(|entry| entry.map(|entry| Entry { expiry: None, ..entry }))
                 .map(|entry| Reply::Got { revision: entry.as_ref().map_or(revision, |entry| entry.revision), entry });
@@ -52,7 +54,7 @@ impl StoreRun<'_> {
     pub(super) fn read_past(&mut self) -> Result<(), Ended> {
         let visible = self.engine.revision();
         if self.history > 0 {
-            compare_past(&self.engine, &mut self.worker, self.chronicle, depth(self.history), visible)
+            compare_past(&self.engine, &mut self.worker, self.history_model, depth(self.history), visible)
                 .map_err(Ended::Broken)?;
             if self.policy == Policy::Always {
                 self.oracle.acknowledged(visible);
@@ -64,21 +66,23 @@ impl StoreRun<'_> {
     /// Rolls a key back to a recent revision. The rollback is evaluated against the latest commits, even if they are
     /// not visible yet.
     pub(super) fn rollback(&mut self) -> Result<(), Ended> {
-        let (key, last) = (self.key(), self.model.last());
+        let key = self.key();
+        let last = self.model.last();
         let to = Revision(last.0.saturating_sub(self.random.random_range(0..10)));
         let rollback = Command::Rollback(Rollback { key: key.clone(), to, condition: Condition::Always });
-        let old = self.chronicle.at(&key, to, depth(self.history), last);
-        let told = self.model.revealed_revision(&rollback);
+        let old = self.history_model.at(&key, to, depth(self.history), last);
+        let revealed = self.model.revealed_revision(&rollback);
+
         match (self.engine.execute(&mut self.worker, &rollback), old) {
             (Ok(Reply::RolledBack { revision }), Ok(Some(Entry { value, content_type, .. }))) => {
                 self.committed(revision, vec![Effect::Put { key, value, content_type, expires_at_ms: None }])
             }
             (Err(Error::NoVersion { .. }), Ok(None)) => {
-                self.answers.push((self.worker.position().revision(), told));
+                self.responses.push((self.worker.position().revision(), revealed));
                 Ok(())
             }
             (Err(error), Err(expected)) if error == expected => {
-                self.answers.push((self.worker.position().revision(), told));
+                self.responses.push((self.worker.position().revision(), revealed));
                 Ok(())
             }
             (Err(error @ Error::DiskFull { .. }), _) | (Err(error), Ok(Some(_))) => self.refused(&error),

@@ -15,6 +15,7 @@ impl StoreRun<'_> {
             Err(error) => return self.unless_dead::<()>(Err(error)),
         };
         self.renumbered()?;
+
         loop {
             for _ in 0..self.random.random_range(0..3) {
                 self.write()?;
@@ -29,6 +30,7 @@ impl StoreRun<'_> {
                 Err(error) => return self.unless_dead::<()>(Err(error)),
             }
         }
+
         for _ in 0..self.random.random_range(0..3) {
             self.write()?;
         }
