@@ -71,7 +71,7 @@ def wait_until(what: str, is_done: Callable[[], bool]) -> None:
 
 
 class Server:
-    """A server with a new data directory. Closing `stack` stops it. `tools` is the directory of Valkey's client programs."""
+    """A server with a new data directory in `parent`. Closing `stack` stops it. `tools` is the directory of client programs."""
 
     def __init__(
         self,
@@ -82,11 +82,17 @@ class Server:
         syncs_always: bool = False,
         settings: Iterable[str] = (),
         cores: Iterable[int] = CORES[:1],
+        parent: Path | None = None,
     ) -> None:
-        directory, self.tools = stack.enter_context(tempfile.TemporaryDirectory()), tools
+        directory = stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
+        self.directory = Path(directory)
+        self.stack = stack
+        self.program = program
+        self.tools = tools
         with socket.create_server(("127.0.0.1", 0)) as free, socket.create_server(("127.0.0.1", 0)) as other:
             self.port: int = free.getsockname()[1]
             self.http_port: int = other.getsockname()[1]
+
         if program.name == "kvd":
             arguments = ["serve", "--listen", f"127.0.0.1:{self.http_port}", "--resp", f"127.0.0.1:{self.port}"]
             arguments += ["--data-dir", directory, *(f"--set={setting}" for setting in settings)]
@@ -94,15 +100,22 @@ class Server:
         else:
             arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--appendonly", "yes"]
             arguments += ["--appendfsync", "always" if syncs_always else "everysec"]
-        command = ["taskset", "--cpu-list", ",".join(map(str, cores)), str(program.path), *arguments]
-        log, environment = Path(directory, "output"), {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
+        self.command = ["taskset", "--cpu-list", ",".join(map(str, cores)), str(program.path), *arguments]
+        self.start()
+
+    def start(self) -> None:
+        """Starts the process, and waits until it has loaded the data directory."""
+        log = self.directory / "output"
+        environment = {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
         with log.open("w") as file:
-            self.process = stack.enter_context(subprocess.Popen(command, stdout=file, stderr=file, env=environment))
-        stack.callback(self.process.kill)
+            self.process = self.stack.enter_context(subprocess.Popen(self.command, stdout=file, stderr=file, env=environment))
+        self.stack.callback(self.process.kill)
+
+        # The interval is short because it limits the precision of restart times.
         while not re.search("Ready to accept|is ready:", log.read_text()):
             if self.process.poll() is not None:
-                sys.exit(f"error: {program.name} did not start: {log.read_text()}")
-            time.sleep(0.02)
+                sys.exit(f"error: {self.program.name} did not start: {log.read_text()}")
+            time.sleep(0.002)
 
     def ask(self, *words: object) -> str:
         return output(self.tools / "valkey-cli", "-e", "-p", self.port, *words)

@@ -20,9 +20,11 @@ bench-alloc: ## Compare allocators, in memory and speed; takes 15 minutes and a 
 bin-dir-option = --bin-dir $(or $(BIN_DIR),$(BIN))
 peers-option = --peers $(or $(PEERS),$(TARGET_DIR)/peers)
 compare-with-peers = python3 bench/peers.py $(bin-dir-option) $(peers-option)
+comma := ,
 
-bench-aims: $(if $(BIN_DIR),,build) ## Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 8 minutes and a quiet machine
-	$(CARGO) run --release --locked -p kvd-bench -- aims $(bin-dir-option) $(peers-option) $(addprefix --only=,$(ONLY))
+bench-aims: has-python3 $(if $(BIN_DIR),,build) ## Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 8 minutes and a quiet machine
+	$(CARGO) build --release --locked -p kvd-bench
+	python3 -B bench/aims.py $(bin-dir-option) $(peers-option) --kvd-bench $(BIN)/kvd-bench $(if $(ONLY),--only $(subst $(comma), ,$(ONLY)))
 
 bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's comparison with the newest Valkey and Redis; takes 8 minutes and a quiet machine
 	$(compare-with-peers) --output docs/bench/redis.json

@@ -3,7 +3,8 @@
 .PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade soak tree
 
 # The Python files that have type annotations. Add every new file here.
-TYPED_PYTHON := bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py dist/monitoring/test.py $(wildcard dist/tests/*.py) \
+TYPED_PYTHON := bench/aims.py bench/aims_report.py bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py \
+	dist/monitoring/test.py $(wildcard dist/tests/*.py) \
 	crates/kvd/tests/clients/libraries/sidekiq_scenarios.py tools/soak
 LINTERS := $(TARGET_DIR)/python-linters
 SOAK_VENV := $(TARGET_DIR)/soak/venv

@@ -5,16 +5,15 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use serde::{Deserialize, Serialize};
 
 use crate::keys::Dist;
 use crate::load::{KEY_BYTES_MIN, Protocol};
 use crate::scenarios::Trace;
 use crate::sides::SideName;
 
-/// Benchmark kvd's engine and server against other maps and servers
+/// Benchmark kvd's engine against other maps and caches, and generate load for servers
 #[derive(Parser)]
-#[command(name = "kvd-bench")]
+#[command(name = "kvd-bench", version)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -30,8 +29,10 @@ pub(crate) enum Command {
     Allocators(AllocatorOptions),
     /// Compare cache hit ratios with exact LRU, the optimal policy, Valkey and Redis, and update the raw data and the report
     Eviction(EvictionOptions),
-    /// Compare kvd with Valkey, Redis and other baselines, check its targets, and update the raw data and the report
-    Aims(AimsOptions),
+    /// Compare the engine with other maps on half gets and half sets, and print each measurement as JSON
+    Maps(RoundOptions),
+    /// Measure sets in the engine with a journal, on one and two threads, and print each measurement as JSON
+    Journal(JournalOptions),
     /// Send load to a running server, and print the results as JSON
     Load(LoadOptions),
     /// Start a minimal epoll server that serves GETs over HTTP and RESP, as a baseline for `load`
@@ -183,16 +184,6 @@ pub(crate) struct AllocatorOptions {
 }
 
 #[derive(Clone, Args)]
-pub(crate) struct PeerOptions {
-    /// Directory whose */bin is searched for the newest Valkey and Redis, in addition to PATH
-    #[arg(long, default_value = "target/peers")]
-    pub(crate) peers: PathBuf,
-    /// Skip third-party servers
-    #[arg(long)]
-    pub(crate) without_peers: bool,
-}
-
-#[derive(Clone, Args)]
 pub(crate) struct EvictionOptions {
     /// Traces to run
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = Trace::value_variants().to_vec())]
@@ -209,79 +200,36 @@ pub(crate) struct EvictionOptions {
     /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = value_bytes)]
     pub(crate) value_bytes: usize,
-    #[command(flatten)]
-    pub(crate) peers: PeerOptions,
+    /// Directory whose */bin is searched for the newest Valkey and Redis, in addition to PATH
+    #[arg(long, default_value = "target/peers")]
+    pub(crate) peers: PathBuf,
+    /// Skip third-party servers
+    #[arg(long)]
+    pub(crate) without_peers: bool,
     #[command(flatten)]
     pub(crate) paths: Paths,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Part {
-    /// GET over HTTP, compared with a bare epoll loop and fasthttp
-    Http,
-    /// Multi-key requests, compared with MGET and MSET
-    Batches,
-    /// Writes that are synced before each response
-    Durable,
-    /// Half gets and half sets in the engine, compared with other maps
-    Maps,
-    /// Sets in the engine with a journal, on one and two threads
-    Journal,
-    /// Memory per idle connection
-    Connections,
-    /// GET latency during a snapshot, and restart time
-    Snapshot,
-    /// GET latency while many keys expire at once
-    Expiry,
-    /// GET latency while the store grows
-    Growth,
-    /// Run time of `kvcli get`
-    Process,
-}
-
-#[derive(Clone, Args)]
-pub(crate) struct AimsOptions {
-    /// Benchmarks to run; the report keeps its existing results for the others
-    #[arg(long, value_delimiter = ',', value_enum, default_values_t = Part::value_variants().to_vec())]
-    pub(crate) only: Vec<Part>,
-    /// Directory that contains the release builds of kvd and kvcli
-    #[arg(long, default_value = "target/release")]
-    pub(crate) bin_dir: PathBuf,
-    /// Directory for temporary server data [default: the parent of --bin-dir]
-    #[arg(long)]
-    pub(crate) dir: Option<PathBuf>,
+#[derive(Clone, Copy, Args)]
+pub(crate) struct RoundOptions {
     /// Number of keys
     #[arg(long, value_parser = count, default_value = "1m")]
     pub(crate) keys: usize,
-    /// Number of rounds; the connections, snapshot, expiry and growth benchmarks run at most three
+    /// Number of rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
-    /// Base duration of a measurement in seconds; each benchmark uses from 0.5 to 1.5 times this duration
-    #[arg(long, default_value_t = 1.0)]
+    /// Base duration of a measurement in seconds; `maps` uses 0.5 times this duration, and `journal` 1.5 times
+    #[arg(long, default_value_t = 1.0, value_parser = positive_float)]
     pub(crate) seconds: f64,
-    /// Number of idle connections; by default, Valkey and Redis accept at most 10,000 clients
-    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) idle: u32,
-    #[command(flatten)]
-    pub(crate) peers: PeerOptions,
-    /// Run a short smoke test with 1,000 keys; the results are not meaningful and go to a temporary directory by
-    /// default
-    #[arg(long)]
-    pub(crate) quick: bool,
-    #[command(flatten)]
-    pub(crate) paths: Paths,
 }
 
-impl AimsOptions {
-    /// Applies the overrides implied by `--quick`.
-    pub(crate) fn settled(mut self) -> Self {
-        if self.quick {
-            (self.keys, self.rounds, self.seconds, self.idle) = (1_000, 1, 0.005, 100);
-            self.paths.make_temporary();
-        }
-        self
-    }
+#[derive(Clone, Args)]
+pub(crate) struct JournalOptions {
+    #[command(flatten)]
+    pub(crate) run: RoundOptions,
+    /// Directory on a real disk for the temporary journals
+    #[arg(long, default_value = "target")]
+    pub(crate) dir: PathBuf,
 }
 
 #[derive(Clone, Args)]
@@ -310,7 +258,7 @@ pub(crate) struct LoadOptions {
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
     pub(crate) set_percent: u32,
     /// Total requests per second; latency is measured from each request's scheduled time [default: unlimited]
-    #[arg(long, value_parser = rate)]
+    #[arg(long, value_parser = positive_float)]
     pub(crate) rate: Option<f64>,
     /// Number of keys
     #[arg(long, value_parser = count, default_value = "1m")]
@@ -327,6 +275,13 @@ pub(crate) struct LoadOptions {
     /// Duration in seconds, plus 25% for warm-up
     #[arg(long, default_value_t = 5.0)]
     pub(crate) seconds: f64,
+    /// Send this many requests without a warm-up, instead of running for a duration
+    #[arg(long, value_parser = positive, conflicts_with = "seconds")]
+    pub(crate) requests: Option<usize>,
+    /// Print `ready`, then send load without a warm-up until standard input ends; each input line, and the end of the
+    /// input, prints one line with the results since the previous one
+    #[arg(long, conflicts_with_all = ["seconds", "requests"])]
+    pub(crate) interactive: bool,
     /// Process ID of the server, to report its CPU time and memory
     #[arg(long)]
     pub(crate) pid: Option<u32>,
@@ -358,16 +313,13 @@ fn key_bytes(text: &str) -> Result<usize, String> {
     if bytes >= KEY_BYTES_MIN {
         Ok(bytes)
     } else {
-        Err(format!(
-            "must be at least {KEY_BYTES_MIN}, so that each key \
-         is unique"
-        ))
+        Err(format!("must be at least {KEY_BYTES_MIN}, so that each key is unique"))
     }
 }
 
-fn rate(text: &str) -> Result<f64, String> {
-    let rate: f64 = text.parse().map_err(|error| format!("{error}"))?;
-    if rate.is_finite() && rate > 0.0 { Ok(rate) } else { Err("must be greater than 0".to_owned()) }
+fn positive_float(text: &str) -> Result<f64, String> {
+    let number: f64 = text.parse().map_err(|error| format!("{error}"))?;
+    if number.is_finite() && number > 0.0 { Ok(number) } else { Err("must be greater than 0".to_owned()) }
 }
 
 /// Parses a key count such as `1000`, `1k` or `10m`.
@@ -378,6 +330,7 @@ fn count(text: &str) -> Result<usize, String> {
         Some(digits) => (digits, 1_000_000),
         None => (lower.as_str(), 1),
     };
+
     let number: u32 = digits.parse().map_err(|error| format!("{error}; expected a number such as 1000, 1k or 10m"))?;
     let keys = u64::from(number) * unit;
     // Key indices are stored as `u32`.
@@ -405,6 +358,7 @@ mod tests {
         for (text, keys) in [("1000", 1_000), ("1k", 1_000), ("10m", 10_000_000), ("30M", 30_000_000)] {
             assert_eq!(count(text), Ok(keys), "{text}");
         }
+
         for text in ["", "k", "10g", "1.5m", "-1", "0", "4294967295m"] {
             assert!(count(text).is_err(), "{text}");
         }

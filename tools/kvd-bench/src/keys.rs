@@ -91,20 +91,20 @@ pub(crate) fn sequence(dist: Dist, keys: usize) -> Vec<u32> {
 /// A cursor that cycles through a sequence of key indices.
 pub(crate) struct KeyCursor<'a> {
     sequence: &'a [u32],
-    at: usize,
+    position: usize,
 }
 
 impl<'a> KeyCursor<'a> {
     pub(crate) fn new(sequence: &'a [u32], start: usize) -> Self {
-        KeyCursor { sequence, at: start % sequence.len() }
+        KeyCursor { sequence, position: start % sequence.len() }
     }
 
     #[inline]
     pub(crate) fn next(&mut self) -> u32 {
-        let index = self.sequence[self.at];
-        self.at += 1;
-        if self.at == self.sequence.len() {
-            self.at = 0;
+        let index = self.sequence[self.position];
+        self.position += 1;
+        if self.position == self.sequence.len() {
+            self.position = 0;
         }
         index
     }
@@ -131,17 +131,20 @@ mod tests {
             let sequence = sequence(dist, keys);
             sequence.iter().filter(|&&each| each == index).count() as f64 / sequence.len() as f64
         };
+
         // The sum of rank^-0.99 over a thousand ranks is 7.73.
-        let (first, tenth) = (share(Dist::Zipf, scramble(0, keys)), share(Dist::Zipf, scramble(9, keys)));
+        let first = share(Dist::Zipf, scramble(0, keys));
+        let tenth = share(Dist::Zipf, scramble(9, keys));
         assert!((0.12..0.14).contains(&first), "{first}");
         assert!((0.011..0.016).contains(&tenth), "{tenth}");
+
         let any = share(Dist::Uniform, 17);
         assert!((0.0005..0.0015).contains(&any), "{any}");
     }
 
     #[test]
     fn cursor_wraps_around() {
-        let mut walk = KeyCursor::new(&[7, 8, 9], 5);
-        assert_eq!([walk.next(), walk.next(), walk.next(), walk.next()], [9, 7, 8, 9]);
+        let mut cursor = KeyCursor::new(&[7, 8, 9], 5);
+        assert_eq!([cursor.next(), cursor.next(), cursor.next(), cursor.next()], [9, 7, 8, 9]);
     }
 }

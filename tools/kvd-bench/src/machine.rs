@@ -49,6 +49,7 @@ impl Machine {
                 "warning: the machine is busy (load average {load_average_before}); results will be noisy"
             );
         }
+
         let cpus = procfs::CpuInfo::current()?;
         Ok(Machine {
             cpu: cpus.model_name(0).unwrap_or("unknown").to_owned(),
@@ -75,6 +76,7 @@ fn commit() -> String {
         let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
+
     let changes = git(&["status", "--porcelain", "--untracked-files=no", "--", ":/", ":(top,exclude)docs/bench"]);
     match git(&["rev-parse", "--short", "HEAD"]).zip(changes) {
         Some((commit, changes)) if changes.is_empty() => commit,
@@ -89,7 +91,7 @@ pub(crate) fn command() -> String {
 }
 
 fn without_paths(mut arguments: impl Iterator<Item = String>) -> String {
-    const PATHS: [&str; 6] = ["--bin-dir", "--binary", "--dir", "--peers", "--raw-dir", "--report"];
+    const PATHS: [&str; 4] = ["--binary", "--peers", "--raw-dir", "--report"];
     let mut words = vec!["kvd-bench".to_owned()];
     while let Some(argument) = arguments.next() {
         if PATHS.contains(&argument.as_str()) {
@@ -105,11 +107,12 @@ fn without_paths(mut arguments: impl Iterator<Item = String>) -> String {
 fn versions() -> BTreeMap<String, String> {
     let lock: Table = include_str!("../../../Cargo.lock").parse().expect("Cargo.lock is valid TOML");
     let mut versions: BTreeMap<String, String> = BTreeMap::new();
+
     for package in lock.get("package").and_then(Value::as_array).into_iter().flatten() {
         let [name, version] = ["name", "version"].map(|field| package.get(field).and_then(Value::as_str).unwrap_or(""));
         if CRATES.contains(&name) {
-            let all = versions.entry(name.to_owned()).or_default();
-            *all = if all.is_empty() { version.to_owned() } else { format!("{all}, {version}") };
+            let joined = versions.entry(name.to_owned()).or_default();
+            *joined = if joined.is_empty() { version.to_owned() } else { format!("{joined}, {version}") };
         }
     }
     versions
@@ -121,8 +124,9 @@ mod tests {
 
     #[test]
     fn recorded_command_has_no_paths() {
-        let arguments = ["aims", "--peers", "/opt", "--rounds", "3", "--dir=/mnt", "--keys=1k"];
-        assert_eq!(without_paths(arguments.into_iter().map(str::to_owned)), "kvd-bench aims --rounds 3 --keys=1k");
+        let arguments = ["eviction", "--peers", "/opt", "--requests", "3k", "--raw-dir=/mnt", "--keys=1k"];
+        let command = without_paths(arguments.into_iter().map(str::to_owned));
+        assert_eq!(command, "kvd-bench eviction --requests 3k --keys=1k");
     }
 
     #[test]

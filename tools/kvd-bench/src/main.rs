@@ -1,4 +1,5 @@
-//! `kvd-bench` compares kvd's engine with other concurrent maps, and its server with other servers.
+//! `kvd-bench` compares kvd's engine with other concurrent maps and caches, and generates load for servers. The scripts
+//! in `bench/` start those servers.
 //!
 //! A *side* is an implementation under test. Each *round* measures every side once, and one such measurement is a
 //! *turn*.
@@ -12,7 +13,6 @@ mod measure;
 mod report;
 mod results;
 mod scenarios;
-mod servers;
 mod sides;
 
 use std::process::ExitCode;
@@ -27,7 +27,8 @@ fn main() -> ExitCode {
         Command::Memory(options) => scenarios::memory(&options),
         Command::Allocators(options) => scenarios::allocators(&options),
         Command::Eviction(options) => scenarios::eviction(&options),
-        Command::Aims(options) => scenarios::aims(&options.settled()),
+        Command::Maps(options) => scenarios::maps(&options),
+        Command::Journal(options) => scenarios::journal(&options),
         Command::Load(options) => scenarios::load(&options),
         Command::Floor(options) => scenarios::floor(&options),
         Command::Report(paths) => report::write(&paths),

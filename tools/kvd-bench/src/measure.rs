@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use crate::keys::{self, KEY_BYTES, KeyCursor};
@@ -59,21 +60,23 @@ pub(crate) struct Job<'a> {
 pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow::Result<f64> {
     let cores = cores()?;
     ensure!(job.threads <= cores.len(), "cannot run {} threads on {} cores", job.threads, cores.len());
+
     let barrier = Barrier::new(job.threads);
     let nanoseconds = thread::scope(|scope| {
         let threads: Vec<_> = (0..job.threads)
             .map(|index| {
-                let (barrier, core) = (&barrier, cores[index]);
+                let barrier = &barrier;
+                let core = cores[index];
                 // Copy the value so that threads do not contend on its reference count.
                 let value = Bytes::copy_from_slice(value);
                 let start = job.start + index * (job.sequence.len() / job.threads);
                 scope.spawn(move || {
                     pin(core)?;
                     let _reuse = crate::allocator::reuse();
-                    let mut walk = KeyCursor::new(job.sequence, start);
+                    let mut cursor = KeyCursor::new(job.sequence, start);
                     let mut handle = side.handle();
                     let mut out = vec![0; value.len()];
-                    let mut turn = Turn { walk: &mut walk, keys: job.keys, value: &value, out: &mut out };
+                    let mut turn = Turn { cursor: &mut cursor, keys: job.keys, value: &value, out: &mut out };
                     Ok(turn.run(&mut handle, job, barrier))
                 })
             })
@@ -83,6 +86,7 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
             .map(|thread| thread.join().expect("a benchmark thread panicked"))
             .collect::<anyhow::Result<Vec<f64>>>()
     })?;
+
     // Use the harmonic mean, because throughput is additive and time per operation is not.
     let rate: f64 = nanoseconds.iter().map(|nanoseconds| 1.0 / nanoseconds).sum();
     Ok(job.threads as f64 / rate)
@@ -101,19 +105,15 @@ pub(crate) fn pin(core: usize) -> anyhow::Result<()> {
     sched_setaffinity(None, &set).with_context(|| format!("cannot pin the thread to core {core}"))
 }
 
-/// Runs `work` pinned to `core`, if given, then restores the CPU affinity.
-pub(crate) fn pinned<T>(core: Option<usize>, work: impl FnOnce() -> T) -> anyhow::Result<T> {
-    let Some(core) = core else { return Ok(work()) };
-    let before = sched_getaffinity(None).context("cannot read the CPU affinity")?;
-    pin(core)?;
-    let done = work();
-    sched_setaffinity(None, &before).context("cannot restore the CPU affinity")?;
-    Ok(done)
+/// Returns the user and system time of the calling thread, in seconds.
+pub(crate) fn thread_cpu_seconds() -> f64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 /// Per-thread state of a measurement.
 struct Turn<'a> {
-    walk: &'a mut KeyCursor<'a>,
+    cursor: &'a mut KeyCursor<'a>,
     keys: usize,
     value: &'a Bytes,
     /// Buffer that gets copy values into.
@@ -149,7 +149,7 @@ impl Turn<'_> {
 
     fn get<const CHAINED: bool>(&mut self, access: &mut impl Access) {
         for _ in 0..BATCH {
-            let mut index = self.walk.next();
+            let mut index = self.cursor.next();
             if CHAINED {
                 // This byte is always 0, but using it creates a data dependency: the CPU cannot start the next lookup
                 // until the previous one has finished.
@@ -161,7 +161,7 @@ impl Turn<'_> {
 
     fn get_batched(&mut self, access: &mut impl Access) {
         for _ in 0..BATCH / KEYS_PER_CALL {
-            let keys: [_; KEYS_PER_CALL] = std::array::from_fn(|_| keys::key(self.walk.next()));
+            let keys: [_; KEYS_PER_CALL] = std::array::from_fn(|_| keys::key(self.cursor.next()));
             let found = access.get_many(&borrowed(&keys), self.out);
             assert!(found == KEYS_PER_CALL, "every key has a value");
         }
@@ -169,7 +169,7 @@ impl Turn<'_> {
 
     fn mixed(&mut self, access: &mut impl Access, percent: u32, due: &mut u32) {
         for _ in 0..BATCH {
-            let index = self.walk.next();
+            let index = self.cursor.next();
             if is_set_due(percent, due) {
                 access.set(&keys::key(index), self.value);
             } else {
@@ -180,7 +180,7 @@ impl Turn<'_> {
 
     fn pipelined(&mut self, access: &mut impl Access, percent: u32, due: &mut u32) {
         for _ in 0..BATCH / KEYS_PER_CALL {
-            let pipeline = std::array::from_fn(|_| (keys::key(self.walk.next()), is_set_due(percent, due)));
+            let pipeline = std::array::from_fn(|_| (keys::key(self.cursor.next()), is_set_due(percent, due)));
             access.pipeline(&pipeline, self.value, self.out);
         }
     }
@@ -207,7 +207,7 @@ impl Turn<'_> {
 
     /// Returns keys with consecutive indices, because an atomic set needs distinct keys. Their hashes are unrelated.
     fn neighbours(&mut self) -> [[u8; KEY_BYTES]; KEYS_PER_CALL] {
-        let first = self.walk.next() as usize;
+        let first = self.cursor.next() as usize;
         std::array::from_fn(|offset| keys::key(((first + offset) % self.keys) as u32))
     }
 }
@@ -230,19 +230,21 @@ fn borrowed(keys: &[[u8; KEY_BYTES]; KEYS_PER_CALL]) -> [&[u8]; KEYS_PER_CALL] {
 /// Returns nanoseconds per operation. Each call of `batch` must perform [`BATCH`] operations.
 fn time<H: Handle>(handle: &mut H, job: &Job<'_>, barrier: &Barrier, mut batch: impl FnMut(&mut H::Access<'_>)) -> f64 {
     let mut run_for = |seconds: f64| {
-        let (begin, length) = (Instant::now(), Duration::from_secs_f64(seconds));
+        let start = Instant::now();
+        let length = Duration::from_secs_f64(seconds);
         let mut operations = 0;
         loop {
             for _ in 0..BATCHES_PER_CLOCK_READ {
                 batch(&mut handle.batch());
             }
             operations += BATCHES_PER_CLOCK_READ * BATCH as u64;
-            let elapsed = begin.elapsed();
+            let elapsed = start.elapsed();
             if elapsed >= length {
                 return elapsed.as_nanos() as f64 / operations as f64;
             }
         }
     };
+
     barrier.wait();
     run_for(job.seconds * WARM_UP);
     run_for(job.seconds)

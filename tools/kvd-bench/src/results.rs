@@ -8,7 +8,7 @@ use anyhow::Context;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::args::{Part, Paths};
+use crate::args::Paths;
 use crate::keys::Dist;
 use crate::machine::Machine;
 use crate::measure::Work;
@@ -18,7 +18,7 @@ use crate::sides::SideName;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Cell {
     #[serde(flatten)]
-    pub(crate) place: Workload,
+    pub(crate) workload: Workload,
     pub(crate) side: SideName,
     /// Group number. Maps in the same group were in memory together and were measured in the same rounds.
     pub(crate) company: usize,
@@ -141,42 +141,6 @@ pub(crate) struct ServerUsage {
     pub(crate) resident_bytes: u64,
 }
 
-/// The output of `kvd-bench aims`: the latest results of each benchmark.
-pub(crate) type AimResults = BTreeMap<Part, PartResults>;
-
-/// The results of one benchmark of `kvd-bench aims`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct PartResults {
-    pub(crate) machine: Machine,
-    pub(crate) command: String,
-    /// Versions by server name.
-    pub(crate) servers: BTreeMap<String, String>,
-    pub(crate) keys: usize,
-    pub(crate) metrics: Vec<Metric>,
-}
-
-/// The values of one metric for one side.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Metric {
-    /// The name and unit. If the unit ends in `/s`, the highest value is the best. Otherwise the lowest value is.
-    pub(crate) name: String,
-    /// The name of the side. It begins with `kvd` unless the side is an alternative to kvd.
-    pub(crate) side: String,
-    /// One value per round.
-    pub(crate) values: Vec<f64>,
-}
-
-// The names of the metrics that have targets.
-pub(crate) const HTTP_GET_CPU: &str = "GET: server CPU per request, us";
-pub(crate) const MSET_CPU: &str = "Set of 100 keys: server CPU per key, us";
-pub(crate) const DURABLE_RATE: &str = "Writes/s";
-pub(crate) const MAPS_UNIFORM: &str = "Uniform: million operations/s";
-pub(crate) const MAPS_ZIPF: &str = "Zipf: million operations/s";
-pub(crate) const JOURNAL_SCALING: &str = "Two threads / one thread";
-
-/// The name of the side that sends pipelines to the engine.
-pub(crate) const PIPELINED: &str = "kvd, 16 pipelined";
-
 /// The output of `kvd-bench eviction`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct EvictionResults {
@@ -204,10 +168,6 @@ pub(crate) struct HitRatio {
 }
 
 impl Paths {
-    pub(crate) fn aims(&self) -> PathBuf {
-        self.raw("aims.json")
-    }
-
     pub(crate) fn eviction(&self) -> PathBuf {
         self.raw("eviction.json")
     }
@@ -237,6 +197,7 @@ pub(crate) fn save(path: &Path, results: &impl Serialize) -> anyhow::Result<()> 
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
     }
+
     let json = serde_json::to_string(results)? + "\n";
     // Put each result on its own line to keep diffs readable. The pattern cannot occur in a string, where the quote
     // would be escaped.
@@ -249,13 +210,10 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>
     if !path.exists() {
         return Ok(None);
     }
+
     let json = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let results = serde_json::from_str(&json);
-    Ok(Some(results.with_context(|| {
-        format!(
-            "cannot parse {}, which may be from another version: run the benchmark \
-         again",
-            path.display()
-        )
-    })?))
+    let context =
+        || format!("cannot parse {}, which may be from another version: run the benchmark again", path.display());
+    results.with_context(context).map(Some)
 }

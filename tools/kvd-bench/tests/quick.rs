@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::process::{Child, Stdio};
 
 use assert_cmd::Command;
 use serde_json::Value;
@@ -33,13 +33,17 @@ fn quick_engine_run_covers_all_scenarios() {
         assert_eq!(ns.len(), 2, "{cell}");
         assert!(ns.iter().all(|ns| ns.as_f64().unwrap() > 0.0), "{cell}");
     }
+
     let text = fs::read_to_string(&report).unwrap();
     assert_eq!(text.lines().filter(|line| line.starts_with("## ")).collect::<Vec<_>>(), ["## Engine"]);
     for section in ["Gets, 1 thread", "Gets and sets, 2 threads", "Atomic sets, 1 thread", "More threads", "Memory"] {
         assert!(text.contains(&format!("\n### {section}\n")), "{section}: {text}");
     }
 
-    // Regenerating the report from the raw data must not change it.
+    // Regenerating the report from the raw data must not change it, nor the part that bench/aims.py writes.
+    let divider = text.lines().find(|line| line.starts_with("<!--")).unwrap();
+    assert!(include_str!("../../../bench/aims_report.py").contains(divider));
+    let text = format!("## Results of bench/aims.py\n\n{text}");
     fs::write(&report, &text).unwrap();
     bench().args(["report", "--raw-dir"]).arg(&raw).arg("--report").arg(&report).assert().success();
     assert_eq!(fs::read_to_string(&report).unwrap(), text);
@@ -49,6 +53,7 @@ fn quick_engine_run_covers_all_scenarios() {
 fn allocator_benchmark_writes_its_section() {
     let directory = tempfile::tempdir().unwrap();
     let report = directory.path().join("benchmarks.md");
+
     let assert = bench()
         .args(["allocators", "--binary", env!("CARGO_BIN_EXE_kvd-bench"), "--keys", "1k", "--rounds", "1"])
         .args(["--seconds-per-cell", "0.001", "--sides", "kvd,shards,floor", "--raw-dir"])
@@ -57,55 +62,37 @@ fn allocator_benchmark_writes_its_section() {
         .arg(&report)
         .assert();
     assert.success();
+
     let text = fs::read_to_string(&report).unwrap();
     assert!(text.contains("\n## Allocators\n"), "{text}");
     assert!(text.contains("| kvd | 1 k |") && text.contains("| shards | 1 k |"), "{text}");
 }
 
+/// Runs a command that must succeed, and returns its standard output.
+fn stdout(command: &mut Command) -> String {
+    String::from_utf8(command.assert().success().get_output().stdout.clone()).unwrap()
+}
+
 #[test]
-fn aims_runs_every_benchmark() {
+fn maps_and_journal_print_the_metrics_that_have_targets() {
     let directory = tempfile::tempdir().unwrap();
-    let report = directory.path().join("tables.md");
-    // The test build puts kvd and kvcli in the same directory as kvd-bench.
-    let programs = Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap();
-    let aims = |more: &[&str]| {
-        let mut command = bench();
-        command
-            .args(["aims", "--quick", "--without-peers", "--bin-dir"])
-            .arg(programs)
-            .arg("--dir")
-            .arg(directory.path());
-        command.arg("--raw-dir").arg(directory.path()).arg("--report").arg(&report).args(more).assert().success();
-        serde_json::from_slice::<Value>(&fs::read(directory.path().join("aims.json")).unwrap()).unwrap()
-    };
-    let results = aims(&[]);
-    assert_eq!(results.as_object().unwrap().len(), 10);
-    for (part, results) in results.as_object().unwrap() {
-        let metrics = results["metrics"].as_array().unwrap();
-        assert!(!metrics.is_empty() && results["servers"]["kvd"].is_string(), "{part}");
-        for metric in metrics {
-            let values = metric["values"].as_array().unwrap();
-            // A small increase in memory, or the CPU time of a short run on a busy machine, may be measured as zero.
-            let may_be_zero = part == "connections" || metric["name"].as_str().unwrap().contains("CPU");
-            assert!(values.len() == 1 && (values[0].as_f64().unwrap() > 0.0 || may_be_zero), "{metric}");
+    let options = ["--keys", "1k", "--rounds", "1", "--seconds", "0.005"];
+
+    let maps = stdout(bench().arg("maps").args(options));
+    let journal = stdout(bench().arg("journal").args(options).arg("--dir").arg(directory.path()));
+
+    // Two distributions on six sides, and seven metrics on two sides.
+    assert_eq!([maps.lines().count(), journal.lines().count()], [2 * 6, 7 * 2]);
+    let measurements: Vec<Value> =
+        maps.lines().chain(journal.lines()).map(|line| serde_json::from_str(line).unwrap()).collect();
+    for name in ["Uniform: million operations/s", "Zipf: million operations/s", "Two threads / one thread"] {
+        assert!(include_str!("../../../bench/aims_report.py").contains(name), "{name}");
+        for side in ["kvd", "kvd, 16 pipelined"] {
+            let measurement = measurements.iter().find(|line| line["name"] == name && line["side"] == side).unwrap();
+            assert!(measurement["value"].as_f64().unwrap() > 0.0, "{measurement}");
         }
     }
-    let text = fs::read_to_string(&report).unwrap();
-    for row in [
-        "| GET over HTTP: CPU / bare epoll loop | ",
-        "| Half sets, Zipf, pipelined: rate / best map | ",
-        "| Sets with a journal: two threads / one thread | ",
-        "| Two threads: flusher CPU per commit, ns | ",
-        "| Restart after the snapshot, s | ",
-    ] {
-        assert!(text.contains(row), "{row}: {text}");
-    }
-    // Rerunning one benchmark must preserve the results of the others.
-    let again = aims(&["--only", "process"]);
-    assert_eq!(again["http"]["command"], results["http"]["command"]);
-    assert_ne!(again["process"], results["process"]);
-    // Only the report and the raw data remain, because the data directories were removed.
-    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "the journals were not removed");
 }
 
 #[test]
@@ -123,10 +110,12 @@ fn newest_peers_are_chosen_and_missing_ones_are_explained() {
         command.args(["eviction", "--keys", "1k", "--requests", "1k", "--peers"]).arg(peers.path());
         String::from_utf8(command.env("PATH", peers.path()).assert().failure().get_output().stderr.clone()).unwrap()
     };
+
     install("valkey-server", "Valkey", "9.1.0");
     install("redis-server", "Valkey", "9.1.0");
     let text = errors();
     assert!(text.contains("Redis is not installed") && text.contains("micromamba create"), "{text}");
+
     for version in ["7.0.15", "8.10.1", "8.8.0"] {
         install("redis-server", "Redis", version);
     }
@@ -134,16 +123,38 @@ fn newest_peers_are_chosen_and_missing_ones_are_explained() {
     assert!(text.contains("using Valkey 9.1.0") && text.contains("using Redis 8.10.1"), "{text}");
 }
 
-#[test]
-fn load_prints_json_and_fails_on_missing_keys() {
+/// Starts `kvd-bench floor` with 100 keys. Returns the process and its addresses.
+fn start_floor(value_bytes: &str) -> (Child, Value) {
     let mut floor = std::process::Command::new(env!("CARGO_BIN_EXE_kvd-bench"))
-        .args(["floor", "--keys", "100", "--value-bytes", "100000"])
-        .stdout(std::process::Stdio::piped())
+        .args(["floor", "--keys", "100", "--value-bytes", value_bytes])
+        .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut line = String::new();
     BufReader::new(floor.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    let startup: Value = serde_json::from_str(&line).unwrap();
+    (floor, serde_json::from_str(&line).unwrap())
+}
+
+#[test]
+fn load_ends_after_a_number_of_requests_or_at_each_input_line() {
+    let (mut floor, startup) = start_floor("64");
+    let load = ["load", startup["listen"][0].as_str().unwrap(), "--keys", "100", "--connections", "3"];
+    let requests = |json: &str| serde_json::from_str::<Value>(json).unwrap()["requests"].as_u64().unwrap();
+
+    let counted = stdout(bench().args(load).args(["--requests", "3"]));
+    let periods = stdout(bench().args(load).args(["--rate", "1000", "--interactive"]).write_stdin("\n\n"));
+    floor.kill().unwrap();
+    floor.wait().unwrap();
+
+    assert_eq!(requests(&counted), 3);
+    // Each of the two lines ends a period, and so does the end of the input.
+    let periods: Vec<u64> = periods.strip_prefix("ready\n").unwrap().lines().map(requests).collect();
+    assert!(periods.len() == 3 && !periods.contains(&0), "{periods:?}");
+}
+
+#[test]
+fn load_prints_json_and_fails_on_missing_keys() {
+    let (mut floor, startup) = start_floor("100000");
     let load = |protocol: &str, more: &[&str]| {
         let mut command = bench();
         let address = &startup[if protocol == "resp" { "resp" } else { "listen" }][0];
@@ -159,6 +170,7 @@ fn load_prints_json_and_fails_on_missing_keys() {
         ]);
         command.args(["--connections", "3", "--depth", "5"]).args(more).assert()
     };
+
     for protocol in ["http", "resp"] {
         let output =
             load(protocol, &["--keys", "100", "--pid", &floor.id().to_string()]).success().get_output().clone();
@@ -168,6 +180,7 @@ fn load_prints_json_and_fails_on_missing_keys() {
         assert!(turn["client_cpu_us_per_request"].as_f64().unwrap() > 0.0, "{turn}");
         load(protocol, &["--keys", "1m"]).failure();
     }
+
     floor.kill().unwrap();
     floor.wait().unwrap();
 }
@@ -176,6 +189,7 @@ fn load_prints_json_and_fails_on_missing_keys() {
 fn eviction_reports_hit_ratios_for_every_trace() {
     let directory = tempfile::tempdir().unwrap();
     let report = directory.path().join("benchmarks.md");
+
     let assert = bench()
         .args(["eviction", "--without-peers", "--memory-bytes", "1048576", "--keys", "50k", "--requests", "200k"])
         .arg("--raw-dir")
@@ -184,6 +198,7 @@ fn eviction_reports_hit_ratios_for_every_trace() {
         .arg(&report)
         .assert();
     assert.success();
+
     let results: Value = serde_json::from_slice(&fs::read(directory.path().join("eviction.json")).unwrap()).unwrap();
     let ratios = results["ratios"].as_array().unwrap();
     // kvd and LRU run on seven traces. The optimal policy runs on the six with fixed-size values.
@@ -195,6 +210,7 @@ fn eviction_reports_hit_ratios_for_every_trace() {
         assert!((0.0..1.0).contains(&hit_ratio) && (hit_ratio > 0.1) != is_loop_of_lru, "{ratio}");
         assert!(ratio["keys"].as_u64().unwrap() > 0, "{ratio}");
     }
+
     let text = fs::read_to_string(&report).unwrap();
     for row in ["| traffic | kvd | LRU | optimum |", "| Zipf 0.99 | "] {
         assert!(text.contains(row), "{row}: {text}");

@@ -12,7 +12,6 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::num::NonZeroU64;
-use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
@@ -21,7 +20,7 @@ use hdrhistogram::Histogram;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::thread::set_current_timer_slack;
 
-pub(crate) use request::{DIGITS, KEY_BYTES_MIN, Protocol, Shape, digits};
+pub(crate) use request::{DIGITS, KEY_BYTES_MIN, Protocol, RequestFormat, digits};
 use request::{KeySlot, Pipeline};
 use response::ExpectedResponse;
 
@@ -38,7 +37,7 @@ pub(crate) struct Traffic<'a> {
     /// Pipeline templates, used in rotation.
     pipelines: Vec<Pipeline>,
     /// The expected responses to a get and a set, in that order.
-    answers: [ExpectedResponse; 2],
+    responses: [ExpectedResponse; 2],
     depth: usize,
     /// Key indices in access order. The sequence wraps around.
     sequence: &'a [u32],
@@ -50,34 +49,35 @@ pub(crate) struct Traffic<'a> {
 impl<'a> Traffic<'a> {
     /// Creates a workload. All indices in `sequence` must be below `keys`. Fails if there are too few keys for a
     /// pipeline or batch.
-    pub(crate) fn new(shape: &Shape, keys: u32, sequence: &'a [u32]) -> anyhow::Result<Traffic<'a>> {
-        let pipelines = shape.pipelines();
+    pub(crate) fn new(format: &RequestFormat, keys: u32, sequence: &'a [u32]) -> anyhow::Result<Traffic<'a>> {
+        let pipelines = format.pipelines();
         let draws = pipelines.iter().map(|pipeline| pipeline.draws).max().unwrap_or(0);
         ensure!(
             draws <= sequence.len(),
             "a pipeline needs {draws} keys, but the key sequence has only {}",
             sequence.len()
         );
-        let keys_per_request = shape.batch.unwrap_or(1);
+        let keys_per_request = format.batch.unwrap_or(1);
         ensure!(keys_per_request <= keys as usize, "a request needs {keys_per_request} keys, but only {keys} exist");
-        let answers = [false, true].map(|is_set| shape.expected_response(is_set));
-        Ok(Traffic { pipelines, answers, depth: shape.depth, sequence, keys, next: (0, 0) })
+
+        let responses = [false, true].map(|is_set| format.expected_response(is_set));
+        Ok(Traffic { pipelines, responses, depth: format.depth, sequence, keys, next: (0, 0) })
     }
 
     fn next_pipeline(&mut self) -> (usize, usize) {
         let (begin, pipeline) = self.next;
         let next = begin + self.pipelines[pipeline].draws;
-        let around = if next < self.sequence.len() { next } else { next - self.sequence.len() };
-        self.next = (around, (pipeline + 1) % self.pipelines.len());
+        let wrapped = if next < self.sequence.len() { next } else { next - self.sequence.len() };
+        self.next = (wrapped, (pipeline + 1) % self.pipelines.len());
         (begin, pipeline)
     }
 
-    /// Returns the key index for `name` in the pipeline that starts at offset `begin` of the sequence.
+    /// Returns the key index for `slot` in the pipeline that starts at offset `begin` of the sequence.
     #[inline]
-    fn index(sequence: &[u32], keys: u32, begin: usize, name: KeySlot) -> u32 {
-        let at = begin + name.draw;
+    fn index(sequence: &[u32], keys: u32, begin: usize, slot: KeySlot) -> u32 {
+        let at = begin + slot.draw;
         let drawn = sequence[if at < sequence.len() { at } else { at - sequence.len() }];
-        if name.offset == 0 { drawn } else { ((u64::from(drawn) + u64::from(name.offset)) % u64::from(keys)) as u32 }
+        if slot.offset == 0 { drawn } else { ((u64::from(drawn) + u64::from(slot.offset)) % u64::from(keys)) as u32 }
     }
 }
 
@@ -108,7 +108,7 @@ struct Connection {
     /// Number of bytes remaining in the current response.
     rest: usize,
     /// A partial response whose length is not yet known.
-    left: Vec<u8>,
+    partial: Vec<u8>,
     /// The time at which the current pipeline was sent or scheduled.
     since: Instant,
     /// Whether the connection has yet to receive its first response.
@@ -132,34 +132,24 @@ impl Clients {
                 written: 0,
                 pending: 0,
                 rest: 0,
-                left: Vec::new(),
+                partial: Vec::new(),
                 since: Instant::now(),
                 is_new: true,
             })
         };
+
         let connections = (0..connections).map(connect).collect::<anyhow::Result<Vec<_>>>()?;
         let idle = (0..connections.len()).collect();
         Ok(Clients { ready, connections, idle, buffer: vec![0; READ_BYTES] })
     }
 
-    /// Sets every key in the range. The first few keys may be set twice.
-    pub(crate) fn fill(address: SocketAddr, shape: &Shape, keys: Range<u32>) -> anyhow::Result<()> {
-        Clients::fill_at(address, shape, keys, None)
-    }
-
-    /// Sets every key in the range, at `rate` keys per second if given.
-    pub(crate) fn fill_at(
-        address: SocketAddr,
-        shape: &Shape,
-        keys: Range<u32>,
-        rate: Option<f64>,
-    ) -> anyhow::Result<()> {
-        let depth = (FILL_BYTES / shape.value_bytes).clamp(1, 64).min(keys.len());
-        let shape = Shape { set_percent: 100, batch: None, depth, ..*shape };
-        let count = keys.len() as u64;
-        let (end, indices) = (keys.end, keys.collect::<Vec<_>>());
-        let mut traffic = Traffic::new(&shape, end, &indices)?;
-        Clients::connect(address, 4)?.run(&mut traffic, rate, |_, sent| sent >= count).map(drop)
+    /// Sets every key with an index below `keys`. The first few keys may be set twice.
+    pub(crate) fn fill(address: SocketAddr, format: &RequestFormat, keys: u32) -> anyhow::Result<()> {
+        let depth = (FILL_BYTES / format.value_bytes).clamp(1, 64).min(keys as usize);
+        let format = RequestFormat { set_percent: 100, batch: None, depth, ..*format };
+        let indices: Vec<u32> = (0..keys).collect();
+        let mut traffic = Traffic::new(&format, keys, &indices)?;
+        Clients::connect(address, 4)?.run(&mut traffic, None, |_, sent| sent >= u64::from(keys)).map(drop)
     }
 
     /// Sends requests until `is_over(elapsed, requests_sent)` returns true, then waits for the outstanding responses.
@@ -169,36 +159,29 @@ impl Clients {
         &mut self,
         traffic: &mut Traffic<'_>,
         rate: Option<f64>,
-        is_over: impl FnMut(Duration, u64) -> bool,
+        mut is_over: impl FnMut(Duration, u64) -> bool,
     ) -> anyhow::Result<Measured> {
         if rate.is_some() {
             // The default timer slack of 50 us would delay scheduled requests.
             set_current_timer_slack(NonZeroU64::new(1))?;
         }
-        let measured = self.ask(traffic, rate, is_over);
-        // Restore the timer slack so that servers spawned by this thread do not inherit it.
-        set_current_timer_slack(None)?;
-        measured
-    }
 
-    fn ask(
-        &mut self,
-        traffic: &mut Traffic<'_>,
-        rate: Option<f64>,
-        mut is_over: impl FnMut(Duration, u64) -> bool,
-    ) -> anyhow::Result<Measured> {
         let mut events = Vec::with_capacity(self.connections.len().min(1024));
         let mut latency = Histogram::new(3).expect("three significant digits are supported");
         let interval = rate.map(|rate| Duration::from_secs_f64(traffic.depth as f64 / rate));
-        let begun = Instant::now();
-        let (mut due, mut answered, mut sent) = (begun, begun, 0);
+        let start = Instant::now();
+        let mut due = start;
+        let mut last_response = start;
+        let mut sent = 0;
+
         loop {
             let mut now = Instant::now();
-            let ends = is_over(now - begun, sent);
-            if ends && self.idle.len() == self.connections.len() {
+            let is_ending = is_over(now - start, sent);
+            if is_ending && self.idle.len() == self.connections.len() {
                 break;
             }
-            while !ends
+
+            while !is_ending
                 && due <= now
                 && let Some(index) = self.idle.pop_front()
             {
@@ -208,8 +191,9 @@ impl Clients {
                 due += interval.unwrap_or_default();
                 now = Instant::now();
             }
+
             let until_due =
-                if ends || self.idle.is_empty() { POLL_INTERVAL } else { due.saturating_duration_since(now) };
+                if is_ending || self.idle.is_empty() { POLL_INTERVAL } else { due.saturating_duration_since(now) };
             events.clear();
             wait(&self.ready, &mut events, until_due.min(POLL_INTERVAL))?;
             for event in &events {
@@ -219,10 +203,11 @@ impl Clients {
                     // Skip the event: a new socket is reported as writable before it has a request to send.
                     continue;
                 }
+
                 let count = connection.receive(traffic, &mut self.buffer)?;
                 if count > 0 {
-                    answered = Instant::now();
-                    let nanoseconds = answered.duration_since(connection.since).as_nanos() as u64;
+                    last_response = Instant::now();
+                    let nanoseconds = last_response.duration_since(connection.since).as_nanos() as u64;
                     latency.record_n(nanoseconds, count as u64)?;
                 }
                 if connection.pending == 0 {
@@ -231,17 +216,24 @@ impl Clients {
                     connection.write(traffic)?;
                 }
             }
-            let waits = self.idle.len() < self.connections.len();
-            ensure!(!waits || answered.max(begun).elapsed() < RESPONSE_TIMEOUT, "no response for {RESPONSE_TIMEOUT:?}");
+
+            let is_waiting = self.idle.len() < self.connections.len();
+            ensure!(
+                !is_waiting || last_response.max(start).elapsed() < RESPONSE_TIMEOUT,
+                "no response for {RESPONSE_TIMEOUT:?}"
+            );
         }
+
         ensure!(!latency.is_empty(), "no responses were received");
-        Ok(Measured { seconds: answered.duration_since(begun).as_secs_f64(), requests: latency.len(), latency })
+        Ok(Measured { seconds: last_response.duration_since(start).as_secs_f64(), requests: latency.len(), latency })
     }
 
     fn send(&mut self, index: usize, traffic: &mut Traffic<'_>, since: Instant) -> anyhow::Result<()> {
         let connection = &mut self.connections[index];
         (connection.begin, connection.pipeline) = traffic.next_pipeline();
-        (connection.written, connection.pending, connection.since) = (0, traffic.depth, since);
+        connection.written = 0;
+        connection.pending = traffic.depth;
+        connection.since = since;
         connection.write(traffic)
     }
 }
@@ -255,8 +247,9 @@ impl Connection {
         if self.written == pipeline.bytes.len() {
             return Ok(());
         }
+
         let begin = self.begin;
-        pipeline.fill_keys(|name| Traffic::index(sequence, *keys, begin, name));
+        pipeline.fill_keys(|slot| Traffic::index(sequence, *keys, begin, slot));
         while self.written < pipeline.bytes.len() {
             match self.stream.write(&pipeline.bytes[self.written..]) {
                 Ok(written) => self.written += written,
@@ -271,21 +264,22 @@ impl Connection {
     fn receive(&mut self, traffic: &Traffic<'_>, buffer: &mut [u8]) -> anyhow::Result<usize> {
         let before = self.pending;
         loop {
-            let left = self.left.len();
-            buffer[..left].copy_from_slice(&self.left);
-            self.left.clear();
-            let read = match self.stream.read(&mut buffer[left..]) {
+            let partial = self.partial.len();
+            buffer[..partial].copy_from_slice(&self.partial);
+            self.partial.clear();
+            let read = match self.stream.read(&mut buffer[partial..]) {
                 Ok(read) => read,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.left.extend_from_slice(&buffer[..left]);
+                    self.partial.extend_from_slice(&buffer[..partial]);
                     break;
                 }
                 Err(error) => return Err(error).context("cannot read a response"),
             };
+
             ensure!(read > 0, "the server closed the connection");
-            self.count(traffic, &buffer[..left + read])?;
+            self.count(traffic, &buffer[..partial + read])?;
             // A short read means that the socket is drained.
-            if left + read < buffer.len() {
+            if partial + read < buffer.len() {
                 break;
             }
         }
@@ -294,30 +288,32 @@ impl Connection {
 
     fn count(&mut self, traffic: &Traffic<'_>, mut bytes: &[u8]) -> anyhow::Result<()> {
         loop {
-            let of_this = self.rest.min(bytes.len());
-            bytes = &bytes[of_this..];
-            self.rest -= of_this;
+            let consumed = self.rest.min(bytes.len());
+            bytes = &bytes[consumed..];
+            self.rest -= consumed;
             if self.rest > 0 {
                 return Ok(());
             }
-            if of_this > 0 {
+            if consumed > 0 {
                 self.pending -= 1;
             }
             if bytes.is_empty() {
                 return Ok(());
             }
+
             ensure!(self.pending > 0, "received more responses than requests");
             let nth = traffic.depth - self.pending;
-            let (is_set, name) = traffic.pipelines[self.pipeline].requests[nth];
+            let (is_set, slot) = traffic.pipelines[self.pipeline].requests[nth];
             // Only the first response in a pipeline has its value checked against the key.
-            let whose =
-                (nth == 0 && !is_set).then(|| digits(Traffic::index(traffic.sequence, traffic.keys, self.begin, name)));
-            let length = traffic.answers[usize::from(is_set)].measure(bytes, whose, self.is_new)?;
+            let expected_digits =
+                (nth == 0 && !is_set).then(|| digits(Traffic::index(traffic.sequence, traffic.keys, self.begin, slot)));
+            let length = traffic.responses[usize::from(is_set)].measure(bytes, expected_digits, self.is_new)?;
             let Some(length) = length else {
-                self.left.extend_from_slice(bytes);
+                self.partial.extend_from_slice(bytes);
                 return Ok(());
             };
-            (self.rest, self.is_new) = (length, false);
+            self.rest = length;
+            self.is_new = false;
         }
     }
 }

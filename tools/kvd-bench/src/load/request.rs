@@ -28,7 +28,7 @@ pub(crate) enum Protocol {
 
 /// The parameters of a workload's requests.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct RequestFormat {
     pub(crate) protocol: Protocol,
     /// Percentage of requests that are sets. The rest are gets.
     pub(crate) set_percent: u32,
@@ -38,8 +38,6 @@ pub(crate) struct Shape {
     pub(crate) depth: usize,
     pub(crate) key_bytes: usize,
     pub(crate) value_bytes: usize,
-    /// Expiry time for written keys, in Unix milliseconds. Applies only to the Redis protocol.
-    pub(crate) expires_at_ms: Option<u64>,
 }
 
 /// A placeholder for a key: a position in the key sequence, and an offset to add to the index found there.
@@ -62,7 +60,7 @@ pub(super) struct Pipeline {
     pub(super) draws: usize,
 }
 
-impl Shape {
+impl RequestFormat {
     /// Returns the shortest cycle of pipelines that has exactly the requested percentage of sets.
     pub(super) fn pipelines(&self) -> Vec<Pipeline> {
         let mut due = 0;
@@ -84,59 +82,61 @@ impl Shape {
 
     fn request(&self, is_set: bool, out: &mut Pipeline) {
         let first = out.draws;
-        let name = |nth: usize| match is_set {
-            true => KeySlot { draw: first, offset: nth as u32 },
-            false => KeySlot { draw: first + nth, offset: 0 },
+        let slot = |nth: usize| {
+            if is_set { KeySlot { draw: first, offset: nth as u32 } } else { KeySlot { draw: first + nth, offset: 0 } }
         };
-        let names: Vec<KeySlot> = (0..self.batch.unwrap_or(1)).map(name).collect();
-        out.draws += if is_set { 1 } else { names.len() };
-        out.requests.push((is_set, names[0]));
+        let slots: Vec<KeySlot> = (0..self.batch.unwrap_or(1)).map(slot).collect();
+        out.draws += if is_set { 1 } else { slots.len() };
+        out.requests.push((is_set, slots[0]));
+
         match self.protocol {
-            Protocol::Http | Protocol::Cbor => self.http(is_set, &names, out),
-            Protocol::Resp => self.resp(is_set, &names, out),
-            Protocol::Memcached => self.memcached(is_set, &names, out),
+            Protocol::Http | Protocol::Cbor => self.http(is_set, &slots, out),
+            Protocol::Resp => self.resp(is_set, &slots, out),
+            Protocol::Memcached => self.memcached(is_set, &slots, out),
         }
     }
 
-    fn http(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
+    fn http(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
         if self.batch.is_none() {
             out.text(if is_set { "PUT /v1/keys/" } else { "GET /v1/keys/" });
-            self.key(names[0], out);
+            self.key(slots[0], out);
             out.text(" HTTP/1.1\r\nHost: localhost\r\n");
             if is_set {
                 out.text(&format!("Content-Length: {}\r\n\r\n", self.value_bytes));
-                self.value(names[0], out);
+                self.value(slots[0], out);
             } else {
                 out.text("\r\n");
             }
             return;
         }
+
         let mut body = Pipeline::default();
         let format = if self.protocol == Protocol::Cbor {
-            self.cbor(is_set, names, &mut body);
+            self.cbor(is_set, slots, &mut body);
             "application/cbor"
         } else {
-            self.json(is_set, names, &mut body);
+            self.json(is_set, slots, &mut body);
             "application/json"
         };
+
         out.text(if is_set { "POST /v1/mset" } else { "POST /v1/mget" });
         out.text(&format!(" HTTP/1.1\r\nHost: localhost\r\nContent-Type: {format}\r\nAccept: {format}\r\n"));
         out.text(&format!("Content-Length: {}\r\n\r\n", body.bytes.len()));
         let begin = out.bytes.len();
         out.bytes.append(&mut body.bytes);
-        out.fields.extend(body.fields.into_iter().map(|(at, name)| (begin + at, name)));
+        out.fields.extend(body.fields.into_iter().map(|(at, slot)| (begin + at, slot)));
     }
 
     /// Encodes a JSON batch. `require_all` turns a missing key into an error, so the response body need not be parsed.
-    fn json(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
+    fn json(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
         out.text(if is_set { "{\"items\":[" } else { "{\"require_all\":true,\"keys\":[" });
-        for (nth, name) in names.iter().enumerate() {
+        for (nth, slot) in slots.iter().enumerate() {
             out.text(if nth > 0 { "," } else { "" });
             out.text(if is_set { "{\"key\":\"" } else { "\"" });
-            self.key(*name, out);
+            self.key(*slot, out);
             if is_set {
                 out.text("\",\"value\":\"");
-                self.value(*name, out);
+                self.value(*slot, out);
                 out.text("\"}");
             } else {
                 out.text("\"");
@@ -145,62 +145,63 @@ impl Shape {
         out.text("]}");
     }
 
-    fn cbor(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
-        const SURE: &str = "writing to a Vec cannot fail";
+    fn cbor(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
+        const INFALLIBLE: &str = "writing to a Vec cannot fail";
         let (fields, list) = if is_set { (1, "items") } else { (2, "keys") };
-        out.cbor().map(fields).expect(SURE);
+        out.cbor().map(fields).expect(INFALLIBLE);
         if !is_set {
-            out.cbor().str("require_all").and_then(|to| to.bool(true)).expect(SURE);
+            out.cbor().str("require_all").and_then(|encoder| encoder.bool(true)).expect(INFALLIBLE);
         }
-        out.cbor().str(list).and_then(|to| to.array(names.len() as u64)).expect(SURE);
-        for name in names {
+        out.cbor().str(list).and_then(|encoder| encoder.array(slots.len() as u64)).expect(INFALLIBLE);
+
+        for slot in slots {
             if is_set {
-                out.cbor().map(2).and_then(|to| to.str("key")).expect(SURE);
+                out.cbor().map(2).and_then(|encoder| encoder.str("key")).expect(INFALLIBLE);
             }
-            out.cbor().bytes_len(self.key_bytes as u64).expect(SURE);
-            self.key(*name, out);
+            out.cbor().bytes_len(self.key_bytes as u64).expect(INFALLIBLE);
+            self.key(*slot, out);
             if is_set {
-                out.cbor().str("value").and_then(|to| to.bytes_len(self.value_bytes as u64)).expect(SURE);
-                self.value(*name, out);
+                out.cbor()
+                    .str("value")
+                    .and_then(|encoder| encoder.bytes_len(self.value_bytes as u64))
+                    .expect(INFALLIBLE);
+                self.value(*slot, out);
             }
         }
     }
 
-    fn resp(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
+    fn resp(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
         let command = match (is_set, self.batch) {
             (false, None) => "GET",
             (false, Some(_)) => "MGET",
             (true, None) => "SET",
             (true, Some(_)) => "MSET",
         };
-        let expiry = self.expires_at_ms.filter(|_| is_set && self.batch.is_none()).map(|ms| ms.to_string());
-        let words = 1 + names.len() * if is_set { 2 } else { 1 } + if expiry.is_some() { 2 } else { 0 };
+        let words = 1 + slots.len() * if is_set { 2 } else { 1 };
+
         out.text(&format!("*{words}\r\n${}\r\n{command}\r\n", command.len()));
-        for name in names {
+        for slot in slots {
             out.text(&format!("${}\r\n", self.key_bytes));
-            self.key(*name, out);
+            self.key(*slot, out);
             if is_set {
                 out.text(&format!("\r\n${}\r\n", self.value_bytes));
-                self.value(*name, out);
+                self.value(*slot, out);
             }
             out.text("\r\n");
-        }
-        if let Some(ms) = expiry {
-            out.text(&format!("$4\r\nPXAT\r\n${}\r\n{ms}\r\n", ms.len()));
         }
     }
 
     /// Encodes a memcached request. The protocol has no multi-key set, so a batch becomes one set per key.
-    fn memcached(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
+    fn memcached(&self, is_set: bool, slots: &[KeySlot], out: &mut Pipeline) {
         if !is_set {
             out.text("get");
         }
-        for name in names {
+        for slot in slots {
             out.text(if is_set { "set " } else { " " });
-            self.key(*name, out);
+            self.key(*slot, out);
             if is_set {
                 out.text(&format!(" 0 0 {}\r\n", self.value_bytes));
-                self.value(*name, out);
+                self.value(*slot, out);
                 out.text("\r\n");
             }
         }
@@ -209,9 +210,9 @@ impl Shape {
         }
     }
 
-    fn key(&self, name: KeySlot, out: &mut Pipeline) {
+    fn key(&self, slot: KeySlot, out: &mut Pipeline) {
         out.bytes.extend(self.key_start());
-        out.digits(name);
+        out.digits(slot);
     }
 
     /// Returns the part of a key that precedes its digits.
@@ -220,29 +221,33 @@ impl Shape {
     }
 
     /// Appends a value that starts with its key's digits, so that responses can be verified.
-    fn value(&self, name: KeySlot, out: &mut Pipeline) {
+    fn value(&self, slot: KeySlot, out: &mut Pipeline) {
         let rest = self.value_bytes.checked_sub(DIGITS);
         if rest.is_some() {
-            out.digits(name);
+            out.digits(slot);
         }
         out.bytes.extend(repeat_n(b'v', rest.unwrap_or(self.value_bytes)));
     }
 
     /// Returns the expected response to a set or a get.
     pub(super) fn expected_response(&self, is_set: bool) -> ExpectedResponse {
-        let (keys, value) = (self.batch.unwrap_or(1), self.value_bytes);
-        let named = (value >= DIGITS && !is_set).then_some(0);
+        let keys = self.batch.unwrap_or(1);
+        let value_bytes = self.value_bytes;
+        let digits_at = (value_bytes >= DIGITS && !is_set).then_some(0);
+
         let (start, rest, value_at) = match (self.protocol, is_set) {
             (Protocol::Http | Protocol::Cbor, _) if self.batch.is_some() => {
                 ("HTTP/1.1 200".into(), Rest::Body(None), None)
             }
             (Protocol::Http | Protocol::Cbor, true) => ("HTTP/1.1 20".into(), Rest::Body(Some(0)), None),
-            (Protocol::Http | Protocol::Cbor, false) => ("HTTP/1.1 200".into(), Rest::Body(Some(value)), named),
+            (Protocol::Http | Protocol::Cbor, false) => {
+                ("HTTP/1.1 200".into(), Rest::Body(Some(value_bytes)), digits_at)
+            }
             (Protocol::Resp, true) => ("+OK\r\n".into(), Rest::Bytes(0), None),
             (Protocol::Resp, false) => {
-                let each = format!("${value}\r\n");
+                let each = format!("${value_bytes}\r\n");
                 let start = self.batch.map_or(String::new(), |keys| format!("*{keys}\r\n")) + &each;
-                (start.into_bytes(), Rest::Bytes(keys * (each.len() + value + 2) - each.len()), named)
+                (start.into_bytes(), Rest::Bytes(keys * (each.len() + value_bytes + 2) - each.len()), digits_at)
             }
             (Protocol::Memcached, true) => {
                 let stored = "STORED\r\n";
@@ -250,10 +255,10 @@ impl Shape {
             }
             (Protocol::Memcached, false) => {
                 let start: Vec<u8> = b"VALUE ".iter().copied().chain(self.key_start()).collect();
-                let sizes = format!(" 0 {value}\r\n").len();
-                let each = start.len() + DIGITS + sizes + value + 2;
+                let sizes = format!(" 0 {value_bytes}\r\n").len();
+                let each = start.len() + DIGITS + sizes + value_bytes + 2;
                 let rest = keys * each - start.len() + "END\r\n".len();
-                (start, Rest::Bytes(rest), named.map(|_| DIGITS + sizes))
+                (start, Rest::Bytes(rest), digits_at.map(|_| DIGITS + sizes))
             }
         };
         ExpectedResponse { start, rest, value_at }
@@ -269,20 +274,20 @@ impl Pipeline {
         Encoder::new(&mut self.bytes)
     }
 
-    fn digits(&mut self, name: KeySlot) {
-        self.fields.push((self.bytes.len(), name));
+    fn digits(&mut self, slot: KeySlot) {
+        self.fields.push((self.bytes.len(), slot));
         self.bytes.extend([b'0'; DIGITS]);
     }
 
     /// Fills in the key digits, using `index` to resolve each placeholder.
     pub(super) fn fill_keys(&mut self, index: impl Fn(KeySlot) -> u32) {
         let mut last = None;
-        for &(at, name) in &self.fields {
+        for &(at, slot) in &self.fields {
             let digits = match last {
-                Some((of, digits)) if of == name => digits,
-                _ => digits(index(name)),
+                Some((last_slot, digits)) if last_slot == slot => digits,
+                _ => digits(index(slot)),
             };
-            last = Some((name, digits));
+            last = Some((slot, digits));
             self.bytes[at..at + DIGITS].copy_from_slice(&digits);
         }
     }

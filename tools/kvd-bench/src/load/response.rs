@@ -38,26 +38,28 @@ impl ExpectedResponse {
         digits: Option<[u8; DIGITS]>,
         is_new: bool,
     ) -> anyhow::Result<Option<usize>> {
-        let known = bytes.len().min(self.start.len());
-        if bytes[..known] != self.start[..known] {
+        let prefix_bytes = bytes.len().min(self.start.len());
+        if bytes[..prefix_bytes] != self.start[..prefix_bytes] {
             return unexpected_response(bytes);
         }
-        if known < self.start.len() {
+        if prefix_bytes < self.start.len() {
             return Ok(None);
         }
+
         let (begin, length) = match self.rest {
-            Rest::Bytes(rest) => (known, known + rest),
+            Rest::Bytes(rest) => (prefix_bytes, prefix_bytes + rest),
             Rest::Body(body) => {
                 let Some(end) = memmem::find(bytes, b"\r\n\r\n") else {
                     ensure!(bytes.len() <= HEAD_BYTES_MAX, "the HTTP headers exceed {HEAD_BYTES_MAX} bytes");
                     return Ok(None);
                 };
                 let end = end + 4;
-                let said = if is_new || body.is_none() { body_bytes(&bytes[..end])? } else { body.unwrap_or(0) };
-                ensure!(body.is_none_or(|body| body == said), "unexpected body length: {said} bytes");
-                (end, end + said)
+                let declared = if is_new || body.is_none() { body_bytes(&bytes[..end])? } else { body.unwrap_or(0) };
+                ensure!(body.is_none_or(|body| body == declared), "unexpected body length: {declared} bytes");
+                (end, end + declared)
             }
         };
+
         if let (Some(at), Some(digits)) = (self.value_at, digits) {
             let Some(found) = bytes.get(begin + at..begin + at + DIGITS) else { return Ok(None) };
             ensure!(found == digits, "received the value of another key: {}", String::from_utf8_lossy(found));
@@ -75,6 +77,7 @@ fn body_bytes(head: &[u8]) -> anyhow::Result<usize> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
     let mut response = httparse::Response::new(&mut headers);
     ensure!(response.parse(head)?.is_complete(), "incomplete HTTP headers");
+
     let length = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
     let Some(length) = length else {
         ensure!(response.code == Some(204), "the response has no Content-Length");

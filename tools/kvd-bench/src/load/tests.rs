@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn shape(protocol: Protocol, set_percent: u32, batch: Option<usize>, value_bytes: usize) -> Shape {
-    Shape { protocol, set_percent, batch, depth: 2, key_bytes: 16, value_bytes, expires_at_ms: None }
+fn format(protocol: Protocol, set_percent: u32, batch: Option<usize>, value_bytes: usize) -> RequestFormat {
+    RequestFormat { protocol, set_percent, batch, depth: 2, key_bytes: 16, value_bytes }
 }
 
 /// Returns the first pipeline, with key indices starting at 7.
-fn written(shape: &Shape) -> String {
-    let mut pipeline = shape.pipelines().remove(0);
-    pipeline.fill_keys(|name| 7 + name.draw as u32 + name.offset);
+fn first_pipeline(format: &RequestFormat) -> String {
+    let mut pipeline = format.pipelines().remove(0);
+    pipeline.fill_keys(|slot| 7 + slot.draw as u32 + slot.offset);
     String::from_utf8_lossy(&pipeline.bytes).into_owned()
 }
 
@@ -40,22 +40,23 @@ fn requests_are_encoded_for_each_protocol() {
         ),
         (Protocol::Memcached, 50, None, "get key:000000000007\r\nset key:000000000008 0 0 11\r\n0000000008v\r\n"),
     ] {
-        assert_eq!(written(&shape(protocol, set_percent, batch, 11)), expected, "{protocol:?}");
+        assert_eq!(first_pipeline(&format(protocol, set_percent, batch, 11)), expected, "{protocol:?}");
     }
 }
 
 #[test]
 fn pipelines_match_the_set_percentage() {
     for set_percent in [0, 1, 5, 33, 50, 95, 100] {
-        let pipelines = shape(Protocol::Resp, set_percent, None, 1).pipelines();
-        let requests: Vec<bool> = pipelines.iter().flat_map(|each| &each.requests).map(|(is_set, _)| *is_set).collect();
+        let pipelines = format(Protocol::Resp, set_percent, None, 1).pipelines();
+        let requests: Vec<bool> =
+            pipelines.iter().flat_map(|pipeline| &pipeline.requests).map(|(is_set, _)| *is_set).collect();
         let sets = requests.iter().filter(|is_set| **is_set).count();
         assert_eq!(100 * sets, set_percent as usize * requests.len(), "{set_percent}% of {}", requests.len());
     }
 }
 
 /// Response templates for a get. `N` stands for the last digit of the key.
-const ANSWERS: [(Protocol, Option<usize>, &str); 5] = [
+const RESPONSES: [(Protocol, Option<usize>, &str); 5] = [
     (Protocol::Http, None, "HTTP/1.1 200 OK\r\nContent-Length: 11\r\nETag: \"a\"\r\n\r\n000000000Nv"),
     (Protocol::Cbor, Some(2), "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n12345"),
     (Protocol::Resp, None, "$11\r\n000000000Nv\r\n"),
@@ -70,39 +71,42 @@ fn connection() -> Connection {
 
 /// Feeds `bytes` in chunks of `piece` bytes to a connection that expects two get responses. Returns the number
 /// completed.
-fn counted(protocol: Protocol, batch: Option<usize>, bytes: &[u8], piece: usize) -> anyhow::Result<usize> {
+fn count_responses(protocol: Protocol, batch: Option<usize>, bytes: &[u8], piece: usize) -> anyhow::Result<usize> {
     let sequence = [7, 8, 9, 10];
-    let traffic = Traffic::new(&shape(protocol, 0, batch, 11), 100, &sequence)?;
+    let traffic = Traffic::new(&format(protocol, 0, batch, 11), 100, &sequence)?;
     let mut connection = connection();
     connection.pending = 2;
+
     for piece in bytes.chunks(piece) {
-        let all = [std::mem::take(&mut connection.left), piece.to_vec()].concat();
-        connection.count(&traffic, &all)?;
+        let input = [std::mem::take(&mut connection.partial), piece.to_vec()].concat();
+        connection.count(&traffic, &input)?;
     }
     Ok(2 - connection.pending)
 }
 
 #[test]
 fn split_responses_are_counted() {
-    for (protocol, batch, answer) in ANSWERS {
-        let answers = [answer.replace('N', "7"), answer.replace('N', "8")].concat();
-        for piece in 1..=answers.len() {
+    for (protocol, batch, response) in RESPONSES {
+        let responses = [response.replace('N', "7"), response.replace('N', "8")].concat();
+        for piece in 1..=responses.len() {
             assert_eq!(
-                counted(protocol, batch, answers.as_bytes(), piece).unwrap(),
+                count_responses(protocol, batch, responses.as_bytes(), piece).unwrap(),
                 2,
-                "{protocol:?}, {piece}: {answers}"
+                "{protocol:?}, {piece}: {responses}"
             );
         }
-        let half = &answers.as_bytes()[..answers.len() - 1];
-        assert_eq!(counted(protocol, batch, half, half.len()).unwrap(), 1, "{protocol:?}");
-        let more = [&answers, "x"].concat();
-        assert!(counted(protocol, batch, more.as_bytes(), more.len()).is_err(), "{protocol:?}");
+
+        let truncated = &responses.as_bytes()[..responses.len() - 1];
+        assert_eq!(count_responses(protocol, batch, truncated, truncated.len()).unwrap(), 1, "{protocol:?}");
+
+        let extended = [&responses, "x"].concat();
+        assert!(count_responses(protocol, batch, extended.as_bytes(), extended.len()).is_err(), "{protocol:?}");
     }
 }
 
 #[test]
 fn unexpected_responses_are_errors() {
-    for (protocol, answer) in [
+    for (protocol, response) in [
         (Protocol::Http, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"),
         (Protocol::Http, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0000000007"),
         (Protocol::Http, "HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n0000000008v"),
@@ -111,7 +115,7 @@ fn unexpected_responses_are_errors() {
         (Protocol::Resp, "$11\r\n0000000008v\r\n"),
         (Protocol::Memcached, "END\r\n"),
     ] {
-        assert!(counted(protocol, None, answer.as_bytes(), answer.len()).is_err(), "{answer}");
+        assert!(count_responses(protocol, None, response.as_bytes(), response.len()).is_err(), "{response}");
     }
 }
 

@@ -30,7 +30,9 @@ pub(super) fn section(results: &EvictionResults) -> String {
         ("command", format!("`{}`", results.command)),
     ];
     let facts = facts.into_iter().map(|(what, value)| vec![what.to_owned(), value]).collect();
-    let (traces, caches) = (distinct(ratios, |ratio| &ratio.trace), distinct(ratios, |ratio| &ratio.cache));
+
+    let traces = distinct(ratios, |ratio| &ratio.trace);
+    let caches = distinct(ratios, |ratio| &ratio.cache);
     let head: Vec<&str> = std::iter::once("traffic").chain(caches.iter().copied()).collect();
     let rows = |show: &dyn Fn(&HitRatio) -> String| -> Vec<Vec<String>> {
         let cell = |trace: &str, cache: &str| {
@@ -42,8 +44,9 @@ pub(super) fn section(results: &EvictionResults) -> String {
         };
         traces.iter().map(row).collect()
     };
+
     let hits = table(&head, rows(&|ratio| format!("{:.2}%", 100.0 * ratio.hit_ratio))).unwrap_or_default();
-    let held = table(&head, rows(&|ratio| ratio.keys.to_string())).unwrap_or_default();
+    let key_counts = table(&head, rows(&|ratio| ratio.keys.to_string())).unwrap_or_default();
     let facts = table(&["", ""], facts).unwrap_or_default();
-    format!("{SETUP}\n\n{facts}\n### Hits\n\n{hits}\n### Keys\n\n{KEYS}\n\n{held}")
+    format!("{SETUP}\n\n{facts}\n### Hits\n\n{hits}\n### Keys\n\n{KEYS}\n\n{key_counts}")
 }

@@ -1,21 +1,10 @@
 //! Computes medians and ratios. Ratios are computed within each round, so that changes in machine speed cancel out.
 
-use super::tables;
 use crate::keys::Dist;
 pub(super) use crate::keys::count;
 use crate::measure::Work;
 use crate::results::{Cell, EngineResults, Workload};
 use crate::sides::SideName;
-
-/// Divides the values round by round.
-pub(super) fn ratios(above: &[f64], below: &[f64]) -> Vec<f64> {
-    above.iter().zip(below).map(|(above, below)| above / below).collect()
-}
-
-/// Formats the median, or returns an empty string if there are no values.
-pub(super) fn cell(figures: &[f64]) -> String {
-    if figures.is_empty() { String::new() } else { tables::short(median(figures)) }
-}
 
 /// Returns the distinct names in order of first appearance.
 pub(super) fn distinct<'r, T>(results: &'r [T], name: impl Fn(&'r T) -> &'r String) -> Vec<&'r str> {
@@ -44,8 +33,8 @@ pub(super) fn min(figures: &[f64]) -> f64 {
     figures.iter().copied().fold(f64::NAN, f64::min)
 }
 
-pub(super) fn name(place: &Workload) -> String {
-    let Workload { work, keys, dist, threads } = *place;
+pub(super) fn name(workload: &Workload) -> String {
+    let Workload { work, keys, dist, threads } = *workload;
     let work = match work {
         Work::Get => "gets".to_owned(),
         Work::ChainedGet => "chained gets".to_owned(),
@@ -62,59 +51,61 @@ pub(super) fn name(place: &Workload) -> String {
 
 impl EngineResults {
     /// Returns a map's results for a workload. There are several if the map was measured in several groups.
-    fn cells(&self, side: SideName, place: Workload) -> impl Iterator<Item = &Cell> {
-        self.cells.iter().filter(move |cell| cell.side == side && cell.place == place)
+    fn cells(&self, side: SideName, workload: Workload) -> impl Iterator<Item = &Cell> {
+        self.cells.iter().filter(move |cell| cell.side == side && cell.workload == workload)
     }
 
     /// Returns nanoseconds per operation for each round.
-    pub(super) fn ns(&self, side: SideName, place: Workload) -> Vec<f64> {
-        self.cells(side, place).flat_map(|cell| cell.ns.iter().copied()).collect()
+    pub(super) fn ns(&self, side: SideName, workload: Workload) -> Vec<f64> {
+        self.cells(side, workload).flat_map(|cell| cell.ns.iter().copied()).collect()
     }
 
     /// Returns the median per-round ratio of the time of `above` to the time of `below`.
     pub(super) fn ratio(&self, above: (SideName, Workload), below: (SideName, Workload)) -> Option<f64> {
         let mut ratios = Vec::new();
         for above in self.cells(above.0, above.1) {
-            let beside = self.cells(below.0, below.1).filter(|below| below.company == above.company);
-            ratios.extend(beside.flat_map(|below| above.ns.iter().zip(&below.ns).map(|(above, below)| above / below)));
+            let same_group = self.cells(below.0, below.1).filter(|below| below.company == above.company);
+            ratios.extend(
+                same_group.flat_map(|below| above.ns.iter().zip(&below.ns).map(|(above, below)| above / below)),
+            );
         }
         (!ratios.is_empty()).then(|| median(&ratios))
     }
 
     /// Returns the fastest map other than kvd and the baseline.
-    pub(super) fn best_peer(&self, place: Workload) -> Option<SideName> {
-        let peers = self.cells.iter().filter(|cell| cell.side.is_peer() && cell.place == place);
+    pub(super) fn best_peer(&self, workload: Workload) -> Option<SideName> {
+        let peers = self.cells.iter().filter(|cell| cell.side.is_peer() && cell.workload == workload);
         let best = peers.min_by(|a, b| median(&a.ns).total_cmp(&median(&b.ns)))?;
         Some(best.side)
     }
 
-    /// Returns the fastest other map's time on `peers` divided by kvd's time on `own`, and that map's name.
-    pub(super) fn against_best_peer(&self, own: Workload, peers: Workload) -> Option<(f64, SideName)> {
+    /// Returns the fastest other map's time on `peers` divided by kvd's time on `kvd_workload`, and that map's name.
+    pub(super) fn against_best_peer(&self, kvd_workload: Workload, peers: Workload) -> Option<(f64, SideName)> {
         let best = self.best_peer(peers)?;
-        Some((self.ratio((best, peers), (SideName::Kvd, own))?, best))
+        Some((self.ratio((best, peers), (SideName::Kvd, kvd_workload))?, best))
     }
 
-    /// Returns the throughput on `place.threads` threads relative to one thread.
-    pub(super) fn scaling(&self, side: SideName, place: Workload) -> Option<f64> {
-        let ratio = self.ratio((side, Workload { threads: 1, ..place }), (side, place))?;
-        Some(ratio * place.threads as f64)
+    /// Returns the throughput on `workload.threads` threads relative to one thread.
+    pub(super) fn scaling(&self, side: SideName, workload: Workload) -> Option<f64> {
+        let ratio = self.ratio((side, Workload { threads: 1, ..workload }), (side, workload))?;
+        Some(ratio * workload.threads as f64)
     }
 
     /// Returns the matching workloads in measurement order.
-    pub(super) fn places(&self, wanted: impl Fn(&Workload) -> bool) -> Vec<Workload> {
-        let mut places = Vec::new();
+    pub(super) fn workloads(&self, wanted: impl Fn(&Workload) -> bool) -> Vec<Workload> {
+        let mut workloads = Vec::new();
         for cell in &self.cells {
-            if wanted(&cell.place) && !places.contains(&cell.place) {
-                places.push(cell.place);
+            if wanted(&cell.workload) && !workloads.contains(&cell.workload) {
+                workloads.push(cell.workload);
             }
         }
-        places
+        workloads
     }
 }
 
 /// Returns false for the hot-key workload, which measures thread scaling and not the effect of key count.
-pub(super) fn is_spread(place: &Workload) -> bool {
-    place.dist != Dist::Hot
+pub(super) fn is_spread(workload: &Workload) -> bool {
+    workload.dist != Dist::Hot
 }
 
 #[cfg(test)]
@@ -122,12 +113,12 @@ pub(super) mod tests {
     use super::*;
     use crate::machine::Machine;
 
-    pub(in crate::report) fn place(work: Work, threads: usize) -> Workload {
+    pub(in crate::report) fn workload(work: Work, threads: usize) -> Workload {
         Workload { work, keys: 1_000_000, dist: Dist::Zipf, threads }
     }
 
     pub(in crate::report) fn results(cells: Vec<(SideName, Workload, usize, Vec<f64>)>) -> EngineResults {
-        let cells = cells.into_iter().map(|(side, place, company, ns)| Cell { place, side, company, ns });
+        let cells = cells.into_iter().map(|(side, workload, company, ns)| Cell { workload, side, company, ns });
         EngineResults {
             machine: Machine {
                 cpu: "any".to_owned(),
@@ -162,7 +153,7 @@ pub(super) mod tests {
 
     #[test]
     fn ratios_are_computed_per_round() {
-        let get = place(Work::Get, 1);
+        let get = workload(Work::Get, 1);
         // The machine is three times slower in the second round, which must not affect the ratio.
         let kvd = (SideName::Kvd, get, 1, vec![100.0, 300.0, 102.0]);
         let papaya = (SideName::Papaya, get, 1, vec![200.0, 600.0, 204.0]);
@@ -173,7 +164,7 @@ pub(super) mod tests {
 
     #[test]
     fn ratios_use_results_from_the_same_group() {
-        let get = place(Work::Get, 1);
+        let get = workload(Work::Get, 1);
         let results = results(vec![
             (SideName::Kvd, get, 1, vec![100.0]),
             (SideName::Papaya, get, 1, vec![200.0]),
@@ -187,7 +178,8 @@ pub(super) mod tests {
 
     #[test]
     fn linear_scaling_on_two_threads_is_two() {
-        let (one, two) = (place(Work::Get, 1), place(Work::Get, 2));
+        let one = workload(Work::Get, 1);
+        let two = workload(Work::Get, 2);
         let results = results(vec![(SideName::Kvd, one, 1, vec![100.0]), (SideName::Kvd, two, 1, vec![100.0])]);
         assert_eq!(results.scaling(SideName::Kvd, two), Some(2.0));
     }

@@ -30,19 +30,27 @@ pub(super) fn engine(results: &EngineResults) -> String {
     for left_out in &results.left_out {
         text += &format!("\nLeft out: {left_out}.\n");
     }
+
     section(&mut text, "Targets", "", verdicts(&targets::verdicts(results)));
-    let threads: BTreeSet<usize> = results.cells.iter().map(|cell| cell.place.threads).collect();
+    let threads: BTreeSet<usize> = results.cells.iter().map(|cell| cell.workload.threads).collect();
     for threads in threads {
-        let of = |work: fn(&Work) -> bool| results.places(|place| place.threads == threads && work(&place.work));
-        let named = |what: &str| format!("{what}, {threads} thread{}", if threads == 1 { "" } else { "s" });
-        let gets = of(|work| matches!(work, Work::Get | Work::BatchedGet));
-        section(&mut text, &named("Gets"), GETS, costs(results, &gets));
-        section(&mut text, &named("Chained gets"), CHAINED, costs(results, &of(|work| *work == Work::ChainedGet)));
-        let mixed = of(|work| matches!(work, Work::Mixed(_) | Work::Pipelined(_)));
-        section(&mut text, &named("Gets and sets"), SETS, costs(results, &mixed));
-        let together = of(|work| matches!(work, Work::SetSingly | Work::BatchedSet | Work::SetTogether));
-        section(&mut text, &named("Atomic sets"), ATOMIC, costs(results, &together));
+        let workloads_of =
+            |work: fn(&Work) -> bool| results.workloads(|workload| workload.threads == threads && work(&workload.work));
+        let title = |what: &str| format!("{what}, {threads} thread{}", if threads == 1 { "" } else { "s" });
+        let gets = workloads_of(|work| matches!(work, Work::Get | Work::BatchedGet));
+        section(&mut text, &title("Gets"), GETS, costs(results, &gets));
+        section(
+            &mut text,
+            &title("Chained gets"),
+            CHAINED,
+            costs(results, &workloads_of(|work| *work == Work::ChainedGet)),
+        );
+        let mixed = workloads_of(|work| matches!(work, Work::Mixed(_) | Work::Pipelined(_)));
+        section(&mut text, &title("Gets and sets"), SETS, costs(results, &mixed));
+        let together = workloads_of(|work| matches!(work, Work::SetSingly | Work::BatchedSet | Work::SetTogether));
+        section(&mut text, &title("Atomic sets"), ATOMIC, costs(results, &together));
     }
+
     section(&mut text, "More threads", SCALING, scaling(results));
     section(&mut text, "Growing from nothing", GROWTH, growth(results));
     section(&mut text, "Memory", MEMORY, memory(&results.memory));
@@ -112,27 +120,30 @@ pub(super) fn verdicts(verdicts: &[Verdict]) -> Option<String> {
 }
 
 /// Renders a table with a row per workload and a column per map.
-fn costs(results: &EngineResults, places: &[Workload]) -> Option<String> {
-    let sides = sides(results, places);
+fn costs(results: &EngineResults, workloads: &[Workload]) -> Option<String> {
+    let sides = sides(results, workloads);
     let with = |wanted: fn(SideName) -> bool| sides.iter().any(|&side| wanted(side));
-    let (peers, floor) = (with(SideName::is_peer), with(|side| side == SideName::Floor));
+    let peers = with(SideName::is_peer);
+    let floor = with(|side| side == SideName::Floor);
+
     let mut head: Vec<String> = vec!["what".to_owned()];
     head.extend(sides.iter().map(SideName::to_string));
     head.extend(peers.then(|| "best map / kvd".to_owned()));
     head.extend(floor.then(|| "kvd / floor".to_owned()));
-    let rows = places.iter().map(|&place| {
+
+    let rows = workloads.iter().map(|&workload| {
         // Compare kvd's batches and pipelines with the other maps' single operations.
-        let others = match place.work {
-            Work::BatchedGet => Workload { work: Work::Get, ..place },
-            Work::Pipelined(percent) => Workload { work: Work::Mixed(percent), ..place },
-            _ => place,
+        let others = match workload.work {
+            Work::BatchedGet => Workload { work: Work::Get, ..workload },
+            Work::Pipelined(percent) => Workload { work: Work::Mixed(percent), ..workload },
+            _ => workload,
         };
-        let mut row = vec![statistics::name(&place)];
-        row.extend(sides.iter().map(|&side| cost(&results.ns(side, place))));
+        let mut row = vec![statistics::name(&workload)];
+        row.extend(sides.iter().map(|&side| cost(&results.ns(side, workload))));
         row.extend(
-            peers.then(|| results.against_best_peer(place, others).map_or(String::new(), |(ratio, _)| short(ratio))),
+            peers.then(|| results.against_best_peer(workload, others).map_or(String::new(), |(ratio, _)| short(ratio))),
         );
-        let against_floor = results.ratio((SideName::Kvd, place), (SideName::Floor, others));
+        let against_floor = results.ratio((SideName::Kvd, workload), (SideName::Floor, others));
         row.extend(floor.then(|| against_floor.map_or(String::new(), short)));
         row
     });
@@ -140,25 +151,26 @@ fn costs(results: &EngineResults, places: &[Workload]) -> Option<String> {
 }
 
 fn scaling(results: &EngineResults) -> Option<String> {
-    let places = results.places(|place| place.threads > 1 && place.work == Work::Get && place.dist != Dist::Uniform);
-    let sides = sides(results, &places);
+    let workloads = results
+        .workloads(|workload| workload.threads > 1 && workload.work == Work::Get && workload.dist != Dist::Uniform);
+    let sides = sides(results, &workloads);
     let head: Vec<String> = ["what".to_owned()].into_iter().chain(sides.iter().map(SideName::to_string)).collect();
-    let rows = places.iter().map(|&place| {
-        let scaling = sides.iter().map(|&side| results.scaling(side, place).map_or(String::new(), short));
-        [statistics::name(&place)].into_iter().chain(scaling).collect()
+    let rows = workloads.iter().map(|&workload| {
+        let scaling = sides.iter().map(|&side| results.scaling(side, workload).map_or(String::new(), short));
+        [statistics::name(&workload)].into_iter().chain(scaling).collect()
     });
     table(&head, rows.collect())
 }
 
-fn sides(results: &EngineResults, places: &[Workload]) -> Vec<SideName> {
-    let here = results.cells.iter().filter(|cell| places.contains(&cell.place));
-    here.map(|cell| cell.side).collect::<BTreeSet<_>>().into_iter().collect()
+fn sides(results: &EngineResults, workloads: &[Workload]) -> Vec<SideName> {
+    let measured = results.cells.iter().filter(|cell| workloads.contains(&cell.workload));
+    measured.map(|cell| cell.side).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn growth(results: &EngineResults) -> Option<String> {
-    let named: BTreeSet<SideName> = results.growth.iter().map(|growth| growth.side).collect();
+    let sides: BTreeSet<SideName> = results.growth.iter().map(|growth| growth.side).collect();
     let mut rows: Vec<Vec<String>> = Vec::new();
-    for side in named {
+    for side in sides {
         let growths: Vec<&Growth> = results.growth.iter().filter(|growth| growth.side == side).collect();
         let seconds: Vec<f64> = growths.iter().map(|growth| growth.seconds).collect();
         let mut row = vec![side.to_string(), short(median(&seconds))];
@@ -167,12 +179,14 @@ fn growth(results: &EngineResults) -> Option<String> {
         }
         rows.push(row);
     }
+
     if !results.noise.is_empty() && !rows.is_empty() {
         let mut row = vec!["the machine".to_owned(), String::new()];
         row.extend(latencies(&results.noise));
         row.resize(8, String::new());
         rows.push(row);
     }
+
     let head =
         ["side", "seconds", "put p50, ns", "put p99.99", "longest put", "get p50, ns", "get p99.99", "longest get"];
     table(&head, rows)
@@ -201,6 +215,7 @@ fn memory(results: &[MemoryResult]) -> Option<String> {
             None => groups.push(vec![result]),
         }
     }
+
     let rows = groups.iter().map(|group| {
         let first = group[0];
         let each = |figure: fn(&MemoryResult) -> f64| group.iter().map(|result| figure(result)).collect::<Vec<_>>();
@@ -218,6 +233,7 @@ fn memory(results: &[MemoryResult]) -> Option<String> {
             short(median(&each(|result| result.huge_page_bytes as f64 / f64::from(1 << 20)))),
         ]
     });
+
     let head = ["side", "keys", "allocator", "loaded, B", "churned, B", "get, ns", "set, ns", "huge pages, MiB"];
     table(&head, rows.collect())
 }
@@ -251,11 +267,11 @@ pub(super) fn table(head: &[impl AsRef<str>], rows: Vec<Vec<String>>) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::statistics::tests::{place, results};
+    use crate::report::statistics::tests::{results, workload};
 
     #[test]
     fn row_has_all_maps_and_both_ratios() {
-        let get = place(Work::Get, 1);
+        let get = workload(Work::Get, 1);
         let results = results(vec![
             (SideName::Kvd, get, 1, vec![100.0, 90.0, 110.0]),
             (SideName::Papaya, get, 1, vec![150.0, 135.0, 165.0]),

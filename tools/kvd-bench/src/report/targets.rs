@@ -74,18 +74,21 @@ impl Verdict {
 /// inverse.
 pub(super) fn verdicts(results: &EngineResults) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
-    let promised = |place: &Workload| KEYS.contains(&place.keys) && statistics::is_spread(place);
-    for place in results.places(promised) {
-        reads(results, place, &mut verdicts);
+    let has_targets = |workload: &Workload| KEYS.contains(&workload.keys) && statistics::is_spread(workload);
+    for workload in results.workloads(has_targets) {
+        reads(results, workload, &mut verdicts);
     }
-    for place in results.places(promised) {
-        writes(results, place, &mut verdicts);
+    for workload in results.workloads(has_targets) {
+        writes(results, workload, &mut verdicts);
     }
-    let scales = |place: &Workload| place.threads == 2 && place.work == Work::Get && place.dist != Dist::Uniform;
-    for place in results.places(|place| scales(place) && KEYS.contains(&place.keys)) {
-        let scaling = results.scaling(SideName::Kvd, place);
-        push(&mut verdicts, "1 -> 2 threads", place, scaling, Bound::at_least(1.9, 1.95), "throughput");
+
+    let scales =
+        |workload: &Workload| workload.threads == 2 && workload.work == Work::Get && workload.dist != Dist::Uniform;
+    for workload in results.workloads(|workload| scales(workload) && KEYS.contains(&workload.keys)) {
+        let scaling = results.scaling(SideName::Kvd, workload);
+        push(&mut verdicts, "1 -> 2 threads", workload, scaling, Bound::at_least(1.9, 1.95), "throughput");
     }
+
     for memory in results.memory.iter().filter(|memory| memory.side == SideName::Kvd && KEYS.contains(&memory.keys)) {
         verdicts.push(Verdict {
             what: format!("memory above key and value, {} keys", statistics::count(memory.keys)),
@@ -98,36 +101,36 @@ pub(super) fn verdicts(results: &EngineResults) -> Vec<Verdict> {
     verdicts
 }
 
-fn reads(results: &EngineResults, place: Workload, verdicts: &mut Vec<Verdict>) {
-    let kvd = (SideName::Kvd, place);
-    match (place.work, place.threads) {
+fn reads(results: &EngineResults, workload: Workload, verdicts: &mut Vec<Verdict>) {
+    let kvd = (SideName::Kvd, workload);
+    match (workload.work, workload.threads) {
         (Work::Get | Work::ChainedGet, 1) => {
-            against_peers(results, verdicts, place, Bound::at_least(1.1, 1.3));
-            let floor = results.ratio(kvd, (SideName::Floor, place));
-            push(verdicts, "cost against the floor", place, floor, Bound::at_most(1.4, 1.2, "x"), "floor");
+            against_peers(results, verdicts, workload, Bound::at_least(1.1, 1.3));
+            let floor = results.ratio(kvd, (SideName::Floor, workload));
+            push(verdicts, "cost against the floor", workload, floor, Bound::at_most(1.4, 1.2, "x"), "floor");
         }
-        (Work::BatchedGet, 1) if place.keys == 10_000_000 => {
-            let single = Workload { work: Work::Get, ..place };
-            let own = results.ratio((SideName::Kvd, single), kvd);
-            push(verdicts, "speed against own single gets", place, own, Bound::at_least(3.0, 4.0), "kvd");
-            if let Some((ratio, best)) = results.against_best_peer(place, single) {
+        (Work::BatchedGet, 1) if workload.keys == 10_000_000 => {
+            let single = Workload { work: Work::Get, ..workload };
+            let speedup = results.ratio((SideName::Kvd, single), kvd);
+            push(verdicts, "speed against own single gets", workload, speedup, Bound::at_least(3.0, 4.0), "kvd");
+            if let Some((ratio, best)) = results.against_best_peer(workload, single) {
                 let what = "speed against the best map's gets";
-                push(verdicts, what, place, Some(ratio), Bound::at_least(3.0, 4.0), &best.to_string());
+                push(verdicts, what, workload, Some(ratio), Bound::at_least(3.0, 4.0), &best.to_string());
             }
         }
         _ => {}
     }
 }
 
-fn writes(results: &EngineResults, place: Workload, verdicts: &mut Vec<Verdict>) {
-    match (place.work, place.threads) {
-        (Work::Mixed(1), 2) => against_peers(results, verdicts, place, Bound::at_least(1.3, 1.6)),
-        (Work::Mixed(5), _) => against_peers(results, verdicts, place, Bound::at_least(1.2, 1.5)),
-        (Work::Mixed(50), _) => against_peers(results, verdicts, place, Bound::at_least(0.8, 1.2)),
+fn writes(results: &EngineResults, workload: Workload, verdicts: &mut Vec<Verdict>) {
+    match (workload.work, workload.threads) {
+        (Work::Mixed(1), 2) => against_peers(results, verdicts, workload, Bound::at_least(1.3, 1.6)),
+        (Work::Mixed(5), _) => against_peers(results, verdicts, workload, Bound::at_least(1.2, 1.5)),
+        (Work::Mixed(50), _) => against_peers(results, verdicts, workload, Bound::at_least(0.8, 1.2)),
         (Work::SetTogether, 1) => {
-            let singly = Workload { work: Work::SetSingly, ..place };
-            let ratio = results.ratio((SideName::Kvd, place), (SideName::Kvd, singly));
-            push(verdicts, "cost against single sets", place, ratio, Bound::at_most(1.2, 0.8, "x"), "kvd");
+            let singly = Workload { work: Work::SetSingly, ..workload };
+            let ratio = results.ratio((SideName::Kvd, workload), (SideName::Kvd, singly));
+            push(verdicts, "cost against single sets", workload, ratio, Bound::at_most(1.2, 0.8, "x"), "kvd");
         }
         _ => {}
     }
@@ -147,19 +150,20 @@ fn pauses(results: &EngineResults, verdicts: &mut Vec<Verdict>) {
             });
         }
     };
+
     longest("put", |growth| growth.put, Bound::at_most(1.0, 0.2, " ms"));
     longest("get", |growth| growth.get, Bound::at_most(0.3, 0.1, " ms"));
 }
 
-fn against_peers(results: &EngineResults, verdicts: &mut Vec<Verdict>, place: Workload, bound: Bound) {
-    if let Some((ratio, best)) = results.against_best_peer(place, place) {
-        push(verdicts, "speed against the best map", place, Some(ratio), bound, &best.to_string());
+fn against_peers(results: &EngineResults, verdicts: &mut Vec<Verdict>, workload: Workload, bound: Bound) {
+    if let Some((ratio, best)) = results.against_best_peer(workload, workload) {
+        push(verdicts, "speed against the best map", workload, Some(ratio), bound, &best.to_string());
     }
 }
 
-fn push(verdicts: &mut Vec<Verdict>, what: &str, place: Workload, measured: Option<f64>, bound: Bound, note: &str) {
+fn push(verdicts: &mut Vec<Verdict>, what: &str, workload: Workload, measured: Option<f64>, bound: Bound, note: &str) {
     if let Some(measured) = measured {
-        let what = format!("{}: {what}", statistics::name(&place));
+        let what = format!("{}: {what}", statistics::name(&workload));
         verdicts.push(Verdict { what, measured, bound, note: note.to_owned() });
     }
 }
@@ -167,7 +171,7 @@ fn push(verdicts: &mut Vec<Verdict>, what: &str, place: Workload, measured: Opti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::statistics::tests::{place, results};
+    use crate::report::statistics::tests::{results, workload};
 
     #[test]
     fn bounds_are_inclusive() {
@@ -181,8 +185,11 @@ mod tests {
 
     #[test]
     fn each_target_uses_its_own_ratio() {
-        let (get, two, mixed) = (place(Work::Get, 1), place(Work::Get, 2), place(Work::Mixed(1), 2));
-        let (singly, together) = (place(Work::SetSingly, 1), place(Work::SetTogether, 1));
+        let get = workload(Work::Get, 1);
+        let two = workload(Work::Get, 2);
+        let mixed = workload(Work::Mixed(1), 2);
+        let singly = workload(Work::SetSingly, 1);
+        let together = workload(Work::SetTogether, 1);
         let results = results(vec![
             (SideName::Kvd, get, 1, vec![100.0]),
             (SideName::Papaya, get, 1, vec![120.0]),
@@ -194,6 +201,7 @@ mod tests {
             (SideName::Kvd, singly, 1, vec![200.0]),
             (SideName::Kvd, together, 1, vec![220.0]),
         ]);
+
         let found = verdicts(&results);
         let found: Vec<_> =
             found.iter().map(|verdict| (verdict.measured, verdict.note.as_str(), verdict.result())).collect();

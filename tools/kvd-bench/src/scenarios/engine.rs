@@ -19,7 +19,7 @@ use crate::{report, results};
 const PIPELINED_PERCENT_MIN: u32 = 50;
 
 /// The maps that are currently loaded.
-type Present = BTreeMap<SideName, Box<dyn Loaded>>;
+type LoadedMaps = BTreeMap<SideName, Box<dyn Loaded>>;
 
 struct Run<'a> {
     options: &'a EngineOptions,
@@ -45,6 +45,7 @@ pub(crate) fn engine(options: &EngineOptions) -> anyhow::Result<()> {
         "--threads must be from 1 to {cores}, the number of cores"
     );
     ensure!(options.seconds_per_cell > 0.0, "--seconds-per-cell must be greater than 0");
+
     let machine = Machine::current()?;
     let mut run = Run { options, sequences: BTreeMap::new(), cells: Vec::new(), left_out: Vec::new(), company: 0 };
     run.cells()?;
@@ -77,6 +78,7 @@ impl Run<'_> {
         if !timed.into_iter().any(|scenario| self.wants(scenario)) {
             return Ok(());
         }
+
         let mut sizes = self.options.keys.clone();
         sizes.sort_unstable();
         sizes.dedup();
@@ -92,111 +94,118 @@ impl Run<'_> {
     }
 
     fn all_together(&mut self, keys: usize) -> anyhow::Result<()> {
-        let mut present = Present::new();
+        let mut loaded = LoadedMaps::new();
         for &side in &self.options.sides {
-            self.load(&mut present, side, keys);
+            self.load(&mut loaded, side, keys);
         }
-        self.work(&present, keys)
+        self.work(&loaded, keys)
     }
 
     /// Loads the other maps one at a time, while kvd and the baseline stay in memory.
     fn one_peer_at_a_time(&mut self, keys: usize) -> anyhow::Result<()> {
         let (peers, others): (Vec<SideName>, Vec<SideName>) =
             self.options.sides.iter().partition(|side| side.is_peer());
-        let mut present = Present::new();
-        for guest in if peers.is_empty() { vec![None] } else { peers.into_iter().map(Some).collect() } {
-            let company: Vec<SideName> = others.iter().copied().chain(guest).collect();
-            let absent = company.iter().copied().filter(|side| !present.contains_key(side)).collect::<Vec<_>>();
+        let peers = if peers.is_empty() { vec![None] } else { peers.into_iter().map(Some).collect() };
+
+        let mut loaded = LoadedMaps::new();
+        for peer in peers {
+            let group: Vec<SideName> = others.iter().copied().chain(peer).collect();
+            let absent = group.iter().copied().filter(|side| !loaded.contains_key(side)).collect::<Vec<_>>();
             if !self.fits(&absent, keys) {
-                let names = company.iter().map(SideName::to_string).collect::<Vec<_>>().join(", ");
+                let names = group.iter().map(SideName::to_string).collect::<Vec<_>>().join(", ");
                 let text = format!("{keys} keys in {names}: not enough memory is available");
                 anstream::eprintln!("warning: skipped {text}");
                 self.left_out.push(text);
                 continue;
             }
+
             for side in absent {
-                self.load(&mut present, side, keys);
+                self.load(&mut loaded, side, keys);
             }
-            self.work(&present, keys)?;
-            if let Some(guest) = guest {
-                present.remove(&guest);
+            self.work(&loaded, keys)?;
+            if let Some(peer) = peer {
+                loaded.remove(&peer);
             }
         }
         Ok(())
     }
 
     /// Runs all selected workloads on the loaded maps.
-    fn work(&mut self, present: &Present, keys: usize) -> anyhow::Result<()> {
+    fn work(&mut self, loaded: &LoadedMaps, keys: usize) -> anyhow::Result<()> {
         self.company += 1;
         let threads = self.options.threads.clone();
         for dist in self.options.dist.clone() {
-            self.gets(present, keys, dist, &threads)?;
+            self.gets(loaded, keys, dist, &threads)?;
             if self.wants(Scenario::Write) {
                 for percent in self.options.writes.clone().into_iter().filter(|&percent| percent > 0) {
-                    let mut all = maps(present, Work::Mixed(percent), &threads);
-                    if percent >= PIPELINED_PERCENT_MIN && present.contains_key(&SideName::Kvd) {
-                        all.extend(lanes([&SideName::Kvd], Work::Pipelined(percent), &threads));
+                    let mut mixed = maps(loaded, Work::Mixed(percent), &threads);
+                    if percent >= PIPELINED_PERCENT_MIN && loaded.contains_key(&SideName::Kvd) {
+                        mixed.extend(lanes([&SideName::Kvd], Work::Pipelined(percent), &threads));
                     }
-                    self.group(present, keys, dist, all)?;
+                    self.group(loaded, keys, dist, mixed)?;
                 }
             }
         }
+
         if self.wants(Scenario::Hot) {
-            self.group(present, keys, Dist::Hot, maps(present, Work::Get, &threads))?;
+            self.group(loaded, keys, Dist::Hot, maps(loaded, Work::Get, &threads))?;
         }
-        if self.wants(Scenario::Atomic) && present.contains_key(&SideName::Kvd) {
+
+        if self.wants(Scenario::Atomic) && loaded.contains_key(&SideName::Kvd) {
             let lanes = [Work::SetSingly, Work::BatchedSet, Work::SetTogether].map(|work| Lane {
                 side: SideName::Kvd,
                 work,
                 threads: 1,
             });
-            self.group(present, keys, Dist::Uniform, lanes.to_vec())?;
+            self.group(loaded, keys, Dist::Uniform, lanes.to_vec())?;
         }
         Ok(())
     }
 
-    fn gets(&mut self, present: &Present, keys: usize, dist: Dist, threads: &[usize]) -> anyhow::Result<()> {
+    fn gets(&mut self, loaded: &LoadedMaps, keys: usize, dist: Dist, threads: &[usize]) -> anyhow::Result<()> {
         if self.wants(Scenario::Get) {
-            let mut lanes = lanes(present.keys(), Work::Get, threads);
-            if present.contains_key(&SideName::Kvd) {
+            let mut lanes = lanes(loaded.keys(), Work::Get, threads);
+            if loaded.contains_key(&SideName::Kvd) {
                 lanes.extend(self::lanes([&SideName::Kvd], Work::BatchedGet, threads));
             }
-            self.group(present, keys, dist, lanes)?;
+            self.group(loaded, keys, dist, lanes)?;
         }
         if self.wants(Scenario::Chained) {
-            self.group(present, keys, dist, lanes(present.keys(), Work::ChainedGet, &[1]))?;
+            self.group(loaded, keys, dist, lanes(loaded.keys(), Work::ChainedGet, &[1]))?;
         }
         Ok(())
     }
 
-    fn load(&self, present: &mut Present, side: SideName, keys: usize) {
+    fn load(&self, loaded: &mut LoadedMaps, side: SideName, keys: usize) {
         anstream::eprintln!("{keys} keys: loading {side}");
-        present.insert(side, side.load(keys, &keys::value(self.options.value_bytes)));
+        loaded.insert(side, side.load(keys, &keys::value(self.options.value_bytes)));
     }
 
     /// Runs all rounds for a set of measurements that are compared with each other.
-    fn group(&mut self, present: &Present, keys: usize, dist: Dist, mut lanes: Vec<Lane>) -> anyhow::Result<()> {
+    fn group(&mut self, loaded: &LoadedMaps, keys: usize, dist: Dist, mut lanes: Vec<Lane>) -> anyhow::Result<()> {
         let first = self.cells.len();
         self.cells.extend(lanes.iter().map(|&Lane { side, work, threads }| Cell {
-            place: Workload { work, keys, dist, threads },
+            workload: Workload { work, keys, dist, threads },
             side,
             company: self.company,
             ns: Vec::new(),
         }));
+
         let sequence = self.sequences.entry((keys, dist as u8)).or_insert_with(|| keys::sequence(dist, keys));
         for round in 0..self.options.rounds as usize {
             for &Lane { side, work, threads } in &lanes {
                 // Start at a new offset to avoid the keys that the previous round left in the CPU cache.
                 let start = round * sequence.len() / self.options.rounds as usize;
                 let job = Job { work, threads, keys, sequence, start, seconds: self.options.seconds_per_cell };
-                let ns = present[&side].measure(&job)?;
-                let place = Workload { work, keys, dist, threads };
-                let cell = self.cells[first..].iter_mut().find(|cell| cell.side == side && cell.place == place);
+                let ns = loaded[&side].measure(&job)?;
+                let workload = Workload { work, keys, dist, threads };
+                let cell = self.cells[first..].iter_mut().find(|cell| cell.side == side && cell.workload == workload);
                 cell.expect("each lane has its cell").ns.push((ns * 100.0).round() / 100.0);
             }
             // Rotate the order to avoid bias from warm-up.
             lanes.rotate_left(1);
         }
+
         for cell in &self.cells[first..] {
             anstream::eprintln!("{}", report::line(cell));
         }
@@ -216,6 +225,6 @@ fn lanes<'a>(sides: impl IntoIterator<Item = &'a SideName>, work: Work, threads:
     sides.into_iter().flat_map(of_side).collect()
 }
 
-fn maps(present: &Present, work: Work, threads: &[usize]) -> Vec<Lane> {
-    lanes(present.keys().filter(|side| side.is_map()), work, threads)
+fn maps(loaded: &LoadedMaps, work: Work, threads: &[usize]) -> Vec<Lane> {
+    lanes(loaded.keys().filter(|side| side.is_map()), work, threads)
 }

@@ -22,7 +22,7 @@ const READ_BYTES: usize = 64 << 10;
 /// The fixed bytes around the key in a request and around the value in a response.
 struct Protocol {
     /// Request bytes before the key.
-    begin: &'static [u8],
+    prefix: &'static [u8],
     /// The terminator that ends the request after the key.
     end: &'static [u8],
     /// Response bytes before the value.
@@ -33,9 +33,9 @@ struct Protocol {
 struct Connection {
     stream: TcpStream,
     /// Index of the connection's protocol.
-    speaks: usize,
+    protocol_index: usize,
     /// An incomplete request from the previous read.
-    left: Vec<u8>,
+    partial: Vec<u8>,
     /// Response bytes not yet written to the socket.
     out: Vec<u8>,
 }
@@ -50,10 +50,12 @@ pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
     let listeners = (0..protocols.len()).map(listen).collect::<anyhow::Result<Vec<_>>>()?;
     let [http, resp] = [listeners[0].local_addr()?, listeners[1].local_addr()?];
     anstream::println!("{}", serde_json::json!({ "listen": [http], "resp": [resp] }));
+
     let ready = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-    for (speaks, listener) in listeners.iter().enumerate() {
-        epoll::add(&ready, listener, epoll::EventData::new_u64(speaks as u64), epoll::EventFlags::IN)?;
+    for (protocol_index, listener) in listeners.iter().enumerate() {
+        epoll::add(&ready, listener, epoll::EventData::new_u64(protocol_index as u64), epoll::EventFlags::IN)?;
     }
+
     // Event IDs number the listeners first, then the connections.
     let mut connections: Vec<Option<Connection>> = Vec::new();
     let mut events = Vec::with_capacity(1024);
@@ -68,14 +70,15 @@ pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
                 let changes = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
-                let own_id = (listeners.len() + connections.len()) as u64;
-                epoll::add(&ready, &stream, epoll::EventData::new_u64(own_id), changes)?;
-                connections.push(Some(Connection { stream, speaks: id, left: Vec::new(), out: Vec::new() }));
+                let connection_id = (listeners.len() + connections.len()) as u64;
+                epoll::add(&ready, &stream, epoll::EventData::new_u64(connection_id), changes)?;
+                connections.push(Some(Connection { stream, protocol_index: id, partial: Vec::new(), out: Vec::new() }));
                 continue;
             }
+
             let slot = &mut connections[id - listeners.len()];
             if let Some(connection) = slot
-                && !connection.serve(&values, &protocols[connection.speaks], &mut buffer)
+                && !connection.serve(&values, &protocols[connection.protocol_index], &mut buffer)
             {
                 *slot = None;
             }
@@ -92,9 +95,9 @@ fn protocols(value_bytes: usize) -> [Protocol; 2] {
          date: Thu, 01 Jan 1970 00:00:00 GMT\r\n\r\n"
     );
     [
-        Protocol { begin: b"GET /v1/keys/", end: b"\r\n\r\n", head, tail: b"" },
+        Protocol { prefix: b"GET /v1/keys/", end: b"\r\n\r\n", head, tail: b"" },
         Protocol {
-            begin: b"*2\r\n$3\r\nGET\r\n$16\r\n",
+            prefix: b"*2\r\n$3\r\nGET\r\n$16\r\n",
             end: b"\r\n",
             head: format!("${value_bytes}\r\n"),
             tail: b"\r\n",
@@ -114,30 +117,32 @@ impl Connection {
     /// Serves pending requests. Returns false if the connection must close, including after any request other than a
     /// GET of an existing key.
     fn serve(&mut self, values: &Values, protocol: &Protocol, buffer: &mut [u8]) -> bool {
-        let key_at = protocol.begin.len();
+        let key_at = protocol.prefix.len();
         loop {
-            let left = self.left.len();
-            buffer[..left].copy_from_slice(&self.left);
-            let read = match self.stream.read(&mut buffer[left..]) {
+            let partial = self.partial.len();
+            buffer[..partial].copy_from_slice(&self.partial);
+            let read = match self.stream.read(&mut buffer[partial..]) {
                 Ok(0) => return false,
                 Ok(read) => read,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(_) => return false,
             };
-            let mut requests = &buffer[..left + read];
+
+            let mut requests = &buffer[..partial + read];
             while let Some((start, rest)) = requests.split_at_checked(key_at + KEY_BYTES)
                 && let Some(end) = memmem::find(rest, protocol.end)
             {
-                let value = start.strip_prefix(protocol.begin).and_then(|key| values.get(key));
+                let value = start.strip_prefix(protocol.prefix).and_then(|key| values.get(key));
                 let Some(value) = value else { return false };
                 self.out.extend_from_slice(protocol.head.as_bytes());
                 self.out.extend_from_slice(value);
                 self.out.extend_from_slice(protocol.tail);
                 requests = &rest[end + protocol.end.len()..];
             }
-            self.left.clear();
-            self.left.extend_from_slice(requests);
-            if left + read < buffer.len() {
+
+            self.partial.clear();
+            self.partial.extend_from_slice(requests);
+            if partial + read < buffer.len() {
                 break;
             }
         }
@@ -148,7 +153,7 @@ impl Connection {
         let mut written = 0;
         while written < self.out.len() {
             match self.stream.write(&self.out[written..]) {
-                Ok(more) => written += more,
+                Ok(count) => written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(_) => return false,
             }

@@ -31,7 +31,9 @@ pub(crate) struct Grown {
 pub(super) fn rounds(options: &EngineOptions) -> anyhow::Result<(Vec<Growth>, Vec<Latency>)> {
     let value = keys::value(options.value_bytes);
     let mut maps: Vec<_> = options.sides.iter().copied().filter(|side| side.is_map()).collect();
-    let (mut growth, mut noise) = (Vec::new(), Vec::new());
+    let mut growth = Vec::new();
+    let mut noise = Vec::new();
+
     for _ in 0..options.growth_rounds {
         let mut seconds = 0.0;
         for &side in &maps {
@@ -51,6 +53,7 @@ pub(super) fn rounds(options: &EngineOptions) -> anyhow::Result<(Vec<Growth>, Ve
                 get: grown.get,
             });
         }
+
         noise.push(pauses(Duration::from_secs_f64(seconds))?);
         if !maps.is_empty() {
             maps.rotate_left(1);
@@ -63,16 +66,18 @@ pub(super) fn rounds(options: &EngineOptions) -> anyhow::Result<(Vec<Growth>, Ve
 pub(crate) fn grow<S: Side>(keys: usize, value: &Bytes) -> anyhow::Result<Grown> {
     let cores = measure::cores()?;
     ensure!(cores.len() >= 2, "the growth benchmark needs two cores");
+
     let side = S::empty(keys, value.len());
     let progress = Progress { keys: AtomicUsize::new(0), done: AtomicBool::new(false) };
-    let begin = Instant::now();
+
+    let start = Instant::now();
     let (put, get) = thread::scope(|scope| {
         let get = scope.spawn(|| measure::pin(cores[1]).map(|()| get(&side, value.len(), &progress)));
         let put = scope.spawn(|| measure::pin(cores[0]).map(|()| put(&side, keys, value, &progress)));
         let put = put.join().expect("the writer thread panicked");
         (put, get.join().expect("the reader thread panicked"))
     });
-    Ok(Grown { seconds: begin.elapsed().as_secs_f64(), put: put?, get: get? })
+    Ok(Grown { seconds: start.elapsed().as_secs_f64(), put: put?, get: get? })
 }
 
 /// The writer's progress, shared with the reader.
@@ -90,6 +95,7 @@ fn put(side: &impl Side, keys: usize, value: &Bytes, progress: &Progress) -> Lat
     let mut handle = side.handle();
     let mut index = 0;
     let mut before = Instant::now();
+
     while index < keys {
         let end = keys.min(index + BATCH);
         // The time to start and finish a batch counts towards put latency, because a caller would wait for it.
@@ -112,6 +118,7 @@ fn get(side: &impl Side, value_bytes: usize, progress: &Progress) -> Latency {
     let mut handle = side.handle();
     let mut random = SmallRng::seed_from_u64(1);
     let mut out = vec![0; value_bytes];
+
     // This Acquire load pairs with the Release store of the key count in `put`.
     while progress.keys.load(Ordering::Acquire) == 0 {
         // Relaxed: if the writer stopped before inserting anything, there is no data to synchronize.
@@ -120,20 +127,21 @@ fn get(side: &impl Side, value_bytes: usize, progress: &Progress) -> Latency {
         }
         std::hint::spin_loop();
     }
-    let begin = Instant::now();
+
+    let start = Instant::now();
     let mut due = 0;
     // Relaxed ordering is sufficient, because the `done` flag publishes no other data.
     while !progress.done.load(Ordering::Relaxed) {
         let mut access = handle.batch();
         for _ in 0..BATCH {
-            while (begin.elapsed().as_nanos() as u64) < due {
+            while (start.elapsed().as_nanos() as u64) < due {
                 std::hint::spin_loop();
             }
             // This Acquire load pairs with the Release store of the key count in `put`.
-            let there = progress.keys.load(Ordering::Acquire);
-            let found = access.get(&keys::key(random.random_range(0..there as u32)), &mut out);
+            let inserted = progress.keys.load(Ordering::Acquire);
+            let found = access.get(&keys::key(random.random_range(0..inserted as u32)), &mut out);
             assert!(found.is_some(), "inserted keys are present");
-            times.saturating_record(begin.elapsed().as_nanos() as u64 - due);
+            times.saturating_record(start.elapsed().as_nanos() as u64 - due);
             due += GET_INTERVAL_NS;
         }
     }
@@ -152,23 +160,25 @@ impl Drop for Done<'_> {
 /// Measures machine pauses as the gaps between consecutive clock reads, with one thread per core.
 fn pauses(length: Duration) -> anyhow::Result<Latency> {
     let cores = measure::cores()?;
-    let all = thread::scope(|scope| {
+    let combined = thread::scope(|scope| {
         let threads: Vec<_> = cores.iter().map(|&core| scope.spawn(move || gaps(core, length))).collect();
-        let mut all = histogram();
+        let mut combined = histogram();
         for thread in threads {
-            all.add(thread.join().expect("a clock thread panicked")?).expect("the histograms have the same bounds");
+            combined
+                .add(thread.join().expect("a clock thread panicked")?)
+                .expect("the histograms have the same bounds");
         }
-        anyhow::Ok(all)
+        anyhow::Ok(combined)
     })?;
-    Ok(latency(&all))
+    Ok(latency(&combined))
 }
 
 fn gaps(core: usize, length: Duration) -> anyhow::Result<Histogram<u64>> {
     measure::pin(core)?;
     let mut times = histogram();
-    let begin = Instant::now();
-    let mut before = begin;
-    while before - begin < length {
+    let start = Instant::now();
+    let mut before = start;
+    while before - start < length {
         let now = Instant::now();
         times.saturating_record((now - before).as_nanos() as u64);
         before = now;

@@ -1,84 +1,143 @@
 //! `kvd-bench load` sends a workload to a running server and prints the results as JSON.
 
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
+use std::{io, thread};
 
-use anyhow::ensure;
-use rustix::time::{ClockId, clock_gettime};
+use anyhow::{Context, ensure};
+use procfs::WithCurrentSystemInfo;
+use procfs::process::Process;
 
 use crate::args::LoadOptions;
 use crate::keys;
-use crate::load::{Clients, Shape, Traffic};
-use crate::measure::pinned;
+use crate::load::{Clients, RequestFormat, Traffic};
+use crate::measure::{pin, thread_cpu_seconds};
 use crate::results::{ServerUsage, Turn};
-use crate::servers::{cpu_time, resident_bytes};
 
 pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
     ensure!(options.seconds > 0.0, "--seconds must be greater than 0");
-    let shape = Shape {
+    let format = RequestFormat {
         protocol: options.protocol,
         set_percent: options.set_percent,
         batch: options.batch,
         depth: options.depth,
         key_bytes: options.key_bytes,
         value_bytes: options.value_bytes,
-        expires_at_ms: None,
     };
     if options.fill {
-        Clients::fill(options.address, &shape, 0..options.keys as u32)?;
+        Clients::fill(options.address, &format, options.keys as u32)?;
     }
+
     let sequence = keys::sequence(options.dist, options.keys);
-    let mut traffic = Traffic::new(&shape, options.keys as u32, &sequence)?;
-    let idle = Clients::connect(options.address, options.idle)?;
-    let mut clients = Clients::connect(options.address, options.connections)?;
-    let seconds = Duration::from_secs_f64(options.seconds);
-    let turn = pinned(options.core, || turn(&mut clients, &mut traffic, options.rate, seconds, options.pid))??;
-    drop(idle);
+    let traffic = Traffic::new(&format, options.keys as u32, &sequence)?;
+    let _idle = Clients::connect(options.address, options.idle)?;
+    let clients = Clients::connect(options.address, options.connections)?;
+    let mut generator = Generator { clients, traffic, rate: options.rate, pid: options.pid };
+    if let Some(core) = options.core {
+        pin(core)?;
+    }
+
+    if options.interactive {
+        return generator.measure_periods();
+    }
+    let turn = if let Some(requests) = options.requests {
+        generator.measure(|_, sent| sent >= requests as u64)?
+    } else {
+        generator.measure_after_warm_up(Duration::from_secs_f64(options.seconds))?
+    };
     anstream::println!("{}", serde_json::to_string_pretty(&turn)?);
     Ok(())
 }
 
-/// Warms up for a quarter of `length`, then measures for `length`. If `pid` is given, also records the server's
-/// resource usage.
-pub(super) fn turn(
-    clients: &mut Clients,
-    traffic: &mut Traffic<'_>,
+struct Generator<'a> {
+    clients: Clients,
+    traffic: Traffic<'a>,
     rate: Option<f64>,
-    length: Duration,
+    /// The server's process ID, if its resource usage is measured.
     pid: Option<u32>,
-) -> anyhow::Result<Turn> {
-    clients.run(traffic, rate, |elapsed, _| elapsed >= length / 4)?;
-    let before = pid.map(cpu_time).transpose()?;
-    let client_before = own_cpu_time();
-    let measured = clients.run(traffic, rate, |elapsed, _| elapsed >= length)?;
-    let client_cpu = own_cpu_time() - client_before;
-    let (seconds, requests) = (measured.seconds, measured.requests);
-    let mut server = None;
-    if let (Some(pid), Some(before)) = (pid, before) {
-        let cpu = cpu_time(pid)?.saturating_sub(before).as_secs_f64();
-        server = Some(ServerUsage {
-            cpu_us_per_request: cpu * 1e6 / requests as f64,
-            cpu_share: cpu / seconds,
-            resident_bytes: resident_bytes(pid)?,
-        });
-    }
-    let us = |quantile: f64| measured.latency.value_at_quantile(quantile) as f64 / 1e3;
-    Ok(Turn {
-        seconds,
-        requests,
-        requests_per_second: requests as f64 / seconds,
-        p50_us: us(0.5),
-        p90_us: us(0.9),
-        p99_us: us(0.99),
-        p99_9_us: us(0.999),
-        p99_99_us: us(0.9999),
-        longest_us: us(1.0),
-        client_cpu_us_per_request: client_cpu * 1e6 / requests as f64,
-        server,
-    })
 }
 
-/// Returns the user and system time of the calling thread, in seconds.
-pub(super) fn own_cpu_time() -> f64 {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+impl Generator<'_> {
+    /// Warms up for a quarter of `length`, then measures for `length`.
+    fn measure_after_warm_up(&mut self, length: Duration) -> anyhow::Result<Turn> {
+        self.clients.run(&mut self.traffic, self.rate, |elapsed, _| elapsed >= length / 4)?;
+        self.measure(|elapsed, _| elapsed >= length)
+    }
+
+    /// Measures consecutive periods and prints a line for each. A line on standard input ends a period, and the end of
+    /// the input ends the last one.
+    fn measure_periods(&mut self) -> anyhow::Result<()> {
+        let (sender, lines) = mpsc::channel();
+        thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|_| sender.send(())));
+        anstream::println!("ready");
+
+        loop {
+            let mut input = Err(TryRecvError::Empty);
+            let turn = self.measure(|_, sent| {
+                // A period needs at least one request, and consumes only one line.
+                if sent > 0 && input == Err(TryRecvError::Empty) {
+                    input = lines.try_recv();
+                }
+                input != Err(TryRecvError::Empty)
+            })?;
+
+            anstream::println!("{}", serde_json::to_string(&turn)?);
+            if input == Err(TryRecvError::Disconnected) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Measures until `is_over(elapsed, requests_sent)` returns true.
+    fn measure(&mut self, is_over: impl FnMut(Duration, u64) -> bool) -> anyhow::Result<Turn> {
+        let server_cpu_before = self.pid.map(cpu_time).transpose()?;
+        let client_cpu_before = thread_cpu_seconds();
+        let measured = self.clients.run(&mut self.traffic, self.rate, is_over)?;
+        let client_cpu = thread_cpu_seconds() - client_cpu_before;
+        let seconds = measured.seconds;
+        let requests = measured.requests;
+
+        let mut server = None;
+        if let Some((pid, cpu_before)) = self.pid.zip(server_cpu_before) {
+            let cpu = cpu_time(pid)?.saturating_sub(cpu_before).as_secs_f64();
+            server = Some(ServerUsage {
+                cpu_us_per_request: cpu * 1e6 / requests as f64,
+                cpu_share: cpu / seconds,
+                resident_bytes: process(pid)?.stat()?.rss_bytes().get(),
+            });
+        }
+
+        let us = |quantile: f64| measured.latency.value_at_quantile(quantile) as f64 / 1e3;
+        Ok(Turn {
+            seconds,
+            requests,
+            requests_per_second: requests as f64 / seconds,
+            p50_us: us(0.5),
+            p90_us: us(0.9),
+            p99_us: us(0.99),
+            p99_9_us: us(0.999),
+            p99_99_us: us(0.9999),
+            longest_us: us(1.0),
+            client_cpu_us_per_request: client_cpu * 1e6 / requests as f64,
+            server,
+        })
+    }
+}
+
+fn process(pid: u32) -> anyhow::Result<Process> {
+    Process::new(i32::try_from(pid)?).with_context(|| format!("cannot read the status of process {pid}"))
+}
+
+/// Returns the user and system time of a process and of its children that have exited. Scheduler statistics are precise
+/// but omit exited threads, so the coarser tick count is used when it is larger.
+fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
+    let process = process(pid)?;
+    let threads = process.tasks()?.flatten().filter_map(|task| task.schedstat().ok());
+    let exact = Duration::from_nanos(threads.map(|thread| thread.sum_exec_runtime).sum());
+
+    let stat = process.stat()?;
+    let time = |ticks: f64| Duration::from_secs_f64(ticks / procfs::ticks_per_second() as f64);
+    let coarse = time((stat.utime + stat.stime) as f64);
+    let children = time((stat.cutime + stat.cstime) as f64);
+    Ok(exact.max(coarse) + children)
 }

@@ -47,7 +47,9 @@ pub(crate) fn measure_memory<S: Side>(options: &MemoryOptions) -> anyhow::Result
 
     let side = S::load(keys, &value);
     let loaded = footprint((keys * (KEY_BYTES + value.len())) as u64)?;
-    let (mut get_ns, mut set_ns) = (Vec::new(), Vec::new());
+
+    let mut get_ns = Vec::new();
+    let mut set_ns = Vec::new();
     for round in 0..ROUNDS {
         for (work, ns) in [(Work::Get, &mut get_ns), (Work::Mixed(100), &mut set_ns)] {
             let start = round * sequence.len() / ROUNDS;
@@ -56,12 +58,14 @@ pub(crate) fn measure_memory<S: Side>(options: &MemoryOptions) -> anyhow::Result
             ns.push(measure::measure(&side, &value, &job)?);
         }
     }
+
     churn.run(&mut side.handle());
     let churned = footprint(churn.payload_bytes())?;
     let maps = Process::myself()?.smaps_rollup()?.memory_map_rollup.0;
     let huge_page_bytes = maps.iter().filter_map(|map| map.extension.map.get("AnonHugePages")).sum();
     // Skip the slow drop, because the process is about to exit.
     std::mem::forget(side);
+
     Ok(MemoryResult {
         side: options.side,
         allocator: allocator::NAME.to_owned(),
@@ -106,11 +110,13 @@ impl Churn {
             let length = if removed(index) { CHURNED_BYTES.start() + CHURNED_BYTES.end() - last } else { last };
             access.set(&keys::key(index), &self.longest.slice(..length));
         });
+
         each(handle, keys, |access, index| {
             if removed(index) {
                 access.remove(&keys::key(index));
             }
         });
+
         each(handle, keys, |access, index| {
             if removed(index) {
                 access.insert(&keys::key(index), &self.longest.slice(..self.length(index)));
@@ -149,7 +155,8 @@ pub(super) fn of_engine(options: &EngineOptions) -> anyhow::Result<Vec<MemoryRes
     let mut results = Vec::new();
     for &keys in &options.memory_keys {
         for side in options.sides.iter().copied().filter(|side| side.is_map()) {
-            let (value_bytes, seconds_per_cell) = (options.value_bytes, options.seconds_per_cell);
+            let value_bytes = options.value_bytes;
+            let seconds_per_cell = options.seconds_per_cell;
             let task = MemoryOptions { side, keys, value_bytes, seconds_per_cell, variant: String::new() };
             results.push(Child { binary: program.clone(), task, variable: None }.run()?);
         }
@@ -177,12 +184,14 @@ pub(crate) fn allocators(options: &AllocatorOptions) -> anyhow::Result<()> {
         }
     }
     let machine = Machine::current()?;
+
     let mut memory = Vec::new();
     for _ in 0..options.rounds {
         for child in &children {
             memory.push(child.run()?);
         }
     }
+
     let results = AllocatorResults { machine, command: machine::command(), value_bytes, memory };
     results::save(&options.paths.allocators(), &results)?;
     report::write(&options.paths)
@@ -190,7 +199,9 @@ pub(crate) fn allocators(options: &AllocatorOptions) -> anyhow::Result<()> {
 
 /// Finds out which allocator a binary uses by running a minimal measurement.
 fn allocator_of(binary: &Path) -> anyhow::Result<String> {
-    let (keys, value_bytes, seconds_per_cell) = (1_000, 64, 0.001);
+    let keys = 1_000;
+    let value_bytes = 64;
+    let seconds_per_cell = 0.001;
     let task = MemoryOptions { side: SideName::Shards, keys, value_bytes, seconds_per_cell, variant: String::new() };
     Ok(Child { binary: binary.to_owned(), task, variable: None }.run()?.allocator)
 }
@@ -215,6 +226,7 @@ impl Child {
             .output()
             .with_context(|| format!("cannot start {}", binary.display()))?;
         ensure!(output.status.success(), "`{} memory` failed for {}: {}", binary.display(), task.side, output.status);
+
         let result = serde_json::from_slice(&output.stdout);
         let result: MemoryResult = result.context("cannot parse the child process's result")?;
         let MemoryResult { side, allocator, variant, keys, .. } = &result;

@@ -12,13 +12,13 @@ use super::{Access, Handle, Hasher, Side};
 use crate::keys;
 
 const LINE_BYTES: usize = 64;
-const PLACES: usize = LINE_BYTES / size_of::<u32>();
+const SLOTS: usize = LINE_BYTES / size_of::<u32>();
 const KEYS_PER_BUCKET: usize = 5;
 const FREE: u32 = u32::MAX;
 
 #[derive(Clone)]
 #[repr(align(64))]
-struct Bucket([u32; PLACES]);
+struct Bucket([u32; SLOTS]);
 
 pub(super) struct Floor {
     buckets: Vec<Bucket>,
@@ -32,10 +32,10 @@ pub(super) struct Floor {
 }
 
 impl Floor {
-    fn place(&self, key: &[u8]) -> (usize, usize) {
+    fn slot(&self, key: &[u8]) -> (usize, usize) {
         let hash = self.hasher.hash_one(key);
         let bucket = (u128::from(hash) * self.buckets.len() as u128) >> 64;
-        (bucket as usize, hash as usize % PLACES)
+        (bucket as usize, hash as usize % SLOTS)
     }
 }
 
@@ -46,7 +46,7 @@ impl Side for Floor {
         let record_bytes = value_bytes.next_multiple_of(LINE_BYTES);
         let records = vec![0; keys * record_bytes + LINE_BYTES];
         Floor {
-            buckets: vec![Bucket([FREE; PLACES]); keys.div_ceil(KEYS_PER_BUCKET)],
+            buckets: vec![Bucket([FREE; SLOTS]); keys.div_ceil(KEYS_PER_BUCKET)],
             first: records.as_ptr().align_offset(LINE_BYTES),
             records,
             record_bytes,
@@ -59,10 +59,10 @@ impl Side for Floor {
         let mut floor = Self::empty(keys, value.len());
         let mut records = 0;
         for index in 0..keys {
-            let (bucket, place) = floor.place(&keys::key(index as u32));
-            let place = &mut floor.buckets[bucket].0[place];
-            if *place == FREE {
-                *place = records;
+            let (bucket, slot) = floor.slot(&keys::key(index as u32));
+            let slot = &mut floor.buckets[bucket].0[slot];
+            if *slot == FREE {
+                *slot = records;
                 let at = floor.first + records as usize * floor.record_bytes;
                 floor.records[at..at + value.len()].copy_from_slice(value);
                 records += 1;
@@ -90,8 +90,8 @@ impl Handle for &Floor {
 impl Access for &Floor {
     #[inline]
     fn get(&mut self, key: &[u8], out: &mut [u8]) -> Option<usize> {
-        let (bucket, place) = self.place(key);
-        let at = self.first + self.buckets[bucket].0[place] as usize * self.record_bytes;
+        let (bucket, slot) = self.slot(key);
+        let at = self.first + self.buckets[bucket].0[slot] as usize * self.record_bytes;
         out[..self.value_bytes].copy_from_slice(self.records.get(at..at + self.value_bytes)?);
         Some(self.value_bytes)
     }
@@ -121,9 +121,10 @@ mod tests {
     fn all_keys_resolve_and_few_collide() {
         let value = keys::value(100);
         let floor = Floor::load(10_000, &value);
-        let places = floor.buckets.iter().flat_map(|bucket| bucket.0);
-        let own = places.filter(|&place| place != FREE).count();
-        assert!((8_400..8_800).contains(&own), "{own}");
+        let slots = floor.buckets.iter().flat_map(|bucket| bucket.0);
+        let record_count = slots.filter(|&slot| slot != FREE).count();
+        assert!((8_400..8_800).contains(&record_count), "{record_count}");
+
         let mut out = [0xff; 128];
         for index in 0..10_000 {
             assert_eq!((&floor).get(&keys::key(index), &mut out), Some(100));

@@ -80,10 +80,14 @@ impl Access for &mut Session<'_> {
     }
 
     fn pipeline(&mut self, pipeline: &Pipeline, value: &Bytes, out: &mut [u8]) {
-        let commands = pipeline.each_ref().map(|(key, is_set)| match is_set {
-            true => Command::Set(Set::new(borrowed(key), value.clone())),
-            false => Command::Get { key: borrowed(key) },
+        let commands = pipeline.each_ref().map(|(key, is_set)| {
+            if *is_set {
+                Command::Set(Set::new(borrowed(key), value.clone()))
+            } else {
+                Command::Get { key: borrowed(key) }
+            }
         });
+
         self.engine.execute_batch(&mut self.worker, &commands, Position::NONE, |_, reply, _| {
             if let Reply::Got { entry, .. } = reply.expect("keys and values are within the limits") {
                 let value = entry.expect("every key has a value").value;

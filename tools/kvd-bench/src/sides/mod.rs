@@ -163,6 +163,7 @@ impl SideName {
         fn loaded<S: Side + 'static>(keys: usize, value: &Bytes) -> Box<dyn Loaded> {
             Box::new(Map { side: S::load(keys, value), value: value.clone() })
         }
+
         match self {
             SideName::Kvd => loaded::<kvd::Kvd>(keys, value),
             SideName::Papaya => loaded::<papaya::Papaya>(keys, value),
@@ -236,11 +237,13 @@ mod tests {
         let mut handle = side.handle();
         let mut access = handle.batch();
         let mut out = [0xff; 128];
+
         for index in 0..1_000 {
             assert_eq!(access.get(&keys::key(index), &mut out), Some(64));
             assert_eq!(out[..64], value[..]);
         }
         assert_eq!(access.get(&keys::key(1_000), &mut out), None);
+
         let keys: Vec<[u8; 16]> = (990..1_010).map(keys::key).collect();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
         assert_eq!(access.get_many(&keys, &mut out), 10);
@@ -249,10 +252,12 @@ mod tests {
         assert_eq!(access.get(keys[0], &mut out), Some(100));
         access.set_many(&keys[..10], &keys::value(33));
         assert_eq!(access.get(keys[9], &mut out), Some(33));
+
         // Each key is set and then read, so the last get returns the new value.
         let pipeline = std::array::from_fn(|at| (keys::key(at as u32 / 2), at % 2 == 0));
         access.pipeline(&pipeline, &Bytes::from_static(b"pipelined"), &mut out);
         assert_eq!(&out[..9], b"pipelined");
+
         access.remove(keys[0]);
         assert_eq!(access.get(keys[0], &mut out), None);
         access.insert(keys[0], &value);

@@ -71,11 +71,12 @@ impl Access for &Shards {
 
     fn insert(&mut self, key: &[u8], value: &Bytes) {
         let (hash, shard) = self.find(key);
-        let (new_key, value): (Box<[u8]>, Box<[u8]>) = (key.into(), value[..].into());
+        let new_key: Box<[u8]> = key.into();
+        let value: Box<[u8]> = value[..].into();
         let rehash = |entry: &Entry| self.hasher.hash_one(&*entry.key);
         match shard.write().entry(hash, |entry| *entry.key == *key, rehash) {
             TableEntry::Occupied(mut entry) => entry.get_mut().value = value,
-            TableEntry::Vacant(place) => drop(place.insert(Entry { key: new_key, value })),
+            TableEntry::Vacant(slot) => drop(slot.insert(Entry { key: new_key, value })),
         }
     }
 

@@ -25,16 +25,19 @@ pub(super) trait Cache {
 pub(super) fn hit_ratio(cache: &mut impl Cache, requests: &[u32], warm_up: usize) -> anyhow::Result<f64> {
     /// Number of lookups per batch, like a client's pipeline.
     const AT_ONCE: usize = 32;
+
     let (mut hits, mut at) = (0, 0);
     for keys in requests.chunks(AT_ONCE) {
-        let had = cache.lookup(keys)?;
-        let missed: Vec<u32> = keys.iter().zip(&had).filter(|(_, had)| !**had).map(|(key, _)| *key).collect();
+        let is_cached = cache.lookup(keys)?;
+        let missed: Vec<u32> =
+            keys.iter().zip(&is_cached).filter(|(_, is_cached)| !**is_cached).map(|(key, _)| *key).collect();
         cache.insert(&missed)?;
         if at >= warm_up {
             hits += keys.len() - missed.len();
         }
         at += keys.len();
     }
+
     let counted = requests.len() - warm_up.next_multiple_of(AT_ONCE).min(requests.len());
     Ok(hits as f64 / counted as f64)
 }
@@ -50,19 +53,21 @@ pub(super) struct Kvd<'a> {
     value_bytes: ValueBytes<'a>,
     /// A buffer that all values are sliced from.
     value: Bytes,
-    asked: usize,
+    lookups: usize,
 }
 
 impl<'a> Kvd<'a> {
     pub(super) fn new(memory_bytes: u64, value_bytes: ValueBytes<'a>, longest: usize) -> Kvd<'a> {
-        let (memory_bytes_max, memory_policy) = (memory_bytes, MemoryPolicy::Evict);
+        let memory_bytes_max = memory_bytes;
+        let memory_policy = MemoryPolicy::Evict;
         let engine = Engine::open(Config { memory_bytes_max, memory_policy, ..Config::default() });
-        let (worker, background) = (engine.worker(), engine.worker());
-        Kvd { engine, worker, background, value_bytes, value: vec![0; longest].into(), asked: 0 }
+        let worker = engine.worker();
+        let background = engine.worker();
+        Kvd { engine, worker, background, value_bytes, value: vec![0; longest].into(), lookups: 0 }
     }
 
     /// Returns the number of cached keys and the overhead per key in bytes.
-    pub(super) fn holds(&self) -> (u64, f64) {
+    pub(super) fn usage(&self) -> (u64, f64) {
         let totals = self.engine.stats().totals;
         let overhead = totals.record_bytes + totals.index_bytes;
         (totals.keys, overhead as f64 / totals.keys as f64)
@@ -73,14 +78,15 @@ impl Cache for Kvd<'_> {
     fn lookup(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
         let keys: Vec<[u8; KEY_BYTES]> = keys.iter().map(|index| key(*index)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-        let mut had = vec![false; keys.len()];
-        self.engine.get_many(&mut self.worker, &keys, |at, found| had[at] = found.is_some());
-        self.asked += keys.len();
-        if self.asked >= MAINTAINED_EVERY {
-            self.asked = 0;
+        let mut is_cached = vec![false; keys.len()];
+        self.engine.get_many(&mut self.worker, &keys, |at, found| is_cached[at] = found.is_some());
+
+        self.lookups += keys.len();
+        if self.lookups >= MAINTAINED_EVERY {
+            self.lookups = 0;
             while self.engine.maintain(&mut self.background) {}
         }
-        Ok(had)
+        Ok(is_cached)
     }
 
     fn insert(&mut self, missed: &[u32]) -> anyhow::Result<()> {
@@ -142,16 +148,16 @@ impl<'a> Lru<'a> {
 
 impl Cache for Lru<'_> {
     fn lookup(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
-        let mut ask = |key: &u32| {
+        let mut touch = |key: &u32| {
             let at = *key as usize + 1;
-            let is_there = self.links[at] != [NONE; 2];
-            if is_there {
+            let is_cached = self.links[at] != [NONE; 2];
+            if is_cached {
                 self.unlink(at);
                 self.push(at);
             }
-            is_there
+            is_cached
         };
-        Ok(keys.iter().map(&mut ask).collect())
+        Ok(keys.iter().map(&mut touch).collect())
     }
 
     fn insert(&mut self, missed: &[u32]) -> anyhow::Result<()> {
@@ -160,6 +166,7 @@ impl Cache for Lru<'_> {
             if self.links[at] != [NONE; 2] {
                 continue; // duplicate key in this batch
             }
+
             self.bytes += self.bytes_of(*key);
             self.push(at);
             while self.bytes > self.bytes_max {
@@ -185,21 +192,23 @@ pub(super) fn optimum(requests: &[u32], fitting: usize, warm_up: usize) -> f64 {
         .map(|(back, key)| std::mem::replace(&mut next[*key as usize], never - 1 - back))
         .collect();
     next_use.reverse();
+
     // The time of each cached key's next use, or `never + 1` if the key is not cached.
-    let mut held = vec![never + 1; keys_end];
+    let mut next_use_of_cached = vec![never + 1; keys_end];
     let (mut count, mut hits) = (0, 0);
-    // Heap entries can be stale, so they are checked against `held` when popped.
-    let mut by_need: BinaryHeap<(usize, u32)> = BinaryHeap::new();
+    // Heap entries can be stale, so they are checked against `next_use_of_cached` when popped.
+    let mut by_next_use: BinaryHeap<(usize, u32)> = BinaryHeap::new();
+
     for (at, key) in requests.iter().enumerate() {
-        let had = held[*key as usize] != never + 1;
-        hits += usize::from(had && at >= warm_up);
-        count += usize::from(!had);
-        held[*key as usize] = next_use[at];
-        by_need.push((next_use[at], *key));
+        let is_cached = next_use_of_cached[*key as usize] != never + 1;
+        hits += usize::from(is_cached && at >= warm_up);
+        count += usize::from(!is_cached);
+        next_use_of_cached[*key as usize] = next_use[at];
+        by_next_use.push((next_use[at], *key));
         while count > fitting {
-            let (need, key) = by_need.pop().expect("every cached key is in the heap");
-            if held[key as usize] == need {
-                held[key as usize] = never + 1;
+            let (next_time, key) = by_next_use.pop().expect("every cached key is in the heap");
+            if next_use_of_cached[key as usize] == next_time {
+                next_use_of_cached[key as usize] = never + 1;
                 count -= 1;
             }
         }
@@ -243,7 +252,7 @@ mod tests {
         let requests: Vec<u32> = (0..40_000).map(|at| if at % 2 == 0 { at / 2 } else { at % 500 }).collect();
         let ratio = hit_ratio(&mut kvd, &requests, 10_000).unwrap();
         assert!((0.45..0.55).contains(&ratio), "half of the requests are for 500 popular keys: {ratio}");
-        let (keys, overhead) = kvd.holds();
+        let (keys, overhead) = kvd.usage();
         assert!((5_000..12_000).contains(&keys) && (10.0..80.0).contains(&overhead), "{keys} keys, {overhead} bytes");
     }
 }

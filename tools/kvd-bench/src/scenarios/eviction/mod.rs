@@ -1,15 +1,16 @@
 //! `kvd-bench eviction` compares kvd's hit ratio with exact LRU, Valkey, Redis and the optimal policy on several traces.
 
 mod caches;
+mod peers;
 mod redis;
 mod traces;
 
 use crate::args::EvictionOptions;
 use crate::machine::{self, Machine};
 use crate::results::{EvictionResults, HitRatio};
-use crate::servers::{self, Installed};
 use crate::{report, results};
 use caches::{Kvd, Lru, hit_ratio, optimum};
+use peers::Peer;
 use redis::Redis;
 use traces::Extent;
 pub(crate) use traces::Trace;
@@ -23,9 +24,13 @@ const WARM_UP_SHARE: usize = 4;
 const REDIS_POLICIES: [&str; 2] = ["allkeys-lru", "allkeys-lfu"];
 
 pub(crate) fn eviction(options: &EvictionOptions) -> anyhow::Result<()> {
-    let peers = if options.peers.without_peers { Installed::new() } else { servers::find_peers(&options.peers.peers)? };
-    let servers = servers::announce(&peers);
+    let peers = if options.without_peers { Vec::new() } else { peers::find(&options.peers)? };
+    for Peer { name, version, path } in &peers {
+        anstream::eprintln!("using {name} {version} ({})", path.display());
+    }
+    let servers = peers.iter().map(|peer| (peer.name.to_owned(), peer.version.clone())).collect();
     let machine = Machine::current()?;
+
     let extent = Extent {
         keys: options.keys,
         requests: options.requests,
@@ -33,9 +38,10 @@ pub(crate) fn eviction(options: &EvictionOptions) -> anyhow::Result<()> {
         value_bytes: options.value_bytes,
     };
     let mut ratios = Vec::new();
-    for kind in &options.traces {
-        run(*kind, extent, options, &peers, &mut ratios)?;
+    for trace in &options.traces {
+        run(*trace, extent, options, &peers, &mut ratios)?;
     }
+
     let results = EvictionResults {
         machine,
         command: machine::command(),
@@ -51,26 +57,27 @@ pub(crate) fn eviction(options: &EvictionOptions) -> anyhow::Result<()> {
 }
 
 fn run(
-    kind: Trace,
+    trace: Trace,
     extent: Extent,
     options: &EvictionOptions,
-    peers: &Installed,
+    peers: &[Peer],
     ratios: &mut Vec<HitRatio>,
 ) -> anyhow::Result<()> {
-    let requests = kind.requests(extent);
+    let requests = trace.requests(extent);
     let warm_up = requests.len() / WARM_UP_SHARE;
-    let value_bytes = |key: u32| kind.value_bytes(key, extent);
+    let value_bytes = |key: u32| trace.value_bytes(key, extent);
     let longest = requests.iter().map(|key| value_bytes(*key)).max().unwrap_or(0);
     let mut add = |cache: &str, keys: u64, hit_ratio: f64| {
-        anstream::eprintln!("{}: {cache}: {:.2}% of {keys} keys", kind.name(), 100.0 * hit_ratio);
-        ratios.push(HitRatio { trace: kind.name().to_owned(), cache: cache.to_owned(), keys, hit_ratio });
+        anstream::eprintln!("{}: {cache}: {:.2}% of {keys} keys", trace.name(), 100.0 * hit_ratio);
+        ratios.push(HitRatio { trace: trace.name().to_owned(), cache: cache.to_owned(), keys, hit_ratio });
     };
 
     let mut kvd = Kvd::new(options.memory_bytes, &value_bytes, longest);
     let ratio = hit_ratio(&mut kvd, &requests, warm_up)?;
-    let (keys, overhead) = kvd.holds();
+    let (keys, overhead) = kvd.usage();
     drop(kvd);
     add("kvd", keys, ratio);
+
     // Give the simulated LRU cache the same memory overhead per key as kvd, and do not count the memory of its linked
     // list.
     let keys_end = requests.iter().max().map_or(0, |key| key + 1);
@@ -81,11 +88,12 @@ fn run(
     if longest == options.value_bytes {
         add("optimum", keys, optimum(&requests, keys as usize, warm_up));
     }
-    for (peer, binary) in peers {
+
+    for peer in peers {
         for policy in REDIS_POLICIES {
-            let mut redis = Redis::start(&binary.path, policy, options.memory_bytes, &value_bytes, longest)?;
+            let mut redis = Redis::start(&peer.path, policy, options.memory_bytes, &value_bytes, longest)?;
             let ratio = hit_ratio(&mut redis, &requests, warm_up)?;
-            add(&format!("{} {policy}", peer.name()), redis.keys()?, ratio);
+            add(&format!("{} {policy}", peer.name), redis.keys()?, ratio);
         }
     }
     Ok(())

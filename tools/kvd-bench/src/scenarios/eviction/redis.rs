@@ -35,11 +35,12 @@ impl<'a> Redis<'a> {
         let mut command = Command::new(binary);
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
         command.args(["--maxmemory", &memory_bytes.to_string(), "--maxmemory-policy", policy]);
+
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let mut child = child.with_context(|| format!("cannot start {command:?}"))?;
         let connected = connect(&mut child, port);
         if connected.is_err() {
-            end(&mut child);
+            kill(&mut child);
         }
         let stream = BufReader::new(connected?);
         Ok(Redis { child, stream, value_bytes, value: vec![0; longest], out: Vec::new() })
@@ -47,13 +48,11 @@ impl<'a> Redis<'a> {
 
     pub(super) fn keys(&mut self) -> anyhow::Result<u64> {
         self.stream.get_mut().write_all(b"DBSIZE\r\n")?;
-        let answer = self.line()?;
-        answer.strip_prefix(':').and_then(|keys| keys.parse().ok()).with_context(|| {
-            format!(
-                "unexpected response to \
-             DBSIZE: {answer}"
-            )
-        })
+        let reply = self.line()?;
+        reply
+            .strip_prefix(':')
+            .and_then(|keys| keys.parse().ok())
+            .with_context(|| format!("unexpected response to DBSIZE: {reply}"))
     }
 
     fn line(&mut self) -> anyhow::Result<String> {
@@ -77,7 +76,8 @@ impl Cache for Redis<'_> {
             self.out.extend_from_slice(b"\r\n");
         }
         self.send()?;
-        let mut had = Vec::with_capacity(keys.len());
+
+        let mut is_cached = Vec::with_capacity(keys.len());
         for _ in keys {
             let line = self.line()?;
             let length: i64 = match line.strip_prefix('$') {
@@ -88,9 +88,9 @@ impl Cache for Redis<'_> {
                 let mut value = vec![0; length as usize + 2];
                 self.stream.read_exact(&mut value)?;
             }
-            had.push(length >= 0);
+            is_cached.push(length >= 0);
         }
-        Ok(had)
+        Ok(is_cached)
     }
 
     fn insert(&mut self, missed: &[u32]) -> anyhow::Result<()> {
@@ -103,6 +103,7 @@ impl Cache for Redis<'_> {
             self.out.extend_from_slice(b"\r\n");
         }
         self.send()?;
+
         for _ in missed {
             let line = self.line()?;
             ensure!(line == "+OK", "unexpected response to SET: {line}");
@@ -113,17 +114,18 @@ impl Cache for Redis<'_> {
 
 impl Drop for Redis<'_> {
     fn drop(&mut self) {
-        end(&mut self.child);
+        kill(&mut self.child);
     }
 }
 
 /// Connects after Redis logs that it is ready.
 fn connect(child: &mut Child, port: u16) -> anyhow::Result<TcpStream> {
     let mut output = BufReader::new(child.stdout.take().context("stdout is piped")?);
-    let mut said = String::new();
-    while !said.contains("Ready to accept connections") {
-        ensure!(output.read_line(&mut said)? > 0, "the server exited before it was ready: {said}");
+    let mut log = String::new();
+    while !log.contains("Ready to accept connections") {
+        ensure!(output.read_line(&mut log)? > 0, "the server exited before it was ready: {log}");
     }
+
     // Discard further output so that the pipe does not fill up.
     std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
     let stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -131,7 +133,7 @@ fn connect(child: &mut Child, port: u16) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-fn end(child: &mut Child) {
+fn kill(child: &mut Child) {
     // Ignore errors, because the process may already have exited.
     let _ = child.kill();
     let _ = child.wait();

@@ -79,11 +79,13 @@ impl Trace {
         let exponent = if self == Trace::Zipf70 { 0.7 } else { 0.99 };
         let zipf = Zipf::new(keys as f64, exponent).expect("the key count and exponent are positive");
         let mut rank = || zipf.sample(&mut random) as usize - 1;
+
         match self {
             Trace::Zipf99 | Trace::Zipf70 | Trace::ZipfSizes => (0..requests).map(|_| scramble(rank(), keys)).collect(),
             Trace::ZipfScans => {
                 // Each scan reads consecutive new keys, with indices above those of the popular keys.
-                let (burst, mut scanned) = (fitting / 2, 0);
+                let burst = fitting / 2;
+                let mut scanned = 0;
                 let is_scan = |at: usize| at % (SCAN_SHARE * burst) >= (SCAN_SHARE - 1) * burst;
                 let request = |at: usize| {
                     if !is_scan(at) {
@@ -128,11 +130,12 @@ mod tests {
     fn popular_keys_change_in_each_phase() {
         let requests = Trace::Shifting.requests(EXTENT);
         let part = requests.len() / SHIFTS;
-        let most_asked = |part: &[u32]| {
+        let most_requested = |part: &[u32]| {
             let count = |key: u32| part.iter().filter(|&&each| each == key).count();
             part.iter().copied().max_by_key(|key| count(*key)).unwrap()
         };
-        let popular: HashSet<u32> = (0..SHIFTS).map(|at| most_asked(&requests[at * part..][..500])).collect();
+
+        let popular: HashSet<u32> = (0..SHIFTS).map(|at| most_requested(&requests[at * part..][..500])).collect();
         assert_eq!(popular.len(), SHIFTS);
     }
 

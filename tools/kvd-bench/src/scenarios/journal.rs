@@ -1,4 +1,5 @@
-//! Measures how the engine's sets of different keys scale from one thread to two, with a journal on a real disk.
+//! `kvd-bench journal` measures how the engine's sets of different keys scale from one thread to two, with a journal on
+//! a real disk.
 //!
 //! Each measurement has a new data directory and a limit on its commits, which bounds the disk usage without snapshots.
 
@@ -7,16 +8,15 @@ use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use kvd_engine::{Config, Engine, Position};
 use kvd_journal::{Options, Policy, RealDisk};
 use kvd_types::{Command, Key, Set};
 
-use super::{Run, VALUE_BYTES, in_order};
+use super::rounds::{PIPELINED, VALUE_BYTES, in_order, record};
+use crate::args::JournalOptions;
 use crate::keys::{self, KEY_BYTES, KeyCursor};
-use crate::measure::{KEYS_PER_CALL, pin};
-use crate::results::{JOURNAL_SCALING, PIPELINED};
-use crate::scenarios::load::own_cpu_time;
+use crate::measure::{self, KEYS_PER_CALL, pin, thread_cpu_seconds};
 
 /// The server's default fsync interval.
 const FSYNC_INTERVAL_MS: u64 = 1_000;
@@ -29,39 +29,47 @@ const COMMITS_MAX: u64 = 8_000_000;
 /// The number of groups of [`KEYS_PER_CALL`] sets between clock reads.
 const GROUPS_PER_CLOCK_READ: u64 = 64;
 
-pub(super) fn journal(run: &Run<'_>) -> anyhow::Result<()> {
-    for round in run.rounds() {
+pub(crate) fn journal(options: &JournalOptions) -> anyhow::Result<()> {
+    let cores = measure::cores()?;
+    ensure!(cores.len() >= 2, "the journal benchmark needs two cores");
+
+    for round in 1..=options.run.rounds {
         for (side, is_pipelined) in [("kvd", false), (PIPELINED, true)] {
             let mut rates = [0.0; 2];
             for &(threads, label) in in_order(round, &[(1, "One thread"), (2, "Two threads")]) {
-                let (rate, writer_ns, flusher_ns) = once(run, threads, is_pipelined)?;
-                run.record(&format!("{label}: commits/s"), side, rate);
-                run.record(&format!("{label}: writer CPU per commit, ns"), side, writer_ns);
-                run.record(&format!("{label}: flusher CPU per commit, ns"), side, flusher_ns);
+                let (rate, writer_ns, flusher_ns) = measure_sets(options, &cores[..threads], is_pipelined)?;
+                record(&format!("{label}: commits/s"), side, rate);
+                record(&format!("{label}: writer CPU per commit, ns"), side, writer_ns);
+                record(&format!("{label}: flusher CPU per commit, ns"), side, flusher_ns);
                 rates[threads - 1] = rate;
             }
-            run.record(JOURNAL_SCALING, side, rates[1] / rates[0]);
+            record("Two threads / one thread", side, rates[1] / rates[0]);
         }
     }
     Ok(())
 }
 
-/// Returns the commits per second, and the CPU time per commit of the writers and of the flusher, in nanoseconds.
-fn once(run: &Run<'_>, threads: usize, is_pipelined: bool) -> anyhow::Result<(f64, f64, f64)> {
-    let (data, config, opened) = (run.data()?, Config::default(), Instant::now());
+/// Runs one writer on each of `cores`. Returns the commits per second, and the CPU time per commit of the writers and of
+/// the flusher, in nanoseconds.
+fn measure_sets(options: &JournalOptions, cores: &[usize], is_pipelined: bool) -> anyhow::Result<(f64, f64, f64)> {
+    let data = tempfile::Builder::new().prefix("bench-journal.").tempdir_in(&options.dir);
+    let data = data.with_context(|| format!("cannot create a directory in {}", options.dir.display()))?;
+    let config = Config::default();
+    let opened = Instant::now();
     let policy = Policy::Interval(FSYNC_INTERVAL_MS);
-    let options = Options { epoch: config.epoch, entropy: 1, segment_bytes: SEGMENT_BYTES, policy };
-    let (engine, _) = Engine::recover(config, Arc::new(RealDisk::open(data.path())?), options, 0, 1, &|_| {})?;
+    let journal_options = Options { epoch: config.epoch, entropy: 1, segment_bytes: SEGMENT_BYTES, policy };
+    let (engine, _) = Engine::recover(config, Arc::new(RealDisk::open(data.path())?), journal_options, 0, 1, &|_| {})?;
 
     // Each thread owns every `threads`th key, and visits its keys in a scattered order.
-    let share = run.options.keys / threads;
-    let own =
+    let threads = cores.len();
+    let share = options.run.keys / threads;
+    let keys_of =
         |thread: usize| (0..share).map(|rank| keys::scramble(rank, share) * threads as u32 + thread as u32).collect();
-    let sequences: Vec<Vec<u32>> = (0..threads).map(own).collect();
+    let sequences: Vec<Vec<u32>> = (0..threads).map(keys_of).collect();
     let write = |is_over: &(dyn Fn(Duration, u64) -> bool + Sync)| {
         let barrier = Barrier::new(threads);
         thread::scope(|scope| {
-            let writers = sequences.iter().zip([run.server_core, run.client_core]).map(|(sequence, core)| {
+            let writers = sequences.iter().zip(cores).map(|(sequence, &core)| {
                 let (engine, barrier) = (&engine, &barrier);
                 scope.spawn(move || {
                     let pinned = pin(core);
@@ -74,11 +82,15 @@ fn once(run: &Run<'_>, threads: usize, is_pipelined: bool) -> anyhow::Result<(f6
             results.collect::<anyhow::Result<Vec<_>>>()
         })
     };
+
     // Insert the keys first, so that the measured sets overwrite them.
     with_flusher(&engine, opened, || write(&|_, commits| commits >= share as u64))?;
-    let (length, commits_max) = (run.length(1.5), COMMITS_MAX / threads as u64);
+
+    let length = Duration::from_secs_f64(1.5 * options.run.seconds);
+    let commits_max = COMMITS_MAX / threads as u64;
     let measure = || write(&|elapsed, commits| elapsed >= length || commits >= commits_max);
     let (written, flusher_seconds) = with_flusher(&engine, opened, measure)?;
+
     let commits = written.iter().map(|(commits, ..)| *commits as f64).sum::<f64>();
     let seconds = written.iter().map(|(_, elapsed, _)| elapsed.as_secs_f64()).fold(0.0, f64::max);
     let writer_seconds = written.iter().map(|(.., cpu_seconds)| cpu_seconds).sum::<f64>();
@@ -94,8 +106,12 @@ fn set_until(
     is_over: &dyn Fn(Duration, u64) -> bool,
 ) -> anyhow::Result<(u64, Duration, f64)> {
     let _reuse = crate::allocator::reuse();
-    let (mut worker, mut cursor, value) = (engine.worker(), KeyCursor::new(sequence, 0), keys::value(VALUE_BYTES));
-    let (begun, mut commits) = (Instant::now(), 0);
+    let mut worker = engine.worker();
+    let mut cursor = KeyCursor::new(sequence, 0);
+    let value = keys::value(VALUE_BYTES);
+    let start = Instant::now();
+    let mut commits = 0;
+
     loop {
         for _ in 0..GROUPS_PER_CLOCK_READ {
             let keys: [[u8; KEY_BYTES]; KEYS_PER_CALL] = std::array::from_fn(|_| keys::key(cursor.next()));
@@ -116,10 +132,11 @@ fn set_until(
                 bail!("a set failed: {error}");
             }
         }
+
         commits += GROUPS_PER_CLOCK_READ * KEYS_PER_CALL as u64;
-        let elapsed = begun.elapsed();
+        let elapsed = start.elapsed();
         if is_over(elapsed, commits) {
-            return Ok((commits, elapsed, own_cpu_time()));
+            return Ok((commits, elapsed, thread_cpu_seconds()));
         }
     }
 }
@@ -136,6 +153,7 @@ fn with_flusher<T>(
         let result = work();
         drop(running);
         engine.wake_flusher();
+
         let seconds =
             flusher.join().map_err(|_| anyhow!("the flusher panicked"))?.context("cannot flush the journal")?;
         Ok((result?, seconds))
@@ -154,7 +172,7 @@ fn flush_until(engine: &Engine, opened: Instant, stop: &Receiver<()>) -> anyhow:
         due_ms = engine.flush(now_ms())?.due_ms;
         if stop.recv_timeout(if is_woken { GATHER } else { Duration::ZERO }) == Err(RecvTimeoutError::Disconnected) {
             engine.flush(now_ms())?;
-            return Ok(own_cpu_time());
+            return Ok(thread_cpu_seconds());
         }
     }
 }
