@@ -18,47 +18,49 @@ type Contents = BTreeMap<String, (String, Etag)>;
 /// revision was reused, including the other workloads' `revisions`, which are pairs of partition and revision.
 pub(crate) fn check_members(
     group: &Group,
-    ground: &RoundContext,
+    context: &RoundContext,
     written: &[Written],
     revisions: Vec<(usize, u64)>,
 ) -> Result<(), String> {
     // Retry if the members differ, because a write with an unknown outcome or an expiry can happen between two
     // listings. A lost write fails immediately.
     let contents = until(SETTLE, || {
-        let all = list_all(group, ground)?;
-        for (at, found) in all.iter().enumerate() {
-            let get = |key: &str| Ok(found.get(key).map(|(value, _)| value.clone()));
+        let listings = list_all(group, context)?;
+        for (at, listing) in listings.iter().enumerate() {
+            let get = |key: &str| Ok(listing.get(key).map(|(value, _)| value.clone()));
             if let Err(flaw) = compare(&group.name(at).to_string(), written, get) {
                 return Ok(Err(flaw));
             }
         }
-        for (at, other) in all.iter().enumerate() {
-            if let Some(key) = all[0].keys().chain(other.keys()).find(|key| all[0].get(*key) != other.get(*key)) {
+
+        for (at, other) in listings.iter().enumerate() {
+            if let Some(key) =
+                listings[0].keys().chain(other.keys()).find(|key| listings[0].get(*key) != other.get(*key))
+            {
                 return Err(format!(
                     "{} has {:?} for {key}, but {} has {:?}",
                     group.name(0),
-                    all[0].get(key),
+                    listings[0].get(key),
                     group.name(at),
                     other.get(key)
                 ));
             }
         }
-        Ok(Ok(all.into_iter().next().expect("there are members")))
+        Ok(Ok(listings.into_iter().next().expect("there are members")))
     })??;
-    if ground.partitions.is_some() {
-        let places = group.places()?;
-        let is_foreign = |key: &str, tag: &Etag| tag.epoch.to_string() != places[ground.partition_of(key)].epoch;
+
+    if context.partitions.is_some() {
+        let placements = group.placements()?;
+        let is_foreign = |key: &str, tag: &Etag| tag.epoch.to_string() != placements[context.partition_of(key)].epoch;
         if let Some((key, (_, tag))) = contents.iter().find(|(key, (_, tag))| is_foreign(key, tag)) {
             return Err(format!("the ETag {tag} of {key} does not name the key's partition"));
         }
     }
+
     let keys = written.iter().flat_map(|client| client.acknowledged.keys());
+    let written_revisions = keys.map(|key| (context.partition_of(key), contents[key].1.revision.0));
     let mut seen = BTreeSet::new();
-    match keys
-        .map(|key| (ground.partition_of(key), contents[key].1.revision.0))
-        .chain(revisions)
-        .find(|one| !seen.insert(*one))
-    {
+    match written_revisions.chain(revisions).find(|revision| !seen.insert(*revision)) {
         Some((partition, revision)) => {
             Err(format!("two acknowledged writes have revision {revision} of partition {partition}"))
         }
@@ -67,14 +69,16 @@ pub(crate) fn check_members(
 }
 
 /// Lists the keys of every member after it has applied the newest commit of each partition.
-fn list_all(group: &Group, ground: &RoundContext) -> Result<Vec<Contents>, String> {
-    let (client, mut newest) = (ground.rest(&ground.addresses), Vec::new());
-    for key in ground.all().map(|partition| ground.key(partition, "newest")) {
+fn list_all(group: &Group, context: &RoundContext) -> Result<Vec<Contents>, String> {
+    let client = context.rest(&context.addresses);
+    let mut newest = Vec::new();
+    for key in context.all().map(|partition| context.key(partition, "newest")) {
         let set = client.set(&key, "1").map_err(|error| error.to_string())?;
         newest.push((key, set.etag.ok_or("a write has no revision")?.revision));
     }
+
     let list = |at| {
-        list(group, ground, at, &newest).map_err(|error| {
+        list(group, context, at, &newest).map_err(|error| {
             format!("the cluster reported full redundancy, but {} cannot be read: {error}", group.name(at))
         })
     };
@@ -84,7 +88,7 @@ fn list_all(group: &Group, ground: &RoundContext) -> Result<Vec<Contents>, Strin
 /// Lists a member's keys with local reads, which use the member's own replica if it has one.
 fn list(
     group: &Group,
-    ground: &RoundContext,
+    context: &RoundContext,
     at: usize,
     newest: &[(String, Revision)],
 ) -> Result<Contents, kvd_client::Error> {
@@ -92,23 +96,25 @@ fn list(
     for (key, revision) in newest {
         client.reading(Reads::Local(*revision)).get(key)?;
     }
+
     let options =
-        ListOptions { values: ListValues::Full, limit: Some(10_000), ..ListOptions::of_prefix(ground.prefix.clone()) };
+        ListOptions { values: ListValues::Full, limit: Some(10_000), ..ListOptions::of_prefix(context.prefix.clone()) };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut found = Contents::new();
+
+    let mut contents = Contents::new();
     for page in client.reading(Reads::Local(Revision(0))).pages(options) {
         for item in page?.items {
             let tag = item.meta.and_then(|meta| meta.etag).expect("it is committed");
-            found.insert(text(item.key.as_bytes()), (text(&item.value.expect("values were asked for")), tag));
+            contents.insert(text(item.key.as_bytes()), (text(&item.value.expect("values were asked for")), tag));
         }
     }
-    Ok(found)
+    Ok(contents)
 }
 
 /// Checks the writes to Redis or etcd by reading each key from a member that accepts writes.
-pub(crate) fn check_keys(ground: &RoundContext, written: &[Written]) -> Result<(), String> {
+pub(crate) fn check_keys(context: &RoundContext, written: &[Written]) -> Result<(), String> {
     let mut clients: Vec<Box<dyn Client>> =
-        ground.addresses.iter().map(|address| ground.which.client(*address)).collect();
+        context.addresses.iter().map(|address| context.system.client(*address)).collect();
     clients.retain_mut(|client| client.set(&[("settled".to_owned(), "1".to_owned())])[0].is_ok());
     compare("the cluster", written, |key| {
         let found = clients.iter_mut().find_map(|client| client.get(key).ok());
@@ -117,20 +123,22 @@ pub(crate) fn check_keys(ground: &RoundContext, written: &[Written]) -> Result<(
 }
 
 fn compare(
-    place: &str,
+    source: &str,
     written: &[Written],
     mut get: impl FnMut(&str) -> Result<Option<String>, String>,
 ) -> Result<(), String> {
-    let (mut lost, mut example) = (0, String::new());
+    let mut lost = 0;
+    let mut example = String::new();
     for client in written {
         for (key, value) in &client.acknowledged {
             if get(key)?.as_ref() != Some(value) {
-                (lost, example) = (lost + 1, key.clone());
+                lost += 1;
+                example = key.clone();
             }
         }
         if let Some(key) = client.refused.iter().find(|key| matches!(get(key), Ok(Some(_)))) {
-            return Err(format!("{place} has {key}, although the write was rejected"));
+            return Err(format!("{source} has {key}, although the write was rejected"));
         }
     }
-    if lost == 0 { Ok(()) } else { Err(format!("{place} has lost {lost} acknowledged writes, {example} among them")) }
+    if lost == 0 { Ok(()) } else { Err(format!("{source} has lost {lost} acknowledged writes, {example} among them")) }
 }

@@ -52,15 +52,18 @@ pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
 /// Runs the benchmarks and prints Markdown tables.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let mut lab = Lab::on_disk(network, Some(options.percent));
-    (0..2 * MEMBERS).for_each(|_| lab.add());
+    for _ in 0..2 * MEMBERS {
+        lab.add();
+    }
+
     let mut groups = Vec::new();
     // Each cluster has its own machines, and only one cluster is under load at a time.
-    for which in [System::Etcd, System::Kvd] {
+    for system in [System::Etcd, System::Kvd] {
         let machines = lab.machines.drain(..usize::from(MEMBERS)).collect();
-        let group = Group { lab: lab.with(machines), which, setup: Setup::of(&options.bin_dir) };
-        which.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
+        let group = Group { lab: lab.with(machines), system, setup: Setup::of(&options.bin_dir) };
+        system.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
         group.settle().map_err(anyhow::Error::msg)?;
-        load::fill(which, &group.addresses(), KEYS, VALUE_BYTES);
+        load::fill(system, &group.addresses(), KEYS, VALUE_BYTES);
         groups.push(group);
     }
     let [etcd, kvd] = &groups[..] else { unreachable!("there are two") };
@@ -72,39 +75,45 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         ("linearizable reads, 64 clients", Work::Read, 64, 5.0),
         ("local reads, 64 clients", Work::ReadLocally, 64, 5.0),
     ];
+
     anstream::println!(
         "| requests per second | etcd | kvd | ratio | target | etcd p99 | kvd p99 |\n|---|---|---|---|---|---|---|"
     );
-    let is_meant = |name: &str| options.only.as_ref().is_none_or(|only| name.contains(only));
-    for (name, work, clients, target) in works.into_iter().filter(|(name, ..)| is_meant(name)) {
-        let (mut theirs, mut ours) = (Vec::new(), Vec::new());
+    let is_selected = |name: &str| options.only.as_ref().is_none_or(|only| name.contains(only));
+    for (name, work, clients, target) in works.into_iter().filter(|(name, ..)| is_selected(name)) {
+        let mut etcd_loads = Vec::new();
+        let mut kvd_loads = Vec::new();
         for _ in 0..options.rounds {
-            for (group, results) in [(etcd, &mut theirs), (kvd, &mut ours)] {
+            for (group, results) in [(etcd, &mut etcd_loads), (kvd, &mut kvd_loads)] {
                 results.push(measure(group, &group.addresses(), work, clients, options.seconds));
             }
         }
+
         let rate = |results: &[Load]| median(results.iter().map(Load::rate).collect());
-        let ratio = median(theirs.iter().zip(&ours).map(|(theirs, ours)| ours.rate() / theirs.rate()).collect());
-        let late = |results: &[Load]| median(results.iter().map(|load| load.quantile_ms(0.99)).collect());
+        let ratios = etcd_loads.iter().zip(&kvd_loads).map(|(etcd, kvd)| kvd.rate() / etcd.rate());
+        let ratio = median(ratios.collect());
+        let p99_ms = |results: &[Load]| median(results.iter().map(|load| load.quantile_ms(0.99)).collect());
         anstream::println!(
             "| {name} | {:.0} | {:.0} | {ratio:.2} | {target} | {:.1} ms | {:.1} ms |",
-            rate(&theirs),
-            rate(&ours),
-            late(&theirs),
-            late(&ours)
+            rate(&etcd_loads),
+            rate(&kvd_loads),
+            p99_ms(&etcd_loads),
+            p99_ms(&kvd_loads)
         );
     }
     if options.only.is_some() {
         return Ok(());
     }
-    let from = |members: &[Ipv4Addr]| {
+
+    let local_read_rate = |members: &[Ipv4Addr]| {
         let rates = (0..options.rounds).map(|_| measure(kvd, members, Work::ReadLocally, 64, options.seconds).rate());
         median(rates.collect())
     };
-    let (one, all) = (from(&kvd.addresses()[..1]), from(&kvd.addresses()));
+    let one_member = local_read_rate(&kvd.addresses()[..1]);
+    let all_members = local_read_rate(&kvd.addresses());
     anstream::println!(
-        "\nlocal reads of kvd: {one:.0} from one member, {all:.0} from three, {:.2} times as many (target 2.4)",
-        all / one
+        "\nlocal reads of kvd: {one_member:.0} from one member, {all_members:.0} from three, {:.2} times as many (target 2.4)",
+        all_members / one_member
     );
 
     anstream::println!("\n| write outage | median | p99 |\n|---|---|---|");
@@ -112,11 +121,13 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         failovers(group, options.failovers, false);
     }
     failovers(kvd, options.failovers, true);
-    let phases = one_is_gone(kvd);
+
+    let phases = writes_during_follower_outage(kvd);
     anstream::println!("\n| kvd writes, 16 clients | per second | p99 | p99.9 | longest |\n|---|---|---|---|---|");
     for (name, load) in phases {
         let quantile = |quantile| load.quantile_ms(quantile);
-        let (rate, longest) = (load.rate(), quantile(1.0));
+        let rate = load.rate();
+        let longest = quantile(1.0);
         anstream::println!(
             "| {name} | {rate:.0} | {:.1} ms | {:.1} ms | {longest:.0} ms |",
             quantile(0.99),
@@ -127,10 +138,11 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 }
 
 fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seconds: u64) -> Load {
-    let (is_over, keys) = (AtomicBool::new(false), Vec::from_iter(0..KEYS));
+    let is_over = AtomicBool::new(false);
+    let keys = Vec::from_iter(0..KEYS);
     let clients = load::spread(members, clients, &keys);
     thread::scope(|scope| {
-        let load = scope.spawn(|| load::run(group.which, &clients, work, VALUE_BYTES, None, &is_over));
+        let load = scope.spawn(|| load::run(group.system, &clients, work, VALUE_BYTES, None, &is_over));
         pass(Duration::from_secs(seconds));
         is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
         load.join().expect("it does not panic")
@@ -149,29 +161,33 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
             .filter(|(at, _)| *at != leader)
             .map(|(_, address)| address)
             .collect();
+
         let is_over = AtomicBool::new(false);
         let gap = thread::scope(|scope| {
-            let answered = scope.spawn(|| load::answers(group.which, &others, &is_over));
+            let response_times = scope.spawn(|| load::answers(group.system, &others, &is_over));
             pass(Duration::from_millis(300));
-            let begun = Instant::now();
+            let start = Instant::now();
             if is_planned {
                 group.stop(leader)
             } else {
                 group.kill(leader)
             }
-            pass(Duration::from_secs(5).saturating_sub(begun.elapsed()));
+            pass(Duration::from_secs(5).saturating_sub(start.elapsed()));
             // Relaxed ordering is sufficient, because the stop flag guards no other data.
             is_over.store(true, Ordering::Relaxed);
+
             // The outage is the longest gap between responses to any client.
-            let mut answered = answered.join().expect("it does not panic");
-            answered.sort_unstable();
-            answered.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
+            let mut response_times = response_times.join().expect("it does not panic");
+            response_times.sort_unstable();
+            response_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
         });
+
         gaps.record(gap.as_millis() as u64).expect("it fits");
         group.start(&[leader]).expect("the member starts");
         group.settle().expect("the members come back");
     }
-    let name = match (group.which, is_planned) {
+
+    let name = match (group.system, is_planned) {
         (System::Kvd, true) => "kvd, leader stopped gracefully",
         (System::Kvd, false) => "kvd, leader killed",
         _ => "etcd, leader killed",
@@ -181,32 +197,39 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
 }
 
 /// Measures writes with all members up, and then while a follower is down, restarts, and rejoins from a snapshot.
-fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
+fn writes_during_follower_outage(group: &Group) -> Vec<(&'static str, Load)> {
     let leader = group.leader().expect("the cluster has a leader");
-    let gone = (0..usize::from(MEMBERS)).find(|at| *at != leader).expect("there are others");
-    let members: Vec<Ipv4Addr> =
-        group.addresses().into_iter().enumerate().filter(|(at, _)| *at != gone).map(|(_, address)| address).collect();
+    let follower = (0..usize::from(MEMBERS)).find(|at| *at != leader).expect("there are others");
+    let members: Vec<Ipv4Addr> = group
+        .addresses()
+        .into_iter()
+        .enumerate()
+        .filter(|(at, _)| *at != follower)
+        .map(|(_, address)| address)
+        .collect();
     let keys = Vec::from_iter(0..50 * KEYS);
     let clients = load::spread(&members, 16, &keys);
+
     let phase = |work: &dyn Fn()| {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
             let load = scope.spawn(|| load::run(System::Kvd, &clients, Work::Write, VALUE_BYTES, None, &is_over));
-            let begun = Instant::now();
+            let start = Instant::now();
             work();
-            pass(Duration::from_secs(6).saturating_sub(begun.elapsed()));
+            pass(Duration::from_secs(6).saturating_sub(start.elapsed()));
             // Relaxed ordering is sufficient, because the stop flag guards no other data.
             is_over.store(true, Ordering::Relaxed);
             load.join().expect("it does not panic")
         })
     };
+
     vec![
         ("all members up", phase(&|| {})),
-        ("one follower killed", phase(&|| group.kill(gone))),
-        ("the follower restarts", phase(&|| group.start(&[gone]).expect("the member starts"))),
+        ("one follower killed", phase(&|| group.kill(follower))),
+        ("the follower restarts", phase(&|| group.start(&[follower]).expect("the member starts"))),
         (
             "the follower rejoins from a snapshot",
-            phase(&|| group.leave_and_join(gone, || Ok(())).expect("the member joins")),
+            phase(&|| group.leave_and_join(follower, || Ok(())).expect("the member joins")),
         ),
     ]
 }

@@ -17,7 +17,7 @@ const EXIT: Duration = Duration::from_secs(40);
 /// A cluster under test.
 pub(crate) struct Group {
     pub(crate) lab: Lab,
-    pub(crate) which: System,
+    pub(crate) system: System,
     pub(crate) setup: Setup,
 }
 
@@ -38,12 +38,12 @@ impl Group {
     /// Sends a signal to a member's process, if it is running.
     pub(crate) fn signal(&self, at: usize, signal: &str) {
         self.lab.note(at, &format!("SIG{signal}"));
-        self.lab.machines[at].run(&format!("kill -{signal} {} 2>/dev/null || true", self.which.process()));
+        self.lab.machines[at].run(&format!("kill -{signal} {} 2>/dev/null || true", self.system.process()));
     }
 
     pub(crate) fn kill(&self, at: usize) {
         self.signal(at, "KILL");
-        if self.which == System::Kvd {
+        if self.system == System::Kvd {
             self.wait_for_exit(at).expect("no process survives SIGKILL");
         }
     }
@@ -57,9 +57,9 @@ impl Group {
     /// Waits until a kvd member's process has released its data directory.
     pub(crate) fn wait_for_exit(&self, at: usize) -> Result<(), String> {
         let script = format!("{}if {IS_STOPPED}; then echo stopped; fi", path(&self.setup.bin_dir));
-        until(EXIT, || match self.lab.machines[at].run(&script).is_empty() {
-            true => Err(format!("{} has not exited within {EXIT:?}", self.name(at))),
-            false => Ok(()),
+        until(EXIT, || {
+            let is_running = self.lab.machines[at].run(&script).is_empty();
+            if is_running { Err(format!("{} has not exited within {EXIT:?}", self.name(at))) } else { Ok(()) }
         })
     }
 
@@ -72,7 +72,7 @@ impl Group {
     /// Starts stopped members concurrently, because a member may wait for a quorum.
     pub(crate) fn start(&self, members: &[usize]) -> Result<(), String> {
         thread::scope(|scope| {
-            let start = |at| scope.spawn(move || self.which.start(&self.lab, &self.setup, at, None));
+            let start = |at| scope.spawn(move || self.system.start(&self.lab, &self.setup, at, None));
             let starts: Vec<_> = members.iter().copied().map(start).collect();
             starts.into_iter().try_for_each(|start| start.join().expect("a panic exits the process"))
         })
@@ -85,9 +85,9 @@ impl Group {
     }
 
     /// Starts a machine with an empty data directory, and joins it through the member `other`.
-    pub(crate) fn join(&self, one: usize, other: usize) -> Result<(), String> {
-        self.wipe(one);
-        self.which.start(&self.lab, &self.setup, one, Some(other))
+    pub(crate) fn join(&self, at: usize, other: usize) -> Result<(), String> {
+        self.wipe(at);
+        self.system.start(&self.lab, &self.setup, at, Some(other))
     }
 
     /// Returns a REST client for one kvd member.
@@ -104,7 +104,7 @@ impl Group {
     /// Returns the leader, as reported by the first member that knows of one. With partitions, this is the leader of
     /// the Raft group that manages the nodes.
     pub(crate) fn leader(&self) -> Option<usize> {
-        match self.which {
+        match self.system {
             System::Kvd => (0..self.size()).find_map(|at| {
                 let members = self.client(at).cluster().ok()?.members;
                 self.at(&members.into_iter().find(|member| member.role == "leader")?.address)

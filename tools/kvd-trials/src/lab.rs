@@ -59,6 +59,7 @@ impl Lab {
             vde_switch --daemon --hub --tap slow-in --sock \"$DIR/slow\" </dev/null >/dev/null 2>&1 &&
             (setsid -f sh -c \"sleep infinity | wirefilter -v $DIR/slow:tap://slow-out -d 30+10\" </dev/null >/dev/null 2>&1)",
         );
+
         Lab {
             network: Arc::new(network),
             library: Arc::new(Faults::build()),
@@ -114,15 +115,14 @@ impl Lab {
     pub(crate) fn add(&mut self) {
         let number = self.machines.len() as u8 + 1;
         let machine = self.network.machine(number);
-        let disk = match self.is_on_disk {
-            false => format!("mount -t tmpfs -o size={DISK} tmpfs /var/lib"),
-            true => "true".to_owned(),
-        };
+        let disk =
+            if self.is_on_disk { "true".to_owned() } else { format!("mount -t tmpfs -o size={DISK} tmpfs /var/lib") };
         machine.run(&format!(
             "{disk} && mkdir -p /var/lib/user /run/faults
             nft 'add table inet faults; add chain inet faults in {{ type filter hook input priority 0; }}'
             head -c 8 /dev/zero > /run/faults/clock"
         ));
+
         if let Some(logs) = &self.logs {
             logs.follow(&machine);
         }
@@ -198,17 +198,17 @@ impl Lab {
     /// Fills a machine's disk, or frees it again. The disk shrinks first, so that filling it takes little time and memory.
     pub(crate) fn set_full(&self, at: usize, is_full: bool) {
         self.note(at, &format!("disk full: {is_full}"));
-        self.machines[at].run(&match is_full {
+        let script = if is_full {
             // Shrinking the file system fails if the member has meanwhile written more than the 4 MiB margin, so try up
             // to three times.
-            true => {
-                "shrink() { mount -o remount,size=$(($(df -k --output=used /var/lib | tail -1) + 4096))k /var/lib; }
+            "shrink() { mount -o remount,size=$(($(df -k --output=used /var/lib | tail -1) + 4096))k /var/lib; }
                 shrink || shrink || shrink
                 cat /dev/zero > /var/lib/filler 2>/dev/null || true"
-                    .to_owned()
-            }
-            false => format!("rm /var/lib/filler && mount -o remount,size={DISK} /var/lib"),
-        });
+                .to_owned()
+        } else {
+            format!("rm /var/lib/filler && mount -o remount,size={DISK} /var/lib")
+        };
+        self.machines[at].run(&script);
     }
 }
 
@@ -219,9 +219,12 @@ pub(crate) fn remove_old_cgroups() {
         let age = group.metadata().and_then(|metadata| metadata.modified()).map(|created| created.elapsed());
         matches!(age, Ok(Ok(age)) if age.as_secs() > 600)
     };
+
     for dir in ["/sys/fs/cgroup/cpu", "/sys/fs/cgroup"] {
         let groups = fs::read_dir(dir).into_iter().flatten().flatten();
-        let own = groups.filter(|group| group.file_name().to_string_lossy().starts_with("kvd-trials"));
-        own.filter(is_old).for_each(|group| drop(fs::remove_dir(group.path())));
+        let trial_groups = groups.filter(|group| group.file_name().to_string_lossy().starts_with("kvd-trials"));
+        for group in trial_groups.filter(is_old) {
+            drop(fs::remove_dir(group.path()));
+        }
     }
 }

@@ -27,6 +27,7 @@ impl Lab {
             setsid -f sh -c \"sleep infinity | wirefilter -v $DIR/far:tap://far-out -d {}\" </dev/null >/dev/null 2>&1",
             f64::from(rtt_ms) / 2.0
         ));
+
         // The members are in the lower half of the subnet, and the clients are at 10.0.0.254.
         for cable in (0..self.machines.len()).map(|at| self.cable(at)) {
             self.network.run(&format!(
@@ -50,12 +51,13 @@ impl Lab {
     pub(crate) fn measure_rtt(&self) -> io::Result<Duration> {
         let (mut near, mut far) = self.connect()?;
         let mut ping = || {
-            let begun = Instant::now();
+            let start = Instant::now();
             near.write_all(&[0])?;
             far.read_exact(&mut [0])?;
             far.write_all(&[0])?;
-            near.read_exact(&mut [0]).map(|()| begun.elapsed())
+            near.read_exact(&mut [0]).map(|()| start.elapsed())
         };
+
         let mut times = (0..PINGS).map(|_| ping()).collect::<io::Result<Vec<_>>>()?;
         times.sort();
         Ok(times[PINGS / 2])
@@ -64,19 +66,23 @@ impl Lab {
     /// Measures the rate of one TCP connection between the first two machines, in Mbit/s.
     pub(crate) fn measure_rate(&self) -> io::Result<u32> {
         let (mut near, mut far) = self.connect()?;
-        let (data, begun) = (vec![0; RATE_BYTES as usize], Instant::now());
+        let data = vec![0; RATE_BYTES as usize];
+
+        let start = Instant::now();
         let sender = thread::spawn(move || near.write_all(&data));
         let received = io::copy(&mut io::BufReader::with_capacity(1 << 20, &mut far), &mut io::sink())?;
         sender.join().expect("a panic exits the process")?;
-        Ok((received as f64 * 8e-6 / begun.elapsed().as_secs_f64()) as u32)
+        Ok((received as f64 * 8e-6 / start.elapsed().as_secs_f64()) as u32)
     }
 
     fn connect(&self) -> io::Result<(TcpStream, TcpStream)> {
-        let (address, timeout) = (self.machines[1].address(), Duration::from_secs(20));
+        let address = self.machines[1].address();
+        let timeout = Duration::from_secs(20);
         let listener = self.machines[1].within(|| TcpListener::bind((address, 0)))?;
         let address = listener.local_addr()?;
         let near = self.machines[0].within(|| TcpStream::connect_timeout(&address, timeout))?;
         let far = listener.accept()?.0;
+
         for stream in [&near, &far] {
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(timeout))?;

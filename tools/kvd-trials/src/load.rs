@@ -74,7 +74,7 @@ pub(crate) fn key(number: u64) -> String {
 /// The results of a load run.
 pub(crate) struct Load {
     /// The completion time and latency of each response, sorted by latency.
-    answers: Vec<(Instant, Duration)>,
+    responses: Vec<(Instant, Duration)>,
     /// The time and error of each failed request.
     pub(crate) failures: Vec<(Instant, String)>,
     elapsed: Duration,
@@ -82,7 +82,7 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn count(&self) -> usize {
-        self.answers.len()
+        self.responses.len()
     }
 
     pub(crate) fn rate(&self) -> f64 {
@@ -92,13 +92,13 @@ impl Load {
     /// Returns a latency quantile in milliseconds, or NaN if there were no responses.
     pub(crate) fn quantile_ms(&self, quantile: f64) -> f64 {
         let rank = (quantile * self.count() as f64).ceil() as usize;
-        self.answers.get(rank.saturating_sub(1)).map_or(f64::NAN, |(_, took)| took.as_secs_f64() * 1_000.0)
+        self.responses.get(rank.saturating_sub(1)).map_or(f64::NAN, |(_, latency)| latency.as_secs_f64() * 1_000.0)
     }
 
     /// Returns the results of the requests that finished in this interval.
     pub(crate) fn within(&self, time: &Range<Instant>) -> Load {
         Load {
-            answers: self.answers.iter().filter(|(at, _)| time.contains(at)).copied().collect(),
+            responses: self.responses.iter().filter(|(at, _)| time.contains(at)).copied().collect(),
             failures: self.failures.iter().filter(|(at, _)| time.contains(at)).cloned().collect(),
             elapsed: time.end - time.start,
         }
@@ -113,8 +113,8 @@ enum LoadConnection {
 }
 
 impl LoadConnection {
-    async fn open(which: System, member: Ipv4Addr, work: Work) -> io::Result<LoadConnection> {
-        match which {
+    async fn open(system: System, member: Ipv4Addr, work: Work) -> io::Result<LoadConnection> {
+        match system {
             System::Etcd => Connection::open(SocketAddr::from((member, 2379))).await.map(LoadConnection::Etcd),
             _ if matches!(work, Work::WriteMany(Protocol::Rest) | Work::ReadMany(Protocol::Rest)) => {
                 Client::new(&format!("http://{member}:7480")).map(LoadConnection::Rest).map_err(io::Error::other)
@@ -122,17 +122,17 @@ impl LoadConnection {
             _ => {
                 let stream = TcpStream::connect((member, 6679)).await?;
                 stream.set_nodelay(true)?;
-                let mut line = LoadConnection::Kvd(stream, Vec::new());
+                let mut connection = LoadConnection::Kvd(stream, Vec::new());
                 if work == Work::ReadLocally {
-                    line.ask(&["READONLY"]).await?;
+                    connection.command(&["READONLY"]).await?;
                 }
-                Ok(line)
+                Ok(connection)
             }
         }
     }
 
     /// Sends a RESP command and waits for its reply.
-    async fn ask(&mut self, words: &[&str]) -> io::Result<()> {
+    async fn command(&mut self, words: &[&str]) -> io::Result<()> {
         let LoadConnection::Kvd(stream, buffer) = self else { unreachable!("this connection does not use RESP") };
         buffer.clear();
         buffer.extend(format!("*{}\r\n", words.len()).as_bytes());
@@ -140,6 +140,7 @@ impl LoadConnection {
             buffer.extend(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
         }
         stream.write_all(buffer).await?;
+
         buffer.clear();
         loop {
             if stream.read_buf(buffer).await? == 0 {
@@ -153,7 +154,9 @@ impl LoadConnection {
 
     /// Sends one request. `keys` must have the length that `work` requires.
     async fn work(&mut self, work: Work, keys: &[String], value: &str) -> io::Result<()> {
-        let (key, names) = (keys[0].as_str(), keys.iter().map(String::as_str));
+        let key = keys[0].as_str();
+        let names = keys.iter().map(String::as_str);
+
         match (self, work) {
             (LoadConnection::Etcd(connection), Work::Write) => connection.put(key, value).await,
             (LoadConnection::Etcd(connection), Work::WriteMany(_)) => connection.put_many(keys, value).await,
@@ -167,12 +170,16 @@ impl LoadConnection {
                 let items = client.get_many(keys).await.map_err(io::Error::other)?.items;
                 if items.iter().all(|item| item.found.is_some()) { Ok(()) } else { Err(io::Error::other(MISSING)) }
             }
-            (line, Work::Write) => line.ask(&["SET", key, value]).await,
-            (line, Work::Read | Work::ReadLocally) => line.ask(&["GET", key]).await,
-            (line, Work::WriteMany(_)) => {
-                line.ask(&Vec::from_iter(["MSET"].into_iter().chain(names.flat_map(|key| [key, value])))).await
+            (connection, Work::Write) => connection.command(&["SET", key, value]).await,
+            (connection, Work::Read | Work::ReadLocally) => connection.command(&["GET", key]).await,
+            (connection, Work::WriteMany(_)) => {
+                connection
+                    .command(&Vec::from_iter(["MSET"].into_iter().chain(names.flat_map(|key| [key, value]))))
+                    .await
             }
-            (line, Work::ReadMany(_)) => line.ask(&Vec::from_iter(["MGET"].into_iter().chain(names))).await,
+            (connection, Work::ReadMany(_)) => {
+                connection.command(&Vec::from_iter(["MGET"].into_iter().chain(names))).await
+            }
         }
     }
 }
@@ -180,7 +187,8 @@ impl LoadConnection {
 /// Returns the bytes after the first RESP reply, or `None` if that reply is incomplete.
 fn after_reply(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
-    let (line, mut rest) = (String::from_utf8_lossy(&bytes[..end]), &bytes[end + 1..]);
+    let line = String::from_utf8_lossy(&bytes[..end]);
+    let mut rest = &bytes[end + 1..];
     let count = || line[1..].trim_end().parse::<usize>().map_err(|_| io::Error::other(MISSING));
     match bytes[0] {
         b'-' => Err(io::Error::other(line.into_owned())),
@@ -188,8 +196,8 @@ fn after_reply(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
         b'$' => Ok(rest.get(count()? + 2..)),
         b'*' => {
             for _ in 0..count()? {
-                let Some(behind) = after_reply(rest)? else { return Ok(None) };
-                rest = behind;
+                let Some(after_element) = after_reply(rest)? else { return Ok(None) };
+                rest = after_element;
             }
             Ok(Some(rest))
         }
@@ -198,18 +206,19 @@ fn after_reply(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
 }
 
 /// Sets all keys once.
-pub(crate) fn fill(which: System, members: &[Ipv4Addr], keys: u64, value_bytes: usize) {
+pub(crate) fn fill(system: System, members: &[Ipv4Addr], keys: u64, value_bytes: usize) {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let value = "v".repeat(value_bytes);
     runtime.block_on(async {
         let mut clients = JoinSet::new();
         for client in 0..64 {
-            let (member, value) = (members[client % members.len()], value.clone());
+            let member = members[client % members.len()];
+            let value = value.clone();
             clients.spawn(async move {
-                let mut line =
-                    LoadConnection::open(which, member, Work::Write).await.expect("the cluster is available");
+                let mut connection =
+                    LoadConnection::open(system, member, Work::Write).await.expect("the cluster is available");
                 for number in (client as u64..keys).step_by(64) {
-                    line.work(Work::Write, &[key(number)], &value).await.expect("the cluster is available");
+                    connection.work(Work::Write, &[key(number)], &value).await.expect("the cluster is available");
                 }
             });
         }
@@ -219,7 +228,7 @@ pub(crate) fn fill(which: System, members: &[Ipv4Addr], keys: u64, value_bytes: 
 
 /// Runs the clients until `ended` is set, reconnecting after errors. `rate` is the total number of requests per second.
 pub(crate) fn run(
-    which: System,
+    system: System,
     clients: &[Target<'_>],
     work: Work,
     value_bytes: usize,
@@ -227,30 +236,35 @@ pub(crate) fn run(
     ended: &AtomicBool,
 ) -> Load {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
-    let (value, begun) = (&"v".repeat(value_bytes), Instant::now());
-    let asking = clients.iter().enumerate().map(|(client, Target { member, keys })| async move {
+    let value = &"v".repeat(value_bytes);
+    let start = Instant::now();
+
+    let tasks = clients.iter().enumerate().map(|(client, Target { member, keys })| async move {
         let mut random = SmallRng::seed_from_u64(client as u64);
-        let (mut answers, mut failures, mut line) = (Vec::new(), Vec::new(), None);
+        let mut responses = Vec::new();
+        let mut failures = Vec::new();
+        let mut idle_connection = None;
         for turn in (client as u32..).step_by(clients.len()).take_while(|_| !is_over(ended)) {
             // Latency is measured from the first attempt, so it includes retries.
-            let asked = match rate {
-                Some(rate) => wait_until_due(begun + Duration::from_secs(1) * turn / rate).await,
+            let sent_at = match rate {
+                Some(rate) => wait_until_due(start + Duration::from_secs(1) * turn / rate).await,
                 None => Instant::now(),
             };
+
             let first = random.random_range(0..keys.len() / work.keys()) * work.keys();
             let keys: Vec<String> = keys[first..][..work.keys()].iter().copied().map(key).collect();
             while !is_over(ended) {
-                let trying = async {
-                    let mut open = match line.take() {
-                        Some(open) => open,
-                        None => LoadConnection::open(which, *member, work).await?,
+                let attempt = async {
+                    let mut connection = match idle_connection.take() {
+                        Some(connection) => connection,
+                        None => LoadConnection::open(system, *member, work).await?,
                     };
-                    open.work(work, &keys, value).await.map(|()| open)
+                    connection.work(work, &keys, value).await.map(|()| connection)
                 };
-                match trying.await {
-                    Ok(open) => {
-                        answers.push((Instant::now(), asked.elapsed()));
-                        line = Some(open);
+                match attempt.await {
+                    Ok(connection) => {
+                        responses.push((Instant::now(), sent_at.elapsed()));
+                        idle_connection = Some(connection);
                         break;
                     }
                     Err(error) => failures.push((Instant::now(), error.to_string())),
@@ -258,50 +272,52 @@ pub(crate) fn run(
                 wait(Duration::from_millis(5)).await;
             }
         }
-        (answers, failures)
+        (responses, failures)
     });
-    let all = LocalSet::new().block_on(&runtime, futures_util::future::join_all(asking));
-    let mut load = Load { answers: Vec::new(), failures: Vec::new(), elapsed: begun.elapsed() };
-    for (answers, failures) in all {
-        load.answers.extend(answers);
+
+    let all = LocalSet::new().block_on(&runtime, futures_util::future::join_all(tasks));
+    let mut load = Load { responses: Vec::new(), failures: Vec::new(), elapsed: start.elapsed() };
+    for (responses, failures) in all {
+        load.responses.extend(responses);
         load.failures.extend(failures);
     }
-    load.answers.sort_unstable_by_key(|(_, took)| *took);
+    load.responses.sort_unstable_by_key(|(_, latency)| *latency);
     load
 }
 
 /// Waits until a request is due, and returns the start time for its latency. Delay caused by an earlier slow response
 /// is included, which avoids coordinated omission, but timer delay is not.
 async fn wait_until_due(due: Instant) -> Instant {
-    let Some(left) = due.checked_duration_since(Instant::now()) else { return due };
-    wait(left).await;
+    let Some(remaining) = due.checked_duration_since(Instant::now()) else { return due };
+    wait(remaining).await;
     Instant::now()
 }
 
 /// Writes through each member with a short timeout, and returns the times of the successful responses relative to the
 /// start.
-pub(crate) fn answers(which: System, members: &[Ipv4Addr], ended: &AtomicBool) -> Vec<Duration> {
+pub(crate) fn answers(system: System, members: &[Ipv4Addr], ended: &AtomicBool) -> Vec<Duration> {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
-    let begun = Instant::now();
+    let start = Instant::now();
     runtime.block_on(async {
-        let asking = members.iter().map(|member| async move {
-            let (mut answered, mut line) = (Vec::new(), None);
+        let tasks = members.iter().map(|member| async move {
+            let mut response_times = Vec::new();
+            let mut idle_connection = None;
             while !is_over(ended) {
-                let trying = async {
-                    let mut open = match line.take() {
-                        Some(open) => open,
-                        None => LoadConnection::open(which, *member, Work::Write).await?,
+                let attempt = async {
+                    let mut connection = match idle_connection.take() {
+                        Some(connection) => connection,
+                        None => LoadConnection::open(system, *member, Work::Write).await?,
                     };
-                    open.work(Work::Write, &["answers".to_owned()], "1").await.map(|()| open)
+                    connection.work(Work::Write, &["answers".to_owned()], "1").await.map(|()| connection)
                 };
-                if let Ok(Ok(open)) = tokio::time::timeout(Duration::from_millis(250), trying).await {
-                    answered.push(begun.elapsed());
-                    line = Some(open);
+                if let Ok(Ok(connection)) = tokio::time::timeout(Duration::from_millis(250), attempt).await {
+                    response_times.push(start.elapsed());
+                    idle_connection = Some(connection);
                 }
                 wait(Duration::from_millis(2)).await;
             }
-            answered
+            response_times
         });
-        futures_util::future::join_all(asking).await.concat()
+        futures_util::future::join_all(tasks).await.concat()
     })
 }

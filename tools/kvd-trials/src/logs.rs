@@ -50,6 +50,7 @@ impl Logs {
     pub(crate) fn excerpt(&self) -> io::Result<String> {
         let mut files = fs::read_dir(&self.dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         files.sort();
+
         let mut excerpt = Vec::new();
         for file in files {
             let text = String::from_utf8_lossy(&fs::read(&file)?).into_owned();
@@ -58,9 +59,11 @@ impl Logs {
             let warnings: Vec<_> =
                 earlier.iter().filter(|line| line.contains("WARN") || line.contains("ERROR")).collect();
             let warnings = warnings[warnings.len().saturating_sub(TAIL_LINES / 3)..].iter().copied();
+
             excerpt.push(format!("==> {} <==", file.display()));
             excerpt.extend(warnings.chain(last).map(|line| line.chars().take(LINE_CHARS_MAX).collect()));
         }
+
         excerpt.push(format!("The full logs are in {}", self.dir.display()));
         Ok(excerpt.join("\n"))
     }

@@ -78,20 +78,22 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     // Exit on any panic. Otherwise the client threads would wait forever for the stop signal.
-    let told = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        told(panic);
+        default_hook(panic);
         std::process::exit(101);
     }));
+
     lab::remove_old_cgroups();
-    let done = match arguments.command {
+    let result = match arguments.command {
         Command::Faults(options) => trial::run(network, &options),
         Command::Figures(options) => figures::run(network, &options),
         Command::Partitions(options) => scaling::run(network, &options),
         Command::Upgrade(options) => upgrade::run(network, &options),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             anstream::eprintln!("error: {error:#}");

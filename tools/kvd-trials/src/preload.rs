@@ -41,7 +41,8 @@ fn value(number: usize) -> Bytes {
 
 /// Writes the data.
 pub(crate) fn write(group: &Group) -> Result<(), String> {
-    let (count, tags) = (count(group), tags(group.setup.partitions));
+    let count = count(group);
+    let tags = tags(group.setup.partitions);
     let set = |number| Set::new(Key::new(key(&tags, number).into_bytes()).expect("the key is short"), value(number));
     let write = |writer: usize| {
         let client = group.client(0);
@@ -50,6 +51,7 @@ pub(crate) fn write(group: &Group) -> Result<(), String> {
             until(SETTLE, || client.set_many(batch()).map(drop).map_err(|error| format!("cannot preload: {error}")))
         })
     };
+
     thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
         writers.into_iter().try_for_each(|writer| writer.join().expect("a panic exits the process"))
@@ -58,30 +60,36 @@ pub(crate) fn write(group: &Group) -> Result<(), String> {
 
 /// Checks by local reads that every member has every key, that the ETags agree, and that a sample of the values is intact.
 pub(crate) fn check(group: &Group) -> Result<(), String> {
-    let (count, tags) = (count(group), tags(group.setup.partitions));
-    let mut first = None;
+    let count = count(group);
+    let tags = tags(group.setup.partitions);
+    let mut first_etags = None;
     for at in 0..group.size() {
-        let (client, name) = (group.client(at).reading(Reads::Local(Revision(0))), group.name(at));
+        let client = group.client(at).reading(Reads::Local(Revision(0)));
+        let name = group.name(at);
         let unreadable = |error: kvd_client::Error| format!("cannot read the preloaded keys of {name}: {error}");
-        let mut found = until(SETTLE, || {
-            let mut found = Vec::new();
+
+        let mut etags = until(SETTLE, || {
+            let mut etags = Vec::new();
             for page in client.pages(ListOptions { limit: Some(10_000), ..ListOptions::of_prefix(PREFIX) }) {
                 let items = page.map_err(unreadable)?.items.into_iter();
-                found.extend(items.map(|item| (item.key.as_bytes().to_vec(), item.meta.and_then(|meta| meta.etag))));
+                etags.extend(items.map(|item| (item.key.as_bytes().to_vec(), item.meta.and_then(|meta| meta.etag))));
             }
-            Ok(found)
+            Ok(etags)
         })?;
-        found.sort_by(|one, other| one.0.cmp(&other.0));
-        found.dedup();
-        if found.len() != count {
-            return Err(format!("{name} has {} of {count} preloaded keys", found.len()));
+        etags.sort_by(|left, right| left.0.cmp(&right.0));
+        etags.dedup();
+
+        if etags.len() != count {
+            return Err(format!("{name} has {} of {count} preloaded keys", etags.len()));
         }
-        if *first.get_or_insert_with(|| found.clone()) != found {
+        if *first_etags.get_or_insert_with(|| etags.clone()) != etags {
             return Err(format!("{} and {name} have different ETags for preloaded keys", group.name(0)));
         }
+
         for number in (0..SAMPLES.min(count)).map(|_| rand::random_range(0..count)) {
             let key = key(&tags, number);
-            if until(SETTLE, || client.get(&key).map_err(unreadable))?.map(|found| found.bytes) != Some(value(number)) {
+            let found = until(SETTLE, || client.get(&key).map_err(unreadable))?;
+            if found.map(|found| found.bytes) != Some(value(number)) {
                 return Err(format!("{name} has a wrong value for {key}"));
             }
         }

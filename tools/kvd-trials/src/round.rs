@@ -87,21 +87,22 @@ impl std::fmt::Display for Outcome {
 /// statistics and the first violation, if any.
 pub(crate) fn during(
     group: &Group,
-    ground: &Arc<RoundContext>,
+    context: &Arc<RoundContext>,
     OptionalWorkloads { has_scripts, has_jobs, holds_all }: OptionalWorkloads,
     fault: impl FnOnce() -> Result<(), String>,
 ) -> (Outcome, Result<(), String>) {
-    let (is_kvd, mut outcome) = (group.which == System::Kvd, Outcome::default());
+    let is_kvd = group.system == System::Kvd;
+    let mut outcome = Outcome::default();
     let checked = thread::scope(|scope| {
-        ground.partitions.map_or(Ok(()), |_| across::open(ground))?;
-        let watcher = is_kvd.then(|| Watcher::begin(ground)).transpose()?;
-        let writing: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(ground, 10 + id))).collect();
-        let asking: Vec<_> = ground
+        context.partitions.map_or(Ok(()), |_| across::open(context))?;
+        let watcher = is_kvd.then(|| Watcher::begin(context)).transpose()?;
+        let writers: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(context, 10 + id))).collect();
+        let partition_clients: Vec<_> = context
             .active
             .iter()
-            .map(|partition| PartitionClients::begin(scope, ground, *partition, has_scripts, has_jobs))
+            .map(|partition| PartitionClients::begin(scope, context, *partition, has_scripts, has_jobs))
             .collect();
-        let across = ground.partitions.map(|_| scope.spawn(move || across::ask(ground, holds_all)));
+        let across = context.partitions.map(|_| scope.spawn(move || across::ask(context, holds_all)));
 
         pass(Duration::from_millis(500));
         let injected = fault();
@@ -112,48 +113,54 @@ pub(crate) fn during(
             logs.note(&format!("stopping the clients: {settled:?}"));
         }
         // Stop the clients. Relaxed ordering is sufficient, because the stop flag guards no other data.
-        ground.is_over.store(true, Ordering::Relaxed);
+        context.is_over.store(true, Ordering::Relaxed);
 
-        let written = join(writing);
+        let written = join(writers);
         for client in &written {
             outcome.acknowledged += client.acknowledged.len() as u64;
             outcome.unknown += client.unknown;
         }
-        outcome.longest_pause = ground.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
-        let answers: Vec<PartitionResults> = asking.into_iter().map(PartitionClients::end).collect();
-        outcome.slowest = *ground.slowest.lock().unwrap_or_else(PoisonError::into_inner);
-        outcome.grants = answers.iter().map(|answers| answers.locks.len()).sum();
+        outcome.longest_pause = context.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
+        let results: Vec<PartitionResults> = partition_clients.into_iter().map(PartitionClients::end).collect();
+        outcome.slowest = *context.slowest.lock().unwrap_or_else(PoisonError::into_inner);
+        outcome.grants = results.iter().map(|results| results.locks.len()).sum();
         let across = join(Vec::from_iter(across)).pop().transpose();
         settled?;
+
         if is_kvd && outcome.slowest > RESPONSE_MAX {
             return Err(format!("a write had no response for {:.1?}; the limit is {RESPONSE_MAX:?}", outcome.slowest));
         }
         outcome.across = across.map_err(|flaw| format!("across partitions: {flaw}"))?.unwrap_or_default();
         let watched = watcher.map(Watcher::end).transpose()?;
+
         let mut revisions = Vec::new();
-        for (partition, answers) in ground.active.iter().copied().zip(answers) {
-            revisions.extend(answers.revisions().into_iter().map(|revision| (partition, revision)));
+        for (partition, results) in context.active.iter().copied().zip(results) {
+            revisions.extend(results.revisions().into_iter().map(|revision| (partition, revision)));
             let watched = watched.as_ref().map(|watched| &watched[partition]);
             let located =
-                |flaw| if ground.partitions.is_some() { format!("partition {partition}: {flaw}") } else { flaw };
+                |flaw| if context.partitions.is_some() { format!("partition {partition}: {flaw}") } else { flaw };
             if has_jobs {
-                outcome.jobs += jobs::check(ground, partition, &answers.jobs).map_err(located)?;
+                outcome.jobs += jobs::check(context, partition, &results.jobs).map_err(located)?;
             }
-            let (counts, locks) = answers.check(ground, partition, watched).map_err(located)?;
-            outcome.scripted = (outcome.scripted.0 + counts, outcome.scripted.1 + locks);
+            let (counts, locks) = results.check(context, partition, watched).map_err(located)?;
+            outcome.scripted.0 += counts;
+            outcome.scripted.1 += locks;
         }
+
         if !is_kvd {
-            return contents::check_keys(ground, &written);
+            return contents::check_keys(context, &written);
         }
-        contents::check_members(group, ground, &written, revisions)?;
+        contents::check_members(group, context, &written, revisions)?;
         preload::check(group)?;
+
         let client = group.client(0);
         until(SETTLE, || {
-            client.delete_prefix(&ground.prefix).map_err(|error| format!("cannot delete the keys: {error}"))
+            client.delete_prefix(&context.prefix).map_err(|error| format!("cannot delete the keys: {error}"))
         })
         .map(drop)
     });
-    outcome.failed = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).0;
+
+    outcome.failed = context.failures.lock().unwrap_or_else(PoisonError::into_inner).0;
     (outcome, checked)
 }
 
@@ -188,36 +195,40 @@ struct PartitionResults {
 impl<'scope> PartitionClients<'scope> {
     fn begin(
         scope: &'scope Scope<'scope, '_>,
-        ground: &'scope RoundContext,
+        context: &'scope RoundContext,
         partition: usize,
         has_scripts: bool,
         has_jobs: bool,
     ) -> Self {
-        let count = if ground.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
-        let ids = |kind: u32, asks: bool| {
-            (1..=count).filter(move |_| asks).map(move |id| partition as u32 * 100 + kind * 10 + id)
+        let count = if context.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
+        let ids = |kind: u32, is_enabled: bool| {
+            let count = if is_enabled { count } else { 0 };
+            (1..=count).map(move |id| partition as u32 * 100 + kind * 10 + id)
         };
+
         // Redis does not guarantee consistent reads from its replicas.
-        let (has_reads, is_kvd) = (ground.which != System::Redis, ground.which == System::Kvd);
-        let members = ground.addresses.repeat(if ground.partitions.is_some() { SELDOM_OF_NODE } else { 0 });
+        let has_reads = context.system != System::Redis;
+        let is_kvd = context.system == System::Kvd;
+        let members = context.addresses.repeat(if context.partitions.is_some() { SELDOM_OF_NODE } else { 0 });
         let seldom = (FIRST_SELDOM..)
             .zip(members)
-            .map(|(id, member)| scope.spawn(move || registers::ask_seldom(ground, partition, id, member)));
+            .map(|(id, member)| scope.spawn(move || registers::ask_seldom(context, partition, id, member)));
+
         PartitionClients {
             registers: ids(2, has_reads)
-                .map(|id| scope.spawn(move || registers::ask(ground, partition, id)))
+                .map(|id| scope.spawn(move || registers::ask(context, partition, id)))
                 .chain(seldom)
                 .collect(),
-            conditions: ids(3, is_kvd).map(|id| scope.spawn(move || conditions::ask(ground, partition, id))).collect(),
+            conditions: ids(3, is_kvd).map(|id| scope.spawn(move || conditions::ask(context, partition, id))).collect(),
             transactions: ids(4, is_kvd)
-                .map(|id| scope.spawn(move || transactions::ask(ground, partition, id)))
+                .map(|id| scope.spawn(move || transactions::ask(context, partition, id)))
                 .collect(),
-            expiry: ids(5, is_kvd).map(|id| scope.spawn(move || expiry::ask(ground, partition, id))).collect(),
-            locks: ids(7, is_kvd).map(|id| scope.spawn(move || locks::compete(ground, partition, id))).collect(),
-            scripts: ids(6, has_scripts).map(|id| scope.spawn(move || scripts::ask(ground, partition, id))).collect(),
+            expiry: ids(5, is_kvd).map(|id| scope.spawn(move || expiry::ask(context, partition, id))).collect(),
+            locks: ids(7, is_kvd).map(|id| scope.spawn(move || locks::compete(context, partition, id))).collect(),
+            scripts: ids(6, has_scripts).map(|id| scope.spawn(move || scripts::ask(context, partition, id))).collect(),
             jobs: ids(8, has_jobs)
-                .map(|id| scope.spawn(move || jobs::produce(ground, partition, id)))
-                .chain(ids(9, has_jobs).map(|id| scope.spawn(move || jobs::work(ground, partition, id))))
+                .map(|id| scope.spawn(move || jobs::produce(context, partition, id)))
+                .chain(ids(9, has_jobs).map(|id| scope.spawn(move || jobs::work(context, partition, id))))
                 .collect(),
         }
     }
@@ -254,16 +265,16 @@ impl PartitionResults {
     /// script's lock.
     fn check(
         self,
-        ground: &RoundContext,
+        context: &RoundContext,
         partition: usize,
         watched: Option<&watches::Delivered>,
     ) -> Result<(usize, usize), String> {
-        locks::check(&self.locks, ground.expiry_tolerance)?;
+        locks::check(&self.locks, context.expiry_tolerance)?;
         self.expiry.into_iter().try_for_each(|keys| keys.map(drop))?;
-        watched.map_or(Ok(()), |told| watches::check(ground, partition, told, &self.conditions))?;
+        watched.map_or(Ok(()), |delivered| watches::check(context, partition, delivered, &self.conditions))?;
         linearizable::check(&self.registers).map_err(|violation| violation.to_string())?;
         linearizable::check(&self.conditions).map_err(|violation| violation.to_string())?;
         serializable::check(&self.transactions).map_err(|anomalies| anomalies.to_string())?;
-        if self.scripts.is_empty() { Ok((0, 0)) } else { scripts::check(ground, partition, self.scripts) }
+        if self.scripts.is_empty() { Ok((0, 0)) } else { scripts::check(context, partition, self.scripts) }
     }
 }

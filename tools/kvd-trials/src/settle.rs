@@ -73,6 +73,7 @@ impl Group {
                 })
             })
         };
+
         thread::scope(|scope| {
             let probes: Vec<_> = (0..PROBES.min(tags.len())).map(|first| scope.spawn(move || probe(first))).collect();
             probes.into_iter().try_for_each(|probe| probe.join().expect("a panic exits the process"))
@@ -86,16 +87,21 @@ impl Group {
         let mut killed = self.except(&[recovered]);
         killed.shuffle(random);
         if self.setup.partitions.is_some() {
-            let places = self.places()?;
-            let is_shared =
-                |at: &usize| places.iter().any(|place| [*at, recovered].iter().all(|at| place.replicas.contains(at)));
+            let placements = self.placements()?;
+            let is_shared = |at: &usize| {
+                placements.iter().any(|placement| [*at, recovered].iter().all(|at| placement.replicas.contains(at)))
+            };
             killed.sort_by_key(|at| !is_shared(at));
         }
         killed.truncate(if self.setup.partitions.is_some() { 1 } else { (self.size() - 1) / 2 });
-        killed.iter().for_each(|at| self.kill(*at));
+
+        for at in &killed {
+            self.kill(*at);
+        }
         let names: Vec<_> = killed.iter().map(|at| self.name(*at)).collect();
         self.expect_writes(&self.except(&killed))
             .map_err(|why| format!("the cluster reported full redundancy, but failed without {names:?}: {why}"))?;
+
         self.start(&killed)?;
         self.settle()
     }
@@ -116,24 +122,25 @@ impl Group {
 
     /// Checks whether every member reports full redundancy now.
     pub(crate) fn is_settled(&self) -> Result<(), String> {
-        let mut answers = (0..self.size()).map(|at| match self.which {
+        let mut results = (0..self.size()).map(|at| match self.system {
             System::Kvd => match self.health(at)? {
                 Some(health) if !health.healthy => Err(format!("{} reports {health:?}", self.name(at))),
                 _ => self.check_membership(at).map_err(|why| format!("{}: {why}", self.name(at))),
             },
-            which => {
-                let mut client = which.client(self.lab.machines[at].address());
-                let taken = client.set(&[("settled".to_owned(), "1".to_owned())]).remove(0);
-                taken.map_err(|failure| format!("{failure:?}"))
+            system => {
+                let mut client = system.client(self.lab.machines[at].address());
+                let written = client.set(&[("settled".to_owned(), "1".to_owned())]).remove(0);
+                written.map_err(|failure| format!("{failure:?}"))
             }
         });
-        if self.which != System::Redis {
-            return answers.try_for_each(|answer| answer);
+
+        if self.system != System::Redis {
+            return results.try_for_each(|result| result);
         }
         // Redis replicas reject writes, so exactly one member must accept them.
-        match answers.flatten().count() {
+        match results.flatten().count() {
             1 => Ok(()),
-            taken => Err(format!("{taken} members accept writes")),
+            count => Err(format!("{count} members accept writes")),
         }
     }
 
@@ -148,13 +155,14 @@ impl Group {
         if self.setup.partitions.is_some() {
             are_placed(&client.partitions().map_err(|error| error.to_string())?)?;
         }
-        let is_here = |member: &ClusterMember| {
+
+        let is_caught_up = |member: &ClusterMember| {
             member.role == "leader"
                 || member.role == "follower"
                     && member.behind.is_some_and(|behind| behind < 100)
                     && member.heard_ms.is_some_and(|ms| ms < 1_000)
         };
-        match cluster.members.iter().find(|member| !is_here(member)) {
+        match cluster.members.iter().find(|member| !is_caught_up(member)) {
             None => Ok(()),
             Some(member) => Err(format!("a member has not caught up: {member:?}")),
         }
@@ -164,18 +172,18 @@ impl Group {
 /// Checks that all replicas have reached their assigned nodes.
 fn are_placed(PartitionsAnswer { nodes, partitions }: &PartitionsAnswer) -> Result<(), String> {
     let copies = nodes.len().min(3);
-    if let Some(place) = partitions
-        .iter()
-        .find(|place| !place.is_settled() || place.wanted.len() != copies || place.replicas.len() != copies)
-    {
-        return Err(format!("a partition has not reached its desired placement: {place:?}"));
+    if let Some(placement) = partitions.iter().find(|placement| {
+        !placement.is_settled() || placement.wanted.len() != copies || placement.replicas.len() != copies
+    }) {
+        return Err(format!("a partition has not reached its desired placement: {placement:?}"));
     }
+
     // The layout may not include a new node yet, and an old node may not have deleted a replica yet.
-    let all = copies * partitions.len();
-    let even = all / nodes.len()..=all.div_ceil(nodes.len());
+    let replica_count = copies * partitions.len();
+    let even_share = replica_count / nodes.len()..=replica_count.div_ceil(nodes.len());
     let has_its_share = |node: &PartitionNode| {
-        let wanted = partitions.iter().filter(|place| place.wanted.contains(&node.id)).count();
-        node.answers && !node.is_leaving && node.replicas == wanted as u64 && even.contains(&wanted)
+        let wanted = partitions.iter().filter(|placement| placement.wanted.contains(&node.id)).count();
+        node.answers && !node.is_leaving && node.replicas == wanted as u64 && even_share.contains(&wanted)
     };
     match nodes.iter().find(|node| !has_its_share(node)) {
         Some(node) => Err(format!("a node does not hold its share of the replicas: {node:?}")),

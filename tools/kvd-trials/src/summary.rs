@@ -29,12 +29,12 @@ struct Sums {
 
 impl Sums {
     fn of(runs: &[Run], has_partitions: bool) -> Sums {
-        let own = runs.iter().filter(|run| run.system == "kvd" && run.planted.is_none());
-        let own = own.filter(|run| run.partitions.is_some() == has_partitions);
+        let selected = runs.iter().filter(|run| run.system == "kvd" && run.planted.is_none());
+        let selected = selected.filter(|run| run.partitions.is_some() == has_partitions);
         Sums {
-            rounds: own.clone().map(|run| run.rounds).sum(),
-            acknowledged: own.clone().map(|run| run.acknowledged).sum(),
-            failed_runs: own.filter(|run| run.flaw.is_some()).count() as u64,
+            rounds: selected.clone().map(|run| run.rounds).sum(),
+            acknowledged: selected.clone().map(|run| run.acknowledged).sum(),
+            failed_runs: selected.filter(|run| run.flaw.is_some()).count() as u64,
         }
     }
 }
@@ -97,8 +97,11 @@ pub(crate) fn add(path: &Path, run: Run) -> anyhow::Result<()> {
         let mut text = String::new();
         file.read_to_string(&mut text)?;
         let mut summary: Summary = if text.is_empty() { Summary::default() } else { serde_json::from_str(&text)? };
+
         summary.runs.push(run);
-        (summary.sums, summary.with_partitions) = (Sums::of(&summary.runs, false), Sums::of(&summary.runs, true));
+        summary.sums = Sums::of(&summary.runs, false);
+        summary.with_partitions = Sums::of(&summary.runs, true);
+
         let text = serde_json::to_string_pretty(&summary)? + "\n";
         file.rewind()?;
         file.write_all(text.as_bytes())?;

@@ -8,11 +8,11 @@ pub(crate) fn pass(duration: Duration) {
 }
 
 /// Retries `attempt` until it succeeds. Returns the last error if the time limit passes.
-pub(crate) fn until<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
-    let begun = Instant::now();
+pub(crate) fn until<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    let start = Instant::now();
     loop {
         match attempt() {
-            Err(_) if begun.elapsed() < patience => pass(Duration::from_millis(100)),
+            Err(_) if start.elapsed() < timeout => pass(Duration::from_millis(100)),
             outcome => return outcome,
         }
     }

@@ -96,18 +96,25 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         let can_inject = String::from_utf8_lossy(&binary).contains("KVD_PLANTED");
         ensure!(can_inject, "{} cannot inject bugs; use `make cluster-faults PLANT=NAME`", kvd.display());
     }
+
     let members = options.members.unwrap_or(if options.has_few_partitions() { 5 } else { 3 });
-    let (name, mut lab) = (options.name(members), Lab::new(network));
+    let name = options.name(members);
+    let mut lab = Lab::new(network);
     lab.logs = Some(Logs::create(&options.log_dir, &name).context("cannot create the log directory")?);
-    (0..members).for_each(|_| lab.add());
+    for _ in 0..members {
+        lab.add();
+    }
+
     let setup = Setup {
         plant: options.plant.clone(),
         partitions: options.partitions,
         store_mb: if is_kvd { options.store_mb } else { 0 },
         ..Setup::of(&options.bin_dir)
     };
-    let (group, mut random) = (Group { lab, which: options.system, setup }, SmallRng::seed_from_u64(options.seed));
+    let group = Group { lab, system: options.system, setup };
+    let mut random = SmallRng::seed_from_u64(options.seed);
     let schedule = Fault::schedule(&group, &options.fault, &mut random).map_err(anyhow::Error::msg)?;
+
     let mut run = Run {
         system: format!("{:?}", options.system).to_lowercase(),
         planted: options.plant.clone(),
@@ -124,15 +131,19 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let rtt = options.rtt_ms.map_or(String::new(), |_| format!(", measured round trip {} ms", run.rtt_ms));
     let rate = options.link_mbit.map_or(String::new(), |_| format!(", measured rate {} Mbit/s", run.link_mbit));
     anstream::println!("{name}: setup took {:.1?}{rtt}{rate}", created.elapsed());
-    let (begun, rounds_min) = (Instant::now(), if group.setup.store_mb >= LARGE_STORE_MB { 2 } else { 1 });
+
+    let start = Instant::now();
+    let rounds_min = if group.setup.store_mb >= LARGE_STORE_MB { 2 } else { 1 };
     for fault in schedule.into_iter().cycle() {
-        if run.flaw.is_some() || run.rounds >= rounds_min && begun.elapsed().as_secs() >= options.seconds {
+        if run.flaw.is_some() || run.rounds >= rounds_min && start.elapsed().as_secs() >= options.seconds {
             break;
         }
-        let started = Instant::now();
+
+        let round_start = Instant::now();
         let (outcome, checked) = round(&group, options, fault, &mut random);
         let verdict = if checked.is_ok() { "ok" } else { "FAILED" };
-        anstream::println!("{name}: {fault:?} {verdict} in {:.0?}: {outcome}", started.elapsed());
+        anstream::println!("{name}: {fault:?} {verdict} in {:.0?}: {outcome}", round_start.elapsed());
+
         run.rounds += 1;
         run.acknowledged += outcome.acknowledged;
         run.unknown += outcome.unknown;
@@ -141,12 +152,13 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         *run.faults.entry(format!("{fault:?}")).or_default() += 1;
         run.flaw = checked.err().map(|why| format!("{fault:?}: {why}"));
     }
-    run.seconds = begun.elapsed().as_secs();
+    run.seconds = start.elapsed().as_secs();
 
     let Run { rounds, acknowledged, flaw, .. } = run.clone();
     if let Some(file) = &options.summary {
         summary::add(file, run)?;
     }
+
     match (flaw, &options.plant) {
         (Some(flaw), None) => return Err(failure(&group, &format!("{name}: {flaw}"))),
         (Some(flaw), Some(bug)) if rounds == 0 => bail!("{name}: {bug} was not tested: {flaw}"),
@@ -161,10 +173,13 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 pub(crate) fn failure(group: &Group, flaw: &str) -> anyhow::Error {
     if let Some(logs) = &group.lab.logs {
         logs.note(flaw);
-        for at in (0..group.size()).filter(|_| group.which == System::Kvd) {
-            group.lab.note(at, &format!("{:?}", group.health(at)));
-            group.lab.note(at, &format!("{:?}", group.client_with_timeout(at, Duration::from_secs(2)).cluster()));
+        if group.system == System::Kvd {
+            for at in 0..group.size() {
+                group.lab.note(at, &format!("{:?}", group.health(at)));
+                group.lab.note(at, &format!("{:?}", group.client_with_timeout(at, Duration::from_secs(2)).cluster()));
+            }
         }
+
         // Wait for the copied log files to catch up with the members' own logs.
         pass(Duration::from_millis(500));
         anstream::eprintln!("{}", logs.excerpt().unwrap_or_else(|error| format!("cannot read the logs: {error}")));
@@ -179,12 +194,14 @@ fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String
         group.lab.delay_links(rtt_ms);
         run.rtt_ms = group.lab.measure_rtt().map_err(unmeasured)?.as_millis() as u64;
     }
-    group.which.begin(&group.lab, &group.setup)?;
-    if group.which == System::Kvd {
+    group.system.begin(&group.lab, &group.setup)?;
+
+    if group.system == System::Kvd {
         group.settle()?;
         preload::write(group)?;
         group.settle()?;
     }
+
     if let Some(mbit) = options.link_mbit {
         group.lab.limit_links(mbit);
         run.link_mbit = group.lab.measure_rate().map_err(unmeasured)?.into();
@@ -194,28 +211,34 @@ fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String
 
 /// Injects one fault under load, checks the results, and tests the redundancy that the cluster then reports.
 fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) -> (Outcome, Result<(), String>) {
-    group.lab.logs.iter().for_each(|logs| logs.note(&format!("round of {fault:?}")));
-    let (is_kvd, mut target) = (group.which == System::Kvd, random.random_range(0..group.size()));
+    if let Some(logs) = &group.lab.logs {
+        logs.note(&format!("round of {fault:?}"));
+    }
+
+    let is_kvd = group.system == System::Kvd;
+    let mut target = random.random_range(0..group.size());
     let mut addresses = group.addresses();
     if fault == Fault::Moves {
         // A removed node exits, so direct the clients to the other nodes first, as an operator would.
         addresses.remove(target);
     }
-    let ground = RoundContext::new(group.which, group.setup.partitions, addresses, random.random::<u32>().into());
+
+    let context = RoundContext::new(group.system, group.setup.partitions, addresses, random.random::<u32>().into());
     // Send requests that lock every partition only if they finish quickly. Otherwise they would block all other clients
     // for most of the round.
     let is_quick = options.has_few_partitions() && options.rtt_ms.is_none() && options.store_mb < LARGE_STORE_MB;
-    let (ground, besides) = (
-        Arc::new(ground),
-        OptionalWorkloads { has_scripts: is_kvd, has_jobs: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum },
-    );
-    let (outcome, checked) = during(group, &ground, besides, || {
-        let mut injection = Injection { group, ground: &ground, random, target };
+    let context = Arc::new(context);
+    let workloads =
+        OptionalWorkloads { has_scripts: is_kvd, has_jobs: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum };
+
+    let (outcome, checked) = during(group, &context, workloads, || {
+        let mut injection = Injection { group, context: &context, random, target };
         let injected = injection.run(fault);
         target = injection.target;
         injected
     });
-    let first_failure = ground.failures.lock().unwrap_or_else(PoisonError::into_inner).1.take();
+
+    let first_failure = context.failures.lock().unwrap_or_else(PoisonError::into_inner).1.take();
     let checked = checked.and_then(|()| match first_failure {
         Some(why) if fault == Fault::Moves => Err(format!("a request failed while replicas moved: {why}")),
         _ if is_kvd => group.prove_redundancy(target, random),

@@ -49,11 +49,15 @@ pub(crate) struct Options {
 /// Upgrades a new cluster from the first version to the last.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     ensure!(options.versions.len() > 1, "expected at least two directories in --versions, found one");
+
     let mut lab = Lab::new(network);
     lab.logs = Some(Logs::create(&options.log_dir, "upgrade").context("cannot create the log directory")?);
-    (0..MEMBERS).for_each(|_| lab.add());
+    for _ in 0..MEMBERS {
+        lab.add();
+    }
     let setup = Setup { partitions: options.partitions, store_mb: STORE_MB, ..Setup::of(&options.versions[0]) };
-    let mut group = Group { lab, which: System::Kvd, setup };
+    let mut group = Group { lab, system: System::Kvd, setup };
+
     upgrade_all(&mut group, options).map_err(|flaw| trial::failure(&group, &flaw))?;
     let partitions = options.partitions.map_or("no".to_owned(), |partitions| partitions.count().to_string());
     anstream::println!(
@@ -68,8 +72,10 @@ fn upgrade_all(group: &mut Group, options: &Options) -> Result<(), String> {
     System::Kvd.begin(&group.lab, &group.setup)?;
     group.settle()?;
     preload::write(group)?;
+
     for (step, version) in options.versions.iter().enumerate().skip(1) {
-        let last_logs = options.logs.as_deref().filter(|_| step + 1 == options.versions.len());
+        let is_last = step + 1 == options.versions.len();
+        let last_logs = if is_last { options.logs.as_deref() } else { None };
         upgrade(group, version, step as u64, last_logs).map_err(|flaw| format!("{}: {flaw}", version.display()))?;
     }
     Ok(())
@@ -80,31 +86,35 @@ fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> 
     let has_scripts = scripts::are_supported(group.name(0))?;
     let has_jobs = jobs::are_accepted(group.name(0), "")?;
     version.clone_into(&mut group.setup.bin_dir);
-    let (group, leader) = (&*group, group.leader().ok_or("the cluster has no leader")?);
-    let mut ground = RoundContext::new(System::Kvd, group.setup.partitions, group.addresses(), step);
-    ground.expiry_tolerance = OLD_EXPIRY_TOLERANCE;
-    let (outcome, checked) =
-        during(group, &Arc::new(ground), OptionalWorkloads { has_scripts, has_jobs, holds_all: true }, || {
-            for at in group.except(&[leader]).into_iter().chain([leader]) {
-                if let Some(text) = logs.filter(|text| group.logs(text)) {
-                    return Err(format!("{text:?} was logged before {} was upgraded", group.name(at)));
-                }
-                if !has_jobs {
-                    expect_collections(group, false)?;
-                }
-                group.stop(at);
-                group.start(&[at])?;
-                // Check only the membership here. The health report may contain alarms about members that still run the
-                // old version, so it is checked after all members are upgraded.
-                until(group.recovery_limit(), || (0..MEMBERS).try_for_each(|at| group.check_membership(at))).map_err(
-                    |why| format!("the cluster has not recovered from the upgrade of {}: {why}", group.name(at)),
-                )?;
-                pass(MIXED);
+    let leader = group.leader().ok_or("the cluster has no leader")?;
+    let group = &*group;
+
+    let mut context = RoundContext::new(System::Kvd, group.setup.partitions, group.addresses(), step);
+    context.expiry_tolerance = OLD_EXPIRY_TOLERANCE;
+    let workloads = OptionalWorkloads { has_scripts, has_jobs, holds_all: true };
+    let (outcome, checked) = during(group, &Arc::new(context), workloads, || {
+        for at in group.except(&[leader]).into_iter().chain([leader]) {
+            if let Some(text) = logs.filter(|text| group.logs(text)) {
+                return Err(format!("{text:?} was logged before {} was upgraded", group.name(at)));
             }
-            Ok(())
-        });
+            if !has_jobs {
+                expect_collections(group, false)?;
+            }
+
+            group.stop(at);
+            group.start(&[at])?;
+            // Check only the membership here. The health report may contain alarms about members that still run the
+            // old version, so it is checked after all members are upgraded.
+            until(group.recovery_limit(), || (0..MEMBERS).try_for_each(|at| group.check_membership(at))).map_err(
+                |why| format!("the cluster has not recovered from the upgrade of {}: {why}", group.name(at)),
+            )?;
+            pass(MIXED);
+        }
+        Ok(())
+    });
     anstream::println!("{}: {outcome}", version.display());
     checked?;
+
     if let Some(text) = logs.filter(|text| !group.logs(text)) {
         return Err(format!("no member has logged {text:?}"));
     }
@@ -116,15 +126,13 @@ fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> 
 
 /// Checks that every member accepts collections in every partition, or that none does.
 fn expect_collections(group: &Group, are_expected: bool) -> Result<(), String> {
-    for (address, tag) in group
-        .addresses()
-        .into_iter()
-        .flat_map(|one| tags(group.setup.partitions).into_iter().map(move |tag| (one, tag)))
-    {
-        match (jobs::are_accepted(address, &tag)?, are_expected) {
-            (true, false) => return Err(format!("{address} accepts a list while a member runs the older version")),
-            (false, true) => return Err(format!("{address} refuses a list after the upgrade")),
-            _ => {}
+    for address in group.addresses() {
+        for tag in tags(group.setup.partitions) {
+            match (jobs::are_accepted(address, &tag)?, are_expected) {
+                (true, false) => return Err(format!("{address} accepts a list while a member runs the older version")),
+                (false, true) => return Err(format!("{address} refuses a list after the upgrade")),
+                _ => {}
+            }
         }
     }
     Ok(())

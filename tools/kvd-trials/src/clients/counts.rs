@@ -4,41 +4,43 @@
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Count {
     pub(crate) number: i64,
-    pub(crate) asked: u64,
-    pub(crate) answered: u64,
+    pub(crate) requested_at: u64,
+    pub(crate) responded_at: u64,
 }
 
 /// The values that clients received from a counter that starts at 1.
 #[derive(Default)]
 pub(crate) struct Counts {
-    pub(crate) given: Vec<Count>,
+    pub(crate) values: Vec<Count>,
     /// The number of requests with an unknown outcome.
     pub(crate) unknown: usize,
 }
 
 impl Counts {
     pub(crate) fn add(&mut self, other: Counts) {
-        self.given.extend(other.given);
+        self.values.extend(other.values);
         self.unknown += other.unknown;
     }
 
     /// Checks the values. A lost increment causes a duplicate or decreasing value, and a repeated request causes a
     /// value that is too high.
     pub(crate) fn check(mut self, name: &str) -> Result<(), String> {
-        self.given.sort_by_key(|count| count.number);
-        let requests = (self.given.len() + self.unknown) as i64;
-        let (mut previous, mut last_asked) = (0, 0);
-        for Count { number, asked, answered } in self.given {
+        self.values.sort_by_key(|count| count.number);
+        let requests = (self.values.len() + self.unknown) as i64;
+
+        let (mut previous, mut last_requested_at) = (0, 0);
+        for Count { number, requested_at, responded_at } in self.values {
             if !(1..=requests).contains(&number) {
                 return Err(format!("{name} gave {number} after {requests} requests"));
             }
             if number == previous {
                 return Err(format!("{name} gave {number} twice"));
             }
-            if answered < last_asked {
+            if responded_at < last_requested_at {
                 return Err(format!("{name} went back after {number}"));
             }
-            (previous, last_asked) = (number, last_asked.max(asked));
+            previous = number;
+            last_requested_at = last_requested_at.max(requested_at);
         }
         Ok(())
     }
@@ -50,15 +52,17 @@ mod tests {
 
     #[test]
     fn lost_and_repeated_counts_are_found_and_unknown_outcomes_are_allowed() {
-        for (given, unknown, flaw) in [
+        for (values, unknown, flaw) in [
             ([(2, 1, 3), (1, 2, 4)], 0, None),
             ([(1, 1, 2), (3, 3, 4)], 1, None),
             ([(1, 1, 2), (3, 3, 4)], 0, Some("it gave 3 after 2 requests")),
             ([(1, 1, 3), (1, 2, 4)], 9, Some("it gave 1 twice")),
             ([(5, 1, 2), (4, 3, 4)], 9, Some("it went back after 5")),
         ] {
-            let given = given.map(|(number, asked, answered)| Count { number, asked, answered }).to_vec();
-            assert_eq!(Counts { given, unknown }.check("it").err().as_deref(), flaw);
+            let values = values
+                .map(|(number, requested_at, responded_at)| Count { number, requested_at, responded_at })
+                .to_vec();
+            assert_eq!(Counts { values, unknown }.check("it").err().as_deref(), flaw);
         }
     }
 }

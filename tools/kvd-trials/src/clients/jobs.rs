@@ -32,7 +32,7 @@ pub(crate) struct Jobs {
     /// The jobs whose move to the list of finished jobs was acknowledged.
     finished: Vec<String>,
     /// The key of a worker's own list.
-    own_list: Option<String>,
+    worker_list: Option<String>,
 }
 
 /// Returns whether the member at `address` accepts a write to a list in the partition with this hash tag.
@@ -50,12 +50,13 @@ pub(crate) fn are_accepted(address: Ipv4Addr, tag: &str) -> Result<bool, String>
 }
 
 /// Pushes jobs until the run is over.
-pub(crate) fn produce(ground: &RoundContext, partition: usize, id: u32) -> Jobs {
-    let (queue, mut count) = (ground.key(partition, "j/queue"), 0);
-    repeat(ground, id, Jobs::default(), |client, _, jobs| {
+pub(crate) fn produce(context: &RoundContext, partition: usize, id: u32) -> Jobs {
+    let queue = context.key(partition, "j/queue");
+    let mut count = 0;
+    repeat(context, id, Jobs::default(), |client, _, jobs| {
         count += 1;
         let job = unique(id, count).to_string();
-        let outcome = ground.timed(|| client.command(vec!["LPUSH", &queue, &job]));
+        let outcome = context.timed(|| client.command(vec!["LPUSH", &queue, &job]));
         match outcome {
             Ok(_) => jobs.pushed.push(job),
             Err(Failure::Unknown(_)) => jobs.maybe_pushed.push(job),
@@ -66,16 +67,18 @@ pub(crate) fn produce(ground: &RoundContext, partition: usize, id: u32) -> Jobs 
 }
 
 /// Takes and finishes jobs until the run is over.
-pub(crate) fn work(ground: &RoundContext, partition: usize, id: u32) -> Jobs {
-    let [queue, own, done] = ["j/queue", &format!("j/worker/{id}"), "j/done"].map(|name| ground.key(partition, name));
-    repeat(ground, id, Jobs { own_list: Some(own.clone()), ..Jobs::default() }, |client, random, jobs| {
-        let take = match random.random() {
-            true => vec!["LMOVE", &queue, &own, "RIGHT", "LEFT"],
-            false => vec!["BLMOVE", &queue, &own, "RIGHT", "LEFT", BLOCK_SECONDS],
+pub(crate) fn work(context: &RoundContext, partition: usize, id: u32) -> Jobs {
+    let [queue, worker_list, done] =
+        ["j/queue", &format!("j/worker/{id}"), "j/done"].map(|name| context.key(partition, name));
+    repeat(context, id, Jobs { worker_list: Some(worker_list.clone()), ..Jobs::default() }, |client, random, jobs| {
+        let take = if random.random() {
+            vec!["LMOVE", &queue, &worker_list, "RIGHT", "LEFT"]
+        } else {
+            vec!["BLMOVE", &queue, &worker_list, "RIGHT", "LEFT", BLOCK_SECONDS]
         };
         jobs.taken.extend(moved(client, take)?);
         // Finish the oldest job first. After a failure, the list can hold a job whose response was lost.
-        jobs.finished.extend(moved(client, vec!["LMOVE", &own, &done, "RIGHT", "LEFT"])?);
+        jobs.finished.extend(moved(client, vec!["LMOVE", &worker_list, &done, "RIGHT", "LEFT"])?);
         Ok(())
     })
 }
@@ -89,41 +92,45 @@ fn moved(client: &mut Resp, command: Vec<&str>) -> Result<Option<String>, Failur
 
 /// Calls `turn` until the run is over, and connects to a random member after each failure.
 fn repeat(
-    ground: &RoundContext,
+    context: &RoundContext,
     id: u32,
     mut jobs: Jobs,
     mut turn: impl FnMut(&mut Resp, &mut SmallRng, &mut Jobs) -> Result<(), Failure>,
 ) -> Jobs {
     let mut random = SmallRng::seed_from_u64(id.into());
-    let mut client = connect(ground.any(&mut random), 0);
-    while !ground.is_over() {
+    let mut client = connect(context.any(&mut random), 0);
+    while !context.is_over() {
         if let Err(failure) = turn(&mut client, &mut random, &mut jobs) {
-            ground.note_failure(&failure);
-            client = connect(ground.any(&mut random), 0);
+            context.note_failure(&failure);
+            client = connect(context.any(&mut random), 0);
         }
-        ground.pause();
+        context.pause();
     }
     jobs
 }
 
 /// Checks the lists against the clients' results, and deletes the lists. Returns the number of finished jobs.
-pub(crate) fn check(ground: &RoundContext, partition: usize, clients: &[Jobs]) -> Result<usize, String> {
-    let mut keys = vec![ground.key(partition, "j/queue"), ground.key(partition, "j/done")];
-    keys.extend(clients.iter().filter_map(|client| client.own_list.clone()));
+pub(crate) fn check(context: &RoundContext, partition: usize, clients: &[Jobs]) -> Result<usize, String> {
+    let mut keys = vec![context.key(partition, "j/queue"), context.key(partition, "j/done")];
+    keys.extend(clients.iter().filter_map(|client| client.worker_list.clone()));
     let mut random = SmallRng::seed_from_u64(0);
+
     // Read all lists in one transaction, because a move with an unknown outcome can still be in flight.
     let lists = until(SETTLE, || {
         let reads = keys.iter().map(|key| vec!["LRANGE", key, "0", "-1"]);
         let commands: Vec<_> = [vec!["MULTI"]].into_iter().chain(reads).chain([vec!["EXEC"]]).collect();
-        match connect(ground.any(&mut random), 0).ask(&commands).pop() {
+        match connect(context.any(&mut random), 0).ask(&commands).pop() {
             Some(Ok(Reply::List(lists))) => lists.into_iter().map(jobs_in).collect::<Result<Vec<_>, _>>(),
             other => Err(format!("cannot read the lists of jobs: {other:?}")),
         }
     })?;
     compare(&lists, clients)?;
+
     let delete = || ["DEL"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     until(SETTLE, || {
-        connect(ground.any(&mut random), 0).command(delete()).map_err(|why| format!("cannot delete the lists: {why:?}"))
+        connect(context.any(&mut random), 0)
+            .command(delete())
+            .map_err(|why| format!("cannot delete the lists: {why:?}"))
     })?;
     Ok(clients.iter().map(|client| client.finished.len()).sum())
 }
@@ -139,28 +146,35 @@ fn jobs_in(list: Reply) -> Result<Vec<String>, String> {
 fn compare(lists: &[Vec<String>], clients: &[Jobs]) -> Result<(), String> {
     const QUEUE: usize = 0;
     const DONE: usize = 1;
-    let mut places = BTreeMap::new();
-    for (place, job) in lists.iter().enumerate().flat_map(|(place, jobs)| jobs.iter().map(move |job| (place, job))) {
-        if places.insert(job, place).is_some() {
+    let mut list_of_job = BTreeMap::new();
+    for (list, job) in lists.iter().enumerate().flat_map(|(list, jobs)| jobs.iter().map(move |job| (list, job))) {
+        if list_of_job.insert(job, list).is_some() {
             return Err(format!("job {job} exists twice"));
         }
     }
+
     let all = |of: fn(&Jobs) -> &Vec<String>| clients.iter().flat_map(of);
     let mut taken = BTreeMap::new();
     let flaws = [
-        (all(|jobs| &jobs.pushed).find(|job| !places.contains_key(job)), "was pushed, but is lost"),
+        (all(|jobs| &jobs.pushed).find(|job| !list_of_job.contains_key(job)), "was pushed, but is lost"),
         (all(|jobs| &jobs.taken).find(|job| taken.insert(*job, ()).is_some()), "was delivered twice"),
         (
-            all(|jobs| &jobs.taken).find(|job| places.get(job).is_none_or(|place| *place == QUEUE)),
+            all(|jobs| &jobs.taken).find(|job| list_of_job.get(job).is_none_or(|list| *list == QUEUE)),
             "was taken, but its move is lost",
         ),
-        (all(|jobs| &jobs.finished).find(|job| places.get(job) != Some(&DONE)), "was finished, but its move is lost"),
+        (
+            all(|jobs| &jobs.finished).find(|job| list_of_job.get(job) != Some(&DONE)),
+            "was finished, but its move is lost",
+        ),
     ];
     if let Some((job, flaw)) = flaws.into_iter().find_map(|(job, flaw)| Some((job?, flaw))) {
         return Err(format!("job {job} {flaw}"));
     }
-    all(|jobs| &jobs.pushed).chain(all(|jobs| &jobs.maybe_pushed)).for_each(|job| _ = places.remove(job));
-    places.pop_first().map_or(Ok(()), |(job, _)| Err(format!("job {job} exists, but its push was rejected")))
+
+    for job in all(|jobs| &jobs.pushed).chain(all(|jobs| &jobs.maybe_pushed)) {
+        list_of_job.remove(job);
+    }
+    list_of_job.pop_first().map_or(Ok(()), |(job, _)| Err(format!("job {job} exists, but its push was rejected")))
 }
 
 #[cfg(test)]
@@ -185,7 +199,7 @@ mod tests {
                 maybe_pushed: jobs("u"),
                 taken: jobs(taken),
                 finished: jobs("a"),
-                own_list: None,
+                worker_list: None,
             };
             assert_eq!(compare(&lists.map(jobs), &[client]).err().as_deref(), flaw);
         }

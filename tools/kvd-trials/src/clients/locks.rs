@@ -24,18 +24,21 @@ pub(crate) struct Grant {
 }
 
 /// Tries to take each lock in turn until the round is over.
-pub(crate) fn compete(ground: &RoundContext, partition: usize, id: u32) -> Vec<Grant> {
-    let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
-    let (mut client, mut grants) = (scripts::connect(ground.any(&mut random), 0), Vec::new());
-    for ttl_ms in TTLS_MS.into_iter().cycle().take_while(|_| !ground.is_over()) {
-        let (key, ttl) = (ground.key(partition, &format!("l/{ttl_ms}")), ttl_ms.to_string());
+pub(crate) fn compete(context: &RoundContext, partition: usize, id: u32) -> Vec<Grant> {
+    let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | context.clock.tick());
+    let mut client = scripts::connect(context.any(&mut random), 0);
+    let mut grants = Vec::new();
+
+    for ttl_ms in TTLS_MS.into_iter().cycle().take_while(|_| !context.is_over()) {
+        let key = context.key(partition, &format!("l/{ttl_ms}"));
+        let ttl = ttl_ms.to_string();
         let sent = Instant::now();
-        match ground.timed(|| client.command(vec!["SET", &key, "1", "NX", "PX", &ttl])) {
+        match context.timed(|| client.command(vec!["SET", &key, "1", "NX", "PX", &ttl])) {
             Ok(Reply::Done) => grants.push(Grant { ttl_ms, sent, answered: Instant::now() }),
             Ok(_) => {}
             Err(failure) => {
-                ground.note_failure(&failure);
-                client = scripts::connect(ground.any(&mut random), 0);
+                context.note_failure(&failure);
+                client = scripts::connect(context.any(&mut random), 0);
             }
         }
         pass(RETRY);
@@ -45,10 +48,10 @@ pub(crate) fn compete(ground: &RoundContext, partition: usize, id: u32) -> Vec<G
 
 /// Checks that no two grants of a lock are provably closer than its TTL minus `tolerance`, in whichever order they happened.
 pub(crate) fn check(grants: &[Grant], tolerance: Duration) -> Result<(), String> {
-    for (at, one) in grants.iter().enumerate() {
-        for other in grants[..at].iter().filter(|other| other.ttl_ms == one.ttl_ms) {
-            let gap = one.answered.duration_since(other.sent).max(other.answered.duration_since(one.sent));
-            let ttl = Duration::from_millis(one.ttl_ms);
+    for (at, grant) in grants.iter().enumerate() {
+        for other in grants[..at].iter().filter(|other| other.ttl_ms == grant.ttl_ms) {
+            let gap = grant.answered.duration_since(other.sent).max(other.answered.duration_since(grant.sent));
+            let ttl = Duration::from_millis(grant.ttl_ms);
             if gap + tolerance < ttl {
                 return Err(format!(
                     "a lock expired early: its TTL is {ttl:?}, but it was granted twice within {gap:.1?}"
@@ -65,7 +68,8 @@ mod tests {
 
     #[test]
     fn only_grants_that_are_provably_too_close_are_reported() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         for (times, is_early) in [
             ([(0, 5), (680, 690)], false),
             ([(0, 5), (680, 689)], true),

@@ -48,7 +48,7 @@ use crate::time::pass;
 
 /// The state that all clients of a round share.
 pub(crate) struct RoundContext {
-    pub(crate) which: System,
+    pub(crate) system: System,
     pub(crate) addresses: Vec<Ipv4Addr>,
     /// The prefix of all keys in the round.
     pub(crate) prefix: String,
@@ -96,7 +96,7 @@ pub(crate) fn tags(partitions: Option<Partitions>) -> Vec<String> {
 
 impl RoundContext {
     pub(crate) fn new(
-        which: System,
+        system: System,
         partitions: Option<Partitions>,
         addresses: Vec<Ipv4Addr>,
         seed: u64,
@@ -105,8 +105,9 @@ impl RoundContext {
         let mut active = Vec::from_iter(0..tags.len());
         active.shuffle(&mut SmallRng::seed_from_u64(seed));
         active.truncate(ACTIVE_MAX);
+
         RoundContext {
-            which,
+            system,
             addresses,
             prefix: format!("{seed}/"),
             partitions,
@@ -161,8 +162,8 @@ impl RoundContext {
     /// Records that a write was acknowledged.
     pub(crate) fn note_answer(&self) {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        let (answered, longest) = *newest;
-        *newest = (Instant::now(), longest.max(answered.elapsed()));
+        let (last_acknowledged, longest) = *newest;
+        *newest = (Instant::now(), longest.max(last_acknowledged.elapsed()));
     }
 
     pub(crate) fn any(&self, random: &mut SmallRng) -> Ipv4Addr {

@@ -18,20 +18,24 @@ const KEYS: u64 = 4;
 const SELDOM: Duration = Duration::from_secs(4);
 
 /// Sends random requests until the run is over, and returns their history.
-pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
+pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(id.into());
-    let mut process = Process::new(id, || ground.clock.tick());
-    let mut client = ground.which.client(ground.any(&mut random));
+    let mut process = Process::new(id, || context.clock.tick());
+    let mut client = context.system.client(context.any(&mut random));
+
     for count in 0.. {
-        if ground.is_over() {
+        if context.is_over() {
             break;
         }
-        let (key, value) = (random.random_range(0..KEYS), unique(id, count));
-        let name = name(ground, partition, key);
+
+        let key = random.random_range(0..KEYS);
+        let value = unique(id, count);
+        let name = name(context, partition, key);
         let invocation = process.invoke();
+
         let failure = if random.random_range(0..3) == 0 {
             let set = |answer| Operation::Set { value, condition: Condition::Always, answer };
-            let outcome = ground.timed(|| client.set(&[(name, value.to_string())])).remove(0);
+            let outcome = context.timed(|| client.set(&[(name, value.to_string())])).remove(0);
             match &outcome {
                 Ok(()) => process
                     .respond(invocation, KeyOperation { key, operation: set(WriteResult::Done { revision: None }) }),
@@ -45,11 +49,12 @@ pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Recor
         } else {
             get(&mut *client, &name, key).map(|get| process.respond(invocation, get)).err()
         };
+
         if let Some(failure) = failure {
-            ground.note_failure(&failure);
-            client = ground.which.client(ground.any(&mut random));
+            context.note_failure(&failure);
+            client = context.system.client(context.any(&mut random));
         }
-        ground.pause();
+        context.pause();
     }
     process.into_records()
 }
@@ -58,20 +63,23 @@ pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Recor
 /// just after it resumes, so only requests that are already queued can get a stale value. Busy clients cannot detect
 /// this, because they queue their requests before the new leader accepts a write.
 pub(crate) fn ask_seldom(
-    ground: &RoundContext,
+    context: &RoundContext,
     partition: usize,
     id: u32,
     member: Ipv4Addr,
 ) -> Vec<Record<KeyOperation>> {
-    let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
-    let mut process = Process::new(id, || ground.clock.tick());
-    let (mut client, mut due) = (ground.which.client(member), Instant::now());
-    while !ground.is_over() {
+    let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | context.clock.tick());
+    let mut process = Process::new(id, || context.clock.tick());
+    let mut client = context.system.client(member);
+    let mut due = Instant::now();
+
+    while !context.is_over() {
         if Instant::now() >= due {
-            let (key, invocation) = (random.random_range(0..KEYS), process.invoke());
-            match get(&mut *client, &name(ground, partition, key), key) {
+            let key = random.random_range(0..KEYS);
+            let invocation = process.invoke();
+            match get(&mut *client, &name(context, partition, key), key) {
                 Ok(get) => process.respond(invocation, get),
-                Err(failure) => ground.note_failure(&failure),
+                Err(failure) => context.note_failure(&failure),
             }
             due = Instant::now() + SELDOM.mul_f32(random.random_range(0.5..1.5));
         }
@@ -80,8 +88,8 @@ pub(crate) fn ask_seldom(
     process.into_records()
 }
 
-fn name(ground: &RoundContext, partition: usize, key: u64) -> String {
-    ground.key(partition, &format!("r/{key}"))
+fn name(context: &RoundContext, partition: usize, key: u64) -> String {
+    context.key(partition, &format!("r/{key}"))
 }
 
 fn get(client: &mut dyn Client, name: &str, key: u64) -> Result<KeyOperation, Failure> {

@@ -65,108 +65,119 @@ pub(crate) fn are_supported(address: Ipv4Addr) -> Result<bool, String> {
 }
 
 /// Increments the counter and takes the lock repeatedly until the run is over.
-pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> ScriptResults {
-    ask_until(ground, partition, id, |_| ground.is_over())
+pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> ScriptResults {
+    ask_until(context, partition, id, |_| context.is_over())
 }
 
 fn ask_until(
-    ground: &RoundContext,
+    context: &RoundContext,
     partition: usize,
     id: u32,
     is_done: impl Fn(&ScriptResults) -> bool,
 ) -> ScriptResults {
     let mut random = SmallRng::seed_from_u64(id.into());
-    let mut any = |database| connect(ground.any(&mut random), database);
-    let (mut counting, mut locking) = (any(1), any(0));
-    let (mut told, mut round) = (ScriptResults::default(), 0);
-    while !is_done(&told) {
+    let mut connect_to_any = |database| connect(context.any(&mut random), database);
+    let mut counter_client = connect_to_any(1);
+    let mut lock_client = connect_to_any(0);
+    let mut results = ScriptResults::default();
+    let mut round = 0;
+
+    while !is_done(&results) {
         round += 1;
-        if let Err(failure) = count(ground, partition, &mut counting, &mut told.counter) {
-            ground.note_failure(&failure);
-            (counting, told.last_failure) = (any(1), Some(failure));
+        if let Err(failure) = count(context, partition, &mut counter_client, &mut results.counter) {
+            context.note_failure(&failure);
+            counter_client = connect_to_any(1);
+            results.last_failure = Some(failure);
         }
-        if let Err(failure) = add_under_lock(ground, partition, &mut locking, &unique(id, round).to_string(), &mut told)
+
+        if let Err(failure) =
+            add_under_lock(context, partition, &mut lock_client, &unique(id, round).to_string(), &mut results)
         {
-            ground.note_failure(&failure);
-            (locking, told.last_failure) = (any(0), Some(failure));
+            context.note_failure(&failure);
+            lock_client = connect_to_any(0);
+            results.last_failure = Some(failure);
         }
-        ground.pause();
+        context.pause();
     }
-    told
+    results
 }
 
 /// Sends a request that may increment a counter, and records its outcome.
 fn take(
-    ground: &RoundContext,
+    context: &RoundContext,
     counts: &mut Counts,
     request: impl FnOnce() -> Result<Option<i64>, Failure>,
 ) -> Result<Option<i64>, Failure> {
-    let asked = ground.clock.tick();
+    let requested_at = context.clock.tick();
     let outcome = request();
     match outcome {
-        Ok(Some(number)) => counts.given.push(Count { number, asked, answered: ground.clock.tick() }),
+        Ok(Some(number)) => counts.values.push(Count { number, requested_at, responded_at: context.clock.tick() }),
         Err(Failure::Unknown(_)) => counts.unknown += 1,
         Ok(None) | Err(Failure::Refused(_)) => {}
     }
     outcome
 }
 
-fn count(ground: &RoundContext, partition: usize, client: &mut Resp, counts: &mut Counts) -> Result<(), Failure> {
-    let key = ground.key(partition, "s/counter");
-    take(ground, counts, || client.eval(&COUNT, &[&key], &[]).map(Some)).map(drop)
+fn count(context: &RoundContext, partition: usize, client: &mut Resp, counts: &mut Counts) -> Result<(), Failure> {
+    let key = context.key(partition, "s/counter");
+    take(context, counts, || client.eval(&COUNT, &[&key], &[]).map(Some)).map(drop)
 }
 
 fn add_under_lock(
-    ground: &RoundContext,
+    context: &RoundContext,
     partition: usize,
     client: &mut Resp,
     owner: &str,
-    told: &mut ScriptResults,
+    results: &mut ScriptResults,
 ) -> Result<(), Failure> {
-    let names = ["lock", "token", "sum"].map(|name| ground.key(partition, &format!("s/{name}")));
+    let names = ["lock", "token", "sum"].map(|name| context.key(partition, &format!("s/{name}")));
     let keys = names.each_ref().map(String::as_str);
     let acquire = || client.eval(&ACQUIRE, &keys[..2], &[owner]).map(|token| (token != 0).then_some(token));
-    let Some(token) = take(ground, &mut told.tokens, acquire)? else { return Ok(()) };
+    let Some(token) = take(context, &mut results.tokens, acquire)? else { return Ok(()) };
+
     let sum = client.get(keys[2])?.map_or(0, |sum| sum.parse::<i64>().expect("only holders write there")) + 1;
     let release = || {
         let newest = client.eval(&RELEASE, &keys, &[owner, &sum.to_string()])?;
         if newest != 0 && newest != token {
-            told.overlap = Some((token, newest));
+            results.overlap = Some((token, newest));
         }
         Ok((newest != 0).then_some(sum))
     };
-    take(ground, &mut told.sums, release).map(drop)
+    take(context, &mut results.sums, release).map(drop)
 }
 
 /// Checks the clients' results. Returns the numbers of acknowledged increments and of acknowledged writes under the
 /// lock.
 pub(crate) fn check(
-    ground: &RoundContext,
+    context: &RoundContext,
     partition: usize,
     clients: Vec<ScriptResults>,
 ) -> Result<(usize, usize), String> {
     // Run one more client to detect whether the last increments were lost, and to verify that scripts work at all.
-    let begun = Instant::now();
-    let has_both = |told: &ScriptResults| !told.counter.given.is_empty() && !told.sums.given.is_empty();
-    let mut all = ask_until(ground, partition, 0, |told| has_both(told) || begun.elapsed() > RECOVERY_TIMEOUT);
-    if !has_both(&all) {
+    let start = Instant::now();
+    let has_both = |results: &ScriptResults| !results.counter.values.is_empty() && !results.sums.values.is_empty();
+    let mut merged =
+        ask_until(context, partition, 0, |results| has_both(results) || start.elapsed() > RECOVERY_TIMEOUT);
+    if !has_both(&merged) {
         return Err(format!(
             "the counter or the lock does not work after the faults were repaired: {:?}",
-            all.last_failure
+            merged.last_failure
         ));
     }
-    for told in clients {
-        all.counter.add(told.counter);
-        all.tokens.add(told.tokens);
-        all.sums.add(told.sums);
-        all.overlap = all.overlap.or(told.overlap);
+
+    for results in clients {
+        merged.counter.add(results.counter);
+        merged.tokens.add(results.tokens);
+        merged.sums.add(results.sums);
+        merged.overlap = merged.overlap.or(results.overlap);
     }
-    if let Some((token, newest)) = all.overlap {
+    if let Some((token, newest)) = merged.overlap {
         return Err(format!("the holder of token {token} wrote while the lock's newest token was {newest}"));
     }
-    let acknowledged = (all.counter.given.len(), all.sums.given.len());
-    all.counter.check("the counter")?;
-    all.tokens.check("the lock's counter of tokens")?;
-    all.sums.check("the sum under the lock")?;
+
+    let acknowledged = (merged.counter.values.len(), merged.sums.values.len());
+    merged.counter.check("the counter")?;
+    merged.tokens.check("the lock's counter of tokens")?;
+    merged.sums.check("the sum under the lock")?;
     Ok(acknowledged)
 }

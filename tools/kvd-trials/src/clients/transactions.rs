@@ -28,47 +28,50 @@ pub(super) fn transaction(
 }
 
 /// Sends random transactions until the run is over, and returns their history.
-pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Record<Transaction>> {
+pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> Vec<Record<Transaction>> {
     let mut random = SmallRng::seed_from_u64(id.into());
-    let mut process = Process::new(id, || ground.clock.tick());
-    let mut client = ground.rest(&[ground.any(&mut random)]);
-    let name = |key: &u64| ground.key(partition, &format!("t/{key}"));
+    let mut process = Process::new(id, || context.clock.tick());
+    let mut client = context.rest(&[context.any(&mut random)]);
+    let name = |key: &u64| context.key(partition, &format!("t/{key}"));
+
     for count in 0.. {
-        if ground.is_over() {
+        if context.is_over() {
             break;
         }
+
         let mut keys: Vec<u64> = (0..3).map(|_| random.random_range(0..KEYS)).collect();
         keys.sort_unstable();
         keys.dedup();
         let value = unique(id, count);
-        let all = || keys.iter().map(|key| (*key, Some(value))).collect::<Vec<_>>();
+        let all_writes = || keys.iter().map(|key| (*key, Some(value))).collect::<Vec<_>>();
+
         let invocation = process.invoke();
-        let (done, writes): (Result<Transaction, Error>, _) = match random.random_range(0..3) {
+        let (result, writes): (Result<Transaction, Error>, _) = match random.random_range(0..3) {
             0 => {
                 let names: Vec<String> = keys.iter().map(name).collect();
                 let set =
                     |name: &String| Set::new(Key::new(name.clone().into_bytes()).expect("short"), value.to_string());
                 let written = client.set_many(names.iter().map(set).collect());
                 let revision = |written: kvd_client::MultiSetAnswer<'_>| Some(written.revision.0);
-                let done = written.map(|written| {
-                    transaction(Outcome::Committed { revision: revision(written) }, None, Vec::new(), all())
+                let result = written.map(|written| {
+                    transaction(Outcome::Committed { revision: revision(written) }, None, Vec::new(), all_writes())
                 });
-                (done, all())
+                (result, all_writes())
             }
             1 => {
                 let read = client.get_many(&keys.iter().map(name).collect::<Vec<_>>());
-                let done = read.map(|read| {
+                let result = read.map(|read| {
                     let reads = keys.iter().zip(&read.items).map(|(key, item)| (*key, version(&item.found))).collect();
                     transaction(Outcome::Committed { revision: None }, Some(read.revision.0), reads, Vec::new())
                 });
-                (done, Vec::new())
+                (result, Vec::new())
             }
             _ => {
                 let (written, read) = keys.split_first().expect("the list is not empty");
-                let asked = read.iter().fold(Txn::new(), |txn, key| txn.get(name(key)));
-                let answer = client.transaction(&asked.set(name(written), value.to_string()));
+                let gets = read.iter().fold(Txn::new(), |txn, key| txn.get(name(key)));
+                let answer = client.transaction(&gets.set(name(written), value.to_string()));
                 let writes = vec![(*written, Some(value))];
-                let done = answer.map(|answer| {
+                let result = answer.map(|answer| {
                     let found = answer.results.iter().filter_map(|result| match result {
                         OpResult::Got(item) => Some(version(&item.found)),
                         _ => None,
@@ -77,20 +80,21 @@ pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Recor
                     let outcome = Outcome::Committed { revision: Some(answer.revision.0) };
                     transaction(outcome, None, reads, writes.clone())
                 });
-                (done, writes)
+                (result, writes)
             }
         };
-        match done {
-            Ok(done) => process.respond(invocation, done),
+
+        match result {
+            Ok(transaction) => process.respond(invocation, transaction),
             Err(error) => {
-                ground.note_failure(&error);
+                context.note_failure(&error);
                 if error.outcome_is_unknown() {
                     process.give_up(invocation, transaction(Outcome::Unknown, None, Vec::new(), writes));
                 }
-                client = ground.rest(&[ground.any(&mut random)]);
+                client = context.rest(&[context.any(&mut random)]);
             }
         }
-        ground.pause();
+        context.pause();
     }
     process.into_records()
 }

@@ -37,7 +37,7 @@ pub(crate) struct Delivered {
 
 /// A watch on an unscoped thread, so that a hanging watch fails the run instead of blocking it.
 pub(crate) struct Watcher {
-    ground: Arc<RoundContext>,
+    context: Arc<RoundContext>,
     /// Receives a message when the start markers have arrived, and disconnects when the thread exits.
     marked: Receiver<()>,
     thread: JoinHandle<Result<Vec<Delivered>, String>>,
@@ -45,10 +45,11 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     /// Starts the watch and waits until it delivers events from all active partitions.
-    pub(crate) fn begin(ground: &Arc<RoundContext>) -> Result<Watcher, String> {
-        let (shared, (has_begun, marked)) = (Arc::clone(ground), mpsc::channel());
+    pub(crate) fn begin(context: &Arc<RoundContext>) -> Result<Watcher, String> {
+        let shared = Arc::clone(context);
+        let (has_begun, marked) = mpsc::channel();
         let thread = thread::spawn(move || watch(&shared, &has_begun));
-        let watcher = Watcher { ground: Arc::clone(ground), marked, thread };
+        let watcher = Watcher { context: Arc::clone(context), marked, thread };
         watcher.mark(BEGIN)?;
         Ok(watcher)
     }
@@ -60,10 +61,10 @@ impl Watcher {
     }
 
     fn mark(&self, name: &str) -> Result<(), String> {
-        let client = self.ground.rest(&self.ground.addresses);
+        let client = self.context.rest(&self.context.addresses);
         until(RECONNECT_TIMEOUT, || {
-            for partition in self.ground.active.iter().copied() {
-                let written = client.set(self.ground.key(partition, name), "1");
+            for partition in self.context.active.iter().copied() {
+                let written = client.set(self.context.key(partition, name), "1");
                 written.map_err(|error| format!("cannot write a marker: {error}"))?;
             }
             match self.marked.recv_timeout(REPEAT) {
@@ -74,32 +75,40 @@ impl Watcher {
     }
 }
 
-fn watch(ground: &RoundContext, has_begun: &Sender<()>) -> Result<Vec<Delivered>, String> {
-    let client = ground.rest(&ground.addresses);
-    let open = || client.watch(WatchOptions { prefix: format!("{}c/", ground.prefix).into_bytes(), from: None });
+fn watch(context: &RoundContext, has_begun: &Sender<()>) -> Result<Vec<Delivered>, String> {
+    let client = context.rest(&context.addresses);
+    let open = || client.watch(WatchOptions { prefix: format!("{}c/", context.prefix).into_bytes(), from: None });
     let mark =
-        |name| -> BTreeSet<String> { ground.active.iter().map(|partition| ground.key(*partition, name)).collect() };
-    let (mut begin, mut end) = (mark(BEGIN), mark(END));
-    let (mut watch, mut told) = (open(), vec![Delivered::default(); ground.all().len()]);
-    let note_gap = |told: &mut [Delivered]| told.iter_mut().for_each(|told| told.gaps.push(told.commits.len()));
-    while !end.is_empty() {
+        |name| -> BTreeSet<String> { context.active.iter().map(|partition| context.key(*partition, name)).collect() };
+    let mut pending_begin = mark(BEGIN);
+    let mut pending_end = mark(END);
+    let mut watch = open();
+    let mut delivered = vec![Delivered::default(); context.all().len()];
+    let note_gap = |partitions: &mut [Delivered]| {
+        for delivered in partitions {
+            delivered.gaps.push(delivered.commits.len());
+        }
+    };
+
+    while !pending_end.is_empty() {
         let commit = match watch.next().expect("a watch never ends") {
             Ok(Watched::Commit(commit)) => commit,
             Ok(Watched::Lagged(_)) => {
-                note_gap(&mut told);
+                note_gap(&mut delivered);
                 continue;
             }
             Err(error) if error.code() == Some("snapshot-too-old") => {
-                note_gap(&mut told);
+                note_gap(&mut delivered);
                 watch = open();
                 continue;
             }
             Err(error) if error.is_retryable() => {
-                ground.note_failure(&error);
+                context.note_failure(&error);
                 continue;
             }
             Err(error) => return Err(format!("the watch failed: {error}")),
         };
+
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let events = commit.events.iter().filter_map(|event| match event {
             WatchEvent::Set { key, value, .. } => Some((text(key.as_bytes()), Some(text(value)))),
@@ -109,39 +118,43 @@ fn watch(ground: &RoundContext, has_begun: &Sender<()>) -> Result<Vec<Delivered>
         });
         let events: Vec<Change> = events.collect();
         let Some((key, _)) = events.first() else { continue };
-        if begin.remove(key) && begin.is_empty() {
+
+        if pending_begin.remove(key) && pending_begin.is_empty() {
             has_begun.send(()).map_err(|_| "nobody waits for the watch")?;
         }
-        end.remove(key);
-        told[ground.partition_of(key)].commits.push((commit.revision.0, events));
+        pending_end.remove(key);
+        delivered[context.partition_of(key)].commits.push((commit.revision.0, events));
     }
-    Ok(told)
+    Ok(delivered)
 }
 
 /// Checks that the watch delivered each acknowledged set in a partition exactly once and in order.
 pub(crate) fn check(
-    ground: &RoundContext,
+    context: &RoundContext,
     partition: usize,
-    told: &Delivered,
+    delivered: &Delivered,
     history: &[Record<KeyOperation>],
 ) -> Result<(), String> {
-    if let Some(pair) = told.commits.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+    if let Some(pair) = delivered.commits.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
         return Err(format!("the watch delivered revision {} after {}", pair[1].0, pair[0].0));
     }
-    let by_revision: BTreeMap<u64, _> = told.commits.iter().map(|(revision, events)| (*revision, events)).collect();
+
+    let by_revision: BTreeMap<u64, _> =
+        delivered.commits.iter().map(|(revision, events)| (*revision, events)).collect();
     // Any revision between the commits on either side of a gap may be missing.
-    let unknown = told.gaps.iter().map(|at| {
-        let before = at.checked_sub(1).map_or(0, |before| told.commits[before].0);
-        before..told.commits.get(*at).map_or(u64::MAX, |behind| behind.0)
+    let unknown = delivered.gaps.iter().map(|at| {
+        let before = at.checked_sub(1).map_or(0, |before| delivered.commits[before].0);
+        before..delivered.commits.get(*at).map_or(u64::MAX, |after| after.0)
     });
     let unknown: Vec<_> = unknown.collect();
+
     for record in history {
         let KeyOperation { key, operation: Operation::Set { value, answer, .. } } = record.operation else { continue };
         let (Some(_), WriteResult::Done { revision: Some(revision) }) = (record.responded, answer) else { continue };
         if unknown.iter().any(|gap| gap.contains(&revision)) {
             continue;
         }
-        let expected = (conditions::name(ground, partition, key), Some(value.to_string()));
+        let expected = (conditions::name(context, partition, key), Some(value.to_string()));
         if !by_revision.get(&revision).is_some_and(|events| events.contains(&expected)) {
             return Err(format!("the watch did not report that {} was set at revision {revision}", expected.0));
         }

@@ -25,30 +25,34 @@ pub(crate) struct Written {
 }
 
 /// Writes until the run is over.
-pub(crate) fn write(ground: &RoundContext, id: u32) -> Written {
+pub(crate) fn write(context: &RoundContext, id: u32) -> Written {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut written = Written::default();
-    let mut client = ground.which.client(ground.any(&mut random));
+    let mut client = context.system.client(context.any(&mut random));
+
     for batch in 0.. {
-        if ground.is_over() {
+        if context.is_over() {
             break;
         }
-        let item = |count| (format!("{}w/{id}/{count}", ground.prefix), format!("{id}:{count}"));
+
+        let item = |count| (format!("{}w/{id}/{count}", context.prefix), format!("{id}:{count}"));
         let items: Vec<_> = (batch * BATCH..(batch + 1) * BATCH).map(item).collect();
         let outcomes = client.set(&items);
+
         let mut has_failed = false;
         for ((key, value), outcome) in items.into_iter().zip(outcomes) {
-            has_failed |= outcome.as_ref().inspect_err(|failure| ground.note_failure(failure)).is_err();
+            has_failed |= outcome.as_ref().inspect_err(|failure| context.note_failure(failure)).is_err();
             match outcome {
                 Ok(()) => drop(written.acknowledged.insert(key, value)),
                 Err(Failure::Refused(_)) => written.refused.push(key),
                 Err(Failure::Unknown(_)) => written.unknown += 1,
             }
         }
+
         if has_failed {
-            client = ground.which.client(ground.any(&mut random));
+            client = context.system.client(context.any(&mut random));
         } else {
-            ground.note_answer();
+            context.note_answer();
         }
         pass(PAUSE);
     }

@@ -26,19 +26,22 @@ impl Injection<'_> {
     /// Fills the target member's disk, writes until the member runs out of preallocated journal space, and frees the
     /// disk space. The member must recover without a restart.
     pub(super) fn fill_disk(&mut self) -> Result<(), String> {
-        let (group, others) = (self.group, self.others());
-        let key = format!("ballast{}", self.ground.tag(self.partition()));
-        let (value, is_done) = (Bytes::from(vec![b'b'; BALLAST_BYTES]), AtomicBool::new(false));
+        let group = self.group;
+        let others = self.others();
+        let key = format!("ballast{}", self.context.tag(self.partition()));
+        let value = Bytes::from(vec![b'b'; BALLAST_BYTES]);
+        let is_done = AtomicBool::new(false);
         let write = || {
             let client = group.client(others[0]);
             let count = BALLAST_BYTES_MAX / group.partition_count() / BALLAST_BYTES / WRITERS + 1;
             // Relaxed ordering is sufficient, because the stop flag guards no other data.
             for _ in (0..count).take_while(|_| !is_done.load(Ordering::Relaxed)) {
-                if let Err(error) = self.ground.timed(|| client.set(&key, value.clone())) {
-                    self.ground.note_failure(&error);
+                if let Err(error) = self.context.timed(|| client.set(&key, value.clone())) {
+                    self.context.note_failure(&error);
                 }
             }
         };
+
         group.lab.set_full(self.target, true);
         thread::scope(|scope| {
             let writers: Vec<_> = (0..WRITERS).map(|_| scope.spawn(write)).collect();
@@ -50,6 +53,7 @@ impl Injection<'_> {
             // Relaxed ordering is sufficient, because the stop flag guards no other data.
             is_done.store(true, Ordering::Relaxed);
         });
+
         self.expect_failover()?;
         group.lab.set_full(self.target, false);
         Ok(())
@@ -81,25 +85,33 @@ impl Injection<'_> {
         let (leader, mut replicas) = group.roles(self.partition())?;
         replicas.push(leader);
         replicas.retain(|at| *at != self.target);
+
         group.kill(self.target);
         let before = self.snapshot_files();
         self.expect_failover()?;
         self.wait(1_000, 1_500);
+
         thread::scope(|scope| {
             let this = &*self;
             let snapshots: Vec<_> = replicas.iter().map(|at| scope.spawn(move || this.take_snapshot(*at))).collect();
             snapshots.into_iter().try_for_each(|snapshot| snapshot.join().expect("a panic exits the process"))
         })?;
-        replicas.iter().for_each(|at| group.kill(*at));
+        for at in &replicas {
+            group.kill(*at);
+        }
         group.start(&replicas)?;
         group.expect_writes(&replicas)?;
+
         group.start(&[self.target])?;
         group.settle()?;
-        until(SETTLE, || match self.snapshot_files().is_subset(&before) {
-            true => {
-                Err(format!("{} caught up without the snapshot that this fault should force", group.name(self.target)))
+        until(SETTLE, || {
+            if self.snapshot_files().is_subset(&before) {
+                return Err(format!(
+                    "{} caught up without the snapshot that this fault should force",
+                    group.name(self.target)
+                ));
             }
-            false => Ok(()),
+            Ok(())
         })
     }
 
@@ -111,21 +123,25 @@ impl Injection<'_> {
 
     /// Replaces the target member's data directory with a copy that is a few seconds old.
     pub(super) fn roll_back(&mut self) -> Result<(), String> {
-        let (group, machine) = (self.group, &self.group.lab.machines[self.target]);
+        let group = self.group;
+        let machine = &self.group.lab.machines[self.target];
+
         // A paused process gives a consistent copy, as a snapshot of the file system would.
         group.signal(self.target, "STOP");
         machine.run(&format!(
             "while grep -q '^State:.[RSD]' /proc/{}/task/*/status 2>/dev/null; do sleep 0.01; done
             cp -a /var/lib/kvd /var/lib/copy",
-            group.which.process()
+            group.system.process()
         ));
         group.signal(self.target, "CONT");
+
         group.settle()?;
         self.wait(1_000, 2_000);
         group.kill(self.target);
         // Wait until the other members have committed a write without the target. Otherwise an acknowledged write could
         // exist on only one of them, and the rolled-back member could help to elect a leader that lacks it.
         group.expect_writes(&self.others())?;
+
         group.lab.note(self.target, "data directory rolled back");
         machine.run("cd /var/lib && mv kvd/kvd.log copy && rm -r kvd && mv copy kvd");
         group.start(&[self.target])

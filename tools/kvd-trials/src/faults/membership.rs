@@ -31,7 +31,8 @@ impl Injection<'_> {
     }
 
     pub(super) fn kill_during_move(&mut self) -> Result<(), String> {
-        let (group, other) = (self.group, self.any_other());
+        let group = self.group;
+        let other = self.any_other();
         group.leave_and_join(self.target, || {
             self.wait(0, 1_500);
             group.kill(other);
@@ -44,9 +45,12 @@ impl Injection<'_> {
     pub(super) fn kill_leader_during_join(&mut self) -> Result<(), String> {
         let group = self.group;
         self.target = self.cluster_leader()?;
-        let (leader, joiner) = (self.target, self.any_other());
-        let (old_id, client) = (group.listed_id(joiner)?, group.client(leader));
+        let leader = self.target;
+        let joiner = self.any_other();
+        let old_id = group.listed_id(joiner)?;
+        let client = group.client(leader);
         self.target = joiner;
+
         group.kill(joiner);
         self.set_slow_syncs(true);
         let first_attempt = thread::scope(|scope| {
@@ -60,14 +64,18 @@ impl Injection<'_> {
             }
             self.interrupt_change(leader).map(|()| join.join().expect("a panic exits the process"))
         })?;
+
         // The join may fail while there is no leader. A service manager then runs the same command again.
-        first_attempt.or_else(|_| until(SETTLE, || group.which.start(&group.lab, &group.setup, joiner, Some(leader))))
+        first_attempt.or_else(|_| until(SETTLE, || group.system.start(&group.lab, &group.setup, joiner, Some(leader))))
     }
 
     /// Kills the leader while it removes a follower. The removal is not retried, so the cluster must finish or abandon it.
     pub(super) fn kill_leader_during_remove(&mut self) -> Result<(), String> {
-        let (group, follower, leader) = (self.group, self.target, self.cluster_leader()?);
+        let group = self.group;
+        let follower = self.target;
+        let leader = self.cluster_leader()?;
         let id = group.listed_id(follower)?;
+
         self.set_slow_syncs(true);
         thread::scope(|scope| {
             group.lab.note(follower, "member remove");
@@ -75,6 +83,7 @@ impl Injection<'_> {
             scope.spawn(|| drop(group.client(leader).remove_member(id)));
             self.interrupt_change(leader)
         })?;
+
         group.expect_writes(&group.except(&[follower]))?;
         let is_removed = until(SETTLE, || match group.member_id(follower)? {
             None => Ok(true),
@@ -93,7 +102,9 @@ impl Injection<'_> {
 
     /// Slow syncs stretch each step of a membership change to 60 ms or more, so that a kill can hit the joint configuration.
     fn set_slow_syncs(&self, is_slow: bool) {
-        (0..self.group.size()).for_each(|at| self.group.lab.switch(at, Switch::SlowSync, is_slow));
+        for at in 0..self.group.size() {
+            self.group.lab.switch(at, Switch::SlowSync, is_slow);
+        }
     }
 
     fn interrupt_change(&mut self, leader: usize) -> Result<(), String> {

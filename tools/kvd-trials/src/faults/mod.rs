@@ -73,7 +73,7 @@ impl Fault {
         let has_partitions = group.setup.partitions.is_some();
         match self {
             Kill | KillLeader | KillAll | Pause | CutOff | CutOneWay | Bridge | Loss | SlowLink => true,
-            _ if group.which != System::Kvd => false,
+            _ if group.system != System::Kvd => false,
             Moves | KillDuringMove | OldLeader => has_partitions,
             KillLeaderDuringRemove => !has_partitions,
             LeaderInMinority => group.size() == 5,
@@ -87,10 +87,12 @@ impl Fault {
     /// that expose the injected bug, otherwise all faults in random order. Fails if a wanted fault does not apply to
     /// this cluster.
     pub(crate) fn schedule(group: &Group, wanted: &[Fault], random: &mut SmallRng) -> Result<Vec<Fault>, String> {
-        let mut all: Vec<_> = Fault::value_variants().iter().copied().filter(|fault| fault.applies_to(group)).collect();
-        if let Some(fault) = wanted.iter().find(|fault| !all.contains(fault)) {
-            return Err(format!("{fault:?} does not apply to this cluster; choose from {all:?}"));
+        let mut applicable: Vec<_> =
+            Fault::value_variants().iter().copied().filter(|fault| fault.applies_to(group)).collect();
+        if let Some(fault) = wanted.iter().find(|fault| !applicable.contains(fault)) {
+            return Err(format!("{fault:?} does not apply to this cluster; choose from {applicable:?}"));
         }
+
         Ok(match (wanted, group.setup.plant.as_deref()) {
             ([_, ..], _) => wanted.to_vec(),
             (_, Some("own-clock")) => vec![Fault::ClockJump],
@@ -105,9 +107,9 @@ impl Fault {
                     (_, None) => &[Fault::LeaderInMinority],
                     _ => &[],
                 };
-                all.shuffle(random);
-                all.sort_by_key(|fault| !first.contains(fault));
-                all
+                applicable.shuffle(random);
+                applicable.sort_by_key(|fault| !first.contains(fault));
+                applicable
             }
         })
     }
@@ -116,7 +118,7 @@ impl Fault {
 /// The injection of one fault.
 pub(crate) struct Injection<'a> {
     pub(crate) group: &'a Group,
-    pub(crate) ground: &'a RoundContext,
+    pub(crate) context: &'a RoundContext,
     pub(crate) random: &'a mut SmallRng,
     /// The member that the fault affects most. It is random at first, and a fault may choose a leader or a follower instead.
     pub(crate) target: usize,
@@ -138,7 +140,7 @@ impl Injection<'_> {
             Fault::Starve => self.starve(),
             Fault::StarvedRestart => self.restart_starved(),
             Fault::NoQuorum if group.setup.partitions.is_some() && group.size() >= majority::NODES_MIN => {
-                majority::lose(group, self.ground, self.random)
+                majority::lose(group, self.context, self.random)
             }
             Fault::NoQuorum => self.on_leader()?.lose_quorum(),
             Fault::CutOff => self.cut_off(),
@@ -171,12 +173,12 @@ impl Injection<'_> {
 
     /// Returns the partition whose leader or follower is targeted. Every kind of client is active there.
     fn partition(&self) -> usize {
-        self.ground.active[0]
+        self.context.active[0]
     }
 
     fn on_leader(&mut self) -> Result<&mut Self, String> {
         // The harness cannot find the primary of Redis, so the target stays random.
-        if self.group.which != System::Redis {
+        if self.group.system != System::Redis {
             self.target = self.group.roles(self.partition())?.0;
         }
         Ok(self)
@@ -209,7 +211,7 @@ impl Injection<'_> {
 
     /// Checks that the other members report the target's failure and accept writes without it.
     fn expect_failover(&self) -> Result<(), String> {
-        if self.group.which != System::Kvd {
+        if self.group.system != System::Kvd {
             return Ok(());
         }
         self.group.expect_degraded(&self.others())?;

@@ -46,7 +46,7 @@ impl Injection<'_> {
         let other = self.any_other();
         self.separate(&[other]);
         self.wait(2_000, 4_000);
-        if self.group.which == System::Kvd {
+        if self.group.system == System::Kvd {
             self.group.expect_writes(&self.group.except(&[]))?;
         }
         self.group.lab.heal();
@@ -59,7 +59,9 @@ impl Injection<'_> {
     pub(super) fn leave_leader_in_minority(&mut self) -> Result<(), String> {
         let mut others = self.others();
         others.shuffle(self.random);
-        let (dead, connected) = (others[0], &others[1..]);
+        let dead = others[0];
+        let connected = &others[1..];
+
         self.group.kill(dead);
         self.separate(&connected[1..]);
         match self.group.setup.partitions {
@@ -68,6 +70,7 @@ impl Injection<'_> {
             Some(_) => self.wait(3_000, 5_000),
         }
         self.group.expect_degraded(connected)?;
+
         self.group.lab.heal();
         self.group.start(&[dead])
     }
@@ -75,7 +78,9 @@ impl Injection<'_> {
     pub(super) fn lose_packets(&mut self) -> Result<(), String> {
         let percent = self.random.random_range(5..40);
         for to in 0..self.group.size() {
-            self.group.except(&[to]).into_iter().for_each(|from| self.group.lab.cut(from, to, percent));
+            for from in self.group.except(&[to]) {
+                self.group.lab.cut(from, to, percent);
+            }
         }
         self.heal_later()
     }

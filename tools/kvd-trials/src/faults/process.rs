@@ -32,15 +32,21 @@ impl Injection<'_> {
 
     pub(super) fn kill_all(&mut self) -> Result<(), String> {
         let all = self.group.except(&[]);
-        all.iter().for_each(|at| self.group.kill(*at));
+        for at in &all {
+            self.group.kill(*at);
+        }
         self.wait(0, 500);
         self.group.start(&all)
     }
 
     pub(super) fn pause(&mut self, members: &[usize]) -> Result<(), String> {
-        members.iter().for_each(|at| self.group.signal(*at, "STOP"));
+        for at in members {
+            self.group.signal(*at, "STOP");
+        }
         self.wait(200, 3_000);
-        members.iter().for_each(|at| self.group.signal(*at, "CONT"));
+        for at in members {
+            self.group.signal(*at, "CONT");
+        }
         Ok(())
     }
 
@@ -48,8 +54,11 @@ impl Injection<'_> {
     /// before messages from the other members do.
     pub(super) fn wake_old_leader(&mut self) -> Result<(), String> {
         self.group.signal(self.target, "STOP");
-        self.others().into_iter().for_each(|other| self.group.lab.cut(other, self.target, 100));
+        for other in self.others() {
+            self.group.lab.cut(other, self.target, 100);
+        }
         self.wait(3_000, 4_500);
+
         self.group.signal(self.target, "CONT");
         self.wait(300, 1_000);
         self.group.lab.heal();
@@ -74,7 +83,9 @@ impl Injection<'_> {
         if self.random.random() {
             self.on_leader()?;
         }
-        let (lab, process) = (&self.group.lab, self.group.which.process());
+
+        let lab = &self.group.lab;
+        let process = self.group.system.process();
         lab.cap(self.target, process, Some(self.random.random_range(2..10)));
         self.wait(3_000, 6_000);
         let written = self.group.expect_writes(&self.others());
@@ -86,27 +97,35 @@ impl Injection<'_> {
         let (group, lab) = (self.group, &self.group.lab);
         group.kill(self.target);
         self.wait(1_000, 3_000);
+
         let setup = Setup { prelude: lab.cap_script(self.target, "$$", Some(RESTART_PERCENT)), ..group.setup.clone() };
-        group.which.start(lab, &setup, self.target, None)?;
+        group.system.start(lab, &setup, self.target, None)?;
         group.settle().map_err(|why| format!("with {RESTART_PERCENT}% of a core: {why}"))?;
-        lab.cap(self.target, group.which.process(), None);
+        lab.cap(self.target, group.system.process(), None);
         Ok(())
     }
 
     /// Kills a majority, but not the leader. Writes at the leader must fail rather than succeed or hang.
     pub(super) fn lose_quorum(&mut self) -> Result<(), String> {
-        let (group, ground, leader) = (self.group, self.ground, self.target);
+        let group = self.group;
+        let context = self.context;
+        let leader = self.target;
         let killed = &self.others()[..group.size().div_ceil(2)];
-        killed.iter().for_each(|at| group.kill(*at));
-        let key = ground.key(self.partition(), "no-quorum");
+        for at in killed {
+            group.kill(*at);
+        }
+
+        let key = context.key(self.partition(), "no-quorum");
         let is_acknowledged = thread::scope(|scope| {
-            let by_rest = scope.spawn(|| ground.timed(|| group.client(leader).set(&key, "1")).is_ok());
-            let by_resp = ground.timed(|| group.which.client(group.name(leader)).set(&[(key.clone(), "1".to_owned())]));
+            let by_rest = scope.spawn(|| context.timed(|| group.client(leader).set(&key, "1")).is_ok());
+            let by_resp =
+                context.timed(|| group.system.client(group.name(leader)).set(&[(key.clone(), "1".to_owned())]));
             by_rest.join().expect("a panic exits the process") || by_resp[0].is_ok()
         });
         if is_acknowledged {
             return Err(format!("{} acknowledged a write without a quorum", group.name(leader)));
         }
+
         group.expect_degraded(&[leader])?;
         group.start(killed)
     }
@@ -121,19 +140,27 @@ impl Injection<'_> {
     }
 
     pub(super) fn drift_clocks(&mut self) -> Result<(), String> {
-        let (lab, all) = (&self.group.lab, self.group.except(&[]));
+        let lab = &self.group.lab;
+        let all = self.group.except(&[]);
         for step in 0..8 {
-            all.iter().for_each(|at| lab.set_clock(*at, step * (*at as i64 - 1)));
+            for at in &all {
+                lab.set_clock(*at, step * (*at as i64 - 1));
+            }
             self.wait(100, 400);
         }
-        all.iter().for_each(|at| lab.set_clock(*at, 0));
+
+        for at in &all {
+            lab.set_clock(*at, 0);
+        }
         Ok(())
     }
 
     /// Writes the largest value that the default settings allow. The write must succeed and cause no election.
     pub(super) fn put_large_value(&mut self) -> Result<(), String> {
-        let (group, client) = (self.group, self.group.client(self.target));
-        let key = format!("large{}", self.ground.tag(self.partition()));
+        let group = self.group;
+        let client = self.group.client(self.target);
+        let key = format!("large{}", self.context.tag(self.partition()));
+
         // The term of a partition is not exposed, so an election there is visible only as a change of leader.
         let leadership = || -> Result<_, String> {
             let term = client.cluster().map_err(|error| error.to_string())?.term;
@@ -144,15 +171,17 @@ impl Injection<'_> {
             after if after == before => Ok(()),
             after => Err(format!("a PUT of 64 MiB changed the term and leader from {before:?} to {after:?}")),
         };
+
         thread::scope(|scope| {
             let value = Bytes::from(vec![b'v'; LARGE_VALUE_BYTES]);
-            let put = scope.spawn(|| self.ground.timed(|| group.client(self.target).set(&key, value)));
+            let put = scope.spawn(|| self.context.timed(|| group.client(self.target).set(&key, value)));
             while !put.is_finished() {
                 expect_same_leader()?;
                 pass(Duration::from_millis(200));
             }
             put.join().expect("a panic exits the process").map_err(|error| format!("a PUT of 64 MiB failed: {error}"))
         })?;
+
         // The slower follower may still be receiving the value.
         group.settle()?;
         expect_same_leader()?;

@@ -36,7 +36,7 @@ const GETS_FOR_A_WRITE: u32 = 10;
 /// A group of clients that run the same workload.
 #[derive(Clone, Copy)]
 struct Workload<'a> {
-    which: System,
+    system: System,
     work: Work,
     keys: &'a [u64],
     clients: usize,
@@ -79,21 +79,24 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     store.grow(NODES)?;
     store.fill(plan.across_keys, VALUE_BYTES)?;
     start_etcd(store)?;
+
     let spreads = [1, 2, MANY].map(|partitions| (partitions, requests(store, plan.across_keys, partitions)));
     let all = Vec::from_iter(0..plan.across_keys);
     let rows = rows(plan, &spreads, &all);
     let mut measured: Vec<_> =
         rows.iter().map(|row| Rounds { name: &row.name, latency: Vec::new(), throughput: Vec::new() }).collect();
+
     let before = ticks()?;
     for round in 0..plan.rounds {
         for (row, rounds) in rows.iter().zip(&mut measured) {
             // The previous load may have caused an election.
             store.settle()?;
-            rounds.latency.push(one(store, plan, round, row.cases[0], row.beside)?);
-            rounds.throughput.push(one(store, plan, round, row.cases[1], row.beside)?);
+            rounds.latency.push(measure_case(store, plan, round, row.cases[0], row.beside)?);
+            rounds.throughput.push(measure_case(store, plan, round, row.cases[1], row.beside)?);
         }
     }
     let stolen = stolen_percent(before, ticks()?);
+
     for machine in &store.group.lab.machines {
         machine.run(&format!("kill -9 {}", System::Etcd.process()));
     }
@@ -111,7 +114,8 @@ fn start_etcd(store: &Store) -> anyhow::Result<()> {
 
 /// Returns the key numbers for many requests that each span `partitions` partitions. The requests rarely share a key.
 fn requests(store: &Store, keys: u64, partitions: usize) -> Vec<u64> {
-    let (mut random, mut numbers) = (SmallRng::seed_from_u64(0), Vec::new());
+    let mut random = SmallRng::seed_from_u64(0);
+    let mut numbers = Vec::new();
     let mut unused: Vec<_> = store.split(0..keys).into_values().map(|keys| keys.into_iter().cycle()).collect();
     for _ in 0..keys / MANY as u64 {
         let chosen = (0..unused.len()).sample(&mut random, partitions);
@@ -121,8 +125,8 @@ fn requests(store: &Store, keys: u64, partitions: usize) -> Vec<u64> {
 }
 
 fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) -> Vec<Row<'a>> {
-    let full = |which, work, keys| Workload { which, work, keys, clients: CLIENTS, rate: None };
-    let many = |name, asking| Row { name, cases: [Workload { clients: 1, ..asking }, asking], beside: None };
+    let full = |system, work, keys| Workload { system, work, keys, clients: CLIENTS, rate: None };
+    let many = |name, workload| Row { name, cases: [Workload { clients: 1, ..workload }, workload], beside: None };
     let mset = Work::WriteMany(Protocol::Redis);
     let works = [
         ("MSET", mset),
@@ -130,6 +134,7 @@ fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) ->
         ("MGET", Work::ReadMany(Protocol::Redis)),
         ("REST mget", Work::ReadMany(Protocol::Rest)),
     ];
+
     let mut rows = vec![many(format!("etcd, transaction of {MANY} puts"), full(System::Etcd, mset, &spreads[0].1))];
     for (name, work) in works {
         for (partitions, keys) in spreads {
@@ -137,10 +142,11 @@ fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) ->
             rows.push(many(name, full(System::Kvd, work, keys)));
         }
     }
+
     let writes_a_second = plan.gets_a_second / GETS_FOR_A_WRITE;
     for (name, work, rate) in [("GET", Work::Read, plan.gets_a_second), ("SET", Work::Write, writes_a_second)] {
-        let asking = full(System::Kvd, work, all);
-        let cases = [Workload { rate: Some(rate), ..asking }, asking];
+        let workload = full(System::Kvd, work, all);
+        let cases = [Workload { rate: Some(rate), ..workload }, workload];
         rows.push(Row { name: format!("{name} alone"), cases, beside: None });
         // Single-partition writes are the baseline that shows the cost of any background write.
         for (partitions, keys) in &spreads[..2] {
@@ -151,37 +157,49 @@ fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) ->
     rows
 }
 
-fn one(
+fn measure_case(
     store: &Store,
     plan: &Plan,
     round: usize,
     case: Workload<'_>,
     beside: Option<Workload<'_>>,
 ) -> anyhow::Result<Figure> {
-    let (mut members, is_over) = (store.group.addresses(), AtomicBool::new(false));
+    let mut members = store.group.addresses();
+    let is_over = AtomicBool::new(false);
     // Rotate the members each round, so that a single client does not always use etcd's leader or always a follower.
     members.rotate_left(round % NODES);
-    let ask = |Workload { which, work, keys, clients, rate }| {
-        load::run(which, &load::spread(&members, clients, keys), work, VALUE_BYTES, rate, &is_over)
+    let ask = |Workload { system, work, keys, clients, rate }| {
+        load::run(system, &load::spread(&members, clients, keys), work, VALUE_BYTES, rate, &is_over)
     };
-    let (whole, other, time, before, after) = thread::scope(|scope| {
-        let (whole, other) = (scope.spawn(|| ask(case)), scope.spawn(|| beside.map(ask)));
+
+    let (foreground, background, time, before, after) = thread::scope(|scope| {
+        let foreground = scope.spawn(|| ask(case));
+        let background = scope.spawn(|| beside.map(ask));
         // Give the clients time to connect.
         pass(plan.window / 10);
-        let (begun, before) = (Instant::now(), ticks());
+        let start = Instant::now();
+        let before = ticks();
         // Keep the window short, so that all cases and rounds finish within three minutes.
         pass(plan.window * 11 / 20);
-        let (time, after) = (begun..Instant::now(), ticks());
+        let time = start..Instant::now();
+        let after = ticks();
         is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
-        (whole.join().expect("it does not panic"), other.join().expect("the load does not panic"), time, before, after)
+        (
+            foreground.join().expect("it does not panic"),
+            background.join().expect("the load does not panic"),
+            time,
+            before,
+            after,
+        )
     });
-    let load = whole.within(&time);
-    let failures = || whole.failures.iter().chain(other.iter().flat_map(|other| &other.failures));
+
+    let load = foreground.within(&time);
+    let failures = || foreground.failures.iter().chain(background.iter().flat_map(|background| &background.failures));
     Ok(Figure {
         a_second: load.rate(),
         median_ms: load.quantile_ms(0.5),
         p99_ms: load.quantile_ms(0.99),
-        beside_a_second: other.as_ref().map(|other| other.within(&time).rate()),
+        beside_a_second: background.as_ref().map(|background| background.within(&time).rate()),
         stolen_percent: stolen_percent(before?, after?),
         failed: failures().count(),
         first_failure: failures().min().map(|(_, why)| why.clone()),
@@ -189,7 +207,8 @@ fn one(
 }
 
 fn print(plan: &Plan, measured: &[Rounds<'_>], stolen: f64) {
-    let (gets, writes) = (plan.gets_a_second, plan.gets_a_second / GETS_FOR_A_WRITE);
+    let gets = plan.gets_a_second;
+    let writes = plan.gets_a_second / GETS_FOR_A_WRITE;
     anstream::println!(
         "{NODES} nodes, {PARTITIONS} partitions, {} keys, values of {VALUE_BYTES} bytes, medians of {}. Latency is \
          measured with one client for {MANY} keys, at {gets} GETs per second, and at {writes} SETs per second. The \
@@ -198,14 +217,15 @@ fn print(plan: &Plan, measured: &[Rounds<'_>], stolen: f64) {
         plan.across_keys,
         plan.rounds
     );
-    let middle = |figures: &[Figure], figure: fn(&Figure) -> f64| median(figures.iter().map(figure).collect());
+
+    let median_of = |figures: &[Figure], figure: fn(&Figure) -> f64| median(figures.iter().map(figure).collect());
     for Rounds { name, latency, throughput } in measured {
         let beside: Option<Vec<f64>> = throughput.iter().map(|figure| figure.beside_a_second).collect();
         anstream::println!(
             "| {name} | {:.2} ms | {:.2} ms | {:.0} | {} | {} |",
-            middle(latency, |figure| figure.median_ms),
-            middle(latency, |figure| figure.p99_ms),
-            middle(throughput, |figure| figure.a_second),
+            median_of(latency, |figure| figure.median_ms),
+            median_of(latency, |figure| figure.p99_ms),
+            median_of(throughput, |figure| figure.a_second),
             beside.map_or(String::new(), |rates| format!("{:.0}", median(rates))),
             latency.iter().chain(throughput).map(|figure| figure.failed).sum::<usize>()
         );

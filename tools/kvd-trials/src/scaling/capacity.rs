@@ -32,7 +32,9 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         store.begin(plan.partitions, "", &format!("--max-memory {}MiB", plan.memory_mib))?;
         store.grow(*size)?;
         pass(SHARING);
-        let (client, mut keys) = (store.group.client(0), 0);
+
+        let client = store.group.client(0);
+        let mut keys = 0;
         for numbers in (0..).flat_map(|chunk| store.split(chunk * CHUNK..(chunk + 1) * CHUNK).into_values()) {
             match store::set(&client, &numbers, VALUE_BYTES) {
                 Err(error) if error.code() == Some("memory-full") => break,
@@ -40,10 +42,12 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
             }
             keys += numbers.len();
         }
+
         let mut resident = store.group.lab.machines.iter().map(usage::resident_bytes);
-        let resident_bytes = resident.try_fold(0, |most, bytes| bytes.map(|bytes| bytes.max(most)))?;
+        let resident_bytes = resident.try_fold(0, |max, bytes| bytes.map(|bytes| bytes.max(max)))?;
         figures.push(Figure { nodes: *size, keys, resident_bytes });
     }
+
     anstream::println!(
         "{} partitions, --max-memory {}MiB for each node, values of {VALUE_BYTES} bytes:\n\n| nodes | keys until \
          memory is full | growth per doubling | resident memory of a node |\n|---|---|---|---|",

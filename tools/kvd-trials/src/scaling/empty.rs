@@ -14,14 +14,17 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
          memory (limit 100 MB) | idle CPU |\n|---|---|---|---|",
         plan.empty_partitions
     );
+
     let mut figures = Vec::new();
     for size in [1, 3] {
         store.grow(size)?;
         let idle_percent = CpuUsage::during(&store.group, 2 * plan.window)?.percents.into_iter().fold(0.0, f64::max);
         let (mut disk, mut resident) = (0, 0);
         for machine in &store.group.lab.machines {
-            (disk, resident) = (disk.max(usage::disk_bytes(machine)?), resident.max(usage::resident_bytes(machine)?));
+            disk = disk.max(usage::disk_bytes(machine)?);
+            resident = resident.max(usage::resident_bytes(machine)?);
         }
+
         anstream::println!(
             "| {size} | {:.1} MB | {:.1} MB | {idle_percent:.1}% |",
             disk as f64 / 1e6,

@@ -119,6 +119,7 @@ impl Plan {
                 across_keys: 12_000,
             };
         }
+
         if !options.sizes.is_empty() {
             plan.sizes = options.sizes.iter().copied().map(usize::from).collect();
         }
@@ -128,12 +129,15 @@ impl Plan {
 
 /// Runs the selected benchmarks in order.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
-    let (plan, commit) = (Plan::of(options), summary::commit());
-    ensure!(plan.sizes.is_sorted_by(|less, more| less < more), "--sizes must be in ascending order");
+    let plan = Plan::of(options);
+    let commit = summary::commit();
+    ensure!(plan.sizes.is_sorted_by(|smaller, larger| smaller < larger), "--sizes must be in ascending order");
     let mut store =
         Store::new(network, &options.bin_dir, plan.sizes.iter().copied().fold(moving::NODES + 1, usize::max));
+
     for part in Part::value_variants().iter().filter(|part| options.only.is_empty() || options.only.contains(part)) {
-        let (name, begun) = (format!("{part:?}").to_lowercase(), Instant::now());
+        let name = format!("{part:?}").to_lowercase();
+        let start = Instant::now();
         let figures = match part {
             Part::Throughput => throughput::measure(&mut store, &plan),
             Part::Capacity => capacity::measure(&mut store, &plan),
@@ -142,7 +146,8 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
             Part::Across => across::measure(&mut store, &plan),
         };
         let figures = figures.inspect_err(|_| store.print_logs()).with_context(|| name.clone())?;
-        let seconds = begun.elapsed().as_secs();
+
+        let seconds = start.elapsed().as_secs();
         anstream::eprintln!("{name} took {seconds} s");
         if let Some(file) = &options.out {
             record(file, name, json!({ "commit": commit, "seconds": seconds, "plan": plan, "figures": figures }))?;

@@ -39,28 +39,36 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     store.fill(keys, VALUE_BYTES)?;
     wait_for_quiet(store)?;
 
-    let (keys, is_over) = (Vec::from_iter(0..keys), AtomicBool::new(false));
+    let keys = Vec::from_iter(0..keys);
+    let is_over = AtomicBool::new(false);
     let clients = load::spread(&store.group.addresses(), CLIENTS, &keys);
-    let ask = |work, rate| load::run(System::Kvd, &clients, work, VALUE_BYTES, Some(rate), &is_over);
+    let run_load = |work, rate| load::run(System::Kvd, &clients, work, VALUE_BYTES, Some(rate), &is_over);
+
     let (gets, sets, times) = thread::scope(|scope| {
-        let gets = scope.spawn(|| ask(Work::Read, plan.gets_a_second));
-        let sets = scope.spawn(|| ask(Work::Write, plan.gets_a_second / GETS_FOR_A_SET));
+        let gets = scope.spawn(|| run_load(Work::Read, plan.gets_a_second));
+        let sets = scope.spawn(|| run_load(Work::Write, plan.gets_a_second / GETS_FOR_A_SET));
         pass(plan.window / 2);
-        let (steady, first) = (Instant::now(), ticks());
+        let steady = Instant::now();
+        let first = ticks();
         pass(5 * plan.window);
-        let (joins, second) = (Instant::now(), ticks());
+        let joins = Instant::now();
+        let second = ticks();
+
         let grown = store.grow(NODES + 1);
         let times = grown.and_then(|()| Ok(([steady..joins, joins..Instant::now()], [first?, second?, ticks()?])));
         is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
         (gets.join().expect("it does not panic"), sets.join().expect("the load does not panic"), times)
     });
+
     let (times, ticks) = times?;
     let stolen = [0, 1].map(|at| stolen_percent(ticks[at], ticks[at + 1]));
     let bytes = store.group.client(0).partitions()?.nodes.last().context("there is no node")?.bytes;
     let seconds = (times[1].end - times[1].start).as_secs_f64();
     let failures = || gets.failures.iter().chain(&sets.failures);
-    let (failed, first_failure) = (failures().count(), failures().min().map(|(_, why)| why));
-    let (gets, sets) = (times.each_ref().map(|time| gets.within(time)), times.each_ref().map(|time| sets.within(time)));
+    let failed = failures().count();
+    let first_failure = failures().min().map(|(_, why)| why);
+    let gets = times.each_ref().map(|time| gets.within(time));
+    let sets = times.each_ref().map(|time| sets.within(time));
     let ratio = gets[1].quantile_ms(0.99) / gets[0].quantile_ms(0.99);
 
     anstream::println!(
@@ -85,22 +93,22 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
 
 /// Waits until the nodes are idle, because snapshots of the initial data would inflate the baseline latency.
 fn wait_for_quiet(store: &Store) -> anyhow::Result<()> {
-    let begun = Instant::now();
+    let start = Instant::now();
     store.group.lab.machines[0].run("sync --file-system /var/lib/kvd");
     while CpuUsage::during(&store.group, Duration::from_secs(1))?
         .percents
         .iter()
         .any(|percent| *percent > QUIET_PERCENT)
     {
-        ensure!(begun.elapsed() < IDLE_TIMEOUT, "the nodes stay busy without clients");
+        ensure!(start.elapsed() < IDLE_TIMEOUT, "the nodes stay busy without clients");
     }
     store.settle()
 }
 
 /// Prints a table row and returns its raw data.
 fn row(name: &str, load: &Load) -> Value {
-    let (rate, [median, p99, p999, longest]) =
-        (load.rate(), [0.5, 0.99, 0.999, 1.0].map(|quantile| load.quantile_ms(quantile)));
+    let rate = load.rate();
+    let [median, p99, p999, longest] = [0.5, 0.99, 0.999, 1.0].map(|quantile| load.quantile_ms(quantile));
     anstream::println!("| {name} | {rate:.0} | {median:.2} ms | {p99:.2} ms | {p999:.1} ms | {longest:.0} ms |");
     json!({ "name": name, "a_second": rate, "median_ms": median, "p99_ms": p99, "p999_ms": p999, "longest_ms": longest })
 }

@@ -39,21 +39,28 @@ impl Store {
     /// Creates `nodes_max` machines without starting any server.
     pub(super) fn new(network: Network, bin_dir: &Path, nodes_max: usize) -> Store {
         let mut lab = Lab::on_disk(network, None);
-        (0..nodes_max).for_each(|_| lab.add());
+        for _ in 0..nodes_max {
+            lab.add();
+        }
         let spare = lab.machines.drain(..).rev().collect();
-        Store { group: Group { lab, which: System::Kvd, setup: Setup::of(bin_dir) }, spare }
+        Store { group: Group { lab, system: System::Kvd, setup: Setup::of(bin_dir) }, spare }
     }
 
     /// Replaces the current store with an empty one on a single node. See [`Setup`] for `wrapper` and `flags`.
     pub(super) fn begin(&mut self, partitions: u16, wrapper: &str, flags: &str) -> anyhow::Result<()> {
-        (0..self.group.size()).for_each(|at| self.group.kill(at));
+        for at in 0..self.group.size() {
+            self.group.kill(at);
+        }
         while let Some(last) = self.group.size().checked_sub(1) {
             self.group.wipe(last);
             self.spare.extend(self.group.lab.machines.pop());
         }
+
         let setup = &mut self.group.setup;
         setup.partitions = Some(Partitions::new(partitions).context("invalid number of partitions")?);
-        (setup.wrapper, setup.flags) = (format!("{WITHOUT_FAULTS} {wrapper}"), flags.to_owned());
+        setup.wrapper = format!("{WITHOUT_FAULTS} {wrapper}");
+        setup.flags = flags.to_owned();
+
         self.group.lab.machines.extend(self.spare.pop());
         System::Kvd.begin(&self.group.lab, &self.group.setup).map_err(anyhow::Error::msg)?;
         self.settle()
@@ -84,14 +91,18 @@ impl Store {
 
     /// Sets or removes the CPU limit of every node.
     pub(super) fn cap(&self, percent: Option<u32>) {
-        (0..self.group.size()).for_each(|at| self.group.lab.cap(at, System::Kvd.process(), percent));
+        for at in 0..self.group.size() {
+            self.group.lab.cap(at, System::Kvd.process(), percent);
+        }
     }
 
     /// Groups key numbers by partition.
     pub(super) fn split(&self, numbers: Range<u64>) -> BTreeMap<u16, Vec<u64>> {
-        let (partitions, mut split) =
-            (self.group.setup.partitions.expect("the store has been started"), BTreeMap::<_, Vec<_>>::new());
-        numbers.for_each(|number| split.entry(partitions.of(load::key(number).as_bytes())).or_default().push(number));
+        let partitions = self.group.setup.partitions.expect("the store has been started");
+        let mut split = BTreeMap::<_, Vec<_>>::new();
+        for number in numbers {
+            split.entry(partitions.of(load::key(number).as_bytes())).or_default().push(number);
+        }
         split
     }
 
@@ -113,6 +124,6 @@ impl Store {
 /// Sets keys of one partition in one commit.
 pub(super) fn set(client: &blocking::Client, numbers: &[u64], value_bytes: usize) -> Result<(), Error> {
     let value = kvd_client::Bytes::from("v".repeat(value_bytes));
-    let one = |number: &u64| Set::new(Key::new(load::key(*number).into_bytes()).expect("it is short"), value.clone());
-    client.set_many(numbers.iter().map(one).collect()).map(drop)
+    let set = |number: &u64| Set::new(Key::new(load::key(*number).into_bytes()).expect("it is short"), value.clone());
+    client.set_many(numbers.iter().map(set).collect()).map(drop)
 }

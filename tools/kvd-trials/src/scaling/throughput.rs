@@ -55,69 +55,85 @@ struct Figure {
 }
 
 pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
-    let most = plan.sizes.last().context("there is no size")?;
-    ensure!(*most as u32 * plan.percent <= 100, "{most} nodes with {}% each need more than one core", plan.percent);
+    let size_max = plan.sizes.last().context("there is no size")?;
+    ensure!(
+        *size_max as u32 * plan.percent <= 100,
+        "{size_max} nodes with {}% each need more than one core",
+        plan.percent
+    );
+
     let allowed = sched_getaffinity(None)?;
     let cores: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
-    let [of_clients, .., of_nodes] = cores[..] else { bail!("the nodes and the clients need a core each") };
-    let mut own = CpuSet::new();
-    own.set(of_clients);
+    let [client_core, .., node_core] = cores[..] else { bail!("the nodes and the clients need a core each") };
+    let mut client_cpus = CpuSet::new();
+    client_cpus.set(client_core);
     // The client threads inherit this affinity.
-    sched_setaffinity(None, &own)?;
+    sched_setaffinity(None, &client_cpus)?;
+
     let mut rounds = Vec::new();
     for _ in 0..plan.rounds {
-        store.begin(plan.partitions, &format!("taskset --cpu-list {of_nodes}"), "")?;
+        store.begin(plan.partitions, &format!("taskset --cpu-list {node_core}"), "")?;
         store.fill(KEYS, VALUE_BYTES)?;
         for size in &plan.sizes {
             store.grow(*size)?;
             store.cap(Some(plan.percent));
             let idle_percent = CpuUsage::during(&store.group, plan.window)?.percent_of_a_node();
             store.cap(None);
-            let works = WORKS.iter().map(|work| one(store, plan, *work)).collect::<anyhow::Result<_>>()?;
+            let works = WORKS.iter().map(|work| measure_work(store, plan, *work)).collect::<anyhow::Result<_>>()?;
             rounds.push(Round { nodes: *size, idle_percent, works });
         }
     }
+
     sched_setaffinity(None, &allowed)?;
     print(plan, &rounds);
     Ok(serde_json::to_value(rounds)?)
 }
 
-fn one(store: &Store, plan: &Plan, (name, work, is_direct): (&'static str, Work, bool)) -> anyhow::Result<Figure> {
+fn measure_work(
+    store: &Store,
+    plan: &Plan,
+    (name, work, is_direct): (&'static str, Work, bool),
+) -> anyhow::Result<Figure> {
     // The previous load may have caused an election.
     store.settle()?;
     store.cap(Some(plan.percent));
-    let (addresses, all, split) = (store.group.addresses(), Vec::from_iter(0..KEYS), store.split(0..KEYS));
+
+    let addresses = store.group.addresses();
+    let all = Vec::from_iter(0..KEYS);
+    let split = store.split(0..KEYS);
     let clients = if is_direct {
-        let places = store.group.places().map_err(anyhow::Error::msg)?;
-        let leaders = places
+        let placements = store.group.placements().map_err(anyhow::Error::msg)?;
+        let leaders = placements
             .iter()
             .zip(split.values())
-            .map(|(place, keys)| Some(Target { member: addresses[place.leader?], keys }));
+            .map(|(placement, keys)| Some(Target { member: addresses[placement.leader?], keys }));
         leaders.cycle().take(plan.clients).collect::<Option<_>>().context("a partition has no leader")?
     } else {
         load::spread(&addresses, plan.clients, &all)
     };
+
     let is_over = AtomicBool::new(false);
-    let (whole, busy) = thread::scope(|scope| {
+    let (full_load, usage) = thread::scope(|scope| {
         let load = scope.spawn(|| load::run(System::Kvd, &clients, work, VALUE_BYTES, None, &is_over));
         // Give the clients time to connect.
         pass(plan.window / 3);
-        let busy = CpuUsage::during(&store.group, plan.window);
+        let usage = CpuUsage::during(&store.group, plan.window);
         is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
-        (load.join().expect("it does not panic"), busy)
+        (load.join().expect("it does not panic"), usage)
     });
     store.cap(None);
-    let busy = busy?;
-    let load = whole.within(&busy.time);
+
+    let usage = usage?;
+    let load = full_load.within(&usage.time);
     Ok(Figure {
         work: name,
         a_second: load.rate(),
         p99_ms: load.quantile_ms(0.99),
-        cpu_us_a_request: busy.percent() * 10_000.0 / load.rate(),
-        node_percent: busy.percent_of_a_node(),
-        clients_percent: busy.own_percent,
-        failed: whole.failures.len(),
-        first_failure: whole.failures.into_iter().min().map(|(_, why)| why),
+        cpu_us_a_request: usage.percent() * 10_000.0 / load.rate(),
+        node_percent: usage.percent_of_a_node(),
+        clients_percent: usage.generator_percent,
+        failed: full_load.failures.len(),
+        first_failure: full_load.failures.into_iter().min().map(|(_, why)| why),
     })
 }
 
@@ -132,22 +148,24 @@ fn print(plan: &Plan, rounds: &[Round]) {
         plan.clients,
         plan.rounds
     );
+
     for (work, (name, ..)) in WORKS.iter().enumerate() {
-        let middle =
+        let median_of =
             |at, figure: fn(&Figure) -> f64| median(of_size(at).map(|round| figure(&round.works[work])).collect());
         for (at, size) in plan.sizes.iter().enumerate() {
             anstream::println!(
                 "| {name} | {size} | {:.0} | {} | {:.0} µs | {:.1}% | {:.0}% | {:.0} ms | {} |",
-                middle(at, |figure| figure.a_second),
-                by_doubling(&plan.sizes, at, |at| middle(at, |figure| figure.a_second)),
-                middle(at, |figure| figure.cpu_us_a_request),
-                middle(at, |figure| figure.node_percent),
-                middle(at, |figure| figure.clients_percent),
-                middle(at, |figure| figure.p99_ms),
+                median_of(at, |figure| figure.a_second),
+                by_doubling(&plan.sizes, at, |at| median_of(at, |figure| figure.a_second)),
+                median_of(at, |figure| figure.cpu_us_a_request),
+                median_of(at, |figure| figure.node_percent),
+                median_of(at, |figure| figure.clients_percent),
+                median_of(at, |figure| figure.p99_ms),
                 of_size(at).map(|round| round.works[work].failed).sum::<usize>()
             );
         }
     }
+
     anstream::println!("\n| nodes | CPU of an idle node |\n|---|---|");
     for (at, size) in plan.sizes.iter().enumerate() {
         anstream::println!("| {size} | {:.2}% |", median(of_size(at).map(|round| round.idle_percent).collect()));

@@ -18,7 +18,7 @@ pub(super) struct CpuUsage {
     /// The usage of each node, in percent of a core.
     pub(super) percents: Vec<f64>,
     /// The usage of the load generator, in percent of a core.
-    pub(super) own_percent: f64,
+    pub(super) generator_percent: f64,
 }
 
 impl CpuUsage {
@@ -26,16 +26,20 @@ impl CpuUsage {
         let mut processes = group.lab.machines.iter().map(process).collect::<anyhow::Result<Vec<_>>>()?;
         processes.push("/proc/self".into());
         let read = || processes.iter().map(|process| run_ns(process)).collect::<anyhow::Result<Vec<_>>>();
-        let (begun, before) = (Instant::now(), read()?);
+
+        let start = Instant::now();
+        let before = read()?;
         pass(duration);
-        let (time, after) = (begun..Instant::now(), read()?);
+        let time = start..Instant::now();
+        let after = read()?;
+
         let percents = before.iter().zip(after).map(|(before, after)| {
             let ns: u64 = after.iter().map(|(thread, ns)| ns.saturating_sub(*before.get(thread).unwrap_or(&0))).sum();
             100.0 * ns as f64 / (time.end - time.start).as_nanos() as f64
         });
         let mut percents: Vec<f64> = percents.collect();
-        let own_percent = percents.pop().expect("this program is the last");
-        Ok(CpuUsage { time, percents, own_percent })
+        let generator_percent = percents.pop().expect("this program is the last");
+        Ok(CpuUsage { time, percents, generator_percent })
     }
 
     /// Returns the total usage of all nodes, in percent of a core.

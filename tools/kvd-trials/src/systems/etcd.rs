@@ -80,18 +80,22 @@ impl Connection {
         let request = Request::post(format!("http://etcd/etcdserverpb.KV/{method}"));
         let request = request.header("content-type", "application/grpc").header("te", "trailers").body(());
         let request = request.expect("a URL and headers");
+
         let mut sender = self.0.clone().ready().await.map_err(io::Error::other)?;
         let (response, mut body) = sender.send_request(request, false).map_err(io::Error::other)?;
         let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
         body.send_data(frame.into(), true).map_err(io::Error::other)?;
+
         let response = response.await.map_err(io::Error::other)?;
         let status = response.headers().get("grpc-status").cloned();
-        let (mut answer, mut body) = (Vec::new(), response.into_body());
+        let mut answer = Vec::new();
+        let mut body = response.into_body();
         while let Some(data) = body.data().await {
             let data = data.map_err(io::Error::other)?;
             body.flow_control().release_capacity(data.len()).map_err(io::Error::other)?;
             answer.extend_from_slice(&data);
         }
+
         let trailers = body.trailers().await.map_err(io::Error::other)?;
         let status = status.or_else(|| trailers?.get("grpc-status").cloned());
         match status {
@@ -142,20 +146,21 @@ impl Etcd {
         Etcd { address, runtime, connection: None }
     }
 
-    fn ask<T>(&mut self, ask: impl AsyncFnOnce(&mut Connection) -> io::Result<T>) -> Result<T, Failure> {
+    fn request<T>(&mut self, request: impl AsyncFnOnce(&mut Connection) -> io::Result<T>) -> Result<T, Failure> {
         let Etcd { address, runtime, connection } = self;
         runtime.block_on(async {
-            let mut open = match connection.take() {
-                Some(open) => open,
+            let mut open_connection = match connection.take() {
+                Some(open_connection) => open_connection,
                 None => match tokio::time::timeout(TIMEOUT, Connection::open(*address)).await {
-                    Ok(Ok(open)) => open,
+                    Ok(Ok(open_connection)) => open_connection,
                     Ok(Err(error)) => return Err(Failure::Refused(error.to_string())),
                     Err(_) => return Err(Failure::Refused("no connection".to_owned())),
                 },
             };
-            match tokio::time::timeout(TIMEOUT, ask(&mut open)).await {
+
+            match tokio::time::timeout(TIMEOUT, request(&mut open_connection)).await {
                 Ok(Ok(answer)) => {
-                    *connection = Some(open);
+                    *connection = Some(open_connection);
                     Ok(answer)
                 }
                 Ok(Err(error)) => Err(Failure::Unknown(error.to_string())),
@@ -167,10 +172,10 @@ impl Etcd {
 
 impl Client for Etcd {
     fn set(&mut self, items: &[(String, String)]) -> Vec<Result<(), Failure>> {
-        items.iter().map(|(key, value)| self.ask(async |connection| connection.put(key, value).await)).collect()
+        items.iter().map(|(key, value)| self.request(async |connection| connection.put(key, value).await)).collect()
     }
 
     fn get(&mut self, key: &str) -> Result<Option<String>, Failure> {
-        self.ask(async |connection| connection.get(key, false).await)
+        self.request(async |connection| connection.get(key, false).await)
     }
 }

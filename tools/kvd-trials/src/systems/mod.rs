@@ -108,6 +108,7 @@ impl System {
                 for machine in &lab.machines[1..] {
                     machine.run(&format!("redis-cli replicaof {} 6379", lab.machines[0].address()));
                 }
+
                 for machine in &lab.machines {
                     machine.run(&format!(
                         "until redis-cli info replication | grep -qE 'connected_slaves:2|link_status:up'; do sleep 0.1; done
@@ -117,6 +118,7 @@ impl System {
                         lab.machines[0].address()
                     ));
                 }
+
                 lab.machines[0]
                     .run("until redis-cli -p 26379 info | grep -q 'slaves=2,sentinels=3'; do sleep 0.1; done");
                 Ok(())
@@ -130,6 +132,7 @@ impl System {
         lab.note(at, if join.is_some() { "start with --join" } else { "start" });
         let machine = &lab.machines[at];
         let address = machine.address();
+
         let script = match self {
             System::Kvd => {
                 let Setup { bin_dir, plant, wrapper, flags, prelude, store_mb, .. } = setup;
@@ -137,6 +140,7 @@ impl System {
                 if let Some(other) = join {
                     machine.run(&format!("scp -r {}:/etc/kvd /etc", lab.machines[other].address()));
                 }
+
                 let planted = plant.as_ref().map_or(String::new(), |bug| format!("export KVD_PLANTED={bug}\n"));
                 // Pass `--cluster` explicitly, because the oldest version cannot detect its own address.
                 let join =
@@ -157,10 +161,10 @@ impl System {
                 until redis-cli ping >/dev/null 2>&1; do sleep 0.05; done"
                 .to_owned(),
             System::Etcd => {
-                let all = lab.machines.iter().map(|machine| format!("{0}=http://{0}:2380", machine.address()));
-                let all = all.collect::<Vec<_>>().join(",");
+                let peers = lab.machines.iter().map(|machine| format!("{0}=http://{0}:2380", machine.address()));
+                let peers = peers.collect::<Vec<_>>().join(",");
                 format!(
-                    "setsid -f etcd --name {address} --data-dir /var/lib/etcd --initial-cluster {all} \
+                    "setsid -f etcd --name {address} --data-dir /var/lib/etcd --initial-cluster {peers} \
                      --listen-peer-urls http://{address}:2380 --initial-advertise-peer-urls http://{address}:2380 \
                      --listen-client-urls http://{address}:2379 --advertise-client-urls http://{address}:2379 \
                      --heartbeat-interval 100 --election-timeout 1000 </dev/null >>/var/lib/etcd.log 2>&1
@@ -168,6 +172,7 @@ impl System {
                 )
             }
         };
+
         let output = machine.run(&(lab.capped(at) + &script));
         if output.contains(START_FAILED) { Err(format!("{address} did not start: {}", output.trim())) } else { Ok(()) }
     }

@@ -51,11 +51,12 @@ impl Resp {
     pub(crate) fn eval(&mut self, script: &Script, keys: &[&str], arguments: &[&str]) -> Result<i64, Failure> {
         let count = keys.len().to_string();
         let mut ask = |name, script| self.ask(&[[&[name, script, count.as_str()], keys, arguments].concat()]).remove(0);
-        let answer = match ask("EVALSHA", script.sha1)? {
+        let reply = match ask("EVALSHA", script.sha1)? {
             Reply::Error(text) if text.starts_with("NOSCRIPT") => ask("EVAL", script.text)?,
-            answer => answer,
+            reply => reply,
         };
-        match answer {
+
+        match reply {
             Reply::Number(number) => Ok(number),
             Reply::Error(text) => Err(failure(text)),
             other => panic!("expected a number from the script, found {other:?}"),
@@ -68,7 +69,7 @@ impl Resp {
     }
 
     pub(crate) fn get_many(&mut self, keys: &[String]) -> Result<Vec<Option<String>>, Failure> {
-        let value = |answer| match answer {
+        let value = |reply| match reply {
             Reply::Value(value) => value,
             other => panic!("unexpected element in the MGET reply: {other:?}"),
         };
@@ -89,7 +90,7 @@ impl Resp {
         self.command(vec!["MULTI"])?;
         commands.push(vec!["EXEC"]);
         match accepted(self.ask(&commands).pop().expect("EXEC is among them")?)? {
-            Reply::List(answers) if answers.iter().all(|answer| !matches!(answer, Reply::Error(_))) => Ok(true),
+            Reply::List(replies) if replies.iter().all(|reply| !matches!(reply, Reply::Error(_))) => Ok(true),
             Reply::Value(None) => Ok(false),
             other => Err(Failure::Unknown(format!("unexpected reply to EXEC: {other:?}"))),
         }
@@ -120,21 +121,25 @@ impl Resp {
             Ok(connection) => connection,
             Err(error) => return vec![Err(Failure::Refused(error.to_string())); count],
         };
+
         let mut request = String::new();
         for command in commands {
             request += &format!("*{}\r\n", command.len());
-            command.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
+            for word in command {
+                request += &format!("${}\r\n{word}\r\n", word.len());
+            }
         }
-        let mut answers = Vec::with_capacity(count);
+
+        let mut replies = Vec::with_capacity(count);
         let mut outcome = connection.get_mut().write_all(request.as_bytes());
-        while outcome.is_ok() && answers.len() < count {
-            outcome = read(connection).map(|answer| answers.push(Ok(answer)));
+        while outcome.is_ok() && replies.len() < count {
+            outcome = read(connection).map(|reply| replies.push(Ok(reply)));
         }
         if let Err(error) = outcome {
             self.connection = None;
-            answers.resize(count, Err(Failure::Unknown(error.to_string())));
+            replies.resize(count, Err(Failure::Unknown(error.to_string())));
         }
-        answers
+        replies
     }
 }
 
@@ -143,6 +148,7 @@ fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Reply> {
     if connection.read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
+
     let rest = line.trim_end().get(1..).unwrap_or_default();
     match line.as_bytes()[0] {
         b'+' => Ok(Reply::Done),
@@ -164,15 +170,15 @@ fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Reply> {
     }
 }
 
-fn accepted(answer: Reply) -> Result<Reply, Failure> {
-    match answer {
+fn accepted(reply: Reply) -> Result<Reply, Failure> {
+    match reply {
         Reply::Error(text) => Err(failure(text)),
-        answer => Ok(answer),
+        reply => Ok(reply),
     }
 }
 
 fn failure(text: String) -> Failure {
-    if NOTHING_DONE.iter().any(|begin| text.starts_with(begin)) {
+    if NOTHING_DONE.iter().any(|prefix| text.starts_with(prefix)) {
         Failure::Refused(text)
     } else {
         Failure::Unknown(text)
@@ -182,15 +188,15 @@ fn failure(text: String) -> Failure {
 impl Client for Resp {
     fn set(&mut self, items: &[(String, String)]) -> Vec<Result<(), Failure>> {
         let commands: Vec<_> = items.iter().map(|(key, value)| vec!["SET", key, value]).collect();
-        let answers = self.ask(&commands);
-        let done = |answer| match answer? {
+        let replies = self.ask(&commands);
+        let done = |reply| match reply? {
             Reply::Done => Ok(()),
             Reply::Error(text) => Err(failure(text)),
             Reply::Value(_) | Reply::Number(_) | Reply::List(_) => {
                 Err(Failure::Unknown("unexpected reply to SET".to_owned()))
             }
         };
-        answers.into_iter().map(done).collect()
+        replies.into_iter().map(done).collect()
     }
 
     fn get(&mut self, key: &str) -> Result<Option<String>, Failure> {

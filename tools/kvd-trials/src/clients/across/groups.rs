@@ -8,23 +8,23 @@ use crate::clients::RoundContext;
 
 const PREFIX: &str = "g/";
 
-fn keys(ground: &RoundContext) -> Vec<String> {
-    super::keys(ground, PREFIX, ground.active.len() + 1)
+fn keys(context: &RoundContext) -> Vec<String> {
+    super::keys(context, PREFIX, context.active.len() + 1)
 }
 
 /// Sets the keys until the run is over.
-pub(super) fn set(ground: &RoundContext, id: u32) {
-    let keys = keys(ground);
-    Session::repeat(ground, id, 3 * PAUSE, |session, turn| session.set_many(&keys, &turn.to_string()).map(|_| true));
+pub(super) fn set(context: &RoundContext, id: u32) {
+    let keys = keys(context);
+    Session::repeat(context, id, 3 * PAUSE, |session, turn| session.set_many(&keys, &turn.to_string()).map(|_| true));
 }
 
 /// Deletes the keys until the run is over. With `by_prefix`, two of every three deletes use the prefix instead of the
 /// key names.
-pub(super) fn delete(ground: &RoundContext, id: u32, by_prefix: bool) {
-    let keys = keys(ground);
-    Session::repeat(ground, id, 6 * PAUSE, |session, turn| {
+pub(super) fn delete(context: &RoundContext, id: u32, by_prefix: bool) {
+    let keys = keys(context);
+    Session::repeat(context, id, 6 * PAUSE, |session, turn| {
         if by_prefix && turn % 3 != 0 {
-            session.rest.delete_prefix(format!("{}{PREFIX}", ground.prefix))?;
+            session.rest.delete_prefix(format!("{}{PREFIX}", context.prefix))?;
         } else {
             let deletes = keys.iter().map(|key| Delete::new(Key::new(key.as_bytes()).expect("it is short")));
             session.rest.delete_many(deletes.collect(), false)?;
@@ -34,9 +34,10 @@ pub(super) fn delete(ground: &RoundContext, id: u32, by_prefix: bool) {
 }
 
 /// Reads the keys until the run is over.
-pub(super) fn read(ground: &RoundContext, id: u32) -> Result<(), String> {
-    let (keys, mut checked) = (keys(ground), Ok(()));
-    Session::repeat(ground, id, PAUSE, |session, _| {
+pub(super) fn read(context: &RoundContext, id: u32) -> Result<(), String> {
+    let keys = keys(context);
+    let mut checked = Ok(());
+    Session::repeat(context, id, PAUSE, |session, _| {
         checked = checked.clone().and(are_alike(session.get_many(&keys)?));
         Ok(true)
     });
@@ -44,13 +45,14 @@ pub(super) fn read(ground: &RoundContext, id: u32) -> Result<(), String> {
 }
 
 /// Checks that all keys are equal after the faults are repaired.
-pub(super) fn check(ground: &RoundContext) -> Result<(), String> {
-    are_alike(Session::retry(ground, "read the group", |session| session.get_many(&keys(ground)))?)
+pub(super) fn check(context: &RoundContext) -> Result<(), String> {
+    are_alike(Session::retry(context, "read the group", |session| session.get_many(&keys(context)))?)
 }
 
 fn are_alike((request, values): (&str, Vec<Option<String>>)) -> Result<(), String> {
-    match values.iter().all(|value| *value == values[0]) {
-        true => Ok(()),
-        false => Err(format!("{request} found {values:?} in keys that are set and deleted together")),
+    if values.iter().all(|value| *value == values[0]) {
+        Ok(())
+    } else {
+        Err(format!("{request} found {values:?} in keys that are set and deleted together"))
     }
 }

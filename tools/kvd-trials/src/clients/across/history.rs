@@ -34,18 +34,19 @@ struct Request<'a> {
     value: u64,
 }
 
-fn names(ground: &RoundContext) -> Vec<String> {
-    super::keys(ground, "h/", KEYS_MAX.max(ground.active.len() + 1))
+fn names(context: &RoundContext) -> Vec<String> {
+    super::keys(context, "h/", KEYS_MAX.max(context.active.len() + 1))
 }
 
 /// Sends random requests until the run is over, and returns their history.
-pub(super) fn ask(ground: &RoundContext, id: u32) -> History {
-    let (names, mut told) = (names(ground), History::default());
+pub(super) fn ask(context: &RoundContext, id: u32) -> History {
+    let names = names(context);
+    let mut history = History::default();
     let mut keys = Vec::from_iter(0..names.len() as u64);
-    Session::repeat(ground, id, PAUSE, |session, turn| {
+    Session::repeat(context, id, PAUSE, |session, turn| {
         keys.shuffle(&mut session.random);
-        let keys =
-            &keys[..if session.random.random_ratio(1, 3) { 1 } else { session.random.random_range(2..=KEYS_MAX) }];
+        let count = if session.random.random_ratio(1, 3) { 1 } else { session.random.random_range(2..=KEYS_MAX) };
+        let keys = &keys[..count];
         let (reads, writes) = match session.random.random_range(0..5) {
             0 | 1 => (keys, &[][..]),
             2 => (&[][..], keys),
@@ -53,19 +54,23 @@ pub(super) fn ask(ground: &RoundContext, id: u32) -> History {
             // Write skew can occur only if a transaction reads keys that it does not write.
             _ => keys.split_at(keys.len() / 2),
         };
+
         let request = Request { reads, writes, value: unique(id, turn) };
-        told.record(ground, id, &request, || request.send(session, &names)).map(|()| true)
+        history.record(context, id, &request, || request.send(session, &names)).map(|()| true)
     });
-    told
+    history
 }
 
 impl Request<'_> {
     fn send(&self, session: &mut Session, names: &[String]) -> Result<Answer, Failure> {
-        let named = |keys: &[u64]| keys.iter().map(|key| names[*key as usize].clone()).collect::<Vec<_>>();
-        let (reads, writes, value) = (named(self.reads), named(self.writes), self.value.to_string());
+        let names_of = |keys: &[u64]| keys.iter().map(|key| names[*key as usize].clone()).collect::<Vec<_>>();
+        let reads = names_of(self.reads);
+        let writes = names_of(self.writes);
+        let value = self.value.to_string();
         let number = |value: &[u8]| String::from_utf8_lossy(value).parse().expect("nobody else writes there");
         let untagged = |value: Option<String>| Some(Version { value: number(value?.as_bytes()), revision: None });
         let by_redis = session.random.random_ratio(1, 3);
+
         Ok(match (&reads[..], &writes[..]) {
             ([key], []) if by_redis => (vec![untagged(session.resp.get(key)?)], Vec::new()),
             ([key], []) => {
@@ -106,15 +111,17 @@ fn tagged(value: u64, tag: Option<Etag>) -> Version {
 impl History {
     fn record(
         &mut self,
-        ground: &RoundContext,
+        context: &RoundContext,
         id: u32,
         request: &Request<'_>,
         send: impl FnOnce() -> Result<Answer, Failure>,
     ) -> Result<(), Failure> {
-        let mut process = Process::new(id, || ground.clock.tick());
+        let mut process = Process::new(id, || context.clock.tick());
         let writes = request.writes.iter().map(|key| (*key, Some(request.value))).collect();
+
         let invocation = process.invoke();
         let outcome = send();
+
         match &outcome {
             Ok((found, tags)) => {
                 assert_eq!(found.len(), request.reads.len(), "each read has a result");
@@ -136,16 +143,18 @@ impl History {
 }
 
 /// Checks the clients' histories. A final read of all keys detects whether the last writes were lost.
-pub(super) fn check(ground: &RoundContext, clients: impl IntoIterator<Item = History>) -> Result<(), String> {
-    let (names, mut last) = (names(ground), History::default());
+pub(super) fn check(context: &RoundContext, clients: impl IntoIterator<Item = History>) -> Result<(), String> {
+    let names = names(context);
+    let mut last = History::default();
     let request = Request { reads: &Vec::from_iter(0..names.len() as u64), writes: &[], value: 0 };
-    let read = |session: &mut Session| last.record(ground, 0, &request, || request.send(session, &names));
-    Session::retry(ground, "read the keys of the history", read)?;
+    let read = |session: &mut Session| last.record(context, 0, &request, || request.send(session, &names));
+    Session::retry(context, "read the keys of the history", read)?;
     check_histories(clients.into_iter().chain([last]))
 }
 
 fn check_histories(clients: impl IntoIterator<Item = History>) -> Result<(), String> {
-    let (records, written): (Vec<_>, Vec<_>) = clients.into_iter().map(|told| (told.records, told.written)).unzip();
+    let (records, written): (Vec<_>, Vec<_>) =
+        clients.into_iter().map(|history| (history.records, history.written)).unzip();
     serializable::check_by_key(&merge(records), &written.concat()).map_err(|anomalies| anomalies.to_string())
 }
 
@@ -161,23 +170,27 @@ mod tests {
 
     /// Checks a history of two writes and a read that returns `found`. `second` is the outcome of the second write.
     fn read_after(second: Result<(), Failure>, found: [Option<u64>; 2]) -> Result<(), String> {
-        let (ground, mut told) = (RoundContext::new(System::Kvd, None, Vec::new(), 0), History::default());
+        let context = RoundContext::new(System::Kvd, None, Vec::new(), 0);
+        let mut history = History::default();
         let tag = |value: u64, key: usize| {
             Some(Etag { epoch: Epoch(1), revision: Revision(REVISIONS[value as usize - 1][key]) })
         };
+
         for (value, outcome) in [(1, Ok(())), (2, second)] {
             let answer = || outcome.clone().map(|()| (Vec::new(), vec![tag(value, 0), tag(value, 1)]));
-            assert_eq!(told.record(&ground, 1, &Request { reads: &[], writes: &[0, 1], value }, answer), outcome);
+            assert_eq!(history.record(&context, 1, &Request { reads: &[], writes: &[0, 1], value }, answer), outcome);
         }
+
         let found = [0, 1].map(|key| found[key].map(|value| tagged(value, tag(value, key))));
         let request = Request { reads: &[0, 1], writes: &[], value: 0 };
-        told.record(&ground, 2, &request, || Ok((found.to_vec(), Vec::new()))).unwrap();
-        check_histories([told])
+        history.record(&context, 2, &request, || Ok((found.to_vec(), Vec::new()))).unwrap();
+        check_histories([history])
     }
 
     #[test]
     fn torn_stale_and_aborted_reads_are_detected() {
-        let (unknown, refused) = (Err(Failure::Unknown(String::new())), Err(Failure::Refused(String::new())));
+        let unknown = Err(Failure::Unknown(String::new()));
+        let refused = Err(Failure::Refused(String::new()));
         for (second, found, is_right) in [
             (Ok(()), [Some(2), Some(2)], true),
             (Ok(()), [Some(2), Some(1)], false),

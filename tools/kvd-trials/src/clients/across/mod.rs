@@ -27,21 +27,22 @@ pub(crate) struct Tally {
 
 /// Runs all cross-partition workloads until the run is over, and checks the results. Call [`open`] first. With
 /// `holds_all`, clients also export and delete by prefix, which locks all keys in all partitions.
-pub(crate) fn ask(ground: &RoundContext, holds_all: bool) -> Result<Tally, String> {
+pub(crate) fn ask(context: &RoundContext, holds_all: bool) -> Result<Tally, String> {
     thread::scope(|scope| {
-        let moving = [71, 72].map(|id| scope.spawn(move || transfers::transfer(ground, id)));
-        let summing = scope.spawn(|| transfers::audit(ground, 79, holds_all));
-        let recording = [81, 82, 83].map(|id| scope.spawn(move || history::ask(ground, id)));
-        scope.spawn(|| groups::set(ground, 91));
-        scope.spawn(|| groups::delete(ground, 92, holds_all));
-        let watching = scope.spawn(|| groups::read(ground, 93));
+        let transfer_clients = [71, 72].map(|id| scope.spawn(move || transfers::transfer(context, id)));
+        let auditor = scope.spawn(|| transfers::audit(context, 79, holds_all));
+        let history_clients = [81, 82, 83].map(|id| scope.spawn(move || history::ask(context, id)));
+        scope.spawn(|| groups::set(context, 91));
+        scope.spawn(|| groups::delete(context, 92, holds_all));
+        let group_reader = scope.spawn(|| groups::read(context, 93));
 
-        let transfers = moving.map(|client| client.join().expect("it does not panic")).iter().sum();
-        let sums = summing.join().expect("the client does not panic")?;
-        watching.join().expect("the client does not panic")?;
-        history::check(ground, recording.map(|client| client.join().expect("the client does not panic")))?;
-        transfers::check(ground)?;
-        groups::check(ground)?;
+        let transfers = transfer_clients.map(|client| client.join().expect("it does not panic")).iter().sum();
+        let sums = auditor.join().expect("the client does not panic")?;
+        group_reader.join().expect("the client does not panic")?;
+        history::check(context, history_clients.map(|client| client.join().expect("the client does not panic")))?;
+        transfers::check(context)?;
+        groups::check(context)?;
+
         if transfers == 0 || sums == 0 {
             return Err(format!("too few requests succeeded: {transfers} transfers and {sums} reads of all accounts"));
         }
@@ -50,6 +51,6 @@ pub(crate) fn ask(ground: &RoundContext, holds_all: bool) -> Result<Tally, Strin
 }
 
 /// Returns `count` keys with this prefix. Consecutive keys are in different partitions.
-fn keys(ground: &RoundContext, prefix: &str, count: usize) -> Vec<String> {
-    (0..count).map(|at| ground.key(ground.active[at % ground.active.len()], &format!("{prefix}{at}"))).collect()
+fn keys(context: &RoundContext, prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|at| context.key(context.active[at % context.active.len()], &format!("{prefix}{at}"))).collect()
 }

@@ -29,50 +29,50 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(ground: &RoundContext, seed: u64) -> Session {
+    pub(super) fn new(context: &RoundContext, seed: u64) -> Session {
         let mut random = SmallRng::seed_from_u64(seed);
-        let (rest, resp) = (ground.rest(&[ground.any(&mut random)]), scripts::connect(ground.any(&mut random), 0));
+        let rest = context.rest(&[context.any(&mut random)]);
+        let resp = scripts::connect(context.any(&mut random), 0);
         Session { random, rest, resp }
     }
 
     /// Calls `turn` with an increasing number until the run is over. Returns how many calls returned `Ok(true)`.
     pub(super) fn repeat(
-        ground: &RoundContext,
+        context: &RoundContext,
         id: u32,
         pause: Duration,
         mut turn: impl FnMut(&mut Session, u64) -> Result<bool, Failure>,
     ) -> u64 {
         // Mix in the clock, so that each run makes different choices.
-        let mut session = Session::new(ground, u64::from(id) << 32 | ground.clock.tick());
-        let (mut counted, mut over) = (0, None);
+        let mut session = Session::new(context, u64::from(id) << 32 | context.clock.tick());
+        let (mut successes, mut over_since) = (0, None);
+
         for number in 1.. {
-            if ground.is_over() && (counted > 0 || over.get_or_insert_with(Instant::now).elapsed() > GRACE) {
+            if context.is_over() && (successes > 0 || over_since.get_or_insert_with(Instant::now).elapsed() > GRACE) {
                 break;
             }
-            let outcome = turn(&mut session, number).inspect_err(|failure| ground.note_failure(failure));
-            counted += u64::from(outcome == Ok(true));
+
+            let outcome = turn(&mut session, number).inspect_err(|failure| context.note_failure(failure));
+            successes += u64::from(outcome == Ok(true));
             if outcome.is_err() || number % TURNS_AT_A_NODE == 0 {
-                session = Session::new(ground, session.random.random());
+                session = Session::new(context, session.random.random());
             }
             pass(pause.mul_f32(session.random.random_range(0.0..2.0)));
         }
-        counted
+        successes
     }
 
     /// Retries a request on random nodes until it succeeds. Use this only while no fault is active.
     pub(super) fn retry<T>(
-        ground: &RoundContext,
+        context: &RoundContext,
         what: &str,
         mut request: impl FnMut(&mut Session) -> Result<T, Failure>,
     ) -> Result<T, String> {
         until(SETTLE, || {
-            let outcome = request(&mut Session::new(ground, ground.clock.tick()));
-            outcome.inspect_err(|failure| ground.note_failure(failure)).map_err(|why| {
-                format!(
-                    "cannot {what}: \
-                 {why:?}"
-                )
-            })
+            let outcome = request(&mut Session::new(context, context.clock.tick()));
+            outcome
+                .inspect_err(|failure| context.note_failure(failure))
+                .map_err(|why| format!("cannot {what}: {why:?}"))
         })
     }
 

@@ -34,20 +34,21 @@ type Way = fn(&mut Session, &Transfer) -> Result<bool, Failure>;
 
 const WAYS: [Way; 6] = [by_increments, by_etags, by_open_transaction, by_multi, by_watch, by_script];
 
-fn accounts(ground: &RoundContext) -> Vec<String> {
-    super::keys(ground, PREFIX, ACCOUNTS_OF_PARTITION * ground.active.len())
+fn accounts(context: &RoundContext) -> Vec<String> {
+    super::keys(context, PREFIX, ACCOUNTS_OF_PARTITION * context.active.len())
 }
 
 /// Sets each account to its initial balance.
-pub(crate) fn open(ground: &RoundContext) -> Result<(), String> {
-    let open = |session: &mut Session| session.set_many(&accounts(ground), &BALANCE.to_string()).map(drop);
-    Session::retry(ground, "open the accounts", open)
+pub(crate) fn open(context: &RoundContext) -> Result<(), String> {
+    let open = |session: &mut Session| session.set_many(&accounts(context), &BALANCE.to_string()).map(drop);
+    Session::retry(context, "open the accounts", open)
 }
 
 /// Transfers until the run is over. Returns how many transfers were acknowledged.
-pub(super) fn transfer(ground: &RoundContext, id: u32) -> u64 {
-    let (accounts, partitions) = (accounts(ground), ground.active.len());
-    Session::repeat(ground, id, PAUSE, |session, _| {
+pub(super) fn transfer(context: &RoundContext, id: u32) -> u64 {
+    let accounts = accounts(context);
+    let partitions = context.active.len();
+    Session::repeat(context, id, PAUSE, |session, _| {
         let from = session.random.random_range(0..accounts.len());
         let to = (from + session.random.random_range(1..partitions)) % accounts.len();
         let amount = session.random.random_range(1..BALANCE);
@@ -104,8 +105,9 @@ fn by_multi(session: &mut Session, [(from, _), (to, amount)]: &Transfer) -> Resu
 fn by_watch(session: &mut Session, [(from, _), (to, amount)]: &Transfer) -> Result<bool, Failure> {
     session.resp.command(vec!["WATCH", from, to])?;
     let found = session.resp.get_many(&[from.clone(), to.clone()])?;
-    let [less, more] = [balance(found[0].as_ref()) - amount, balance(found[1].as_ref()) + amount];
-    session.resp.exec(vec![vec!["SET", from, &less.to_string()], vec!["SET", to, &more.to_string()]])
+    let debited = balance(found[0].as_ref()) - amount;
+    let credited = balance(found[1].as_ref()) + amount;
+    session.resp.exec(vec![vec!["SET", from, &debited.to_string()], vec!["SET", to, &credited.to_string()]])
 }
 
 fn by_script(session: &mut Session, [(from, _), (to, amount)]: &Transfer) -> Result<bool, Failure> {
@@ -113,12 +115,14 @@ fn by_script(session: &mut Session, [(from, _), (to, amount)]: &Transfer) -> Res
 }
 
 /// Reads all accounts until the run is over. Returns how many sums were checked.
-pub(super) fn audit(ground: &RoundContext, id: u32, exports: bool) -> Result<u64, String> {
-    let (accounts, mut checked) = (accounts(ground), Ok(()));
-    let sums = Session::repeat(ground, id, PAUSE, |session, turn| {
-        let (request, values) = match exports && turn % SUMS_FOR_AN_EXPORT == 0 {
-            true => ("an export", export(ground, session)?),
-            false => session.get_many(&accounts)?,
+pub(super) fn audit(context: &RoundContext, id: u32, exports: bool) -> Result<u64, String> {
+    let accounts = accounts(context);
+    let mut checked = Ok(());
+    let sums = Session::repeat(context, id, PAUSE, |session, turn| {
+        let (request, values) = if exports && turn % SUMS_FOR_AN_EXPORT == 0 {
+            ("an export", export(context, session)?)
+        } else {
+            session.get_many(&accounts)?
         };
         checked = checked.clone().and(check_sum(request, &values, accounts.len()));
         Ok(true)
@@ -126,8 +130,8 @@ pub(super) fn audit(ground: &RoundContext, id: u32, exports: bool) -> Result<u64
     checked.map(|()| sums)
 }
 
-fn export(ground: &RoundContext, session: &Session) -> Result<Vec<Option<String>>, Failure> {
-    let options = ExportOptions { prefix: format!("{}{PREFIX}", ground.prefix).into(), ..ExportOptions::default() };
+fn export(context: &RoundContext, session: &Session) -> Result<Vec<Option<String>>, Failure> {
+    let options = ExportOptions { prefix: format!("{}{PREFIX}", context.prefix).into(), ..ExportOptions::default() };
     let file = session.rest.export(options)?.collect::<Result<Vec<_>, _>>()?.concat();
     let lines = serde_json::Deserializer::from_slice(&file).into_iter().collect::<Result<Vec<Value>, _>>();
     match lines.as_deref() {
@@ -139,14 +143,15 @@ fn export(ground: &RoundContext, session: &Session) -> Result<Vec<Option<String>
 }
 
 /// Checks the total after the faults are repaired.
-pub(super) fn check(ground: &RoundContext) -> Result<(), String> {
-    let accounts = accounts(ground);
-    let (_, values) = Session::retry(ground, "read the accounts", |session| session.get_many(&accounts))?;
+pub(super) fn check(context: &RoundContext) -> Result<(), String> {
+    let accounts = accounts(context);
+    let (_, values) = Session::retry(context, "read the accounts", |session| session.get_many(&accounts))?;
     check_sum("the last read", &values, accounts.len())
 }
 
 fn check_sum(request: &str, values: &[Option<String>], accounts: usize) -> Result<(), String> {
-    let (sum, expected) = (values.iter().map(|value| balance(value.as_ref())).sum::<i64>(), BALANCE * accounts as i64);
+    let sum = values.iter().map(|value| balance(value.as_ref())).sum::<i64>();
+    let expected = BALANCE * accounts as i64;
     if sum == expected && values.iter().flatten().count() == accounts {
         return Ok(());
     }
