@@ -26,20 +26,24 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     ensure!(options.starts > 0, "--starts must be at least 1");
-    let mut kept = true;
-    let mut row = |what: &str, found: String, budget: String, is_within: bool| {
+
+    let mut are_all_within = true;
+    let mut row = |what: &str, measured: String, budget: String, is_within: bool| {
         let verdict = if is_within { "" } else { "  over the budget" };
-        anstream::println!("{what:28}  {found:>12}  of {budget}{verdict}");
-        kept &= is_within;
+        anstream::println!("{what:28}  {measured:>12}  of {budget}{verdict}");
+        are_all_within &= is_within;
     };
-    for (name, most) in BYTES_MAX {
+
+    for (name, bytes_max) in BYTES_MAX {
         let path = options.bin_dir.join(name);
         let bytes = installed_bytes(&path)?;
-        row(&format!("size of {name}"), format!("{bytes} B"), format!("{most} B"), bytes < most);
+        row(&format!("size of {name}"), format!("{bytes} B"), format!("{bytes_max} B"), bytes < bytes_max);
     }
+
     let start_ms = start_ms(options)?;
     row("kvcli get, median", format!("{start_ms:.2} ms"), format!("{START_MS_MAX} ms"), start_ms < START_MS_MAX);
-    Ok(if kept { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+
+    Ok(if are_all_within { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn installed_bytes(path: &Path) -> anyhow::Result<u64> {
@@ -64,10 +68,12 @@ fn start_ms(options: &Options) -> anyhow::Result<f64> {
     let mut command = Command::new(options.bin_dir.join("kvd"));
     command.args(["serve", "--in-memory", "--listen", "127.0.0.1:0", "--resp", "off", "--log-format", "json"]);
     let mut server = Server(command.stdout(Stdio::piped()).spawn().context("cannot run kvd")?);
+
     let mut line = String::new();
     BufReader::new(server.0.stdout.take().expect("stdout is piped")).read_line(&mut line)?;
     let startup: serde_json::Value = serde_json::from_str(&line).context("kvd did not become ready")?;
     let url = format!("http://{}", startup["listen"][0].as_str().context("kvd reported no listen address")?);
+
     let kvcli = |words: &[&str]| -> anyhow::Result<f64> {
         let mut command = Command::new(options.bin_dir.join("kvcli"));
         command.args(words).args(["--url", &url]).stdout(Stdio::null());
@@ -76,6 +82,7 @@ fn start_ms(options: &Options) -> anyhow::Result<f64> {
         ensure!(status.success(), "kvcli {} failed ({status})", words.join(" "));
         Ok(start.elapsed().as_secs_f64() * 1_000.0)
     };
+
     kvcli(&["set", "a=1"])?;
     let mut times = (0..options.starts).map(|_| kvcli(&["get", "a"])).collect::<anyhow::Result<Vec<_>>>()?;
     times.sort_by(f64::total_cmp);

@@ -5,17 +5,19 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use procfs::process::Process;
 
-/// Installs the missing `packages`. `who` is a phrase for messages, such as "these tests need".
-pub(crate) fn install_missing(packages: &[&str], who: &str) -> anyhow::Result<()> {
+/// Installs the missing `packages`. `requirer` is a phrase for messages, such as "these tests need".
+pub(crate) fn install_missing(packages: &[&str], requirer: &str) -> anyhow::Result<()> {
     let missing: Vec<&str> = packages.iter().copied().filter(|package| version(package).is_none()).collect();
     if missing.is_empty() {
         return Ok(());
     }
+
     let install = format!("apt-get update && apt-get install --yes --no-install-recommends {}", missing.join(" "));
     if Process::myself()?.uid()? != 0 {
-        bail!("{who} Debian packages that are not installed; as root: {install}");
+        bail!("{requirer} Debian packages that are not installed; as root: {install}");
     }
-    anstream::eprintln!("installing what {who}: {install}");
+
+    anstream::eprintln!("installing what {requirer}: {install}");
     let status = Command::new("sh").args(["-c", &install]).status().context("cannot run apt-get")?;
     ensure!(status.success(), "apt-get failed ({status})");
     Ok(())

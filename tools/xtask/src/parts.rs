@@ -58,6 +58,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
         output("cargo", &["metadata", "--locked", "--format-version", "1", "--filter-platform", &options.target])?;
     let metadata: Metadata = serde_json::from_str(&metadata)?;
     let lua_licence = lua_licence(&metadata.packages)?;
+
     let is_part = |package: &Package| linked.contains(&format!("{} v{}", package.name, package.version));
     let mut parts: Vec<Package> = metadata.packages.into_iter().filter(is_part).collect();
     ensure!(
@@ -73,6 +74,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let materials = serde_json::to_string_pretty(&materials(&parts, &libraries)?)?;
     fs::write(options.dir.join("kvd.cdx.json"), materials + "\n")?;
     fs::write(options.dir.join("licences.txt"), licences(&parts, &libraries, lua_licence)?)?;
+
     let sysroot = PathBuf::from(output("rustc", &["--print", "sysroot"])?.trim());
     let copyright = sysroot.join("share/doc/rust/COPYRIGHT-library.html");
     let copied = fs::copy(&copyright, options.dir.join("licences-of-rust.html"));
@@ -108,6 +110,7 @@ fn materials(parts: &[Package], libraries: &[Library]) -> anyhow::Result<Value> 
             "MIT OR Apache-2.0",
         ),
     ];
+
     for part in parts {
         let locked = lock.package.iter().find(|locked| locked.name == part.name && locked.version == part.version);
         let checksum = locked
@@ -120,6 +123,7 @@ fn materials(parts: &[Package], libraries: &[Library]) -> anyhow::Result<Value> 
             "hashes": [{ "alg": "SHA-256", "content": checksum }],
         }));
     }
+
     for Library { name, version, licence, .. } in libraries {
         let url = format!("pkg:npm/{name}@{version}");
         components.push(json!({
@@ -127,6 +131,7 @@ fn materials(parts: &[Package], libraries: &[Library]) -> anyhow::Result<Value> 
             "licenses": [{ "expression": licence }],
         }));
     }
+
     Ok(json!({
         "bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
         "metadata": { "component": {
@@ -153,35 +158,35 @@ fn licence(part: &Package) -> anyhow::Result<String> {
 
 /// Lists the licences of all components, including each distinct text once.
 fn licences(parts: &[Package], libraries: &[Library], lua_licence: String) -> anyhow::Result<String> {
-    let mut of_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut all = String::from(
-        "kvd and kvcli include the following components. Their licence texts follow the \
-         list.\n\n",
-    );
+    let mut names_by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut document =
+        String::from("kvd and kvcli include the following components. Their licence texts follow the list.\n\n");
+
     for part in parts {
         let name = format!("{} {}", part.name, part.version);
-        all.push_str(&format!("{name}: {}\n", licence(part)?));
+        document.push_str(&format!("{name}: {}\n", licence(part)?));
         for text in texts(part.manifest_path.parent().context("a manifest is in a directory")?)? {
-            of_text.entry(text).or_default().push(name.clone());
+            names_by_text.entry(text).or_default().push(name.clone());
         }
     }
     for Library { name, version, licence, licence_text } in libraries {
-        all.push_str(&format!("{name} {version} (in the web console): {licence}\n"));
-        of_text.entry(licence_text.clone()).or_default().push(format!("{name} {version}"));
+        document.push_str(&format!("{name} {version} (in the web console): {licence}\n"));
+        names_by_text.entry(licence_text.clone()).or_default().push(format!("{name} {version}"));
     }
-    all.push_str(&format!("Lua {LUA_VERSION}: MIT\n"));
-    of_text.insert(lua_licence, vec![format!("Lua {LUA_VERSION}")]);
-    all.push_str("the standard library of Rust: MIT OR Apache-2.0, see licences-of-rust.html\n");
-    all.push_str("libgcc: GPL-3.0-or-later, with the GCC Runtime Library Exception\n");
-    all.push_str(
-        "the GNU C Library: LGPL-2.1-or-later; use `make dist` to relink the programs with another \
-         version\n",
+
+    document.push_str(&format!("Lua {LUA_VERSION}: MIT\n"));
+    names_by_text.insert(lua_licence, vec![format!("Lua {LUA_VERSION}")]);
+    document.push_str("the standard library of Rust: MIT OR Apache-2.0, see licences-of-rust.html\n");
+    document.push_str("libgcc: GPL-3.0-or-later, with the GCC Runtime Library Exception\n");
+    document.push_str(
+        "the GNU C Library: LGPL-2.1-or-later; use `make dist` to relink the programs with another version\n",
     );
-    of_text.insert(fs::read_to_string("dist/LGPL-2.1")?, vec!["the GNU C Library".to_owned()]);
-    for (text, names) in of_text {
-        all.push_str(&format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), names.join(", ")));
+    names_by_text.insert(fs::read_to_string("dist/LGPL-2.1")?, vec!["the GNU C Library".to_owned()]);
+
+    for (text, names) in names_by_text {
+        document.push_str(&format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), names.join(", ")));
     }
-    Ok(all)
+    Ok(document)
 }
 
 /// Extracts Lua's licence from the comment at the end of `lua.h`.
@@ -189,6 +194,7 @@ fn lua_licence(packages: &[Package]) -> anyhow::Result<String> {
     let package = packages.iter().find(|package| package.name == "lua-src").context("no package lua-src")?;
     let path = package.manifest_path.with_file_name(format!("lua-{LUA_VERSION}/lua.h"));
     let header = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+
     let comment =
         header.lines().skip_while(|line| !line.starts_with("* Copyright")).take_while(|line| !line.ends_with("*/"));
     let lines: Vec<&str> = comment.map(|line| line.trim_start_matches(['*', ' '])).collect();
@@ -202,14 +208,16 @@ fn texts(dir: &Path) -> anyhow::Result<Vec<String>> {
     let entries = fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))?;
     for entry in entries {
         let entry = entry?;
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().to_uppercase());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().to_uppercase();
         if entry.file_type()?.is_dir() {
             texts.extend(self::texts(&path)?);
-        } else if ["LICEN", "COPYING", "COPYRIGHT", "NOTICE", "UNLICEN"].iter().any(|begin| name.starts_with(begin)) {
+        } else if ["LICEN", "COPYING", "COPYRIGHT", "NOTICE", "UNLICEN"].iter().any(|prefix| name.starts_with(prefix)) {
             let text = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
             texts.push(String::from_utf8_lossy(&text).replace("\r\n", "\n").trim_matches('\n').to_owned());
         }
     }
+
     texts.sort();
     texts.dedup();
     Ok(texts)

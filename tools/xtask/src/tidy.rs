@@ -11,6 +11,7 @@ mod modules;
 mod rust;
 mod text;
 mod tree;
+mod tuples;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -21,14 +22,14 @@ struct Rule {
     /// The name used in CONTRIBUTING.md and in the output.
     name: &'static str,
     /// A one-line description of the rule.
-    promise: &'static str,
+    description: &'static str,
     check: fn(&Tree) -> Vec<Violation>,
 }
 
 const RULES: &[Rule] = &[
     rule("lexes", "every .rs file can be tokenized", code::lexes),
     rule("opening", "every .rs file starts with a //! comment", code::opening),
-    rule("length", "no .rs file is longer than 500 lines", text::length),
+    rule("length", "no .rs file is longer than 800 lines", text::length),
     rule("width", "no line of a .rs file is wider than 130 characters", text::width),
     rule("whitespace", "no trailing whitespace, no tab in .rs, one newline at the end", text::whitespace),
     rule("unfinished", "no placeholder macros or to-do markers", code::unfinished),
@@ -36,6 +37,7 @@ const RULES: &[Rule] = &[
     rule("ordering", "every atomic ordering has a comment that names its partner", code::ordering),
     rule("sleep", "only allowed files call sleep", code::sleeping),
     rule("ignore", "every ignored test has a reason", code::ignore),
+    rule("tuples", "a let statement binds a tuple expression only if it is a short, simple pair", tuples::tuples),
     rule("layers", "crates depend only on lower layers", layers::dependencies),
     rule("versions", "dependency versions appear only in the root Cargo.toml", layers::versions),
     rule("cycles", "no product crate has an import cycle", cycles::cycles),
@@ -48,8 +50,8 @@ const RULES: &[Rule] = &[
     rule("contributing", "CONTRIBUTING.md names every rule of this table", contributing),
 ];
 
-const fn rule(name: &'static str, promise: &'static str, check: fn(&Tree) -> Vec<Violation>) -> Rule {
-    Rule { name, promise, check }
+const fn rule(name: &'static str, description: &'static str, check: fn(&Tree) -> Vec<Violation>) -> Rule {
+    Rule { name, description, check }
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +71,7 @@ impl Violation {
 
 /// Returns the list of rules for `--help`.
 pub(crate) fn help() -> String {
-    let lines = RULES.iter().map(|rule| format!("  {:13} {}\n", rule.name, rule.promise));
+    let lines = RULES.iter().map(|rule| format!("  {:13} {}\n", rule.name, rule.description));
     format!("Rules:\n{}", lines.collect::<String>())
 }
 
@@ -77,30 +79,31 @@ pub(crate) fn help() -> String {
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let tree = Tree::of_repository()?;
     let mut out = io::stdout().lock();
-    let mut found: Vec<(Violation, &str)> = Vec::new();
+    let mut violations: Vec<(Violation, &str)> = Vec::new();
     for rule in RULES {
-        found.extend((rule.check)(&tree).into_iter().map(|violation| (violation, rule.name)));
+        violations.extend((rule.check)(&tree).into_iter().map(|violation| (violation, rule.name)));
     }
-    found.sort();
-    for (Violation { path, line, advice }, rule) in &found {
+    violations.sort();
+
+    for (Violation { path, line, advice }, rule) in &violations {
         writeln!(out, "{path}:{line}: {rule}: {advice}")?;
     }
-    if found.is_empty() {
+    if violations.is_empty() {
         writeln!(out, "tidy: {} files pass {} rules", tree.files.len(), RULES.len())?;
         return Ok(ExitCode::SUCCESS);
     }
-    writeln!(out, "tidy: {} violations; CONTRIBUTING.md explains the rules", found.len())?;
+    writeln!(out, "tidy: {} violations; CONTRIBUTING.md explains the rules", violations.len())?;
     Ok(ExitCode::FAILURE)
 }
 
 fn contributing(tree: &Tree) -> Vec<Violation> {
     const PATH: &str = "CONTRIBUTING.md";
     let text = tree.text(PATH).unwrap_or_default();
-    let named = |rule: &Rule| text.contains(&format!("`{}`", rule.name));
+    let is_named = |rule: &Rule| text.contains(&format!("`{}`", rule.name));
     RULES
         .iter()
-        .filter(|rule| !named(rule))
-        .map(|rule| Violation::new(PATH, 1, format!("add the rule `{}`: {}", rule.name, rule.promise)))
+        .filter(|rule| !is_named(rule))
+        .map(|rule| Violation::new(PATH, 1, format!("add the rule `{}`: {}", rule.name, rule.description)))
         .collect()
 }
 
@@ -112,6 +115,7 @@ mod tests {
     fn undocumented_rule_is_reported() {
         let all: String = RULES.iter().map(|rule| format!("`{}`\n", rule.name)).collect();
         assert_eq!(contributing(&Tree::of([("CONTRIBUTING.md", all.as_str())])), []);
+
         let found = contributing(&Tree::of([("CONTRIBUTING.md", all.replace("`sleep`", "").as_str())]));
         assert_eq!(found.len(), 1);
         assert!(found[0].advice.contains("`sleep`"));

@@ -36,6 +36,7 @@ pub(crate) fn libraries(dir: &Path) -> anyhow::Result<Vec<Library>> {
             });
         }
     }
+
     libraries.dedup();
     ensure!(!libraries.is_empty(), "{DIR}/README.md lists no libraries");
     Ok(libraries)
@@ -50,6 +51,7 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let libraries = libraries(&root.join(DIR)).unwrap();
         assert_eq!(libraries.iter().map(|library| &library.name).collect::<Vec<_>>(), ["preact", "htm"]);
+
         let package = fs::read_to_string(root.join("console/package.json")).unwrap();
         for Library { name, version, licence_text, .. } in libraries {
             assert!(package.contains(&format!("\"{name}\": \"{version}\"")), "{name} {version}");

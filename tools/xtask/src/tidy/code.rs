@@ -74,25 +74,26 @@ pub(super) fn opening(tree: &Tree) -> Vec<Violation> {
 
 pub(super) fn unfinished(tree: &Tree) -> Vec<Violation> {
     const MARKERS: [&str; 3] = [concat!("FIX", "ME"), concat!("XX", "X"), concat!("TO", "DO")];
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (file, source) in tree.rust() {
         for name in ["todo", "unimplemented", "dbg"] {
             for at in source.find(&[name, "!"]) {
                 let advice = format!("remove {name}!: implement the case, or reject it with a clear error");
-                found.push(file.violation(source.tokens[at].line, advice));
+                violations.push(file.violation(source.tokens[at].line, advice));
             }
         }
     }
+
     for (file, text) in tree.texts() {
         for (index, line) in text.lines().enumerate() {
             let is_marker = |word: &str| MARKERS.contains(&word);
             if line.split(|c: char| !c.is_alphanumeric() && c != '_').any(is_marker) {
                 let advice = "to-do markers are not allowed: finish the work or open an issue";
-                found.push(file.violation(index + 1, advice));
+                violations.push(file.violation(index + 1, advice));
             }
         }
     }
-    found
+    violations
 }
 
 pub(super) fn unsafe_(tree: &Tree) -> Vec<Violation> {
@@ -100,7 +101,7 @@ pub(super) fn unsafe_(tree: &Tree) -> Vec<Violation> {
 }
 
 fn unsafe_outside(allowed: &[(&str, &str)], tree: &Tree) -> Vec<Violation> {
-    let mut found = stale(tree, allowed, &["unsafe"]);
+    let mut violations = stale(tree, allowed, &["unsafe"]);
     for (file, source) in tree.rust() {
         for at in source.find(&["unsafe"]) {
             let line = source.tokens[at].line;
@@ -108,39 +109,41 @@ fn unsafe_outside(allowed: &[(&str, &str)], tree: &Tree) -> Vec<Violation> {
             let needs_comment = source.text(at + 1) != "fn";
             if !is_allowed(allowed, &file.path) {
                 let advice = "use safe code, or add the file and a reason to UNSAFE_FILES in xtask";
-                found.push(file.violation(line, advice));
+                violations.push(file.violation(line, advice));
             } else if needs_comment && !source.comment_on(at).contains("SAFETY:") {
-                found.push(file.violation(line, "add a SAFETY: comment that explains why this is sound"));
+                violations.push(file.violation(line, "add a SAFETY: comment that explains why this is sound"));
             }
         }
     }
-    found
+    violations
 }
 
 /// Requires a comment on each atomic ordering. One comment also covers the atomic operations on the directly following
 /// lines.
 pub(super) fn ordering(tree: &Tree) -> Vec<Violation> {
     const ORDERINGS: [&str; 5] = ["Relaxed", "Acquire", "Release", "AcqRel", "SeqCst"];
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (file, source) in tree.rust() {
-        let mut explained_to = 0;
+        let mut last_explained_line = 0;
         for at in source.find(&["Ordering", ":", ":"]) {
             let line = source.tokens[at].line;
             if matches!(source.text(at + 3), "{" | "*") {
-                found.push(file.violation(line, "import Ordering alone, and name the ordering where it is used"));
+                violations.push(file.violation(line, "import Ordering alone, and name the ordering where it is used"));
             }
             if !ORDERINGS.contains(&source.text(at + 3)) {
                 continue;
             }
-            if source.statement_line(at) <= explained_to + 1 && explained_to > 0 || !source.comment_on(at).is_empty() {
-                explained_to = line;
+
+            let follows_explained = source.statement_line(at) <= last_explained_line + 1 && last_explained_line > 0;
+            if follows_explained || !source.comment_on(at).is_empty() {
+                last_explained_line = line;
             } else {
                 let advice = "say in a comment which operation it pairs with, or why it needs none";
-                found.push(file.violation(line, advice));
+                violations.push(file.violation(line, advice));
             }
         }
     }
-    found
+    violations
 }
 
 pub(super) fn sleeping(tree: &Tree) -> Vec<Violation> {
@@ -148,24 +151,24 @@ pub(super) fn sleeping(tree: &Tree) -> Vec<Violation> {
 }
 
 fn sleeping_outside(allowed: &[(&str, &str)], tree: &Tree) -> Vec<Violation> {
-    let mut found = stale(tree, allowed, &["sleep", "("]);
+    let mut violations = stale(tree, allowed, &["sleep", "("]);
     for (file, source) in tree.rust().filter(|(file, _)| !is_allowed(allowed, &file.path)) {
         for at in source.find(&["sleep", "("]) {
             let advice = "wait for an event instead, or add the file and a reason to SLEEP_FILES in xtask";
-            found.push(file.violation(source.tokens[at].line, advice));
+            violations.push(file.violation(source.tokens[at].line, advice));
         }
     }
-    found
+    violations
 }
 
 pub(super) fn ignore(tree: &Tree) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (file, source) in tree.rust() {
         for at in source.find(&["#", "[", "ignore", "]"]) {
-            found.push(file.violation(source.tokens[at].line, "write #[ignore = \"why, and how to run it\"]"));
+            violations.push(file.violation(source.tokens[at].line, "write #[ignore = \"why, and how to run it\"]"));
         }
     }
-    found
+    violations
 }
 
 fn is_allowed(allowed: &[(&str, &str)], path: &str) -> bool {
@@ -222,6 +225,7 @@ mod tests {
         let code = "fn f() {\n    unsafe { g() }\n}\n";
         let safe = "fn f() {\n    // SAFETY: g asks nothing.\n    unsafe { g() }\n}\n";
         let allowed = [("crates/x/src/a.rs", "a test")];
+
         assert_eq!(lines(|tree| unsafe_outside(&[], tree), safe), [3]);
         assert_eq!(lines(|tree| unsafe_outside(&allowed, tree), code), [2]);
         assert_eq!(lines(|tree| unsafe_outside(&allowed, tree), safe), [0; 0]);
@@ -232,13 +236,14 @@ mod tests {
     fn uncommented_ordering_is_reported() {
         let in_fn = |body: &str| format!("fn f() {{\n{body}\n}}\n");
         let bare = in_fn("a.load(Ordering::Acquire);");
-        let on_it = in_fn("a.load(Ordering::Acquire); // Acquire: pairs with the store in g");
+        let same_line = in_fn("a.load(Ordering::Acquire); // Acquire: pairs with the store in g");
         let above = in_fn("// Only summed.\na\n    .load(Ordering::Relaxed);\nb.load(Ordering::Relaxed);");
-        let apart = in_fn("// Only summed.\na.load(Ordering::Relaxed);\n\nb.load(Ordering::Relaxed);");
+        let separated = in_fn("// Only summed.\na.load(Ordering::Relaxed);\n\nb.load(Ordering::Relaxed);");
+
         assert_eq!(lines(ordering, &bare), [2]);
-        assert_eq!(lines(ordering, &on_it), [0; 0]);
+        assert_eq!(lines(ordering, &same_line), [0; 0]);
         assert_eq!(lines(ordering, &above), [0; 0]);
-        assert_eq!(lines(ordering, &apart), [5]);
+        assert_eq!(lines(ordering, &separated), [5]);
         assert_eq!(lines(ordering, "fn f() -> Ordering { Ordering::Less }\n"), [0; 0]);
         assert_eq!(lines(ordering, "use std::sync::atomic::Ordering::{Acquire, Release};\n"), [1]);
     }

@@ -30,31 +30,33 @@ const SINGLE_MODULES: &[&str] = &[
 type Graph<'a> = BTreeMap<String, BTreeMap<String, (&'a str, usize)>>;
 
 pub(super) fn cycles(tree: &Tree) -> Vec<Violation> {
-    let mut found = dead_folders(tree, "tools/xtask/src/tidy/cycles.rs", &[TOPICS, SINGLE_MODULES].concat());
+    let mut violations = dead_folders(tree, "tools/xtask/src/tidy/cycles.rs", &[TOPICS, SINGLE_MODULES].concat());
     for krate in product_crates(tree) {
-        let graph = sibling_graph(&krate, &mut found);
+        let graph = sibling_graph(&krate, &mut violations);
         for (module, uses) in &graph {
             for (used, (path, line)) in uses {
                 if let Some(back) = shortest_path(&graph, used, module) {
                     let advice = format!("{module} -> {back}: move the shared code to a module that both can use");
-                    found.push(Violation::new(path, *line, advice));
+                    violations.push(Violation::new(path, *line, advice));
                 }
             }
         }
     }
-    found
+    violations
 }
 
-/// Returns the dependencies between sibling modules. Adds glob imports to `found`, because they hide dependencies.
-fn sibling_graph<'a>(krate: &Crate<'a>, found: &mut Vec<Violation>) -> Graph<'a> {
+/// Returns the dependencies between sibling modules. Adds glob imports to `violations`, because they hide dependencies.
+fn sibling_graph<'a>(krate: &Crate<'a>, violations: &mut Vec<Violation>) -> Graph<'a> {
     let mut graph = Graph::new();
     for (from, module) in &krate.modules {
         let users = ancestry(krate.name, from);
         for (path, line) in &module.paths {
             let target = krate.resolve(from, path);
             if target.item == Some("*") && target.module != *from {
-                found.push(module.file.violation(*line, "import the items by name, because a glob can hide a cycle"));
+                violations
+                    .push(module.file.violation(*line, "import the items by name, because a glob can hide a cycle"));
             }
+
             for to in target.through.iter().chain([&target.module]) {
                 if let Some((user, used)) =
                     users.iter().zip(ancestry(krate.name, to)).find(|(user, used)| *user != used)
@@ -84,7 +86,8 @@ fn ancestry(krate: &str, module: &[&str]) -> Vec<String> {
 
 /// Returns the shortest chain of dependencies from `from` to `to`, in the form `from -> other -> to`.
 fn shortest_path(graph: &Graph, from: &str, to: &str) -> Option<String> {
-    let (mut seen, mut queue) = (BTreeSet::new(), VecDeque::from([(from, from.to_owned())]));
+    let mut seen = BTreeSet::new();
+    let mut queue = VecDeque::from([(from, from.to_owned())]);
     while let Some((module, chain)) = queue.pop_front() {
         if module == to {
             return Some(chain);
@@ -104,11 +107,11 @@ mod tests {
     /// Returns each violation as `file:line: cycle`.
     fn check_in(folder: &str, files: &[(&str, &str)]) -> Vec<String> {
         let files: Vec<(String, &str)> = files.iter().map(|(name, text)| (format!("{folder}{name}"), *text)).collect();
-        let found = cycles(&Tree::of(files.iter().map(|(path, text)| (path.as_str(), *text))));
+        let violations = cycles(&Tree::of(files.iter().map(|(path, text)| (path.as_str(), *text))));
         let describe = |Violation { path, line, advice }: Violation| {
             format!("{}:{line}: {}", &path[folder.len()..], advice.split(": ").next().unwrap())
         };
-        found.into_iter().map(describe).collect()
+        violations.into_iter().map(describe).collect()
     }
 
     fn check(files: &[(&str, &str)]) -> Vec<String> {
@@ -122,8 +125,10 @@ mod tests {
             check(&[("a.rs", "use crate::b::B;\nuse crate::c;\n"), ("b.rs", "use crate::c::C;\n"), below]),
             NONE
         );
+
         let direct = [("a.rs", "\nuse crate::{c, b::{self, B}};\n"), ("b.rs", "fn f() { crate::a::g() }\n"), below];
         assert_eq!(check(&direct), ["a.rs:2: a -> b -> a", "b.rs:1: b -> a -> b"]);
+
         let long = [("a.rs", "use crate::b;\n"), ("b.rs", "use super::c;\n"), ("c.rs", "use self::super::a;\n")];
         assert_eq!(check(&long)[0], "a.rs:1: a -> b -> c -> a");
         assert_eq!(check_in("tools/new/src/", &long), NONE);
@@ -134,6 +139,7 @@ mod tests {
         let siblings = [("a/b/one.rs", "use super::two::Two;\n"), ("a/b/two.rs", "use crate::a::b::one;\n")];
         let parents = [("a.rs", ""), ("a/b/mod.rs", "")];
         assert_eq!(check(&[siblings, parents].concat())[0], "a/b/one.rs:1: a::b::one -> a::b::two -> a::b::one");
+
         let folder = [("a/b/one.rs", "use super::super::c;\n"), ("a/c.rs", "use super::b::two;\n"), ("a/b/two.rs", "")];
         assert_eq!(check(&[&folder[..], &parents].concat())[0], "a/b/one.rs:1: a::b -> a::c -> a::b");
     }
@@ -144,6 +150,7 @@ mod tests {
         let a = ("a.rs", "use crate::{Renamed, other};\n");
         assert_eq!(check(&[root, a, ("b.rs", "use crate::other;\n")]), NONE);
         assert_eq!(check(&[root, a, ("b.rs", "use crate::A;\n")]), ["a.rs:1: a -> b -> a", "b.rs:1: b -> a -> b"]);
+
         let by_parent = ("a/one.rs", "use crate::a;\nfn f() { a::two::g::<u8>() }\n");
         assert_eq!(check(&[("a/mod.rs", ""), by_parent, ("a/two.rs", "use super::one;\n")]).len(), 2);
     }

@@ -7,22 +7,23 @@ use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use super::{Tree, Violation};
 
 pub(super) fn links(tree: &Tree) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (file, text) in tree.named(".md") {
         for (line, link) in relative_links(text) {
             let (path, fragment) = link.split_once('#').unwrap_or((&link, ""));
             let target = if path.is_empty() { Some(file.path.clone()) } else { resolve(&file.path, path) };
             let Some(target) = target.filter(|target| exists(tree, target)) else {
-                found.push(file.violation(line, format!("{link} is broken: fix or remove the link")));
+                violations.push(file.violation(line, format!("{link} is broken: fix or remove the link")));
                 continue;
             };
+
             let is_document = target.ends_with(".md") && !fragment.is_empty();
             if is_document && !headings(tree.text(&target).unwrap_or_default()).contains(fragment) {
-                found.push(file.violation(line, format!("{target} has no heading #{fragment}")));
+                violations.push(file.violation(line, format!("{target} has no heading #{fragment}")));
             }
         }
     }
-    found
+    violations
 }
 
 pub(super) fn decisions(tree: &Tree) -> Vec<Violation> {
@@ -39,7 +40,8 @@ pub(super) fn targets(tree: &Tree) -> Vec<Violation> {
     let makefiles = tree.named("Makefile").chain(tree.named(".mk"));
     let targets: BTreeSet<&str> =
         makefiles.flat_map(|(_, text)| text.lines()).filter_map(|line| Some(line.split_once(':')?.0)).collect();
-    let mut found = Vec::new();
+
+    let mut violations = Vec::new();
     for (file, text) in tree.named(".md") {
         for (line, command) in make_commands(text) {
             // Stop at the first variable assignment or shell syntax after the targets.
@@ -48,11 +50,11 @@ pub(super) fn targets(tree: &Tree) -> Vec<Violation> {
                 .skip(1)
                 .take_while(|word| word.chars().all(|c| c.is_alphanumeric() || c == '-'));
             for name in names.filter(|name| !targets.contains(name)) {
-                found.push(file.violation(line, format!("the Makefile has no target {name}")));
+                violations.push(file.violation(line, format!("the Makefile has no target {name}")));
             }
         }
     }
-    found
+    violations
 }
 
 /// Returns the relative link destinations and their line numbers.
@@ -85,8 +87,10 @@ fn make_commands(text: &str) -> Vec<(usize, String)> {
             _ => {}
         }
     }
-    let prompts_cut = commands.into_iter().map(|(line, command)| (line, command.trim_start_matches("$ ").to_owned()));
-    prompts_cut.filter(|(_, command)| command.starts_with("make ")).collect()
+
+    let without_prompts =
+        commands.into_iter().map(|(line, command)| (line, command.trim_start_matches("$ ").to_owned()));
+    without_prompts.filter(|(_, command)| command.starts_with("make ")).collect()
 }
 
 /// Returns the anchors of all headings, in lowercase with hyphens for spaces.
@@ -109,8 +113,8 @@ fn headings(text: &str) -> BTreeSet<String> {
 }
 
 fn anchor(heading: &str) -> String {
-    let kept = heading.to_lowercase().replace(' ', "-");
-    kept.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
+    let hyphenated = heading.to_lowercase().replace(' ', "-");
+    hyphenated.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
 }
 
 /// Resolves a link in the document `from` to a path from the repository root. Returns `None` if it points outside the
@@ -154,6 +158,7 @@ mod tests {
         let good = "[a](../b.md) [dir](../docs) [out](https://example.com/x) [here](#two-words) [b](../b.md#b)\n\n\
                     # Two `words`\n";
         assert_eq!(lines(links, &[("docs/a.md", good), ("b.md", "# B\n")]), [0; 0]);
+
         let bad = "[a](b.md)\n\n[up](../../b.md)\n[c](../b.md#c)\n`[code](x.md)`\n";
         assert_eq!(lines(links, &[("docs/a.md", bad), ("b.md", "# B\n")]), [1, 3, 4]);
     }
@@ -170,6 +175,7 @@ mod tests {
         let makefile = ("Makefile", "test: build\n\tcargo test\nrun:\n");
         let good = "Run `make test`, and make sense.\n\n```console\n$ make run test PREFIX=/usr\n```\n";
         assert_eq!(lines(targets, &[makefile, ("README.md", good)]), [0; 0]);
+
         let bad = "Run `make tests`.\n\n```console\n$ make run\n$ make soak\n```\n";
         assert_eq!(lines(targets, &[makefile, ("README.md", bad)]), [1, 5]);
     }

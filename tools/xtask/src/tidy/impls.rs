@@ -13,7 +13,7 @@ const CRATES: &[&str] = &["kvd-server", "kvd-store"];
 const FILES_MAX: usize = 5;
 
 pub(super) fn impls(tree: &Tree) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for krate in product_crates(tree).iter().filter(|krate| CRATES.contains(&krate.name)) {
         // The key of a type includes its module, because two types may have the same name.
         let mut types: BTreeMap<(Path, &str), BTreeMap<&str, usize>> = BTreeMap::new();
@@ -25,15 +25,16 @@ pub(super) fn impls(tree: &Tree) -> Vec<Violation> {
                 files.entry(&module.file.path).or_insert(source.tokens[at].line);
             }
         }
+
         for ((_, name), files) in types.iter().filter(|(_, files)| files.len() > FILES_MAX) {
             let advice = format!(
                 "{name} has impl blocks in {} files, but at most {FILES_MAX} are allowed: split the type",
                 files.len()
             );
-            found.extend(files.iter().map(|(path, line)| Violation::new(path, *line, &advice)));
+            violations.extend(files.iter().map(|(path, line)| Violation::new(path, *line, &advice)));
         }
     }
-    found
+    violations
 }
 
 /// Returns the path of the type if the `impl` token at `at` starts an inherent `impl` block.
@@ -42,7 +43,9 @@ fn inherent_type(source: &RustSource, at: usize) -> Option<Path<'_>> {
     if at > 0 && !matches!(source.text(at - 1), ";" | "{" | "}" | "]") {
         return None;
     }
-    let (mut path, mut generics_depth) = (Vec::new(), 0_usize);
+
+    let mut path = Vec::new();
+    let mut generics_depth = 0_usize;
     for at in at + 1..source.tokens.len() {
         match source.text(at) {
             "<" => generics_depth += 1,

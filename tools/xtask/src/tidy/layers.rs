@@ -138,62 +138,66 @@ const RULES: &str = "tools/xtask/src/tidy/layers.rs";
 
 pub(super) fn dependencies(tree: &Tree) -> Vec<Violation> {
     let graph: BTreeMap<_, _> = GRAPH.iter().copied().collect();
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for manifest in manifests(tree) {
-        let Some(below) = graph.get(manifest.package.as_str()) else {
-            found.push(manifest.violation("name", "add this crate to ARCHITECTURE.md and to GRAPH in xtask"));
+        let Some(allowed) = graph.get(manifest.package.as_str()) else {
+            violations.push(manifest.violation("name", "add this crate to ARCHITECTURE.md and to GRAPH in xtask"));
             continue;
         };
+
         for (section, name, _) in &manifest.dependencies {
             // A crate may depend on itself to enable a feature for its tests.
             let is_tool = FOR_TESTS.contains(&name.as_str()) || *name == manifest.package;
             let for_tests = section == "dev-dependencies" && is_tool;
-            if graph.contains_key(name.as_str()) && !below.contains(&name.as_str()) && !for_tests {
+            if graph.contains_key(name.as_str()) && !allowed.contains(&name.as_str()) && !for_tests {
                 let advice = format!("{} must not depend on {name}: see ARCHITECTURE.md", manifest.package);
-                found.push(manifest.violation(name, &advice));
+                violations.push(manifest.violation(name, &advice));
             }
         }
     }
-    found
+    violations
 }
 
 pub(super) fn versions(tree: &Tree) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for manifest in manifests(tree) {
         for (_, name, value) in &manifest.dependencies {
             if value.get("workspace").and_then(Value::as_bool) != Some(true) {
-                found.push(manifest.violation(name, &format!("write {name}.workspace = true")));
+                violations.push(manifest.violation(name, &format!("write {name}.workspace = true")));
             }
         }
     }
-    found
+    violations
 }
 
 pub(super) fn boundaries(tree: &Tree) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for Boundary { modules, names, why } in BOUNDARIES {
-        found.extend(dead_folders(tree, RULES, modules));
-        let inside = |path: &str| modules.iter().any(|module| path.starts_with(module));
-        for (file, source) in tree.rust().filter(|(file, _)| inside(&file.path)) {
+        violations.extend(dead_folders(tree, RULES, modules));
+        let is_inside = |path: &str| modules.iter().any(|module| path.starts_with(module));
+        for (file, source) in tree.rust().filter(|(file, _)| is_inside(&file.path)) {
             for name in *names {
                 let tokens = name.replace(':', " : ");
                 let tokens: Vec<&str> = tokens.split_whitespace().collect();
                 for token in source.find(&tokens).map(|at| &source.tokens[at]).filter(|token| !token.test) {
-                    found.push(file.violation(token.line, format!("{name}: {why}")));
+                    violations.push(file.violation(token.line, format!("{name}: {why}")));
                 }
             }
         }
     }
-    found
+    violations
 }
 
 /// Reports directories that a rule lists but that no longer exist. The check is skipped for test trees, which lack the
 /// rule's source file `rules`.
 pub(super) fn dead_folders(tree: &Tree, rules: &'static str, folders: &[&str]) -> Vec<Violation> {
+    if tree.text(rules).is_none() {
+        return Vec::new();
+    }
+
     let is_dead = |folder: &&&str| !tree.files.iter().any(|file| file.path.starts_with(**folder));
-    let dead = folders.iter().filter(is_dead).filter(|_| tree.text(rules).is_some());
-    dead.map(|folder| Violation::new(rules, 1, format!("{folder} does not exist: remove or update the entry")))
-        .collect()
+    let violation = |folder| Violation::new(rules, 1, format!("{folder} does not exist: remove or update the entry"));
+    folders.iter().filter(is_dead).map(violation).collect()
 }
 
 struct Manifest<'a> {

@@ -54,6 +54,7 @@ pub(super) fn product_crates(tree: &Tree) -> Vec<Crate<'_>> {
         };
         crates.entry(name).or_default().insert(path, Module::read(file, source));
     }
+
     for modules in crates.values_mut() {
         let mut tests = Vec::new();
         for (path, Module { source, .. }) in &*modules {
@@ -62,13 +63,15 @@ pub(super) fn product_crates(tree: &Tree) -> Vec<Crate<'_>> {
         }
         modules.retain(|path, _| !tests.iter().any(|test| path.starts_with(test)));
     }
+
     crates.into_iter().map(|(name, modules)| Crate { name, modules }).collect()
 }
 
 impl<'a> Crate<'a> {
     /// Resolves `path` as written in the module `from`.
     pub(super) fn resolve(&self, from: &[&'a str], path: &[&'a str]) -> Target<'a> {
-        let (mut module, mut through) = (from.to_vec(), Vec::new());
+        let mut module = from.to_vec();
+        let mut through = Vec::new();
         let mut remaining: Path = path.iter().rev().copied().collect();
         while let Some(segment) = remaining.pop() {
             let child = [&module[..], &[segment]].concat();
@@ -77,7 +80,7 @@ impl<'a> Crate<'a> {
                 "super" => module.truncate(module.len().saturating_sub(1)),
                 "self" => {}
                 _ if self.modules.contains_key(&child) => module = child,
-                _ => match self.modules.get(&module).and_then(|found| found.imports.get(segment)) {
+                _ => match self.modules.get(&module).and_then(|current| current.imports.get(segment)) {
                     Some(import) if through.len() < IMPORT_CHAIN_MAX => {
                         through.push(module.clone());
                         remaining.extend(import.iter().rev());
@@ -101,11 +104,13 @@ impl<'a> Module<'a> {
             if token.text == "mod" && source.text(at + 2) == "{" {
                 inline_ends.push(source.item_end(at));
             }
+
             let is_import = at > 0 && source.text(at - 1) == "use";
             if token.test || !(is_import || is_name(&token.text) && is_separator(source, at + 1)) {
                 at += 1;
                 continue;
             }
+
             // Inside an inline module, the first `super` segments stay within the file.
             for _ in &inline_ends {
                 if source.text(at) == "super" {
@@ -127,12 +132,14 @@ impl<'a> Module<'a> {
             }
             return at + 1;
         }
+
         if source.text(at) != "self" || path.is_empty() {
             path.push(source.text(at));
         }
         if is_separator(source, at + 1) {
             return self.read_paths(at + 3, path, is_import);
         }
+
         let is_renamed = is_import && source.text(at + 1) == "as";
         if is_import && path.len() > 1 {
             self.imports.insert(if is_renamed { source.text(at + 2) } else { path[path.len() - 1] }, path.clone());

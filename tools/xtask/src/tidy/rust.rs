@@ -39,8 +39,13 @@ impl RustSource {
 
     /// Returns the start index of each token sequence that matches `pattern` exactly.
     pub(super) fn find(&self, pattern: &[&str]) -> impl Iterator<Item = usize> {
-        let same = move |window: &[Token]| window.iter().zip(pattern).all(|(token, text)| token.text == *text);
-        self.tokens.windows(pattern.len()).enumerate().filter(move |(_, window)| same(window)).map(|(at, _)| at)
+        let matches_pattern =
+            move |window: &[Token]| window.iter().zip(pattern).all(|(token, text)| token.text == *text);
+        self.tokens
+            .windows(pattern.len())
+            .enumerate()
+            .filter(move |(_, window)| matches_pattern(window))
+            .map(|(at, _)| at)
     }
 
     /// Returns the text of the token at `at`, or an empty string past the end.
@@ -48,16 +53,22 @@ impl RustSource {
         self.tokens.get(at).map_or("", |token| &token.text)
     }
 
+    /// Returns the bytes of the file from the token at `first` through the token at `last`.
+    pub(super) fn byte_range(&self, first: usize, last: usize) -> Range<usize> {
+        self.tokens[first].range.start..self.tokens[last].range.end
+    }
+
     /// Returns the first line of the statement that contains the token at `at`.
     pub(super) fn statement_line(&self, at: usize) -> usize {
         let ends = |token: &Token| matches!(token.text.as_str(), ";" | "{" | "}");
-        let begin = self.tokens[..at].iter().rposition(ends).map_or(0, |end| end + 1);
-        self.tokens[begin].line
+        let start = self.tokens[..at].iter().rposition(ends).map_or(0, |end| end + 1);
+        self.tokens[start].line
     }
 
     /// Returns the comments in and directly above the statement that contains the token at `at`.
     pub(super) fn comment_on(&self, at: usize) -> String {
-        let (first, last) = (self.statement_line(at), self.tokens[at].line);
+        let first = self.statement_line(at);
+        let last = self.tokens[at].line;
         let code_above = self.tokens[..at].iter().rev().map(|token| token.line).find(|&line| line < first).unwrap_or(0);
         let above = (code_above + 1..first).rev().take_while(|&line| !self.comments[line - 1].is_empty()).count();
         self.comments[first - 1 - above..last].join(" ").trim().to_owned()
@@ -66,24 +77,29 @@ impl RustSource {
     fn mark_tests(&mut self, path: &str) {
         let whole_file = ["/tests/", "/benches/", "/kvd-testkit/"].iter().any(|part| path.contains(part));
         if whole_file || path.ends_with("/tests.rs") {
-            self.tokens.iter_mut().for_each(|token| token.test = true);
+            for token in &mut self.tokens {
+                token.test = true;
+            }
         }
+
         const TEST_ONLY: [&[&str]; 3] = [
             &["#", "[", "test", "]"],
             &["#", "[", "cfg", "(", "test", ")"],
             &["#", "[", "cfg", "(", "all", "(", "test"],
         ];
-        let begins: Vec<usize> = TEST_ONLY.iter().flat_map(|pattern| self.find(pattern)).collect();
-        for begin in begins {
-            let end = self.item_end(begin);
-            self.tokens[begin..end].iter_mut().for_each(|token| token.test = true);
+        let starts: Vec<usize> = TEST_ONLY.iter().flat_map(|pattern| self.find(pattern)).collect();
+        for start in starts {
+            let end = self.item_end(start);
+            for token in &mut self.tokens[start..end] {
+                token.test = true;
+            }
         }
     }
 
-    /// Returns the index after the closing brace or semicolon of the item that starts at `begin`.
-    pub(super) fn item_end(&self, begin: usize) -> usize {
+    /// Returns the index after the closing brace or semicolon of the item that starts at `start`.
+    pub(super) fn item_end(&self, start: usize) -> usize {
         let mut depth = 0_usize;
-        for (at, token) in self.tokens.iter().enumerate().skip(begin) {
+        for (at, token) in self.tokens.iter().enumerate().skip(start) {
             match token.text.as_str() {
                 "(" | "[" | "{" => depth += 1,
                 ")" | "]" => depth -= 1,
@@ -124,11 +140,15 @@ fn flatten(stream: TokenStream, tokens: &mut Vec<Token>) {
 
 /// Extracts each line's comment by blanking out all tokens.
 fn comments(text: &str, tokens: &[Token]) -> Vec<String> {
-    let mut left = text.as_bytes().to_vec();
+    let mut blanked = text.as_bytes().to_vec();
     for token in tokens {
-        left[token.range.clone()].iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
+        for byte in &mut blanked[token.range.clone()] {
+            if *byte != b'\n' {
+                *byte = b' ';
+            }
+        }
     }
-    String::from_utf8_lossy(&left).lines().map(|line| line.trim().to_owned()).collect()
+    String::from_utf8_lossy(&blanked).lines().map(|line| line.trim().to_owned()).collect()
 }
 
 #[cfg(test)]

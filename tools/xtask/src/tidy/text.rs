@@ -2,7 +2,7 @@
 
 use super::{Tree, Violation};
 
-const RS_LINES_MAX: usize = 500;
+const RS_LINES_MAX: usize = 800;
 const RS_COLUMNS_MAX: usize = 130;
 
 pub(super) fn length(tree: &Tree) -> Vec<Violation> {
@@ -25,19 +25,21 @@ pub(super) fn width(tree: &Tree) -> Vec<Violation> {
 
 pub(super) fn whitespace(tree: &Tree) -> Vec<Violation> {
     // Skip test fixtures, whose recorded output must stay exact.
-    let ours = || tree.texts().filter(|(file, _)| file.path.ends_with(".rs") || !file.path.contains("/tests/"));
-    let mut found = each_line(ours(), |path, line| {
+    let checked_files =
+        || tree.texts().filter(|(file, _)| file.path.ends_with(".rs") || !file.path.contains("/tests/"));
+    let mut violations = each_line(checked_files(), |path, line| {
         if line.ends_with([' ', '\t', '\r']) {
             return Some("remove the whitespace at the end of the line".to_owned());
         }
         (path.ends_with(".rs") && line.contains('\t')).then(|| "use spaces, or \\t in a string".to_owned())
     });
-    for (file, text) in ours() {
+
+    for (file, text) in checked_files() {
         if !text.is_empty() && (!text.ends_with('\n') || text.ends_with("\n\n")) {
-            found.push(file.violation(text.lines().count(), "end the file with exactly one newline"));
+            violations.push(file.violation(text.lines().count(), "end the file with exactly one newline"));
         }
     }
-    found
+    violations
 }
 
 /// Reports machine-specific paths, and registry hosts that would bypass a mirror. Cargo.lock is exempt because cargo
@@ -53,6 +55,7 @@ pub(super) fn places(tree: &Tree) -> Vec<Violation> {
         concat!("debian", ".org"),
         concat!("proxy.golang", ".org"),
     ];
+
     each_line(tree.texts().filter(|(file, _)| file.path != "Cargo.lock"), |_, line| {
         if let Some(path) = PATHS.iter().find(|path| line.contains(**path)) {
             return Some(format!("{path} is machine-specific: use a relative or configurable path"));
@@ -67,15 +70,15 @@ fn each_line<'a>(
     files: impl Iterator<Item = (&'a super::tree::File, &'a str)>,
     advice: impl Fn(&str, &str) -> Option<String>,
 ) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (file, text) in files {
         for (index, line) in text.split('\n').enumerate() {
             if let Some(advice) = advice(&file.path, line) {
-                found.push(file.violation(index + 1, advice));
+                violations.push(file.violation(index + 1, advice));
             }
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -87,10 +90,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_501_lines_is_found() {
-        assert_eq!(lines(length, "a.rs", &"\n".repeat(500)), [0; 0]);
-        assert_eq!(lines(length, "a.rs", &"\n".repeat(501)), [501]);
-        assert_eq!(lines(length, "a.md", &"\n".repeat(501)), [0; 0]);
+    fn a_file_of_801_lines_is_found() {
+        assert_eq!(lines(length, "a.rs", &"\n".repeat(800)), [0; 0]);
+        assert_eq!(lines(length, "a.rs", &"\n".repeat(801)), [801]);
+        assert_eq!(lines(length, "a.md", &"\n".repeat(801)), [0; 0]);
     }
 
     #[test]

@@ -59,7 +59,10 @@ impl Tree {
 impl File {
     fn new(path: &str, bytes: Vec<u8>) -> File {
         let text = String::from_utf8(bytes).ok();
-        let rust = text.as_deref().filter(|_| path.ends_with(".rs")).and_then(|text| RustSource::parse(path, text));
+        let rust = match &text {
+            Some(text) if path.ends_with(".rs") => RustSource::parse(path, text),
+            _ => None,
+        };
         File { path: path.to_owned(), text, rust }
     }
 
@@ -77,6 +80,7 @@ fn sources() -> anyhow::Result<Vec<Source>> {
     let root = PathBuf::from(root.trim_end());
     let root_arg = root.to_str().context("the repository's path is not UTF-8")?;
     let names = git(&["-C", root_arg, "ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
+
     let mut files = Vec::new();
     for name in names.split(|&byte| byte == 0).filter(|name| !name.is_empty()) {
         let path = str::from_utf8(name).context("a file name is not UTF-8")?;
