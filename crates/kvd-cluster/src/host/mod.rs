@@ -28,15 +28,15 @@ use tracing::warn;
 
 use self::transport::{NodePool, Recipient, ReplicaTransport};
 use crate::cluster::Cluster;
-use crate::control::SHARING_LEVEL;
-use crate::link::{Duplex, Links};
-use crate::load::Load;
 use crate::log::SharedThread;
-use crate::raft_config::Settings;
-use crate::requests::no_replica;
-use crate::rpc;
+use crate::net::link::{Duplex, Links};
+use crate::net::rpc;
+use crate::operations::requests::no_replica;
+use crate::protocol::control::SHARING_LEVEL;
+use crate::raft::config::Settings;
+use crate::runtime::load::Load;
+use crate::runtime::ticks::next_tick;
 use crate::start::Hosted;
-use crate::ticks::next_tick;
 
 /// The interval between attempts to create the shared journal, for example on a full disk.
 const JOURNAL_RETRY: Duration = Duration::from_secs(10);
@@ -103,11 +103,13 @@ impl Host {
 
     /// Creates the shared journal in `disk` as soon as all nodes support it. Any earlier shared journal must have been replayed.
     pub fn share_journal(self: &Arc<Self>, disk: Arc<dyn Disk>, file_bytes: u64) {
-        let (host, mut levels) = (Arc::downgrade(self), self.nodes.applier.levels.subscribe());
+        let host = Arc::downgrade(self);
+        let mut levels = self.nodes.applier.levels.subscribe();
         let task = async move {
             if levels.wait_for(|level| *level >= SHARING_LEVEL).await.is_err() {
                 return;
             }
+
             let mut logged = None;
             loop {
                 // This blocks the task, so that `stop` waits for it and no file is written afterwards.
@@ -126,6 +128,7 @@ impl Host {
                 next_tick(JOURNAL_RETRY).await;
             }
         };
+
         locked(&self.tasks).spawn_on(task, &self.runtime);
     }
 
@@ -142,7 +145,7 @@ impl Host {
     pub async fn serve(self: Arc<Self>, stream: impl Duplex) -> io::Result<()> {
         let on_request = |request, responder: rpc::Responder<Bytes>| match Recipient::split(request) {
             Some((Recipient::Node, request)) => {
-                responder.respond(quiescence::respond(&request, |one| self.replica(one)))
+                responder.respond(quiescence::respond(&request, |partition| self.replica(partition)))
             }
             Some((Recipient::Replica(partition), request)) if let Some(replica) = self.replica(partition) => {
                 tokio::spawn(async move { responder.respond(replica.handle_request(request).await) });

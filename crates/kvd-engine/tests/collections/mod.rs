@@ -77,7 +77,9 @@ impl Client {
 
     fn get(&mut self, name: &str) -> Option<Entry> {
         let Reply::Got { mut entry, .. } = self.execute(&Command::Get { key: key(name) }).unwrap() else { panic!() };
-        entry.iter_mut().for_each(Entry::join_pages);
+        if let Some(entry) = &mut entry {
+            entry.join_pages();
+        }
         entry
     }
 
