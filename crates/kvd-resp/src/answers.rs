@@ -29,13 +29,15 @@ impl Head {
 
 /// Removes and returns the first reply, including its nested elements.
 pub fn take(answers: &mut Bytes) -> Bytes {
-    let (mut len, mut missing) = (0, 1);
+    let mut len = 0;
+    let mut missing = 1;
     while missing > 0 {
         let head = head(&answers[len..]);
-        (len, missing) = (len + head.len, missing - 1);
+        len += head.len;
+        missing -= 1;
         match (head.kind, head.count()) {
             (b'$' | b'=', Some(bytes)) => len += bytes + 2,
-            (b'*' | b'~', Some(things)) => missing += things,
+            (b'*' | b'~', Some(elements)) => missing += elements,
             (b'%', Some(pairs)) => missing += 2 * pairs,
             _ => {}
         }
@@ -46,7 +48,11 @@ pub fn take(answers: &mut Bytes) -> Bytes {
 /// Consumes an array header and returns the number of elements. Leaves any other reply unchanged and returns `None`.
 pub fn open(answer: &mut Bytes) -> Option<usize> {
     let head = head(answer);
-    let count = head.count().filter(|_| head.kind == b'*')?;
+    if head.kind != b'*' {
+        return None;
+    }
+
+    let count = head.count()?;
     answer.advance(head.len);
     Some(count)
 }
@@ -54,13 +60,16 @@ pub fn open(answer: &mut Bytes) -> Option<usize> {
 /// Returns the value of an integer reply.
 pub fn integer(answer: &[u8]) -> Option<i64> {
     let head = head(answer);
-    head.number.filter(|_| head.kind == b':')
+    if head.kind == b':' { head.number } else { None }
 }
 
 /// Returns the contents of a bulk string reply.
 pub fn bulk(answer: &[u8]) -> Option<&[u8]> {
     let head = head(answer);
-    head.count().filter(|_| head.kind == b'$').map(|bytes| &answer[head.len..head.len + bytes])
+    if head.kind != b'$' {
+        return None;
+    }
+    head.count().map(|bytes| &answer[head.len..head.len + bytes])
 }
 
 /// Returns the message of an error reply.
@@ -74,7 +83,7 @@ mod tests {
 
     #[test]
     fn replies_of_every_type_are_split_correctly() {
-        let each = [
+        let replies = [
             "+OK\r\n",
             "-ERR 3\r\n",
             ":3\r\n",
@@ -86,9 +95,11 @@ mod tests {
             "=6\r\ntxt:hi\r\n",
             "*3\r\n*0\r\n%1\r\n#t\r\n~1\r\n,1.5\r\n(7\r\n",
         ];
-        let mut all = Bytes::from(each.concat());
-        assert_eq!(each.map(|_| take(&mut all)), each);
-        assert_eq!(each.map(|one| open(&mut Bytes::from(one))).iter().flatten().collect::<Vec<_>>(), [&3]);
+
+        let mut buffer = Bytes::from(replies.concat());
+        assert_eq!(replies.map(|_| take(&mut buffer)), replies);
+        assert_eq!(replies.map(|reply| open(&mut Bytes::from(reply))).iter().flatten().collect::<Vec<_>>(), [&3]);
+
         assert_eq!(
             (integer(b":3\r\n"), integer(b"$3\r\nabc\r\n"), bulk(b"$1\r\na\r\n")),
             (Some(3), None, Some(&b"a"[..]))

@@ -29,11 +29,20 @@ static POWERS: [Binary; 87] = {
 
 /// Returns a power of ten, rounded to 64 bits. The calculation keeps 120 bits, so its own rounding errors do not show.
 const fn power_of_ten(mut power: i32) -> Binary {
-    let (mut wide, mut exponent) = (1_u128 << 119, -119);
+    let mut wide = 1_u128 << 119;
+    let mut exponent = -119;
     while power != 0 {
-        (wide, exponent) = if power > 0 { (wide * 10, exponent) } else { ((wide << 4) / 10, exponent - 4) };
+        if power > 0 {
+            wide *= 10;
+        } else {
+            wide = (wide << 4) / 10;
+            exponent -= 4;
+        }
+
         let excess = 8 - wide.leading_zeros();
-        (wide, exponent, power) = (wide >> excess, exponent + excess as i32, power - power.signum());
+        wide >>= excess;
+        exponent += excess as i32;
+        power -= power.signum();
     }
     Binary { significand: ((wide + (1 << 55)) >> 56) as u64, exponent: exponent + 56 }
 }
@@ -45,8 +54,10 @@ fn grisu2(number: f64) -> (u64, i32) {
         (fraction, 0) => (fraction, -1074),
         (fraction, biased) => (fraction + HIDDEN_BIT, biased - 1075),
     };
+
     // Every value between `lower` and `upper` parses to `number`. The gap below a power of two is half as wide.
-    let (exact, gap_below) = (significand << 2, if significand == HIDDEN_BIT { 1 } else { 2 });
+    let exact = significand << 2;
+    let gap_below = if significand == HIDDEN_BIT { 1 } else { 2 };
     let shift = (exact + 2).leading_zeros();
     let exponent = exponent - 2 - shift as i32;
 
@@ -58,34 +69,47 @@ fn grisu2(number: f64) -> (u64, i32) {
         at += 1;
     }
     let scale = |value: u64| (u128::from(value << shift) * u128::from(POWERS[at].significand) + (1 << 63)) >> 64;
-    let (lower, exact, upper) = (scale(exact - gap_below) + 1, scale(exact), scale(exact + 2) - 1);
+    let lower = scale(exact - gap_below) + 1;
+    let upper = scale(exact + 2) - 1;
+    let exact = scale(exact);
 
     // Take digits from `upper` until the remainder is within the interval.
-    let (mut width, mut distance, mut remainder) = (upper - lower, upper - exact, upper);
-    let (mut digits, mut place) = (0, 9);
+    let mut width = upper - lower;
+    let mut distance = upper - exact;
+    let mut remainder = upper;
+    let mut digits = 0;
+    let mut power = 9;
     let mut unit = 1_000_000_000_u128 << fraction_bits(at);
     loop {
-        (digits, remainder) = (digits * 10 + (remainder / unit) as u64, remainder % unit);
-        if remainder < width || remainder == width && place >= 0 {
+        digits = digits * 10 + (remainder / unit) as u64;
+        remainder %= unit;
+        if remainder < width || remainder == width && power >= 0 {
             break;
         }
-        if place > 0 {
+
+        if power > 0 {
             unit /= 10;
         } else {
-            (width, distance, remainder) = (width * 10, distance * 10, remainder * 10);
+            width *= 10;
+            distance *= 10;
+            remainder *= 10;
         }
-        place -= 1;
+        power -= 1;
     }
+
     // Lower the last digit for as long as that brings the digits closer to the number.
     while remainder < distance && width - remainder >= unit && 2 * (distance - remainder) > unit {
-        (digits, remainder) = (digits - 1, remainder + unit);
+        digits -= 1;
+        remainder += unit;
     }
-    (digits, place - POWER_FIRST - POWER_STEP * at as i32)
+    (digits, power - POWER_FIRST - POWER_STEP * at as i32)
 }
 
 /// Calls `write` with the text of `number`.
 pub fn format(number: f64, write: impl FnOnce(&[u8])) {
-    let (sign, magnitude) = (if number.is_sign_negative() { "-" } else { "" }, number.abs());
+    let sign = if number.is_sign_negative() { "-" } else { "" };
+    let magnitude = number.abs();
+
     if number.is_nan() {
         write(b"nan");
     } else if number.is_infinite() || number == 0.0 {
@@ -93,21 +117,23 @@ pub fn format(number: f64, write: impl FnOnce(&[u8])) {
     } else if magnitude <= INTEGER_MAX && number.fract() == 0.0 {
         write(itoa::Buffer::new().format(number as i64).as_bytes());
     } else {
-        let ((digits, place), mut buffer) = (grisu2(magnitude), itoa::Buffer::new());
-        write(arrange(sign, buffer.format(digits), place).as_bytes());
+        let (digits, power) = grisu2(magnitude);
+        let mut buffer = itoa::Buffer::new();
+        write(arrange(sign, buffer.format(digits), power).as_bytes());
     }
 }
 
-/// Adds zeros, a decimal point or an exponent to `digits`. `place` is the power of ten of the last digit.
-fn arrange(sign: &str, digits: &str, place: i32) -> String {
-    let whole_len = digits.len() as i32 + place;
+/// Adds zeros, a decimal point or an exponent to `digits`. `power` is the power of ten of the last digit.
+fn arrange(sign: &str, digits: &str, power: i32) -> String {
+    let whole_len = digits.len() as i32 + power;
     let zeros = |count: i32| "0".repeat(count.unsigned_abs() as usize);
-    let is_plain = (-6..=7).contains(&place) || place < 0 && (whole_len - 1).abs() < 4;
+    let is_plain = (-6..=7).contains(&power) || power < 0 && (whole_len - 1).abs() < 4;
+
     if !is_plain {
         let (first, rest) = digits.split_at(1);
         format!("{sign}{first}{}{rest}e{:+}", if rest.is_empty() { "" } else { "." }, whole_len - 1)
-    } else if place >= 0 {
-        [sign, digits, &zeros(place)].concat()
+    } else if power >= 0 {
+        [sign, digits, &zeros(power)].concat()
     } else if whole_len <= 0 {
         [sign, "0.", &zeros(whole_len), digits].concat()
     } else {

@@ -50,6 +50,7 @@ impl Push {
         const FRAME_BYTES: usize = 16;
         let mut bytes = Vec::with_capacity(strings.iter().map(|string| string.len() + FRAME_BYTES).sum());
         let mut digits = itoa::Buffer::new();
+
         bytes.extend_from_slice(digits.format(strings.len()).as_bytes());
         for string in strings {
             for part in [b"\r\n$", digits.format(string.len()).as_bytes(), b"\r\n", string] {
@@ -145,18 +146,19 @@ impl Output {
         self.may_have_errors = true;
     }
 
-    /// Calls `see` with the offset and the message of each error in the buffer, also inside arrays. Call this once before
+    /// Calls `visit` with the offset and the message of each error in the buffer, also inside arrays. Call this once before
     /// sending the buffer, which must start with a reply. It costs only a branch if no error has been written.
     #[inline]
-    pub fn take_errors(&mut self, see: impl FnMut(usize, &[u8])) {
+    pub fn take_errors(&mut self, visit: impl FnMut(usize, &[u8])) {
         if self.may_have_errors {
-            self.scan_errors(see);
+            self.scan_errors(visit);
         }
     }
 
     #[cold]
-    fn scan_errors(&mut self, mut see: impl FnMut(usize, &[u8])) {
+    fn scan_errors(&mut self, mut visit: impl FnMut(usize, &[u8])) {
         self.may_have_errors = false;
+
         // Only the contents of a string can continue in the next chunk.
         let mut skipped = 0;
         let mut chunk_end = 0;
@@ -167,13 +169,14 @@ impl Output {
             {
                 let mut string_len = None;
                 match &rest[..end] {
-                    [b'-', message @ ..] => see(chunk_end - rest.len(), message),
+                    [b'-', message @ ..] => visit(chunk_end - rest.len(), message),
                     [b'$' | b'=', len @ ..] => {
                         string_len = number::integer(len).and_then(|len| usize::try_from(len).ok())
                     }
                     _ => {}
                 }
-                (chunk, skipped) = (rest, end + 2 + string_len.map_or(0, |len| len + 2));
+                chunk = rest;
+                skipped = end + 2 + string_len.map_or(0, |len| len + 2);
             }
             skipped = skipped.saturating_sub(chunk.len());
         }
@@ -357,9 +360,10 @@ mod tests {
             output.verbatim("hi");
             bytes(output)
         };
-        let same = "+OK\r\n-ERR a  b\r\n:-7\r\n:42\r\n$3\r\na\0b\r\n";
-        let resp2 = format!("{same}$-1\r\n*-1\r\n*1\r\n*2\r\n*6\r\n$2\r\nhi\r\n");
-        let resp3 = format!("{same}_\r\n_\r\n*1\r\n~2\r\n%3\r\n=6\r\ntxt:hi\r\n");
+
+        let common = "+OK\r\n-ERR a  b\r\n:-7\r\n:42\r\n$3\r\na\0b\r\n";
+        let resp2 = format!("{common}$-1\r\n*-1\r\n*1\r\n*2\r\n*6\r\n$2\r\nhi\r\n");
+        let resp3 = format!("{common}_\r\n_\r\n*1\r\n~2\r\n%3\r\n=6\r\ntxt:hi\r\n");
         assert_eq!(write(Protocol::Resp2), resp2.as_bytes());
         assert_eq!(write(Protocol::Resp3), resp3.as_bytes());
     }
@@ -369,7 +373,10 @@ mod tests {
         let mut answer = Answer::default();
         let items =
             [Item::NestedMap(1), Item::Bytes(b"k"), Item::Array(2), Item::Pairs(1), Item::Null, Item::Double(0.5)];
-        items.into_iter().chain([Item::Map(1), Item::Status("OK"), Item::Set(0)]).for_each(|item| answer.push(item));
+        for item in items.into_iter().chain([Item::Map(1), Item::Status("OK"), Item::Set(0)]) {
+            answer.push(item);
+        }
+
         for (protocol, expected) in [
             (Protocol::Resp2, "*1 *2 $1 k *2 *2 $-1 $3 0.5 *2 +OK *0 "),
             (Protocol::Resp3, "%1 $1 k *2 *1 *2 _ ,0.5 %1 +OK ~0 "),
@@ -385,6 +392,7 @@ mod tests {
         let mut output = Output::default();
         output.value(&Bytes::from_static(b"small"));
         assert_eq!(output.own_len(), output.len());
+
         output.value(&Bytes::from(vec![7; SHARED_BYTES]));
         assert_eq!(output.own_len(), output.len() - SHARED_BYTES);
         assert!(bytes(output).ends_with(b"\x07\r\n"));
@@ -392,7 +400,7 @@ mod tests {
 
     #[test]
     fn errors_are_found_once_and_not_inside_strings() {
-        let (mut output, mut found) = (Output::new(Protocol::Resp3), Vec::new());
+        let mut output = Output::new(Protocol::Resp3);
         output.error("ERR first");
         output.bulk(b"\r\n-NOT an error\r\n");
         output.value(&Bytes::from(b"-NOT\r\n".repeat(SHARED_BYTES)));
@@ -400,6 +408,8 @@ mod tests {
         output.verbatim("\r\n-NOT");
         output.null();
         output.error("OOM nested");
+
+        let mut found = Vec::new();
         for _ in 0..2 {
             output.take_errors(|_, message| found.push(message.to_vec()));
         }

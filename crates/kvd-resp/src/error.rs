@@ -110,8 +110,10 @@ pub fn shown(bytes: &[u8]) -> Cow<'_, str> {
 pub fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> RespError {
     let mut beginning = String::new();
     for argument in arguments {
-        let Some(left) = SHOWN_BYTES.checked_sub(beginning.len()).filter(|left| *left > 0) else { break };
-        beginning.push_str(&format!("'{}' ", shown(&argument[..argument.len().min(left)])));
+        let Some(remaining) = SHOWN_BYTES.checked_sub(beginning.len()).filter(|remaining| *remaining > 0) else {
+            break;
+        };
+        beginning.push_str(&format!("'{}' ", shown(&argument[..argument.len().min(remaining)])));
     }
     format!("ERR unknown command '{}', with args beginning with: {beginning}", shown(name)).into()
 }
@@ -121,11 +123,12 @@ pub fn unknown_subcommand(container: &str, name: &[u8]) -> RespError {
 }
 
 /// Returns the error for an argument of `bytes` bytes that can never fit in memory after the preceding arguments.
-/// `most` is the largest size that could fit.
-pub fn never_fits(bytes: usize, most: usize) -> RespError {
+/// `bytes_max` is the largest size that could fit.
+pub fn never_fits(bytes: usize, bytes_max: usize) -> RespError {
     format!(
-        "OOM the request is too large: it needs another {bytes} bytes, but the memory limits allow at most {most} \
-         more bytes; nothing was changed. Send a smaller request, or raise memory.max and limits.inbound_bytes_max"
+        "OOM the request is too large: it needs another {bytes} bytes, but the memory limits allow at most \
+         {bytes_max} more bytes; nothing was changed. Send a smaller request, or raise memory.max and \
+         limits.inbound_bytes_max"
     )
     .into()
 }
@@ -139,7 +142,7 @@ pub fn is_unknown_outcome(message: &[u8]) -> bool {
 /// Converts a store error into an error reply.
 pub fn refusal(error: &Error) -> RespError {
     match error {
-        Error::ReadOnly(why) => format!("READONLY {why}").into(),
+        Error::ReadOnly(reason) => format!("READONLY {reason}").into(),
         Error::WrongType => WRONG_TYPE.into(),
         Error::Invalid(message) => message.clone(),
         Error::NotAnInteger => NOT_AN_INTEGER.into(),
@@ -164,6 +167,7 @@ mod tests {
     fn unknown_command_error_quotes_first_arguments() {
         let text = unknown_command(b"foo", [&b"a"[..], b"b c"].into_iter());
         assert_eq!(text, "ERR unknown command 'foo', with args beginning with: 'a' 'b c' ");
+
         let long = unknown_command(&[b'x'; 1000], [&[b'y'; 1000][..], b"z"].into_iter());
         assert!(long.len() < 400, "{long}");
     }

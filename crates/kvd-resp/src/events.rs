@@ -36,7 +36,8 @@ impl Events {
     /// scratch buffer.
     pub fn of(self, effect: &Effect<'_>, channel: &mut Vec<u8>, mut send: impl FnMut(&Key<'_>, &[u8], &[u8])) {
         let mut notify = |key: &Key<'_>, class, event: &str| {
-            let (name, event) = (key.as_bytes(), event.as_bytes());
+            let name = key.as_bytes();
+            let event = event.as_bytes();
             for (letter, kind, end, message) in [('K', b"space@", name, event), ('E', b"event@", event, name)] {
                 if self.has(letter) && self.has(class) {
                     let mut digits = itoa::Buffer::new();
@@ -48,6 +49,7 @@ impl Events {
                 }
             }
         };
+
         match effect {
             Effect::Put { key, .. } | Effect::Patch { key, kind: Kind::PagedString, .. } => notify(key, '$', "set"),
             Effect::Patch { key, kind, .. } if self.is_on() => {
@@ -61,21 +63,23 @@ impl Events {
     }
 }
 
-/// Calls `see` with the name of each event of a patch. Other effects have none.
-pub fn of_patch(effect: &Effect<'_>, mut see: impl FnMut(&str)) {
+/// Calls `visit` with the name of each event of a patch. Other effects have none.
+pub fn of_patch(effect: &Effect<'_>, mut visit: impl FnMut(&str)) {
     let Effect::Patch { base, edits, expires_at_ms, .. } = effect else { return };
+
     let mut has_events = false;
     // The edits of a commit have been applied, so they are not damaged.
     for edit in decode(edits).flatten() {
         if let Edit::Event(event) = edit {
             has_events = true;
-            see(event);
+            visit(event);
         }
     }
+
     match base {
         // A rename, copy, rollback or import has written the whole collection.
-        None if !has_events => see("restore"),
-        Some(_) if edits.is_empty() => see(if expires_at_ms.is_some() { "expire" } else { "persist" }),
+        None if !has_events => visit("restore"),
+        Some(_) if edits.is_empty() => visit(if expires_at_ms.is_some() { "expire" } else { "persist" }),
         _ => {}
     }
 }
@@ -141,6 +145,7 @@ mod tests {
             });
             sent
         };
+
         assert_eq!(sent("KEA"), ["__keyspace@12__:k evicted", "__keyevent@12__:evicted k"]);
         assert_eq!(sent("Ee"), ["__keyevent@12__:evicted k"]);
         assert!(sent("KEgx$").is_empty() && sent("A").is_empty());

@@ -16,6 +16,7 @@ pub(crate) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
         if rest.peek().is_none() {
             return Some(words);
         }
+
         let mut word = Vec::new();
         while let Some(byte) = rest.next_if(|byte| !is_space(**byte)) {
             match byte {
@@ -55,11 +56,14 @@ fn escaped(rest: &mut Peekable<Iter<'_, u8>>) -> Option<u8> {
     if byte == b'x' {
         let mut ahead = rest.clone();
         let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-        if let (Some(high), Some(low)) = (digit(ahead.next()), digit(ahead.next())) {
+        if let Some(high) = digit(ahead.next())
+            && let Some(low) = digit(ahead.next())
+        {
             *rest = ahead;
             return Some((high * 16 + low) as u8);
         }
     }
+
     Some(match byte {
         b'n' => b'\n',
         b'r' => b'\r',
@@ -106,6 +110,7 @@ mod tests {
         for (line, expected) in cases {
             assert_eq!(split(line).unwrap(), expected, "{line}");
         }
+
         for unbalanced in [r#""a"#, "'a", r#""a"b"#, "'a'b", r#""a\"#] {
             assert_eq!(split(unbalanced), None, "{unbalanced}");
         }
@@ -116,6 +121,7 @@ mod tests {
         for line in ["GET / HTTP/1.1", "POST", "post /x", "Host: localhost", "PRI * HTTP/2.0"] {
             assert!(is_http(&words(line.as_bytes()).unwrap()), "{line}");
         }
+
         for line in ["GET a", "GET HTTP/1.1", "SET host: a", "PING"] {
             assert!(!is_http(&words(line.as_bytes()).unwrap()), "{line}");
         }

@@ -11,6 +11,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
+
     // 19 decimal digits cannot overflow a `u64`.
     let value = digits
         .iter()
@@ -47,6 +48,7 @@ mod tests {
         for value in [0, 1, -1, 10, i64::MAX, i64::MIN, -9, 1_000_000] {
             assert_eq!(integer(value.to_string().as_bytes()), Some(value));
         }
+
         for text in ["", "-", "+1", "01", "-0", "-01", " 1", "1 ", "1.0", "1e3", "9223372036854775808", "a", "1a"] {
             assert_eq!(integer(text.as_bytes()), None, "{text}");
         }
@@ -62,6 +64,7 @@ mod tests {
             assert_eq!(integer(&line.as_bytes()[..line.len() - 6]), Some(number));
             assert_eq!(short_line(&line.as_bytes()[..line.len() - 5]), None);
         }
+
         for line in ["1000\r\n", "01\r\n", "-1\r\n", "1\n", "\r\n", ""] {
             assert_eq!(short_line(line.as_bytes()), None, "{line:?}");
         }
@@ -72,6 +75,7 @@ mod tests {
         for text in ["3.0e3", ".5", "-1", "5.", "inf"] {
             assert_eq!(decimal(text.as_bytes()), Some(text));
         }
+
         for text in ["", "nan", " 1", "1 ", "1,0", "x"] {
             assert_eq!(decimal(text.as_bytes()), None, "{text}");
         }

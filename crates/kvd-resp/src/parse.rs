@@ -103,9 +103,9 @@ fn spare_capacity(large: &mut Vec<u8>, len: usize) -> usize {
     if large.len() == large.capacity() && large.len() < len {
         // The OS backs a large allocation with physical memory one page at a time, so reserving the full length
         // initially costs at most one huge page.
-        let is_earned = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
-        let wanted = if is_earned { len } else { PAGE_BYTES_MAX / GROWTH_MAX };
-        large.reserve_exact(wanted - large.len());
+        let may_reserve_all = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
+        let capacity = if may_reserve_all { len } else { PAGE_BYTES_MAX / GROWTH_MAX };
+        large.reserve_exact(capacity - large.len());
     }
     large.capacity().min(len) - large.len()
 }
@@ -147,6 +147,7 @@ impl Parser {
         if self.arguments_max == ARGUMENTS_MAX {
             return;
         }
+
         self.arguments_max = ARGUMENTS_MAX;
         // Always accept the longest possible key, so that stored keys stay accessible after the limits are lowered.
         self.bulk_bytes_max = limits.value_bytes_max.max(KEY_BYTES_CEILING);
@@ -169,7 +170,8 @@ impl Parser {
     /// Returns the buffer for the rest of the current large argument. The caller must fill it before reading any other
     /// input.
     pub fn large(&mut self) -> Option<Limit<&mut Vec<u8>>> {
-        let (large, len) = (self.large.as_mut()?, self.bulk?);
+        let large = self.large.as_mut()?;
+        let len = self.bulk?;
         let missing = spare_capacity(large, len);
         (missing > 0).then(|| large.limit(missing))
     }
@@ -196,9 +198,11 @@ impl Parser {
     /// Discards the current request, including the part that has not arrived yet. Call [`take`](Parser::take) first to
     /// remove the complete requests before it.
     pub fn skip(&mut self) {
-        let come = self.large.take().map_or(0, |large| large.len());
-        self.bulk = self.bulk.map(|len| len - come);
-        (self.is_skipping, self.kept, self.copied) = (true, 0, 0);
+        let received = self.large.take().map_or(0, |large| large.len());
+        self.bulk = self.bulk.map(|len| len - received);
+        self.is_skipping = true;
+        self.kept = 0;
+        self.copied = 0;
         self.arguments = Vec::new();
     }
 
@@ -220,14 +224,15 @@ impl Parser {
     pub fn take(&mut self, input: &mut BytesMut, requests: &mut Requests) {
         requests.input = input.split_to(self.consumed).freeze();
         requests.arguments.clear();
-        let whole = self.ends.last().copied().unwrap_or(0);
-        if whole == self.arguments.len() {
+        let complete_arguments = self.ends.last().copied().unwrap_or(0);
+        if complete_arguments == self.arguments.len() {
             std::mem::swap(&mut self.arguments, &mut requests.arguments);
         } else {
-            requests.arguments.extend(self.arguments.drain(..whole));
+            requests.arguments.extend(self.arguments.drain(..complete_arguments));
         }
         requests.ends.clear();
         std::mem::swap(&mut self.ends, &mut requests.ends);
+
         // The remaining arguments belong to an incomplete request. Adjust their offsets only if input was consumed,
         // because doing so after every read would take quadratic time.
         let moved = if self.consumed > 0 { &mut self.arguments[..] } else { &mut [] };
@@ -239,6 +244,7 @@ impl Parser {
         if self.arguments.is_empty() && self.arguments.capacity() > KEPT_ARGUMENTS {
             self.arguments = Vec::new();
         }
+
         self.at -= self.consumed;
         self.searched = self.searched.saturating_sub(self.consumed);
         self.consumed = 0;
@@ -263,11 +269,12 @@ impl Parser {
                 }
                 // The first byte of a TLS handshake.
                 Some(0x16) => return Err(ProtocolError::OtherProtocol),
-                Some(_) => return self.typed(input),
+                Some(_) => return self.inline_request(input),
             }
         } else if self.is_skipping {
             return self.discard_request(input);
         }
+
         while self.missing > 0 {
             if !self.argument(input)? {
                 return Ok(false);
@@ -282,20 +289,26 @@ impl Parser {
     /// this returns `false` and changes nothing.
     #[inline]
     fn short_request(&mut self, input: &[u8]) -> bool {
-        let (before, mut at) = (self.arguments.len(), self.at + 1);
+        let first_argument = self.arguments.len();
+        let mut at = self.at + 1;
         let Some((count @ 1.., line_len)) = number::short_line(&input[at..]) else { return false };
         at += line_len;
+
         for _ in 0..count {
             let Some(range) = short_argument(input, at) else { break };
             at = range.end + 2;
             self.arguments.push(Argument::Here(range));
         }
+
         let count = count as usize;
-        if self.arguments.len() - before < count || count > self.arguments_max || at - self.at > self.request_bytes_max
+        if self.arguments.len() - first_argument < count
+            || count > self.arguments_max
+            || at - self.at > self.request_bytes_max
         {
-            self.arguments.truncate(before);
+            self.arguments.truncate(first_argument);
             return false;
         }
+
         self.at = at;
         self.end_request();
         true
@@ -304,7 +317,9 @@ impl Parser {
     fn end_request(&mut self) {
         self.ends.push(self.arguments.len());
         self.consumed = self.at;
-        (self.announced, self.kept, self.copied) = (0, 0, 0);
+        self.announced = 0;
+        self.kept = 0;
+        self.copied = 0;
     }
 
     /// Parses the length line of the next argument, or returns `None` if the line is incomplete.
@@ -315,10 +330,12 @@ impl Parser {
             Some(b'$') => {}
             Some(other) => return Err(malformed(format!("expected '$', got '{}'", other.escape_ascii()))),
         }
+
         let Some(len) = self.number(input, "too big bulk count string")? else { return Ok(None) };
         let len = len.and_then(|len| usize::try_from(len).ok());
         let len = len.filter(|len| *len <= self.bulk_bytes_max);
         let len = len.ok_or_else(|| malformed("invalid bulk length"))?;
+
         self.announced += len;
         if self.announced > self.request_bytes_max {
             return Err(malformed("too big request"));
@@ -336,15 +353,17 @@ impl Parser {
                 len
             }
         };
+
         let end = match &mut self.large {
             Some(large) => {
                 while self.at < input.len() {
-                    let some = spare_capacity(large, len).min(input.len() - self.at);
-                    if some == 0 {
+                    let available = spare_capacity(large, len).min(input.len() - self.at);
+                    if available == 0 {
                         break;
                     }
-                    large.extend_from_slice(&input[self.at..self.at + some]);
-                    (self.at, self.copied) = (self.at + some, self.copied + some);
+                    large.extend_from_slice(&input[self.at..self.at + available]);
+                    self.at += available;
+                    self.copied += available;
                 }
                 if large.len() < len {
                     return Ok(false);
@@ -353,11 +372,13 @@ impl Parser {
             }
             None => self.at + len,
         };
+
         match input.get(end..end + 2) {
             None => return Ok(false),
             Some(b"\r\n") => {}
             Some(_) => return Err(malformed("expected CRLF after a bulk string")),
         }
+
         self.arguments.push(match self.large.take() {
             Some(large) => {
                 self.kept += large.len();
@@ -382,10 +403,12 @@ impl Parser {
                     None => return Ok(false),
                 },
             };
-            let some = len.min(input.len() - self.at);
-            self.at += some;
+
+            let skipped = len.min(input.len() - self.at);
+            self.at += skipped;
             self.consumed = self.at;
-            self.bulk = Some(len - some);
+            self.bulk = Some(len - skipped);
+
             match input.get(self.at..self.at + 2) {
                 None => return Ok(false),
                 Some(b"\r\n") => {}
@@ -396,18 +419,21 @@ impl Parser {
             self.consumed = self.at;
             self.missing -= 1;
         }
-        (self.is_skipping, self.announced) = (false, 0);
+
+        self.is_skipping = false;
+        self.announced = 0;
         Ok(true)
     }
 
     /// Parses an inline command, such as one typed into telnet.
-    fn typed(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
+    fn inline_request(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
         let Some(end) = self.line_end(input, "too big inline request")? else { return Ok(false) };
         let line = self.at..end - usize::from(input[..end].ends_with(b"\r") && end > self.at);
         let words = inline::words(&input[line.clone()]).ok_or_else(|| malformed("unbalanced quotes in request"))?;
         if inline::is_http(&words) {
             return Err(ProtocolError::OtherProtocol);
         }
+
         self.at = end + 1;
         if words.is_empty() {
             self.consumed = self.at;

@@ -68,6 +68,7 @@ impl Requests {
         input.clear();
         input.reserve(arguments.iter().map(|argument| argument.len()).filter(|len| *len < LARGE_BYTES).sum());
         self.clear();
+
         self.arguments.extend(arguments.iter().map(|argument| {
             // The store retains a large value's allocation, so that allocation must not include other arguments.
             if argument.len() >= LARGE_BYTES {
@@ -76,6 +77,7 @@ impl Requests {
             input.extend_from_slice(argument);
             Argument::Here(input.len() - argument.len()..input.len())
         }));
+
         self.input = input.freeze();
         self.ends.extend_from_slice(ends);
     }
@@ -89,6 +91,7 @@ impl Requests {
         if !std::ptr::eq(&self.input[..], &request.input[..]) {
             return self.push(request);
         }
+
         self.arguments.extend_from_slice(request.arguments);
         self.ends.push(self.arguments.len());
     }
@@ -97,16 +100,18 @@ impl Requests {
     pub fn remove_first(&mut self, count: usize) {
         let arguments = self.ends.drain(..count).next_back().unwrap_or(0);
         self.arguments.drain(..arguments);
-        self.ends.iter_mut().for_each(|end| *end -= arguments);
+        for end in &mut self.ends {
+            *end -= arguments;
+        }
     }
 
     /// Appends a request without retaining its read buffer. Short arguments are copied and large arguments are shared.
     pub fn push(&mut self, request: &Request<'_>) {
-        let own = |index| match &request.arguments[index] {
+        let to_owned = |index| match &request.arguments[index] {
             Argument::Own(bytes) => Argument::Own(bytes.clone()),
             Argument::Here(range) => Argument::Own(Bytes::copy_from_slice(&request.input[range.clone()])),
         };
-        self.arguments.extend((0..request.len()).map(own));
+        self.arguments.extend((0..request.len()).map(to_owned));
         self.ends.push(self.arguments.len());
     }
 }

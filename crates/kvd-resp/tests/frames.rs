@@ -77,13 +77,14 @@ fn http_and_tls_are_detected() {
 fn large_value_is_accounted_by_committed_memory() {
     let mut parser = Parser::new(&Limits::DEFAULT);
     assert_eq!(parser.parse(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$67108864\r\n", 1), Ok(true));
-    let mut come = 0;
+
+    let mut received = 0;
     for (until, expected) in [(1, 64 << 10), (600_000, 2 << 20), (3_000_000, 4 << 20), (64 << 20, 64 << 20)] {
-        while come < until {
+        while received < until {
             let mut rest = parser.large().expect("the value is still incomplete");
-            let some = rest.remaining_mut().min(until - come);
-            rest.put_bytes(b'x', some);
-            come += some;
+            let len = rest.remaining_mut().min(until - received);
+            rest.put_bytes(b'x', len);
+            received += len;
         }
         let counted = parser.kept_bytes();
         assert!((expected..expected + 1_000).contains(&counted), "{counted} for {until}");
@@ -95,9 +96,9 @@ fn large_value_uses_at_most_16_times_the_received_bytes() {
     for len in [100_000, 1 << 20, (1 << 20) + 1, 2 << 20, 64 << 20] {
         let mut parser = Parser::new(&Limits::DEFAULT);
         assert_eq!(parser.parse(format!("*1\r\n${len}\r\n").as_bytes(), 1), Ok(true));
-        for come in (4 << 10..len.min(3 << 20)).step_by(4 << 10) {
+        for received in (4 << 10..len.min(3 << 20)).step_by(4 << 10) {
             parser.large().expect("the value is still incomplete").put_bytes(b'x', 4 << 10);
-            assert!(parser.kept_bytes() <= 16 * come, "{} for {come} of {len}", parser.kept_bytes());
+            assert!(parser.kept_bytes() <= 16 * received, "{} for {received} of {len}", parser.kept_bytes());
         }
     }
 }
@@ -107,6 +108,7 @@ fn total_request_size_is_limited() {
     let large = format!("${}\r\n{}\r\n", 90_000, "x".repeat(90_000));
     let (requests, error) = shown(format!("*4\r\n{large}{large}{large}").as_bytes());
     assert_eq!((requests.len(), error.as_deref()), (0, Some("ERR Protocol error: too big request")));
+
     let short = format!("${}\r\n{}\r\n", 9_000, "x".repeat(9_000));
     let (requests, error) = shown(format!("*1000\r\n{}", short.repeat(30)).as_bytes());
     assert_eq!((requests.len(), error.as_deref()), (0, Some("ERR Protocol error: too big request")));
@@ -114,29 +116,32 @@ fn total_request_size_is_limited() {
 
 #[test]
 fn skipped_request_ends_at_the_right_byte() {
-    let refused =
+    let skipped =
         format!("*5\r\n$4\r\nMSET\r\n$1\r\na\r\n$90000\r\n{}\r\n$1\r\nb\r\n$5\r\n\r\n$1\r\r\n", "x".repeat(90_000));
-    let behind = bytes("GET a");
+    let next = bytes("GET a");
     // Vary the offset at which the request is skipped, and the size of the chunks in which the rest arrives.
-    for known_at in [22, 30, 32, 35, 40, 50_000, 90_033, 90_040, 90_048] {
+    for skip_at in [22, 30, 32, 35, 40, 50_000, 90_033, 90_040, 90_048] {
         for piece in [1, 7, 4_096, 200_000] {
-            let stream = [refused.as_bytes(), &behind].concat();
-            let (mut parser, mut requests) = (Parser::new(&limits()), Requests::default());
-            let mut input = BytesMut::from(&stream[..known_at]);
+            let stream = [skipped.as_bytes(), &next].concat();
+            let mut parser = Parser::new(&limits());
+            let mut requests = Requests::default();
+            let mut input = BytesMut::from(&stream[..skip_at]);
             assert_eq!(parser.parse(&input, 3), Ok(true));
             parser.take(&mut input, &mut requests);
             assert!(parser.announced().is_some());
+
             parser.skip();
             assert!(parser.announced().is_none() && parser.large().is_none() && parser.kept_bytes() == 0);
-            let mut all = Vec::new();
-            for piece in stream[known_at..].chunks(piece) {
+
+            let mut parsed = Vec::new();
+            for piece in stream[skip_at..].chunks(piece) {
                 input.extend_from_slice(piece);
-                assert_eq!(parser.parse(&input, 3), Ok(true), "{known_at}");
+                assert_eq!(parser.parse(&input, 3), Ok(true), "{skip_at}");
                 parser.take(&mut input, &mut requests);
-                all.extend(requests.iter().map(|request| request.from(0).collect::<Vec<_>>().concat()));
+                parsed.extend(requests.iter().map(|request| request.from(0).collect::<Vec<_>>().concat()));
                 assert!(input.len() < 100, "skipped bytes are not retained");
             }
-            assert_eq!((all, input.len(), parser.is_amid_request(&input)), (vec![b"GETa".to_vec()], 0, false));
+            assert_eq!((parsed, input.len(), parser.is_amid_request(&input)), (vec![b"GETa".to_vec()], 0, false));
         }
     }
 }
@@ -170,12 +175,14 @@ fn fits(requests: &[Vec<Vec<u8>>]) -> bool {
 
 /// Splits `bytes` into chunks at the given positions.
 fn cut<'b>(bytes: &'b [u8], cuts: &[Index]) -> Vec<&'b [u8]> {
-    let mut places: Vec<_> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
-    places.sort_unstable();
-    let (mut pieces, mut from) = (Vec::new(), 0);
-    for place in places {
-        pieces.push(&bytes[from..place]);
-        from = place;
+    let mut positions: Vec<_> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
+    positions.sort_unstable();
+
+    let mut pieces = Vec::new();
+    let mut from = 0;
+    for position in positions {
+        pieces.push(&bytes[from..position]);
+        from = position;
     }
     pieces.push(&bytes[from..]);
     pieces

@@ -12,7 +12,10 @@ pub(crate) fn limits() -> Limits {
 /// Feeds `pieces` to a parser one at a time. Returns the arguments of all complete requests, and any protocol error.
 pub(crate) fn read(pieces: &[&[u8]]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut parser = Parser::new(&limits());
-    let (mut input, mut requests, mut all) = (BytesMut::new(), Requests::default(), Vec::new());
+    let mut input = BytesMut::new();
+    let mut requests = Requests::default();
+    let mut arguments = Vec::new();
+
     for piece in pieces {
         let mut piece = *piece;
         while !piece.is_empty() {
@@ -20,29 +23,31 @@ pub(crate) fn read(pieces: &[&[u8]]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError
             match parser.large() {
                 Some(mut rest) => {
                     use bytes::BufMut;
-                    let some = piece.len().min(rest.remaining_mut());
-                    rest.put_slice(&piece[..some]);
-                    piece = &piece[some..];
+                    let len = piece.len().min(rest.remaining_mut());
+                    rest.put_slice(&piece[..len]);
+                    piece = &piece[len..];
                 }
                 None => {
                     input.extend_from_slice(piece);
                     piece = &[];
                 }
             }
+
             loop {
                 let parsed = parser.parse(&input, 3);
                 parser.take(&mut input, &mut requests);
-                all.extend(requests.iter().map(|request| request.from(0).map(<[u8]>::to_vec).collect::<Vec<_>>()));
+                arguments
+                    .extend(requests.iter().map(|request| request.from(0).map(<[u8]>::to_vec).collect::<Vec<_>>()));
                 requests.clear();
                 match parsed {
                     Ok(true) => break,
                     Ok(false) => {}
-                    Err(error) => return (all, Some(error)),
+                    Err(error) => return (arguments, Some(error)),
                 }
             }
         }
     }
-    (all, None)
+    (arguments, None)
 }
 
 /// Encodes a space-separated command as a RESP array. `_` denotes an empty argument.
