@@ -47,6 +47,7 @@ pub fn integer(argument: &[u8]) -> Result<i64, Error> {
 /// Parses a floating-point number, which may be infinite but not NaN.
 pub fn float(argument: &[u8]) -> Result<f64, Error> {
     let number: Option<f64> = str::from_utf8(argument).ok().and_then(|text| text.parse().ok());
+
     // A number with nonzero digits must not overflow to infinity or underflow to zero.
     let is_nonzero =
         || argument.iter().take_while(|byte| !b"eE".contains(byte)).any(|byte| matches!(byte, b'1'..=b'9'));
@@ -67,7 +68,8 @@ pub fn timeout(argument: &[u8]) -> Result<Option<Duration>, Error> {
 /// Converts inclusive indexes to ranks among `len` members. A negative index counts from the end.
 pub fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
     let rank = |index: i64| if index < 0 { index.saturating_add(len as i64) } else { index };
-    let (start, end) = (rank(start).max(0), rank(stop).saturating_add(1).min(len as i64));
+    let start = rank(start).max(0);
+    let end = rank(stop).saturating_add(1).min(len as i64);
     if start < end { start as usize..end as usize } else { 0..0 }
 }
 

@@ -13,7 +13,7 @@ use kvd_resp::encode::Output;
 
 /// Returns the top-level commands.
 fn commands() -> impl Iterator<Item = &'static CommandSpec> {
-    COMMANDS.iter().filter(|record| record.container().is_none())
+    COMMANDS.iter().filter(|spec| spec.container().is_none())
 }
 
 /// Looks up a command by its full name, which can name a subcommand, as in `client|id`.
@@ -32,60 +32,73 @@ pub fn count(output: &mut Output) {
 /// Writes the reply to COMMAND LIST, which includes subcommands.
 pub fn list(output: &mut Output, filter: CommandFilter<'_>) {
     let pattern = if let CommandFilter::Pattern(pattern) = filter { pattern.to_ascii_lowercase() } else { Vec::new() };
-    let is_listed = |record: &&CommandSpec| match filter {
+    let is_listed = |spec: &&CommandSpec| match filter {
         CommandFilter::All => true,
         CommandFilter::Module => false,
         CommandFilter::Category(name) => {
-            categories(record).iter().any(|one| name.eq_ignore_ascii_case(&one.as_bytes()[1..]))
+            categories(spec).iter().any(|category| name.eq_ignore_ascii_case(&category.as_bytes()[1..]))
         }
-        CommandFilter::Pattern(_) => glob::matches(&pattern, record.name.as_bytes()),
+        CommandFilter::Pattern(_) => glob::matches(&pattern, spec.name.as_bytes()),
     };
+
     let listed: Vec<_> = COMMANDS.iter().filter(is_listed).collect();
     output.array(listed.len());
-    listed.iter().for_each(|record| output.bulk(record.name.as_bytes()));
+    for spec in listed {
+        output.bulk(spec.name.as_bytes());
+    }
 }
 
 /// Writes the reply to COMMAND or COMMAND INFO for `names`, or for all commands. An unknown name yields a null entry.
 pub fn info(output: &mut Output, names: Option<&[&[u8]]>) {
     let Some(names) = names else {
         output.array(commands().count());
-        return commands().for_each(|record| one_info(output, record));
+        for spec in commands() {
+            write_info(output, spec);
+        }
+        return;
     };
+
     output.array(names.len());
     for name in names {
         match named(name) {
-            Some(record) => one_info(output, record),
+            Some(spec) => write_info(output, spec),
             None => output.null(),
         }
     }
 }
 
-fn one_info(output: &mut Output, record: &'static CommandSpec) {
-    let KeyPositions { first, last, step, .. } = record.keys;
+fn write_info(output: &mut Output, spec: &'static CommandSpec) {
+    let KeyPositions { first, last, step, .. } = spec.keys;
     output.array(10);
-    output.bulk(record.name.as_bytes());
-    output.integer(record.arity.into());
-    simple_set(output, &record.flags.names().collect::<Vec<_>>());
+    output.bulk(spec.name.as_bytes());
+    output.integer(spec.arity.into());
+    simple_set(output, &spec.flags.names().collect::<Vec<_>>());
+
     for number in [first, last, step] {
         output.integer(number.into());
     }
-    simple_set(output, &categories(record));
+    simple_set(output, &categories(spec));
     // The list of command tips, which is always empty.
     output.array(0);
-    key_specification(output, record);
-    output.array(record.subcommands().count());
-    record.subcommands().for_each(|sub| one_info(output, sub));
+    key_specification(output, spec);
+
+    output.array(spec.subcommands().count());
+    for subcommand in spec.subcommands() {
+        write_info(output, subcommand);
+    }
 }
 
 fn simple_set(output: &mut Output, words: &[&str]) {
     output.set(words.len());
-    words.iter().for_each(|word| output.simple(word));
+    for word in words {
+        output.simple(word);
+    }
 }
 
 /// Returns the ACL categories of a command.
-fn categories(record: &CommandSpec) -> Vec<&'static str> {
-    let has = |flag| record.flags.has(flag);
-    let group = match record.group {
+fn categories(spec: &CommandSpec) -> Vec<&'static str> {
+    let has = |flag| spec.flags.has(flag);
+    let group = match spec.group {
         Group::String => "@string",
         Group::Generic => "@keyspace",
         Group::PubSub => "@pubsub",
@@ -102,7 +115,8 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
         Group::HyperLogLog => "@hyperloglog",
         Group::Geo => "@geo",
     };
-    let is_admin = record.group == Group::Server;
+
+    let is_admin = spec.group == Group::Server;
     [
         (has(Flags::WRITE), "@write"),
         (has(Flags::READ), "@read"),
@@ -119,20 +133,22 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
 }
 
 /// Writes a command's key specification in the Redis 7 format.
-fn key_specification(output: &mut Output, record: &CommandSpec) {
-    let KeyPositions { first, last, step, .. } = record.keys;
-    let is_script = matches!(record.keys.search, Search::Script);
-    let is_counted = matches!(record.keys.search, Search::CountedPairs);
-    if !record.has_keys() {
+fn key_specification(output: &mut Output, spec: &CommandSpec) {
+    let KeyPositions { first, last, step, .. } = spec.keys;
+    let is_script = matches!(spec.keys.search, Search::Script);
+    let is_counted = matches!(spec.keys.search, Search::CountedPairs);
+    if !spec.has_keys() {
         return output.array(0);
     }
+
     output.array(1);
     output.map(3);
     output.bulk(b"flags");
-    let may_write = record.flags.has(Flags::WRITE) || is_script && !record.flags.has(Flags::READ);
+    let may_write = spec.flags.has(Flags::WRITE) || is_script && !spec.flags.has(Flags::READ);
     let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
     simple_set(output, flags);
-    if record.flags.has(Flags::MOVABLE_KEYS) && !is_script && !is_counted {
+
+    if spec.flags.has(Flags::MOVABLE_KEYS) && !is_script && !is_counted {
         // With this type, clients call COMMAND GETKEYS.
         for step in ["begin_search", "find_keys"] {
             output.bulk(step.as_bytes());
@@ -141,9 +157,11 @@ fn key_specification(output: &mut Output, record: &CommandSpec) {
         }
         return;
     }
+
     output.bulk(b"begin_search");
     pair(output, "type", "index");
     numbers(output, &[("index", if is_script { 2 } else { first.max(1) })]);
+
     output.bulk(b"find_keys");
     if is_script || is_counted {
         pair(output, "type", "keynum");
@@ -172,28 +190,33 @@ fn numbers(output: &mut Output, numbers: &[(&str, i8)]) {
 
 /// Writes the reply to COMMAND DOCS for `names`, or for all commands. Unknown names are omitted.
 pub fn docs(output: &mut Output, names: Option<&[&[u8]]>) {
-    let records: Vec<_> = match names {
+    let specs: Vec<_> = match names {
         None => commands().collect(),
         Some(names) => names.iter().filter_map(|name| named(name)).collect(),
     };
-    output.map(records.len());
-    records.into_iter().for_each(|record| one_doc(output, record));
+    output.map(specs.len());
+
+    for spec in specs {
+        write_docs(output, spec);
+    }
 }
 
-fn one_doc(output: &mut Output, record: &'static CommandSpec) {
-    let arguments = syntax::parse(record.syntax);
-    let subcommands = record.subcommands().count();
-    output.bulk(record.name.as_bytes());
+fn write_docs(output: &mut Output, spec: &'static CommandSpec) {
+    let arguments = syntax::parse(spec.syntax);
+    let subcommands = spec.subcommands().count();
+
+    output.bulk(spec.name.as_bytes());
     output.map(4 + usize::from(!arguments.is_empty()) + usize::from(subcommands > 0));
     for (name, text) in [
-        ("summary", record.summary),
-        ("since", record.since),
-        ("group", record.group.name()),
-        ("complexity", record.complexity),
+        ("summary", spec.summary),
+        ("since", spec.since),
+        ("group", spec.group.name()),
+        ("complexity", spec.complexity),
     ] {
         output.bulk(name.as_bytes());
         output.bulk(text.as_bytes());
     }
+
     if !arguments.is_empty() {
         output.bulk(b"arguments");
         write_arguments(output, &arguments);
@@ -201,7 +224,9 @@ fn one_doc(output: &mut Output, record: &'static CommandSpec) {
     if subcommands > 0 {
         output.bulk(b"subcommands");
         output.map(subcommands);
-        record.subcommands().for_each(|sub| one_doc(output, sub));
+        for subcommand in spec.subcommands() {
+            write_docs(output, subcommand);
+        }
     }
 }
 
@@ -214,11 +239,13 @@ fn write_arguments(output: &mut Output, arguments: &[Argument]) {
             .collect();
         let is_key = argument.kind == Kind::Key;
         let fields = [is_key, argument.token.is_some(), !flags.is_empty(), !argument.arguments.is_empty()];
-        output.map(2 + fields.into_iter().filter(|is_there| *is_there).count());
+        output.map(2 + fields.into_iter().filter(|is_present| *is_present).count());
+
         output.bulk(b"name");
         output.bulk(argument.name.as_bytes());
         output.bulk(b"type");
         output.bulk(argument.kind.name().as_bytes());
+
         if is_key {
             output.bulk(b"key_spec_index");
             output.integer(0);
@@ -240,14 +267,17 @@ fn write_arguments(output: &mut Output, arguments: &[Argument]) {
 
 /// Writes the reply to the HELP subcommand of `container`.
 pub fn help(output: &mut Output, container: &str) {
-    let Some(record) = named(container.as_bytes()) else { unreachable!("every subcommand's parent is in the table") };
+    let Some(spec) = named(container.as_bytes()) else { unreachable!("every subcommand's parent is in the table") };
     let mut lines =
         vec![format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", container.to_ascii_uppercase())];
-    for sub in record.subcommands() {
+    for sub in spec.subcommands() {
         let (_, name) = sub.name.split_once('|').expect("a subcommand's name starts with its parent's name");
         lines.push(format!("{} {}", name.to_ascii_uppercase(), sub.syntax).trim_end().to_owned());
         lines.push(format!("    {}", sub.summary));
     }
+
     output.array(lines.len());
-    lines.iter().for_each(|line| output.simple(line));
+    for line in &lines {
+        output.simple(line);
+    }
 }

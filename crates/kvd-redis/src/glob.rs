@@ -9,37 +9,41 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_while(pattern, text, || true).expect("the match is never cancelled")
 }
 
-/// Matches a glob with support for cancellation. Calls `goes_on` at the start and before each backtracking step, and
-/// returns `None` if it returns `false`.
-pub fn matches_while(pattern: &[u8], text: &[u8], goes_on: impl Fn() -> bool) -> Option<bool> {
-    if !goes_on() {
+/// Matches a glob with support for cancellation. Calls `should_continue` at the start and before each backtracking
+/// step, and returns `None` if it returns `false`.
+pub fn matches_while(pattern: &[u8], text: &[u8], should_continue: impl Fn() -> bool) -> Option<bool> {
+    if !should_continue() {
         return None;
     }
-    let (mut at, mut in_text) = (0, 0);
+
+    let mut pattern_at = 0;
+    let mut text_at = 0;
     // The backtracking point after the last `*`. On a mismatch, the star consumes one more byte and matching resumes
     // there.
     let mut star = None;
     loop {
-        if pattern.get(at) == Some(&b'*') {
-            star = Some((at + 1, in_text));
-            at += 1;
+        if pattern.get(pattern_at) == Some(&b'*') {
+            star = Some((pattern_at + 1, text_at));
+            pattern_at += 1;
             continue;
         }
-        let is_end = at == pattern.len();
-        match text.get(in_text) {
+
+        let is_end = pattern_at == pattern.len();
+        match text.get(text_at) {
             None => return Some(is_end),
-            Some(byte) => match (!is_end).then(|| one(&pattern[at..], *byte)) {
+            Some(byte) => match (!is_end).then(|| match_element(&pattern[pattern_at..], *byte)) {
                 Some((len, true)) => {
-                    at += len;
-                    in_text += 1;
+                    pattern_at += len;
+                    text_at += 1;
                 }
                 _ => {
-                    let Some((behind, taken)) = star else { return Some(false) };
-                    if !goes_on() {
+                    let Some((after_star, consumed)) = star else { return Some(false) };
+                    if !should_continue() {
                         return None;
                     }
-                    star = Some((behind, taken + 1));
-                    (at, in_text) = (behind, taken + 1);
+                    star = Some((after_star, consumed + 1));
+                    pattern_at = after_star;
+                    text_at = consumed + 1;
                 }
             },
         }
@@ -47,7 +51,7 @@ pub fn matches_while(pattern: &[u8], text: &[u8], goes_on: impl Fn() -> bool) ->
 }
 
 /// Returns the length of the pattern's first element and whether that element matches `byte`.
-fn one(pattern: &[u8], byte: u8) -> (usize, bool) {
+fn match_element(pattern: &[u8], byte: u8) -> (usize, bool) {
     match pattern {
         [b'?', ..] => (1, true),
         [b'\\', literal, ..] => (2, *literal == byte),
@@ -66,6 +70,7 @@ fn in_set(set: &[u8], byte: u8) -> (usize, bool) {
     let is_negated = set.first() == Some(&b'^');
     let mut at = usize::from(is_negated);
     let mut is_in = false;
+
     while at < set.len() {
         match &set[at..] {
             [b']', ..] => {
@@ -134,6 +139,7 @@ mod tests {
         ] {
             assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), expected, "{pattern} {text}");
         }
+
         assert!(matches(b"\xff?\x00", b"\xff\xfe\x00"));
     }
 
@@ -146,13 +152,16 @@ mod tests {
 
     #[test]
     fn long_match_can_be_cancelled() {
-        let (pattern, text) = ([&b"*"[..], &b"a".repeat(5_000), b"b"].concat(), b"a".repeat(10_000));
-        for most in [0, 1, 10] {
-            let asked = Cell::new(0);
-            let goes_on = || asked.replace(asked.get() + 1) < most;
-            assert_eq!(matches_while(&pattern, &text, goes_on), None);
-            assert_eq!(asked.get(), most + 1);
+        let pattern = [&b"*"[..], &b"a".repeat(5_000), b"b"].concat();
+        let text = b"a".repeat(10_000);
+
+        for calls_max in [0, 1, 10] {
+            let calls = Cell::new(0);
+            let should_continue = || calls.replace(calls.get() + 1) < calls_max;
+            assert_eq!(matches_while(&pattern, &text, should_continue), None);
+            assert_eq!(calls.get(), calls_max + 1);
         }
+
         assert_eq!(matches_while(b"a*", b"ab", || true), Some(true));
     }
 

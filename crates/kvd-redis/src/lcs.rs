@@ -49,6 +49,7 @@ pub fn compare(a: &[u8], b: &[u8]) -> Common {
     if a.is_empty() || b.is_empty() {
         return Common { text: Vec::new(), pieces: Vec::new() };
     }
+
     let width = b.len() + 1;
     // The entry at (row, column) is the LCS length of `a[..row]` and `b[..column]`.
     let mut table = vec![0_u32; (a.len() + 1) * width];
@@ -58,11 +59,16 @@ pub fn compare(a: &[u8], b: &[u8]) -> Common {
             below[column + 1] = if byte == other { above[column] + 1 } else { above[column + 1].max(below[column]) };
         }
     }
-    let (mut text, mut pieces): (_, Vec<Piece>) = (Vec::new(), Vec::new());
-    let (mut row, mut column) = (a.len(), b.len());
+
+    // Trace the subsequence back from the end of both values.
+    let mut text = Vec::new();
+    let mut pieces: Vec<Piece> = Vec::new();
+    let mut row = a.len();
+    let mut column = b.len();
     while row > 0 && column > 0 {
         if a[row - 1] == b[column - 1] {
-            (row, column) = (row - 1, column - 1);
+            row -= 1;
+            column -= 1;
             text.push(a[row]);
             match pieces.last_mut() {
                 Some(piece) if piece.begins == [row + 1, column + 1] => {
@@ -76,6 +82,7 @@ pub fn compare(a: &[u8], b: &[u8]) -> Common {
             column -= 1;
         }
     }
+
     text.reverse();
     Common { text, pieces }
 }
@@ -89,11 +96,12 @@ impl Lcs {
         if !self.places {
             return output.bulk(&common.text);
         }
-        let told: Vec<_> = common.pieces.iter().filter(|piece| piece.len >= self.piece_bytes_min).collect();
+
+        let matches: Vec<_> = common.pieces.iter().filter(|piece| piece.len >= self.piece_bytes_min).collect();
         output.map(2);
         output.bulk(b"matches");
-        output.array(told.len());
-        for Piece { begins, len } in told {
+        output.array(matches.len());
+        for Piece { begins, len } in matches {
             output.array(2 + usize::from(self.piece_lengths));
             for begin in begins {
                 output.array(2);
@@ -104,6 +112,7 @@ impl Lcs {
                 output.count(*len);
             }
         }
+
         output.bulk(b"len");
         output.count(common.text.len());
     }
@@ -115,13 +124,13 @@ mod tests {
 
     #[test]
     fn table_size_is_limited() {
-        let most = vec![b'a'; TABLE_BYTES_MAX / size_of::<u32>() / 2];
-        assert_eq!(table_bytes(&most[1..], b"a"), Some(TABLE_BYTES_MAX));
-        assert_eq!(compare(&most[1..], b"a").text, b"a");
+        let large = vec![b'a'; TABLE_BYTES_MAX / size_of::<u32>() / 2];
+        assert_eq!(table_bytes(&large[1..], b"a"), Some(TABLE_BYTES_MAX));
+        assert_eq!(compare(&large[1..], b"a").text, b"a");
         assert_eq!(
-            [table_bytes(&most, b"a"), table_bytes(&most, &most), table_bytes(&most, b"")],
+            [table_bytes(&large, b"a"), table_bytes(&large, &large), table_bytes(&large, b"")],
             [None, None, Some(0)]
         );
-        assert_eq!(compare(&most, b"").text, b"");
+        assert_eq!(compare(&large, b"").text, b"");
     }
 }

@@ -69,7 +69,9 @@ pub(crate) fn ordered_integers(contents: &Contents) -> Option<Vec<i64>> {
     if contents.kind() != Kind::Set || contents.len() > ORDERED_INTEGERS_MAX {
         return None;
     }
-    let (mut members, mut numbers) = (contents.members(0..contents.len()), Vec::new());
+
+    let mut members = contents.members(0..contents.len());
+    let mut numbers = Vec::new();
     while let Some((name, _)) = members.next_pair() {
         numbers.push(integer(name).ok()?);
     }
@@ -87,8 +89,12 @@ pub(crate) fn order_integers(names: &mut [Vec<u8>]) {
 /// Visits the members of a set in the order of SMEMBERS.
 pub(crate) fn visit_set(set: &Contents, mut visit: impl FnMut(&[u8])) {
     if let Some(numbers) = ordered_integers(set) {
-        return numbers.iter().for_each(|number| visit(itoa::Buffer::new().format(*number).as_bytes()));
+        for number in numbers {
+            visit(itoa::Buffer::new().format(number).as_bytes());
+        }
+        return;
     }
+
     let mut members = set.members(0..set.len());
     while let Some((name, _)) = members.next_pair() {
         visit(name);

@@ -13,7 +13,8 @@ use crate::members::{WriteValue, charge_all, charge_bytes, has_expired};
 pub(crate) fn shuffled_ranks(operands: &Operands, len: usize) -> impl Iterator<Item = usize> {
     let mut displaced = BTreeMap::new();
     (0..len).rev().map(move |last| {
-        let (chosen, replacement) = (operands.random_below(last + 1), displaced.remove(&last).unwrap_or(last));
+        let chosen = operands.random_below(last + 1);
+        let replacement = displaced.remove(&last).unwrap_or(last);
         if chosen == last { replacement } else { displaced.insert(chosen, replacement).unwrap_or(chosen) }
     })
 }
@@ -30,6 +31,7 @@ pub(crate) fn random_members(call: &mut Call, kind: Kind, values: Option<(&str, 
         }
         return Ok(());
     };
+
     let count = signed_count(count)?;
     let write_value = match (&call.arguments[3..], values) {
         ([], _) => None,
@@ -39,6 +41,7 @@ pub(crate) fn random_members(call: &mut Call, kind: Kind, values: Option<(&str, 
     if write_value.is_some() && count.abs() > i64::MAX / 2 {
         return Err(invalid("ERR value is out of range"));
     }
+
     let Some(contents) = call.keys.get(0, kind)? else {
         call.reply.push(Item::Array(0));
         return Ok(());
@@ -61,21 +64,28 @@ fn write_sample(
     answer: &mut Answer,
 ) -> Result<(), Error> {
     operands.charge(count)?;
-    let (len, now_ms) = (contents.len(), operands.now_ms());
+    let len = contents.len();
+    let now_ms = operands.now_ms();
+
     // An expired field is drawn again, which would take many attempts if most fields have expired.
     let candidates =
         (contents.fields_expired_by(now_ms) > len / 2).then(|| unexpired_ranks(operands, contents)).transpose()?;
     let choices = candidates.as_ref().map_or(len, Vec::len);
-    let (mut shuffled, mut ascending) = (shuffled_ranks(operands, choices), 0..choices);
+    let mut shuffled = shuffled_ranks(operands, choices);
+    let mut ascending = 0..choices;
+
     let mut written = 0;
     while written < count && !answer.is_incomplete() {
-        let choice = match may_repeat {
-            true => Some(operands.random_below(choices)),
-            false if count == choices => ascending.next(),
-            false => shuffled.next(),
+        let choice = if may_repeat {
+            Some(operands.random_below(choices))
+        } else if count == choices {
+            ascending.next()
+        } else {
+            shuffled.next()
         };
         let choice = choice.expect("the collection has enough members");
         let rank = candidates.as_ref().map_or(choice, |ranks| ranks[choice]);
+
         let mut member = contents.members(rank..rank + 1);
         let (name, value) = member.next_pair().expect("the rank is in range");
         if !has_expired(contents, name, now_ms) {

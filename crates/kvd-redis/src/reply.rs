@@ -92,19 +92,19 @@ impl ReplyFormat {
 }
 
 /// Writes the reply to one request, calling `next` for each store result that the format needs.
-pub fn write(output: &mut Output, shape: ReplyFormat, now: Now, mut next: impl FnMut() -> Result<Reply, Error>) {
-    let told = match shape {
+pub fn write(output: &mut Output, format: ReplyFormat, now: Now, mut next: impl FnMut() -> Result<Reply, Error>) {
+    let result = match format {
         ReplyFormat::Found { keys } => found(keys, next).map(|found| output.count(found)),
         ReplyFormat::Previous => previous(next(), next()).map(|entry| value(output, entry.as_ref())),
-        _ => next().map(|reply| tell(output, shape, now, reply)),
+        _ => next().map(|reply| write_result(output, format, now, reply)),
     };
-    if let Err(error) = told {
-        refuse(output, shape, &error);
+    if let Err(error) = result {
+        write_error(output, format, &error);
     }
 }
 
-fn refuse(output: &mut Output, shape: ReplyFormat, error: &Error) {
-    match (shape, error) {
+fn write_error(output: &mut Output, format: ReplyFormat, error: &Error) {
+    match (format, error) {
         (ReplyFormat::Set, Error::PreconditionFailed { .. }) => output.null(),
         (ReplyFormat::SetIfAbsent | ReplyFormat::Deleted, Error::PreconditionFailed { .. }) => output.integer(0),
         (ReplyFormat::Float, Error::Overflow) => output.error(error::NOT_FINITE),
@@ -129,9 +129,10 @@ fn previous(first: Result<Reply, Error>, second: Result<Reply, Error>) -> Result
     }
 }
 
-fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
+fn write_result(output: &mut Output, format: ReplyFormat, now: Now, reply: Reply) {
     let entry = entry_of(&reply);
-    match shape {
+
+    match format {
         ReplyFormat::Value | ReplyFormat::Digest | ReplyFormat::Length | ReplyFormat::Range { .. }
             if !entry.is_none_or(is_string) =>
         {
@@ -156,13 +157,13 @@ fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
         }
         ReplyFormat::Changed => output.integer(i64::from(matches!(reply, Reply::Modified { changed: true, .. }))),
         ReplyFormat::Expiry { in_seconds, is_absolute } => {
-            let told = if is_absolute { Now::wall_ms_at } else { Now::left_ms };
-            output.integer(expiry(entry, in_seconds, |expiry| told(now, expiry)));
+            let to_ms = if is_absolute { Now::wall_ms_at } else { Now::left_ms };
+            output.integer(expiry(entry, in_seconds, |expiry| to_ms(now, expiry)));
         }
         ReplyFormat::Type => output.simple(entry.map_or("none", Entry::type_name)),
         ReplyFormat::Encoding => of_key(output, entry, |output, entry| output.bulk(encoding(entry).as_bytes())),
         ReplyFormat::Memory { key_bytes } => of_key(output, entry, |output, entry| {
-            let content_type = entry.content_type.as_ref().map_or(0, |given| given.as_str().len());
+            let content_type = entry.content_type.as_ref().map_or(0, |content_type| content_type.as_str().len());
             let value_bytes = entry.collection.as_ref().map_or(entry.value.len(), |members| members.node_bytes());
             output.count(key_bytes + value_bytes + content_type + RECORD_OVERHEAD_BYTES as usize);
         }),
@@ -221,13 +222,15 @@ pub fn value(output: &mut Output, entry: Option<&Entry>) {
 fn values(output: &mut Output, reply: &Reply) {
     let Reply::MultiGot { entries, .. } = reply else { unreachable!("an array of values comes from a multi-get") };
     output.array(entries.len());
-    entries.iter().for_each(|entry| value(output, entry.as_ref().filter(|entry| is_string(entry))));
+    for entry in entries {
+        value(output, entry.as_ref().filter(|entry| is_string(entry)));
+    }
 }
 
-/// Calls `tell` to write the reply if the key exists, and otherwise writes null.
-fn of_key(output: &mut Output, entry: Option<&Entry>, tell: impl FnOnce(&mut Output, &Entry)) {
+/// Calls `write` to write the reply if the key exists, and otherwise writes null.
+fn of_key(output: &mut Output, entry: Option<&Entry>, write: impl FnOnce(&mut Output, &Entry)) {
     match entry {
-        Some(entry) => tell(output, entry),
+        Some(entry) => write(output, entry),
         None => output.null(),
     }
 }
@@ -251,14 +254,14 @@ fn transferred(reply: &Reply) -> Transferred {
     }
 }
 
-/// Returns the reply to a TTL command. `told_ms` converts the expiry to milliseconds, which are rounded to seconds as
+/// Returns the reply to a TTL command. `to_ms` converts the expiry to milliseconds, which are rounded to seconds as
 /// in Redis if `in_seconds` is set.
-fn expiry(entry: Option<&Entry>, in_seconds: bool, told_ms: impl FnOnce(Expiry) -> u64) -> i64 {
+fn expiry(entry: Option<&Entry>, in_seconds: bool, to_ms: impl FnOnce(Expiry) -> u64) -> i64 {
     let Some(entry) = entry else { return -2 };
     let Some(expiry) = entry.expiry else { return -1 };
-    let ms = told_ms(expiry);
-    let told = if in_seconds { ms.saturating_add(500) / 1_000 } else { ms };
-    i64::try_from(told).unwrap_or(i64::MAX)
+    let ms = to_ms(expiry);
+    let time = if in_seconds { ms.saturating_add(500) / 1_000 } else { ms };
+    i64::try_from(time).unwrap_or(i64::MAX)
 }
 
 /// Returns the name of the Redis encoding that is closest to how the value is stored.
@@ -281,8 +284,10 @@ fn range(len: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
-    let place = |place: i64| if place < 0 { (len + place).max(0) } else { place };
-    let (start, end) = (place(start), place(end).min(len - 1));
+
+    let resolve = |index: i64| if index < 0 { (len + index).max(0) } else { index };
+    let start = resolve(start);
+    let end = resolve(end).min(len - 1);
     if len == 0 || start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
@@ -307,6 +312,7 @@ mod tests {
         ] {
             assert_eq!(value.slice(range(value.len(), start, end)), expected, "{start} {end}");
         }
+
         assert_eq!(range(0, 0, -1), 0..0);
     }
 }

@@ -17,6 +17,7 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     fn parse(mut rest: Arguments<'a, '_>, kind: Kind) -> Result<Options<'a>, Error> {
         let mut options = Options { pattern: None, count: DEFAULT_COUNT, has_values: true };
+
         loop {
             rest = match rest {
                 [] => return Ok(options),
@@ -52,14 +53,16 @@ impl<'a> Options<'a> {
 pub(crate) fn scan(call: &mut Call, kind: Kind, write_value: Option<WriteValue>) -> Result<(), Error> {
     let cursor = str::from_utf8(call.arguments[2].trim_ascii_start()).ok().and_then(|text| text.parse().ok());
     let cursor: u64 = cursor.ok_or(invalid("ERR invalid cursor"))?;
+
     call.reply.push(Item::Array(2));
     let Some(contents) = call.keys.get(0, kind)? else {
         call.reply.bytes(b"0");
         call.reply.push(Item::Array(0));
         return Ok(());
     };
+
     let options = Options::parse(&call.arguments[3..], kind)?;
-    let write_value = write_value.filter(|_| options.has_values);
+    let write_value = if options.has_values { write_value } else { None };
     let numbers = ordered_integers(contents);
     let (ranks, next_cursor) = match numbers {
         Some(_) => (0..contents.len(), 0),
@@ -67,7 +70,9 @@ pub(crate) fn scan(call: &mut Call, kind: Kind, write_value: Option<WriteValue>)
     };
     call.keys.charge(ranks.len())?;
     call.reply.bytes(itoa::Buffer::new().format(next_cursor).as_bytes());
-    let (page, mut items) = (call.reply.open(Item::Array), 0);
+
+    let page = call.reply.open(Item::Array);
+    let mut items = 0;
     let mut add = |name: &[u8], value: &[u8]| {
         if options.matches(call.keys, name)? && !has_expired(contents, name, call.keys.now_ms()) {
             charge_bytes(call.keys, name.len() + write_value.map_or(0, |_| value.len()))?;
@@ -80,6 +85,7 @@ pub(crate) fn scan(call: &mut Call, kind: Kind, write_value: Option<WriteValue>)
         }
         Ok::<(), Error>(())
     };
+
     if let Some(numbers) = numbers {
         numbers.iter().try_for_each(|number| add(itoa::Buffer::new().format(*number).as_bytes(), b""))?;
     } else {

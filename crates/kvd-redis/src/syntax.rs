@@ -68,12 +68,13 @@ pub(crate) fn parse(syntax: &'static str) -> Vec<Argument> {
     if alternatives.len() > 1 {
         return vec![one_of(alternatives)];
     }
-    let mut whole = alternatives.remove(0);
+
+    let mut block = alternatives.remove(0);
     // At the top level, `...` applies only to the last argument.
-    if let Some(last) = whole.arguments.last_mut() {
-        last.is_multiple |= whole.is_multiple;
+    if let Some(last) = block.arguments.last_mut() {
+        last.is_multiple |= block.is_multiple;
     }
-    whole.arguments
+    block.arguments
 }
 
 /// Splits a synopsis into words and punctuation.
@@ -87,11 +88,12 @@ fn split(syntax: &'static str) -> Vec<&'static str> {
             _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
             _ => 1,
         };
-        let (word, behind) = rest.split_at(len);
+
+        let (word, after) = rest.split_at(len);
         if word != " " {
             words.push(word);
         }
-        rest = behind;
+        rest = after;
     }
     words
 }
@@ -125,6 +127,7 @@ impl Rest {
     fn sequence(&mut self) -> Argument {
         let mut arguments = Vec::new();
         let mut is_multiple = false;
+
         while let Some(word) = self.next_if(|word| !matches!(word, "|" | "]" | ">")) {
             match word {
                 "[" => {
@@ -141,6 +144,7 @@ impl Rest {
                 word => arguments.push(leaf(word, Kind::of(word), None)),
             }
         }
+
         let name = arguments.first().map_or(String::new(), |argument| argument.name.clone());
         Argument { is_multiple, arguments, ..leaf(&name, Kind::Block, None) }
     }
@@ -172,16 +176,17 @@ fn leaf(name: &str, kind: Kind, token: Option<&'static str>) -> Argument {
 /// Combines alternatives into a choice, or returns the only alternative.
 fn one_of(mut alternatives: Vec<Argument>) -> Argument {
     if alternatives.len() == 1 {
-        return alone(alternatives.remove(0));
+        return unwrap_single(alternatives.remove(0));
     }
-    let arguments: Vec<_> = alternatives.into_iter().map(alone).collect();
+
+    let arguments: Vec<_> = alternatives.into_iter().map(unwrap_single).collect();
     let names: Vec<_> = arguments.iter().map(|argument| argument.name.as_str()).collect();
     let choice = leaf(&names.join("-or-"), Kind::OneOf, None);
     Argument { arguments, ..choice }
 }
 
 /// Unwraps a block that contains a single argument.
-fn alone(mut block: Argument) -> Argument {
+fn unwrap_single(mut block: Argument) -> Argument {
     if block.arguments.len() != 1 {
         return block;
     }
@@ -195,19 +200,20 @@ mod tests {
     use crate::commands::COMMANDS;
 
     /// Formats parsed arguments as a synopsis again.
-    fn written(arguments: &[Argument]) -> String {
-        let all: Vec<_> = arguments.iter().map(one_written).collect();
+    fn format_arguments(arguments: &[Argument]) -> String {
+        let all: Vec<_> = arguments.iter().map(format_argument).collect();
         all.join(" ")
     }
 
-    fn one_written(argument: &Argument) -> String {
-        let inner: Vec<_> = argument.arguments.iter().map(one_written).collect();
+    fn format_argument(argument: &Argument) -> String {
+        let inner: Vec<_> = argument.arguments.iter().map(format_argument).collect();
         let text = match argument.kind {
             Kind::OneOf => inner.join("|"),
             Kind::Block => inner.join(" "),
             Kind::Token => String::new(),
             _ => argument.name.clone(),
         };
+
         let text = match argument.token {
             Some(token) => format!("{token} {text}").trim_end().to_owned(),
             None => text,
@@ -218,9 +224,9 @@ mod tests {
 
     #[test]
     fn every_synopsis_round_trips() {
-        for record in COMMANDS {
+        for spec in COMMANDS {
             let bare = |syntax: &str| syntax.replace([' ', '<', '>'], "");
-            assert_eq!(bare(&written(&parse(record.syntax))), bare(record.syntax), "{}", record.name);
+            assert_eq!(bare(&format_arguments(&parse(spec.syntax))), bare(spec.syntax), "{}", spec.name);
         }
     }
 
@@ -228,6 +234,7 @@ mod tests {
     fn argument_kinds_choices_and_blocks_are_parsed() {
         let arguments = parse("key value [NX|IFEQ comparison-value] [key value...]");
         let [key, value, choice, more] = &arguments[..] else { panic!("{arguments:?}") };
+
         assert_eq!((key.kind, value.kind, choice.kind, more.kind), (Kind::Key, Kind::String, Kind::OneOf, Kind::Block));
         assert_eq!((choice.is_optional, more.is_optional, more.is_multiple), (true, true, true));
         assert_eq!((choice.arguments[0].kind, choice.arguments[0].token), (Kind::Token, Some("NX")));

@@ -29,9 +29,9 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
 };
 
 macro_rules! plain {
-    ($($name:ident $asked:ident;)*) => {
+    ($($name:ident $variant:ident;)*) => {
         $(fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
-            action(Action::Cluster(Cluster::$asked))
+            action(Action::Cluster(Cluster::$variant))
         })*
     };
 }

@@ -74,11 +74,11 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
 /// The maximum length of a client name, library name or library version, in bytes.
 const CLIENT_TEXT_BYTES_MAX: usize = 256;
 
-fn ping<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn ping<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         1 => action(Action::Ping(None)),
         2 => action(Action::Ping(Some(request.get(1)))),
-        _ => Err(error::arity(record.name)),
+        _ => Err(error::arity(spec.name)),
     }
 }
 
@@ -105,20 +105,22 @@ fn hello<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
             _ => return Err(error::NO_PROTOCOL.into()),
         });
     }
+
     let mut at = 2;
     while at < request.len() {
         let word = request.get(at);
-        let left = request.len() - at - 1;
-        if is(word, "auth") && left >= 2 {
+        let remaining = request.len() - at - 1;
+        if is(word, "auth") && remaining >= 2 {
             hello.credentials = Some(Credentials { user: Some(request.get(at + 1)), password: request.get(at + 2) });
             at += 3;
-        } else if is(word, "setname") && left >= 1 {
+        } else if is(word, "setname") && remaining >= 1 {
             hello.name = Some(client_name(request.get(at + 1))?);
             at += 2;
         } else {
             return Err(format!("ERR Syntax error in HELLO option '{}'", error::shown(word)).into());
         }
     }
+
     action(Action::Hello(hello))
 }
 
@@ -154,7 +156,8 @@ fn client_setname<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'
 }
 
 fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    let (word, value) = (request.get(2), request.get(3));
+    let word = request.get(2);
+    let value = request.get(3);
     let attribute = if is(word, "lib-name") {
         ClientAttribute::LibName
     } else if is(word, "lib-ver") {
@@ -162,11 +165,13 @@ fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'
     } else {
         return Err(format!("ERR Unrecognized option '{}'", error::shown(word)).into());
     };
+
     let name = String::from_utf8_lossy(word).to_ascii_lowercase();
     if !is_printable(value) {
         return Err(format!("ERR {name} cannot contain spaces, newlines or special characters.").into());
     }
     check_client_text(&name, value)?;
+
     action(Action::ClientSetInfo(attribute, value))
 }
 
@@ -174,7 +179,7 @@ fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'
 /// kvd connection has.
 fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::RespError> {
     const TYPES: [&str; 5] = ["master", "slave", "replica", "pubsub", "normal"];
-    if !TYPES.into_iter().any(|known| is(name, known)) {
+    if !TYPES.into_iter().any(|client_type| is(name, client_type)) {
         return Err(format!("ERR Unknown client type '{}'", error::shown(name)).into());
     }
     Ok((is(name, "normal") || is(name, "pubsub")).then(|| is(name, "pubsub")))
@@ -185,12 +190,15 @@ fn client_kill<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> 
         let address = Some(request.get(2));
         return action(Action::ClientKill(Kill { address, with_self: true, is_named: true, ..Kill::default() }));
     }
+
     let mut kill = Kill::default();
     for at in (2..request.len()).step_by(2) {
         if at + 1 == request.len() {
             return Err(error::SYNTAX.into());
         }
-        let (word, value) = (request.get(at), request.get(at + 1));
+
+        let word = request.get(at);
+        let value = request.get(at + 1);
         if is(word, "id") {
             let id = number::integer(value).filter(|id| *id > 0);
             kill.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
@@ -209,6 +217,7 @@ fn client_kill<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> 
             return Err(error::SYNTAX.into());
         }
     }
+
     action(Action::ClientKill(kill))
 }
 

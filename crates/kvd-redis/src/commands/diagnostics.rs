@@ -59,14 +59,14 @@ plain! {
     slowlog_reset SlowLogReset;
 }
 
-fn slowlog_get<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn slowlog_get<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let count = match request.len() {
         2 => ENTRIES_DEFAULT,
         3 => match number::integer(request.get(2)) {
             Some(count @ -1..) => usize::try_from(count).unwrap_or(usize::MAX),
             _ => return Err("ERR count should be greater than or equal to -1".into()),
         },
-        _ => return Err(error::arity(record.name)),
+        _ => return Err(error::arity(spec.name)),
     };
     diagnose(Diagnostics::SlowLogGet(count))
 }

@@ -52,7 +52,7 @@ impl TimeFormat {
     /// Returns the time format for the option EX, PX, EXAT or PXAT.
     pub(super) fn named(word: &[u8]) -> Option<TimeFormat> {
         let names = [("ex", IN_SECONDS), ("px", IN_MILLISECONDS), ("exat", AT_SECONDS), ("pxat", AT_MILLISECONDS)];
-        names.into_iter().find(|(name, _)| is(word, name)).map(|(_, moment)| moment)
+        names.into_iter().find(|(name, _)| is(word, name)).map(|(_, format)| format)
     }
 
     fn milliseconds(self, command: &str, text: &[u8]) -> Result<i64, RespError> {
@@ -79,8 +79,11 @@ impl TimeFormat {
     }
 }
 
-fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: TimeFormat) -> Built<'r> {
-    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+fn set_expiry<'r>(spec: &'static CommandSpec, request: &Request<'r>, format: TimeFormat) -> Built<'r> {
+    let mut nx = false;
+    let mut xx = false;
+    let mut gt = false;
+    let mut lt = false;
     for word in request.from(3) {
         let flags = [("nx", &mut nx), ("xx", &mut xx), ("gt", &mut gt), ("lt", &mut lt)];
         let Some((_, flag)) = flags.into_iter().find(|(name, _)| is(word, name)) else {
@@ -88,12 +91,14 @@ fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: T
         };
         *flag = true;
     }
+
     if nx && (xx || gt || lt) {
         return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
     }
     if gt && lt {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
+
     let only = match (nx, xx, gt, lt) {
         (true, ..) => ExpiryCondition::Absent,
         // GT never matches a key without an expiry, so adding XX makes no difference.
@@ -103,7 +108,8 @@ fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: T
         (_, true, ..) => ExpiryCondition::Present,
         _ => ExpiryCondition::Always,
     };
-    let rule = Rule::Expire { ttl: moment.any(record.name, request.get(2))?, only };
+
+    let rule = Rule::Expire { ttl: format.any(spec.name, request.get(2))?, only };
     modify(request, rule)
 }
 
@@ -112,42 +118,42 @@ fn modify<'r>(request: &Request<'r>, rule: Rule) -> Built<'r> {
     one(Command::Modify(modify), ReplyFormat::Changed)
 }
 
-fn expire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    set_expiry(record, request, IN_SECONDS)
+fn expire<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    set_expiry(spec, request, IN_SECONDS)
 }
 
-fn pexpire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    set_expiry(record, request, IN_MILLISECONDS)
+fn pexpire<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    set_expiry(spec, request, IN_MILLISECONDS)
 }
 
-fn expireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    set_expiry(record, request, AT_SECONDS)
+fn expireat<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    set_expiry(spec, request, AT_SECONDS)
 }
 
-fn pexpireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    set_expiry(record, request, AT_MILLISECONDS)
+fn pexpireat<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    set_expiry(spec, request, AT_MILLISECONDS)
 }
 
 fn persist<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     modify(request, Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Present })
 }
 
-fn ask<'r>(request: &Request<'r>, shape: ReplyFormat) -> Built<'r> {
-    one(Command::Peek { key: key(request, 1)? }, shape)
+fn peek<'r>(request: &Request<'r>, format: ReplyFormat) -> Built<'r> {
+    one(Command::Peek { key: key(request, 1)? }, format)
 }
 
 fn ttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: false })
+    peek(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: false })
 }
 
 fn pttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: false })
+    peek(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: false })
 }
 
 fn expiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: true })
+    peek(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: true })
 }
 
 fn pexpiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: true })
+    peek(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: true })
 }

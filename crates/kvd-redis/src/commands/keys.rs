@@ -72,32 +72,32 @@ fn touch<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
         return one(Command::Get { key: key(request, 1)? }, ReplyFormat::Count);
     }
     let keys = keys_from(request, 1)?;
-    let shape = ReplyFormat::Found { keys: keys.len() };
-    Ok(Plan::Data(Commands::Several(keys.into_iter().map(|key| Command::Get { key }).collect()), shape))
+    let format = ReplyFormat::Found { keys: keys.len() };
+    Ok(Plan::Data(Commands::Several(keys.into_iter().map(|key| Command::Get { key }).collect()), format))
 }
 
-fn ask<'r>(request: &Request<'r>, index: usize, shape: ReplyFormat) -> Built<'r> {
-    one(Command::Peek { key: key(request, index)? }, shape)
+fn peek<'r>(request: &Request<'r>, index: usize, format: ReplyFormat) -> Built<'r> {
+    one(Command::Peek { key: key(request, index)? }, format)
 }
 
 fn type_<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, 1, ReplyFormat::Type)
+    peek(request, 1, ReplyFormat::Type)
 }
 
 fn object_encoding<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, 2, ReplyFormat::Encoding)
+    peek(request, 2, ReplyFormat::Encoding)
 }
 
 fn object_idletime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, 2, ReplyFormat::IdleTime)
+    peek(request, 2, ReplyFormat::IdleTime)
 }
 
 fn object_refcount<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, 2, ReplyFormat::ReferenceCount)
+    peek(request, 2, ReplyFormat::ReferenceCount)
 }
 
 fn object_freq<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    ask(request, 2, ReplyFormat::Frequency)
+    peek(request, 2, ReplyFormat::Frequency)
 }
 
 fn memory_usage<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
@@ -107,7 +107,7 @@ fn memory_usage<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r>
         5 if is(request.get(3), "samples") && integer(request, 4)? >= 0 => {}
         _ => return Err(error::SYNTAX.into()),
     }
-    ask(request, 2, ReplyFormat::Memory { key_bytes: request.get(2).len() })
+    peek(request, 2, ReplyFormat::Memory { key_bytes: request.get(2).len() })
 }
 
 fn rename<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
@@ -118,17 +118,19 @@ fn renamenx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     transfer(request, false, ReplyFormat::RenamedIfAbsent)
 }
 
-fn transfer<'r>(request: &Request<'r>, replace: bool, shape: ReplyFormat) -> Built<'r> {
-    let (from, to) = (key(request, 1)?, key(request, 2)?);
+fn transfer<'r>(request: &Request<'r>, replace: bool, format: ReplyFormat) -> Built<'r> {
+    let from = key(request, 1)?;
+    let to = key(request, 2)?;
     if from == to {
         // Renaming a key to itself only needs to check that the key exists.
-        return one(Command::Peek { key: from }, shape);
+        return one(Command::Peek { key: from }, format);
     }
-    one(Command::Transfer(Transfer { from, to, replace, keep: false }), shape)
+    one(Command::Transfer(Transfer { from, to, replace, keep: false }), format)
 }
 
 fn copy<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    let (mut replace, mut target) = (false, request.database());
+    let mut replace = false;
+    let mut target = request.database();
     let mut at = 3;
     while at < request.len() {
         if is(request.get(at), "replace") {
@@ -141,15 +143,18 @@ fn copy<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
         }
         at += 1;
     }
-    to_another(Transfer { from: key(request, 1)?, to: key(request, 2)?.in_database(target), replace, keep: true })
+
+    let from = key(request, 1)?;
+    let to = key(request, 2)?.in_database(target);
+    copy_or_move(Transfer { from, to, replace, keep: true })
 }
 
 fn move_<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let to = key(request, 1)?.in_database(database(integer(request, 2)?)?);
-    to_another(Transfer { from: key(request, 1)?, to, replace: false, keep: false })
+    copy_or_move(Transfer { from: key(request, 1)?, to, replace: false, keep: false })
 }
 
-fn to_another(transfer: Transfer<'_>) -> Built<'_> {
+fn copy_or_move(transfer: Transfer<'_>) -> Built<'_> {
     if transfer.from == transfer.to {
         return Err(error::SAME_OBJECTS.into());
     }

@@ -101,17 +101,19 @@ fn numpat<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
 
 fn tracking<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut options = TrackingOptions::default();
-    let (mut broadcast, mut opt_in, mut opt_out) = (false, false, false);
-    let mut places = 3..request.len();
-    while let Some(at) = places.next() {
+    let mut broadcast = false;
+    let mut opt_in = false;
+    let mut opt_out = false;
+    let mut positions = 3..request.len();
+    while let Some(at) = positions.next() {
         match request.get(at) {
             word if is(word, "bcast") => broadcast = true,
             word if is(word, "optin") => opt_in = true,
             word if is(word, "optout") => opt_out = true,
             word if is(word, "noloop") => options.no_loop = true,
-            word if is(word, "prefix") => options.prefixes.push(request.get(places.next().ok_or(error::SYNTAX)?)),
+            word if is(word, "prefix") => options.prefixes.push(request.get(positions.next().ok_or(error::SYNTAX)?)),
             word if is(word, "redirect") => {
-                let id = integer(request, places.next().ok_or(error::SYNTAX)?)?;
+                let id = integer(request, positions.next().ok_or(error::SYNTAX)?)?;
                 if options.redirect.replace(id).is_some() {
                     return Err("ERR A client can only redirect to a single other client".into());
                 }
@@ -119,12 +121,14 @@ fn tracking<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
             _ => return Err(error::SYNTAX.into()),
         }
     }
+
     if !either(request.get(2), "on", "off")? {
         return action(Action::Tracking(Tracking::Off));
     }
     if !broadcast && !options.prefixes.is_empty() {
         return Err("ERR PREFIX option requires BCAST mode to be enabled".into());
     }
+
     options.mode = match (broadcast, opt_in, opt_out) {
         (false, false, false) => TrackingMode::Reads,
         (false, true, false) => TrackingMode::OptIn,

@@ -15,8 +15,9 @@ pub(super) fn refusal(name: &[u8]) -> Option<RespError> {
     if name.contains(&b'.') {
         return Some(format!("ERR unknown command '{}'; kvd does not support modules", shown(name)).into());
     }
+
     MISSING.iter().find_map(|(text, names)| {
-        let name = names.split(' ').find(|known| is(name, known))?;
+        let name = names.split(' ').find(|candidate| is(name, candidate))?;
         Some(format!("ERR {text} ({})", name.to_ascii_uppercase()).into())
     })
 }

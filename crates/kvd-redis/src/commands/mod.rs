@@ -91,11 +91,11 @@ pub static COMMANDS: &[CommandSpec] = &{
     sorted
 };
 
-const fn precedes(one: &[u8], other: &[u8]) -> bool {
-    match (one, other) {
-        ([a, one @ ..], [b, other @ ..]) if *a == *b => precedes(one, other),
+const fn precedes(left: &[u8], right: &[u8]) -> bool {
+    match (left, right) {
+        ([a, left @ ..], [b, right @ ..]) if *a == *b => precedes(left, right),
         ([a, ..], [b, ..]) => *a < *b,
-        _ => !other.is_empty(),
+        _ => !right.is_empty(),
     }
 }
 
@@ -127,17 +127,18 @@ const fn named(name: &[u8]) -> &'static CommandSpec {
 
 fn find_other(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> {
     let name = request.get(0);
-    let mut record = lookup(name, None).ok_or_else(|| unknown(request))?;
-    if request.len() > 1 && record.flags.has(Flags::CONTAINER) {
+    let mut spec = lookup(name, None).ok_or_else(|| unknown(request))?;
+    if request.len() > 1 && spec.flags.has(Flags::CONTAINER) {
         let sub = request.get(1);
-        let unknown = || missing::refusal(name).unwrap_or_else(|| error::unknown_subcommand(record.name, sub));
-        record = lookup(name, Some(sub)).ok_or_else(unknown)?;
+        let unknown = || missing::refusal(name).unwrap_or_else(|| error::unknown_subcommand(spec.name, sub));
+        spec = lookup(name, Some(sub)).ok_or_else(unknown)?;
     }
-    let wanted = usize::from(record.arity.unsigned_abs());
-    if request.len() < wanted || record.arity > 0 && request.len() > wanted {
-        return Err(error::arity(record.name));
+
+    let arity = usize::from(spec.arity.unsigned_abs());
+    if request.len() < arity || spec.arity > 0 && request.len() > arity {
+        return Err(error::arity(spec.name));
     }
-    Ok(record)
+    Ok(spec)
 }
 
 /// Returns the error for an unknown or unsupported command.
@@ -150,34 +151,35 @@ pub fn unknown(request: &Request<'_>) -> RespError {
 const NAME_BYTES_MAX: usize = 24;
 
 /// The number of slots in the command hash table. It is large enough that most names do not collide.
-const PLACES: usize = 1_024;
+const SLOTS: usize = 1_024;
 
 /// A hash table of command names with linear probing. Each slot holds an index into [`COMMANDS`] plus 1, or 0 if it is
 /// empty.
-static INDEX: [u16; PLACES] = {
-    let mut index = [0; PLACES];
+static INDEX: [u16; SLOTS] = {
+    let mut index = [0; SLOTS];
     let mut at = 0;
     while at < COMMANDS.len() {
-        let mut place = place(COMMANDS[at].name.as_bytes());
-        while index[place] != 0 {
-            place = (place + 1) % PLACES;
+        let mut slot = first_slot(COMMANDS[at].name.as_bytes());
+        while index[slot] != 0 {
+            slot = (slot + 1) % SLOTS;
         }
         at += 1;
-        assert!(at < PLACES / 2);
-        index[place] = at as u16;
+        assert!(at < SLOTS / 2);
+        index[slot] = at as u16;
     }
     index
 };
 
 /// Returns the hash table slot for `name`, ignoring case.
-const fn place(name: &[u8]) -> usize {
-    let (mut hash, mut at) = (name.len(), 0);
+const fn first_slot(name: &[u8]) -> usize {
+    let mut hash = name.len();
+    let mut at = 0;
     while at < name.len() {
         // Setting bit 0x20 converts an ASCII letter to lower case.
         hash = hash.wrapping_mul(31).wrapping_add((name[at] | 0x20) as usize);
         at += 1;
     }
-    (hash ^ hash >> 8) % PLACES
+    (hash ^ hash >> 8) % SLOTS
 }
 
 /// Looks up a command, or its subcommand `sub`, ignoring case.
@@ -185,35 +187,37 @@ pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static CommandSpec> {
     let Some(sub) = sub else {
         return if name.contains(&b'|') { None } else { indexed(name) };
     };
-    let mut whole = [0; NAME_BYTES_MAX];
+
+    let mut full_name = [0; NAME_BYTES_MAX];
     let mut len = 0;
     for part in [name, b"|", sub] {
-        whole.get_mut(len..len + part.len())?.copy_from_slice(part);
+        full_name.get_mut(len..len + part.len())?.copy_from_slice(part);
         len += part.len();
     }
-    indexed(&whole[..len])
+    indexed(&full_name[..len])
 }
 
 fn indexed(name: &[u8]) -> Option<&'static CommandSpec> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
-    let mut place = place(name);
+
+    let mut slot = first_slot(name);
     loop {
-        let record = &COMMANDS[usize::from(INDEX[place]).checked_sub(1)?];
-        if record.name.as_bytes().eq_ignore_ascii_case(name) {
-            return Some(record);
+        let spec = &COMMANDS[usize::from(INDEX[slot]).checked_sub(1)?];
+        if spec.name.as_bytes().eq_ignore_ascii_case(name) {
+            return Some(spec);
         }
-        place = (place + 1) % PLACES;
+        slot = (slot + 1) % SLOTS;
     }
 }
 
 impl CommandSpec {
     /// Returns the command's subcommands, which directly follow it in the sorted table.
     pub fn subcommands(&self) -> impl Iterator<Item = &'static CommandSpec> {
-        let begin = COMMANDS.partition_point(|record| record.name <= self.name);
+        let begin = COMMANDS.partition_point(|spec| spec.name <= self.name);
         let name = self.name;
-        COMMANDS[begin..].iter().take_while(move |record| record.container() == Some(name))
+        COMMANDS[begin..].iter().take_while(move |spec| spec.container() == Some(name))
     }
 }
 
@@ -253,15 +257,16 @@ mod tests {
     #[test]
     fn table_is_sorted_and_lookup_ignores_case() {
         assert!(COMMANDS.is_sorted_by(|a, b| a.name < b.name), "two commands have the same name");
-        for record in COMMANDS {
-            assert_eq!(record.name, record.name.to_ascii_lowercase());
-            let found = match record.name.split_once('|') {
+        for spec in COMMANDS {
+            assert_eq!(spec.name, spec.name.to_ascii_lowercase());
+            let found = match spec.name.split_once('|') {
                 Some((container, sub)) => lookup(container.to_uppercase().as_bytes(), Some(sub.as_bytes())),
-                None => lookup(record.name.to_uppercase().as_bytes(), None),
+                None => lookup(spec.name.to_uppercase().as_bytes(), None),
             };
-            assert_eq!(found.map(|found| found.name), Some(record.name));
-            assert_eq!(record.flags.has(Flags::CONTAINER), record.subcommands().next().is_some(), "{}", record.name);
+            assert_eq!(found.map(|found| found.name), Some(spec.name));
+            assert_eq!(spec.flags.has(Flags::CONTAINER), spec.subcommands().next().is_some(), "{}", spec.name);
         }
+
         assert!(lookup(b"nosuch", None).is_none());
         assert!(lookup(&[b'a'; 1000], None).is_none());
         assert!(lookup(b"get", Some(b"x")).is_none());
@@ -271,7 +276,7 @@ mod tests {
     #[test]
     fn subcommands_follow_their_container() {
         let names = |name: &str| -> Vec<_> {
-            lookup(name.as_bytes(), None).unwrap().subcommands().map(|record| record.name).collect()
+            lookup(name.as_bytes(), None).unwrap().subcommands().map(|spec| spec.name).collect()
         };
         assert_eq!(names("config"), ["config|get", "config|help", "config|resetstat", "config|set"]);
         assert_eq!(names("get"), [""; 0]);

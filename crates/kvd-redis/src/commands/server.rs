@@ -77,9 +77,9 @@ const SCAN_COUNT: usize = 10;
 const NAMES_MAX: usize = 512;
 
 fn swapdb<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    let one = number::integer(request.get(1)).ok_or("ERR invalid first DB index")?;
-    let other = number::integer(request.get(2)).ok_or("ERR invalid second DB index")?;
-    action(Action::SwapDb(database(one)?, database(other)?))
+    let first = number::integer(request.get(1)).ok_or("ERR invalid first DB index")?;
+    let second = number::integer(request.get(2)).ok_or("ERR invalid second DB index")?;
+    action(Action::SwapDb(database(first)?, database(second)?))
 }
 
 fn wait<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
@@ -89,6 +89,7 @@ fn wait<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
         return Err("ERR timeout is out of range".into());
     }
     let timeout_ms = u64::try_from(timeout_ms).map_err(|_| "ERR timeout is negative")?;
+
     action(Action::Wait(Wait { replicas, timeout: (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)) }))
 }
 
@@ -107,10 +108,10 @@ fn command_list<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r>
 }
 
 /// Returns the command names that follow the subcommand, or `None` if there are none, which selects all commands.
-fn names<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Result<Option<Vec<&'r [u8]>>, error::RespError> {
+fn names<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Result<Option<Vec<&'r [u8]>>, error::RespError> {
     let count = request.len() - 2;
     if count > NAMES_MAX {
-        return Err(format!("ERR '{}' takes at most {NAMES_MAX} names, got {count}", record.name).into());
+        return Err(format!("ERR '{}' takes at most {NAMES_MAX} names, got {count}", spec.name).into());
     }
     Ok((count > 0).then(|| request.from(2).collect()))
 }
@@ -119,31 +120,31 @@ fn command<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     action(Action::CommandInfo(None))
 }
 
-fn command_info<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    action(Action::CommandInfo(names(record, request)?))
+fn command_info<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::CommandInfo(names(spec, request)?))
 }
 
 fn command_getkeys<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let inner = request.inner(2);
-    let record = find(&inner).map_err(|_| match lookup(inner.get(0), None) {
+    let spec = find(&inner).map_err(|_| match lookup(inner.get(0), None) {
         Some(_) => "ERR Invalid number of arguments specified for command",
         None => "ERR Invalid command specified",
     })?;
-    if !record.has_keys() {
+    if !spec.has_keys() {
         return Err("ERR The command has no key arguments".into());
     }
 
     let mut keys = Vec::new();
-    match record.flags.has(Flags::MOVABLE_KEYS).then(|| record.plan(&inner)) {
+    match spec.flags.has(Flags::MOVABLE_KEYS).then(|| spec.plan(&inner)) {
         Some(Ok(Plan::Action(Action::Eval(eval)))) => keys.extend(eval.keys()),
-        None | Some(Ok(_)) => record.each_key(&inner, |key| keys.push(key)),
+        None | Some(Ok(_)) => spec.each_key(&inner, |key| keys.push(key)),
         Some(Err(_)) => return Err("ERR Invalid arguments specified for command".into()),
     }
     action(Action::CommandKeys(keys))
 }
 
-fn command_docs<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    action(Action::CommandDocs(names(record, request)?))
+fn command_docs<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::CommandDocs(names(spec, request)?))
 }
 
 fn info<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
@@ -154,11 +155,13 @@ fn config_get<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::ConfigGet(request.from(2).collect()))
 }
 
-fn config_set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn config_set<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if !request.len().is_multiple_of(2) {
-        return Err(error::arity(record.name));
+        return Err(error::arity(spec.name));
     }
-    action(Action::ConfigSet((2..request.len()).step_by(2).map(|at| (request.get(at), request.get(at + 1))).collect()))
+
+    let settings = (2..request.len()).step_by(2).map(|at| (request.get(at), request.get(at + 1)));
+    action(Action::ConfigSet(settings.collect()))
 }
 
 fn bgsave<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
@@ -173,13 +176,14 @@ fn bgsave<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
 /// writes to disk.
 fn shutdown<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     const WORDS: [&str; 4] = ["save", "nosave", "now", "force"];
-    let says = |known| request.from(1).any(|word| is(word, known));
-    if request.len() == 2 && says("abort") {
+    let has_option = |option| request.from(1).any(|word| is(word, option));
+    if request.len() == 2 && has_option("abort") {
         // A server that still accepts commands is not shutting down, so there is nothing to abort.
         return Err("ERR No shutdown in progress.".into());
     }
-    let is_known = request.from(1).all(|word| WORDS.into_iter().any(|known| is(word, known)));
-    if !is_known || says("save") && says("nosave") {
+
+    let is_known = request.from(1).all(|word| WORDS.into_iter().any(|option| is(word, option)));
+    if !is_known || has_option("save") && has_option("nosave") {
         return Err(error::SYNTAX.into());
     }
     action(Action::Shutdown)
@@ -192,12 +196,15 @@ fn keys<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
 fn scan<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let cursor = std::str::from_utf8(request.get(1)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(error::INVALID_CURSOR)?;
+
     let mut scan = Scan { cursor, pattern: None, count: SCAN_COUNT, type_name: None };
     for at in (2..request.len()).step_by(2) {
         if at + 1 == request.len() {
             return Err(error::SYNTAX.into());
         }
-        let (word, value) = (request.get(at), request.get(at + 1));
+
+        let word = request.get(at);
+        let value = request.get(at + 1);
         if is(word, "match") {
             scan.pattern = Some(value);
         } else if is(word, "count") {
@@ -209,5 +216,6 @@ fn scan<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
             return Err(error::SYNTAX.into());
         }
     }
+
     action(Action::Scan(scan))
 }

@@ -87,13 +87,14 @@ fn with_previous<'r>(key: &Key<'r>, mut then: Command<'r>) -> Built<'r> {
             _ => {}
         }
     }
+
     let get = Command::Get { key: key.clone() };
     Ok(Plan::Data(Commands::Several(vec![get, then]), ReplyFormat::Previous))
 }
 
-fn modify<'r>(request: &Request<'r>, rule: Rule, shape: ReplyFormat) -> Built<'r> {
+fn modify<'r>(request: &Request<'r>, rule: Rule, format: ReplyFormat) -> Built<'r> {
     let modify = Modify { key: key(request, 1)?, rule, condition: Condition::Always };
-    one(Command::Modify(modify), shape)
+    one(Command::Modify(modify), format)
 }
 
 fn get<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
@@ -105,7 +106,8 @@ fn strlen<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
 }
 
 fn getrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    let (start, end) = (integer(request, 2)?, integer(request, 3)?);
+    let start = integer(request, 2)?;
+    let end = integer(request, 3)?;
     one(Command::Get { key: key(request, 1)? }, ReplyFormat::Range { start, end })
 }
 
@@ -113,7 +115,7 @@ fn mget<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     one(Command::MultiGet { keys: keys_from(request, 1)?, require_all: false }, ReplyFormat::Values)
 }
 
-fn set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn set<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut set = Set::new(key(request, 1)?, request.value(2));
     if request.len() == 3 {
         return one(Command::Set(set), ReplyFormat::Set);
@@ -126,7 +128,7 @@ fn set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
         Some(Test::Absent) => Condition::Absent,
         Some(Test::Exists) => Condition::Exists,
         Some(Test::ValueEquals) => Condition::Value(Bytes::copy_from_slice(options.operand)),
-        Some(Test::Compared(_)) => return plan_operation(record, set_compared, request),
+        Some(Test::Compared(_)) => return plan_operation(spec, set_compared, request),
     };
 
     if options.returns_previous {
@@ -141,17 +143,17 @@ fn setnx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     one(Command::Set(set), ReplyFormat::SetIfAbsent)
 }
 
-fn set_with_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: TimeFormat) -> Built<'r> {
-    let ttl = moment.ttl(record.name, request.get(2))?;
+fn set_with_expiry<'r>(spec: &'static CommandSpec, request: &Request<'r>, format: TimeFormat) -> Built<'r> {
+    let ttl = format.ttl(spec.name, request.get(2))?;
     one(Command::Set(Set { ttl, ..Set::new(key(request, 1)?, request.value(3)) }), ReplyFormat::Set)
 }
 
-fn setex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    set_with_expiry(record, request, expiry::IN_SECONDS)
+fn setex<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    set_with_expiry(spec, request, expiry::IN_SECONDS)
 }
 
-fn psetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    set_with_expiry(record, request, expiry::IN_MILLISECONDS)
+fn psetex<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    set_with_expiry(spec, request, expiry::IN_MILLISECONDS)
 }
 
 fn getset<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
@@ -164,7 +166,7 @@ fn getdel<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     with_previous(&key, Command::Delete(Delete::new(key.clone())))
 }
 
-fn getex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn getex<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let key = key(request, 1)?;
     let mut words = request.from(2);
     let mut expiry = None;
@@ -173,28 +175,28 @@ fn getex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     }
 
     let Some(expiry) = expiry else { return Ok(Plan::Get(key)) };
-    let rule = Rule::Expire { ttl: expiry.ttl(record.name)?, only: ExpiryCondition::Always };
+    let rule = Rule::Expire { ttl: expiry.ttl(spec.name)?, only: ExpiryCondition::Always };
     with_previous(&key, Command::Modify(Modify { key: key.clone(), rule, condition: Condition::Always }))
 }
 
 /// Parses key-value pairs. If a key occurs more than once, its last value is used.
 fn pairs<'r>(
-    record: &'static CommandSpec,
+    spec: &'static CommandSpec,
     request: &Request<'r>,
     condition: &Condition,
 ) -> Result<Vec<Set<'r>>, RespError> {
     if request.len().is_multiple_of(2) {
-        return Err(error::arity(record.name));
+        return Err(error::arity(spec.name));
     }
     pairs_in(request, 1..request.len(), condition)
 }
 
 /// Parses the key-value pairs at the positions in `range`, whose length is even.
 fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Condition) -> Result<Vec<Set<'r>>, RespError> {
-    let mut named = HashSet::with_capacity(range.len() / 2);
+    let mut seen_keys = HashSet::with_capacity(range.len() / 2);
     let mut sets = Vec::with_capacity(range.len() / 2);
     for at in range.step_by(2).rev() {
-        if named.insert(request.get(at)) {
+        if seen_keys.insert(request.get(at)) {
             sets.push(Set { condition: condition.clone(), ..Set::new(key(request, at)?, request.value(at + 1)) });
         }
     }
@@ -202,15 +204,15 @@ fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Conditio
     Ok(sets)
 }
 
-fn mset<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    one(Command::MultiSet { sets: pairs(record, request, &Condition::Always)? }, ReplyFormat::Ok)
+fn mset<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    one(Command::MultiSet { sets: pairs(spec, request, &Condition::Always)? }, ReplyFormat::Ok)
 }
 
-fn msetnx<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    one(Command::MultiSet { sets: pairs(record, request, &Condition::Absent)? }, ReplyFormat::SetIfAbsent)
+fn msetnx<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    one(Command::MultiSet { sets: pairs(spec, request, &Condition::Absent)? }, ReplyFormat::SetIfAbsent)
 }
 
-fn msetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn msetex<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let count = number::integer(request.get(1)).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
     let end = 2 + 2 * count.ok_or("ERR invalid numkeys value")? as usize;
     if end > request.len() {
@@ -232,9 +234,11 @@ fn msetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> 
         Some(_) => Condition::Exists,
     };
 
-    let ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(record.name))?;
+    let ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(spec.name))?;
     let mut sets = pairs_in(request, 2..end, &condition)?;
-    sets.iter_mut().for_each(|set| set.ttl = ttl);
+    for set in &mut sets {
+        set.ttl = ttl;
+    }
     one(Command::MultiSet { sets }, ReplyFormat::SetIfAbsent)
 }
 
@@ -277,26 +281,27 @@ fn incrbyfloat<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> 
 }
 
 fn lcs<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    let mut asked = Lcs::default();
+    let mut options = Lcs::default();
     let mut at = 3;
     while at < request.len() {
         let word = request.get(at);
         if is(word, "len") {
-            asked.length = true;
+            options.length = true;
         } else if is(word, "idx") {
-            asked.places = true;
+            options.places = true;
         } else if is(word, "withmatchlen") {
-            asked.piece_lengths = true;
+            options.piece_lengths = true;
         } else if is(word, "minmatchlen") && at + 1 < request.len() {
             at += 1;
-            asked.piece_bytes_min = usize::try_from(integer(request, at)?).unwrap_or(0);
+            options.piece_bytes_min = usize::try_from(integer(request, at)?).unwrap_or(0);
         } else {
             return Err(error::SYNTAX.into());
         }
         at += 1;
     }
-    if asked.length && asked.places {
+
+    if options.length && options.places {
         return Err("ERR If you want both the length and indexes, please just use IDX.".into());
     }
-    action(Action::Lcs([key(request, 1)?, key(request, 2)?], asked))
+    action(Action::Lcs([key(request, 1)?, key(request, 2)?], options))
 }

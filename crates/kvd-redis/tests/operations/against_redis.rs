@@ -26,8 +26,8 @@ const SHOWN_CHARS_MAX: usize = 500;
 fn operations_match() {
     let mut differences = Vec::new();
     for (protocol, default_seeds) in [(Protocol::Resp2, 0..4), (Protocol::Resp3, 4..8)] {
-        let (mut store, mut redis) =
-            (Store::new(protocol, None), Server::redis(protocol, Wrapper::Plain).with_events());
+        let mut store = Store::new(protocol, None);
+        let mut redis = Server::redis(protocol, Wrapper::Plain).with_events();
         compare(&mut store, &mut redis, seeds(default_seeds), &format!("{protocol:?}"), &mut differences);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
@@ -36,10 +36,12 @@ fn operations_match() {
 #[test]
 #[ignore = "needs Redis: make test-commands"]
 fn the_server_matches() {
-    let (mut differences, mut seed) = (Vec::new(), 101);
+    let mut differences = Vec::new();
+    let mut seed = 101;
     for wrapper in [Wrapper::Plain, Wrapper::Multi, Wrapper::Script] {
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
-            let (mut kvd, mut redis) = (Server::kvd(protocol, wrapper), Server::redis(protocol, wrapper));
+            let mut kvd = Server::kvd(protocol, wrapper);
+            let mut redis = Server::redis(protocol, wrapper);
             let context = format!("{protocol:?}, {wrapper:?}");
             compare(&mut kvd, &mut redis, seeds(seed..seed + 1), &context, &mut differences);
             seed += 1;
@@ -66,6 +68,7 @@ fn compare(
     let families: Vec<_> =
         FAMILIES.iter().filter(|family| only.as_ref().is_none_or(|name| name == family.name)).collect();
     assert!(!families.is_empty(), "no family has the name {only:?}");
+
     for seed in seeds {
         for family in &families {
             if differences.len() < DIFFERENCES_MAX
@@ -83,6 +86,7 @@ fn compare_round(family: &Family, seed: u64, kvd: &mut dyn Target, redis: &mut d
             compare_request(family, &request, kvd, redis)?;
         }
     }
+
     for key in KEYS {
         let read_all = match &compare_request(family, &words(&format!("TYPE {key}")), kvd, redis)?.to_string()[..] {
             "+hash" => format!("HGETALL {key}"),
@@ -108,11 +112,13 @@ fn compare_request(
     if !exchange.kvd.reply.is_error() && !exchange.redis.reply.is_error() {
         (family.reconcile)(&mut exchange);
     }
+
     let Exchange { kvd, mut redis, .. } = exchange;
     // An operation that deletes a key has no edits for it, and therefore no events. The server adds those events.
     let deleted: BTreeSet<_> =
         redis.events.iter().filter_map(|event| event.strip_suffix(" del")).map(str::to_owned).collect();
     redis.events.retain(|event| event.rsplit_once(' ').is_none_or(|(key, _)| !deleted.contains(key)));
+
     let [ours, theirs] = [kvd, redis].map(|mut side| {
         side.events.sort();
         (side.reply, if compares_events { side.events } else { Vec::new() })
@@ -120,8 +126,9 @@ fn compare_request(
     if ours == theirs {
         return Ok(ours.0);
     }
+
     let [ours, theirs] = [ours, theirs].map(|(reply, events)| format!("{reply}, events {events:?}"));
-    let equal_chars = ours.chars().zip(theirs.chars()).take_while(|(one, other)| one == other).count();
+    let equal_chars = ours.chars().zip(theirs.chars()).take_while(|(a, b)| a == b).count();
     let excerpt = |text: &str, start: usize| text.chars().skip(start).take(SHOWN_CHARS_MAX).collect::<String>();
     let [ours, theirs] = [ours, theirs].map(|text| excerpt(&text, equal_chars.saturating_sub(SHOWN_CHARS_MAX / 2)));
     Err(format!("{}\n  kvd:   {ours}\n  Redis: {theirs}", excerpt(&show(request), 0)))

@@ -107,6 +107,7 @@ pub(crate) fn round(family: &Family, seed: u64) -> Vec<Request> {
         .flat_map(|tokens| &tokens[1..])
         .filter(|token| token.starts_with(char::is_uppercase))
         .collect();
+
     let mut requests = SETUP.map(words).to_vec();
     for step in 0..TEMPLATES_PER_ROUND {
         random.step = step;
@@ -115,12 +116,13 @@ pub(crate) fn round(family: &Family, seed: u64) -> Vec<Request> {
             [first, rest @ ..] if first == "MANY" => (rest, random.rng.usize(1..=size / 3)),
             _ => (template, 1),
         };
+
         for _ in 0..count {
             let mut request = Request::new();
             expand(template, family, &mut random, &mut request);
-            if let Some(definition) = definition(&request) {
+            if let Some(spec) = definition(&request) {
                 while count == 1 && random.one_in(6) {
-                    damage(&mut request, definition.name.split('|').count(), &keywords, &mut random);
+                    damage(&mut request, spec.name.split('|').count(), &keywords, &mut random);
                 }
             }
             requests.push(request);
@@ -132,14 +134,23 @@ pub(crate) fn round(family: &Family, seed: u64) -> Vec<Request> {
 /// Removes, inserts, replaces or changes the case of an argument that follows the command's name.
 fn damage(request: &mut Request, name_len: usize, keywords: &[&String], random: &mut Random) {
     let at = random.rng.usize(name_len..=request.len());
-    let keyword = random.rng.choice(keywords).filter(|_| random.one_in(3));
-    let odd = keyword.map_or_else(|| random.pick(&ODD_ARGUMENTS), |keyword| (*keyword).clone()).into_bytes();
+    let keyword = random.rng.choice(keywords);
+    let odd = match keyword {
+        Some(keyword) if random.one_in(3) => (*keyword).clone(),
+        _ => random.pick(&ODD_ARGUMENTS),
+    };
+    let odd = odd.into_bytes();
+
     match random.rng.usize(..8) {
         _ if at == request.len() => request.push(odd),
         0 => drop(request.remove(at)),
         1 => drop(request.pop()),
         2 => request.insert(at, odd),
-        3 => request.iter_mut().for_each(|argument| argument.make_ascii_lowercase()),
+        3 => {
+            for argument in request {
+                argument.make_ascii_lowercase();
+            }
+        }
         _ => request[at] = odd,
     }
 }
@@ -154,7 +165,9 @@ fn tokens(template: &str) -> Vec<String> {
 
 /// Splits the tokens after an opening bracket into the alternatives inside the brackets and the tokens after them.
 fn alternatives(tokens: &[String]) -> (Vec<&[String]>, &[String]) {
-    let (mut found, mut start, mut depth) = (Vec::new(), 0, 0);
+    let mut found = Vec::new();
+    let mut start = 0;
+    let mut depth = 0;
     for (at, token) in tokens.iter().enumerate() {
         match &token[..] {
             "(" | "[" | "{" | "«" => depth += 1,
@@ -186,8 +199,9 @@ fn expand(mut tokens: &[String], family: &Family, random: &mut Random, request: 
                 continue;
             }
         };
-        let choices;
-        (choices, tokens) = alternatives(tokens);
+
+        let (choices, rest) = alternatives(tokens);
+        tokens = rest;
         for _ in 0..repetitions {
             expand(choices[random.rng.usize(..choices.len())], family, random, request);
         }

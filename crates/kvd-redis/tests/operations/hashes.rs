@@ -8,8 +8,10 @@ use crate::store::Store;
 fn with_expired_field() -> Store {
     let mut store = Store::new(Protocol::Resp3, Some(1_000));
     store.expect(&[("HSET h old 5 kept 1", ":2"), ("HPEXPIRE h 500 FIELDS 1 old", "[:1]")]);
+
     store.now_ms = Some(1_499);
     store.expect(&[("HPTTL h FIELDS 1 old", "[:1]"), ("HTTL h FIELDS 1 old", "[:1]"), ("HLEN h", ":2")]);
+
     store.now_ms = Some(1_500);
     store.take_events();
     store
@@ -19,6 +21,7 @@ fn with_expired_field() -> Store {
 fn an_expired_field_is_missing() {
     let mut store = with_expired_field();
     let changes = store.changes;
+
     store.expect(&[
         ("HGET h old", "nil"),
         ("HMGET h old kept", "[nil 1]"),
@@ -55,6 +58,7 @@ fn a_write_to_an_expired_field_creates_it_without_expiry() {
 #[test]
 fn a_hash_is_missing_once_no_unexpired_field_remains() {
     with_expired_field().expect(&[("HDEL h kept", ":1"), ("TYPE h", "+none")]);
+
     let mut store = with_expired_field();
     store.expect(&[("HPEXPIRE h 1 FIELDS 1 kept", "[:1]")]);
     store.now_ms = Some(1_501);
@@ -67,6 +71,7 @@ fn random_fields_are_found_among_many_expired_ones() {
     for number in 0..300 {
         store.expect(&[(&format!("HSETEX h PX {} FIELDS 1 f{number} v", number + 1), ":1")]);
     }
+
     store.now_ms = Some(1_299);
     store.expect(&[("HRANDFIELD h", "f299"), ("HRANDFIELD h -2 WITHVALUES", "[[f299 v] [f299 v]]")]);
 }
@@ -93,6 +98,7 @@ fn fields_are_read_or_set_together_with_their_expiry() {
         ("HGETEX h EX 0 FIELDS 2 b c", "[5 3]"),
         ("TYPE h", "+none"),
     ]);
+
     let events = ["hset", "hexpire", "hset", "hset", "hincrby", "hexpire", "hpersist", "hdel"];
     assert_eq!(store.take_events(), events.map(|event| format!("h {event}")));
 }

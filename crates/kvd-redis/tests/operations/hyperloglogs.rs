@@ -23,8 +23,9 @@ fn counts_equal_those_of_redis_in_both_encodings() {
 #[test]
 fn damaged_strings_are_rejected() {
     let sparse = |runs: &[u8]| [b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", runs].concat();
-    let (corrupted, invalid) =
-        ("-INVALIDOBJ Corrupted HLL object detected", "-WRONGTYPE Key is not a valid HyperLogLog string value.");
+    let corrupted = "-INVALIDOBJ Corrupted HLL object detected";
+    let invalid = "-WRONGTYPE Key is not a valid HyperLogLog string value.";
+
     for (string, error) in [
         (sparse(b""), corrupted),
         (sparse(b"\x7f"), corrupted),

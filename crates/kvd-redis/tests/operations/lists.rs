@@ -17,6 +17,7 @@ fn blocking_commands_wait_only_if_all_lists_are_missing() {
         store.expect(&[(request, "nil")]);
         assert_eq!(store.wait, Some(Wait { timeout: ms.map(Duration::from_millis), ..Wait::default() }));
     }
+
     store.expect(&[("RPUSH b 1 2", ":2"), ("BRPOP a b 0", "[b 2]")]);
     assert_eq!(store.wait, None);
 }
@@ -49,6 +50,7 @@ fn only_commands_that_visit_many_elements_are_long() {
     ]);
     assert_eq!(store.take_events(), ["a rpush", "a lrem", "a lset", "a ltrim"]);
     assert_eq!(store.long_operations, 0);
+
     store.expect(&[("LPOS a x", ":200")]);
     assert_eq!(store.long_operations, 1);
 }
@@ -63,6 +65,7 @@ fn sort_reads_weights_and_results_from_other_keys() {
         ("SORT ids BY user:*->name ALPHA GET # GET user:*->name", "[3 nil 2 Ada 1 Grace]"),
         ("SORT ids BY user:*->name ALPHA DESC LIMIT 0 2", "[1 2]"),
     ]);
+
     store.now_ms = Some(1_005);
     store.expect(&[("SORT ids GET user:*->name STORE ids", ":3"), ("LRANGE ids 0 -1", "[Grace  ]")]);
 }

@@ -28,12 +28,13 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    pub(crate) fn read(from: &mut dyn BufRead) -> Reply {
+    pub(crate) fn read(reader: &mut dyn BufRead) -> Reply {
         let mut line = String::new();
-        from.read_line(&mut line).expect("the server replies");
+        reader.read_line(&mut line).expect("the server replies");
         let (tag, text) = line.strip_suffix("\r\n").expect("the server keeps the connection open").split_at(1);
+
         let number = || text.parse::<usize>().expect("a length is a number");
-        let mut all = |count: usize| (0..count).map(|_| Reply::read(from)).collect();
+        let mut read_items = |count: usize| (0..count).map(|_| Reply::read(reader)).collect();
         match (tag, text) {
             ("_", _) | ("$", "-1") => Reply::Null,
             ("*", "-1") => Reply::NullArray,
@@ -41,12 +42,12 @@ impl Reply {
             ("-", _) => Reply::Error(text.to_owned()),
             (":", _) => Reply::Integer(text.parse().expect("an integer is a number")),
             (",", _) => Reply::Double(text.into()),
-            ("*", _) => Reply::Array(all(number())),
-            ("~", _) => Reply::Set(all(number())),
-            ("%", _) => Reply::Map(all(2 * number())),
+            ("*", _) => Reply::Array(read_items(number())),
+            ("~", _) => Reply::Set(read_items(number())),
+            ("%", _) => Reply::Map(read_items(2 * number())),
             ("$", _) => {
                 let mut bytes = vec![0; number() + 2];
-                from.read_exact(&mut bytes).expect("the server sends the whole string");
+                reader.read_exact(&mut bytes).expect("the server sends the whole string");
                 bytes.truncate(number());
                 Reply::Bytes(bytes)
             }
@@ -57,7 +58,8 @@ impl Reply {
     /// Converts the next item of an answer and its contents.
     pub(crate) fn from_items(items: &mut dyn Iterator<Item = Item<'_>>, protocol: Protocol) -> Reply {
         let item = items.next().expect("the answer is complete");
-        let mut all = |count: usize| (0..count).map(|_| Reply::from_items(items, protocol)).collect::<Vec<_>>();
+        let mut convert = |count: usize| (0..count).map(|_| Reply::from_items(items, protocol)).collect::<Vec<_>>();
+
         match (item, protocol) {
             (Item::Null, _) | (Item::NullArray, Protocol::Resp3) => Reply::Null,
             (Item::NullArray, Protocol::Resp2) => Reply::NullArray,
@@ -71,12 +73,12 @@ impl Reply {
             }
             (Item::Decimal(text), Protocol::Resp2) => Reply::Bytes(text.into()),
             (Item::Decimal(text), Protocol::Resp3) => Reply::Double(text.into()),
-            (Item::Array(len), _) | (Item::Set(len), Protocol::Resp2) => Reply::Array(all(len)),
-            (Item::Set(len), Protocol::Resp3) => Reply::Set(all(len)),
-            (Item::Map(len) | Item::Pairs(len), Protocol::Resp2) => Reply::Array(all(2 * len)),
-            (Item::Map(len) | Item::NestedMap(len), Protocol::Resp3) => Reply::Map(all(2 * len)),
+            (Item::Array(len), _) | (Item::Set(len), Protocol::Resp2) => Reply::Array(convert(len)),
+            (Item::Set(len), Protocol::Resp3) => Reply::Set(convert(len)),
+            (Item::Map(len) | Item::Pairs(len), Protocol::Resp2) => Reply::Array(convert(2 * len)),
+            (Item::Map(len) | Item::NestedMap(len), Protocol::Resp3) => Reply::Map(convert(2 * len)),
             (Item::Pairs(len), Protocol::Resp3) | (Item::NestedMap(len), Protocol::Resp2) => {
-                Reply::Array((0..len).map(|_| Reply::Array(all(2))).collect())
+                Reply::Array((0..len).map(|_| Reply::Array(convert(2))).collect())
             }
         }
     }
@@ -95,7 +97,9 @@ impl Reply {
 
     /// Calls `visit` with the contents of the reply at every depth, and then with the reply.
     pub(crate) fn walk(&mut self, visit: &mut dyn FnMut(&mut Reply)) {
-        self.items().iter_mut().for_each(|item| item.walk(visit));
+        for item in self.items() {
+            item.walk(visit);
+        }
         visit(self);
     }
 

@@ -47,6 +47,7 @@ impl Connection {
                 bytes.extend([format!("${}\r\n", argument.len()).as_bytes(), argument, b"\r\n"].concat());
             }
         }
+
         self.writer.write_all(&bytes).expect("the server accepts the request");
         requests.map(|_| Reply::read(&mut self.reader))
     }
@@ -69,11 +70,13 @@ impl Process {
     fn start(variable: &str, arguments: &str) -> Process {
         let program = std::env::var(variable).unwrap_or_else(|_| panic!("set {variable}, or run make test-commands"));
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
+
         let mut command = Command::new(&program);
         command.args(arguments.split(' ')).env_clear().env("KVD_CONFIG", "/dev/null").current_dir(dir.path());
         command
             .stdout(Stdio::piped())
             .stderr(std::fs::File::create(dir.path().join("log")).expect("a log can be created"));
+
         let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot start {program}: {error}"));
         let output = BufReader::new(child.stdout.take().expect("the output is piped"));
         Process { child, output, dir }
@@ -144,7 +147,9 @@ impl Server {
 
 impl Target for Server {
     fn call(&mut self, request: &Request) -> Reply {
-        match (definition(request).map(|definition| definition.flags.has(Flags::BLOCKING)), self.wrapper) {
+        let is_blocking = definition(request).map(|spec| spec.flags.has(Flags::BLOCKING));
+
+        match (is_blocking, self.wrapper) {
             (None, _) | (Some(false), Wrapper::Plain) => {
                 let [reply] = self.connection.exchange([request]);
                 reply
@@ -164,6 +169,7 @@ impl Target for Server {
                 let script = format!("redis.setresp({}) return redis.call(unpack(ARGV))", self.protocol as u8);
                 let call = [&[b"EVAL".to_vec(), script.into_bytes(), b"0".to_vec()], &request[..]].concat();
                 let [mut reply] = self.connection.exchange([&call]);
+
                 // Lua's tables do not keep the order of maps and sets.
                 reply.walk(&mut |reply| match reply {
                     Reply::Map(_) => reply.sort(2),
@@ -177,8 +183,10 @@ impl Target for Server {
 
     fn take_events(&mut self) -> Vec<String> {
         let Some(subscriber) = &mut self.subscriber else { return Vec::new() };
+
         // Redis publishes a command's notifications before it executes the next command, so PONG follows them.
-        let (mut events, [mut message]) = (Vec::new(), subscriber.exchange([&words("PING")]));
+        let [mut message] = subscriber.exchange([&words("PING")]);
+        let mut events = Vec::new();
         while let [_, _, channel, event] = &message.strings()[..] {
             events.push(format!("{} {}", channel["__keyspace@0__:".len()..].escape_ascii(), event.escape_ascii()));
             message = Reply::read(&mut subscriber.reader);

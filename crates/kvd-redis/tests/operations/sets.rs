@@ -26,11 +26,15 @@ fn a_small_set_of_integers_is_in_ascending_order() {
 #[test]
 fn random_members_are_uniform() {
     for request in ["SRANDMEMBER s 3", "SRANDMEMBER s -3", "SPOP s 3"] {
-        let (mut store, mut counts) = (Store::new(Protocol::Resp3, None), BTreeMap::new());
+        let mut store = Store::new(Protocol::Resp3, None);
+        let mut counts = BTreeMap::new();
         for _ in 0..1_000 {
             store.run("SADD s 0 1 2 3 4 5 6 7 8 9");
-            store.call(&words(request)).strings().into_iter().for_each(|name| *counts.entry(name).or_insert(0) += 1);
+            for name in store.call(&words(request)).strings() {
+                *counts.entry(name).or_insert(0) += 1;
+            }
         }
+
         assert!(counts.len() == 10 && counts.values().all(|count| (230..370).contains(count)), "{request}: {counts:?}");
     }
 }
@@ -41,12 +45,14 @@ fn an_endless_sample_stops_at_the_limit_of_the_answer() {
     let mut set = Draft::new(Kind::Set, &account);
     set.put(b"member", b"");
     let (set, _) = set.finish();
+
     let request = words("SRANDMEMBER s -9223372036854775807");
     let operation = operation(&request).unwrap();
     let environment = Environment { now_ms: 0, seed: 0, budget: usize::MAX, account: &account };
     let mut operands = Operands::new(&operation.keys, |_| Some(ValueRef::Collection(&set)), environment);
     let mut answer = Answer::with_limit(1_000);
     let limits = &Limits::DEFAULT;
+
     (operation.function)(&mut Call {
         keys: &mut operands,
         arguments: &operation.arguments,
@@ -54,5 +60,6 @@ fn an_endless_sample_stops_at_the_limit_of_the_answer() {
         limits,
     })
     .unwrap();
+
     assert!(answer.is_incomplete() && answer.size() < 1_100);
 }

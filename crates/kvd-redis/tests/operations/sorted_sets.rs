@@ -63,6 +63,7 @@ fn a_blocking_pop_waits_only_if_all_keys_are_missing() {
     let mut store = store();
     store.expect(&[("BZPOPMIN y z 1.5", "nil")]);
     assert_eq!(store.wait, Some(Wait { timeout: Some(Duration::from_millis(1_500)), ..Wait::default() }));
+
     store.expect(&[("ZADD z 1 a 2 b", ":2"), ("BZMPOP 0 2 y z MAX COUNT 5", "[z [[b ,2] [a ,1]]]")]);
     assert_eq!(store.wait, None);
 }
@@ -73,6 +74,7 @@ fn only_commands_that_visit_many_members_are_long() {
     for number in 0..300 {
         store.run(&format!("ZADD z {number} m{number}"));
     }
+
     for (line, is_long) in [
         ("ZCOUNT z -inf +inf", false),
         ("ZRANGEBYSCORE z -inf +inf LIMIT 290 5", false),

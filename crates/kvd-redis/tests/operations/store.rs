@@ -68,13 +68,12 @@ fn entry(value: Bytes, collection: Option<Collection>) -> Entry {
 
 impl Store {
     pub(crate) fn new(protocol: Protocol, now_ms: Option<u64>) -> Store {
-        let (entries, replicas, account, events) = Default::default();
         Store {
-            entries,
-            replicas,
-            account,
+            entries: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            account: MemoryAccount::default(),
             protocol,
-            events,
+            events: Vec::new(),
             seed: 0,
             now_ms,
             changes: 0,
@@ -97,22 +96,26 @@ impl Store {
     }
 
     fn operate(&mut self, request: &Request) -> Result<Reply, Error> {
-        let definition = definition(request).unwrap_or_else(|| panic!("unknown command {}", show(request)));
-        let arity = usize::from(definition.arity.unsigned_abs());
-        if request.len() < arity || definition.arity > 0 && request.len() > arity {
-            return Err(wrong_arity(definition.name.as_bytes()));
+        let spec = definition(request).unwrap_or_else(|| panic!("unknown command {}", show(request)));
+        let arity = usize::from(spec.arity.unsigned_abs());
+        if request.len() < arity || spec.arity > 0 && request.len() > arity {
+            return Err(wrong_arity(spec.name.as_bytes()));
         }
+
         let operation = operation(request)?;
         self.seed += 1;
         let now_ms = self.now_ms.unwrap_or_else(system_time_ms);
+
         let attempt = |budget: usize| {
             let mut look_up = |key: &[u8]| Ok(self.entries.get(key).cloned());
             let value_of = |at: usize| self.entries.get(operation.keys[at].key.as_bytes()).map(Entry::value_ref);
             let environment = Environment { now_ms, seed: self.seed, budget, account: &self.account };
-            let (mut operands, mut answer) = (Operands::new(&operation.keys, value_of, environment), Answer::default());
+            let mut operands = Operands::new(&operation.keys, value_of, environment);
+            let mut answer = Answer::default();
             if budget == usize::MAX {
                 operands = operands.with_lookup(&mut look_up);
             }
+
             let limits = &Limits::DEFAULT;
             (operation.function)(&mut Call {
                 keys: &mut operands,
@@ -122,6 +125,7 @@ impl Store {
             })?;
             Ok((answer, operands.finish().collect::<Vec<_>>()))
         };
+
         let (answer, outcomes) = match attempt(BUDGET) {
             Err(Error::TooLong) => {
                 self.long_operations += 1;
@@ -129,18 +133,21 @@ impl Store {
             }
             result => result?,
         };
+
         for (at, outcome) in outcomes {
             let key = &operation.keys[at].key;
-            let is_declared = operation.keys.iter().any(|own| own.is_written && own.key == *key);
+            let is_declared = operation.keys.iter().any(|declared| declared.is_written && declared.key == *key);
             assert!(is_declared, "{} changes a key that it only reads", show(request));
             self.commit(key.as_bytes(), outcome);
         }
+
         self.wait = answer.wait().cloned();
         assert!(
-            definition.flags.has(Flags::BLOCKING) || self.wait.is_none(),
+            spec.flags.has(Flags::BLOCKING) || self.wait.is_none(),
             "{} waits, but is not a blocking command",
             show(request)
         );
+
         let mut items = answer.items();
         let reply = Reply::from_items(&mut items, self.protocol);
         assert_eq!(items.next(), None, "{} has more than one reply", show(request));
@@ -159,13 +166,16 @@ impl Store {
             }
             Outcome::Created { collection, edits } => (Draft::new(collection.kind(), &self.account), collection, edits),
         };
+
         replica.replay(&edits).expect("the edits fit the previous version");
         assert_eq!(replica.checksum(), collection.checksum(), "replaying the edits gives other members");
+
         for edit in decode(&edits) {
             if let Edit::Event(event) = edit.expect("the edits were replayed") {
                 self.events.push(format!("{} {event}", key.escape_ascii()));
             }
         }
+
         self.replicas.insert(key.to_vec(), replica.finish().0);
         self.entries.insert(key.to_vec(), entry(Bytes::new(), Some(collection)));
     }
@@ -203,6 +213,7 @@ impl Target for Store {
             ("TYPE", [key]) => Ok(Reply::Status(self.live(key).map_or("none", Entry::type_name).into())),
             _ => self.operate(request),
         };
+
         result.unwrap_or_else(|error| match error {
             Error::Invalid(message) => Reply::Error(message.into_owned()),
             Error::WrongType => {

@@ -52,7 +52,8 @@ fn gets(names: &[&str]) -> Command<'static> {
 fn values_are_read_and_written() {
     let with = |ttl, condition| Command::Set(Set { ttl, condition, ..set("k", "v") });
     let bytes = Bytes::from_static(b"v");
-    for (line, command, shape) in [
+
+    for (line, command, format) in [
         ("GET k", get("k"), ReplyFormat::Value),
         ("get _", get(""), ReplyFormat::Value),
         ("STRLEN k", get("k"), ReplyFormat::Length),
@@ -78,7 +79,7 @@ fn values_are_read_and_written() {
         ("DECRBY k 7", modify(Rule::Increment { by: -7 }), ReplyFormat::Integer),
         ("INCRBYFLOAT k 1.5e3", modify(Rule::IncrementDecimal { by: "1.5e3".into() }), ReplyFormat::Float),
     ] {
-        assert_eq!(data(line), Ok((vec![command], shape)), "{line}");
+        assert_eq!(data(line), Ok((vec![command], format)), "{line}");
     }
 }
 
@@ -89,10 +90,12 @@ fn commands_that_return_the_previous_value_read_then_write() {
     let condition = || Condition::NoneOf(vec![ANY_COLLECTION]);
     assert_eq!(data("GETSET k v"), previous(Command::Set(Set { condition: condition(), ..set("k", "v") })));
     assert_eq!(data("GETDEL k"), previous(Command::Delete(Delete { key: key("k"), condition: condition() })));
+
     let xx = Set { condition: Condition::AnyOf(vec![ANY_STRING]), ..set("k", "v") };
     assert_eq!(data("SET k v GET XX"), previous(Command::Set(xx)));
     let nx = Set { condition: Condition::Absent, ttl: Ttl::Ms(5), ..set("k", "v") };
     assert_eq!(data("SET k v GET PX 5 NX"), previous(Command::Set(nx)));
+
     assert_eq!(data("GETEX k"), Ok((vec![get("k")], ReplyFormat::Value)));
     for (line, ttl) in [("GETEX k PERSIST", Ttl::None), ("GETEX k EX 2", Ttl::Ms(2_000))] {
         let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
@@ -107,13 +110,14 @@ fn mset_is_one_command_and_keeps_the_last_duplicate() {
         let sets = sets.map(|(name, value)| Set { condition: condition.clone(), ..set(name, value) });
         Command::MultiSet { sets: sets.into() }
     };
+
     assert_eq!(data("MSET a 1 b 2 a 3"), Ok((vec![sets(Condition::Always)], ReplyFormat::Ok)));
     assert_eq!(data("MSETNX a 1 b 2 a 3"), Ok((vec![sets(Condition::Absent)], ReplyFormat::SetIfAbsent)));
 }
 
 #[test]
 fn keys_are_counted_moved_and_removed() {
-    for (line, commands, shape) in [
+    for (line, commands, format) in [
         ("DEL a", vec![Command::Delete(Delete::new(key("a")))], ReplyFormat::Count),
         ("DEL a b a", vec![deletes(&["a", "b", "a"])], ReplyFormat::Count),
         ("UNLINK a b", vec![deletes(&["a", "b"])], ReplyFormat::Count),
@@ -134,13 +138,14 @@ fn keys_are_counted_moved_and_removed() {
         ("FLUSHALL", vec![Command::ClearDatabases(Databases::ALL)], ReplyFormat::Ok),
         ("FLUSHDB ASYNC", vec![Command::ClearDatabases(Database::ZERO.into())], ReplyFormat::Ok),
     ] {
-        assert_eq!(data(line), Ok((commands, shape)), "{line}");
+        assert_eq!(data(line), Ok((commands, format)), "{line}");
     }
 }
 
 #[test]
 fn expiry_commands_are_parsed() {
     use ExpiryCondition::{Absent, Always, Earlier, Later, Present, PresentAndEarlier};
+
     for (line, ttl, only) in [
         ("EXPIRE k 10", Ttl::Ms(10_000), Always),
         ("EXPIRE k -1", Ttl::At(0), Always),
@@ -156,6 +161,7 @@ fn expiry_commands_are_parsed() {
     ] {
         assert_eq!(data(line), Ok((vec![expire(ttl, only)], ReplyFormat::Changed)), "{line}");
     }
+
     for (line, in_seconds, is_absolute) in
         [("TTL k", true, false), ("PTTL k", false, false), ("EXPIRETIME k", true, true), ("PEXPIRETIME k", false, true)]
     {
@@ -165,7 +171,7 @@ fn expiry_commands_are_parsed() {
 
 #[test]
 fn invalid_arguments_return_redis_errors() {
-    for (line, refusal) in [
+    for (line, error) in [
         ("NOSUCH a b", "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' "),
         ("NOSUCH a b c", "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' 'c' "),
         ("GET", "ERR wrong number of arguments for 'get' command"),
@@ -217,30 +223,32 @@ fn invalid_arguments_return_redis_errors() {
         ("FLUSHALL NOW", "ERR syntax error"),
         ("PING a b", "ERR wrong number of arguments for 'ping' command"),
     ] {
-        assert_eq!(expect_error(line), refusal, "{line}");
+        assert_eq!(expect_error(line), error, "{line}");
     }
+
     let long = "k".repeat(65_537);
     assert_eq!(expect_error(&format!("GET {long}")), "ERR a key may have at most 65536 bytes, found 65537");
 }
 
 #[test]
 fn scan_and_connection_commands_become_actions() {
-    let planned = |line: &str, expected: Action<'_>| {
+    let expect_action = |line: &str, expected: Action<'_>| {
         let requests = requests(line);
         let request = requests.get(0);
-        let plan = kvd_redis::find(&request).and_then(|record| record.plan(&request));
+        let plan = kvd_redis::find(&request).and_then(|spec| spec.plan(&request));
         assert_eq!(plan, Ok(Plan::Action(expected)), "{line}");
     };
-    planned("PING", Action::Ping(None));
-    planned("ping hi", Action::Ping(Some(b"hi")));
-    planned("KEYS a*", Action::Keys(b"a*"));
-    planned("CLIENT ID", Action::ClientId);
-    planned("CLIENT LIST ID 1 2", Action::ClientList(Some(vec![1, 2])));
-    planned("CLIENT LIST TYPE replica", Action::ClientList(Some(vec![])));
-    planned("CLIENT LIST TYPE pubsub", Action::ClientListOfType { is_subscriber: true });
-    planned("CONFIG SET a 1 b 2", Action::ConfigSet(vec![(b"a", b"1"), (b"b", b"2")]));
-    planned("SELECT 0", Action::Select(Database::ZERO));
-    planned("WATCH a b", Action::Watch(vec![key("a"), key("b")]));
-    planned("INFO", Action::Info(vec![]));
-    planned("SHUTDOWN NOSAVE", Action::Shutdown);
+
+    expect_action("PING", Action::Ping(None));
+    expect_action("ping hi", Action::Ping(Some(b"hi")));
+    expect_action("KEYS a*", Action::Keys(b"a*"));
+    expect_action("CLIENT ID", Action::ClientId);
+    expect_action("CLIENT LIST ID 1 2", Action::ClientList(Some(vec![1, 2])));
+    expect_action("CLIENT LIST TYPE replica", Action::ClientList(Some(vec![])));
+    expect_action("CLIENT LIST TYPE pubsub", Action::ClientListOfType { is_subscriber: true });
+    expect_action("CONFIG SET a 1 b 2", Action::ConfigSet(vec![(b"a", b"1"), (b"b", b"2")]));
+    expect_action("SELECT 0", Action::Select(Database::ZERO));
+    expect_action("WATCH a b", Action::Watch(vec![key("a"), key("b")]));
+    expect_action("INFO", Action::Info(vec![]));
+    expect_action("SHUTDOWN NOSAVE", Action::Shutdown);
 }

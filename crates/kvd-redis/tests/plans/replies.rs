@@ -49,7 +49,8 @@ fn each_reply_format_is_encoded_as_in_redis() {
         let entries = vec![Some(entry("a", None)), None, Some(entry("", None))];
         Ok(Reply::MultiGot { revision: REVISION, entries })
     };
-    for (shape, reply, expected) in [
+
+    for (format, reply, expected) in [
         (ReplyFormat::Value, got("abc"), "$3\r\nabc\r\n"),
         (ReplyFormat::Value, missing(), "$-1\r\n"),
         (ReplyFormat::Values, many(), "*3\r\n$1\r\na\r\n$-1\r\n$0\r\n\r\n"),
@@ -94,7 +95,7 @@ fn each_reply_format_is_encoded_as_in_redis() {
         (ReplyFormat::Copied, transferred(Transferred::Done), ":1\r\n"),
         (ReplyFormat::Copied, transferred(Transferred::NoSource), ":0\r\n"),
     ] {
-        assert_eq!(encode_reply(shape, vec![reply.clone()]), expected, "{shape:?} {reply:?}");
+        assert_eq!(encode_reply(format, vec![reply.clone()]), expected, "{format:?} {reply:?}");
     }
 }
 
@@ -108,6 +109,7 @@ fn previous_value_is_returned_even_if_the_condition_fails() {
     ] {
         assert_eq!(encode_reply(ReplyFormat::Previous, replies), expected);
     }
+
     assert_eq!(encode_reply(ReplyFormat::Found { keys: 3 }, vec![got("a"), missing(), got("b")]), ":2\r\n");
 }
 
@@ -115,17 +117,18 @@ fn previous_value_is_returned_even_if_the_condition_fails() {
 fn expiry_is_returned_in_the_requested_unit() {
     // The store's clock reads 1,000,000 ms.
     let until = |at| vec![Ok(Reply::Got { entry: Some(entry("x", Some(at))), revision: REVISION })];
-    let shape = |in_seconds, is_absolute| ReplyFormat::Expiry { in_seconds, is_absolute };
-    for (shape, replies, expected) in [
-        (shape(true, false), until(1_009_600), ":10\r\n"),
-        (shape(true, false), until(1_009_400), ":9\r\n"),
-        (shape(false, false), until(1_009_600), ":9600\r\n"),
-        (shape(false, false), until(999_999), ":0\r\n"),
-        (shape(true, true), until(1_009_600), ":1010\r\n"),
-        (shape(false, true), until(1_009_600), ":1009600\r\n"),
-        (shape(true, false), vec![got("x")], ":-1\r\n"),
-        (shape(true, true), vec![missing()], ":-2\r\n"),
+    let expiry = |in_seconds, is_absolute| ReplyFormat::Expiry { in_seconds, is_absolute };
+
+    for (format, replies, expected) in [
+        (expiry(true, false), until(1_009_600), ":10\r\n"),
+        (expiry(true, false), until(1_009_400), ":9\r\n"),
+        (expiry(false, false), until(1_009_600), ":9600\r\n"),
+        (expiry(false, false), until(999_999), ":0\r\n"),
+        (expiry(true, true), until(1_009_600), ":1010\r\n"),
+        (expiry(false, true), until(1_009_600), ":1009600\r\n"),
+        (expiry(true, false), vec![got("x")], ":-1\r\n"),
+        (expiry(true, true), vec![missing()], ":-2\r\n"),
     ] {
-        assert_eq!(encode_reply(shape, replies), expected, "{shape:?}");
+        assert_eq!(encode_reply(format, replies), expected, "{format:?}");
     }
 }

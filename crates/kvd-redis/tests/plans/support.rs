@@ -28,12 +28,12 @@ pub(crate) fn requests(line: &str) -> Requests {
 pub(crate) fn data(line: &str) -> Result<(Vec<Command<'static>>, ReplyFormat), String> {
     let requests = requests(line);
     let request = requests.get(0);
-    let record = kvd_redis::find(&request).map_err(|refusal| refusal.into_owned())?;
-    match record.plan(&request).map_err(|refusal| refusal.into_owned())? {
+    let spec = kvd_redis::find(&request).map_err(|error| error.into_owned())?;
+    match spec.plan(&request).map_err(|error| error.into_owned())? {
         Plan::Get(key) => Ok((vec![Command::Get { key: key.into_owned() }], ReplyFormat::Value)),
-        Plan::Data(Commands::One(command), shape) => Ok((vec![command.into_owned()], shape)),
-        Plan::Data(Commands::Several(commands), shape) => {
-            Ok((commands.into_iter().map(Command::into_owned).collect(), shape))
+        Plan::Data(Commands::One(command), format) => Ok((vec![command.into_owned()], format)),
+        Plan::Data(Commands::Several(commands), format) => {
+            Ok((commands.into_iter().map(Command::into_owned).collect(), format))
         }
         Plan::Action(action) => panic!("{line} is {action:?}"),
     }
@@ -43,16 +43,17 @@ pub(crate) fn data(line: &str) -> Result<(Vec<Command<'static>>, ReplyFormat), S
 pub(crate) fn expect_error(line: &str) -> String {
     let requests = requests(line);
     let request = requests.get(0);
-    let planned = kvd_redis::find(&request).and_then(|record| record.plan(&request).map(|plan| format!("{plan:?}")));
+    let planned = kvd_redis::find(&request).and_then(|spec| spec.plan(&request).map(|plan| format!("{plan:?}")));
     planned.expect_err(line).into_owned()
 }
 
 /// Encodes store results as a RESP2 reply in the given format.
-pub(crate) fn encode_reply(shape: ReplyFormat, replies: Vec<Result<Reply, Error>>) -> String {
+pub(crate) fn encode_reply(format: ReplyFormat, replies: Vec<Result<Reply, Error>>) -> String {
     let mut output = Output::new(Protocol::Resp2);
     let mut replies = replies.into_iter();
-    reply::write(&mut output, shape, Now::at(1_000_000), || replies.next().unwrap());
+    reply::write(&mut output, format, Now::at(1_000_000), || replies.next().unwrap());
     assert_eq!(replies.next(), None, "every store result is consumed");
+
     let length = output.len();
     String::from_utf8(output.copy_to_bytes(length).to_vec()).unwrap()
 }

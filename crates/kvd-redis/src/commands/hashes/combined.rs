@@ -32,14 +32,12 @@ struct Options<'a, 'b> {
 
 impl<'a, 'b> Options<'a, 'b> {
     fn parse(arguments: Arguments<'a, 'b>, has_values: bool, now_ms: u64) -> Result<Self, Error> {
-        let (flag, flag_expiry, conflict) = match has_values {
-            true => {
-                ("keepttl", Expiry::Keep, "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified")
-            }
-            false => {
-                ("persist", Expiry::Persist, "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified")
-            }
+        let (flag, flag_expiry, conflict) = if has_values {
+            ("keepttl", Expiry::Keep, "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified")
+        } else {
+            ("persist", Expiry::Persist, "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified")
         };
+
         let mut options = Options { expiry: None, must_exist: None, fields: &[] };
         let mut rest = &arguments[2..];
         while let Some(word) = rest.split_off_first() {
@@ -49,7 +47,11 @@ impl<'a, 'b> Options<'a, 'b> {
                     return Err(invalid("ERR FIELDS keyword specified multiple times"));
                 }
                 let too_few = || invalid("ERR wrong number of arguments");
-                let count = rest.split_off_first().filter(|_| !rest.is_empty()).ok_or_else(too_few)?;
+
+                let count = rest.split_off_first().ok_or_else(too_few)?;
+                if rest.is_empty() {
+                    return Err(too_few());
+                }
                 let count = at_least(1, count, invalid("ERR invalid number of fields"))?;
                 options.fields = rest.split_off(..count * (1 + usize::from(has_values))).ok_or_else(too_few)?;
             } else if format.is_some() || is(word, flag) {
@@ -72,6 +74,7 @@ impl<'a, 'b> Options<'a, 'b> {
                 return Err(Error::Invalid(format!("ERR unknown argument: {word}").into()));
             }
         }
+
         if options.fields.is_empty() { Err(invalid("ERR missing FIELDS argument")) } else { Ok(options) }
     }
 }
@@ -98,6 +101,7 @@ fn read_and_expire(
     let bytes =
         names.iter().map(|name| Ok(field_of_key(operands, name)?.map_or(0, <[u8]>::len))).sum::<Result<_, Error>>()?;
     charge_bytes(operands, bytes)?;
+
     let event = if let Expiry::At(time_ms) = expiry { expiry_event(time_ms, now_ms) } else { "hpersist" };
     answer.push(Item::Array(names.len()));
     with_event(operands.edit(0, Kind::Hash)?, event, |hash| {
@@ -118,11 +122,13 @@ pub(super) fn hsetex(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let Options { expiry, must_exist, fields } = Options::parse(call.arguments, true, now_ms)?;
     let (pairs, _) = fields.as_chunks();
+
     let hash = call.keys.edit(0, Kind::Hash)?;
     if must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| field(hash, name, now_ms).is_some() != wanted)) {
         call.reply.count(0);
         return Ok(());
     }
+
     with_event(hash, "hset", |hash| {
         for [name, value] in pairs {
             match expiry {
@@ -133,9 +139,12 @@ pub(super) fn hsetex(call: &mut Call) -> Result<(), Error> {
     });
     if let Some(Expiry::At(time_ms)) = expiry {
         with_event(hash, expiry_event(time_ms, now_ms), |hash| {
-            pairs.iter().for_each(|[name, _]| expire_field(hash, name, time_ms, now_ms));
+            for [name, _] in pairs {
+                expire_field(hash, name, time_ms, now_ms);
+            }
         });
     }
+
     call.reply.count(1);
     Ok(())
 }

@@ -50,10 +50,12 @@ impl TimeFormat {
 /// Parses `FIELDS numfields field [field ...]` at the end of a request. `bad_count` is the error for an invalid `numfields`.
 pub(super) fn field_list<'a, 'b>(rest: Arguments<'a, 'b>, bad_count: Error) -> Result<Arguments<'a, 'b>, Error> {
     match rest {
-        [word, count, names @ ..] if is(word, "fields") => match at_least(1, count, bad_count)? == names.len() {
-            true => Ok(names),
-            false => Err(invalid("ERR The `numfields` parameter must match the number of arguments")),
-        },
+        [word, count, names @ ..] if is(word, "fields") => {
+            if at_least(1, count, bad_count)? != names.len() {
+                return Err(invalid("ERR The `numfields` parameter must match the number of arguments"));
+            }
+            Ok(names)
+        }
         _ => Err(invalid("ERR Mandatory argument FIELDS is missing or not at the right position")),
     }
 }
@@ -101,21 +103,24 @@ pub(super) fn hpexpireat(call: &mut Call) -> Result<(), Error> {
 fn set(call: &mut Call, format: TimeFormat) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let hash = call.keys.edit(0, Kind::Hash)?;
+
     let time_ms = format.parse(&call.arguments[2], now_ms, &call.arguments[0])?;
     let condition = CONDITIONS.iter().find(|(word, _)| is(&call.arguments[3], word)).map(|(_, condition)| condition);
     let rest = &call.arguments[3 + usize::from(condition.is_some())..];
     let names = field_list(rest, invalid("ERR Parameter `numFields` should be greater than 0"))?;
+
     call.reply.push(Item::Array(names.len()));
     with_event(hash, expiry_event(time_ms, now_ms), |hash| {
         for name in names {
-            call.reply.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+            let outcome = if field(hash, name, now_ms).is_none() {
                 NO_FIELD
             } else if condition.is_some_and(|holds| !holds(hash.field_expiry(name), time_ms)) {
                 CONDITION_FAILED
             } else {
                 expire_field(hash, name, time_ms, now_ms);
                 if time_ms <= now_ms { DELETED } else { CHANGED }
-            }));
+            };
+            call.reply.push(Item::Integer(outcome));
         }
     });
     Ok(())
@@ -138,8 +143,10 @@ pub(super) fn hpexpiretime(call: &mut Call) -> Result<(), Error> {
 }
 
 fn get(call: &mut Call, format: TimeFormat) -> Result<(), Error> {
-    let (hash, now_ms) = (call.keys.get(0, Kind::Hash)?, call.keys.now_ms());
+    let hash = call.keys.get(0, Kind::Hash)?;
+    let now_ms = call.keys.now_ms();
     let names = field_list(&call.arguments[2..], BAD_FIELD_COUNT)?;
+
     call.reply.push(Item::Array(names.len()));
     for name in names {
         let expiry = hash.filter(|hash| field(hash, name, now_ms).is_some()).map(|hash| hash.field_expiry(name));
@@ -156,17 +163,19 @@ pub(super) fn hpersist(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let hash = call.keys.edit(0, Kind::Hash)?;
     let names = field_list(&call.arguments[2..], BAD_FIELD_COUNT)?;
+
     call.reply.push(Item::Array(names.len()));
     with_event(hash, "hpersist", |hash| {
         for name in names {
-            call.reply.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+            let outcome = if field(hash, name, now_ms).is_none() {
                 NO_FIELD
             } else if hash.field_expiry(name).is_none() {
                 NO_EXPIRY
             } else {
                 hash.set_field_expiry(name, None);
                 CHANGED
-            }));
+            };
+            call.reply.push(Item::Integer(outcome));
         }
     });
     Ok(())

@@ -10,7 +10,8 @@ use crate::scan::scan;
 /// Returns the value of a field, unless the field is missing or has expired.
 #[inline]
 pub(crate) fn field<'c>(hash: &'c Contents, name: &[u8], now_ms: u64) -> Option<&'c [u8]> {
-    hash.get(name).filter(|_| !has_expired(hash, name, now_ms))
+    let value = hash.get(name)?;
+    if has_expired(hash, name, now_ms) { None } else { Some(value) }
 }
 
 /// Returns the value of a field of the command's key.
@@ -48,8 +49,9 @@ pub(super) fn hstrlen(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn hlen(call: &mut Call) -> Result<(), Error> {
-    call.reply
-        .count(call.keys.get(0, Kind::Hash)?.map_or(0, |hash| hash.len() - hash.fields_expired_by(call.keys.now_ms())));
+    let hash = call.keys.get(0, Kind::Hash)?;
+    let len = hash.map_or(0, |hash| hash.len() - hash.fields_expired_by(call.keys.now_ms()));
+    call.reply.count(len);
     Ok(())
 }
 
@@ -79,6 +81,7 @@ fn write_all(
         return Ok(());
     };
     charge_all(operands, hash)?;
+
     let expired = hash.fields_expired_by(operands.now_ms());
     answer.push(aggregate(hash.len() - expired));
     let mut fields = hash.members(0..hash.len());

@@ -67,6 +67,7 @@ pub(super) fn hincrby(call: &mut Call) -> Result<(), Error> {
     let number = field_of_key(call.keys, &call.arguments[2])?.map_or(Ok(0), integer);
     let number = number.map_err(|_| invalid("ERR hash value is not an integer"))?;
     let sum = number.checked_add(increment).ok_or(invalid("ERR increment or decrement would overflow"))?;
+
     call.reply.push(Item::Integer(sum));
     store_sum(call.keys, &call.arguments[2], itoa::Buffer::new().format(sum), "hincrby")
 }
@@ -75,9 +76,11 @@ pub(super) fn hincrbyfloat(call: &mut Call) -> Result<(), Error> {
     if float(&call.arguments[3])?.is_infinite() {
         return Err(invalid("ERR value is NaN or Infinity"));
     }
+
     let number = field_of_key(call.keys, &call.arguments[2])?.unwrap_or(b"0");
     charge_bytes(call.keys, number.len())?;
     float(number).map_err(|_| invalid("ERR hash value is not a float"))?;
+
     let sum = fraction::sum(&String::from_utf8_lossy(number), &String::from_utf8_lossy(&call.arguments[3]))
         .filter(|sum| !matches!(sum, Sum::Float(sum) if !sum.is_finite()))
         .ok_or(invalid("ERR increment would produce NaN or Infinity"))?

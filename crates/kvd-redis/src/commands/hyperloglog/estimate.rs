@@ -15,13 +15,16 @@ const HASH_SEED: u64 = 0xadc8_3b19;
 /// Returns the index of an element's register, and the value that the register must at least have.
 pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur_hash_64a(element);
-    (hash as usize % REGISTERS, (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1)
+    let index = hash as usize % REGISTERS;
+    let value = (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
+    (index, value)
 }
 
 /// Computes Austin Appleby's MurmurHash64A.
 fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     let multiply = |bits: u64| bits.wrapping_mul(0xc6a4_a793_5bd1_e995);
     let fold = |bits: u64| bits ^ bits >> 47;
+
     let (words, tail) = bytes.as_chunks();
     let mut hash = HASH_SEED ^ multiply(bytes.len() as u64);
     for word in words {
@@ -30,6 +33,7 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     if !tail.is_empty() {
         hash = multiply(hash ^ tail.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)));
     }
+
     fold(multiply(fold(hash)))
 }
 
@@ -49,14 +53,17 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut sum, mut weight) = (x, 1.0);
+
+    let mut sum = x;
+    let mut weight = 1.0;
     loop {
         x *= x;
         let next = sum + x * weight;
         if next == sum {
             return sum;
         }
-        (sum, weight) = (next, weight * 2.0);
+        sum = next;
+        weight *= 2.0;
     }
 }
 
@@ -65,13 +72,16 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut sum, mut weight) = (1.0 - x, 0.5);
+
+    let mut sum = 1.0 - x;
+    let mut weight = 0.5;
     loop {
         x = x.sqrt();
         let next = sum - (1.0 - x) * (1.0 - x) * weight;
         if next == sum {
             return sum / 3.0;
         }
-        (sum, weight) = (next, weight * 0.5);
+        sum = next;
+        weight *= 0.5;
     }
 }

@@ -41,10 +41,12 @@ fn merge_others(operands: &Operands, sketch: &mut Sketch) -> Result<bool, Error>
 
 fn pfadd(call: &mut Call) -> Result<(), Error> {
     let stored = load(call.keys, 0)?;
-    let (mut has_changed, mut sketch) = (stored.is_none(), stored.unwrap_or(Sketch::EMPTY));
+    let mut has_changed = stored.is_none();
+    let mut sketch = stored.unwrap_or(Sketch::EMPTY);
     for (index, value) in call.arguments[2..].iter().map(|element| register_of(element)) {
         has_changed |= sketch.raise(index, value);
     }
+
     if has_changed {
         call.keys.set_string(0, sketch.encode().into());
     }
@@ -64,6 +66,7 @@ fn pfcount(call: &mut Call) -> Result<(), Error> {
         }
         sketch = Sketch::decode(string)?;
     }
+
     merge_others(call.keys, &mut sketch)?;
     call.reply.push(Item::Integer(sketch.count()));
     Ok(())
@@ -71,7 +74,9 @@ fn pfcount(call: &mut Call) -> Result<(), Error> {
 
 fn pfmerge(call: &mut Call) -> Result<(), Error> {
     let stored = load(call.keys, 0)?;
-    let (is_new, mut sketch) = (stored.is_none(), stored.unwrap_or(Sketch::EMPTY));
+    let is_new = stored.is_none();
+    let mut sketch = stored.unwrap_or(Sketch::EMPTY);
+
     if merge_others(call.keys, &mut sketch)? || is_new {
         call.keys.set_string(0, sketch.encode().into());
     }

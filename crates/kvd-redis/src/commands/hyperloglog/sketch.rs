@@ -66,7 +66,10 @@ impl Sketch {
         if string[4] == DENSE {
             return Ok(Sketch::Dense(string));
         }
-        let (mut registers, mut index, mut runs) = (Vec::new(), 0, string[HEADER_BYTES..].iter());
+
+        let mut registers = Vec::new();
+        let mut index = 0;
+        let mut runs = string[HEADER_BYTES..].iter();
         while let Some(&code) = runs.next() {
             let low_bits = usize::from(code & 0x3f);
             let (value, len) = match code {
@@ -77,11 +80,13 @@ impl Sketch {
             if index + len > REGISTERS {
                 return Err(CORRUPTED);
             }
+
             if value > 0 {
                 registers.extend((index..index + len).map(|index| (index as u16, value)));
             }
             index += len;
         }
+
         if index == REGISTERS { Ok(Sketch::Sparse(registers)) } else { Err(CORRUPTED) }
     }
 
@@ -92,6 +97,7 @@ impl Sketch {
         {
             return string;
         }
+
         self.make_dense();
         let Sketch::Dense(mut string) = self else { unreachable!("the sketch was just made dense") };
         string[..HEADER_BYTES].copy_from_slice(&header(DENSE));
@@ -114,6 +120,7 @@ impl Sketch {
                     Ok(at) => registers[at].1 = value,
                     Err(at) => registers.insert(at, (index as u16, value)),
                 }
+
                 // This bounds the cost of an insertion.
                 if registers.len() > SPARSE_BYTES_MAX {
                     self.make_dense();
@@ -125,8 +132,9 @@ impl Sketch {
                 if word >> shift & 0x3f >= u32::from(value) {
                     return false;
                 }
-                string[at..at + 3]
-                    .copy_from_slice(&(word & !(0x3f << shift) | u32::from(value) << shift).to_le_bytes()[..3]);
+
+                let raised = word & !(0x3f << shift) | u32::from(value) << shift;
+                string[at..at + 3].copy_from_slice(&raised.to_le_bytes()[..3]);
             }
         }
         true
@@ -137,6 +145,7 @@ impl Sketch {
         if let Sketch::Dense(_) = other {
             self.make_dense();
         }
+
         let mut has_changed = false;
         other.visit(|index, value| has_changed |= self.raise(index, value));
         has_changed
@@ -145,10 +154,16 @@ impl Sketch {
     /// Visits the index and value of each register, except that a sparse sketch omits zeros.
     fn visit(&self, mut visit: impl FnMut(usize, u8)) {
         match self {
-            Sketch::Sparse(registers) => registers.iter().for_each(|(index, value)| visit(usize::from(*index), *value)),
+            Sketch::Sparse(registers) => {
+                for (index, value) in registers {
+                    visit(usize::from(*index), *value);
+                }
+            }
             Sketch::Dense(string) => {
                 for (group, word) in string[HEADER_BYTES..].chunks_exact(3).map(word_of).enumerate() {
-                    (0..4).for_each(|at| visit(group * 4 + at, (word >> (at * 6) & 0x3f) as u8));
+                    for at in 0..4 {
+                        visit(group * 4 + at, (word >> (at * 6) & 0x3f) as u8);
+                    }
                 }
             }
         }
@@ -169,17 +184,22 @@ fn encode_sparse(registers: &[(u16, u8)]) -> Option<Vec<u8>> {
         1..=64 => string.push(len as u8 - 1),
         _ => string.extend((0x4000 | (len as u16 - 1)).to_be_bytes()),
     };
-    let (mut string, mut next) = (header(SPARSE), 0);
-    let runs = registers.chunk_by(|one, other| one.0 + 1 == other.0 && one.1 == other.1);
+
+    let mut string = header(SPARSE);
+    let mut next = 0;
+    let runs = registers.chunk_by(|a, b| a.0 + 1 == b.0 && a.1 == b.1);
     for run in runs.flat_map(|run| run.chunks(SPARSE_RUN_MAX)) {
-        let (index, value) = (usize::from(run[0].0), run[0].1);
+        let index = usize::from(run[0].0);
+        let value = run[0].1;
         if value > SPARSE_VALUE_MAX {
             return None;
         }
+
         push_zeros(&mut string, index - next);
         string.push(0x80 | (value - 1) << 2 | (run.len() as u8 - 1));
         next = index + run.len();
     }
+
     push_zeros(&mut string, REGISTERS - next);
     (string.len() <= SPARSE_BYTES_MAX).then_some(string)
 }

@@ -36,7 +36,10 @@ impl End {
 
     #[inline]
     fn push<'e>(self, list: &mut Draft, elements: impl Iterator<Item = &'e [u8]>) {
-        elements.for_each(|element| list.insert(if self == End::Left { 0 } else { list.len() }, element));
+        for element in elements {
+            let rank = if self == End::Left { 0 } else { list.len() };
+            list.insert(rank, element);
+        }
         list.notify(if self == End::Left { "lpush" } else { "rpush" });
     }
 
@@ -79,6 +82,7 @@ fn pop(call: &mut Call, end: End) -> Result<(), Error> {
         [count] => Some(at_least(0, count, NOT_POSITIVE)?),
         _ => return Err(wrong_arity(&call.arguments[0])),
     };
+
     match (len(call.keys, 0)?, count) {
         (0, None) => call.reply.push(Item::Null),
         (0, Some(_)) => call.reply.push(Item::NullArray),
@@ -177,6 +181,7 @@ fn move_element(
     };
     charge_bytes(operands, element.len())?;
     let element = element.to_vec();
+
     // If both keys are the same, Redis notifies the push before the pop. The order does not affect the result.
     to.push(operands.edit(1, Kind::List)?, [&element[..]].into_iter());
     from.remove(operands.edit(0, Kind::List)?, 1);

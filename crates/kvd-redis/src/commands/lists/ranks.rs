@@ -33,7 +33,8 @@ pub(super) fn write_elements(
 /// Parses an index, which counts from the end if it is negative. Returns `None` if it is outside the list.
 fn rank(argument: &[u8], len: usize) -> Result<Option<usize>, Error> {
     let index = integer(argument)?;
-    Ok(usize::try_from(if index < 0 { index + len as i64 } else { index }).ok().filter(|rank| *rank < len))
+    let rank = if index < 0 { index + len as i64 } else { index };
+    Ok(usize::try_from(rank).ok().filter(|rank| *rank < len))
 }
 
 pub(super) fn llen(call: &mut Call) -> Result<(), Error> {
@@ -52,11 +53,13 @@ pub(super) fn lindex(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn lrange(call: &mut Call) -> Result<(), Error> {
-    let ranks = ranks(integer(&call.arguments[2])?, integer(&call.arguments[3])?, len(call.keys, 0)?);
+    let start = integer(&call.arguments[2])?;
+    let stop = integer(&call.arguments[3])?;
+    let ranks = ranks(start, stop, len(call.keys, 0)?);
+
     call.reply.push(Item::Array(ranks.len()));
-    call.keys
-        .get(0, Kind::List)?
-        .map_or(Ok(()), |list| write_elements(call.keys, list, ranks, Direction::Forward, call.reply))
+    let Some(list) = call.keys.get(0, Kind::List)? else { return Ok(()) };
+    write_elements(call.keys, list, ranks, Direction::Forward, call.reply)
 }
 
 pub(super) fn lset(call: &mut Call) -> Result<(), Error> {
@@ -65,6 +68,7 @@ pub(super) fn lset(call: &mut Call) -> Result<(), Error> {
         return Err(invalid("ERR no such key"));
     }
     let rank = rank(&call.arguments[2], list.len())?.ok_or(invalid("ERR index out of range"))?;
+
     if list.elements(rank..rank + 1, Direction::Forward).next() != Some(&call.arguments[3]) {
         list.cut(rank..rank + 1);
         list.insert(rank, &call.arguments[3]);
@@ -75,7 +79,10 @@ pub(super) fn lset(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn ltrim(call: &mut Call) -> Result<(), Error> {
-    let kept = ranks(integer(&call.arguments[2])?, integer(&call.arguments[3])?, len(call.keys, 0)?);
+    let start = integer(&call.arguments[2])?;
+    let stop = integer(&call.arguments[3])?;
+    let kept = ranks(start, stop, len(call.keys, 0)?);
+
     with_event(call.keys.edit(0, Kind::List)?, "ltrim", |list| {
         list.cut(kept.end..list.len());
         list.cut(0..kept.start);

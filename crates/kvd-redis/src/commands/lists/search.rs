@@ -21,7 +21,8 @@ impl Search {
 
     /// Returns the ranks of the elements that equal `wanted`, in the order of the search.
     fn run(&self, operands: &Operands, list: &Contents, wanted: &[u8]) -> Result<Vec<usize>, Error> {
-        let (mut found, mut skipped) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut skipped = 0;
         for (step, element) in list.elements(0..list.len(), self.direction).take(self.compared_max).enumerate() {
             charge_member(operands, if element.len() == wanted.len() { wanted.len() } else { 0 })?;
             if element != wanted {
@@ -31,6 +32,7 @@ impl Search {
                 skipped += 1;
                 continue;
             }
+
             found.push(if self.direction == Direction::Forward { step } else { list.len() - 1 - step });
             if found.len() == self.found_max {
                 break;
@@ -54,6 +56,7 @@ pub(super) fn linsert(call: &mut Call) -> Result<(), Error> {
     if !is_after && !is(&call.arguments[2], "before") {
         return Err(SYNTAX);
     }
+
     let Some(list) = call.keys.get(0, Kind::List)? else {
         call.reply.count(0);
         return Ok(());
@@ -62,6 +65,7 @@ pub(super) fn linsert(call: &mut Call) -> Result<(), Error> {
         call.reply.push(Item::Integer(-1));
         return Ok(());
     };
+
     let list = call.keys.edit(0, Kind::List)?;
     list.insert(pivot + usize::from(is_after), &call.arguments[4]);
     list.notify("linsert");
@@ -73,12 +77,14 @@ pub(super) fn lrem(call: &mut Call) -> Result<(), Error> {
     let count = signed_count(&call.arguments[2])?;
     let search =
         Search { direction: direction_of(count), found_max: limit(count.unsigned_abs() as usize), ..Search::FIRST };
-    let mut found =
-        call.keys.get(0, Kind::List)?.map_or(Ok(Vec::new()), |list| search.run(call.keys, list, &call.arguments[3]))?;
+
+    let list = call.keys.get(0, Kind::List)?;
+    let mut found = list.map_or(Ok(Vec::new()), |list| search.run(call.keys, list, &call.arguments[3]))?;
     call.reply.count(found.len());
     if found.is_empty() {
         return Ok(());
     }
+
     if search.direction == Direction::Forward {
         found.reverse();
     }
@@ -92,7 +98,8 @@ pub(super) fn lrem(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn lpos(call: &mut Call) -> Result<(), Error> {
-    let (mut search, mut has_count) = (Search::FIRST, false);
+    let mut search = Search::FIRST;
+    let mut has_count = false;
     for option in call.arguments[3..].chunks(2) {
         match option {
             [word, rank] if is(word, "rank") => {
@@ -113,13 +120,17 @@ pub(super) fn lpos(call: &mut Call) -> Result<(), Error> {
             _ => return Err(SYNTAX),
         }
     }
-    let found =
-        call.keys.get(0, Kind::List)?.map_or(Ok(Vec::new()), |list| search.run(call.keys, list, &call.arguments[2]))?;
+
+    let list = call.keys.get(0, Kind::List)?;
+    let found = list.map_or(Ok(Vec::new()), |list| search.run(call.keys, list, &call.arguments[2]))?;
+
     if has_count {
         call.reply.push(Item::Array(found.len()));
     } else if found.is_empty() {
         call.reply.push(Item::Null);
     }
-    found.into_iter().for_each(|rank| call.reply.count(rank));
+    for rank in found {
+        call.reply.count(rank);
+    }
     Ok(())
 }

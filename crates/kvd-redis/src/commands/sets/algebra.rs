@@ -31,7 +31,9 @@ fn visit_common(
 ) -> Result<usize, Error> {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return Ok(0) };
     sets.sort_by_key(|set| set.len());
-    let (mut candidates, mut found) = (sets[0].members(0..sets[0].len()), 0);
+
+    let mut candidates = sets[0].members(0..sets[0].len());
+    let mut found = 0;
     'candidates: while found < limit
         && let Some((name, _)) = candidates.next_pair()
     {
@@ -65,11 +67,14 @@ fn union(operands: &Operands, sets: &[Option<&Contents>]) -> Result<Vec<Vec<u8>>
 fn difference(operands: &Operands, sets: &[Option<&Contents>]) -> Result<Vec<Vec<u8>>, Error> {
     let Some(first) = sets[0] else { return Ok(Vec::new()) };
     charge_all(operands, first)?;
+
     // Reading a small set once is cheaper than searching it for each member of the first set.
     let (small, large): (Vec<_>, Vec<_>) =
         sets[1..].iter().flatten().partition(|set: &&&Contents| set.len() < first.len());
     let excluded = union(operands, &small.into_iter().map(|set: &Contents| Some(set)).collect::<Vec<_>>())?;
-    let (mut candidates, mut names) = (first.members(0..first.len()), Vec::new());
+
+    let mut candidates = first.members(0..first.len());
+    let mut names = Vec::new();
     'candidates: while let Some((name, _)) = candidates.next_pair() {
         for set in &large {
             if contains(operands, set, name)? {
@@ -87,16 +92,21 @@ fn reply(operands: &Operands, answer: &mut Answer, combine: Combine) -> Result<(
     let mut names = combine(operands, &sets(operands, 0)?)?;
     order_integers(&mut names);
     answer.push(Item::Set(names.len()));
-    names.iter().for_each(|name| answer.bytes(name));
+    for name in &names {
+        answer.bytes(name);
+    }
     Ok(())
 }
 
 fn store(operands: &mut Operands, answer: &mut Answer, combine: Combine, event: &str) -> Result<(), Error> {
     let names = combine(operands, &sets(operands, 1)?)?;
     answer.count(names.len());
+
     let destination = operands.replace(0, Kind::Set);
     if !names.is_empty() {
-        names.into_iter().for_each(|name| _ = destination.put(&name, b""));
+        for name in names {
+            destination.put(&name, b"");
+        }
         destination.notify(event);
     }
     Ok(())
@@ -141,6 +151,7 @@ pub(super) fn sintercard(call: &mut Call) -> Result<(), Error> {
             _ => return Err(SYNTAX),
         };
     }
+
     let limit = if limit == 0 { usize::MAX } else { limit };
     call.reply.count(visit_common(call.keys, &sets(call.keys, 0)?, limit, &mut |_| {})?);
     Ok(())

@@ -9,14 +9,15 @@ use crate::scan::scan;
 
 pub(super) fn sadd(call: &mut Call) -> Result<(), Error> {
     let set = call.keys.edit(0, Kind::Set)?;
-    call.reply
-        .count(with_event(set, "sadd", |set| call.arguments[2..].iter().filter(|name| set.put(name, b"")).count()));
+    let added = with_event(set, "sadd", |set| call.arguments[2..].iter().filter(|name| set.put(name, b"")).count());
+    call.reply.count(added);
     Ok(())
 }
 
 pub(super) fn srem(call: &mut Call) -> Result<(), Error> {
     let set = call.keys.edit(0, Kind::Set)?;
-    call.reply.count(with_event(set, "srem", |set| call.arguments[2..].iter().filter(|name| set.remove(name)).count()));
+    let removed = with_event(set, "srem", |set| call.arguments[2..].iter().filter(|name| set.remove(name)).count());
+    call.reply.count(removed);
     Ok(())
 }
 
@@ -27,7 +28,10 @@ pub(super) fn scard(call: &mut Call) -> Result<(), Error> {
 
 pub(super) fn sismember(call: &mut Call) -> Result<(), Error> {
     let set = call.keys.get(0, Kind::Set)?;
-    call.arguments[2..].iter().for_each(|name| call.reply.count(set.is_some_and(|set| set.get(name).is_some()).into()));
+    for name in &call.arguments[2..] {
+        let is_member = set.is_some_and(|set| set.get(name).is_some());
+        call.reply.count(is_member.into());
+    }
     Ok(())
 }
 
@@ -53,6 +57,7 @@ pub(super) fn smove(call: &mut Call) -> Result<(), Error> {
         return Ok(());
     };
     call.keys.get(1, Kind::Set)?;
+
     let is_member = source.get(name).is_some();
     call.reply.count(is_member.into());
     if is_member && !call.keys.are_same(0, 1) {
@@ -72,6 +77,7 @@ pub(super) fn spop(call: &mut Call) -> Result<(), Error> {
         call.reply.push(count.map_or(Item::Null, |_| Item::Set(0)));
         return Ok(());
     };
+
     match count {
         Some(count) if count >= set.len() => {
             smembers(call)?;
@@ -81,6 +87,7 @@ pub(super) fn spop(call: &mut Call) -> Result<(), Error> {
         Some(count) => call.reply.push(Item::Set(count)),
         None => {}
     }
+
     let count = count.unwrap_or(1);
     call.keys.charge(count)?;
     let mut names = Vec::with_capacity(count);
@@ -90,8 +97,15 @@ pub(super) fn spop(call: &mut Call) -> Result<(), Error> {
         charge_bytes(call.keys, name.len())?;
         names.push(name.to_vec());
     }
-    names.iter().for_each(|name| call.reply.bytes(name));
-    with_event(call.keys.edit(0, Kind::Set)?, "spop", |set| names.iter().for_each(|name| _ = set.remove(name)));
+
+    for name in &names {
+        call.reply.bytes(name);
+    }
+    with_event(call.keys.edit(0, Kind::Set)?, "spop", |set| {
+        for name in &names {
+            set.remove(name);
+        }
+    });
     Ok(())
 }
 

@@ -37,29 +37,35 @@ fn sort(call: &mut Call) -> Result<(), Error> {
     let mut options = Options::parse(call.arguments)?;
     let elements = select(call.keys, &mut options)?;
     let patterns = if options.gets.is_empty() { &[&b"#"[..]] } else { &options.gets[..] };
-    let (total, is_stored) = (elements.len() * patterns.len(), options.destination_at.is_some());
+    let total = elements.len() * patterns.len();
+    let is_stored = options.destination_at.is_some();
+
     if is_stored {
         call.keys.replace(1, Kind::List);
         call.reply.count(total);
     } else {
         call.reply.push(Item::Array(total));
     }
-    for (element, pattern) in elements.iter().flat_map(|element| patterns.iter().map(move |pattern| (element, pattern)))
-    {
+
+    let lookups = elements.iter().flat_map(|element| patterns.iter().map(move |pattern| (element, pattern)));
+    for (element, pattern) in lookups {
         if call.reply.is_incomplete() && !is_stored {
             break;
         }
+
         let value = resolve(call.keys, pattern, element)?;
         if !is_stored {
             call.reply.bytes_or_null(value.as_deref());
             continue;
         }
+
         let list = call.keys.edit(1, Kind::List)?;
         list.insert(list.len(), &value.unwrap_or_default());
         if list.edits().len() > STORED_BYTES_MAX {
             return Err(invalid("ERR the result of SORT is larger than 512 MiB; store a part of it with LIMIT"));
         }
     }
+
     if is_stored && total > 0 {
         call.keys.edit(1, Kind::List)?.notify("sortstore");
     }
@@ -72,26 +78,32 @@ fn select(operands: &mut Operands, options: &mut Options) -> Result<Vec<Bytes>, 
     if !matches!(source.kind(), Kind::List | Kind::Set | Kind::SortedSet) {
         return Err(Error::WrongType);
     }
+
     let len = source.len();
     let start = options.offset.min(len);
     let window = start..start + options.count.unwrap_or(len).min(len - start);
     if options.keeps_order && source.kind() != Kind::Set {
-        return match options.is_descending {
-            true => copy(operands, source, len - window.end..len - window.start, Direction::Backward),
-            false => copy(operands, source, window, Direction::Forward),
+        return if options.is_descending {
+            copy(operands, source, len - window.end..len - window.start, Direction::Backward)
+        } else {
+            copy(operands, source, window, Direction::Forward)
         };
     }
+
     let mut elements = Vec::new();
     if source.kind() == Kind::Set {
         charge_all(operands, source)?;
         visit_set(source, |name| elements.push(Bytes::copy_from_slice(name)));
         // A set has no order, so Redis sorts it anyway to make the stored list predictable.
         if options.keeps_order && options.destination_at.is_some() {
-            (options.keeps_order, options.is_alphabetic, options.by) = (false, true, None);
+            options.keeps_order = false;
+            options.is_alphabetic = true;
+            options.by = None;
         }
     } else {
         elements = copy(operands, source, 0..len, Direction::Forward)?;
     }
+
     if !options.keeps_order {
         elements = order(operands, elements, options)?;
     }
@@ -123,15 +135,19 @@ enum Weight {
 }
 
 fn order(operands: &mut Operands, elements: Vec<Bytes>, options: &Options) -> Result<Vec<Bytes>, Error> {
-    let (mut weighted, mut text_bytes) = (Vec::with_capacity(elements.len()), 0);
+    let mut weighted = Vec::with_capacity(elements.len());
+    let mut text_bytes = 0;
     for element in elements {
         let value = resolve(operands, options.by.unwrap_or(b"#"), &element)?;
-        text_bytes += value.as_ref().filter(|_| options.is_alphabetic).map_or(0, Bytes::len);
+        if options.is_alphabetic {
+            text_bytes += value.as_ref().map_or(0, Bytes::len);
+        }
         if text_bytes > STORED_BYTES_MAX {
             return Err(invalid(
                 "ERR the weights of SORT are larger than 512 MiB; sort fewer elements, or use shorter weights",
             ));
         }
+
         let weight = match value {
             _ if options.is_alphabetic => Weight::Text(value),
             Some(text) if !text.is_empty() => {
@@ -143,8 +159,9 @@ fn order(operands: &mut Operands, elements: Vec<Bytes>, options: &Options) -> Re
         };
         weighted.push((weight, element));
     }
-    weighted.sort_by(|(one, _), (other, _)| {
-        let ordering: Ordering = one.partial_cmp(other).expect("a weight is never NaN");
+
+    weighted.sort_by(|(a, _), (b, _)| {
+        let ordering: Ordering = a.partial_cmp(b).expect("a weight is never NaN");
         if options.is_descending { ordering.reverse() } else { ordering }
     });
     Ok(weighted.into_iter().map(|(_, element)| element).collect())

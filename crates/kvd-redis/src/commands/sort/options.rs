@@ -21,7 +21,9 @@ pub(super) struct Options<'a> {
 impl<'a> Options<'a> {
     pub(super) fn parse(arguments: Arguments<'a, '_>) -> Result<Options<'a>, Error> {
         let may_store = is(&arguments[0], "sort");
-        let (mut options, mut rest) = (Options::default(), &arguments[2..]);
+        let mut options = Options::default();
+        let mut rest = &arguments[2..];
+
         loop {
             rest = match rest {
                 [] => return Ok(options),

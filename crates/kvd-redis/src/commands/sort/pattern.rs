@@ -15,10 +15,13 @@ pub(super) fn resolve(operands: &mut Operands, pattern: &[u8], element: &Bytes) 
     if pattern == b"#" {
         return Ok(Some(element.clone()));
     }
+
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
-    let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
+    let prefix = &pattern[..star];
+    let rest = &pattern[star + 1..];
     let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
     let suffix = arrow.map_or(rest, |at| &rest[..at]);
+
     let Some(entry) = operands.look_up(&[prefix, element, suffix].concat())? else { return Ok(None) };
     Ok(match (entry.collection, arrow) {
         (None, None) => Some(entry.value),

@@ -118,7 +118,10 @@ impl<'c> Query<'c> {
             contents => Ok(Source { contents, weight: 1.0 }),
         };
         let mut sources = (first..operands.count()).map(source).collect::<Result<Vec<_>, _>>()?;
-        let (mut aggregate, mut with_scores, mut limit) = (Aggregate::Sum, false, 0);
+
+        let mut aggregate = Aggregate::Sum;
+        let mut with_scores = false;
+        let mut limit = 0;
         let aggregates = operator != Operator::Difference && output != Output::Count;
         let mut rest = &arguments[2 + operands.count()..];
         while let Some(option) = rest.split_off_first() {
@@ -144,6 +147,7 @@ impl<'c> Query<'c> {
                 return Err(SYNTAX);
             }
         }
+
         if operator != Operator::Difference {
             // An intersection scans the smallest source. A union needs the order too, so that sums are rounded as in Redis.
             sources.sort_by_key(Source::len);
@@ -157,6 +161,7 @@ impl<'c> Query<'c> {
         if self.operator == Operator::Union {
             return self.union(operands)?.into_iter().try_for_each(|(name, score)| visit(&name, score).map(drop));
         }
+
         if self.limit == 0 {
             operands.charge(first.len())?;
         }
@@ -173,7 +178,10 @@ impl<'c> Query<'c> {
     }
 
     fn union(&self, operands: &Operands<'_>) -> Result<HashMap<Vec<u8>, f64>, Error> {
-        self.sources.iter().filter_map(|source| source.contents).try_for_each(|all| charge_all(operands, all))?;
+        for contents in self.sources.iter().filter_map(|source| source.contents) {
+            charge_all(operands, contents)?;
+        }
+
         let mut totals = HashMap::new();
         for source in &self.sources {
             source.each(&mut |name, score| {
@@ -191,7 +199,9 @@ impl<'c> Query<'c> {
 /// Runs ZUNION, ZINTER, ZDIFF, their variants that store the result, or ZINTERCARD.
 pub(super) fn combine(call: &mut Call, operator: Operator, output: Output) -> Result<(), Error> {
     let query = Query::parse(call.keys, call.arguments, operator, output)?;
-    let (mut members, mut count) = (Vec::new(), 0);
+
+    let mut members = Vec::new();
+    let mut count = 0;
     query.run(call.keys, &mut |name, score| {
         if output != Output::Count {
             members.push((name.to_vec(), score));
@@ -199,12 +209,15 @@ pub(super) fn combine(call: &mut Call, operator: Operator, output: Output) -> Re
         count += 1;
         Ok(count != query.limit)
     })?;
-    members.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
+    members.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| a.0.cmp(&b.0)));
+
     match (output, operator) {
         (Output::Count, _) => call.reply.count(count as usize),
         (Output::Reply, _) => {
             start_members(call.reply, members.len(), query.with_scores);
-            members.iter().for_each(|(name, score)| member(call.reply, name, *score, query.with_scores));
+            for (name, score) in &members {
+                member(call.reply, name, *score, query.with_scores);
+            }
         }
         (Output::Store, Operator::Union) => store(call, 0, members, "zunionstore"),
         (Output::Store, Operator::Intersection) => store(call, 0, members, "zinterstore"),

@@ -61,6 +61,7 @@ fn score_boundary(argument: &[u8], is_max: bool) -> Option<Boundary<'static>> {
         b"" => 0.0,
         text => str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()?,
     };
+
     match score {
         _ if score.is_nan() => None,
         _ if exclusive.is_some() == is_max => Some(Boundary::BeforeScore(score)),
@@ -98,14 +99,17 @@ impl Boundary<'_> {
 fn rank_by_name(set: &Contents, name: &[u8]) -> usize {
     let probe = |rank: usize| {
         let mut pairs = set.by_score(rank..rank + 1, Direction::Forward);
-        pairs.next_pair().map(|(own, score)| (own < name, score)).expect("the rank is less than the length")
+        pairs.next_pair().map(|(member, score)| (member < name, score)).expect("the rank is less than the length")
     };
+
     let (_, score) = probe(0);
     if score == probe(set.len() - 1).1 {
         return set.rank_by_score(score, name);
     }
+
     // Redis defines the result only for equal scores, but also gets it right if the scores increase with the names.
-    let (mut low, mut high) = (0, set.len());
+    let mut low = 0;
+    let mut high = set.len();
     while low < high {
         let middle = low.midpoint(high);
         if probe(middle).0 { low = middle + 1 } else { high = middle }

@@ -30,6 +30,7 @@ impl AddOptions {
             } = true;
             rest = after;
         }
+
         if rest.is_empty() || !rest.len().is_multiple_of(2) {
             Err(SYNTAX)
         } else if self.only_new && self.only_existing {
@@ -48,9 +49,9 @@ impl AddOptions {
     }
 
     /// Returns the score to store, or `None` if the options rule out the change.
-    fn new_score(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, Error> {
-        let Some(old) = old else { return Ok((!self.only_existing).then_some(given)) };
-        match if self.increments { old + given } else { given } {
+    fn new_score(&self, old: Option<f64>, supplied: f64) -> Result<Option<f64>, Error> {
+        let Some(old) = old else { return Ok((!self.only_existing).then_some(supplied)) };
+        match if self.increments { old + supplied } else { supplied } {
             _ if self.only_new => Ok(None),
             new if new.is_nan() => Err(invalid("ERR resulting score is not a number (NaN)")),
             new if self.only_greater && new <= old || self.only_less && new >= old => Ok(None),
@@ -72,11 +73,14 @@ fn add(call: &mut Call, mut options: AddOptions) -> Result<(), Error> {
     // Redis reports an invalid score before a wrong type.
     let first_error = |error| pairs.iter().find_map(|[score, _]| float(score).err()).unwrap_or(error);
     let draft = call.keys.edit(0, Kind::SortedSet).map_err(first_error)?;
-    let (mut added, mut updated, mut last_score) = (0, 0, None);
+
+    let mut added = 0;
+    let mut updated = 0;
+    let mut last_score = None;
     for [score, member] in pairs {
-        let given = float(score)?;
+        let supplied = float(score)?;
         last_score =
-            if options.needs_old_score() { options.new_score(draft.score(member), given)? } else { Some(given) };
+            if options.needs_old_score() { options.new_score(draft.score(member), supplied)? } else { Some(supplied) };
         if let Some(score) = last_score {
             match draft.set_score(member, score) {
                 None => added += 1,
@@ -84,6 +88,7 @@ fn add(call: &mut Call, mut options: AddOptions) -> Result<(), Error> {
             }
         }
     }
+
     if added + updated > 0 {
         draft.notify(if options.increments { "zincr" } else { "zadd" });
     }
@@ -138,11 +143,13 @@ fn rank(call: &mut Call, is_reversed: bool) -> Result<(), Error> {
         [_] => return Err(SYNTAX),
         _ => return Err(wrong_arity(&call.arguments[0])),
     };
+
     let member = &call.arguments[2];
     let Some((set, score)) = call.keys.get(0, Kind::SortedSet)?.and_then(|set| Some((set, set.score(member)?))) else {
         call.reply.push(if with_score { Item::NullArray } else { Item::Null });
         return Ok(());
     };
+
     let rank = set.rank_by_score(score, member);
     let rank = if is_reversed { set.len() - 1 - rank } else { rank };
     if with_score {

@@ -30,18 +30,21 @@ fn take(
     if count == 0 {
         return Ok(());
     }
+
     charge_share(operands, operands.get(at, Kind::SortedSet)?, count)?;
     let draft = operands.edit(at, Kind::SortedSet)?;
     let (ranks, event) = match direction {
         Direction::Forward => (0..count, "zpopmin"),
         Direction::Backward => (draft.len() - count..draft.len(), "zpopmax"),
     };
+
     {
         let mut pairs = draft.by_score(ranks.clone(), direction);
         while let Some((name, score)) = pairs.next_pair() {
             visit(name, score);
         }
     }
+
     draft.cut(ranks);
     draft.notify(event);
     Ok(())
@@ -49,13 +52,14 @@ fn take(
 
 /// Runs ZPOPMIN or ZPOPMAX.
 pub(super) fn pop(call: &mut Call, direction: Direction) -> Result<(), Error> {
-    let wanted = match &call.arguments[2..] {
+    let count_max = match &call.arguments[2..] {
         [] => None,
         [count] => Some(at_least(0, count, NOT_POSITIVE)?),
         _ => return Err(SYNTAX),
     };
-    let count = first_with_members(call.keys)?.map_or(0, |(_, len)| len.min(wanted.unwrap_or(1)));
-    call.reply.push(if wanted.is_some() { Item::Pairs(count) } else { Item::Array(2 * count) });
+
+    let count = first_with_members(call.keys)?.map_or(0, |(_, len)| len.min(count_max.unwrap_or(1)));
+    call.reply.push(if count_max.is_some() { Item::Pairs(count) } else { Item::Array(2 * count) });
     take(call.keys, 0, count, direction, &mut |name, score| member(call.reply, name, score, true))
 }
 
@@ -66,6 +70,7 @@ pub(super) fn blocking_pop(call: &mut Call, direction: Direction) -> Result<(), 
         wait(call.reply, timeout);
         return Ok(());
     };
+
     call.reply.push(Item::Array(3));
     call.reply.bytes(&call.arguments[1 + at]);
     take(call.keys, at, 1, direction, &mut |name, score| member(call.reply, name, score, true))
@@ -86,7 +91,7 @@ pub(super) fn multi_pop(call: &mut Call, blocks: bool) -> Result<(), Error> {
         end if is(end, "max") => Direction::Backward,
         _ => return Err(SYNTAX),
     };
-    let wanted = match &call.arguments[keys.end + 1..] {
+    let count_max = match &call.arguments[keys.end + 1..] {
         [] => 1,
         [option, count, rest @ ..] if is(option, "count") => {
             let count = at_least(1, count, invalid("ERR count should be greater than 0"))?;
@@ -95,6 +100,7 @@ pub(super) fn multi_pop(call: &mut Call, blocks: bool) -> Result<(), Error> {
         _ => return Err(SYNTAX),
     };
     let timeout = blocks.then(|| timeout(&call.arguments[1])).transpose()?;
+
     let Some((at, len)) = first_with_members(call.keys)? else {
         match timeout {
             Some(timeout) => wait(call.reply, timeout),
@@ -102,10 +108,11 @@ pub(super) fn multi_pop(call: &mut Call, blocks: bool) -> Result<(), Error> {
         }
         return Ok(());
     };
+
     call.reply.push(Item::Array(2));
     call.reply.bytes(&call.arguments[keys.start + at]);
-    call.reply.push(Item::Array(wanted.min(len)));
-    take(call.keys, at, wanted.min(len), direction, &mut |name, score| {
+    call.reply.push(Item::Array(count_max.min(len)));
+    take(call.keys, at, count_max.min(len), direction, &mut |name, score| {
         call.reply.push(Item::Array(2));
         member(call.reply, name, score, true);
     })

@@ -24,13 +24,17 @@ impl<'a> Query<'a> {
     /// Parses the arguments that follow the source key. `variant` is what the name of a command like ZREVRANGE implies.
     fn parse(arguments: Arguments<'a, '_>, variant: Option<(By, Direction)>, stores: bool) -> Result<Query<'a>, Error> {
         let (mut by, mut direction) = variant.unzip();
-        let (mut offset, mut limit, mut with_scores) = (0, -1, false);
+        let mut offset = 0;
+        let mut limit = -1;
+        let mut with_scores = false;
         let mut rest = &arguments[2..];
         while let Some(option) = rest.split_off_first() {
             match rest {
                 _ if !stores && is(option, "withscores") => with_scores = true,
                 [first, count, after @ ..] if is(option, "limit") => {
-                    (offset, limit, rest) = (integer(first)?, integer(count)?, after)
+                    offset = integer(first)?;
+                    limit = integer(count)?;
+                    rest = after;
                 }
                 _ if direction.is_none() && is(option, "rev") => direction = Some(Direction::Backward),
                 _ if by.is_none() && is(option, "bylex") => by = Some(By::Name),
@@ -38,8 +42,11 @@ impl<'a> Query<'a> {
                 _ => return Err(SYNTAX),
             }
         }
-        let (by, direction) = (by.unwrap_or(By::Rank), direction.unwrap_or(Direction::Forward));
-        let (first, second) = (&arguments[0], &arguments[1]);
+
+        let by = by.unwrap_or(By::Rank);
+        let direction = direction.unwrap_or(Direction::Forward);
+        let first = &arguments[0];
+        let second = &arguments[1];
         let interval = match (by, direction) {
             (By::Rank, _) if limit != -1 => {
                 return Err(invalid(
@@ -59,6 +66,7 @@ impl<'a> Query<'a> {
         let all = self.interval.ranks(set);
         let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(all.len());
         let len = usize::try_from(self.limit).unwrap_or(usize::MAX).min(all.len() - skipped);
+
         match (&self.interval, self.direction) {
             (Interval::Indexes(..), Direction::Forward) => all,
             (Interval::Indexes(..), Direction::Backward) => set.len() - all.end..set.len() - all.start,
@@ -75,6 +83,7 @@ pub(super) fn read(call: &mut Call, variant: Option<(By, Direction)>) -> Result<
         call.reply.push(Item::Array(0));
         return Ok(());
     };
+
     let ranks = query.ranks(set);
     call.keys.charge(ranks.len())?;
     start_members(call.reply, ranks.len(), query.with_scores);
@@ -88,6 +97,7 @@ pub(super) fn read(call: &mut Call, variant: Option<(By, Direction)>) -> Result<
 
 pub(super) fn zrangestore(call: &mut Call) -> Result<(), Error> {
     let query = Query::parse(&call.arguments[3..], None, true)?;
+
     let mut members = Vec::new();
     if let Some(set) = call.keys.get(1, Kind::SortedSet)? {
         let ranks = query.ranks(set);
@@ -98,6 +108,7 @@ pub(super) fn zrangestore(call: &mut Call) -> Result<(), Error> {
             members.push((name.to_vec(), score));
         }
     }
+
     store(call, 0, members, "zrangestore");
     Ok(())
 }
@@ -114,6 +125,7 @@ pub(super) fn remove(call: &mut Call, by: By) -> Result<(), Error> {
     let interval = Interval::parse(by, &call.arguments[2], &call.arguments[3])?;
     let ranks = call.keys.get(0, Kind::SortedSet)?.map_or(0..0, |set| interval.ranks(set));
     charge_share(call.keys, call.keys.get(0, Kind::SortedSet)?, ranks.len())?;
+
     call.reply.count(ranks.len());
     if !ranks.is_empty() {
         let draft = call.keys.edit(0, Kind::SortedSet)?;

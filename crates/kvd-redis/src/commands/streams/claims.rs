@@ -35,9 +35,11 @@ enum Attempt {
 
 impl<'a> Claim<'a> {
     fn new(arguments: Arguments<'a, '_>, now_ms: u64, invalid_idle_time: &'static str) -> Result<Claim<'a>, Error> {
-        let (group, consumer) = (&arguments[2], &arguments[3]);
+        let group = &arguments[2];
+        let consumer = &arguments[3];
         let idle_ms_min = integer(&arguments[4]).map_err(|_| invalid(invalid_idle_time))?.max(0).cast_unsigned();
         check_name("consumer", consumer)?;
+
         Ok(Claim {
             group,
             consumer,
@@ -61,11 +63,13 @@ impl<'a> Claim<'a> {
             None if self.is_forced => 1,
             _ => return Ok(Attempt::Skipped),
         };
+
         if self.is_just_id {
             answer_id(answer, id)
         } else {
             answer_entry(answer, id, Some(fields))
         }
+
         let delivery_count = self.delivery_count.unwrap_or(old_count.saturating_add(u64::from(!self.is_just_id)));
         let pending = Pending { id, consumer: self.consumer, delivered_at_ms: self.delivered_at_ms, delivery_count };
         stream::put_pending(draft, self.group, pending)?;
@@ -77,8 +81,11 @@ pub(super) fn xclaim(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let (_, group) = stream_and_group(call.keys, 0, &call.arguments[1], &call.arguments[2], "")?;
     let mut claim = Claim::new(call.arguments, now_ms, "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let wanted: Vec<Id> = call.arguments[5..].iter().map_while(|id| ids::explicit(id).ok()).collect();
-    let (mut rest, mut time_ms, mut last_id) = (&call.arguments[5 + wanted.len()..], -1, Id::MIN);
+    let entry_ids: Vec<Id> = call.arguments[5..].iter().map_while(|id| ids::explicit(id).ok()).collect();
+    let mut rest = &call.arguments[5 + entry_ids.len()..];
+    let mut time_ms = -1;
+    let mut last_id = Id::MIN;
+
     while let Some(option) = rest.split_off_first() {
         let unrecognized = || Error::Invalid(format!("ERR Unrecognized XCLAIM option '{}'", printable(option)).into());
         let mut value = || rest.split_off_first().ok_or_else(unrecognized);
@@ -102,8 +109,10 @@ pub(super) fn xclaim(call: &mut Call) -> Result<(), Error> {
     if last_id > group.last_delivered_id {
         stream::put_group(draft, claim.group, Group { last_delivered_id: last_id, ..group });
     }
-    let (array, mut count) = (call.reply.open(Item::Array), 0);
-    for id in wanted {
+
+    let array = call.reply.open(Item::Array);
+    let mut count = 0;
+    for id in entry_ids {
         count += usize::from(claim.attempt(draft, id, call.reply)? == Attempt::Claimed);
     }
     call.reply.close(array, count);
@@ -113,21 +122,29 @@ pub(super) fn xclaim(call: &mut Call) -> Result<(), Error> {
 pub(super) fn xautoclaim(call: &mut Call) -> Result<(), Error> {
     let mut claim =
         Claim::new(call.arguments, call.keys.now_ms(), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (first, mut count_max, mut rest) = (ids::interval_start(&call.arguments[5])?, 100, &call.arguments[6..]);
+    let first = ids::interval_start(&call.arguments[5])?;
+
+    let mut count_max = 100;
+    let mut rest = &call.arguments[6..];
     while let Some(option) = rest.split_off_first() {
         match rest {
             [count, after @ ..] if is(option, "count") => match integer(count) {
-                Ok(count @ 1..=COUNT_MAX) => (count_max, rest) = (count as usize, after),
+                Ok(count @ 1..=COUNT_MAX) => {
+                    count_max = count as usize;
+                    rest = after;
+                }
                 _ => return Err(invalid("ERR COUNT must be > 0")),
             },
             _ if is(option, "justid") => claim.is_just_id = true,
             _ => return Err(SYNTAX),
         }
     }
+
     let (contents, _) = stream_and_group(call.keys, 0, &call.arguments[1], claim.group, "")?;
 
     // The reply starts with the cursor, so the entries are chosen before any is claimed.
-    let (mut chosen, mut cursor) = (Vec::new(), Id::MIN);
+    let mut chosen = Vec::new();
+    let mut cursor = Id::MIN;
     for (attempts, pending) in stream::pending_entries(contents, claim.group, None, first, Id::MAX).enumerate() {
         let Pending { id, delivered_at_ms, .. } = pending?;
         if chosen.len() == count_max || attempts == count_max * ATTEMPTS_PER_ENTRY {
@@ -143,14 +160,20 @@ pub(super) fn xautoclaim(call: &mut Call) -> Result<(), Error> {
     let draft = call.keys.edit(0, Kind::Stream)?;
     call.reply.push(Item::Array(3));
     answer_id(call.reply, cursor);
-    let (array, mut deleted) = (call.reply.open(Item::Array), Vec::new());
+
+    let array = call.reply.open(Item::Array);
+    let mut deleted = Vec::new();
     for &id in &chosen {
         if claim.attempt(draft, id, call.reply)? == Attempt::Deleted {
             deleted.push(id);
         }
     }
+
     call.reply.close(array, chosen.len() - deleted.len());
+
     call.reply.push(Item::Array(deleted.len()));
-    deleted.iter().for_each(|id| answer_id(call.reply, *id));
+    for &id in &deleted {
+        answer_id(call.reply, id);
+    }
     touch_consumer(draft, claim.group, claim.consumer, claim.now_ms, chosen.len() > deleted.len())
 }

@@ -16,13 +16,18 @@ fn existing<'o>(operands: &'o Operands<'_>) -> Result<&'o Contents, Error> {
 
 /// Returns whether the options include MKSTREAM, and the argument of ENTRIESREAD.
 fn options(arguments: Arguments<'_, '_>, allows_mkstream: bool) -> Result<(bool, Option<u64>), Error> {
-    let (mut has_mkstream, mut entries_read, mut rest) = (false, None, &arguments[5..]);
+    let mut has_mkstream = false;
+    let mut entries_read = None;
+    let mut rest = &arguments[5..];
     while let Some(option) = rest.split_off_first() {
         match rest {
             _ if allows_mkstream && is(option, "mkstream") => has_mkstream = true,
             [count, after @ ..] if is(option, "entriesread") => match integer(count)? {
                 ..-1 => return Err(invalid("ERR value for ENTRIESREAD must be positive or -1")),
-                count => (entries_read, rest) = (count.try_into().ok(), after),
+                count => {
+                    entries_read = count.try_into().ok();
+                    rest = after;
+                }
             },
             _ => return Err(subcommand_syntax(arguments)),
         }
@@ -39,12 +44,15 @@ pub(super) fn create(call: &mut Call) -> Result<(), Error> {
     if call.arguments.len() > 8 {
         return Err(subcommand_syntax(call.arguments));
     }
-    let (name, id) = (&call.arguments[3], &call.arguments[4][..]);
+
+    let name = &call.arguments[3];
+    let id = &call.arguments[4][..];
     let last_delivered_id = if id == b"$" { stream::header(draft)?.last_id } else { ids::explicit(id)? };
     if stream::group(draft, name)?.is_some() {
         return Err(invalid("BUSYGROUP Consumer Group name already exists"));
     }
     check_name("group", name)?;
+
     stream::put_group(draft, name, Group { last_delivered_id, entries_read });
     draft.notify("xgroup-create");
     call.reply.ok();
@@ -57,7 +65,9 @@ pub(super) fn set_id(call: &mut Call) -> Result<(), Error> {
     if call.arguments.len() > 7 {
         return Err(subcommand_syntax(call.arguments));
     }
-    let (draft, id) = (call.keys.edit(0, Kind::Stream)?, &call.arguments[4][..]);
+
+    let draft = call.keys.edit(0, Kind::Stream)?;
+    let id = &call.arguments[4][..];
     let last_delivered_id = if id == b"$" { stream::header(draft)?.last_id } else { ids::explicit_or_extreme(id, 0)? };
     stream::put_group(draft, &call.arguments[3], Group { last_delivered_id, entries_read });
     draft.notify("xgroup-setid");
@@ -66,7 +76,9 @@ pub(super) fn set_id(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn destroy(call: &mut Call) -> Result<(), Error> {
-    let (contents, group) = (existing(call.keys)?, &call.arguments[3]);
+    let contents = existing(call.keys)?;
+    let group = &call.arguments[3];
+
     let exists = stream::group(contents, group)?.is_some();
     if exists {
         let consumers = stream::consumers(contents, group);
@@ -74,6 +86,7 @@ pub(super) fn destroy(call: &mut Call) -> Result<(), Error> {
         for (consumer, _) in consumers.collect::<Result<Vec<_>, _>>()? {
             remove_consumer(call.keys, group, &consumer)?;
         }
+
         let draft = call.keys.edit(0, Kind::Stream)?;
         stream::remove_group(draft, group);
         draft.notify("xgroup-destroy");
@@ -83,9 +96,12 @@ pub(super) fn destroy(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn create_consumer(call: &mut Call) -> Result<(), Error> {
-    let (contents, group, consumer, now_ms) =
-        (existing(call.keys)?, &call.arguments[3], &call.arguments[4], call.keys.now_ms());
+    let contents = existing(call.keys)?;
+    let group = &call.arguments[3];
+    let consumer = &call.arguments[4];
+    let now_ms = call.keys.now_ms();
     named_group(contents, call.arguments)?;
+
     let is_new = stream::consumer(contents, group, consumer)?.is_none();
     if is_new {
         touch_consumer(call.keys.edit(0, Kind::Stream)?, group, consumer, now_ms, false)?;
@@ -95,8 +111,11 @@ pub(super) fn create_consumer(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn delete_consumer(call: &mut Call) -> Result<(), Error> {
-    let (contents, group, consumer) = (existing(call.keys)?, &call.arguments[3], &call.arguments[4]);
+    let contents = existing(call.keys)?;
+    let group = &call.arguments[3];
+    let consumer = &call.arguments[4];
     named_group(contents, call.arguments)?;
+
     let mut pending_count = 0;
     if stream::consumer(contents, group, consumer)?.is_some() {
         pending_count = remove_consumer(call.keys, group, consumer)?;
@@ -111,6 +130,7 @@ fn remove_consumer(operands: &mut Operands<'_>, group: &[u8], consumer: &[u8]) -
     let pending = stream::pending_entries(existing(operands)?, group, Some(consumer), Id::MIN, Id::MAX);
     operands.charge(pending.len())?;
     let ids = pending.map(|pending| Ok(pending?.id)).collect::<Result<Vec<_>, Error>>()?;
+
     let draft = operands.edit(0, Kind::Stream)?;
     for id in &ids {
         stream::remove_pending(draft, group, *id)?;

@@ -21,10 +21,12 @@ fn field<'a>(answer: &'a mut Answer, name: &str) -> &'a mut Answer {
 }
 
 pub(super) fn consumers(call: &mut Call) -> Result<(), Error> {
-    let (contents, group) = (call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?, &call.arguments[3]);
+    let contents = call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
+    let group = &call.arguments[3];
     named_group(contents, call.arguments)?;
     let consumers = stream::consumers(contents, group);
     call.keys.charge(consumers.len())?;
+
     call.reply.push(Item::Array(consumers.len()));
     let elapsed_ms = |time_ms: u64| call.keys.now_ms().saturating_sub(time_ms).cast_signed();
     for consumer in consumers {
@@ -40,8 +42,10 @@ pub(super) fn consumers(call: &mut Call) -> Result<(), Error> {
 
 pub(super) fn groups(call: &mut Call) -> Result<(), Error> {
     let contents = call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
-    let (extent, groups) = (Extent::of(contents)?, stream::groups(contents));
+    let extent = Extent::of(contents)?;
+    let groups = stream::groups(contents);
     call.keys.charge(groups.len())?;
+
     call.reply.push(Item::Array(groups.len()));
     for group in groups {
         let (name, group) = group?;
@@ -71,7 +75,11 @@ pub(super) fn stream(call: &mut Call) -> Result<(), Error> {
         }),
         _ => return Err(subcommand_syntax(call.arguments)),
     };
-    let (extent, groups, len) = (Extent::of(contents)?, stream::groups(contents), contents.len());
+
+    let extent = Extent::of(contents)?;
+    let groups = stream::groups(contents);
+    let len = contents.len();
+
     call.reply.push(Item::Map(if full_count.is_some() { 9 } else { 10 }));
     field(call.reply, "length").count(len);
     // Clients expect these two fields. They describe the stream's B+tree, in which each entry is a key.
@@ -81,6 +89,7 @@ pub(super) fn stream(call: &mut Call) -> Result<(), Error> {
     answer_id(field(call.reply, "max-deleted-entry-id"), extent.header.max_deleted_id);
     answer_number(field(call.reply, "entries-added"), extent.header.entries_added);
     answer_id(field(call.reply, "recorded-first-entry-id"), extent.first_id);
+
     let Some(count) = full_count else {
         field(call.reply, "groups").count(groups.len());
         for (name, direction) in [("first-entry", Direction::Forward), ("last-entry", Direction::Backward)] {
@@ -91,6 +100,7 @@ pub(super) fn stream(call: &mut Call) -> Result<(), Error> {
         }
         return Ok(());
     };
+
     answer_entries(call.keys, contents, 0..len, count, Direction::Forward, field(call.reply, "entries"))?;
     call.keys.charge(groups.len())?;
     field(call.reply, "groups").push(Item::Array(groups.len()));
@@ -114,6 +124,7 @@ fn full_consumers(
 ) -> Result<(), Error> {
     let consumers = stream::consumers(contents, group);
     operands.charge(consumers.len())?;
+
     answer.push(Item::Array(consumers.len()));
     for consumer in consumers {
         let (name, consumer) = consumer?;
@@ -137,6 +148,7 @@ fn pending_entries(
 ) -> Result<(), Error> {
     let all = stream::pending_entries(contents, group, consumer, Id::MIN, Id::MAX);
     field(answer, "pel-count").count(all.len());
+
     let listed = all.take(count);
     operands.charge(listed.len())?;
     field(answer, "pending").push(Item::Array(listed.len()));

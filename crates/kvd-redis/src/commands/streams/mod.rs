@@ -32,7 +32,8 @@ fn printable(argument: &[u8]) -> String {
 }
 
 fn subcommand_syntax(arguments: Arguments<'_, '_>) -> Error {
-    let (command, subcommand) = (printable(&arguments[0]).to_uppercase(), printable(&arguments[1]));
+    let command = printable(&arguments[0]).to_uppercase();
+    let subcommand = printable(&arguments[1]);
     Error::Invalid(
         format!("ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.").into(),
     )
@@ -51,14 +52,17 @@ fn stream_and_group<'o>(
     {
         return Ok((contents, group));
     }
-    let (key, name) = (printable(key), printable(name));
+
+    let key = printable(key);
+    let name = printable(name);
     Err(Error::Invalid(format!("NOGROUP No such key '{key}' or consumer group '{name}'{context}").into()))
 }
 
 /// Returns the group that a subcommand of XGROUP or XINFO names.
 fn named_group(contents: &Contents, arguments: Arguments<'_, '_>) -> Result<Group, Error> {
     stream::group(contents, &arguments[3])?.ok_or_else(|| {
-        let (key, name) = (printable(&arguments[2]), printable(&arguments[3]));
+        let key = printable(&arguments[2]);
+        let name = printable(&arguments[3]);
         Error::Invalid(format!("NOGROUP No such consumer group '{name}' for key name '{key}'").into())
     })
 }
@@ -80,6 +84,7 @@ fn touch_consumer(draft: &mut Draft, group: &[u8], name: &[u8], now_ms: u64, is_
         seen_at_ms: now_ms,
         active_at_ms: if is_active { Some(now_ms) } else { old.and_then(|old| old.active_at_ms) },
     };
+
     match old {
         None => {
             check_name("consumer", name)?;
@@ -93,8 +98,12 @@ fn touch_consumer(draft: &mut Draft, group: &[u8], name: &[u8], now_ms: u64, is_
 }
 
 fn answer_id(answer: &mut Answer, id: Id) {
-    let (mut ms, mut sequence, mut text) = (itoa::Buffer::new(), itoa::Buffer::new(), [b'-'; 41]);
-    let (ms, sequence) = (ms.format(id.ms).as_bytes(), sequence.format(id.sequence).as_bytes());
+    let mut ms_buffer = itoa::Buffer::new();
+    let mut sequence_buffer = itoa::Buffer::new();
+    let ms = ms_buffer.format(id.ms).as_bytes();
+    let sequence = sequence_buffer.format(id.sequence).as_bytes();
+
+    let mut text = [b'-'; 41];
     let len = ms.len() + 1 + sequence.len();
     text[..ms.len()].copy_from_slice(ms);
     text[ms.len() + 1..len].copy_from_slice(sequence);
@@ -106,7 +115,11 @@ fn answer_entry(answer: &mut Answer, id: Id, fields: Option<Fields<'_>>) {
     answer.push(Item::Array(2));
     answer_id(answer, id);
     answer.push(fields.as_ref().map_or(Item::NullArray, |fields| Item::Array(fields.len())));
-    fields.into_iter().flatten().for_each(|string| answer.bytes(string));
+    if let Some(fields) = fields {
+        for string in fields {
+            answer.bytes(string);
+        }
+    }
 }
 
 /// Writes an entry, and accounts for its size.

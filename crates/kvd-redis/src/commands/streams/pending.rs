@@ -7,7 +7,8 @@ use super::{answer_id, answer_number, ids, stream_and_group};
 use crate::arguments::{SYNTAX, integer, is};
 
 pub(super) fn xack(call: &mut Call) -> Result<(), Error> {
-    let (group, mut count) = (&call.arguments[2], 0);
+    let group = &call.arguments[2];
+    let mut count = 0;
     if let Some(contents) = call.keys.get(0, Kind::Stream)?
         && stream::group(contents, group)?.is_some()
     {
@@ -29,16 +30,19 @@ pub(super) fn xpending(call: &mut Call) -> Result<(), Error> {
     };
     let [start, end, count, rest @ ..] = rest else { return Err(SYNTAX) };
     let count_max = integer(count)?.max(0) as usize;
-    let (first, last) = (ids::interval_start(start)?, ids::interval_end(end)?);
+    let first = ids::interval_start(start)?;
+    let last = ids::interval_end(end)?;
+    let consumer = rest.first().map(|name| &name[..]);
     let (contents, _) = stream_and_group(call.keys, 0, &call.arguments[1], &call.arguments[2], "")?;
-    let (array, mut count) = (call.reply.open(Item::Array), 0);
-    for pending in
-        stream::pending_entries(contents, &call.arguments[2], rest.first().map(|name| &name[..]), first, last)
-    {
+
+    let array = call.reply.open(Item::Array);
+    let mut count = 0;
+    for pending in stream::pending_entries(contents, &call.arguments[2], consumer, first, last) {
         if count == count_max {
             break;
         }
         call.keys.charge(1)?;
+
         let pending = pending?;
         let idle_ms = call.keys.now_ms().saturating_sub(pending.delivered_at_ms);
         if idle_ms >= idle_ms_min {
@@ -57,17 +61,22 @@ pub(super) fn xpending(call: &mut Call) -> Result<(), Error> {
 fn summary(call: &mut Call) -> Result<(), Error> {
     let group = &call.arguments[2];
     let (contents, _) = stream_and_group(call.keys, 0, &call.arguments[1], group, "")?;
+
     call.reply.push(Item::Array(4));
     call.reply.count(stream::pending_count(contents, group, None));
     let Some((first, last)) = stream::pending_bounds(contents, group)? else {
-        [Item::Null, Item::Null, Item::NullArray].into_iter().for_each(|item| call.reply.push(item));
+        call.reply.push(Item::Null);
+        call.reply.push(Item::Null);
+        call.reply.push(Item::NullArray);
         return Ok(());
     };
     answer_id(call.reply, first);
     answer_id(call.reply, last);
+
     let consumers = stream::consumers(contents, group);
     call.keys.charge(consumers.len())?;
-    let (array, mut len) = (call.reply.open(Item::Array), 0);
+    let array = call.reply.open(Item::Array);
+    let mut len = 0;
     for consumer in consumers {
         let (name, _) = consumer?;
         if let count @ 1.. = stream::pending_count(contents, group, Some(&name)) {

@@ -42,7 +42,7 @@ impl Extent {
     pub(super) fn advance(&self, group: Group, id: Id) -> Group {
         let is_contiguous =
             group.last_delivered_id >= self.first_id && !self.has_deletions_from(group.last_delivered_id);
-        let counted = group.entries_read.filter(|_| is_contiguous).map(|read| read.saturating_add(1));
+        let counted = if is_contiguous { group.entries_read.map(|read| read.saturating_add(1)) } else { None };
         Group { last_delivered_id: id, entries_read: counted.or_else(|| self.added_until(id)) }
     }
 
@@ -51,7 +51,8 @@ impl Extent {
         if self.len == 0 || last_delivered_id < self.first_id && self.header.max_deleted_id < self.first_id {
             return Some(self.len.cast_signed());
         }
-        let counted = entries_read.filter(|_| !self.has_deletions_from(last_delivered_id));
+
+        let counted = if self.has_deletions_from(last_delivered_id) { None } else { entries_read };
         let read = counted.or_else(|| self.added_until(last_delivered_id))?;
         Some(self.header.entries_added.wrapping_sub(read).cast_signed())
     }

@@ -16,7 +16,9 @@ pub(super) fn xlen(call: &mut Call) -> Result<(), Error> {
 /// Runs XRANGE or XREVRANGE.
 pub(super) fn read(call: &mut Call, direction: Direction) -> Result<(), Error> {
     let (start_at, end_at) = if direction == Direction::Forward { (2, 3) } else { (3, 2) };
-    let (first, last) = (ids::interval_start(&call.arguments[start_at])?, ids::interval_end(&call.arguments[end_at])?);
+    let first = ids::interval_start(&call.arguments[start_at])?;
+    let last = ids::interval_end(&call.arguments[end_at])?;
+
     let mut count = usize::MAX;
     for option in call.arguments[4..].chunks(2) {
         match option {
@@ -24,6 +26,7 @@ pub(super) fn read(call: &mut Call, direction: Direction) -> Result<(), Error> {
             _ => return Err(SYNTAX),
         }
     }
+
     match call.keys.get(0, Kind::Stream)? {
         None => call.reply.push(Item::Array(0)),
         Some(_) if count == 0 => call.reply.push(Item::NullArray),

@@ -25,31 +25,40 @@ struct Request<'a> {
 
 impl<'a> Request<'a> {
     fn parse(arguments: Arguments<'a, '_>, for_group: bool, now_ms: u64) -> Result<Request<'a>, Error> {
-        let (mut count, mut block_ms, mut names, mut needs_ack) = (usize::MAX, None, None, true);
         let only_for_groups = |option: &str| {
             Error::Invalid(
                 format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.").into(),
             )
         };
+
+        let mut count = usize::MAX;
+        let mut block_ms = None;
+        let mut names = None;
+        let mut needs_ack = true;
         let mut rest = &arguments[1..];
         loop {
             let option = rest.split_off_first().ok_or(SYNTAX)?;
             match rest {
                 [_, ..] if is(option, "streams") => break,
-                [ms, after @ ..] if is(option, "block") => (block_ms, rest) = (Some(timeout_ms(ms, now_ms)?), after),
+                [ms, after @ ..] if is(option, "block") => {
+                    block_ms = Some(timeout_ms(ms, now_ms)?);
+                    rest = after;
+                }
                 [number, after @ ..] if is(option, "count") => {
                     count = usize::try_from(integer(number)?).ok().filter(|count| *count > 0).unwrap_or(usize::MAX);
                     rest = after;
                 }
                 [_, _, ..] if is(option, "group") && !for_group => return Err(only_for_groups("GROUP")),
                 [group, consumer, after @ ..] if is(option, "group") => {
-                    (names, rest) = (Some((&group[..], &consumer[..])), after)
+                    names = Some((&group[..], &consumer[..]));
+                    rest = after;
                 }
                 _ if is(option, "noack") && !for_group => return Err(only_for_groups("NOACK")),
                 _ if is(option, "noack") => needs_ack = false,
                 _ => return Err(SYNTAX),
             }
         }
+
         if !rest.len().is_multiple_of(2) {
             let (command, symbol) = if for_group { ("xreadgroup", '>') } else { ("xread", '$') };
             let message = format!(
@@ -60,6 +69,7 @@ impl<'a> Request<'a> {
         if for_group && names.is_none() {
             return Err(invalid("ERR Missing GROUP option for XREADGROUP"));
         }
+
         let (group, consumer) = names.unwrap_or_default();
         let keys = arguments.len() - rest.len()..arguments.len() - rest.len() / 2;
         Ok(Request { keys, count, block_ms, group, consumer, needs_ack })
@@ -97,6 +107,7 @@ impl Streams {
         if let Some(map) = self.map {
             return answer.close(map, self.count);
         }
+
         answer.push(Item::NullArray);
         if let Some(ms) = block_ms {
             let timeout = (ms > 0).then(|| Duration::from_millis(ms));
@@ -111,9 +122,12 @@ fn ranks_after(contents: &Contents, id: Id) -> Range<usize> {
 
 pub(super) fn xread(call: &mut Call) -> Result<(), Error> {
     let request = Request::parse(call.arguments, false, call.keys.now_ms())?;
-    let (mut streams, mut replaced_arguments) = (Streams::default(), Vec::new());
+    let mut streams = Streams::default();
+    let mut replaced_arguments = Vec::new();
+
     for (at, key) in call.arguments[request.keys.clone()].iter().enumerate() {
-        let (contents, id_at) = (call.keys.get(at, Kind::Stream)?, request.keys.end + at);
+        let contents = call.keys.get(at, Kind::Stream)?;
+        let id_at = request.keys.end + at;
         let ranks = match (&call.arguments[id_at][..], contents) {
             (b"+", Some(contents)) if !contents.is_empty() => contents.len() - 1..contents.len(),
             (b"$" | b"+", _) => {
@@ -131,11 +145,15 @@ pub(super) fn xread(call: &mut Call) -> Result<(), Error> {
                 contents.map_or(0..0, |contents| ranks_after(contents, id))
             }
         };
-        if let Some(contents) = contents.filter(|_| !ranks.is_empty()) {
+
+        if let Some(contents) = contents
+            && !ranks.is_empty()
+        {
             streams.add(call.reply, key);
             answer_entries(call.keys, contents, ranks, request.count, Direction::Forward, call.reply)?;
         }
     }
+
     streams.finish(call.reply, request.block_ms, replaced_arguments);
     Ok(())
 }
@@ -144,11 +162,13 @@ pub(super) fn xreadgroup(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let request = Request::parse(call.arguments, true, now_ms)?;
     let mut streams = Streams::default();
+
     for (at, key) in call.arguments[request.keys.clone()].iter().enumerate() {
         let (contents, mut group) =
             stream_and_group(call.keys, at, key, request.group, " in XREADGROUP with GROUP option")?;
         let mut deliveries = Vec::new();
         let history_start = history_start(&call.arguments[request.keys.end + at])?;
+
         if let Some(first) = history_start {
             streams.add(call.reply, key);
             let history = stream::pending_entries(contents, request.group, Some(request.consumer), first, Id::MAX)
@@ -191,6 +211,7 @@ pub(super) fn xreadgroup(call: &mut Call) -> Result<(), Error> {
             }
         }
     }
+
     streams.finish(call.reply, request.block_ms, Vec::new());
     Ok(())
 }

@@ -36,17 +36,25 @@ impl Trim {
             *rest = after;
             return Ok(true);
         }
+
         if !is(option, "maxlen") && !is(option, "minid") {
             return Ok(false);
         }
         if self.threshold.is_some() {
             return Err(invalid("ERR syntax error, MAXLEN and MINID options at the same time are not compatible"));
         }
-        let threshold;
-        (self.is_approximate, threshold, *rest) = match (&value[..], after) {
-            (b"~" | b"=", [threshold, after @ ..]) => (value[0] == b'~', threshold, after),
-            _ => (false, value, after),
-        };
+
+        let mut threshold = value;
+        self.is_approximate = false;
+        *rest = after;
+        if matches!(&value[..], b"~" | b"=")
+            && let [argument, after @ ..] = after
+        {
+            self.is_approximate = value[0] == b'~';
+            threshold = argument;
+            *rest = after;
+        }
+
         self.threshold = Some(if is(option, "minid") {
             Threshold::MinId(ids::explicit(threshold)?)
         } else {
@@ -81,14 +89,18 @@ impl Trim {
             Some(Threshold::MaxLen(max)) => (len as u64).saturating_sub(max) as usize,
             Some(Threshold::MinId(id)) => stream::entry_ranks(draft, id, Id::MAX).start,
         };
+
         if self.is_approximate && count > 0 {
             if let limit @ 1.. = self.limit.unwrap_or(APPROXIMATE_LIMIT_DEFAULT) {
                 count = limit.min(count as u64) as usize;
             }
             if count < len {
-                count -= count % (BATCH_BYTES_MAX / (draft.member_bytes() / len).max(1)).clamp(1, BATCH_ENTRIES_MAX);
+                let entry_bytes = (draft.member_bytes() / len).max(1);
+                let batch_entries = (BATCH_BYTES_MAX / entry_bytes).clamp(1, BATCH_ENTRIES_MAX);
+                count -= count % batch_entries;
             }
         }
+
         if count > 0 {
             let header = stream::header(draft)?;
             draft.cut(0..count);

@@ -9,7 +9,10 @@ use super::{NO_SUCH_KEY, answer_id};
 use crate::arguments::{SYNTAX, integer, invalid, is, wrong_arity};
 
 pub(super) fn xadd(call: &mut Call) -> Result<(), Error> {
-    let (mut trim, mut may_create, mut new_id, mut rest) = (Trim::default(), true, None, &call.arguments[2..]);
+    let mut trim = Trim::default();
+    let mut may_create = true;
+    let mut new_id = None;
+    let mut rest = &call.arguments[2..];
     while new_id.is_none() {
         if !trim.parse_option(&mut rest)? {
             match rest.split_off_first() {
@@ -19,10 +22,12 @@ pub(super) fn xadd(call: &mut Call) -> Result<(), Error> {
             }
         }
     }
+
     trim.check(false)?;
-    let new_id = new_id
-        .filter(|_| !rest.is_empty() && rest.len().is_multiple_of(2))
-        .ok_or_else(|| wrong_arity(&call.arguments[0]))?;
+    let new_id = match new_id {
+        Some(new_id) if !rest.is_empty() && rest.len().is_multiple_of(2) => new_id,
+        _ => return Err(wrong_arity(&call.arguments[0])),
+    };
     if new_id == NewId::Explicit(Id::MIN) {
         return Err(invalid("ERR The ID specified in XADD must be greater than 0-0"));
     }
@@ -30,6 +35,7 @@ pub(super) fn xadd(call: &mut Call) -> Result<(), Error> {
         call.reply.push(Item::Null);
         return Ok(());
     }
+
     let now_ms = call.keys.now_ms();
     let draft = call.keys.edit(0, Kind::Stream)?;
     let id = new_id.after(stream::header(draft)?.last_id, now_ms)?;
@@ -41,12 +47,14 @@ pub(super) fn xadd(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn xtrim(call: &mut Call) -> Result<(), Error> {
-    let (mut trim, mut rest) = (Trim::default(), &call.arguments[2..]);
+    let mut trim = Trim::default();
+    let mut rest = &call.arguments[2..];
     while trim.parse_option(&mut rest)? {}
     if !rest.is_empty() {
         return Err(SYNTAX);
     }
     trim.check(true)?;
+
     let exists = call.keys.get(0, Kind::Stream)?.is_some();
     call.reply.count(if exists { trim.apply(call.keys.edit(0, Kind::Stream)?)? } else { 0 });
     Ok(())
@@ -64,6 +72,7 @@ pub(super) fn xdel(call: &mut Call) -> Result<(), Error> {
                 removed += 1;
             }
         }
+
         if removed > 0 {
             stream::set_header(draft, header);
             draft.notify("xdel");
@@ -75,7 +84,8 @@ pub(super) fn xdel(call: &mut Call) -> Result<(), Error> {
 
 pub(super) fn xsetid(call: &mut Call) -> Result<(), Error> {
     let last_id = ids::explicit(&call.arguments[2])?;
-    let (mut entries_added, mut max_deleted_id) = (None, Id::MIN);
+    let mut entries_added = None;
+    let mut max_deleted_id = Id::MIN;
     for option in call.arguments[3..].chunks(2) {
         match option {
             [name, count] if is(name, "entriesadded") => {
@@ -93,6 +103,7 @@ pub(super) fn xsetid(call: &mut Call) -> Result<(), Error> {
             _ => return Err(SYNTAX),
         }
     }
+
     let contents = call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
     let old = stream::header(contents)?;
     let entries_added = entries_added.unwrap_or(old.entries_added);
@@ -103,6 +114,7 @@ pub(super) fn xsetid(call: &mut Call) -> Result<(), Error> {
     } else if entries_added < contents.len() as u64 {
         return Err(invalid("ERR The entries_added specified in XSETID is smaller than the target stream length"));
     }
+
     let max_deleted_id = if max_deleted_id == Id::MIN { old.max_deleted_id } else { max_deleted_id };
     let draft = call.keys.edit(0, Kind::Stream)?;
     stream::set_header(draft, Header { last_id, entries_added, max_deleted_id });

@@ -61,8 +61,10 @@ fn argument(name: &str, random: &mut Random) -> Option<String> {
 /// to one position, or has written distances to an index.
 fn is_defined(request: &Request, redis: &mut dyn Target) -> bool {
     let is_sorted = ["ASC", "DESC", "COUNT"].iter().any(|word| has_word(request, word));
-    let source = request.get(if name_of(request) == "GEOSEARCHSTORE" { 2 } else { 1 });
-    let Some(source) = source.filter(|_| is_sorted) else { return true };
+    if !is_sorted {
+        return true;
+    }
+    let Some(source) = request.get(if name_of(request) == "GEOSEARCHSTORE" { 2 } else { 1 }) else { return true };
 
     let mut reply = redis.call(&[b"ZRANGE", &source[..], b"0", b"-1", b"WITHSCORES"].map(<[u8]>::to_vec).to_vec());
     let strings = reply.strings();

@@ -56,6 +56,7 @@ fn is_defined(request: &Request, redis: &mut dyn Target) -> bool {
     let name = name_of(request);
     // A field must not expire during the test.
     let is_soon = |time: &[u8]| (1..7).contains(&time.len()) && time != b"0" && time.iter().all(u8::is_ascii_digit);
+
     match (&name[..], &request[1..]) {
         // Redis 8 has other syntax errors for these commands than Redis 7.4.
         ("HEXPIRE" | "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT", [_, time, ..]) => !is_soon(time) && !is_redis_8(redis),

@@ -81,11 +81,13 @@ impl Exchange<'_> {
 
     /// Checks the random members of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER with `lookup`, a command that reads one member.
     pub(crate) fn check_sample(&mut self, lookup: &str) {
-        let (request, strings) = (self.request, self.kvd.reply.strings());
+        let request = self.request;
+        let strings = self.kvd.reply.strings();
         let members = strings.chunks(if request.len() == 4 { 2 } else { 1 });
         if request.get(2).is_some_and(|count| !count.starts_with(b"-")) {
             assert_eq!(members.clone().collect::<BTreeSet<_>>().len(), members.len(), "a member is repeated");
         }
+
         for member in members {
             let mut found = self.kvd.target.call(&vec![lookup.into(), request[1].clone(), member[0].clone()]);
             let exists = !matches!(found, Reply::Null | Reply::Integer(0));
@@ -97,9 +99,11 @@ impl Exchange<'_> {
     /// Continues HSCAN, SSCAN or ZSCAN to the end, and replaces each reply with the sorted members. A member has `width` items.
     pub(crate) fn complete_scans(&mut self, width: usize) {
         for side in [&mut self.kvd, &mut self.redis] {
-            let (mut request, mut members) = (self.request.clone(), Vec::new());
+            let mut request = self.request.clone();
+            let mut members = Vec::new();
             // Each server has its own cursors, so a scan that starts elsewhere is not comparable.
             request[2] = b"0".to_vec();
+
             loop {
                 let mut reply = side.target.call(&request);
                 let [Reply::Bytes(cursor), page] = reply.items() else { panic!("a scan returns {reply}") };
@@ -109,6 +113,7 @@ impl Exchange<'_> {
                     break;
                 }
             }
+
             members.sort();
             members.dedup();
             side.reply = Reply::Array(members.concat());

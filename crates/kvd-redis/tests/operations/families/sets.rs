@@ -41,6 +41,7 @@ fn argument(name: &str, random: &mut Random) -> Option<String> {
 fn reconcile(exchange: &mut Exchange<'_>) {
     let on_key =
         |command: &str| -> Request { command.split(' ').map(Vec::from).chain([exchange.request[1].clone()]).collect() };
+
     match &name_of(exchange.request)[..] {
         // The order of a small set of integers must be equal too.
         "SMEMBERS" if exchange.redis.target.call(&on_key("OBJECT ENCODING")) == Reply::Bytes(b"intset".to_vec()) => {}
@@ -49,7 +50,8 @@ fn reconcile(exchange: &mut Exchange<'_>) {
         "SRANDMEMBER" => exchange.check_sample("SISMEMBER"),
         "SPOP" => {
             // Make Redis remove the members that kvd chose.
-            let (ours, theirs) = (exchange.kvd.reply.strings(), exchange.redis.reply.strings());
+            let ours = exchange.kvd.reply.strings();
+            let theirs = exchange.redis.reply.strings();
             if !ours.is_empty() && !theirs.is_empty() {
                 exchange.redis.target.call(&[on_key("SADD"), theirs].concat());
                 let count = Reply::Integer(ours.len() as i64);

@@ -37,10 +37,12 @@ fn is_defined(request: &Request, redis: &mut dyn Target) -> bool {
     if !name_of(request).starts_with("SORT") || !has_word(request, "BY") {
         return true;
     }
+
     let is_unsorted = request.windows(2).any(|pair| pair[0].eq_ignore_ascii_case(b"by") && !pair[1].contains(&b'*'));
     if !is_unsorted {
         return !has_word(request, "ALPHA");
     }
+
     let is_stored = request[request.len() - 2].eq_ignore_ascii_case(b"store");
     is_stored || redis.call(&vec![b"TYPE".to_vec(), request[1].clone()]) != Reply::Status("set".into())
 }

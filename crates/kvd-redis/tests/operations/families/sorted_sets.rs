@@ -71,8 +71,11 @@ fn argument(name: &str, random: &mut Random) -> Option<String> {
 /// An interval of names has a defined result only if all scores are equal.
 fn is_defined(request: &Request, redis: &mut dyn Target) -> bool {
     let name = name_of(request);
-    let key = request.get(if name == "ZRANGESTORE" { 2 } else { 1 });
-    let Some(key) = key.filter(|_| name.contains("LEX") || has_word(request, "BYLEX")) else { return true };
+    if !name.contains("LEX") && !has_word(request, "BYLEX") {
+        return true;
+    }
+    let Some(key) = request.get(if name == "ZRANGESTORE" { 2 } else { 1 }) else { return true };
+
     let members = redis.call(&[b"ZRANGE", &key[..], b"0", b"-1", b"WITHSCORES"].map(<[u8]>::to_vec).to_vec()).strings();
     members.iter().skip(1).step_by(2).all(|score| *score == members[1])
 }
@@ -84,15 +87,15 @@ fn reconcile(exchange: &mut Exchange<'_>) {
             // For a large sorted set, Redis prints these scores with 17 digits.
             exchange.normalize(|reply| {
                 for score in reply.items().iter_mut().skip(1).step_by(2) {
-                    *score = Reply::Status(
-                        (score.to_string().parse::<f64>().expect("a score is a number") + 0.0).to_string(),
-                    );
+                    let number: f64 = score.to_string().parse().expect("a score is a number");
+                    *score = Reply::Status((number + 0.0).to_string());
                 }
             });
         }
         "ZRANDMEMBER" => exchange.check_sample("ZSCORE"),
         _ => {}
     }
+
     // kvd stores negative zero as zero.
     exchange.normalize(|reply| {
         reply.walk(&mut |reply| match reply {

@@ -67,6 +67,7 @@ const GROUP_TEMPLATES: &[(usize, &str)] = &[
 fn argument(name: &str, random: &mut Random) -> Option<String> {
     // The time advances slowly in rounds with few members, so that random IDs often exist.
     let time = 1 + random.step / (200 / random.size).max(5);
+
     Some(match name {
         // In large rounds, most entries go to one stream.
         "key" if random.size > 100 && !random.one_in(8) => "k0".to_owned(),
@@ -94,9 +95,12 @@ fn argument(name: &str, random: &mut Random) -> Option<String> {
 /// Rules out short idle times, which make the result depend on the speed of the test.
 fn is_defined(request: &Request, _: &mut dyn Target) -> bool {
     let name = name_of(request);
-    let idle_ms_min =
-        request.get(4).filter(|_| name.ends_with("CLAIM") || name == "XPENDING" && has_word(request, "IDLE"));
-    let idle_ms_min = idle_ms_min.and_then(|text| String::from_utf8_lossy(text).parse::<i64>().ok());
+    let has_idle_time = name.ends_with("CLAIM") || name == "XPENDING" && has_word(request, "IDLE");
+    if !has_idle_time {
+        return true;
+    }
+
+    let idle_ms_min = request.get(4).and_then(|text| String::from_utf8_lossy(text).parse::<i64>().ok());
     !idle_ms_min.is_some_and(|ms| (1..TIME_UNIT_MS).contains(&ms))
 }
 
@@ -144,16 +148,20 @@ fn normalize_fields(map: &mut Reply) {
 
 /// Trims both streams to the same length, because each server decides how much approximate trimming removes.
 fn trim_equally(exchange: &mut Exchange<'_>) {
-    let (request, key) = (exchange.request, &exchange.request[1]);
+    let request = exchange.request;
+    let key = &request[1];
     let lengths =
         [&mut exchange.kvd, &mut exchange.redis].map(|side| side.target.call(&vec![b"XLEN".to_vec(), key.clone()]));
     let [Reply::Integer(ours), Reply::Integer(theirs)] = lengths else { panic!("XLEN returns {lengths:?}") };
+
     for (side, len) in [(&mut exchange.kvd, ours), (&mut exchange.redis, theirs)] {
         let shortest = ours.min(theirs).to_string().into_bytes();
         side.target.call(&vec![b"XTRIM".to_vec(), key.clone(), b"MAXLEN".to_vec(), shortest]);
         side.events.retain(|event| !event.ends_with(" xtrim"));
         // The length before XTRIM must be equal.
-        if let ("XTRIM", Reply::Integer(removed)) = (&name_of(request)[..], &mut side.reply) {
+        if name_of(request) == "XTRIM"
+            && let Reply::Integer(removed) = &mut side.reply
+        {
             *removed += len;
         }
     }
