@@ -13,25 +13,29 @@ use crate::message::{Change, Credit, KeyRequest, PerPartition, ReadResult};
 pub(crate) struct MemoryOffers(PerPartition<(u64, Option<Credit>)>);
 
 impl MemoryOffers {
-    pub(crate) fn take(found: &mut PerPartition<ReadResult>) -> MemoryOffers {
+    pub(crate) fn take(results: &mut PerPartition<ReadResult>) -> MemoryOffers {
         MemoryOffers(
-            found
+            results
                 .iter_mut()
-                .map(|(partition, found)| (*partition, (found.available_bytes, found.credit.take())))
+                .map(|(partition, result)| (*partition, (result.available_bytes, result.credit.take())))
                 .collect(),
         )
     }
 
-    /// Returns whether every partition has enough memory for its change. If not, records in `wants` how much memory
+    /// Returns whether every partition has enough memory for its change. If not, records in `requests` how much memory
     /// each partition must make available.
-    pub(crate) fn admit(&self, changes: &PerPartition<Change>, wants: &mut PerPartition<KeyRequest>) -> bool {
+    pub(crate) fn admit(&self, changes: &PerPartition<Change>, requests: &mut PerPartition<KeyRequest>) -> bool {
         let fits = |partition: &u16| changes[partition].required_bytes() <= self.0[partition].0;
         if changes.keys().all(fits) {
             return true;
         }
+
+        // A partition without space may still accept a change that frees memory, there or elsewhere.
         let credit = |partition: &u16| self.0[partition].1.as_ref();
-        let growth: PerPartition<i64> =
-            changes.iter().map(|(one, change)| (*one, net_growth(change, &wants[one], credit(one)))).collect();
+        let growth: PerPartition<i64> = changes
+            .iter()
+            .map(|(partition, change)| (*partition, net_growth(change, &requests[partition], credit(partition))))
+            .collect();
         let frees_overall = growth.values().sum::<i64>() < 0;
         let is_admitted = |partition: &u16| {
             let in_overdraft = |credit: &Credit| frees_overall && growth[partition].unsigned_abs() <= credit.overdraft;
@@ -40,17 +44,18 @@ impl MemoryOffers {
         if changes.keys().all(is_admitted) {
             return true;
         }
+
         for (partition, change) in changes.iter().filter(|(partition, _)| growth[partition] >= 0) {
-            wants.entry(*partition).or_default().reserve_bytes = change.required_bytes();
+            requests.entry(*partition).or_default().reserve_bytes = change.required_bytes();
         }
         false
     }
 }
 
 /// Returns the bytes that a change uses, minus the bytes that it is known to free.
-fn net_growth(change: &Change, want: &KeyRequest, credit: Option<&Credit>) -> i64 {
+fn net_growth(change: &Change, request: &KeyRequest, credit: Option<&Credit>) -> i64 {
     let (Change::Keys(keys), Some(credit)) = (change, credit) else { return change.required_bytes() as i64 };
-    let stored: BTreeMap<_, _> = want.keys.keys().zip(&credit.value_lens).collect();
+    let stored: BTreeMap<_, _> = request.keys.keys().zip(&credit.value_lens).collect();
     let freed = keys
         .iter()
         .filter(|(_, value)| value.is_none() || !credit.keeps_history)

@@ -53,7 +53,7 @@ pub struct Plan {
 impl Plan {
     /// Extends a timeout in proportion to the number of keys.
     fn scaled(&self, timeout: Duration) -> Duration {
-        let keys: usize = self.parts.values().map(|want| want.keys.len()).sum();
+        let keys: usize = self.parts.values().map(|request| request.keys.len()).sum();
         timeout * (1 + keys / KEYS_PER_TIMEOUT) as u32
     }
 }
@@ -85,14 +85,15 @@ enum Stop {
 /// A guard for the partitions that may hold locks for an attempt. Dropping it asks them to unlock.
 struct LockedPartitions<N: Network> {
     network: N,
-    name: AttemptId,
+    id: AttemptId,
     partitions: BTreeSet<u16>,
 }
 
 impl<N: Network> Drop for LockedPartitions<N> {
     fn drop(&mut self) {
         for partition in std::mem::take(&mut self.partitions) {
-            let (network, message) = (self.network.clone(), Message::Drop(self.name));
+            let network = self.network.clone();
+            let message = Message::Drop(self.id);
             // If this message is lost, the participant asks the primary partition for the outcome.
             spawn_local(async move { network.call(partition, message).await.is_ok() });
         }
@@ -105,83 +106,110 @@ impl<N: Network> Drop for LockedPartitions<N> {
 /// that are known to be applied.
 pub async fn write<T>(
     network: &impl Network,
-    ages: &LamportClock,
+    clock: &LamportClock,
     mut plan: Plan,
     mut run: impl AsyncFnMut(PerPartition<ReadResult>) -> (T, PerPartition<Change>),
 ) -> Result<(T, PerPartition<Applied>), Failure> {
     let time_max = plan.scaled(TIME_MAX);
-    let (mut age, mut patience, until) = (ages.next(), plan.scaled(LOCK_TIMEOUT), Instant::now() + time_max);
+    let mut age = clock.next();
+    let mut lock_timeout = plan.scaled(LOCK_TIMEOUT);
+    let until = Instant::now() + time_max;
     // Writes to the same keys from different nodes pick different primary partitions. After its first conflict, each
     // write uses the lowest-numbered partition as its primary, so that they all wait in the same queue.
-    let mut meeting = plan.parts.keys().next().copied().filter(|first| *first != plan.primary);
+    let mut common_primary = plan.parts.keys().next().copied().filter(|first| *first != plan.primary);
+
     while Instant::now() < until {
-        match attempt(network, ages, &mut plan, (age, patience, until), &mut run).await {
+        match attempt(network, clock, &mut plan, (age, lock_timeout, until), &mut run).await {
             Ok(done) => return Ok(done),
             Err(Stop::Failed(failure)) => return Err(failure),
-            Err(Stop::Retry(partition)) => plan.primary = meeting.take().unwrap_or(partition),
-            Err(Stop::TimedOut(partition)) => (plan.primary, patience) = (partition, time_max.min(2 * patience)),
+            Err(Stop::Retry(partition)) => plan.primary = common_primary.take().unwrap_or(partition),
+            Err(Stop::TimedOut(partition)) => {
+                plan.primary = partition;
+                lock_timeout = time_max.min(2 * lock_timeout);
+            }
         }
-        failpoint!(NewAge, age = ages.next());
+        failpoint!(NewAge, age = clock.next());
     }
     Err(Failure::Busy)
 }
 
 async fn attempt<T>(
     network: &impl Network,
-    ages: &LamportClock,
+    clock: &LamportClock,
     plan: &mut Plan,
-    (age, patience, until): (Timestamp, Duration, Instant),
+    (age, lock_timeout, until): (Timestamp, Duration, Instant),
     run: &mut impl AsyncFnMut(PerPartition<ReadResult>) -> (T, PerPartition<Change>),
 ) -> Result<(T, PerPartition<Applied>), Stop> {
-    let home = plan.primary;
-    let begin =
-        Message::Begin(age, plan.parts[&home].clone(), patience, until.saturating_duration_since(Instant::now()));
-    let (name, at_home) = match network.call(home, begin).await {
-        Ok(Response::Begun(name, found)) => (name, found),
-        other => return Err(stop(home, other)),
+    let primary = plan.primary;
+    let begin = Message::Begin(
+        age,
+        plan.parts[&primary].clone(),
+        lock_timeout,
+        until.saturating_duration_since(Instant::now()),
+    );
+    let (id, primary_result) = match network.call(primary, begin).await {
+        Ok(Response::Begun(id, found)) => (id, found),
+        other => return Err(stop(primary, other)),
     };
-    let mut holders =
-        LockedPartitions { network: network.clone(), name, partitions: plan.parts.keys().copied().collect() };
+
+    let mut locked =
+        LockedPartitions { network: network.clone(), id, partitions: plan.parts.keys().copied().collect() };
     let working = async {
         // A whole-partition change may take several commits, so the primary must log its lock like any other
         // participant.
-        let is_logged = plan.parts[&home].is_whole;
-        let others = plan.parts.iter().filter(|(partition, _)| is_logged || **partition != home);
-        let holds = others.map(|(partition, want)| (*partition, Message::Prepare(name, age, want.clone())));
-        let patience = if is_logged { patience / PARTITION_LOCK_TIMEOUT_DIVISOR } else { patience };
-        let mut found = gather(network, plan, holds.collect(), PerPartition::from([(home, at_home)]), patience).await?;
-        ages.observe(found.values().map(|found| found.count).max().unwrap_or(0));
+        let is_logged = plan.parts[&primary].is_whole;
+        let others = plan.parts.iter().filter(|(partition, _)| is_logged || **partition != primary);
+        let prepares = others.map(|(partition, request)| (*partition, Message::Prepare(id, age, request.clone())));
+        let lock_timeout = if is_logged { lock_timeout / PARTITION_LOCK_TIMEOUT_DIVISOR } else { lock_timeout };
+        let mut found =
+            gather(network, plan, prepares.collect(), PerPartition::from([(primary, primary_result)]), lock_timeout)
+                .await?;
+        clock.observe(found.values().map(|found| found.count).max().unwrap_or(0));
+
         let offers = MemoryOffers::take(&mut found);
         let (outcome, mut changes) = run(found).await;
         if !offers.admit(&changes, &mut plan.parts) {
             // On the next attempt, each partition frees the required memory before reading, or rejects the write.
-            return Err(Stop::Retry(home));
+            return Err(Stop::Retry(primary));
         }
-        let own = if is_logged { None } else { changes.remove(&home) };
-        let unchanged = holders.partitions.iter().filter(|one| **one != home && !changes.contains_key(one)).copied();
+
+        let primary_change = if is_logged { None } else { changes.remove(&primary) };
+        let unchanged = locked
+            .partitions
+            .iter()
+            .filter(|partition| **partition != primary && !changes.contains_key(partition))
+            .copied();
+
         // Until the primary responds, the outcome is unknown, so the coordinator must not release any locks.
-        let (unchanged, all) = (unchanged.collect(), std::mem::take(&mut holders.partitions));
-        let answer = network.call(home, Message::Decide(name, own, changes, plan.waits)).await;
-        match answer {
+        let unchanged = unchanged.collect();
+        let all = std::mem::take(&mut locked.partitions);
+        let response = network.call(primary, Message::Decide(id, primary_change, changes, plan.waits)).await;
+        match response {
             Ok(Response::Decided(applied)) => {
-                holders.partitions = unchanged;
+                locked.partitions = unchanged;
                 Ok((outcome, applied))
             }
             Ok(Response::Unknown) | Err(CallError::Unknown) => Err(Stop::Failed(Failure::OutcomeUnknown)),
             other => {
-                holders.partitions = all;
-                Err(if matches!(other, Ok(Response::RetryLater)) { Stop::TimedOut(home) } else { stop(home, other) })
+                locked.partitions = all;
+                Err(if matches!(other, Ok(Response::RetryLater)) {
+                    Stop::TimedOut(primary)
+                } else {
+                    stop(primary, other)
+                })
             }
         }
     };
+
     let renewing = async {
-        let mut times = interval_at(Instant::now() + patience / 4, patience / 4);
+        let mut ticks = interval_at(Instant::now() + lock_timeout / 4, lock_timeout / 4);
         loop {
-            times.tick().await;
+            ticks.tick().await;
             // Errors are ignored, because the primary reports an expired lease in its response to `Decide`.
-            let _ = network.call(home, Message::Renew(name)).await;
+            let _ = network.call(primary, Message::Renew(id)).await;
         }
     };
+
     tokio::select! {
         biased;
         ended = working => ended,
@@ -190,9 +218,9 @@ async fn attempt<T>(
 }
 
 /// Converts an unsuccessful response into a failure or a retry.
-fn stop(partition: u16, answer: Result<Response, CallError>) -> Stop {
-    match answer {
-        Ok(Response::Refused(refusal)) => Stop::Failed(Failure::Refused(refusal)),
+fn stop(partition: u16, response: Result<Response, CallError>) -> Stop {
+    match response {
+        Ok(Response::Refused(rejection)) => Stop::Failed(Failure::Refused(rejection)),
         Err(CallError::NotDone) => Stop::Failed(Failure::NoLeader(partition)),
         _ => Stop::Retry(partition),
     }
@@ -213,14 +241,16 @@ async fn gather(
     plan: &Plan,
     messages: PerPartition<Message>,
     mut found: PerPartition<ReadResult>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<PerPartition<ReadResult>, Stop> {
-    let (mut missing, until) = (BTreeSet::from_iter(messages.keys().copied()), Instant::now() + patience);
+    let mut missing = BTreeSet::from_iter(messages.keys().copied());
+    let until = Instant::now() + timeout;
     let at_once = if plan.parts.values().any(KeyRequest::has_values) { VALUES_AT_ONCE } else { usize::MAX };
-    let (mut answers, mut bytes) =
-        (call_all(network, messages, at_once), found.values().map(ReadResult::bytes).sum::<usize>());
+    let mut responses = call_all(network, messages, at_once);
+    let mut bytes = found.values().map(ReadResult::bytes).sum::<usize>();
+
     while let Some(first) = missing.first().copied() {
-        match timeout_at(until, answers.next()).await.ok().flatten().ok_or(Stop::TimedOut(first))? {
+        match timeout_at(until, responses.next()).await.ok().flatten().ok_or(Stop::TimedOut(first))? {
             (partition, Ok(Response::Found(part))) => {
                 bytes += part.bytes();
                 missing.remove(&partition);
@@ -238,7 +268,7 @@ async fn gather(
 /// Reads the keys of `plan` at a single point in time during the call. Never fails with an unknown outcome.
 pub async fn read(
     network: &impl Network,
-    ages: &LamportClock,
+    clock: &LamportClock,
     plan: Plan,
 ) -> Result<PerPartition<ReadResult>, Failure> {
     for _ in 0..OPTIMISTIC_READ_TRIES {
@@ -249,27 +279,29 @@ pub async fn read(
             Err(Stop::Retry(_)) => {}
         }
     }
-    let home = plan.primary;
-    match Box::pin(write(network, ages, plan, async |found| (found, PerPartition::new()))).await {
-        Err(Failure::OutcomeUnknown) => Err(Failure::NoLeader(home)),
+
+    let primary = plan.primary;
+    match Box::pin(write(network, clock, plan, async |found| (found, PerPartition::new()))).await {
+        Err(Failure::OutcomeUnknown) => Err(Failure::NoLeader(primary)),
         read => read.map(|(found, _)| found),
     }
 }
 
 async fn read_twice(network: &impl Network, plan: &Plan) -> Result<PerPartition<ReadResult>, Stop> {
-    let looks = plan.parts.iter().map(|(partition, want)| (*partition, Message::Read(want.clone())));
-    let mut found = gather(network, plan, looks.collect(), PerPartition::new(), plan.scaled(TIME_MAX)).await?;
+    let reads = plan.parts.iter().map(|(partition, request)| (*partition, Message::Read(request.clone())));
+    let mut found = gather(network, plan, reads.collect(), PerPartition::new(), plan.scaled(TIME_MAX)).await?;
     if plan.is_local {
         return Ok(found);
     }
+
     let check = |(partition, found): (&u16, &ReadResult)| {
         let revisions = found.versions.iter().map(|version| version.as_ref().map(|version| version.1));
         let keys = plan.parts[partition].keys.keys().cloned().zip(revisions).collect();
         (*partition, Message::Validate(ReadVersions { keys, revision: found.revision }))
     };
-    let mut answers = call_all(network, found.iter().map(check).collect(), usize::MAX);
-    while let Some((partition, answer)) = answers.next().await {
-        let Ok(Response::Applied(Applied { revision, .. })) = answer else { return Err(stop(partition, answer)) };
+    let mut responses = call_all(network, found.iter().map(check).collect(), usize::MAX);
+    while let Some((partition, response)) = responses.next().await {
+        let Ok(Response::Applied(Applied { revision, .. })) = response else { return Err(stop(partition, response)) };
         found.entry(partition).or_default().revision = revision;
     }
     Ok(found)

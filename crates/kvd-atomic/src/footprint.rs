@@ -28,9 +28,11 @@ impl LockSet {
     }
 
     pub fn of<'k>(keys: impl IntoIterator<Item = &'k Key<'k>>) -> LockSet {
-        let mut footprint = LockSet::NONE;
-        keys.into_iter().for_each(|key| footprint.add(key.as_bytes()));
-        footprint
+        let mut lock_set = LockSet::NONE;
+        for key in keys {
+            lock_set.add(key.as_bytes());
+        }
+        lock_set
     }
 
     pub(crate) fn sorted(mut self) -> LockSet {
@@ -43,8 +45,8 @@ impl LockSet {
     /// Returns whether the two sets intersect. Both must be sorted.
     pub(crate) fn overlaps(&self, other: &LockSet) -> bool {
         match (self, other) {
-            (LockSet::Keys(one), LockSet::Keys(other)) => {
-                let (few, many) = if one.len() < other.len() { (one, other) } else { (other, one) };
+            (LockSet::Keys(this), LockSet::Keys(other)) => {
+                let (few, many) = if this.len() < other.len() { (this, other) } else { (other, this) };
                 few.iter().any(|hash| many.binary_search(hash).is_ok())
             }
             (LockSet::Keys(hashes), LockSet::Whole) | (LockSet::Whole, LockSet::Keys(hashes)) => !hashes.is_empty(),

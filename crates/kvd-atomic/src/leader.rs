@@ -28,7 +28,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// A partition's store and Raft log during one leadership period.
 pub trait Store: Clone + 'static {
     /// Reads keys. If `is_held` is set, reads the latest commits, including those not yet visible to readers.
-    async fn read(&self, want: &KeyRequest, is_held: bool) -> Result<ReadResult, Rejection>;
+    async fn read(&self, request: &KeyRequest, is_held: bool) -> Result<ReadResult, Rejection>;
 
     /// Returns the current revision, or `None` if any key changed since it was read. Creating and then deleting a key
     /// counts as a change.
@@ -36,7 +36,7 @@ pub trait Store: Clone + 'static {
 
     /// Commits a change together with transaction records, and waits for a quorum. Must not fail because of the memory
     /// limit.
-    async fn commit(&self, change: Option<&Change>, marks: RecordUpdates) -> Result<Applied, NotCommitted>;
+    async fn commit(&self, change: Option<&Change>, updates: RecordUpdates) -> Result<Applied, NotCommitted>;
 
     /// Returns whether a quorum has all commits so far and confirms that this member is still the leader.
     async fn confirm(&self) -> bool;
@@ -57,7 +57,7 @@ pub enum NotCommitted {
 #[derive(Clone)]
 pub struct Leader<S, N> {
     pub ledger: Arc<ParticipantState>,
-    /// The partition's store. It must belong to the same leadership term as `participant_state`.
+    /// The partition's store. It must belong to the same leadership period as `ledger`.
     pub store: S,
     /// The transport that reaches the leader of every partition, including this partition.
     pub network: N,
@@ -68,7 +68,9 @@ struct AbortGuard<'l>(&'l ParticipantState, Option<AttemptId>);
 
 impl Drop for AbortGuard<'_> {
     fn drop(&mut self) {
-        self.1.into_iter().for_each(|name| self.0.drop_attempt(name));
+        if let Some(id) = self.1 {
+            self.0.drop_attempt(id);
+        }
     }
 }
 
@@ -76,57 +78,62 @@ impl<S: Store, N: Network> Leader<S, N> {
     /// Handles a message. Returns `None` if nothing was done and the message may be sent to another leader.
     pub async fn handle(self, message: Message) -> Option<Response> {
         let task = match message {
-            Message::Prepare(name, age, want) => spawn_local(self.prepare(name, age, want)),
-            Message::Decide(name, own, others, waits) => {
-                if !self.ledger.begin_deciding(name) {
+            Message::Prepare(id, age, request) => spawn_local(self.prepare(id, age, request)),
+            Message::Decide(id, primary_change, others, waits) => {
+                if !self.ledger.begin_deciding(id) {
                     return Some(Response::RetryLater);
                 }
-                let task = spawn_local(self.decide(name, own, others, waits));
+                let task = spawn_local(self.decide(id, primary_change, others, waits));
                 failpoint!(AnswerBeforeDecision, return Some(Response::Decided(PerPartition::new())));
                 task
             }
-            Message::Release(name, change) => spawn_local(async move { self.release(name, &change).await }),
-            Message::Begin(age, want, lease, patience) => return self.begin(age, &want, lease, patience).await,
-            Message::Renew(name) => {
-                self.ledger.renew(name, false);
+            Message::Release(id, change) => spawn_local(async move { self.release(id, &change).await }),
+            Message::Begin(age, request, lease, lock_timeout) => {
+                return self.begin(age, &request, lease, lock_timeout).await;
+            }
+            Message::Renew(id) => {
+                self.ledger.renew(id, false);
                 return Some(Response::Over);
             }
-            Message::Drop(name) => {
-                self.ledger.drop_attempt(name);
+            Message::Drop(id) => {
+                self.ledger.drop_attempt(id);
                 return Some(Response::Over);
             }
-            Message::QueryStatus(name, partition) if self.ledger.needs(name, partition) => {
+            Message::QueryStatus(id, partition) if self.ledger.needs(id, partition) => {
                 return Some(Response::RetryLater);
             }
             // Confirm leadership first, because a newer leader may have started the attempt.
             Message::QueryStatus(..) => {
                 return (failpoint!(DeposedSaysDrop) || self.store.confirm().await).then_some(Response::Over);
             }
-            Message::Read(want) => {
-                let _pass = self.latch(want.footprint()).await?;
-                return Some(self.store.read(&want, false).await.map_or_else(Response::Refused, Response::Found));
+            Message::Read(request) => {
+                let _latch = self.latch(request.lock_set()).await?;
+                return Some(self.store.read(&request, false).await.map_or_else(Response::Refused, Response::Found));
             }
             Message::Validate(seen) => return self.check(&seen).await,
         };
+
         task.await.unwrap_or(Some(Response::Unknown))
     }
 
     /// Resumes work left unfinished by a lost message, a failed coordinator or a previous leader.
     pub fn maintain(&self) {
         let Due { asks, releases, has_erased } = self.ledger.take_due();
-        for name in asks {
-            let Leader { ledger, network, .. } = self.clone();
+        for id in asks {
+            let Leader { ledger: participant, network, .. } = self.clone();
             spawn_local(async move {
-                match network.call(name.primary, Message::QueryStatus(name, ledger.partition)).await {
-                    Ok(Response::Over) => ledger.drop_attempt(name),
-                    _ => ledger.ask_again(name),
+                match network.call(id.primary, Message::QueryStatus(id, participant.partition)).await {
+                    Ok(Response::Over) => participant.drop_attempt(id),
+                    _ => participant.ask_again(id),
                 }
             });
         }
-        for (name, partition, change) in releases {
+
+        for (id, partition, change) in releases {
             let leader = self.clone();
-            spawn_local(async move { leader.send_release(name, partition, change).await });
+            spawn_local(async move { leader.send_release(id, partition, change).await });
         }
+
         if has_erased {
             let leader = self.clone();
             // If the commit fails, a later call retries it.
@@ -134,108 +141,122 @@ impl<S: Store, N: Network> Leader<S, N> {
         }
     }
 
-    async fn begin(&self, age: Timestamp, want: &KeyRequest, lease: Duration, patience: Duration) -> Option<Response> {
+    async fn begin(
+        &self,
+        age: Timestamp,
+        request: &KeyRequest,
+        lease: Duration,
+        lock_timeout: Duration,
+    ) -> Option<Response> {
         let count = self.ledger.ages.observe(age.count);
-        let footprint = if failpoint!(HomeNotHeld) { LockSet::NONE } else { lock_set(want) };
-        let (name, turn) = self.ledger.begin(age, footprint, lease);
-        let mut unnamed = AbortGuard(&self.ledger, Some(name));
-        match timeout(patience, turn).await {
-            Ok(turn) => turn.ok()?,
+        let locks = if failpoint!(HomeNotHeld) { LockSet::NONE } else { lock_set(request) };
+        let (id, granted) = self.ledger.begin(age, locks, lease);
+        let mut abort_guard = AbortGuard(&self.ledger, Some(id));
+        match timeout(lock_timeout, granted).await {
+            Ok(granted) => granted.ok()?,
             Err(_) => return Some(Response::RetryLater),
         }
-        let found = match self.store.read(want, true).await {
+
+        let found = match self.store.read(request, true).await {
             Ok(found) => found,
-            Err(refusal) => return Some(Response::Refused(refusal)),
+            Err(rejection) => return Some(Response::Refused(rejection)),
         };
-        self.ledger.renew(name, true);
-        unnamed.1 = None;
-        Some(Response::Begun(name, ReadResult { count, ..found }))
+
+        self.ledger.renew(id, true);
+        abort_guard.1 = None;
+        Some(Response::Begun(id, ReadResult { count, ..found }))
     }
 
     /// Requests the locks before the future is first polled. Otherwise, a `Drop` message could overtake the request and
     /// leave the keys locked until the participant queries the primary.
-    fn prepare(self, name: AttemptId, age: Timestamp, want: KeyRequest) -> impl Future<Output = Option<Response>> {
-        let (count, footprint) = (self.ledger.ages.observe(age.count), lock_set(&want));
-        let marks = Record::PreparedLock(name).put(&(age, &footprint));
-        let turn = self.ledger.prepare(name, age, footprint);
+    fn prepare(self, id: AttemptId, age: Timestamp, request: KeyRequest) -> impl Future<Output = Option<Response>> {
+        let count = self.ledger.ages.observe(age.count);
+        let locks = lock_set(&request);
+        let updates = Record::PreparedLock(id).put(&(age, &locks));
+        let granted = self.ledger.prepare(id, age, locks);
         async move {
-            if let Some(turn) = turn
-                && turn.await.is_err()
+            if let Some(granted) = granted
+                && granted.await.is_err()
             {
                 return Some(Response::RetryLater);
             }
-            self.log_prepare(name, marks, &want, count).await
+            self.log_prepare(id, updates, &request, count).await
         }
     }
 
     async fn log_prepare(
         &self,
-        name: AttemptId,
-        marks: RecordUpdates,
-        want: &KeyRequest,
+        id: AttemptId,
+        updates: RecordUpdates,
+        request: &KeyRequest,
         count: u64,
     ) -> Option<Response> {
-        let answer = match self.commit(None, marks).await {
-            Ok(_) if !self.ledger.logged(name) => Response::RetryLater,
-            Ok(_) => match self.store.read(want, true).await {
+        let response = match self.commit(None, updates).await {
+            Ok(_) if !self.ledger.logged(id) => Response::RetryLater,
+            Ok(_) => match self.store.read(request, true).await {
                 Ok(found) => return Some(Response::Found(ReadResult { count, ..found })),
-                Err(refusal) => Response::Refused(refusal),
+                Err(rejection) => Response::Refused(rejection),
             },
-            Err(NotCommitted::Refused(refusal)) => Response::Refused(refusal),
+            Err(NotCommitted::Refused(rejection)) => Response::Refused(rejection),
             Err(NotCommitted::Deposed | NotCommitted::Unknown) => Response::RetryLater,
         };
-        self.ledger.drop_attempt(name);
-        Some(answer)
+
+        self.ledger.drop_attempt(id);
+        Some(response)
     }
 
     async fn decide(
         self,
-        name: AttemptId,
-        own: Option<Change>,
+        id: AttemptId,
+        primary_change: Option<Change>,
         others: PerPartition<Change>,
         waits: bool,
     ) -> Option<Response> {
-        let committed = match (&own, others.is_empty()) {
+        let committed = match (&primary_change, others.is_empty()) {
             // The attempt is still active, so all its keys were locked at the same time.
             (None, true) if self.store.confirm().await => Ok(Applied::default()),
             (None, true) => Err(NotCommitted::Deposed),
-            (_, true) => self.commit(own.as_ref(), RecordUpdates::new()).await,
-            (_, false) => self.commit(own.as_ref(), Record::Decision(name).put(&others)).await,
+            (_, true) => self.commit(primary_change.as_ref(), RecordUpdates::new()).await,
+            (_, false) => self.commit(primary_change.as_ref(), Record::Decision(id).put(&others)).await,
         };
+
         let applied = match committed {
             Ok(applied) => applied,
             // Keep the attempt active, because only the next leader can know whether it aborted.
             Err(NotCommitted::Unknown) => return Some(Response::Unknown),
             Err(failed) => {
-                self.ledger.drop_attempt(name);
-                return Some(if let NotCommitted::Refused(why) = failed {
-                    Response::Refused(why)
+                self.ledger.drop_attempt(id);
+                return Some(if let NotCommitted::Refused(rejection) = failed {
+                    Response::Refused(rejection)
                 } else {
                     Response::RetryLater
                 });
             }
         };
-        self.ledger.decided(name, others.clone());
-        let mut all = PerPartition::from_iter(own.map(|_| (name.primary, applied)));
+
+        self.ledger.decided(id, others.clone());
+        let mut applied_by_partition = PerPartition::from_iter(primary_change.map(|_| (id.primary, applied)));
         let releasing = spawn_local(async move {
-            let one = async |(partition, change)| Some((partition, self.send_release(name, partition, change).await?));
-            join_all(others.into_iter().map(one)).await
+            let release =
+                async |(partition, change)| Some((partition, self.send_release(id, partition, change).await?));
+            join_all(others.into_iter().map(release)).await
         });
+
         if waits {
-            all.extend(releasing.await.into_iter().flatten().flatten());
+            applied_by_partition.extend(releasing.await.into_iter().flatten().flatten());
         }
-        Some(Response::Decided(all))
+        Some(Response::Decided(applied_by_partition))
     }
 
     /// Sends one `Release` from the primary to a participant, without retrying.
-    async fn send_release(&self, name: AttemptId, partition: u16, change: Change) -> Option<Applied> {
-        let answer = self.network.call(partition, Message::Release(name, change)).await;
-        self.ledger.release_ended(name, partition, matches!(answer, Ok(Response::Applied(_) | Response::Over)));
-        if let Ok(Response::Applied(applied)) = answer { Some(applied) } else { None }
+    async fn send_release(&self, id: AttemptId, partition: u16, change: Change) -> Option<Applied> {
+        let response = self.network.call(partition, Message::Release(id, change)).await;
+        self.ledger.release_ended(id, partition, matches!(response, Ok(Response::Applied(_) | Response::Over)));
+        if let Ok(Response::Applied(applied)) = response { Some(applied) } else { None }
     }
 
-    async fn release(&self, name: AttemptId, change: &Change) -> Option<Response> {
-        match self.ledger.begin_release(name) {
+    async fn release(&self, id: AttemptId, change: &Change) -> Option<Response> {
+        match self.ledger.begin_release(id) {
             Some(true) => {}
             Some(false) => return Some(Response::RetryLater),
             // Confirm leadership first, because a newer leader may have granted the lock.
@@ -243,32 +264,35 @@ impl<S: Store, N: Network> Leader<S, N> {
                 return (failpoint!(DeposedSaysReleased) || self.store.confirm().await).then_some(Response::Over);
             }
         }
-        let committed = self.commit(Some(change), Record::PreparedLock(name).erase()).await;
-        self.ledger.end_release(name, committed.is_ok());
+
+        let committed = self.commit(Some(change), Record::PreparedLock(id).erase()).await;
+        self.ledger.end_release(id, committed.is_ok());
         match committed {
             Ok(applied) => Some(Response::Applied(applied)),
-            Err(NotCommitted::Refused(refusal)) => Some(Response::Refused(refusal)),
+            Err(NotCommitted::Refused(rejection)) => Some(Response::Refused(rejection)),
             // `Release` is idempotent, so the sender can retry it.
             Err(NotCommitted::Deposed | NotCommitted::Unknown) => None,
         }
     }
 
     async fn check(&self, seen: &ReadVersions) -> Option<Response> {
-        let keys = seen.keys.keys().map(|key| &key.0).filter(|_| !failpoint!(CheckPassesHolds));
-        let pass = self.latch(LockSet::of(keys)).await?;
+        let keys = seen.keys.keys().map(|key| &key.0);
+        let locks = if failpoint!(CheckPassesHolds) { LockSet::NONE } else { LockSet::of(keys) };
+        let latch = self.latch(locks).await?;
         let Some(revision) = self.store.unchanged_at(seen).await else { return Some(Response::RetryLater) };
-        drop(pass);
+        drop(latch);
+
         self.store.confirm().await.then_some(Response::Applied(Applied { revision, deleted: 0 }))
     }
 
-    async fn latch(&self, footprint: LockSet) -> Option<LatchGuard> {
-        timeout(READ_TIMEOUT, self.ledger.latch(footprint)).await.ok()?
+    async fn latch(&self, locks: LockSet) -> Option<LatchGuard> {
+        timeout(READ_TIMEOUT, self.ledger.latch(locks)).await.ok()?
     }
 
     /// Commits a change, and deletes obsolete transaction records in the same commit.
-    async fn commit(&self, change: Option<&Change>, marks: RecordUpdates) -> Result<Applied, NotCommitted> {
+    async fn commit(&self, change: Option<&Change>, updates: RecordUpdates) -> Result<Applied, NotCommitted> {
         let erased = self.ledger.take_erased();
-        let committed = self.store.commit(change, erased.clone().into_iter().chain(marks).collect()).await;
+        let committed = self.store.commit(change, erased.clone().into_iter().chain(updates).collect()).await;
         if committed.is_err() {
             self.ledger.erase_later(erased);
         }
@@ -276,6 +300,6 @@ impl<S: Store, N: Network> Leader<S, N> {
     }
 }
 
-fn lock_set(want: &KeyRequest) -> LockSet {
-    if failpoint!(ComparedNotHeld) && want.has_values() { LockSet::NONE } else { want.footprint() }
+fn lock_set(request: &KeyRequest) -> LockSet {
+    if failpoint!(ComparedNotHeld) && request.has_values() { LockSet::NONE } else { request.lock_set() }
 }

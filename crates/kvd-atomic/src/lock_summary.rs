@@ -45,7 +45,11 @@ impl LockSummary {
 
     fn each_word(&self, locks: &LockSet, change: impl Fn(&AtomicU64) -> u64) {
         match locks {
-            LockSet::Keys(hashes) => hashes.iter().for_each(|hash| _ = change(&self.keys[*hash as usize % WORDS])),
+            LockSet::Keys(hashes) => {
+                for hash in hashes {
+                    change(&self.keys[*hash as usize % WORDS]);
+                }
+            }
             LockSet::Whole => _ = change(&self.whole),
         }
     }
@@ -69,8 +73,10 @@ mod tests {
 
     #[test]
     fn a_stamp_changes_after_a_lock_on_its_keys() {
-        let (summary, mut locks) = (LockSummary::default(), LockSet::NONE);
+        let summary = LockSummary::default();
+        let mut locks = LockSet::NONE;
         locks.add(b"a");
+
         for locks in [locks, LockSet::Whole] {
             let before = [b"a", b"b"].map(|key| summary.check([&key[..]]).unwrap());
             summary.add(&locks);

@@ -36,20 +36,20 @@ pub(crate) struct LockTable {
 struct WaitingRequest {
     number: u64,
     age: Timestamp,
-    footprint: LockSet,
-    turn: Sender<()>,
+    lock_set: LockSet,
+    sender: Sender<()>,
 }
 
 struct PreparedLock {
-    name: AttemptId,
+    id: AttemptId,
     age: Timestamp,
-    footprint: LockSet,
+    lock_set: LockSet,
     stage: Stage,
 }
 
 enum Stage {
     Queued {
-        turn: Sender<()>,
+        sender: Sender<()>,
         /// Whether this is the write's first lock, in which case waiting cannot cause a deadlock.
         is_first: bool,
     },
@@ -59,39 +59,40 @@ enum Stage {
 }
 
 impl PreparedLock {
-    fn blocks(&self, age: Timestamp, footprint: &LockSet) -> bool {
+    fn blocks(&self, age: Timestamp, lock_set: &LockSet) -> bool {
         let is_ahead = !matches!(self.stage, Stage::Queued { .. }) || self.age < age && !failpoint!(QueueOvertaken);
-        is_ahead && self.footprint.overlaps(footprint)
+        is_ahead && self.lock_set.overlaps(lock_set)
     }
 }
 
 impl WaitingRequest {
     fn blocks(&self, hold: &PreparedLock) -> bool {
         let is_ahead = self.age < hold.age && !failpoint!(QueueOvertaken) || failpoint!(WaiterBlocksAll);
-        is_ahead && self.footprint.overlaps(&hold.footprint)
+        is_ahead && self.lock_set.overlaps(&hold.lock_set)
     }
 }
 
 impl LockTable {
     /// Registers a single-partition request. Returns its number and, if it must wait, a receiver to wait on.
-    /// `footprint` must be sorted.
-    pub(crate) fn enter(&mut self, footprint: LockSet, ages: &LamportClock) -> (u64, Option<Receiver<()>>) {
+    /// `lock_set` must be sorted.
+    pub(crate) fn enter(&mut self, lock_set: LockSet, clock: &LamportClock) -> (u64, Option<Receiver<()>>) {
         self.numbers += 1;
         let number = self.numbers;
-        if !self.holds.iter().any(|hold| hold.footprint.overlaps(&footprint)) {
-            self.running.insert(number, footprint);
+        if !self.holds.iter().any(|hold| hold.lock_set.overlaps(&lock_set)) {
+            self.running.insert(number, lock_set);
             return (number, None);
         }
-        let (turn, awaited) = channel();
-        self.waiting.push(WaitingRequest { number, age: ages.next(), footprint, turn });
+
+        let (sender, granted) = channel();
+        self.waiting.push(WaitingRequest { number, age: clock.next(), lock_set, sender });
         self.grant_waiters();
-        (number, Some(awaited))
+        (number, Some(granted))
     }
 
     /// Removes a single-partition request that has finished or was cancelled.
     pub(crate) fn leave(&mut self, number: u64) {
         if self.running.remove(&number).is_none() {
-            self.waiting.retain(|plain| plain.number != number);
+            self.waiting.retain(|request| request.number != number);
         }
         if self.holds.iter().any(|hold| matches!(hold.stage, Stage::Queued { .. })) {
             self.grant_waiters();
@@ -99,43 +100,38 @@ impl LockTable {
     }
 
     /// Requests a prepared lock, and returns a receiver that completes when it is granted.
-    pub(crate) fn request(
-        &mut self,
-        name: AttemptId,
-        age: Timestamp,
-        footprint: LockSet,
-        is_first: bool,
-    ) -> Receiver<()> {
-        let (turn, awaited) = channel();
-        self.insert(PreparedLock { name, age, footprint, stage: Stage::Queued { turn, is_first } });
+    pub(crate) fn request(&mut self, id: AttemptId, age: Timestamp, lock_set: LockSet, is_first: bool) -> Receiver<()> {
+        let (sender, granted) = channel();
+        self.insert(PreparedLock { id, age, lock_set, stage: Stage::Queued { sender, is_first } });
         self.grant_waiters();
-        awaited
+        granted
     }
 
     /// Restores a prepared lock that a previous leader granted.
-    pub(crate) fn inherit(&mut self, name: AttemptId, age: Timestamp, footprint: LockSet) {
-        self.insert(PreparedLock { name, age, footprint, stage: Stage::Held });
+    pub(crate) fn inherit(&mut self, id: AttemptId, age: Timestamp, lock_set: LockSet) {
+        self.insert(PreparedLock { id, age, lock_set, stage: Stage::Held });
     }
 
     fn insert(&mut self, hold: PreparedLock) {
-        self.summary.add(&hold.footprint);
+        self.summary.add(&hold.lock_set);
         let at = self.holds.partition_point(|other| other.age <= hold.age);
-        self.holds.insert(at, PreparedLock { footprint: hold.footprint.sorted(), ..hold });
+        self.holds.insert(at, PreparedLock { lock_set: hold.lock_set.sorted(), ..hold });
     }
 
-    pub(crate) fn has(&self, name: AttemptId) -> bool {
-        self.holds.iter().any(|hold| hold.name == name)
+    pub(crate) fn has(&self, id: AttemptId) -> bool {
+        self.holds.iter().any(|hold| hold.id == id)
     }
 
     /// Marks a lock's write as decided, which allows younger lock requests to wait for it.
-    pub(crate) fn set_ending(&mut self, name: AttemptId) {
-        let held = self.holds.iter_mut().filter(|hold| hold.name == name && matches!(hold.stage, Stage::Held));
-        held.for_each(|hold| hold.stage = Stage::Ending);
+    pub(crate) fn set_ending(&mut self, id: AttemptId) {
+        for hold in self.holds.iter_mut().filter(|hold| hold.id == id && matches!(hold.stage, Stage::Held)) {
+            hold.stage = Stage::Ending;
+        }
     }
 
     /// Releases a prepared lock, or cancels the request for it.
-    pub(crate) fn remove(&mut self, name: AttemptId) {
-        self.remove_if(|hold| hold.name == name);
+    pub(crate) fn remove(&mut self, id: AttemptId) {
+        self.remove_if(|hold| hold.id == id);
         self.grant_waiters();
     }
 
@@ -145,43 +141,50 @@ impl LockTable {
         self.remove_if(|hold| matches!(hold.stage, Stage::Queued { .. }));
     }
 
-    fn remove_if(&mut self, is_meant: impl Fn(&PreparedLock) -> bool) {
-        self.holds.extract_if(.., |hold| is_meant(hold)).for_each(|hold| self.summary.remove(&hold.footprint));
+    fn remove_if(&mut self, should_remove: impl Fn(&PreparedLock) -> bool) {
+        for hold in self.holds.extract_if(.., |hold| should_remove(hold)) {
+            self.summary.remove(&hold.lock_set);
+        }
     }
 
     /// Grants every request that is no longer blocked. Failed sends are ignored, because a cancelled waiter removes its
     /// own entry.
     fn grant_waiters(&mut self) {
         loop {
-            let is_free =
-                |plain: &mut WaitingRequest| !self.holds.iter().any(|hold| hold.blocks(plain.age, &plain.footprint));
-            for WaitingRequest { number, footprint, turn, .. } in self.waiting.extract_if(.., is_free) {
-                self.running.insert(number, footprint);
-                let _ = turn.send(());
+            let is_free = |request: &mut WaitingRequest| {
+                !self.holds.iter().any(|hold| hold.blocks(request.age, &request.lock_set))
+            };
+            for WaitingRequest { number, lock_set, sender, .. } in self.waiting.extract_if(.., is_free) {
+                self.running.insert(number, lock_set);
+                let _ = sender.send(());
             }
+
             let Some(refused) = (0..self.holds.len()).find(|at| !self.advance(*at)) else { return };
-            self.summary.remove(&self.holds.remove(refused).footprint);
+            self.summary.remove(&self.holds.remove(refused).lock_set);
         }
     }
 
     /// Grants a queued lock if possible. Returns false if the request must be rejected to prevent a deadlock.
     fn advance(&mut self, at: usize) -> bool {
-        let own = &self.holds[at];
-        let Stage::Queued { is_first, .. } = own.stage else { return true };
-        let ahead = || self.waiting.iter().filter(|plain| plain.blocks(own));
-        if self.holds.iter().any(|hold| hold.blocks(own.age, &own.footprint))
+        let lock = &self.holds[at];
+        let Stage::Queued { is_first, .. } = lock.stage else { return true };
+
+        let ahead = || self.waiting.iter().filter(|request| request.blocks(lock));
+        if self.holds.iter().any(|hold| hold.blocks(lock.age, &lock.lock_set))
             || ahead().next().is_some()
-            || self.running.values().any(|footprint| footprint.overlaps(&own.footprint))
+            || self.running.values().any(|lock_set| lock_set.overlaps(&lock.lock_set))
         {
-            let mut older = self.holds.iter().filter(|hold| hold.age < own.age && !matches!(hold.stage, Stage::Ending));
+            let mut older =
+                self.holds.iter().filter(|hold| hold.age < lock.age && !matches!(hold.stage, Stage::Ending));
             let is_awaited = |hold: &PreparedLock| {
-                hold.blocks(own.age, &own.footprint)
-                    || ahead().any(|plain| plain.age < own.age && hold.blocks(plain.age, &plain.footprint))
+                hold.blocks(lock.age, &lock.lock_set)
+                    || ahead().any(|request| request.age < lock.age && hold.blocks(request.age, &request.lock_set))
             };
             return is_first || !older.any(is_awaited);
         }
-        if let Stage::Queued { turn, .. } = std::mem::replace(&mut self.holds[at].stage, Stage::Held) {
-            let _ = turn.send(());
+
+        if let Stage::Queued { sender, .. } = std::mem::replace(&mut self.holds[at].stage, Stage::Held) {
+            let _ = sender.send(());
         }
         true
     }

@@ -252,7 +252,7 @@ impl KeyRequest {
         self.keys.values().any(|needs_value| *needs_value)
     }
 
-    pub(crate) fn footprint(&self) -> LockSet {
+    pub(crate) fn lock_set(&self) -> LockSet {
         if self.is_whole { LockSet::Whole } else { LockSet::of(self.keys.keys().map(|key| &key.0)) }
     }
 }

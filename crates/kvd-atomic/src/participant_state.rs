@@ -38,7 +38,7 @@ struct State {
     locks: LockTable,
     holds: BTreeMap<AttemptId, PreparedLock>,
     attempts: BTreeMap<AttemptId, Attempt>,
-    names: u64,
+    last_attempt_number: u64,
     /// For each committed write, the partitions that have not yet applied it.
     decisions: BTreeMap<AttemptId, PerPartition<Unreleased>>,
     /// Obsolete records to delete in the next commit. It is harmless if a later leader still finds them.
@@ -66,7 +66,7 @@ struct Unreleased {
 
 /// The latch of a single-partition request. No cross-partition write can lock its keys until it is dropped.
 pub struct LatchGuard {
-    ledger: Arc<ParticipantState>,
+    participant: Arc<ParticipantState>,
     number: u64,
 }
 
@@ -90,17 +90,16 @@ impl ParticipantState {
         let mut state = State::default();
         for (key, value) in records {
             match minicbor::decode(key)? {
-                Record::PreparedLock(name) => {
-                    let (age, footprint): (Timestamp, LockSet) = minicbor::decode(value)?;
+                Record::PreparedLock(id) => {
+                    let (age, lock_set): (Timestamp, LockSet) = minicbor::decode(value)?;
                     ages.observe(age.count);
-                    state.locks.inherit(name, age, footprint);
-                    state.holds.insert(name, PreparedLock { asks_at: Some(Instant::now()), is_releasing: false });
+                    state.locks.inherit(id, age, lock_set);
+                    state.holds.insert(id, PreparedLock { asks_at: Some(Instant::now()), is_releasing: false });
                 }
-                Record::Decision(name) => {
-                    drop(state.decisions.insert(name, unreleased(minicbor::decode(value)?, false)))
-                }
+                Record::Decision(id) => drop(state.decisions.insert(id, unreleased(minicbor::decode(value)?, false))),
             }
         }
+
         let summary = Arc::clone(&state.locks.summary);
         Ok(Arc::new(ParticipantState {
             partition,
@@ -128,14 +127,14 @@ impl ParticipantState {
     }
 
     /// Waits until a single-partition request may use these keys. Returns `None` if leadership is lost.
-    pub async fn latch(self: &Arc<Self>, footprint: LockSet) -> Option<LatchGuard> {
-        let footprint = footprint.sorted();
-        let (number, turn) = self.state().locks.enter(footprint, &self.ages);
-        let pass = LatchGuard { ledger: Arc::clone(self), number };
-        if let Some(turn) = turn {
-            turn.await.ok()?;
+    pub async fn latch(self: &Arc<Self>, lock_set: LockSet) -> Option<LatchGuard> {
+        let lock_set = lock_set.sorted();
+        let (number, granted) = self.state().locks.enter(lock_set, &self.ages);
+        let latch = LatchGuard { participant: Arc::clone(self), number };
+        if let Some(granted) = granted {
+            granted.await.ok()?;
         }
-        Some(pass)
+        Some(latch)
     }
 
     /// Returns a stamp unless one of the keys may have a prepared lock. A read needs no latch if this returns the same stamp
@@ -151,113 +150,121 @@ impl ParticipantState {
     }
 
     /// Assigns an ID to a new attempt, and requests its locks on this partition.
-    pub(crate) fn begin(&self, age: Timestamp, footprint: LockSet, lease: Duration) -> (AttemptId, Receiver<()>) {
+    pub(crate) fn begin(&self, age: Timestamp, lock_set: LockSet, lease: Duration) -> (AttemptId, Receiver<()>) {
         let mut state = self.state();
-        state.names += 1;
-        let number = if failpoint!(NameUsedAgain) { age.count } else { state.names };
-        let name = AttemptId { primary: self.partition, leadership: self.leadership, number };
-        state.attempts.insert(name, Attempt { lease, ends_at: None });
-        (name, state.locks.request(name, age, footprint, true))
+        state.last_attempt_number += 1;
+        let number = if failpoint!(NameUsedAgain) { age.count } else { state.last_attempt_number };
+        let id = AttemptId { primary: self.partition, leadership: self.leadership, number };
+        state.attempts.insert(id, Attempt { lease, ends_at: None });
+        (id, state.locks.request(id, age, lock_set, true))
     }
 
     /// Starts the lease of an attempt that has acquired its locks, or extends an existing lease.
-    pub(crate) fn renew(&self, name: AttemptId, is_first: bool) {
-        if let Some(attempt) = self.state().attempts.get_mut(&name).filter(|one| is_first || one.ends_at.is_some()) {
+    pub(crate) fn renew(&self, id: AttemptId, is_first: bool) {
+        if let Some(attempt) =
+            self.state().attempts.get_mut(&id).filter(|attempt| is_first || attempt.ends_at.is_some())
+        {
             attempt.ends_at = Some(Instant::now() + attempt.lease);
         }
     }
 
     /// Returns whether the attempt is still active. If so, stops its lease from expiring, so that only its commit can
     /// end it.
-    pub(crate) fn begin_deciding(&self, name: AttemptId) -> bool {
+    pub(crate) fn begin_deciding(&self, id: AttemptId) -> bool {
         let mut state = self.state();
-        let is_under_way = state.attempts.get_mut(&name).and_then(|attempt| attempt.ends_at.take()).is_some();
-        if is_under_way {
-            state.locks.set_ending(name);
+        let is_active = state.attempts.get_mut(&id).and_then(|attempt| attempt.ends_at.take()).is_some();
+        if is_active {
+            state.locks.set_ending(id);
         }
-        is_under_way
+        is_active
     }
 
     /// Records that the commit decision is logged. The caller must send `Release` to the partitions in `others`.
-    pub(crate) fn decided(&self, name: AttemptId, others: PerPartition<Change>) {
+    pub(crate) fn decided(&self, id: AttemptId, others: PerPartition<Change>) {
         let mut state = self.state();
-        state.attempts.remove(&name);
+        state.attempts.remove(&id);
         if !others.contains_key(&self.partition) {
-            state.drop_hold(name);
+            state.drop_hold(id);
         }
         if !others.is_empty() {
-            state.decisions.insert(name, unreleased(others, true));
+            state.decisions.insert(id, unreleased(others, true));
         }
     }
 
     /// Records the result of sending a `Release`. A failed release is retried later.
-    pub(crate) fn release_ended(&self, name: AttemptId, partition: u16, is_released: bool) {
+    pub(crate) fn release_ended(&self, id: AttemptId, partition: u16, is_released: bool) {
         let mut state = self.state();
-        let Some(parts) = state.decisions.get_mut(&name) else { return };
+        let Some(parts) = state.decisions.get_mut(&id) else { return };
         if !is_released {
-            return parts.get_mut(&partition).into_iter().for_each(|part| part.is_sent = false);
+            if let Some(part) = parts.get_mut(&partition) {
+                part.is_sent = false;
+            }
+            return;
         }
+
         parts.remove(&partition);
         if parts.is_empty() || failpoint!(ForgottenEarly) {
-            state.decisions.remove(&name);
-            state.erased.extend(Record::Decision(name).erase());
+            state.decisions.remove(&id);
+            state.erased.extend(Record::Decision(id).erase());
         }
     }
 
     /// Returns whether `partition` must keep its prepared lock for this attempt.
-    pub(crate) fn needs(&self, name: AttemptId, partition: u16) -> bool {
+    pub(crate) fn needs(&self, id: AttemptId, partition: u16) -> bool {
         let state = self.state();
-        state.attempts.contains_key(&name) && !failpoint!(DropUnderWay)
-            || state.decisions.get(&name).is_some_and(|parts| parts.contains_key(&partition))
+        state.attempts.contains_key(&id) && !failpoint!(DropUnderWay)
+            || state.decisions.get(&id).is_some_and(|parts| parts.contains_key(&partition))
     }
 
     /// Requests a prepared lock. Returns `None` if the attempt already has one.
-    pub(crate) fn prepare(&self, name: AttemptId, age: Timestamp, footprint: LockSet) -> Option<Receiver<()>> {
+    pub(crate) fn prepare(&self, id: AttemptId, age: Timestamp, lock_set: LockSet) -> Option<Receiver<()>> {
         let mut state = self.state();
-        (!state.locks.has(name)).then(|| state.locks.request(name, age, footprint, false))
+        (!state.locks.has(id)).then(|| state.locks.request(id, age, lock_set, false))
     }
 
     /// Records that a prepared lock is logged. Returns false if it was dropped in the meantime.
-    pub(crate) fn logged(&self, name: AttemptId) -> bool {
+    pub(crate) fn logged(&self, id: AttemptId) -> bool {
         let mut state = self.state();
-        let is_held = state.locks.has(name);
-        state.holds.insert(name, PreparedLock { asks_at: Some(Instant::now() + ASK_AFTER), is_releasing: false });
+        let is_held = state.locks.has(id);
+        state.holds.insert(id, PreparedLock { asks_at: Some(Instant::now() + ASK_AFTER), is_releasing: false });
         if !is_held {
-            state.drop_hold(name);
+            state.drop_hold(id);
         }
         is_held
     }
 
     /// Schedules another query to the primary for a lock that is still held.
-    pub(crate) fn ask_again(&self, name: AttemptId) {
-        self.state().holds.get_mut(&name).into_iter().for_each(|hold| hold.asks_at = Some(Instant::now()));
+    pub(crate) fn ask_again(&self, id: AttemptId) {
+        if let Some(hold) = self.state().holds.get_mut(&id) {
+            hold.asks_at = Some(Instant::now());
+        }
     }
 
     /// Starts releasing a lock. Returns `Some(false)` if a release is already running, and `None` if the lock does not
     /// exist.
-    pub(crate) fn begin_release(&self, name: AttemptId) -> Option<bool> {
+    pub(crate) fn begin_release(&self, id: AttemptId) -> Option<bool> {
         let mut state = self.state();
-        let was_releasing = std::mem::replace(&mut state.holds.get_mut(&name)?.is_releasing, true);
-        state.locks.set_ending(name);
+        let was_releasing = std::mem::replace(&mut state.holds.get_mut(&id)?.is_releasing, true);
+        state.locks.set_ending(id);
         Some(!was_releasing)
     }
 
     /// Finishes a release, and unlocks the keys if its commit succeeded.
-    pub(crate) fn end_release(&self, name: AttemptId, is_committed: bool) {
+    pub(crate) fn end_release(&self, id: AttemptId, is_committed: bool) {
         let mut state = self.state();
         if is_committed {
-            state.holds.remove(&name);
-            state.locks.remove(name);
-        } else {
-            state.holds.get_mut(&name).into_iter().for_each(|hold| hold.is_releasing = false);
+            state.holds.remove(&id);
+            state.locks.remove(id);
+        } else if let Some(hold) = state.holds.get_mut(&id) {
+            hold.is_releasing = false;
         }
     }
 
     /// Removes an attempt and its locks from this partition.
-    pub(crate) fn drop_attempt(&self, name: AttemptId) {
+    pub(crate) fn drop_attempt(&self, id: AttemptId) {
         let mut state = self.state();
-        state.attempts.remove(&name);
-        state.drop_hold(name);
+        state.attempts.remove(&id);
+        state.drop_hold(id);
     }
 
     /// Takes the pending record deletions, to include them in the next commit.
@@ -274,35 +281,44 @@ impl ParticipantState {
 
     /// Aborts attempts whose lease has expired, and returns the work that is due. That work is marked as in flight.
     pub(crate) fn take_due(&self) -> Due {
-        let (mut state, now, mut due) = (self.state(), Instant::now(), Due::default());
-        let ended = state.attempts.extract_if(.., |_, attempt| attempt.ends_at.is_some_and(|end| end <= now));
-        ended.collect::<Vec<_>>().into_iter().for_each(|(name, _)| state.drop_hold(name));
-        for (name, hold) in &mut state.holds {
-            due.asks.extend(hold.asks_at.take_if(|at| *at <= now).map(|_| *name));
+        let mut state = self.state();
+        let now = Instant::now();
+        let mut due = Due::default();
+
+        let ended: Vec<_> =
+            state.attempts.extract_if(.., |_, attempt| attempt.ends_at.is_some_and(|end| end <= now)).collect();
+        for (id, _) in ended {
+            state.drop_hold(id);
         }
-        for (name, parts) in &mut state.decisions {
+
+        for (id, hold) in &mut state.holds {
+            due.asks.extend(hold.asks_at.take_if(|at| *at <= now).map(|_| *id));
+        }
+
+        for (id, parts) in &mut state.decisions {
             for (partition, part) in parts.iter_mut().filter(|(_, part)| !part.is_sent) {
                 part.is_sent = true;
-                due.releases.push((*name, *partition, part.change.clone()));
+                due.releases.push((*id, *partition, part.change.clone()));
             }
         }
+
         let has_erased = !state.erased.is_empty() && now - *state.erased_since.get_or_insert(now) >= ERASE_AFTER;
         Due { has_erased, ..due }
     }
 }
 
 impl State {
-    fn drop_hold(&mut self, name: AttemptId) {
-        if self.holds.remove(&name).is_some() {
-            self.erased.extend(Record::PreparedLock(name).erase());
+    fn drop_hold(&mut self, id: AttemptId) {
+        if self.holds.remove(&id).is_some() {
+            self.erased.extend(Record::PreparedLock(id).erase());
         }
-        self.locks.remove(name);
+        self.locks.remove(id);
     }
 }
 
 impl Drop for LatchGuard {
     fn drop(&mut self) {
-        self.ledger.state().locks.leave(self.number);
+        self.participant.state().locks.leave(self.number);
     }
 }
 

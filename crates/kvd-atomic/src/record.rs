@@ -46,25 +46,28 @@ mod tests {
 
     #[test]
     fn record_encoding_is_stable() {
-        let (name, key) = (AttemptId { primary: 1, leadership: 2, number: 3 }, WireKey(Key::new(&b"k"[..]).unwrap()));
+        let id = AttemptId { primary: 1, leadership: 2, number: 3 };
+        let key = WireKey(Key::new(&b"k"[..]).unwrap());
         let value = Value { bytes: "v".into(), content_type: Some("t".to_owned()), expires_at_ms: Some(9), kind: None };
         let changes = PerPartition::from([
             (4, Change::Keys(vec![(key.clone(), Some(value)), (key.clone(), None)])),
             (5, Change::Clear(vec![0, 15])),
             (6, Change::DeletePrefix(key.clone())),
         ]);
-        let text = |marks: RecordUpdates| {
+
+        let text = |updates: RecordUpdates| {
             let hex = |bytes: &ByteVec| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-            marks
+            updates
                 .iter()
                 .map(|(key, value)| format!("{} {}", hex(key), hex(value.as_ref().unwrap())))
                 .collect::<String>()
         };
-        let hold = |footprint| text(Record::PreparedLock(name).put(&(LamportClock::new(7).next(), footprint)));
+        let hold = |lock_set| text(Record::PreparedLock(id).put(&(LamportClock::new(7).next(), lock_set)));
+
         assert_eq!(hold(LockSet::of([&key.0])), "82008183010203 82820107820081811aaa326b08");
         assert_eq!(hold(LockSet::Whole), "82008183010203 82820107820180");
         assert_eq!(
-            text(Record::Decision(name).put(&changes)),
+            text(Record::Decision(id).put(&changes)),
             "82018183010203 a30482008182828200416b834176617409828200416bf60582018182000f068202818200416b"
         );
     }

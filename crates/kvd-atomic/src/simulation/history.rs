@@ -24,12 +24,13 @@ pub(super) struct Request {
 
 /// Checks a history. `writers` lists, for each key, the requests that wrote it in commit order.
 pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -> Result<(), String> {
-    let of = |key: &u64| writers.get(key).map_or(&[][..], Vec::as_slice);
+    let writers_of = |key: &u64| writers.get(key).map_or(&[][..], Vec::as_slice);
     let mut edges: Vec<(usize, usize)> =
-        writers.values().flat_map(|all| all.windows(2).map(|two| (two[0], two[1]))).collect();
+        writers.values().flat_map(|ids| ids.windows(2).map(|pair| (pair[0], pair[1]))).collect();
+
     for (id, request) in requests.iter().enumerate() {
         let counts: BTreeSet<_> =
-            request.writes.iter().map(|key| of(key).iter().filter(|one| **one == id).count()).collect();
+            request.writes.iter().map(|key| writers_of(key).iter().filter(|writer| **writer == id).count()).collect();
         match (counts.first(), counts.last(), request.outcome) {
             (_, Some(2..), _) => return Err(format!("write {id} was applied twice")),
             (Some(0), Some(1), _) => return Err(format!("write {id} was applied only in part")),
@@ -37,10 +38,11 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
             (Some(1), _, Outcome::Refused) => return Err(format!("write {id} was rejected but applied")),
             _ => {}
         }
+
         for (key, writer) in &request.reads {
             let next = match writer {
                 Some(writer) => {
-                    1 + of(key).iter().position(|one| one == writer).ok_or(
+                    1 + writers_of(key).iter().position(|other| other == writer).ok_or(
                         "a read returned a value that was never \
                          committed",
                     )?
@@ -48,8 +50,9 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
                 None => 0,
             };
             edges.extend(writer.map(|writer| (writer, id)));
-            edges.extend(of(key).get(next).filter(|next| **next != id).map(|next| (id, *next)));
+            edges.extend(writers_of(key).get(next).filter(|next| **next != id).map(|next| (id, *next)));
         }
+
         if request.outcome == Outcome::Done {
             // Add real-time edges only to direct successors. Edges to later requests follow by transitivity.
             let later = || requests.iter().enumerate().skip(id + 1).filter(|(_, later)| later.begin >= request.end);
@@ -59,11 +62,15 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
             edges.extend(next.map(|(later, _)| (id, later)));
         }
     }
-    let (mut before, mut after) = (vec![0; requests.len()], vec![Vec::new(); requests.len()]);
+
+    // Remove the requests without predecessors until none is left. Any that remain are part of a cycle.
+    let mut before = vec![0; requests.len()];
+    let mut after = vec![Vec::new(); requests.len()];
     for (from, to) in edges {
         before[to] += 1;
         after[from].push(to);
     }
+
     let mut free: Vec<usize> = (0..requests.len()).filter(|id| before[*id] == 0).collect();
     while let Some(id) = free.pop() {
         for next in &after[id] {
@@ -71,6 +78,7 @@ pub(super) fn check(requests: &[Request], writers: &BTreeMap<u64, Vec<usize>>) -
             free.extend((before[*next] == 0).then_some(*next));
         }
     }
+
     before
         .iter()
         .position(|count| *count > 0)

@@ -22,8 +22,8 @@ fn simulate<T>(future: impl Future<Output = T>) -> T {
     runtime.unwrap().block_on(future)
 }
 
-fn run(work: Workload, seed: u64) -> Result<(), String> {
-    simulate(clients::run(work, seed))
+fn run(workload: Workload, seed: u64) -> Result<(), String> {
+    simulate(clients::run(workload, seed))
 }
 
 /// Returns the seeds to test. Set `KVD_SEEDS` to change their number.
@@ -33,32 +33,38 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 
 #[test]
 fn histories_are_strictly_serializable_under_faults() {
-    seeds(150).for_each(|seed| assert_eq!(run(Workload::WithFaults, seed), Ok(()), "seed {seed}"));
+    for seed in seeds(150) {
+        assert_eq!(run(Workload::WithFaults, seed), Ok(()), "seed {seed}");
+    }
 }
 
 #[test]
 #[ignore = "slow: make test-full"]
 fn no_request_starves_under_contention() {
-    for work in [Workload::Crowded, Workload::Spread, Workload::Queues] {
-        seeds(5).for_each(|seed| assert_eq!(run(work, seed), Ok(()), "seed {seed}"));
+    for workload in [Workload::Crowded, Workload::Spread, Workload::Queues] {
+        for seed in seeds(5) {
+            assert_eq!(run(workload, seed), Ok(()), "seed {seed}");
+        }
     }
 }
 
 #[test]
 fn abort_right_after_prepare_unlocks_immediately() {
     simulate(async {
-        let (world, name) = (World::start(0, false), AttemptId { primary: 0, leadership: 0, number: 1 });
-        let hold =
-            Message::Prepare(name, world.0.ages[0].next(), KeyRequest { is_whole: true, ..KeyRequest::default() });
-        tokio::join!(biased; world.leader(1).handle(hold), world.leader(1).handle(Message::Drop(name)));
-        assert!(world.leadership(1).ledger.latch(LockSet::Whole).now_or_never().is_some());
+        let world = World::start(0, false);
+        let id = AttemptId { primary: 0, leadership: 0, number: 1 };
+        let hold = Message::Prepare(id, world.0.ages[0].next(), KeyRequest { is_whole: true, ..KeyRequest::default() });
+
+        tokio::join!(biased; world.leader(1).handle(hold), world.leader(1).handle(Message::Drop(id)));
+        assert!(world.leadership(1).participant.latch(LockSet::Whole).now_or_never().is_some());
     });
 }
 
 #[test]
 fn every_injected_bug_is_detected() {
-    let (wrong, waits) = ("no order", "has waited");
-    for (bug, work, symptoms) in [
+    let wrong = "no order";
+    let waits = "has waited";
+    for (bug, workload, symptoms) in [
         (Fault::HoldRepeated, Workload::WithFaults, &["twice"][..]),
         (Fault::NameUsedAgain, Workload::WithFaults, &[wrong, "in part"]),
         (Fault::AnswerBeforeDecision, Workload::WithFaults, &["is lost"]),
@@ -75,9 +81,9 @@ fn every_injected_bug_is_detected() {
         (Fault::WaiterBlocksAll, Workload::Crowded, &[waits]),
     ] {
         inject(Some(bug));
-        let mut flaws =
-            (0..if work == Workload::WithFaults { 1_000 } else { 10 }).filter_map(|seed| run(work, seed).err());
-        let is_found = flaws.any(|flaw| symptoms.iter().any(|symptom| flaw.contains(symptom)));
+        let mut violations =
+            (0..if workload == Workload::WithFaults { 1_000 } else { 10 }).filter_map(|seed| run(workload, seed).err());
+        let is_found = violations.any(|violation| symptoms.iter().any(|symptom| violation.contains(symptom)));
         assert!(is_found, "{bug:?} was not detected");
     }
 }

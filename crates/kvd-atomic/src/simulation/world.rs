@@ -29,19 +29,19 @@ pub(super) struct Data {
 
 /// One leadership of a partition. A deposed leader keeps running for a while, but cannot commit.
 pub(super) struct Leadership {
-    pub(super) ledger: Arc<ParticipantState>,
+    pub(super) participant: Arc<ParticipantState>,
     /// The state that a quorum has replicated.
-    pub(super) shown: RefCell<Data>,
+    pub(super) visible: RefCell<Data>,
     /// The state after each commit that is not yet replicated.
     pending: RefCell<VecDeque<Data>>,
     is_deposed: Cell<bool>,
-    knows_it: Cell<bool>,
+    knows_deposed: Cell<bool>,
 }
 
 pub(super) struct WorldState {
     random: RefCell<SmallRng>,
     /// The leaderships of each partition, oldest first.
-    reigns: RefCell<Vec<Vec<Rc<Leadership>>>>,
+    leaderships: RefCell<Vec<Vec<Rc<Leadership>>>>,
     /// Each node's Lamport clock. Node `n` leads partition `n`.
     pub(super) ages: Vec<Arc<LamportClock>>,
     pub(super) has_faults: Cell<bool>,
@@ -66,10 +66,12 @@ impl Data {
 impl World {
     pub(super) fn start(seed: u64, has_faults: bool) -> World {
         let ages = (0..PARTITIONS).map(|node| Arc::new(LamportClock::new(node.into()))).collect();
-        let (random, reigns) =
-            (RefCell::new(SmallRng::seed_from_u64(seed)), vec![Vec::new(); PARTITIONS.into()].into());
-        let world = World(Rc::new(WorldState { random, reigns, ages, has_faults: Cell::new(has_faults) }));
-        (0..PARTITIONS).for_each(|partition| world.elect(partition, Data::default()));
+        let random = RefCell::new(SmallRng::seed_from_u64(seed));
+        let leaderships = vec![Vec::new(); PARTITIONS.into()].into();
+        let world = World(Rc::new(WorldState { random, leaderships, ages, has_faults: Cell::new(has_faults) }));
+        for partition in 0..PARTITIONS {
+            world.elect(partition, Data::default());
+        }
         world
     }
 
@@ -87,35 +89,43 @@ impl World {
     }
 
     pub(super) fn leadership(&self, partition: u16) -> Rc<Leadership> {
-        Rc::clone(self.0.reigns.borrow()[usize::from(partition)].last().unwrap())
+        Rc::clone(self.0.leaderships.borrow()[usize::from(partition)].last().unwrap())
     }
 
     /// Returns the leader that receives a message, which may be a deposed one.
     pub(super) fn leader(&self, partition: u16) -> Leader<Replica, World> {
-        let reigns = &self.0.reigns.borrow()[usize::from(partition)];
-        let deposed = reigns.iter().find(|reign| !reign.knows_it.get()).filter(|_| self.fails(30));
-        self.leader_in(deposed.or(reigns.last()).unwrap())
+        let leaderships = &self.0.leaderships.borrow()[usize::from(partition)];
+        let mut deposed = leaderships.iter().find(|leadership| !leadership.knows_deposed.get());
+        if deposed.is_some() && !self.fails(30) {
+            deposed = None;
+        }
+        self.leader_in(deposed.or(leaderships.last()).unwrap())
     }
 
-    fn leader_in(&self, reign: &Rc<Leadership>) -> Leader<Replica, World> {
+    fn leader_in(&self, leadership: &Rc<Leadership>) -> Leader<Replica, World> {
         Leader {
-            ledger: Arc::clone(&reign.ledger),
-            store: Replica(self.clone(), Rc::clone(reign)),
+            ledger: Arc::clone(&leadership.participant),
+            store: Replica(self.clone(), Rc::clone(leadership)),
             network: self.clone(),
         }
     }
 
     fn elect(&self, partition: u16, data: Data) {
-        let reigns = &mut self.0.reigns.borrow_mut()[usize::from(partition)];
-        let ledger =
-            ParticipantState::new(partition, reigns.len() as u64, &self.0.ages[usize::from(partition)], &data.records)
-                .unwrap();
-        let (pending, is_deposed, knows_it) = Default::default();
-        let reign = Rc::new(Leadership { ledger, shown: data.into(), pending, is_deposed, knows_it });
-        let leader = self.leader_in(&reign);
-        reigns.push(reign);
+        let leaderships = &mut self.0.leaderships.borrow_mut()[usize::from(partition)];
+        let participant = ParticipantState::new(
+            partition,
+            leaderships.len() as u64,
+            &self.0.ages[usize::from(partition)],
+            &data.records,
+        )
+        .unwrap();
+        let (pending, is_deposed, knows_deposed) = Default::default();
+        let leadership = Rc::new(Leadership { participant, visible: data.into(), pending, is_deposed, knows_deposed });
+        let leader = self.leader_in(&leadership);
+        leaderships.push(leadership);
+
         spawn_local(async move {
-            while !leader.store.1.knows_it.get() {
+            while !leader.store.1.knows_deposed.get() {
                 leader.maintain();
                 pass(MAINTENANCE_PERIOD.as_millis() as u64).await;
             }
@@ -128,11 +138,12 @@ impl World {
         let old = self.leadership(partition);
         let kept = old.pending.borrow().get(self.below(3) as usize).cloned();
         old.is_deposed.set(true);
-        self.elect(partition, kept.unwrap_or_else(|| old.shown.borrow().clone()));
+        self.elect(partition, kept.unwrap_or_else(|| old.visible.borrow().clone()));
+
         let lag = self.below(1_000);
         spawn_local(async move {
             pass(lag).await;
-            old.knows_it.set(true);
+            old.knows_deposed.set(true);
         });
     }
 
@@ -147,20 +158,23 @@ impl Network for World {
     async fn call(&self, partition: u16, message: Message) -> Result<Response, CallError> {
         for _ in 0..8 {
             if message.is_repeatable() && self.fails(10) {
-                let (world, message) = (self.clone(), message.clone());
+                let world = self.clone();
+                let message = message.clone();
                 spawn_local(async move {
                     pass(world.below(300)).await;
                     world.deliver(partition, message).await
                 });
             }
+
             if self.fails(2) {
                 return Err(CallError::Unknown);
             }
-            let answer = spawn_local(self.clone().deliver(partition, message.clone())).await.unwrap();
+
+            let response = spawn_local(self.clone().deliver(partition, message.clone())).await.unwrap();
             self.delay().await;
-            match answer {
+            match response {
                 Some(_) if self.fails(4) => return Err(CallError::Unknown),
-                Some(answer) => return Ok(answer),
+                Some(response) => return Ok(response),
                 None => {}
             }
         }
@@ -170,41 +184,42 @@ impl Network for World {
 
 impl Replica {
     fn newest(&self) -> Data {
-        self.1.pending.borrow().back().unwrap_or(&self.1.shown.borrow()).clone()
+        self.1.pending.borrow().back().unwrap_or(&self.1.visible.borrow()).clone()
     }
 
     /// Simulates replication, and returns whether a quorum received this revision.
     async fn reaches(&self, revision: u64) -> bool {
         self.0.delay().await;
-        while !self.1.is_deposed.get() && self.1.shown.borrow().revision < revision {
-            self.1.shown.replace(self.1.pending.borrow_mut().pop_front().unwrap());
+        while !self.1.is_deposed.get() && self.1.visible.borrow().revision < revision {
+            self.1.visible.replace(self.1.pending.borrow_mut().pop_front().unwrap());
         }
-        self.1.shown.borrow().revision >= revision
+        self.1.visible.borrow().revision >= revision
     }
 }
 
 impl Store for Replica {
-    async fn read(&self, want: &KeyRequest, is_held: bool) -> Result<ReadResult, Rejection> {
-        let data = if is_held { self.newest() } else { self.1.shown.borrow().clone() };
-        let versions = want.keys.keys().map(|key| data.version(key)).collect();
-        let reserve_bytes = if self.0.fails(3) { want.reserve_bytes } else { u64::MAX };
+    async fn read(&self, request: &KeyRequest, is_held: bool) -> Result<ReadResult, Rejection> {
+        let data = if is_held { self.newest() } else { self.1.visible.borrow().clone() };
+        let versions = request.keys.keys().map(|key| data.version(key)).collect();
+        let reserve_bytes = if self.0.fails(3) { request.reserve_bytes } else { u64::MAX };
         Ok(ReadResult { versions, revision: data.revision, available_bytes: reserve_bytes, ..ReadResult::default() })
     }
 
     async fn unchanged_at(&self, seen: &ReadVersions) -> Option<u64> {
-        let data = self.1.shown.borrow();
+        let data = self.1.visible.borrow();
         let mut writes = seen.keys.keys().filter_map(|key| data.writes.get(key)?.last());
         (data.revision >= seen.revision && writes.all(|Version(_, revision)| *revision <= seen.revision))
             .then_some(data.revision)
     }
 
-    async fn commit(&self, change: Option<&Change>, marks: RecordUpdates) -> Result<Applied, NotCommitted> {
-        if self.1.knows_it.get() {
+    async fn commit(&self, change: Option<&Change>, updates: RecordUpdates) -> Result<Applied, NotCommitted> {
+        if self.1.knows_deposed.get() {
             return Err(NotCommitted::Deposed);
         }
         if self.0.fails(2) {
             return Err(NotCommitted::Refused(Rejection { problem: "".into(), text: "the disk is full".to_owned() }));
         }
+
         let mut data = self.newest();
         data.revision += 1;
         if let Some(Change::Keys(keys)) = change {
@@ -213,12 +228,14 @@ impl Store for Replica {
                     .push(Version(value.clone().unwrap(), data.revision));
             }
         }
-        for (key, value) in marks {
+
+        for (key, value) in updates {
             match value {
                 Some(value) => data.records.insert(key, value),
                 None => data.records.remove(&key),
             };
         }
+
         let revision = data.revision;
         self.1.pending.borrow_mut().push_back(data);
         if self.reaches(revision).await { Ok(Applied { revision, deleted: 0 }) } else { Err(NotCommitted::Unknown) }

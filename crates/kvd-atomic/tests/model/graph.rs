@@ -7,7 +7,10 @@ pub(crate) type Successors = [Vec<usize>];
 /// remain.
 pub(crate) fn has_cycle(successors: &Successors) -> bool {
     let mut incoming = vec![0_usize; successors.len()];
-    successors.iter().flatten().for_each(|to| incoming[*to] += 1);
+    for to in successors.iter().flatten() {
+        incoming[*to] += 1;
+    }
+
     let mut free: Vec<usize> = (0..successors.len()).filter(|at| incoming[*at] == 0).collect();
     while let Some(at) = free.pop() {
         for &to in &successors[at] {
@@ -23,7 +26,9 @@ pub(crate) fn has_cycle(successors: &Successors) -> bool {
 pub(crate) fn reversed(successors: &Successors) -> Vec<Vec<usize>> {
     let mut predecessors = vec![vec![]; successors.len()];
     for (from, targets) in successors.iter().enumerate() {
-        targets.iter().for_each(|to| predecessors[*to].push(from));
+        for to in targets {
+            predecessors[*to].push(from);
+        }
     }
     predecessors
 }
@@ -31,7 +36,8 @@ pub(crate) fn reversed(successors: &Successors) -> Vec<Vec<usize>> {
 /// Returns the strongly connected components of two or more states, using Kosaraju's algorithm. Only states marked in
 /// `is_in` are considered.
 pub(crate) fn connected_parts(successors: &Successors, predecessors: &Successors, is_in: &[bool]) -> Vec<Vec<usize>> {
-    let (mut is_new, mut order) = (is_in.to_vec(), vec![]);
+    let mut is_new = is_in.to_vec();
+    let mut order = vec![];
     for root in 0..successors.len() {
         let mut stack = Vec::from_iter(std::mem::take(&mut is_new[root]).then_some((root, 0)));
         while let Some((at, taken)) = stack.pop() {
@@ -43,9 +49,12 @@ pub(crate) fn connected_parts(successors: &Successors, predecessors: &Successors
             stack.extend(std::mem::take(&mut is_new[to]).then_some((to, 0)));
         }
     }
-    let (mut is_new, mut parts) = (is_in.to_vec(), vec![]);
+
+    let mut is_new = is_in.to_vec();
+    let mut parts = vec![];
     for root in order.into_iter().rev() {
-        let (mut stack, mut part) = (Vec::from_iter(std::mem::take(&mut is_new[root]).then_some(root)), vec![]);
+        let mut stack = Vec::from_iter(std::mem::take(&mut is_new[root]).then_some(root));
+        let mut part = vec![];
         while let Some(at) = stack.pop() {
             part.push(at);
             stack.extend(predecessors[at].iter().filter(|from| std::mem::take(&mut is_new[**from])));

@@ -13,19 +13,21 @@ impl State {
             .filter(|other| self.coordinators[*other].phase == Phase::Done)
             .map(|other| 1 << other)
             .sum();
-        let (operation, caller) = (case.operations[client], Caller(client as u8, 0));
+
+        let operation = case.operations[client];
+        let caller = Caller(client as u8, 0);
         match operation {
             Operation::Add(partition) | Operation::Get(partition) => {
                 let mut read = [0; PARTITIONS];
                 read[partition] = self.partitions[partition].value;
                 self.coordinators[client] = Coordinator { phase: Phase::Done, read, ..Coordinator::default() };
                 if let Some(value) = operation.run(read)[partition] {
-                    self.meant[client][partition] += 1;
+                    self.decided_writes[client][partition] += 1;
                     self.write(client as u8, partition, value);
                 }
             }
             Operation::UnlatchedGet(partition) => {
-                let is_free = self.partitions[partition].ledger.is_free() || case.bug == Bug::UnlatchedPassesHolds;
+                let is_free = self.partitions[partition].participant.is_free() || case.bug == Bug::UnlatchedPassesHolds;
                 self.coordinators[client].phase = if is_free { Phase::Unlocked } else { Phase::Latching };
             }
             Operation::ReadTwice(..) => {
@@ -55,16 +57,19 @@ impl State {
     }
 
     /// Aborts the current attempt and retries, with the partition that rejected it as the new primary.
-    fn begin_again(&mut self, case: &Case, client: usize, home: usize) {
+    fn begin_again(&mut self, case: &Case, client: usize, primary: usize) {
         let Coordinator { name, attempt, .. } = self.coordinators[client];
         if let Some(name) = name {
-            case.operations[client].partitions().for_each(|partition| self.send(partition, Message::Drop(name)));
+            for partition in case.operations[client].partitions() {
+                self.send(partition, Message::Drop(name));
+            }
         }
         if attempt + 1 == case.attempts {
             return self.end(client, Phase::Busy);
         }
+
         self.coordinators[client] = Coordinator { attempt: attempt + 1, ..Coordinator::default() };
-        self.call_all(client, Phase::Beginning, [home].into_iter(), |_| {
+        self.call_all(client, Phase::Beginning, [primary].into_iter(), |_| {
             Message::Begin(Caller(client as u8, attempt + 1))
         });
     }
@@ -79,54 +84,63 @@ impl State {
             Message::Read(_) => Phase::Looking,
             _ => Phase::Checking,
         };
-        let own = &self.coordinators[client as usize];
-        own.phase == phase && own.attempt == attempt && own.missing & 1 << partition != 0
+        let coordinator = &self.coordinators[client as usize];
+        coordinator.phase == phase && coordinator.attempt == attempt && coordinator.missing & 1 << partition != 0
     }
 
     /// Delivers the response of `partition` to the sender of `message`.
-    pub(super) fn hear(&mut self, case: &Case, partition: usize, message: Message, answer: Response) {
-        if let (Message::Release(name, _), Response::Released) = (message, answer) {
+    pub(super) fn hear(&mut self, case: &Case, partition: usize, message: Message, response: Response) {
+        if let (Message::Release(name, _), Response::Released) = (message, response) {
             return self.released(case, name, partition);
         }
-        let Some(caller) = message.caller().filter(|_| self.is_awaited(partition, message)) else { return };
-        let (client, operation) = (caller.0 as usize, case.operations[caller.0 as usize]);
-        let own = &mut self.coordinators[client];
-        own.missing &= !(1 << partition);
-        match answer {
+        let Some(caller) = message.caller() else { return };
+        if !self.is_awaited(partition, message) {
+            return;
+        }
+
+        let client = caller.0 as usize;
+        let operation = case.operations[caller.0 as usize];
+        let coordinator = &mut self.coordinators[client];
+        coordinator.missing &= !(1 << partition);
+
+        match response {
             Response::Begun(name, value) => {
-                (own.name, own.read[partition]) = (Some(name), value);
+                coordinator.name = Some(name);
+                coordinator.read[partition] = value;
                 let holders = operation.partitions().filter(|other| *other != partition || operation.is_whole());
                 self.call_all(client, Phase::Holding, holders, |_| Message::Prepare(caller, name));
             }
             Response::Found(value) => {
-                own.read[partition] = value;
-                if own.missing == 0 {
-                    let (name, changes) = (own.name.expect("the primary has responded"), operation.run(own.read));
+                coordinator.read[partition] = value;
+                if coordinator.missing == 0 {
+                    let name = coordinator.name.expect("the primary has responded");
+                    let changes = operation.run(coordinator.read);
                     self.call_all(client, Phase::Deciding, [name.primary as usize].into_iter(), |_| {
                         Message::Decide(caller, name, changes)
                     });
                 }
             }
             Response::Decided => {
-                let (name, changes) = (own.name.expect("the primary has responded"), operation.run(own.read));
-                operation
-                    .partitions()
-                    .filter(|other| *other != partition && changes[*other].is_none())
-                    .for_each(|other| self.send(other, Message::Drop(name)));
+                let name = coordinator.name.expect("the primary has responded");
+                let changes = operation.run(coordinator.read);
+                for other in operation.partitions().filter(|other| *other != partition && changes[*other].is_none()) {
+                    self.send(other, Message::Drop(name));
+                }
                 self.end(client, Phase::Done);
             }
             Response::Looked(value, version) => {
-                (own.read[partition], own.versions[partition]) = (value, version);
-                if own.missing == 0 {
-                    let versions = std::mem::take(&mut own.versions);
+                coordinator.read[partition] = value;
+                coordinator.versions[partition] = version;
+                if coordinator.missing == 0 {
+                    let versions = std::mem::take(&mut coordinator.versions);
                     self.call_all(client, Phase::Checking, operation.partitions(), |other| {
                         Message::Validate(caller, versions[other])
                     });
                 }
             }
-            Response::Unchanged if own.missing == 0 => self.end(client, Phase::Done),
+            Response::Unchanged if coordinator.missing == 0 => self.end(client, Phase::Done),
             Response::Unchanged => {}
-            Response::Unknown if own.phase == Phase::Deciding => self.end(client, Phase::Unknown),
+            Response::Unknown if coordinator.phase == Phase::Deciding => self.end(client, Phase::Unknown),
             _ => self.begin_again(case, client, partition),
         }
     }

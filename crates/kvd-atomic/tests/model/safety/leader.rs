@@ -9,35 +9,36 @@ use super::state::{Partition, State};
 use crate::PARTITIONS;
 
 impl State {
-    fn new_name(&mut self, case: &Case, operation: u8, home: usize) -> AttemptId {
+    fn new_name(&mut self, case: &Case, operation: u8, primary: usize) -> AttemptId {
         self.names[operation as usize] += 1;
         let number = if case.bug == Bug::NameUsedAgain {
-            self.partitions[home].leadership
+            self.partitions[primary].leadership
         } else {
             self.names[operation as usize]
         };
-        AttemptId { operation, primary: home as u8, number }
+        AttemptId { operation, primary: primary as u8, number }
     }
 
     /// Handles a message on the leader. Returns false if the message must wait.
     pub(super) fn receive(&mut self, case: &Case, partition: usize, message: Message) -> bool {
-        let Partition { value, version, ref mut ledger, .. } = self.partitions[partition];
+        let Partition { value, version, ref mut participant, .. } = self.partitions[partition];
         let new_lock = |name, has_key| Lock { name, has_key, is_logged: false, is_ending: false };
-        let answer = match message {
+
+        let response = match message {
             Message::Begin(Caller(operation, _)) => {
                 let has_key = !matches!(case.bug, Bug::HomeNotHeld | Bug::ComparedNotHeld);
-                if has_key && !ledger.is_free() {
+                if has_key && !participant.is_free() {
                     return false;
                 }
                 let name = self.new_name(case, operation, partition);
-                insert(&mut self.partitions[partition].ledger.attempts, name);
-                insert(&mut self.partitions[partition].ledger.locks, new_lock(name, has_key));
+                insert(&mut self.partitions[partition].participant.attempts, name);
+                insert(&mut self.partitions[partition].participant.locks, new_lock(name, has_key));
                 Some(Response::Begun(name, value))
             }
-            Message::Prepare(_, name) if ledger.lock(name).is_none() && !ledger.is_free() => {
+            Message::Prepare(_, name) if participant.lock(name).is_none() && !participant.is_free() => {
                 // Wait-die: a lock request waits only for younger or committing transactions, so waits cannot form a
                 // cycle.
-                if !ledger
+                if !participant
                     .locks
                     .iter()
                     .any(|lock| lock.has_key && !lock.is_ending && lock.name.operation < name.operation)
@@ -47,64 +48,70 @@ impl State {
                 Some(Response::RetryLater)
             }
             Message::Prepare(_, name) => {
-                if ledger.lock(name).is_none() {
-                    insert(&mut ledger.locks, new_lock(name, case.bug != Bug::ComparedNotHeld));
+                if participant.lock(name).is_none() {
+                    insert(&mut participant.locks, new_lock(name, case.bug != Bug::ComparedNotHeld));
                 }
-                insert(&mut ledger.commits, message);
+                insert(&mut participant.commits, message);
                 None
             }
-            Message::Decide(_, name, _) if take(&mut ledger.attempts, &name) => {
-                ledger.lock(name).into_iter().for_each(|lock| lock.is_ending = true);
-                insert(&mut ledger.commits, message);
+            Message::Decide(_, name, _) if take(&mut participant.attempts, &name) => {
+                if let Some(lock) = participant.lock(name) {
+                    lock.is_ending = true;
+                }
+                insert(&mut participant.commits, message);
                 (case.bug == Bug::AnswerBeforeDecision).then_some(Response::Decided)
             }
             Message::Decide(..) => Some(Response::RetryLater),
-            Message::Release(..) if ledger.commits.contains(&message) => None,
-            Message::Release(name, _) if ledger.has_logged(name) => {
-                ledger.lock(name).expect("a logged prepare has a lock").is_ending = true;
-                insert(&mut ledger.commits, message);
+            Message::Release(..) if participant.commits.contains(&message) => None,
+            Message::Release(name, _) if participant.has_logged(name) => {
+                participant.lock(name).expect("a logged prepare has a lock").is_ending = true;
+                insert(&mut participant.commits, message);
                 None
             }
             Message::Release(..) => Some(Response::Released),
             Message::Drop(name) => {
-                ledger.drop_attempt(name);
+                participant.drop_attempt(name);
                 None
             }
-            Message::Read(_) if ledger.is_free() => Some(Response::Looked(value, version)),
-            Message::Validate(_, seen) if ledger.is_free() || case.bug == Bug::CheckPassesHolds => {
+            Message::Read(_) if participant.is_free() => Some(Response::Looked(value, version)),
+            Message::Validate(_, seen) if participant.is_free() || case.bug == Bug::CheckPassesHolds => {
                 Some(if seen == version { Response::Unchanged } else { Response::RetryLater })
             }
             Message::Read(_) | Message::Validate(..) => return false,
         };
-        self.answers.extend(answer.map(|answer| (partition as u8, message, answer)));
+
+        self.responses.extend(response.map(|response| (partition as u8, message, response)));
         true
     }
 
     /// Handles a message on a deposed leader, which has stale values, ignores locks, and can neither commit nor confirm
     /// its leadership.
-    pub(super) fn receive_deposed(&mut self, case: &Case, which: usize, message: Message) {
-        let (partition, Partition { value, version, ref mut ledger, .. }) = self.deposed[which];
-        let answer = match message {
+    pub(super) fn receive_deposed(&mut self, case: &Case, index: usize, message: Message) {
+        let (partition, Partition { value, version, ref mut participant, .. }) = self.deposed[index];
+        let response = match message {
             Message::Begin(Caller(operation, _)) => {
                 let name = self.new_name(case, operation, partition as usize);
-                insert(&mut self.deposed[which].1.ledger.attempts, name);
+                insert(&mut self.deposed[index].1.participant.attempts, name);
                 Response::Begun(name, value)
             }
-            Message::Decide(_, name, changes) if take(&mut ledger.attempts, &name) => {
-                match changes == [None; PARTITIONS] {
-                    true if case.bug == Bug::DecideUnconfirmed => Response::Decided,
-                    true => Response::RetryLater,
-                    false => Response::Unknown,
+            Message::Decide(_, name, changes) if take(&mut participant.attempts, &name) => {
+                if changes != [None; PARTITIONS] {
+                    Response::Unknown
+                } else if case.bug == Bug::DecideUnconfirmed {
+                    Response::Decided
+                } else {
+                    Response::RetryLater
                 }
             }
-            Message::Release(name, _) if case.bug == Bug::DeposedSaysReleased && !ledger.has_logged(name) => {
+            Message::Release(name, _) if case.bug == Bug::DeposedSaysReleased && !participant.has_logged(name) => {
                 Response::Released
             }
             Message::Read(_) => Response::Looked(value, version),
             Message::Validate(_, seen) if case.bug == Bug::CheckUnconfirmed && seen == version => Response::Unchanged,
             _ => Response::RetryLater,
         };
-        self.answers.push((partition, message, answer));
+
+        self.responses.push((partition, message, response));
     }
 
     /// Appends a commit to the log. For a decision, returns the changes that still have to be released.
@@ -119,8 +126,10 @@ impl State {
                 self.write(name.operation, partition, value);
             }
             Message::Decide(_, name, mut changes) => {
-                (0..PARTITIONS)
-                    .for_each(|other| self.meant[name.operation as usize][other] += changes[other].is_some() as u8);
+                for (count, change) in self.decided_writes[name.operation as usize].iter_mut().zip(changes) {
+                    *count += change.is_some() as u8;
+                }
+
                 if let Some(value) =
                     changes[partition].take_if(|_| !case.operations[name.operation as usize].is_whole())
                 {
@@ -139,70 +148,78 @@ impl State {
     /// Completes a commit successfully and notifies the leader.
     pub(super) fn commit(&mut self, case: &Case, partition: usize, commit: Message) {
         let others = self.log(case, partition, commit);
-        let Partition { value, ref mut ledger, .. } = self.partitions[partition];
-        take(&mut ledger.commits, &commit);
-        let answer = match commit {
-            Message::Prepare(_, name) => match ledger.lock(name) {
+        let Partition { value, ref mut participant, .. } = self.partitions[partition];
+        take(&mut participant.commits, &commit);
+
+        let response = match commit {
+            Message::Prepare(_, name) => match participant.lock(name) {
                 Some(lock) => {
                     lock.is_logged = true;
                     Response::Found(value)
                 }
                 None => {
-                    insert(&mut ledger.erased, Record::PreparedLock(name));
+                    insert(&mut participant.erased, Record::PreparedLock(name));
                     Response::RetryLater
                 }
             },
             Message::Release(name, _) => {
-                ledger.locks.retain(|lock| lock.name != name);
+                participant.locks.retain(|lock| lock.name != name);
                 Response::Released
             }
             Message::Decide(_, name, _) => {
                 if others.is_none_or(|changes| changes[partition].is_none()) {
-                    ledger.drop_attempt(name);
+                    participant.drop_attempt(name);
                 }
-                others.into_iter().for_each(|changes| insert(&mut ledger.decisions, (name, changes)));
+                if let Some(changes) = others {
+                    insert(&mut participant.decisions, (name, changes));
+                }
                 Response::Decided
             }
             _ => unreachable!("only a prepare, a release or a decision commits"),
         };
-        self.answers.push((partition as u8, commit, answer));
+
+        self.responses.push((partition as u8, commit, response));
     }
 
     /// Makes the store reject a commit and notifies the leader.
     pub(super) fn refuse(&mut self, partition: usize, commit: Message) {
-        take(&mut self.partitions[partition].ledger.commits, &commit);
+        take(&mut self.partitions[partition].participant.commits, &commit);
         if let Message::Prepare(_, name) | Message::Decide(_, name, _) = commit {
-            self.partitions[partition].ledger.drop_attempt(name);
+            self.partitions[partition].participant.drop_attempt(name);
         }
-        self.answers.push((partition as u8, commit, Response::RetryLater));
+        self.responses.push((partition as u8, commit, Response::RetryLater));
     }
 
     /// Records on the primary partition that `partition` has released its lock.
     pub(super) fn released(&mut self, case: &Case, name: AttemptId, partition: usize) {
-        let Partition { records, ledger, .. } = &mut self.partitions[name.primary as usize];
-        let Some(at) = ledger.decisions.iter().position(|(other, _)| *other == name) else { return };
-        ledger.decisions[at].1[partition] = None;
-        if ledger.decisions[at].1 == [None; PARTITIONS] || case.bug == Bug::ForgottenEarly {
-            ledger.decisions.remove(at);
-            let own = records.iter().filter(|record| matches!(record, Record::Decision(other, _) if *other == name));
-            own.for_each(|record| insert(&mut ledger.erased, *record));
+        let Partition { records, participant, .. } = &mut self.partitions[name.primary as usize];
+        let Some(at) = participant.decisions.iter().position(|(other, _)| *other == name) else { return };
+        participant.decisions[at].1[partition] = None;
+        if participant.decisions[at].1 == [None; PARTITIONS] || case.bug == Bug::ForgottenEarly {
+            participant.decisions.remove(at);
+            let decisions =
+                records.iter().filter(|record| matches!(record, Record::Decision(other, _) if *other == name));
+            for record in decisions {
+                insert(&mut participant.erased, *record);
+            }
         }
     }
 
     /// Replaces the leader. `surviving` has one bit set for each in-flight commit that reaches the new leader's log.
     pub(super) fn change_leader(&mut self, case: &Case, partition: usize, surviving: u8) {
         let old = self.partitions[partition].clone();
-        for (at, commit) in old.ledger.commits.iter().enumerate() {
+        for (at, commit) in old.participant.commits.iter().enumerate() {
             if surviving & 1 << at != 0 {
                 self.log(case, partition, *commit);
             }
             self.hear(case, partition, *commit, Response::Unknown);
         }
+
         self.partitions[partition].leadership += 1;
-        self.partitions[partition].ledger = ParticipantState::of(&self.partitions[partition].records, case);
+        self.partitions[partition].participant = ParticipantState::of(&self.partitions[partition].records, case);
         self.deposed.push((
             partition as u8,
-            Partition { records: vec![], ledger: ParticipantState { erased: vec![], ..old.ledger }, ..old },
+            Partition { records: vec![], participant: ParticipantState { erased: vec![], ..old.participant }, ..old },
         ));
     }
 }

@@ -59,7 +59,8 @@ impl Operation {
         let mut changes = [None; PARTITIONS];
         match self {
             Operation::Transfer(first, second) if read[first] >= 3 => {
-                (changes[first], changes[second]) = (Some(read[first] - 3), Some(read[second] + 3))
+                changes[first] = Some(read[first] - 3);
+                changes[second] = Some(read[second] + 3);
             }
             Operation::Sum(first, second) => changes[first] = Some(read[first] + read[second]),
             Operation::Rotate => changes = [1, 2, 0].map(|next| Some(read[next] + 1)),

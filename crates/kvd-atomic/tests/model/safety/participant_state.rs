@@ -44,19 +44,19 @@ pub(super) struct ParticipantState {
 impl ParticipantState {
     /// Rebuilds the state of a new leader from the log.
     pub(super) fn of(records: &[Record], case: &Case) -> ParticipantState {
-        let mut ledger = ParticipantState::default();
+        let mut participant = ParticipantState::default();
         for record in records {
             match *record {
-                Record::PreparedLock(name) => ledger.locks.push(Lock {
+                Record::PreparedLock(name) => participant.locks.push(Lock {
                     name,
                     has_key: case.bug != Bug::ComparedNotHeld,
                     is_logged: true,
                     is_ending: false,
                 }),
-                Record::Decision(name, changes) => ledger.decisions.push((name, changes)),
+                Record::Decision(name, changes) => participant.decisions.push((name, changes)),
             }
         }
-        ledger
+        participant
     }
 
     pub(super) fn is_free(&self) -> bool {

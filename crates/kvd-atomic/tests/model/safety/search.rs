@@ -19,26 +19,36 @@ fn retrace(case: &Case, origins: &[(usize, usize)], mut at: usize) -> String {
         choices.push(choice);
         at = before;
     }
-    let (mut state, mut trace) = (State::at_first(case), String::new());
+
+    let mut state = State::at_first(case);
+    let mut trace = String::new();
     for choice in choices.into_iter().rev() {
         let taken = next(case, &state).swap_remove(choice);
-        let loss = if taken.loses_answer { ", and the network loses the response" } else { "" };
+        let loss = if taken.loses_response { ", and the network loses the response" } else { "" };
         trace += &format!("{}{loss}\n", taken.step);
         state = taken.state;
     }
-    let answers: Vec<_> = state.coordinators[..case.operations.len()].iter().map(|own| (own.phase, own.read)).collect();
-    format!("{trace}values {:?}, responses {answers:?}", state.partitions.map(|one| one.value))
+
+    let responses: Vec<_> = state.coordinators[..case.operations.len()]
+        .iter()
+        .map(|coordinator| (coordinator.phase, coordinator.read))
+        .collect();
+    format!("{trace}values {:?}, responses {responses:?}", state.partitions.map(|partition| partition.value))
 }
 
 pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
     let first = State::at_first(case);
     let mut numbers = HashMap::from([(fingerprint(&first), 0)]);
-    let (mut queue, mut origins, mut owed) = (VecDeque::from([first]), vec![(0, 0)], vec![]);
+    let mut queue = VecDeque::from([first]);
+    let mut origins = vec![(0, 0)];
+    let mut owed = vec![];
     let mut has_met_two_holds = false;
+
     while let Some(state) = queue.pop_front() {
         // States leave the queue in the order of their numbers.
         let from = owed.len();
-        has_met_two_holds |= state.partitions.iter().any(|one| one.ledger.locks.len() > 1);
+        has_met_two_holds |= state.partitions.iter().any(|partition| partition.participant.locks.len() > 1);
+
         let mut targets = vec![];
         for (choice, step) in next(case, &state).into_iter().enumerate() {
             let to = *numbers.entry(fingerprint(&step.state)).or_insert_with(|| {
@@ -50,6 +60,7 @@ pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
                 targets.push(to);
             }
         }
+
         if targets.is_empty()
             && let Some(flaw) = check_final_state(case, &state)
         {
@@ -57,6 +68,7 @@ pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
         }
         owed.push(targets);
     }
+
     // Each fault can occur only once, so only fault-free steps can form a cycle.
     if has_cycle(&owed) {
         return Err(Violation { flaw: Flaw::Endless, evidence: "fault-free steps form a cycle".into() });

@@ -20,7 +20,7 @@ pub(super) struct Partition {
     /// The log, which survives leader changes.
     pub(super) records: Vec<Record>,
     /// The leader's in-memory state, which is lost on a leader change.
-    pub(super) ledger: ParticipantState,
+    pub(super) participant: ParticipantState,
 }
 
 /// A coordinator's phase. The last three variants are final responses to the client.
@@ -70,7 +70,7 @@ pub(super) struct State {
     /// In-flight messages, each with its destination partition.
     pub(super) network: Vec<(u8, Message)>,
     /// The responses produced by the current step, each with its partition and request. Empty between steps.
-    pub(super) answers: Vec<(u8, Message, Response)>,
+    pub(super) responses: Vec<(u8, Message, Response)>,
     /// The number of attempt IDs issued to each operation.
     pub(super) names: [u8; CLIENTS_MAX],
     /// The remaining number of faults of each kind.
@@ -80,16 +80,18 @@ pub(super) struct State {
     /// The real-time order: for each operation, a bit set of the operations that completed before it started.
     pub(super) after: [u8; CLIENTS_MAX],
     /// For each operation, how many times it decided to write each key.
-    pub(super) meant: [Values; CLIENTS_MAX],
+    pub(super) decided_writes: [Values; CLIENTS_MAX],
     /// The number of applied changes to each key, per operation.
-    pub(super) made: [Values; CLIENTS_MAX],
+    pub(super) applied_writes: [Values; CLIENTS_MAX],
 }
 
 impl State {
     pub(super) fn at_first(case: &Case) -> State {
         let partitions = AT_FIRST.map(|value| Partition { value, ..Partition::default() });
         let mut state = State { partitions, faults_max: case.faults_max, ..State::default() };
-        case.faults.iter().for_each(|fault| state.faults[*fault as usize] += 1);
+        for fault in &case.faults {
+            state.faults[*fault as usize] += 1;
+        }
         state
     }
 
@@ -100,7 +102,7 @@ impl State {
     pub(super) fn write(&mut self, operation: u8, partition: usize, value: u8) {
         self.partitions[partition].value = value;
         self.partitions[partition].version += 1;
-        self.made[operation as usize][partition] += 1;
+        self.applied_writes[operation as usize][partition] += 1;
     }
 
     pub(super) fn may(&self, fault: Fault) -> bool {
@@ -110,7 +112,7 @@ impl State {
     pub(super) fn spend(&mut self, fault: Fault) {
         self.faults[fault as usize] -= 1;
         self.faults_max -= 1;
-        self.faults = self.faults.map(|left| left.min(self.faults_max));
+        self.faults = self.faults.map(|remaining| remaining.min(self.faults_max));
     }
 
     /// Discards data that no later step can observe, so that equivalent states compare equal.
@@ -119,8 +121,8 @@ impl State {
             self.deposed.clear();
         }
         if !self.may(Fault::Leader) {
-            for Partition { records, ledger, .. } in &mut self.partitions {
-                for record in ledger.erased.drain(..) {
+            for Partition { records, participant, .. } in &mut self.partitions {
+                for record in participant.erased.drain(..) {
                     take(records, &record);
                 }
             }

@@ -12,7 +12,7 @@ pub(super) struct Next {
     /// Whether the step needs no fault. A run cannot end while such a step is enabled.
     pub(super) is_owed: bool,
     /// Whether the network loses the step's response.
-    pub(super) loses_answer: bool,
+    pub(super) loses_response: bool,
     pub(super) state: State,
 }
 
@@ -43,32 +43,37 @@ impl Steps<'_> {
     /// Adds a step whose response is delivered, and a variant in which the response is lost.
     fn add(&mut self, step: Step, is_owed: bool, mut state: State) {
         state.disturb_reads(self.case, self.from);
-        if let Some((partition, message, answer)) = state.answers.pop() {
+        if let Some((partition, message, response)) = state.responses.pop() {
             if state.may(Fault::Loss) {
                 let mut state = state.clone();
                 state.spend(Fault::Loss);
                 state.hear(self.case, partition as usize, message, Response::Unknown);
                 state.tidy();
-                self.all.push(Next { step, is_owed: false, loses_answer: true, state });
+                self.all.push(Next { step, is_owed: false, loses_response: true, state });
             }
-            state.hear(self.case, partition as usize, message, answer);
+            state.hear(self.case, partition as usize, message, response);
         }
         state.tidy();
-        self.all.push(Next { step, is_owed, loses_answer: false, state });
+        self.all.push(Next { step, is_owed, loses_response: false, state });
     }
 
     fn of_clients(&mut self) {
-        let (case, now) = (self.case, self.from);
+        let case = self.case;
+        let now = self.from;
         for (client, operation) in case.operations.iter().enumerate() {
             let must_wait = match *operation {
-                Operation::Add(partition) | Operation::Get(partition) => !now.partitions[partition].ledger.is_free(),
+                Operation::Add(partition) | Operation::Get(partition) => {
+                    !now.partitions[partition].participant.is_free()
+                }
                 _ => false,
             };
+
             if let Operation::UnlatchedGet(partition) = *operation
                 && now.can_read(client, partition)
             {
                 self.owed(Step::ClientReads(client), |state| state.read(client, partition));
             }
+
             match now.coordinators[client].phase {
                 Phase::Unasked if !must_wait => self.owed(Step::ClientAsks(client), |state| state.start(case, client)),
                 Phase::Beginning | Phase::Holding | Phase::Deciding => {
@@ -91,7 +96,8 @@ impl Steps<'_> {
     }
 
     fn of_network(&mut self) {
-        let (case, now) = (self.case, self.from);
+        let case = self.case;
+        let now = self.from;
         for (at, &(to, message)) in now.network.iter().enumerate() {
             let partition = to as usize;
             let mut taken = now.clone();
@@ -104,6 +110,7 @@ impl Steps<'_> {
                 taken.network.remove(at);
                 self.add(Step::LeaderTakes(partition, message), true, taken);
             }
+
             self.fault(Fault::Loss, Step::NetworkLoses(partition, message), |state| {
                 state.network.remove(at);
                 state.hear(case, partition, message, Response::Unknown);
@@ -113,30 +120,34 @@ impl Steps<'_> {
                     state.hear(case, partition, message, Response::Unknown)
                 });
             }
-            for which in (0..now.deposed.len()).filter(|which| now.deposed[*which].0 == to) {
+
+            for index in (0..now.deposed.len()).filter(|index| now.deposed[*index].0 == to) {
                 self.fault(Fault::Deposed, Step::DeposedTakes(partition, message), |state| {
                     state.network.remove(at);
-                    state.receive_deposed(case, which, message);
+                    state.receive_deposed(case, index, message);
                 });
             }
         }
     }
 
     fn of_leader(&mut self, partition: usize) {
-        let (case, now) = (self.case, self.from);
-        let ledger = &now.partitions[partition].ledger;
-        for &commit in &ledger.commits {
+        let case = self.case;
+        let now = self.from;
+        let participant = &now.partitions[partition].participant;
+        for &commit in &participant.commits {
             self.owed(Step::StoreCommits(partition, commit), |state| state.commit(case, partition, commit));
             self.fault(Fault::Refusal, Step::StoreRefuses(partition, commit), |state| state.refuse(partition, commit));
         }
-        for record in &ledger.erased {
+
+        for record in &participant.erased {
             self.owed(Step::LeaderErases(partition, *record), |state| {
-                take(&mut state.partitions[partition].ledger.erased, record);
+                take(&mut state.partitions[partition].participant.erased, record);
                 take(&mut state.partitions[partition].records, record);
             });
         }
-        for &name in &ledger.attempts {
-            let end = |state: &mut State| state.partitions[partition].ledger.drop_attempt(name);
+
+        for &name in &participant.attempts {
+            let end = |state: &mut State| state.partitions[partition].participant.drop_attempt(name);
             let is_renewed = now.coordinators[name.operation as usize].name == Some(name);
             if is_renewed {
                 self.fault(Fault::Lease, Step::LeaseEnds(name), end)
@@ -144,28 +155,32 @@ impl Steps<'_> {
                 self.owed(Step::LeaseEnds(name), end)
             }
         }
-        for (to, release) in ledger.releases() {
-            if !now.network.contains(&(to as u8, release)) && !now.partitions[to].ledger.commits.contains(&release) {
+
+        for (to, release) in participant.releases() {
+            if !now.network.contains(&(to as u8, release)) && !now.partitions[to].participant.commits.contains(&release)
+            {
                 self.owed(Step::LeaderSends(to, release), |state| state.send(to, release));
             }
         }
+
         // Each logged lock queries its primary partition for the transaction's status.
-        for name in ledger.locks.iter().filter(|lock| lock.is_logged).map(|lock| lock.name) {
+        for name in participant.locks.iter().filter(|lock| lock.is_logged).map(|lock| lock.name) {
             let drop = Message::Drop(name);
             if now.network.contains(&(partition as u8, drop)) || case.bug == Bug::NobodyAsks {
                 continue;
             }
-            if !now.partitions[name.primary as usize].ledger.needs(name, partition, case) {
+            if !now.partitions[name.primary as usize].participant.needs(name, partition, case) {
                 self.owed(Step::HomeSaysDrop(partition, name), |state| state.send(partition, drop));
             }
-            let mut deposed_homes = now.deposed.iter().filter(|(of, _)| *of == name.primary);
+            let mut deposed_primaries = now.deposed.iter().filter(|(of, _)| *of == name.primary);
             if case.bug == Bug::DeposedSaysDrop
-                && deposed_homes.any(|(_, old)| !old.ledger.needs(name, partition, case))
+                && deposed_primaries.any(|(_, old)| !old.participant.needs(name, partition, case))
             {
                 self.fault(Fault::Deposed, Step::DeposedSends(partition, drop), |state| state.send(partition, drop));
             }
         }
-        for surviving in 0..1 << ledger.commits.len() {
+
+        for surviving in 0..1 << participant.commits.len() {
             self.fault(Fault::Leader, Step::LeaderChanges { partition, surviving }, |state| {
                 state.change_leader(case, partition, surviving)
             });
@@ -177,10 +192,13 @@ pub(super) fn next(case: &Case, from: &State) -> Vec<Next> {
     let mut steps = Steps { case, from, all: Vec::with_capacity(16) };
     steps.of_clients();
     steps.of_network();
+
     let used =
         case.operations.iter().flat_map(|operation| operation.partitions()).max().expect("a case has operations");
-    (0..=used).for_each(|partition| steps.of_leader(partition));
-    for (to, release) in from.deposed.iter().flat_map(|(_, old)| old.ledger.releases()) {
+    for partition in 0..=used {
+        steps.of_leader(partition);
+    }
+    for (to, release) in from.deposed.iter().flat_map(|(_, old)| old.participant.releases()) {
         steps.fault(Fault::Deposed, Step::DeposedSends(to, release), |state| state.send(to, release));
     }
     steps.all

@@ -9,31 +9,33 @@ impl State {
     pub(super) fn can_read(&self, client: usize, partition: usize) -> bool {
         match self.coordinators[client].phase {
             Phase::Unlocked | Phase::Unconfirmed => true,
-            Phase::Latching => self.partitions[partition].ledger.is_free(),
+            Phase::Latching => self.partitions[partition].participant.is_free(),
             _ => false,
         }
     }
 
     pub(super) fn read(&mut self, client: usize, partition: usize) {
-        let own = &mut self.coordinators[client];
-        match own.phase {
-            Phase::Unconfirmed if own.is_disturbed => {
-                *own = Coordinator { phase: Phase::Latching, ..Coordinator::default() }
+        let coordinator = &mut self.coordinators[client];
+        match coordinator.phase {
+            Phase::Unconfirmed if coordinator.is_disturbed => {
+                *coordinator = Coordinator { phase: Phase::Latching, ..Coordinator::default() }
             }
             Phase::Unconfirmed => self.end(client, Phase::Done),
             phase => {
-                own.read[partition] = self.partitions[partition].value;
-                own.phase = if phase == Phase::Latching { Phase::Done } else { Phase::Unconfirmed };
+                coordinator.read[partition] = self.partitions[partition].value;
+                coordinator.phase = if phase == Phase::Latching { Phase::Done } else { Phase::Unconfirmed };
             }
         }
     }
 
     /// Notes what the second check of each read in progress will find. `before` is the state before the latest step.
     pub(super) fn disturb_reads(&mut self, case: &Case, before: &State) {
-        for (own, operation) in self.coordinators.iter_mut().zip(&case.operations) {
-            if let (Operation::UnlatchedGet(at), Phase::Unlocked | Phase::Unconfirmed) = (*operation, own.phase) {
-                let is_locked = !self.partitions[at].ledger.is_free() && case.bug != Bug::UnlatchedPassesHolds;
-                own.is_disturbed |= is_locked || self.partitions[at].leadership != before.partitions[at].leadership;
+        for (coordinator, operation) in self.coordinators.iter_mut().zip(&case.operations) {
+            if let (Operation::UnlatchedGet(at), Phase::Unlocked | Phase::Unconfirmed) = (*operation, coordinator.phase)
+            {
+                let is_locked = !self.partitions[at].participant.is_free() && case.bug != Bug::UnlatchedPassesHolds;
+                coordinator.is_disturbed |=
+                    is_locked || self.partitions[at].leadership != before.partitions[at].leadership;
             }
         }
     }

@@ -16,7 +16,7 @@ pub(super) struct Request {
     /// The requested keys, as one bit set per partition.
     pub(super) keys: [u8; PARTITIONS],
     /// The primary partition of the first attempt.
-    pub(super) home: usize,
+    pub(super) primary: usize,
 }
 
 impl Request {

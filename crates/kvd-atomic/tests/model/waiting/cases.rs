@@ -17,7 +17,7 @@ const LEFT: Row = ([1, 1, 0], 0);
 const RIGHT: Row = ([2, 1, 0], 1);
 
 fn case(name: &'static str, rows: &[Row]) -> Case {
-    Case { name, bug: Bug::None, requests: rows.iter().map(|&(keys, home)| Request { keys, home }).collect() }
+    Case { name, bug: Bug::None, requests: rows.iter().map(|&(keys, primary)| Request { keys, primary }).collect() }
 }
 
 pub(crate) fn small() -> Vec<Case> {

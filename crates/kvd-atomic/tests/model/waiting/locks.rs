@@ -12,20 +12,20 @@ pub(super) struct Locks<'case> {
 }
 
 impl Locks<'_> {
-    fn stage(&self, one: usize) -> Stage {
-        self.state[one].stages[self.partition]
+    fn stage(&self, attempt: usize) -> Stage {
+        self.state[attempt].stages[self.partition]
     }
 
-    fn is_older(&self, one: usize, other: usize) -> bool {
-        self.state[one].age < self.state[other].age
+    fn is_older(&self, attempt: usize, other: usize) -> bool {
+        self.state[attempt].age < self.state[other].age
     }
 
-    fn overlaps(&self, one: usize, other: usize) -> bool {
-        self.case.requests[one / 2].keys[self.partition] & self.case.requests[other / 2].keys[self.partition] != 0
+    fn overlaps(&self, attempt: usize, other: usize) -> bool {
+        self.case.requests[attempt / 2].keys[self.partition] & self.case.requests[other / 2].keys[self.partition] != 0
     }
 
     fn all(&self, stages: &'static [Stage]) -> impl Iterator<Item = usize> + '_ {
-        (0..self.state.len()).filter(|one| stages.contains(&self.stage(*one)))
+        (0..self.state.len()).filter(|attempt| stages.contains(&self.stage(*attempt)))
     }
 
     fn holds(&self) -> impl Iterator<Item = usize> + '_ {
@@ -45,13 +45,15 @@ impl Locks<'_> {
     }
 
     /// Sets an attempt's stage in this partition, then grants or rejects waiting requests.
-    pub(super) fn set(&mut self, one: usize, stage: Stage) {
-        self.state[one].stages[self.partition] = stage;
+    pub(super) fn set(&mut self, attempt: usize, stage: Stage) {
+        self.state[attempt].stages[self.partition] = stage;
         loop {
             let is_free = |plain: &usize| !self.holds().any(|hold| self.hold_blocks(hold, *plain));
             for plain in self.all(&[Stage::Waiting]).filter(is_free).collect::<Vec<_>>() {
-                (self.state[plain].stages[self.partition], self.state[plain].age) = (Stage::Running, 0);
+                self.state[plain].stages[self.partition] = Stage::Running;
+                self.state[plain].age = 0;
             }
+
             let mut queued: Vec<_> = self.all(&[Stage::Queued]).collect();
             queued.sort_by_key(|hold| self.state[*hold].age);
             let Some(refused) = queued.into_iter().find(|hold| !self.advance(*hold)) else { return };
@@ -60,21 +62,23 @@ impl Locks<'_> {
     }
 
     /// Grants a queued lock if possible. Returns false if the request must be rejected.
-    fn advance(&mut self, own: usize) -> bool {
-        let ahead = || self.all(&[Stage::Waiting]).filter(|plain| self.plain_blocks(*plain, own));
-        if self.holds().any(|hold| self.hold_blocks(hold, own))
+    fn advance(&mut self, attempt: usize) -> bool {
+        let ahead = || self.all(&[Stage::Waiting]).filter(|plain| self.plain_blocks(*plain, attempt));
+        if self.holds().any(|hold| self.hold_blocks(hold, attempt))
             || ahead().next().is_some()
-            || self.all(&[Stage::Running]).any(|plain| self.overlaps(plain, own))
+            || self.all(&[Stage::Running]).any(|plain| self.overlaps(plain, attempt))
         {
-            let mut older = self.holds().filter(|hold| self.is_older(*hold, own) && self.stage(*hold) != Stage::Ending);
+            let mut older =
+                self.holds().filter(|hold| self.is_older(*hold, attempt) && self.stage(*hold) != Stage::Ending);
             let is_awaited = |hold| {
-                self.hold_blocks(hold, own)
-                    || ahead().any(|plain| self.is_older(plain, own) && self.hold_blocks(hold, plain))
+                self.hold_blocks(hold, attempt)
+                    || ahead().any(|plain| self.is_older(plain, attempt) && self.hold_blocks(hold, plain))
             };
-            let is_first = self.state[own].home as usize == self.partition;
+            let is_first = self.state[attempt].primary as usize == self.partition;
             return is_first || !older.any(is_awaited);
         }
-        self.state[own].stages[self.partition] = Stage::Held;
+
+        self.state[attempt].stages[self.partition] = Stage::Held;
         true
     }
 }

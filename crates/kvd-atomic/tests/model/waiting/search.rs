@@ -28,7 +28,8 @@ impl Runs {
         let mut runs = Runs { states: vec![State::default()], successors: vec![], actors: vec![] };
         let mut numbers = HashMap::from([(State::default(), 0)]);
         while let Some(&state) = runs.states.get(runs.successors.len()) {
-            let (mut targets, mut actors) = (vec![], vec![]);
+            let mut targets = vec![];
+            let mut actors = vec![];
             for actor in 0..2 * case.requests.len() * PARTITIONS {
                 let Some(next) = step(case, state, actor / PARTITIONS, actor % PARTITIONS) else { continue };
                 targets.push(*numbers.entry(next).or_insert_with(|| {
@@ -37,6 +38,7 @@ impl Runs {
                 }));
                 actors.push(1 << actor);
             }
+
             if targets.is_empty() {
                 return Err(Violation { flaw: Flaw::Deadlock, evidence: describe(case, &state) });
             }
@@ -49,7 +51,8 @@ impl Runs {
     /// Returns whether a fair run can stay forever in the sorted component `part`. It cannot if some actor is always
     /// enabled and all its steps leave the component.
     fn can_stay_in(&self, part: &[usize]) -> bool {
-        let (mut always_able, mut staying) = (u32::MAX, 0);
+        let mut always_able = u32::MAX;
+        let mut staying = 0;
         for &at in part {
             let mut able = 0;
             for (actor, to) in self.actors[at].iter().zip(&self.successors[at]) {
@@ -68,9 +71,9 @@ pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
     let runs = Runs::of(case)?;
     let predecessors = reversed(&runs.successors);
     for watched in 0..case.requests.len() {
-        let is_under_way: Vec<bool> =
+        let is_in_flight: Vec<bool> =
             runs.states.iter().map(|state| state[2 * watched + 1] != Attempt::default()).collect();
-        for mut part in connected_parts(&runs.successors, &predecessors, &is_under_way) {
+        for mut part in connected_parts(&runs.successors, &predecessors, &is_in_flight) {
             part.sort_unstable();
             if runs.can_stay_in(&part) {
                 let example = describe(case, &runs.states[part[0]]);

@@ -29,7 +29,7 @@ pub(super) struct Attempt {
     /// The timestamp as a rank, which keeps the state space finite: 1 is the oldest, and 0 means none.
     pub(super) age: u8,
     /// The primary partition, which is locked first.
-    pub(super) home: u8,
+    pub(super) primary: u8,
     /// Whether the primary partition has committed, which allows the other partitions to release their locks.
     pub(super) is_decided: bool,
     /// Whether an earlier attempt of this write was rejected.
