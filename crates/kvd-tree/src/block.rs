@@ -30,9 +30,9 @@ impl Shape {
     pub(crate) fn of(pairs: &[Pair<'_>]) -> (Shape, usize) {
         let prefix_len = pairs[0].common_prefix_len(&pairs[pairs.len() - 1]).min(u16::MAX.into());
         let width = width_for(pairs.iter().map(Pair::key_len).max().unwrap_or(0) - prefix_len);
-        let shape = Shape { prefix_len: prefix_len as u16, count: pairs.len() as u8, width };
+        let format = Shape { prefix_len: prefix_len as u16, count: pairs.len() as u8, width };
         let pair_bytes: usize = pairs.iter().map(|pair| pair.bytes() - prefix_len).sum();
-        (shape, prefix_len + shape.overhead() + pair_bytes)
+        (format, prefix_len + format.overhead() + pair_bytes)
     }
 
     #[inline]
@@ -55,9 +55,11 @@ impl Shape {
     /// Encodes the pairs that [`Shape::of`] has measured.
     pub(crate) fn encode(self, pairs: &[Pair<'_>], mut to: &mut [u8]) {
         let prefix_len = usize::from(self.prefix_len);
-        let (head, tail) = (pairs[0].head, pairs[0].tail);
+        let head = pairs[0].head;
+        let tail = pairs[0].tail;
         append(&mut to, &head[..prefix_len.min(head.len())]);
         append(&mut to, &tail[..prefix_len.saturating_sub(head.len())]);
+
         let (offsets, mut to) = to.split_at_mut(pairs.len() * OFFSET_BYTES);
         let size = to.len();
         for (pair, offset) in pairs.iter().zip(offsets.as_chunks_mut().0) {
@@ -124,14 +126,14 @@ impl Pair<'_> {
     }
 
     pub(crate) fn common_prefix_len(&self, other: &Pair<'_>) -> usize {
-        self.key_bytes().zip(other.key_bytes()).take_while(|(one, other)| one == other).count()
+        self.key_bytes().zip(other.key_bytes()).take_while(|(byte, other)| byte == other).count()
     }
 }
 
 /// A view of encoded pairs. The pairs before the last one must be smaller than 64 KiB in total.
 #[derive(Clone, Copy, Default)]
 pub struct Block<'b> {
-    shape: Shape,
+    format: Shape,
     prefix: &'b [u8],
     offsets: &'b [[u8; OFFSET_BYTES]],
     pairs: &'b [u8],
@@ -139,10 +141,10 @@ pub struct Block<'b> {
 
 impl<'b> Block<'b> {
     #[inline]
-    pub fn new(shape: Shape, bytes: &'b [u8]) -> Block<'b> {
-        let (prefix, rest) = bytes.split_at(shape.prefix_len.into());
-        let (offsets, pairs) = rest.split_at(shape.count() * OFFSET_BYTES);
-        Block { shape, prefix, offsets: offsets.as_chunks().0, pairs }
+    pub fn new(format: Shape, bytes: &'b [u8]) -> Block<'b> {
+        let (prefix, rest) = bytes.split_at(format.prefix_len.into());
+        let (offsets, pairs) = rest.split_at(format.count() * OFFSET_BYTES);
+        Block { format, prefix, offsets: offsets.as_chunks().0, pairs }
     }
 
     #[inline]
@@ -158,7 +160,7 @@ impl<'b> Block<'b> {
     /// Returns the location in `pairs` of the stored key of the pair that starts at `offset`.
     #[inline]
     fn key_range(&self, offset: usize) -> Range<usize> {
-        let (start, len) = match self.shape.width {
+        let (start, len) = match self.format.width {
             1 => (offset + 1, self.pairs[offset].into()),
             0 => (offset, 0),
             _ => (offset + 8, self.pairs[offset..].first_chunk().map_or(0, |len| u64::from_le_bytes(*len) as usize)),
@@ -184,16 +186,20 @@ impl<'b> Block<'b> {
     fn stored_key<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         // Most prefixes have a few bytes, for which a loop is faster than a call to `memcmp`.
         let (head, tail) = key.split_at_checked(self.prefix.len())?;
-        head.iter().zip(self.prefix).all(|(one, other)| one == other).then_some(tail)
+        head.iter().zip(self.prefix).all(|(byte, other)| byte == other).then_some(tail)
     }
 
     /// Searches sorted pairs. Returns the index of `key`, or the index at which it would be inserted as the error.
     #[inline]
     pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(key) = self.stored_key(key) else { return Err(if key < self.prefix { 0 } else { self.count() }) };
+
         // Most keys differ in their first 4 bytes, which are compared without a call to `memcmp`.
-        let start = key.first_chunk().filter(|_| self.shape.width == 1).map(|start| u32::from_be_bytes(*start));
-        let (mut low, mut high) = (0, self.count());
+        let start = key.first_chunk().map(|start| u32::from_be_bytes(*start));
+        let start = if self.format.width == 1 { start } else { None };
+
+        let mut low = 0;
+        let mut high = self.count();
         while low < high {
             let middle = (low + high) / 2;
             let offset = usize::from(u16::from_le_bytes(self.offsets[middle]));
@@ -217,7 +223,7 @@ impl<'b> Block<'b> {
     pub fn find(&self, key: &[u8]) -> Option<usize> {
         let key = self.stored_key(key)?;
         let offsets = self.offsets.iter().map(|offset| usize::from(u16::from_le_bytes(*offset)));
-        match (self.shape.width, key.last()) {
+        match (self.format.width, key.last()) {
             // Keys of the same length tend to differ at the end, so the last byte rules out most of them.
             (1, Some(last)) => offsets.into_iter().position(|offset| {
                 self.pairs.get(offset + key.len()) == Some(last) && self.pairs[self.key_range(offset)] == *key
@@ -232,22 +238,23 @@ impl<'b> Block<'b> {
     pub fn splice<'s>(&'s self, range: Range<usize>, pair: Option<(&'s [u8], &'s [u8])>) -> Option<Splice<'s>> {
         let (pair, added) = match pair {
             Some((key, value)) => {
-                let key = self.stored_key(key).filter(|key| width_for(key.len()) <= self.shape.width)?;
-                (Some((key, value)), usize::from(self.shape.width) + key.len() + value.len())
+                let key = self.stored_key(key).filter(|key| width_for(key.len()) <= self.format.width)?;
+                (Some((key, value)), usize::from(self.format.width) + key.len() + value.len())
             }
             None => (None, 0),
         };
+
         let count = self.count() - range.len() + usize::from(pair.is_some());
         let removed = self.offset(range.start)..self.offset(range.end);
         let size = self.prefix.len() + count * OFFSET_BYTES + self.pairs.len() - removed.len() + added;
-        let shape = Shape { count: count.try_into().ok()?, ..self.shape };
-        Some(Splice { shape, size, block: self, range, removed, added, pair })
+        let format = Shape { count: count.try_into().ok()?, ..self.format };
+        Some(Splice { shape: format, size, block: self, range, removed, added, pair })
     }
 }
 
 #[inline]
-fn compare(one: &[u8], other: &[u8]) -> Ordering {
-    one.first().cmp(&other.first()).then_with(|| one.cmp(other))
+fn compare(left: &[u8], right: &[u8]) -> Ordering {
+    left.first().cmp(&right.first()).then_with(|| left.cmp(right))
 }
 
 /// A changed copy of a block that has not been written yet.
@@ -268,17 +275,21 @@ impl Splice<'_> {
     /// Writes the new block. `to` must have [`size`](Splice::size) bytes.
     #[inline]
     pub fn write(&self, mut to: &mut [u8]) {
-        let (block, to) = (self.block, &mut to);
+        let block = self.block;
+        let to = &mut to;
         append(to, block.prefix);
         append(to, block.offsets[..self.range.start].as_flattened());
         if self.pair.is_some() {
             append(to, &(self.removed.start as u16).to_le_bytes());
         }
-        let (later, shift) = (&block.offsets[self.range.end..], self.added.wrapping_sub(self.removed.len()) as u16);
+
+        let later = &block.offsets[self.range.end..];
+        let shift = self.added.wrapping_sub(self.removed.len()) as u16;
         let shifted = to.split_off_mut(..later.len() * OFFSET_BYTES).expect("the size was computed first");
         for (new, old) in shifted.as_chunks_mut().0.iter_mut().zip(later) {
             *new = u16::from_le_bytes(*old).wrapping_add(shift).to_le_bytes();
         }
+
         append(to, &block.pairs[..self.removed.start]);
         if let Some((key, value)) = self.pair {
             self.shape.append_key_len(to, key.len());

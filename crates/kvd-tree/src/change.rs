@@ -44,14 +44,17 @@ impl Node {
     /// that end of the leaf.
     pub(crate) fn edit(&mut self, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) -> Vec<Sibling> {
         let Node::Branch(branch) = self else { return edit(self, end) };
-        let (branch, at) = (Branch::make_mut(branch), usize::from(path[0]));
+        let branch = Branch::make_mut(branch);
+        let at = usize::from(path[0]);
         let end = end.filter(|end| at == if *end == End::Front { 0 } else { branch.count() - 1 });
+
         let mut child = branch.take(at);
         let before = child.totals();
         let following = child.edit(&path[1..], end, edit);
         let after = child.totals();
         branch.set(at, child);
         branch.resize(at, before, after);
+
         if following.is_empty() && (after.bytes >= before.bytes || !branch.should_merge(at)) {
             return following;
         }
@@ -63,6 +66,7 @@ impl Node {
     fn restructure(&mut self, at: usize, mut following: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
         let Node::Branch(branch) = self else { unreachable!("only a branch has children") };
         let branch = Branch::make_mut(branch);
+
         // A queue of large values adds or removes a leaf at an end in every edit, so these cases do not take the branch apart.
         if end.is_some() && following.len() == 1 && branch.count() < CHILDREN_MAX {
             branch.insert(at + 1, following.remove(0));
@@ -72,6 +76,7 @@ impl Node {
             branch.remove_empty(at);
             return following;
         }
+
         let mut siblings = branch.take_siblings();
         siblings.splice(at + 1..at + 1, following);
         self.replace(siblings, end)
@@ -84,11 +89,13 @@ impl Node {
             return Vec::new();
         }
         let Node::Branch(branch) = self else { return self.splice(ranks, None, None) };
-        let (mut siblings, mut start) = (Vec::with_capacity(CHILDREN_MAX), 0);
+
+        let mut siblings = Vec::with_capacity(CHILDREN_MAX);
+        let mut start = 0;
         for mut sibling in Branch::make_mut(branch).take_siblings() {
             let len = sibling.node.totals().len;
-            let own = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
-            let following = if own.is_empty() { Vec::new() } else { sibling.node.cut(own, disposal) };
+            let child_ranks = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
+            let following = if child_ranks.is_empty() { Vec::new() } else { sibling.node.cut(child_ranks, disposal) };
             siblings.push(sibling);
             siblings.extend(following);
             start += len;
@@ -103,21 +110,28 @@ impl Node {
             *self = leaves.next().map_or(Node::Empty, Node::Leaf);
             return self.as_leaf().map(|first| siblings_after(first, leaves.collect())).unwrap_or_default();
         };
-        let (branch, mut splits, mut must_rebuild) = (Branch::make_mut(branch), Vec::new(), false);
+
+        let branch = Branch::make_mut(branch);
+        let mut splits = Vec::new();
+        let mut must_rebuild = false;
         while let Some((key, _)) = edits.first() {
             let at = branch.child_for(key, head_of(key));
-            let own;
-            (own, edits) = edits.split_at(edits.partition_point(|(key, _)| branch.child_for(key, head_of(key)) == at));
+            let child_edits;
+            (child_edits, edits) =
+                edits.split_at(edits.partition_point(|(key, _)| branch.child_for(key, head_of(key)) == at));
+
             let mut child = branch.take(at);
             let before = child.totals();
-            let following = child.apply(own);
+            let following = child.apply(child_edits);
             branch.resize(at, before, child.totals());
             branch.set(at, child);
+
             must_rebuild |= !following.is_empty() || branch.should_merge(at);
             if !following.is_empty() {
                 splits.push((at, following));
             }
         }
+
         if !must_rebuild {
             return Vec::new();
         }
@@ -132,7 +146,9 @@ impl Node {
     #[inline(never)]
     pub(crate) fn replace(&mut self, children: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
         let mut merged = Vec::with_capacity(children.len());
-        children.into_iter().for_each(|child| push_merging(&mut merged, child, end));
+        for child in children {
+            push_merging(&mut merged, child, end);
+        }
         let mut branches = into_branches(&mut merged, end);
         *self = if branches.is_empty() { Node::Empty } else { branches.remove(0).node };
         branches
@@ -181,9 +197,9 @@ fn into_branches(mut siblings: &mut [Sibling], end: Option<End>) -> Vec<Sibling>
             Some(End::Back) => siblings.len().min(CHILDREN_MAX),
             Some(End::Front) => (siblings.len() - 1) % CHILDREN_MAX + 1,
         };
-        let own;
-        (own, siblings) = siblings.split_at_mut(count);
-        branches.push(Sibling { bound: mem::take(&mut own[0].bound), node: Node::Branch(Branch::new(own)) });
+        let children;
+        (children, siblings) = siblings.split_at_mut(count);
+        branches.push(Sibling { bound: mem::take(&mut children[0].bound), node: Node::Branch(Branch::new(children)) });
     }
     branches
 }

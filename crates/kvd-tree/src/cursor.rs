@@ -54,7 +54,8 @@ impl<'t> Cursor<'t> {
         for tree in self.trees {
             if within < tree.len() {
                 let (block, index) = tree.descend_to_rank(within, |_| {});
-                (self.block, self.start) = (block, rank - index);
+                self.block = block;
+                self.start = rank - index;
                 return;
             }
             within -= tree.len();

@@ -82,6 +82,7 @@ impl Deque {
                 Vec::new()
             });
         }
+
         let mut value = old.unwrap_or_default().to_vec();
         value.resize(value.len().max(offset + bytes.len()), 0);
         value[offset..][..bytes.len()].copy_from_slice(bytes);
@@ -117,6 +118,7 @@ impl Deque {
             _ if rank <= body_start => (FRONT, 0),
             _ => (BODY, body_start),
         };
+
         let position = self.parts[part].position_at(rank - start);
         assert!(position.index <= position.leaf_len, "the rank is past the end");
         self.put_at(part, &position, &[], value);
@@ -132,12 +134,13 @@ impl Deque {
         } else if ranks.end == len && back.is_empty() && !body.is_empty() {
             *back = body.pop_leaf(End::Back);
         }
+
         let mut start = 0;
         for part in &mut self.parts {
             let len = part.len();
-            let own = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
-            if !own.is_empty() {
-                part.cut(own, disposal);
+            let part_ranks = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
+            if !part_ranks.is_empty() {
+                part.cut(part_ranks, disposal);
             }
             start += len;
         }
@@ -146,7 +149,9 @@ impl Deque {
     /// Empties the deque, and gives its nodes to `disposal`.
     #[inline]
     pub fn release(&mut self, disposal: &mut Disposal) {
-        self.parts.iter_mut().for_each(|part| disposal.release(part));
+        for part in &mut self.parts {
+            disposal.release(part);
+        }
     }
 
     /// See [`Relocation::relocate`].
@@ -167,11 +172,17 @@ impl Deque {
         if following.is_empty() {
             return;
         }
-        let ([_, body, back], leaves) = (&mut self.parts, following.into_iter().map(|sibling| sibling.node));
+
+        let [_, body, back] = &mut self.parts;
+        let leaves = following.into_iter().map(|sibling| sibling.node);
         if part == FRONT {
-            leaves.rev().for_each(|leaf| body.push_leaf(End::Front, leaf));
+            for leaf in leaves.rev() {
+                body.push_leaf(End::Front, leaf);
+            }
         } else {
-            leaves.for_each(|leaf| body.push_leaf(End::Back, mem::replace(&mut back.root, leaf)));
+            for leaf in leaves {
+                body.push_leaf(End::Back, mem::replace(&mut back.root, leaf));
+            }
         }
     }
 }

@@ -69,10 +69,14 @@ impl Disposal {
         self.nodes_left -= 1;
         match &mut branch.children {
             Children::Leaves(leaves) => {
-                leaves.iter_mut().map_while(Option::take).for_each(|leaf| self.release_leaf(leaf))
+                for leaf in leaves.iter_mut().map_while(Option::take) {
+                    self.release_leaf(leaf);
+                }
             }
             Children::Branches(branches) => {
-                branches.iter_mut().map_while(Option::take).for_each(|child| self.release_branch(child));
+                for child in branches.iter_mut().map_while(Option::take) {
+                    self.release_branch(child);
+                }
             }
         }
     }

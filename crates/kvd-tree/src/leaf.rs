@@ -18,7 +18,7 @@ pub(crate) const PAIRS_MAX: usize = 128;
 #[derive(Clone)]
 struct Header {
     meter: Meter,
-    shape: Shape,
+    format: Shape,
 }
 
 #[derive(Clone)]
@@ -32,8 +32,8 @@ fn fits(count: usize, size: usize) -> bool {
 impl Leaf {
     /// Encodes at least one sorted pair, or returns `None` if the pairs do not fit in one leaf.
     fn new(pairs: &[Pair<'_>]) -> Option<Leaf> {
-        let (shape, size) = (pairs.len() <= PAIRS_MAX).then(|| Shape::of(pairs))?;
-        fits(pairs.len(), size).then(|| Leaf::filled(shape, size, |to| shape.encode(pairs, to)))
+        let (format, size) = (pairs.len() <= PAIRS_MAX).then(|| Shape::of(pairs))?;
+        fits(pairs.len(), size).then(|| Leaf::filled(format, size, |to| format.encode(pairs, to)))
     }
 
     pub(crate) fn single(key: &[u8], value: &[u8]) -> Leaf {
@@ -41,19 +41,19 @@ impl Leaf {
     }
 
     #[inline]
-    fn filled(shape: Shape, size: usize, fill: impl FnOnce(&mut [u8])) -> Leaf {
-        Leaf(Buffer::filled(Header { meter: Meter::new(Buffer::<Header>::allocated_for(size)), shape }, size, fill))
+    fn filled(format: Shape, size: usize, fill: impl FnOnce(&mut [u8])) -> Leaf {
+        Leaf(Buffer::filled(Header { meter: Meter::new(Buffer::<Header>::allocated_for(size)), format }, size, fill))
     }
 
     #[inline]
     pub(crate) fn block(&self) -> Block<'_> {
-        Block::new(self.0.header().shape, self.0.bytes())
+        Block::new(self.0.header().format, self.0.bytes())
     }
 
     /// Returns the number of pairs.
     #[inline]
     pub(crate) fn len(&self) -> usize {
-        self.0.header().shape.count()
+        self.0.header().format.count()
     }
 
     /// Returns the size of the allocation.
@@ -65,7 +65,7 @@ impl Leaf {
     /// Returns the total length of the keys and values.
     #[inline]
     pub(crate) fn pair_bytes(&self) -> usize {
-        self.0.header().shape.pair_bytes(self.block_bytes())
+        self.0.header().format.pair_bytes(self.block_bytes())
     }
 
     #[inline]
@@ -146,6 +146,7 @@ impl Leaf {
         if range.len() != value.len() {
             return false;
         }
+
         if self.is_shared() {
             self.0 = Buffer::new(self.0.header().clone(), self.0.bytes());
         }
@@ -155,10 +156,11 @@ impl Leaf {
 
     /// Overwrites a part of the value in a leaf with one pair. The value is first padded with zeros up to `offset`.
     pub(crate) fn write_to_only_value(&mut self, offset: usize, bytes: &[u8]) {
-        let (old, start) = (self.0.bytes(), self.block().value_range(0).start + offset);
+        let old = self.0.bytes();
+        let start = self.block().value_range(0).start + offset;
         if self.is_shared() || start + bytes.len() > old.len() {
             let size = old.len().max(start + bytes.len());
-            *self = Leaf::filled(self.0.header().shape, size, |to| to[..old.len()].copy_from_slice(old));
+            *self = Leaf::filled(self.0.header().format, size, |to| to[..old.len()].copy_from_slice(old));
         }
         self.0.change_bytes(|to| to[start..][..bytes.len()].copy_from_slice(bytes));
     }
@@ -169,6 +171,7 @@ impl Leaf {
         let pair = Pair { head: &[], tail: key, value };
         let is_outside = range.is_empty() && (range.start == 0 || range.start == self.len());
         let may_stay = is_outside && (end.is_some() || self.is_oversized() || pair.bytes() > BLOCK_BYTES_MAX);
+
         let mut leaves = Vec::with_capacity(2);
         if !may_stay || fits(self.len() + 1, self.block_bytes() + value.len()) {
             let mut pairs = Vec::with_capacity(self.len() + 1);
@@ -177,6 +180,7 @@ impl Leaf {
             pairs.extend(self.pairs(range.end..self.len()));
             if may_stay { leaves.extend(Leaf::new(&pairs)) } else { pack(&pairs, &mut leaves) }
         }
+
         if leaves.is_empty() {
             leaves.push(self.clone());
             leaves.insert(usize::from(range.start > 0), Leaf::single(key, value));
@@ -187,7 +191,9 @@ impl Leaf {
     /// Returns the leaves that replace `leaf` after sorted edits. None of them is empty.
     pub(crate) fn edited(leaf: Option<&Leaf>, edits: &[Edit<'_>]) -> Vec<Leaf> {
         let block = leaf.map(Leaf::block).unwrap_or_default();
-        let (mut leaves, mut pairs, mut next) = (Vec::new(), Vec::with_capacity(block.count() + edits.len()), 0);
+        let mut leaves = Vec::new();
+        let mut pairs = Vec::with_capacity(block.count() + edits.len());
+        let mut next = 0;
         let mut keep = |range: Range<usize>, pairs: &mut Vec<_>| match leaf {
             // An oversized leaf is reused, so that an edit next to a large value does not copy the value.
             Some(leaf) if !range.is_empty() && leaf.is_oversized() => {
@@ -196,12 +202,14 @@ impl Leaf {
             }
             _ => pairs.extend(range.map(|index| block.pair(index))),
         };
+
         for &(key, value) in edits {
             let (before, after) = block.search(key).map_or_else(|at| (at, at), |at| (at, at + 1));
             keep(next..before, &mut pairs);
             pairs.extend(value.map(|value| Pair { head: &[], tail: key, value }));
             next = after;
         }
+
         keep(next..block.count(), &mut pairs);
         pack(&pairs, &mut leaves);
         leaves
@@ -224,7 +232,8 @@ impl Leaf {
     /// this leaf. It is empty in a tree without keys.
     pub(crate) fn separator_after(&self, previous: &Leaf) -> Vec<u8> {
         let first = self.block().pair(0);
-        first.key_bytes().take(first.common_prefix_len(&previous.block().pair(previous.len() - 1)) + 1).collect()
+        let previous_last = previous.block().pair(previous.len() - 1);
+        first.key_bytes().take(first.common_prefix_len(&previous_last) + 1).collect()
     }
 }
 
@@ -235,18 +244,24 @@ fn pack(pairs: &[Pair<'_>], leaves: &mut Vec<Leaf>) {
     }
     if pairs.len() > PAIRS_MAX {
         let chunks = pairs.len().div_ceil(PAIRS_MAX);
-        return pairs.chunks(pairs.len().div_ceil(chunks)).for_each(|chunk| pack(chunk, leaves));
+        for chunk in pairs.chunks(pairs.len().div_ceil(chunks)) {
+            pack(chunk, leaves);
+        }
+        return;
     }
     if let Some(leaf) = Leaf::new(pairs) {
         return leaves.push(leaf);
     }
+
     // Splitting at the middle byte also separates an oversized pair from its neighbours in two steps.
-    let (half, mut sum) = (pairs.iter().map(Pair::bytes).sum::<usize>() / 2, 0);
+    let half = pairs.iter().map(Pair::bytes).sum::<usize>() / 2;
+    let mut sum = 0;
     let is_in_first_half = |pair: &&Pair<'_>| {
         sum += pair.bytes();
         sum <= half
     };
-    let (first, second) = pairs.split_at(pairs.iter().take_while(is_in_first_half).count().clamp(1, pairs.len() - 1));
+    let first_len = pairs.iter().take_while(is_in_first_half).count().clamp(1, pairs.len() - 1);
+    let (first, second) = pairs.split_at(first_len);
     pack(first, leaves);
     pack(second, leaves);
 }

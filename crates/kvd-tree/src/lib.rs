@@ -151,7 +151,8 @@ impl Tree {
         let mut position = Position::default();
         let Some(block) = self.descend_to_key(key, |_, child| position.push(child)) else { return (position, None) };
         let found = block.search(key);
-        (position.index, position.is_occupied) = (found.unwrap_or_else(|index| index), found.is_ok());
+        position.index = found.unwrap_or_else(|index| index);
+        position.is_occupied = found.is_ok();
         position.leaf_len = block.count();
         (position, found.ok().map(|index| block.pair(index).value))
     }
@@ -189,6 +190,7 @@ impl Tree {
             visit(branch, child);
             child
         })?;
+
         if root.totals().bytes > CACHED_BYTES_MAX {
             leaf.prefetch();
         }
@@ -215,7 +217,8 @@ impl Tree {
     fn position_at(&self, rank: usize) -> Position {
         let mut position = Position::default();
         let (block, index) = self.descend_to_rank(rank, |child| position.push(child));
-        (position.index, position.leaf_len) = (index, block.count());
+        position.index = index;
+        position.leaf_len = block.count();
         position
     }
 }
@@ -258,6 +261,7 @@ impl Tree {
         if ranks.is_empty() {
             return;
         }
+
         let position = self.position_at(ranks.start);
         if position.index + ranks.len() <= position.leaf_len {
             self.splice(&position, ranks.len(), None, None);
@@ -272,7 +276,7 @@ impl Tree {
     /// # Panics
     /// Panics unless the keys are strictly ascending.
     pub fn apply(&mut self, edits: &[Edit<'_>]) {
-        assert!(edits.is_sorted_by(|one, next| one.0 < next.0), "the keys of a batch must be strictly ascending");
+        assert!(edits.is_sorted_by(|edit, next| edit.0 < next.0), "the keys of a batch must be strictly ascending");
         if !edits.is_empty() {
             let following = self.root.apply(edits);
             self.fix_root(following, None);

@@ -86,6 +86,7 @@ impl Branch {
             _ => Children::Branches(Default::default()),
         };
         let mut branch = Branch { _meter: meter, count, separators, bytes, pair_bytes: 0, ends: [0; _], children };
+
         let mut len = 0;
         for at in 0..CHILDREN_MAX {
             if let Some(sibling) = siblings.get_mut(at) {
@@ -123,7 +124,9 @@ impl Branch {
     pub(crate) fn take_siblings(&mut self) -> Vec<Sibling> {
         let mut siblings = Vec::with_capacity(self.count() + 1);
         siblings.extend(self.bounds(0..self.count()).map(|bound| Sibling { bound: bound.to_vec(), node: Node::Empty }));
-        siblings.iter_mut().enumerate().for_each(|(at, sibling)| sibling.node = self.take(at));
+        for (at, sibling) in siblings.iter_mut().enumerate() {
+            sibling.node = self.take(at);
+        }
         siblings
     }
 
@@ -161,6 +164,7 @@ impl Branch {
             let bounds = self.bounds(1..at).chain([&bound[..]]).chain(self.bounds(at..count));
             self.set_separators(Separators::new(bounds));
         }
+
         match &mut self.children {
             Children::Leaves(leaves) => leaves[at..=count].rotate_right(1),
             Children::Branches(branches) => branches[at..=count].rotate_right(1),
@@ -177,11 +181,13 @@ impl Branch {
 
     /// Removes the slot of an empty child, which must not be the only one.
     pub(crate) fn remove_empty(&mut self, at: usize) {
-        let (count, removed_bound) = (self.count(), at.max(1));
+        let count = self.count();
+        let removed_bound = at.max(1);
         if self.separators.is_some() {
             let bounds = self.bounds(1..removed_bound).chain(self.bounds(removed_bound + 1..count));
             self.set_separators(Separators::new(bounds));
         }
+
         match &mut self.children {
             Children::Leaves(leaves) => leaves[at..count].rotate_left(1),
             Children::Branches(branches) => branches[at..count].rotate_left(1),
@@ -249,7 +255,9 @@ impl Branch {
         self.bytes = self.bytes + after.bytes - before.bytes;
         self.pair_bytes = self.pair_bytes + after.pair_bytes - before.pair_bytes;
         if before.len != after.len {
-            self.ends[at..].iter_mut().for_each(|end| *end = *end + after.len - before.len);
+            for end in &mut self.ends[at..] {
+                *end = *end + after.len - before.len;
+            }
         }
     }
 

@@ -50,8 +50,11 @@ impl Prefetch<'_> {
     #[inline]
     pub fn step(&mut self, request: impl Fn(*const u8)) -> bool {
         let request_all = |start: *const u8, len: usize| {
-            (0..len).step_by(LINE_BYTES).for_each(|offset| request(start.wrapping_add(offset)));
+            for offset in (0..len).step_by(LINE_BYTES) {
+                request(start.wrapping_add(offset));
+            }
         };
+
         self.next = match self.next {
             Next::Branch(branch) => {
                 request_all(branch.separators_address(), (SEPARATORS_MAX + 3) * size_of::<u64>());

@@ -17,17 +17,25 @@ pub(crate) struct Separators(Buffer<Meter>);
 impl Separators {
     /// Returns `None` if all bounds are empty.
     pub(crate) fn new<'b>(bounds: impl Iterator<Item = &'b [u8]>) -> Option<Separators> {
-        let (mut all, mut count) = ([&[][..]; SEPARATORS_MAX], 0);
-        bounds.for_each(|bound| (all[count], count) = (bound, count + 1));
-        let len = Some(all[..count].iter().map(|bound| bound.len()).sum::<usize>()).filter(|len| *len > 0)?;
+        let mut collected = [&[][..]; SEPARATORS_MAX];
+        let mut count = 0;
+        for bound in bounds {
+            collected[count] = bound;
+            count += 1;
+        }
+        let len = collected[..count].iter().map(|bound| bound.len()).sum::<usize>();
+        if len == 0 {
+            return None;
+        }
+
         let size = 2 * WORD * count + len;
         Some(Separators(Buffer::filled(Meter::new(Buffer::<Meter>::allocated_for(size)), size, |to| {
             let (words, mut to) = to.split_at_mut(2 * WORD * count);
             let words = words.as_chunks_mut().0;
-            for (at, bound) in all[..count].iter().enumerate() {
+            for (at, bound) in collected[..count].iter().enumerate() {
                 append(&mut to, bound);
-                (words[at], words[count + at]) =
-                    (head_of(bound).to_ne_bytes(), ((len - to.len()) as u64).to_ne_bytes());
+                words[at] = head_of(bound).to_ne_bytes();
+                words[count + at] = ((len - to.len()) as u64).to_ne_bytes();
             }
         })))
     }
@@ -49,14 +57,14 @@ impl Separators {
     /// Returns how many of `count` separators have a head that is not greater than `head`.
     #[inline]
     pub(crate) fn search_heads(&self, count: usize, head: u64) -> usize {
-        self.0.bytes().as_chunks::<WORD>().0[..count].partition_point(|own| u64::from_ne_bytes(*own) <= head)
+        self.0.bytes().as_chunks::<WORD>().0[..count].partition_point(|stored| u64::from_ne_bytes(*stored) <= head)
     }
 
     /// Returns how many of `count` separators are not greater than `key`. `head` is the result of [`head_of`] for the key.
     #[inline]
     pub(crate) fn search(&self, count: usize, key: &[u8], head: u64) -> usize {
         let heads = &self.0.bytes().as_chunks::<WORD>().0[..count];
-        let at = heads.partition_point(|own| u64::from_ne_bytes(*own) < head);
+        let at = heads.partition_point(|stored| u64::from_ne_bytes(*stored) < head);
         if heads.get(at) == Some(&head.to_ne_bytes()) { self.count_up_to(count, at, key) } else { at }
     }
 

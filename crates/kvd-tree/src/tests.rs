@@ -36,6 +36,7 @@ fn checked_height(node: &Node) -> usize {
             for (at, child) in children.iter().enumerate() {
                 assert!(child.totals().len > 0 && branch.start(at) + child.totals().len == branch.start(at + 1));
             }
+
             let heights: Vec<usize> = children.iter().map(checked_height).collect();
             assert!(heights.iter().all(|height| *height == heights[0]), "leaves at different depths");
             heights[0] + 1
@@ -62,6 +63,7 @@ fn random_batch(rng: &mut Rng, model: &Model, value_len_max: usize) -> Batch {
         let range = model.range(random_key(rng)..).take(size);
         return range.filter(|_| rng.u8(..20) != 0).map(|(key, _)| (key.clone(), None)).collect();
     }
+
     let edit = |_| {
         let value_len = if rng.u16(..300) == 0 { 70_000 } else { rng.usize(..=value_len_max) };
         (random_key(rng), (rng.u8(..4) != 0).then(|| vec![rng.u8(..); value_len]))
@@ -72,14 +74,18 @@ fn random_batch(rng: &mut Rng, model: &Model, value_len_max: usize) -> Batch {
 #[test]
 fn random_edits_match_a_btree_map_and_leave_clones_unchanged() {
     for seed in 0..9 {
-        let (mut rng, value_len_max) = (Rng::with_seed(seed), [0, 20, 600][seed as usize % 3]);
-        let (mut tree, mut model, mut clones) = (Tree::default(), Model::new(), Vec::new());
+        let mut rng = Rng::with_seed(seed);
+        let value_len_max = [0, 20, 600][seed as usize % 3];
+        let mut tree = Tree::default();
+        let mut model = Model::new();
+        let mut clones = Vec::new();
         for round in 0..60 {
             let batch = random_batch(&mut rng, &model, value_len_max);
             let is_batch = rng.bool();
             if is_batch {
                 apply(&mut tree, &batch);
             }
+
             for (key, value) in batch {
                 let has_changed = !is_batch
                     && match &value {
@@ -92,12 +98,14 @@ fn random_edits_match_a_btree_map_and_leave_clones_unchanged() {
                 };
                 assert_eq!(has_changed, !is_batch && old != value, "seed {seed}");
             }
+
             if rng.u8(..6) == 0 {
                 let ranks = random_ranks(&mut rng, model.len());
                 tree.cut(ranks.clone(), &mut Disposal::new(0));
                 let mut rank = 0..;
                 model.retain(|_, _| rank.next().is_some_and(|rank| !ranks.contains(&rank)));
             }
+
             checked_height(&tree.root);
             assert_eq!(tree.pair_bytes(), model.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>());
             assert_eq!((tree.len(), tree.is_empty()), (model.len(), model.is_empty()), "seed {seed}");
@@ -106,12 +114,14 @@ fn random_edits_match_a_btree_map_and_leave_clones_unchanged() {
                 assert!(pairs_of(tree.seek(&key)).take(70).eq(expected), "seed {seed}");
                 assert_eq!(tree.get(&key), model.get(&key).map(|value| &value[..]), "seed {seed}");
                 assert_eq!(tree.rank(&key), model.range(..key.clone()).count(), "seed {seed}");
-                assert_eq!(tree.count_prefix(&key), model.keys().filter(|all| all.starts_with(&key)).count());
+                assert_eq!(tree.count_prefix(&key), model.keys().filter(|other| other.starts_with(&key)).count());
             }
+
             if round % 15 == 14 {
                 clones.push((tree.clone(), model.clone()));
             }
         }
+
         for (tree, model) in clones {
             assert!(
                 pairs_of(tree.range(0..usize::MAX, Direction::Backward)).eq(model.into_iter().rev()),
@@ -127,12 +137,14 @@ fn the_tree_is_compact_and_shrinks_with_its_contents() {
     let mut tree = Tree::default();
     apply(&mut tree, &(0..50_000).map(|n| (key(n), Some(Vec::new()))).collect());
     assert!(tree.bytes() < 10 * tree.len(), "{} bytes", tree.bytes());
+
     for remainder in 1..100 {
         apply(&mut tree, &(remainder..50_000).step_by(100).map(|n| (key(n), None)).collect());
     }
     assert_eq!(tree.len(), 500);
     assert!(tree.bytes() < 20 * tree.len(), "{} bytes", tree.bytes());
     assert!(checked_height(&tree.root) <= 2);
+
     apply(&mut tree, &(0..50_000).map(|n| (key(n), None)).collect());
     assert_eq!((tree.len(), tree.bytes(), tree.seek(b"").next_pair()), (0, 0, None));
 }
@@ -142,8 +154,10 @@ fn an_edit_next_to_a_large_value_does_not_copy_it() {
     let mut tree = Tree::default();
     tree.apply(&[(b"b", Some(&[7; 100_000]))]);
     let before = tree.clone();
+
     tree.apply(&[(b"a", Some(b"1")), (b"c", Some(b"3"))]);
     assert!(tree.put(b"ab", b"2") && tree.put(b"ba", b"2") && tree.remove(b"ab") && tree.remove(b"ba"));
+
     let address = |tree: &Tree| tree.seek(b"b").next_pair().map(|(_, value)| value.as_ptr());
     assert_eq!((tree.len(), address(&tree)), (3, address(&before)));
 }
@@ -158,20 +172,27 @@ fn a_prefix_ends_at_its_successor() {
 #[test]
 fn a_deque_matches_a_vector_and_its_memory_is_measured_exactly() {
     for seed in 0..6 {
-        let (mut rng, value_len_max) = (Rng::with_seed(seed), [2, 40, 1_500][seed as usize % 3]);
-        let (mut deque, mut model, mut allocated) = (Deque::default(), Vec::new(), 0);
+        let mut rng = Rng::with_seed(seed);
+        let value_len_max = [2, 40, 1_500][seed as usize % 3];
+        let mut deque = Deque::default();
+        let mut model = Vec::new();
+        let mut allocated = 0;
         for _ in 0..40 {
-            let (old, old_model) = (deque.clone(), model.clone());
-            let (place, count) = (rng.usize(..3), rng.usize(..600));
+            let old = deque.clone();
+            let old_model = model.clone();
+            let side = rng.usize(..3);
+            let count = rng.usize(..600);
             let edit = || {
                 for _ in 0..count {
-                    let rank = [0, model.len(), rng.usize(..=model.len())][place];
+                    let rank = [0, model.len(), rng.usize(..=model.len())][side];
                     model.insert(rank, vec![rng.u8(..); rng.usize(..=value_len_max)]);
                     deque.insert(rank, &model[rank]);
                 }
+
                 let ranks = random_ranks(&mut rng, model.len());
                 deque.cut(ranks.clone(), &mut Disposal::new(8));
                 model.drain(ranks);
+
                 assert!(pairs_of(old.range(0..usize::MAX, Direction::Forward)).map(|pair| pair.1).eq(old_model));
                 drop(old);
             };
@@ -184,7 +205,8 @@ fn a_deque_matches_a_vector_and_its_memory_is_measured_exactly() {
 #[test]
 fn a_queue_of_large_values_stays_in_order_and_does_not_grow() {
     for has_keys in [true, false] {
-        let (mut queue, value) = (Deque::default(), |number: usize| number.to_be_bytes().repeat(100));
+        let mut queue = Deque::default();
+        let value = |number: usize| number.to_be_bytes().repeat(100);
         let fill_and_drain = || {
             for number in 0..10_000_usize {
                 if has_keys {
@@ -201,6 +223,7 @@ fn a_queue_of_large_values_stays_in_order_and_does_not_grow() {
                 queue.cut(ranks, &mut Disposal::new(0));
             }
         };
+
         assert_eq!(measure(fill_and_drain).1 as usize, queue.bytes());
         assert!(queue.bytes() < 600 * 1_000, "{} bytes", queue.bytes());
     }
@@ -213,6 +236,7 @@ fn insertion_at_an_end_fills_leaves_and_branches() {
         for number in 0..15_000_u32 {
             tree.put(&(if is_ascending { number } else { !number }).to_be_bytes(), &[0; 10]);
         }
+
         assert_eq!(checked_height(&tree.root), 2);
         assert!(tree.bytes() < 16 * tree.len(), "{} bytes", tree.bytes());
     }
@@ -221,10 +245,16 @@ fn insertion_at_an_end_fills_leaves_and_branches() {
 #[test]
 fn a_disposal_frees_a_limited_number_of_nodes() {
     let mut tree = Tree::default();
-    let ((), allocated) = measure(|| (0..2_000_u16).for_each(|key| _ = tree.put(&key.to_be_bytes(), &[0; 900])));
+    let ((), allocated) = measure(|| {
+        for key in 0..2_000_u16 {
+            tree.put(&key.to_be_bytes(), &[0; 900]);
+        }
+    });
+
     let mut disposal = Disposal::new(64);
     let ((), freed) = measure(|| disposal.release(&mut tree));
     assert!((50_000..80_000).contains(&-freed), "{freed} bytes");
+
     let remaining = disposal.into_remaining();
     assert_eq!(remaining.iter().map(Tree::unshared_bytes_estimate).sum::<usize>() as isize, allocated + freed);
     assert_eq!(measure(|| drop(remaining)).1, -(allocated + freed));
