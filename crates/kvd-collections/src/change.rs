@@ -27,6 +27,7 @@ impl Contents {
                 .map(u64::from_le_bytes)
                 .map_err(|_| Damaged("a score or an expiry time does not have 8 bytes"))
         };
+
         match (self.kind(), edit) {
             (_, Edit::Event(_)) => Ok(true),
             (Set, Edit::Put { value: [_, ..], .. }) => Err(Damaged("an edit gives a value to a member of a set")),
@@ -45,13 +46,17 @@ impl Contents {
             }
             (Hash, Edit::Remove { section: FieldExpiries, name }) => Ok(self.set_field_expiry(name, None)),
             (Stream, Edit::Put { section: Entries, name, value }) => {
-                Ok(self.change_trees(|own| own.sequence.put(name, value)))
+                Ok(self.change_trees(|trees| trees.sequence.put(name, value)))
             }
             (Stream, Edit::Put { section: Metadata, name, value }) => {
-                Ok(self.change_trees(|own| own.members.put(name, value)))
+                Ok(self.change_trees(|trees| trees.members.put(name, value)))
             }
-            (Stream, Edit::Remove { section: Entries, name }) => Ok(self.change_trees(|own| own.sequence.remove(name))),
-            (Stream, Edit::Remove { section: Metadata, name }) => Ok(self.change_trees(|own| own.members.remove(name))),
+            (Stream, Edit::Remove { section: Entries, name }) => {
+                Ok(self.change_trees(|trees| trees.sequence.remove(name)))
+            }
+            (Stream, Edit::Remove { section: Metadata, name }) => {
+                Ok(self.change_trees(|trees| trees.members.remove(name)))
+            }
             (List, Edit::Insert { rank, value }) => self.insert(rank, value).map(|()| true),
             (List | SortedSet | Stream, Edit::Cut { rank, count }) => self.cut(rank, count).map(|()| count > 0),
             (PagedString, Edit::Write { offset, bytes }) => self.write(offset, bytes).map(|()| true),
@@ -66,6 +71,7 @@ impl Contents {
             Some(old) if old == value => Put::Unchanged,
             Some(_) => Put::Replaced,
         };
+
         if self.is_packed() {
             let block = self.packed();
             let index = block.find(name);
@@ -76,6 +82,7 @@ impl Contents {
             }
             self.unpack(|trees, name, value| _ = with_member_key(name, |key| trees.members.put(key, value)));
         }
+
         with_member_key(name, |key| {
             let (position, old) = self.trees().members.locate(key);
             let effect = effect(old);
@@ -100,6 +107,7 @@ impl Contents {
                 trees.reorder(name, None, Some(score_order(score_of(value))));
             });
         }
+
         with_member_key(name, |key| {
             let (position, old) = self.trees().members.locate(key);
             let old = old.map(score_of);
@@ -126,6 +134,7 @@ impl Contents {
                 rank..rank
             }
         };
+
         self.splice_packed(range, Some((name, &score.to_le_bytes())))
     }
 
@@ -143,6 +152,7 @@ impl Contents {
                 trees.reorder(name, order, None);
             });
         }
+
         self.set_field_expiry(name, None);
         true
     }
@@ -153,6 +163,7 @@ impl Contents {
         if old == time_ms {
             return false;
         }
+
         self.change_trees(|trees| {
             trees.reorder(name, old, time_ms);
             match time_ms {
@@ -166,6 +177,7 @@ impl Contents {
         if rank > self.len() {
             return Err(PAST_THE_END);
         }
+
         if self.is_packed() {
             if self.splice_packed(rank..rank, Some((&[], value))) {
                 return Ok(());
@@ -181,6 +193,7 @@ impl Contents {
         if ranks.is_empty() {
             return Ok(());
         }
+
         if self.is_packed() {
             self.splice_packed(ranks, None);
         } else if self.kind() == Kind::SortedSet {

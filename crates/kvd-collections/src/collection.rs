@@ -138,10 +138,12 @@ impl Contents {
     /// Returns the ranks of about `count` members from `cursor` on, for [`members`](Contents::members), and the next cursor. A
     /// scan starts and ends with cursor 0, and finds every member that exists throughout. Cursors are below 2^33.
     pub fn scan(&self, cursor: u64, count: usize) -> (Range<usize>, u64) {
-        let (len, members) = (self.len(), &self.trees().members);
+        let len = self.len();
+        let members = &self.trees().members;
         if self.is_packed() {
             return (0..len, 0);
         }
+
         // A cursor is the least hash that has not been returned, so a page ends after all members that share its last hash.
         let rank = |cursor: u64| u32::try_from(cursor).map_or(len, |hash| members.rank(&hash.to_be_bytes()));
         let start = rank(cursor);
@@ -189,8 +191,10 @@ impl Contents {
         if !self.is_packed() {
             return with_index_key(keys::score_order(score + 0.0), name, |key| self.trees().index.rank(key));
         }
+
         let block = self.packed();
-        let (mut low, mut high) = (0, block.count());
+        let mut low = 0;
+        let mut high = block.count();
         while low < high {
             let middle = low.midpoint(high);
             let pair = block.pair(middle);
@@ -218,9 +222,10 @@ impl Contents {
 impl Contents {
     #[inline]
     pub fn elements(&self, ranks: Range<usize>, direction: Direction) -> impl Iterator<Item = &[u8]> {
-        let mut cursor = match self.is_packed() {
-            true => Cursor::in_block(self.packed(), ranks, direction),
-            false => self.trees().sequence.range(ranks, direction),
+        let mut cursor = if self.is_packed() {
+            Cursor::in_block(self.packed(), ranks, direction)
+        } else {
+            self.trees().sequence.range(ranks, direction)
         };
         iter::from_fn(move || cursor.next_parts().map(|pair| pair.value))
     }

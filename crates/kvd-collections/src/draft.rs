@@ -81,6 +81,7 @@ impl Draft {
             self.kind() == Kind::SortedSet && !score.is_nan(),
             "expected a sorted set and a score that is a number"
         );
+
         let score = score + 0.0;
         let before = self.contents.set_score(name, score);
         if before != Some(score) {

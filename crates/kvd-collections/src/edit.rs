@@ -48,7 +48,7 @@ impl std::error::Error for Damaged {}
 
 const SECTIONS: [Section; 4] = [Section::Members, Section::FieldExpiries, Section::Entries, Section::Metadata];
 
-/// The room for an edit's code and numbers and for an event after it, so that most commands allocate their edits once.
+/// The space for an edit's code and numbers and for an event after it, so that most commands allocate their edits once.
 const SPARE_BYTES: usize = 24;
 
 impl Edit<'_> {
@@ -62,6 +62,7 @@ impl Edit<'_> {
             }
             to.push(code);
         };
+
         match *self {
             Edit::Put { section, name, value } => {
                 start(to, 0x10 | section as u8, name.len() + value.len());

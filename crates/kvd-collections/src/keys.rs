@@ -25,7 +25,8 @@ pub(crate) fn with_index_key<R>(order: u64, name: &[u8], use_key: impl FnOnce(&[
 /// Joins two parts of a key, on the stack if they are short.
 #[inline]
 fn with_joined<const N: usize, R>(head: [u8; N], name: &[u8], use_key: impl FnOnce(&[u8]) -> R) -> R {
-    let (mut short, mut long) = ([0; 64], Vec::new());
+    let mut short = [0; 64];
+    let mut long = Vec::new();
     let key = short.get_mut(..N + name.len()).unwrap_or_else(|| {
         long.resize(N + name.len(), 0);
         &mut long

@@ -21,7 +21,8 @@ fn page_key(offset: usize) -> [u8; 4] {
 impl Contents {
     /// Returns the bytes in `range`, as consecutive slices.
     pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        let (mut offset, end) = (range.start, range.end.min(self.len()));
+        let mut offset = range.start;
+        let end = range.end.min(self.len());
         iter::from_fn(move || {
             let wanted = end.checked_sub(offset).filter(|wanted| *wanted > 0)?;
             let page = self.trees().sequence.get(&page_key(offset)).unwrap_or_default();
@@ -43,14 +44,15 @@ impl Contents {
     pub(crate) fn write(&mut self, mut offset: usize, mut bytes: &[u8]) -> Result<(), Damaged> {
         let end = offset.checked_add(bytes.len()).filter(|end| *end as u64 <= STRING_BYTES_MAX);
         let end = end.ok_or(Damaged("an edit makes a string longer than 4 GiB"))?;
+
         self.change_trees(|trees| {
             trees.string_len = trees.string_len.max(end);
             while !bytes.is_empty() {
                 let start = offset % PAGE_BYTES;
-                let own;
-                (own, bytes) = bytes.split_at(bytes.len().min(PAGE_BYTES - start));
-                trees.sequence.write(&page_key(offset), start, own);
-                offset += own.len();
+                let chunk;
+                (chunk, bytes) = bytes.split_at(bytes.len().min(PAGE_BYTES - start));
+                trees.sequence.write(&page_key(offset), start, chunk);
+                offset += chunk.len();
             }
         });
         Ok(())

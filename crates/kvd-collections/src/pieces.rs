@@ -15,19 +15,20 @@ impl Collection {
     /// Returns encoded edits that build the collection from nothing, in pieces of about `piece_bytes`. There is at least one
     /// piece, and the pieces must be replayed in order. Each piece is encoded when it is requested.
     pub fn pieces(&self, piece_bytes: usize) -> impl Iterator<Item = Vec<u8>> + Send + use<> {
-        let (collection, mut next) = (self.clone(), Some(0));
+        let collection = self.clone();
+        let mut next = Some(0);
         iter::from_fn(move || {
-            let mut done = next?;
+            let mut edits_done = next?;
             let mut piece = Vec::with_capacity(piece_bytes.min(collection.encoded_bytes_max()));
-            let flow = collection.each_edit(done, &mut |edit| {
+            let flow = collection.each_edit(edits_done, &mut |edit| {
                 if !piece.is_empty() && piece.len() >= piece_bytes {
                     return ControlFlow::Break(());
                 }
                 edit.encode(&mut piece);
-                done += 1;
+                edits_done += 1;
                 ControlFlow::Continue(())
             });
-            next = flow.is_break().then_some(done);
+            next = flow.is_break().then_some(edits_done);
             Some(piece)
         })
     }
@@ -36,7 +37,8 @@ impl Collection {
 impl Contents {
     /// Returns an upper bound on the total size of [`Collection::pieces`], in constant time.
     pub fn encoded_bytes_max(&self) -> usize {
-        let (trees, len) = (self.trees(), self.len());
+        let trees = self.trees();
+        let len = self.len();
         let edits = match self.kind() {
             Kind::PagedString => trees.sequence.len() + 1,
             Kind::Stream => len + trees.members.len(),
@@ -52,6 +54,7 @@ impl Contents {
     pub fn checksum(&self) -> u64 {
         let mut sum = hash(self.kind() as u64, &(self.len() as u64).to_le_bytes());
         let mut add = |tag: u64, name: &[u8], value: &[u8]| sum = sum.wrapping_add(hash(hash(tag << 56, name), value));
+
         _ = self.each_edit(0, &mut |edit| {
             match edit {
                 Edit::Put { section, name, value } => add(section as u64, name, value),
@@ -80,7 +83,9 @@ impl Contents {
             }
             ControlFlow::Continue(())
         };
-        let (first, second) = (skip..usize::MAX, skip.saturating_sub(self.len())..usize::MAX);
+
+        let first = skip..usize::MAX;
+        let second = skip.saturating_sub(self.len())..usize::MAX;
         match self.kind() {
             Kind::Hash | Kind::Set | Kind::SortedSet => {
                 put_all(Section::Members, self.members(first))?;

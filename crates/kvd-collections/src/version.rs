@@ -26,8 +26,8 @@ struct Header {
     account: Option<MemoryAccount>,
     /// `None` if the members are packed and no field expires.
     trees: Option<Box<Trees>>,
-    shape: Shape,
-    /// The part of [`Contents::own_bytes`] that the account has counted.
+    format: Shape,
+    /// The part of [`Contents::unshared_bytes`] that the account has counted.
     counted_bytes: u16,
     kind: Kind,
     is_packed: bool,
@@ -64,8 +64,9 @@ pub(crate) static NO_TREES: Trees = Trees {
 impl Drop for Header {
     fn drop(&mut self) {
         let Some(account) = &self.account else { return };
-        let own_bytes = self.counted_bytes as isize;
-        let Some(trees) = &mut self.trees else { return account.add(-own_bytes) };
+        let unshared_bytes = self.counted_bytes as isize;
+        let Some(trees) = &mut self.trees else { return account.add(-unshared_bytes) };
+
         let mut disposal = Disposal::new(NODES_PER_DROP);
         let ((), change) = measure(|| {
             trees.sequence.release(&mut disposal);
@@ -73,7 +74,8 @@ impl Drop for Header {
             disposal.release(&mut trees.index);
             disposal.release(&mut trees.expiries);
         });
-        account.add(trees.uncounted_bytes + change - own_bytes);
+
+        account.add(trees.uncounted_bytes + change - unshared_bytes);
         account.defer(disposal.into_remaining());
     }
 }
@@ -93,18 +95,20 @@ impl Contents {
 
     /// Returns the size of this version's nodes, including those that it shares with other versions.
     pub fn node_bytes(&self) -> usize {
-        let bytes = |own: &Trees| own.sequence.bytes() + own.members.bytes() + own.index.bytes() + own.expiries.bytes();
-        self.own_bytes() + self.0.header().trees.as_deref().map_or(0, bytes)
+        let bytes = |trees: &Trees| {
+            trees.sequence.bytes() + trees.members.bytes() + trees.index.bytes() + trees.expiries.bytes()
+        };
+        self.unshared_bytes() + self.0.header().trees.as_deref().map_or(0, bytes)
     }
 
     /// Estimates the part of [`node_bytes`](Contents::node_bytes) that this version shares with the version before it.
     pub fn inherited_bytes(&self) -> usize {
-        self.node_bytes().saturating_sub(self.own_bytes() + self.trees().added_bytes)
+        self.node_bytes().saturating_sub(self.unshared_bytes() + self.trees().added_bytes)
     }
 
     /// Returns the size of the allocations that no other version shares.
     #[inline]
-    fn own_bytes(&self) -> usize {
+    fn unshared_bytes(&self) -> usize {
         Buffer::<Header>::allocated_for(self.0.bytes().len())
             + self.0.header().trees.as_ref().map_or(0, |_| allocated_bytes(size_of::<Trees>()))
     }
@@ -117,17 +121,17 @@ impl Contents {
     /// Returns the packed members. A list's elements are values with empty names.
     #[inline]
     pub(crate) fn packed(&self) -> Block<'_> {
-        Block::new(self.0.header().shape, self.0.bytes())
+        Block::new(self.0.header().format, self.0.bytes())
     }
 
     #[inline]
     pub(crate) fn packed_len(&self) -> usize {
-        self.0.header().shape.count()
+        self.0.header().format.count()
     }
 
     #[inline]
     pub(crate) fn packed_bytes(&self) -> usize {
-        self.0.header().shape.pair_bytes(self.0.bytes().len())
+        self.0.header().format.pair_bytes(self.0.bytes().len())
     }
 
     /// Returns another reference to a finished version.
@@ -140,9 +144,9 @@ impl Contents {
 /// Editing.
 impl Contents {
     pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Contents {
-        let shape = Shape::empty(if kind == Kind::List { 0 } else { PACKED_NAME_BYTES_MAX });
+        let format = Shape::empty(if kind == Kind::List { 0 } else { PACKED_NAME_BYTES_MAX });
         let is_packed = !matches!(kind, Kind::Stream | Kind::PagedString);
-        let header = Header { account: Some(account.clone()), trees: None, shape, counted_bytes: 0, kind, is_packed };
+        let header = Header { account: Some(account.clone()), trees: None, format, counted_bytes: 0, kind, is_packed };
         Contents(Buffer::new(header, &[]))
     }
 
@@ -153,12 +157,17 @@ impl Contents {
         if self.0.is_shared() {
             return;
         }
-        let own_bytes = self.own_bytes();
+
+        let unshared_bytes = self.unshared_bytes();
         self.0.change_header(|header| {
             let nodes = header.trees.as_mut().map_or(0, |trees| mem::take(&mut trees.uncounted_bytes));
-            header.trees.iter_mut().for_each(|trees| trees.added_bytes = nodes.max(0).cast_unsigned());
-            let counted = mem::replace(&mut header.counted_bytes, own_bytes as u16);
-            header.account.iter().for_each(|account| account.add(nodes + own_bytes as isize - counted as isize));
+            if let Some(trees) = &mut header.trees {
+                trees.added_bytes = nodes.max(0).cast_unsigned();
+            }
+            let counted = mem::replace(&mut header.counted_bytes, unshared_bytes as u16);
+            if let Some(account) = &header.account {
+                account.add(nodes + unshared_bytes as isize - counted as isize);
+            }
         });
     }
 
@@ -230,13 +239,18 @@ impl Contents {
     pub(crate) fn splice_packed(&mut self, range: Range<usize>, member: Option<(&[u8], &[u8])>) -> bool {
         let block = self.packed();
         let Some(splice) = block.splice(range, member) else { return false };
-        let (shape, size) = (splice.shape, splice.size);
-        if shape.count() > PACKED_MEMBERS_MAX || shape.pair_bytes(size) > PACKED_BYTES_MAX {
+        let format = splice.shape;
+        let size = splice.size;
+        if format.count() > PACKED_MEMBERS_MAX || format.pair_bytes(size) > PACKED_BYTES_MAX {
             return false;
         }
+
         let header = Header { account: None, trees: None, ..*self.0.header() };
         let mut next = Buffer::filled(header, size, |to| splice.write(to));
-        next.change_header(|header| (*header, header.shape) = (self.next_header(), shape));
+        next.change_header(|header| {
+            *header = self.next_header();
+            header.format = format;
+        });
         self.0 = next;
         true
     }
@@ -245,11 +259,16 @@ impl Contents {
     #[cold]
     pub(crate) fn unpack(&mut self, add: fn(&mut Trees, &[u8], &[u8])) {
         let mut header = self.next_header();
-        (header.is_packed, header.shape) = (false, Shape::default());
+        header.is_packed = false;
+        header.format = Shape::default();
         let old = mem::replace(self, Contents(Buffer::new(header, &[])));
+
         let block = old.packed();
         self.change_trees(|trees| {
-            (0..block.count()).map(|index| block.pair(index)).for_each(|pair| add(trees, pair.tail, pair.value));
+            for index in 0..block.count() {
+                let pair = block.pair(index);
+                add(trees, pair.tail, pair.value);
+            }
         });
     }
 }

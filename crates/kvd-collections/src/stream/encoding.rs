@@ -17,7 +17,8 @@ pub(super) struct Numbers {
 
 impl Numbers {
     pub(super) fn new(numbers: &[u64]) -> Numbers {
-        let (mut bytes, mut len) = ([0; 45], 0);
+        let mut bytes = [0; 45];
+        let mut len = 0;
         for &number in numbers {
             if number <= u64::from(ONE_BYTE_MAX) {
                 bytes[len] = number as u8;

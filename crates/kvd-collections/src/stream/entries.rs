@@ -26,7 +26,8 @@ pub struct Fields<'c> {
 
 impl<'c> Fields<'c> {
     fn decode(value: &'c [u8]) -> Result<Fields<'c>, Damaged> {
-        let (mut reader, mut len) = (Reader(value), 0);
+        let mut reader = Reader(value);
+        let mut len = 0;
         while !reader.0.is_empty() {
             reader.string()?;
             reader.string()?;
@@ -55,7 +56,9 @@ impl ExactSizeIterator for Fields<'_> {}
 pub fn header(stream: &Contents) -> Result<Header, Damaged> {
     let len = stream.len();
     let mut reader = Reader(stream.get_in(Section::Metadata, &[HEADER]).unwrap_or(&[0; 5]));
-    let (stored_last_id, entries_removed, max_deleted_id) = (reader.id()?, reader.number()?, reader.id()?);
+    let stored_last_id = reader.id()?;
+    let entries_removed = reader.number()?;
+    let max_deleted_id = reader.id()?;
     let last_id = id_at(stream, len.saturating_sub(1))?.map_or(stored_last_id, |id| id.max(stored_last_id));
     Ok(Header { last_id, entries_added: entries_removed.saturating_add(len as u64), max_deleted_id })
 }
@@ -108,7 +111,9 @@ pub fn entry(stream: &Contents, id: Id) -> Result<Option<Fields<'_>>, Damaged> {
 pub fn put_entry(draft: &mut Draft, id: Id, strings: &[impl AsRef<[u8]>]) {
     assert!(strings.len().is_multiple_of(2), "every field of an entry has a value");
     let mut value = Vec::with_capacity(strings.iter().map(|string| string.as_ref().len() + 5).sum());
-    strings.iter().for_each(|string| put_string(&mut value, string.as_ref()));
+    for string in strings {
+        put_string(&mut value, string.as_ref());
+    }
     draft.put_in(Section::Entries, Numbers::of_id(id).bytes(), &value);
 }
 

@@ -70,7 +70,9 @@ pub(super) fn check_pair(tag: u8, mut name: Reader<'_>, value: Reader<'_>) -> Re
 fn name(tag: u8, owners: &[&[u8]], last: &[u8]) -> Vec<u8> {
     let mut name = Vec::with_capacity(owners.iter().map(|owner| owner.len() + 3).sum::<usize>() + last.len() + 1);
     name.push(tag);
-    owners.iter().for_each(|owner| put_string(&mut name, owner));
+    for owner in owners {
+        put_string(&mut name, owner);
+    }
     name.extend_from_slice(last);
     name
 }
@@ -195,6 +197,7 @@ pub fn put_pending(draft: &mut Draft, group: &[u8], new: Pending<'_>) -> Result<
         }
         draft.put_in(Section::Metadata, &pending_name(group, Some(new.consumer), new.id), &[]);
     }
+
     let value = [Numbers::new(&[new.delivered_at_ms, new.delivery_count]).bytes(), new.consumer].concat();
     draft.put_in(Section::Metadata, &pending_name(group, None, new.id), &value);
     Ok(())

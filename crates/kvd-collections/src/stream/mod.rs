@@ -116,9 +116,13 @@ mod tests {
                     .unwrap();
             }
         }
+
         for group in names {
             assert_eq!(consumers(&draft, group).len(), 1);
-            assert_eq!([None, Some(&b"old"[..]), Some(b"\xff")].map(|of| pending_count(&draft, group, of)), [2, 0, 2]);
+            assert_eq!(
+                [None, Some(&b"old"[..]), Some(b"\xff")].map(|consumer| pending_count(&draft, group, consumer)),
+                [2, 0, 2]
+            );
             assert_eq!(pending_bounds(&draft, group), Ok(Some((ID, Id::MAX))));
         }
     }
@@ -128,6 +132,7 @@ mod tests {
         let mut draft = Draft::new(Kind::Stream, &MemoryAccount::default());
         draft.put_in(Section::Entries, &[1, 1], b"\x01f");
         draft.put_in(Section::Metadata, &[HEADER], &[1]);
+
         assert!(entry(&draft, Id { ms: 1, sequence: 1 }).is_err());
         assert!(header(&draft).is_err());
         assert!(check_pair(Section::Entries, &[1, 1], b"\x01f").is_err());

@@ -17,7 +17,9 @@ fn edit(draft: &mut Draft) {
             draft.remove(b"b");
         }
         Kind::List => {
-            [b"a", b"b", b"c"].into_iter().for_each(|value| draft.insert(0, value));
+            for value in [b"a", b"b", b"c"] {
+                draft.insert(0, value);
+            }
             draft.cut(0..1);
             draft.notify("lpop");
         }
@@ -40,6 +42,7 @@ fn edits_and_checksums_never_change() {
         (b"\x12\x011\x01e\x13\x01m\0", 0xa10e19f646fe59d9),
         (b"\x50\xc8\x01\x01x", 0x7bed8abcb8e18e7f),
     ];
+
     for (kind, expected) in Kind::ALL.into_iter().zip(expected) {
         let mut draft = Draft::new(kind, &MemoryAccount::default());
         edit(&mut draft);
@@ -49,7 +52,11 @@ fn edits_and_checksums_never_change() {
 
 #[test]
 fn cursors_never_change() {
-    let put = |draft: &mut Draft| (0..200).for_each(|number| _ = draft.put(number.to_string().as_bytes(), b""));
+    let put = |draft: &mut Draft| {
+        for number in 0..200 {
+            draft.put(number.to_string().as_bytes(), b"");
+        }
+    };
     let set = build(Kind::Set, &MemoryAccount::default(), put);
     assert_eq!(set.members(0..1).next_pair(), Some((&b"169"[..], &b""[..])));
     assert_eq!(set.scan(0, 10), (0..10, 210811074));

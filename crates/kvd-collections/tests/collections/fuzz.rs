@@ -11,25 +11,36 @@ use crate::{build, copy_of, drained};
 
 /// Returns a random collection, and valid edits for it.
 fn base_and_edits(kind: Kind, seed: u64, account: &MemoryAccount) -> (Collection, Vec<u8>) {
-    let (mut rng, mut model) = (Rng::with_seed(seed), Model::default());
+    let mut rng = Rng::with_seed(seed);
+    let mut model = Model::default();
     let sizes = Sizes { names: [5, 300][rng.usize(..2)], value_len_max: 40, has_large: false };
-    let base = build(kind, account, |draft| (0..sizes.names).for_each(|_| model.edit(draft, &mut rng, sizes)));
+    let base = build(kind, account, |draft| {
+        for _ in 0..sizes.names {
+            model.edit(draft, &mut rng, sizes);
+        }
+    });
+
     let mut draft = Draft::after(&base);
-    (0..8).for_each(|_| model.edit(&mut draft, &mut rng, sizes));
+    for _ in 0..8 {
+        model.edit(&mut draft, &mut rng, sizes);
+    }
     (base, draft.finish().1)
 }
 
 /// Replays each input. An accepted input must leave a collection that can be copied, and no input may leak memory.
 fn replay_each(mut base: Collection, inputs: &[Vec<u8>], account: &MemoryAccount) {
     for input in inputs {
-        let (mut draft, bytes) = (Draft::after(&base), base.node_bytes());
+        let mut draft = Draft::after(&base);
+        let bytes = base.node_bytes();
         if draft.replay(input).is_ok() {
             assert!(draft.node_bytes() < bytes + 8_000 + input.len() * 1_500);
             base = draft.finish().0;
         }
     }
+
     let copy = copy_of(&base, 500, account);
     assert_eq!((&copy, copy.member_bytes()), (&base, base.member_bytes()));
+
     drop((copy, base));
     assert_eq!(drained(account), 0);
 }
@@ -45,7 +56,11 @@ fn any_edit() -> impl Strategy<Value = Vec<u8>> {
     let number = || prop_oneof![0..4_usize, 0..400_usize, (4 << 30) - 9..(4 << 30) + 9_usize, any::<usize>()];
     let string = || {
         let float = any::<u64>().prop_map(f64::from_bits).boxed().prop_union(select(&[f64::NAN, -0.0][..]).boxed());
-        prop_oneof![vec(b'0'..=b'9', 0..2), vec(any::<u8>(), 0..300), float.prop_map(|own| own.to_le_bytes().into())]
+        prop_oneof![
+            vec(b'0'..=b'9', 0..2),
+            vec(any::<u8>(), 0..300),
+            float.prop_map(|float| float.to_le_bytes().into())
+        ]
     };
     let section = select(&[Section::Members, Section::FieldExpiries, Section::Entries, Section::Metadata][..]);
     (0..6, section, number(), number(), string(), string()).prop_map(|(code, section, rank, count, name, value)| {
@@ -79,7 +94,9 @@ proptest! {
         Edit::Event("event").encode(&mut edits);
         let corrupted = |(changes, end): &(Vec<(Index, u8)>, Index)| {
             let mut edits = edits.clone();
-            changes.iter().for_each(|(at, byte)| *at.get_mut(&mut edits) = *byte);
+                for (at, byte) in changes {
+                    *at.get_mut(&mut edits) = *byte;
+                }
             edits.truncate(end.index(2 * edits.len()));
             edits
         };
@@ -96,7 +113,8 @@ proptest! {
 #[test]
 fn unfitting_edits_are_reported() {
     let put = |section, value| Edit::Put { section, name: b"a", value };
-    let (nan, negative_zero) = (f64::NAN.to_le_bytes(), (-0.0_f64).to_le_bytes());
+    let nan = f64::NAN.to_le_bytes();
+    let negative_zero = (-0.0_f64).to_le_bytes();
     for (kind, edit, reason) in [
         (Kind::List, put(Section::Members, b""), "type"),
         (Kind::Hash, put(Section::Entries, b""), "type"),

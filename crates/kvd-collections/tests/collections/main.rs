@@ -18,7 +18,11 @@ fn build(kind: Kind, account: &MemoryAccount, edit: impl FnOnce(&mut Draft)) -> 
 fn copy_of(collection: &Collection, piece_bytes: usize, account: &MemoryAccount) -> Collection {
     let pieces: Vec<_> = collection.pieces(piece_bytes).collect();
     assert!(!pieces.is_empty() && pieces.iter().map(Vec::len).sum::<usize>() <= collection.encoded_bytes_max());
-    build(collection.kind(), account, |draft| pieces.iter().for_each(|piece| draft.replay(piece).unwrap()))
+    build(collection.kind(), account, |draft| {
+        for piece in &pieces {
+            draft.replay(piece).unwrap();
+        }
+    })
 }
 
 /// Frees all waiting nodes, and returns the bytes that remain allocated.

@@ -9,7 +9,11 @@ use crate::{build, copy_of, drained};
 
 /// Returns a list of 5,000 leaves.
 fn large_list(account: &MemoryAccount) -> Collection {
-    build(Kind::List, account, |draft| (0..5_000).for_each(|rank| draft.insert(rank, &[1; 900])))
+    build(Kind::List, account, |draft| {
+        for rank in 0..5_000 {
+            draft.insert(rank, &[1; 900]);
+        }
+    })
 }
 
 /// Checks that about 64 nodes of the large list have been freed, and that the others are waiting.
@@ -29,7 +33,9 @@ fn dropping_a_large_collection_or_draft_frees_it_in_steps() {
     assert_eq!(drained(&account), 0);
 
     let mut draft = Draft::new(Kind::List, &account);
-    (0..5_000).for_each(|rank| draft.insert(rank, &[1; 900]));
+    for rank in 0..5_000 {
+        draft.insert(rank, &[1; 900]);
+    }
     drop(draft);
     assert_freed_a_few(&account, bytes);
     assert_eq!(drained(&account), 0);
@@ -40,6 +46,7 @@ fn a_large_cut_is_freed_in_steps() {
     let account = MemoryAccount::default();
     let mut draft = Draft::from(large_list(&account));
     let bytes = draft.node_bytes();
+
     draft.cut(3..4_997);
     let list = draft.finish().0;
     assert_freed_a_few(&account, bytes);
@@ -48,7 +55,8 @@ fn a_large_cut_is_freed_in_steps() {
 
 #[test]
 fn the_account_is_exact_when_threads_drop_versions_that_share_nodes() {
-    let (account, barrier) = (MemoryAccount::default(), Barrier::new(4));
+    let account = MemoryAccount::default();
+    let barrier = Barrier::new(4);
     let mut hash = build(Kind::Hash, &account, |_| {});
     let mut shares: [Vec<Collection>; 4] = Default::default();
     for number in 0..4_000_usize {
@@ -56,15 +64,19 @@ fn the_account_is_exact_when_threads_drop_versions_that_share_nodes() {
         draft.put(&number.to_le_bytes(), &[0; 100]);
         shares[number % 4].push(std::mem::replace(&mut hash, draft.finish().0));
     }
+
     thread::scope(|scope| {
         for share in shares {
             scope.spawn(|| {
                 barrier.wait();
-                share.into_iter().for_each(drop);
+                for version in share {
+                    drop(version);
+                }
                 account.free_some();
             });
         }
     });
+
     assert_eq!(drained(&account), hash.node_bytes());
 }
 
@@ -72,9 +84,14 @@ fn the_account_is_exact_when_threads_drop_versions_that_share_nodes() {
 fn a_write_allocates_its_path_and_does_not_copy_a_large_neighbour() {
     let account = MemoryAccount::default();
     let hash = build(Kind::Hash, &account, |draft| {
-        (0..20_000_u32).for_each(|number| _ = draft.put(&number.to_le_bytes(), &[0; 20]));
-        (0..200_u64).for_each(|number| _ = draft.put(&number.to_le_bytes(), &[0; 20_000]));
+        for number in 0..20_000_u32 {
+            draft.put(&number.to_le_bytes(), &[0; 20]);
+        }
+        for number in 0..200_u64 {
+            draft.put(&number.to_le_bytes(), &[0; 20_000]);
+        }
     });
+
     for number in 19_000..21_000_u32 {
         let mut draft = Draft::after(&hash);
         draft.put(&number.to_le_bytes(), &[1; 21]);
@@ -85,28 +102,41 @@ fn a_write_allocates_its_path_and_does_not_copy_a_large_neighbour() {
 
 #[test]
 fn short_members_need_little_memory() {
-    let (account, member) = (MemoryAccount::default(), |number: usize| format!("member:{number:07}").into_bytes());
+    let account = MemoryAccount::default();
+    let member = |number: usize| format!("member:{number:07}").into_bytes();
     for (kind, bytes_max) in [(Kind::Hash, 43), (Kind::Set, 26), (Kind::SortedSet, 64), (Kind::List, 18)] {
         let collection = build(kind, &account, |draft| {
-            (0..20_000).for_each(|number| match kind {
-                Kind::Hash => _ = draft.put(&member(number), &member(number)),
-                Kind::Set => _ = draft.put(&member(number), b""),
-                Kind::SortedSet => _ = draft.set_score(&member(number), (number * 7_919 % 20_000) as f64),
-                _ => draft.insert(0, &member(number)),
-            });
+            for number in 0..20_000 {
+                match kind {
+                    Kind::Hash => _ = draft.put(&member(number), &member(number)),
+                    Kind::Set => _ = draft.put(&member(number), b""),
+                    Kind::SortedSet => _ = draft.set_score(&member(number), (number * 7_919 % 20_000) as f64),
+                    _ => draft.insert(0, &member(number)),
+                }
+            }
         });
         assert!(collection.node_bytes() <= bytes_max * 20_000, "{kind:?} has {} bytes", collection.node_bytes());
     }
-    let small = build(Kind::Hash, &account, |draft| (0..8).for_each(|at| _ = draft.put(&member(at), &member(at))));
+
+    let small = build(Kind::Hash, &account, |draft| {
+        for at in 0..8 {
+            draft.put(&member(at), &member(at));
+        }
+    });
     assert_eq!(small.node_bytes(), kvd_tree::allocated_bytes(40 + 8 * 31));
 }
 
 #[test]
 fn the_packed_form_ends_at_its_limits() {
     let is_packed = |count: u8, name_len: usize, value_len: usize| {
-        let put = |draft: &mut Draft| (0..count).for_each(|at| _ = draft.put(&vec![at; name_len], &vec![0; value_len]));
+        let put = |draft: &mut Draft| {
+            for at in 0..count {
+                draft.put(&vec![at; name_len], &vec![0; value_len]);
+            }
+        };
         build(Kind::Hash, &MemoryAccount::default(), put).is_packed()
     };
+
     assert!(is_packed(128, 1, 30) && is_packed(1, 1, 3_999) && is_packed(1, 255, 0));
     assert!(!is_packed(129, 1, 0) && !is_packed(1, 1, 4_000) && !is_packed(1, 256, 0));
 }
@@ -123,10 +153,12 @@ fn the_zeros_before_a_distant_write_need_no_memory() {
 #[test]
 #[ignore = "slow: make test-full"]
 fn a_string_of_512_megabytes_can_be_written_at_once() {
-    let (account, bytes) = (MemoryAccount::default(), vec![7; 512 << 20]);
+    let account = MemoryAccount::default();
+    let bytes = vec![7; 512 << 20];
     let string = build(Kind::PagedString, &account, |draft| draft.write(0, &bytes));
     assert!(string.len() == bytes.len() && string.node_bytes() < bytes.len() + bytes.len() / 32);
     assert!(string.slices(0..bytes.len()).all(|slice| *slice == bytes[..slice.len()]));
+
     drop(string);
     assert_eq!(drained(&account), 0);
 }

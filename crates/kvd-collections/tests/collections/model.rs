@@ -70,12 +70,14 @@ impl Model {
     fn by_score(&self) -> Vec<(Vec<u8>, f64)> {
         let score = |value: &[u8]| f64::from_le_bytes(value.try_into().unwrap());
         let mut all: Vec<_> = self.pairs.iter().map(|(name, value)| (name.clone(), score(value))).collect();
-        all.sort_by(|one, other| one.1.total_cmp(&other.1));
+        all.sort_by(|left, right| left.1.total_cmp(&right.1));
         all
     }
 
     pub(crate) fn edit(&mut self, draft: &mut Draft, rng: &mut Rng, sizes: Sizes) {
-        let (name, value) = (sizes.name(rng), sizes.value(rng));
+        let name = sizes.name(rng);
+        let value = sizes.value(rng);
+
         match (draft.kind(), rng.u8(..20)) {
             (Kind::Hash, 0..3) if self.pairs.contains_key(&name) => {
                 let time_ms = [None, Some(u64::MAX), Some(rng.u64(..50)), Some(rng.u64(..50))][rng.usize(..4)];
@@ -86,18 +88,21 @@ impl Model {
             (Kind::Hash | Kind::Set | Kind::SortedSet, 3..8) => {
                 assert_eq!(draft.remove(&name), self.pairs.remove(&name).is_some());
                 self.expiries.remove(&name);
-                self.insertion_order.retain(|own| *own != name);
+                self.insertion_order.retain(|other| *other != name);
             }
             (kind @ (Kind::Hash | Kind::Set), _) => {
                 let value = if kind == Kind::Set { Vec::new() } else { value };
-                let (edits, is_new) = (draft.edits().len(), draft.put(&name, &value));
+                let edits = draft.edits().len();
+                let is_new = draft.put(&name, &value);
                 let old = self.pairs.insert(name.clone(), value.clone());
                 assert_eq!((is_new, draft.edits().len() == edits), (old.is_none(), old == Some(value)));
                 self.insertion_order.extend((is_new && draft.is_packed()).then_some(name));
             }
             (Kind::SortedSet, 0) if rng.u8(..4) == 0 => {
                 let ranks = random_ranks(rng, self.pairs.len());
-                self.by_score()[ranks.clone()].iter().for_each(|(name, _)| _ = self.pairs.remove(name));
+                for (name, _) in &self.by_score()[ranks.clone()] {
+                    self.pairs.remove(name);
+                }
                 draft.cut(ranks);
             }
             (Kind::SortedSet, _) => {
@@ -129,11 +134,14 @@ impl Model {
     fn edit_stream(&mut self, draft: &mut Draft, rng: &mut Rng, choice: u8, (name, value): (Vec<u8>, Vec<u8>)) {
         self.last_id += rng.u64(1..4);
         let id = if choice < 6 { rng.u64(..self.last_id) } else { self.last_id }.to_be_bytes();
+
         match choice {
             0 => {
                 let ranks = random_ranks(rng, self.pairs.len());
                 let names: Vec<_> = self.pairs.keys().skip(ranks.start).take(ranks.len()).cloned().collect();
-                names.iter().for_each(|name| _ = self.pairs.remove(name));
+                for name in &names {
+                    self.pairs.remove(name);
+                }
                 draft.cut(ranks);
             }
             1..4 => assert_eq!(draft.remove_in(Section::Entries, &id), self.pairs.remove(&id[..]).is_some()),
@@ -157,6 +165,7 @@ impl Model {
         let expiry_bytes: usize = self.expiries.keys().map(|name| name.len() + 8).sum();
         let other_bytes = self.elements.iter().map(Vec::len).sum::<usize>() + self.string.len();
         assert_eq!(contents.member_bytes(), pair_bytes + expiry_bytes + other_bytes);
+
         self.check_expiries(contents, rng);
         match contents.kind() {
             Kind::Hash | Kind::Set => self.check_members(contents, rng),
@@ -176,7 +185,9 @@ impl Model {
             Kind::Stream => {
                 for (section, map) in [(Section::Entries, &self.pairs), (Section::Metadata, &self.metadata)] {
                     assert_eq!(contents.len_of(section), map.len());
-                    check_range(rng, &borrowed(map), |ranks, way| collect(contents.range_in(section, ranks, way)));
+                    check_range(rng, &borrowed(map), |ranks, direction| {
+                        collect(contents.range_in(section, ranks, direction))
+                    });
                     for (rank, (name, value)) in map.iter().enumerate() {
                         assert!(
                             contents.get_in(section, name) == Some(value) && contents.rank_in(section, name) == rank
@@ -197,12 +208,15 @@ impl Model {
         assert!(
             self.pairs.iter().all(|(name, value)| contents.get(name) == Some(value)) && contents.get(b"?").is_none()
         );
-        let (mut scanned, mut cursor) = (Vec::new(), Some(0));
-        while let Some(own) = cursor {
-            let (ranks, next) = contents.scan(own, rng.usize(..50));
+
+        let mut scanned = Vec::new();
+        let mut cursor = Some(0);
+        while let Some(current) = cursor {
+            let (ranks, next) = contents.scan(current, rng.usize(..50));
             scanned.extend(collect(contents.members(ranks)));
             cursor = Some(next).filter(|next| *next != 0);
         }
+
         if contents.is_packed() && contents.kind() != Kind::SortedSet {
             assert!(scanned.iter().map(|(name, _)| name).eq(&self.insertion_order));
         }
@@ -215,7 +229,10 @@ impl Model {
         all.sort_by_key(|(_, time_ms)| *time_ms);
         assert!(collect(contents.fields_by_expiry(0..usize::MAX)) == all);
         for time_ms in [rng.u64(..50), u64::MAX] {
-            assert_eq!(contents.fields_expired_by(time_ms), all.partition_point(|(_, own)| *own <= time_ms));
+            assert_eq!(
+                contents.fields_expired_by(time_ms),
+                all.partition_point(|(_, expiry_ms)| *expiry_ms <= time_ms)
+            );
         }
         assert!(self.pairs.keys().all(|name| contents.field_expiry(name) == self.expiries.get(name).copied()));
     }

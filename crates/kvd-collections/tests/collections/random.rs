@@ -15,24 +15,37 @@ const SIZES: [Sizes; 5] = [
 ];
 
 fn run(kind: Kind, seed: u64, sizes: Sizes) {
-    let (mut rng, account, follower_account) =
-        (Rng::with_seed(seed), MemoryAccount::default(), MemoryAccount::default());
-    let (mut current, mut follower) = (build(kind, &account, |_| {}), build(kind, &follower_account, |_| {}));
-    let (mut model, mut old_versions) = (Model::default(), Vec::new());
+    let mut rng = Rng::with_seed(seed);
+    let account = MemoryAccount::default();
+    let follower_account = MemoryAccount::default();
+    let mut current = build(kind, &account, |_| {});
+    let mut follower = build(kind, &follower_account, |_| {});
+    let mut model = Model::default();
+    let mut old_versions = Vec::new();
+
     for round in 0..200 {
         if round % 40 == 7 {
-            let (mut abandoned, mut model) = (Draft::after(&current), model.clone());
-            (0..50).for_each(|_| model.edit(&mut abandoned, &mut rng, sizes));
+            let mut abandoned = Draft::after(&current);
+            let mut model = model.clone();
+            for _ in 0..50 {
+                model.edit(&mut abandoned, &mut rng, sizes);
+            }
             model.check(&abandoned, &mut rng);
         }
+
         let mut draft = if rng.bool() { Draft::after(&current) } else { Draft::from(current) };
-        (0..[0, 1, 3, sizes.names / 30][rng.usize(..4)]).for_each(|_| model.edit(&mut draft, &mut rng, sizes));
+        let edit_count = [0, 1, 3, sizes.names / 30][rng.usize(..4)];
+        for _ in 0..edit_count {
+            model.edit(&mut draft, &mut rng, sizes);
+        }
         let edits;
         (current, edits) = draft.finish();
+
         let mut replayed = Draft::from(follower);
         replayed.replay(&edits).unwrap();
         follower = replayed.finish().0;
         assert_eq!(drained(&follower_account), follower.node_bytes());
+
         if round % 40 == 39 {
             old_versions.push((current.clone(), model.clone()));
             let copy = copy_of(&current, [0, 300, 1 << 20][rng.usize(..3)], &account);
@@ -41,7 +54,10 @@ fn run(kind: Kind, seed: u64, sizes: Sizes) {
             assert!(!current.is_packed() || Model::packed_names(&copy) == Model::packed_names(&current));
         }
     }
-    old_versions.into_iter().for_each(|(version, model)| model.check(&version, &mut rng));
+
+    for (version, model) in old_versions {
+        model.check(&version, &mut rng);
+    }
     assert_eq!(drained(&account), current.node_bytes());
     drop(current);
     assert_eq!(drained(&account), 0);
@@ -86,9 +102,17 @@ fn paged_strings_match_the_model() {
 
 #[test]
 fn a_scan_finds_every_lasting_member_while_others_change_and_the_store_is_replaced() {
-    let (account, name) = (MemoryAccount::default(), |number: u32| number.to_string().into_bytes());
-    let mut set = build(Kind::Set, &account, |draft| (0..2_000).for_each(|number| _ = draft.put(&name(number), b"")));
-    let (mut rng, mut found, mut cursor) = (Rng::with_seed(1), Vec::new(), 0);
+    let account = MemoryAccount::default();
+    let name = |number: u32| number.to_string().into_bytes();
+    let mut set = build(Kind::Set, &account, |draft| {
+        for number in 0..2_000 {
+            draft.put(&name(number), b"");
+        }
+    });
+    let mut rng = Rng::with_seed(1);
+    let mut found = Vec::new();
+    let mut cursor = 0;
+
     loop {
         let ranks;
         (ranks, cursor) = set.scan(cursor, 100);
@@ -99,6 +123,7 @@ fn a_scan_finds_every_lasting_member_while_others_change_and_the_store_is_replac
         if cursor == 0 {
             break;
         }
+
         let mut draft = Draft::from(copy_of(&set, 1_000, &account));
         for _ in 0..200 {
             draft.remove(&name(rng.u32(1_000..4_000)));
@@ -106,9 +131,11 @@ fn a_scan_finds_every_lasting_member_while_others_change_and_the_store_is_replac
         }
         set = draft.finish().0;
     }
+
     found.sort();
     assert!(
-        found.is_sorted_by(|one, next| one < next) && (0..1_000).all(|own| found.binary_search(&name(own)).is_ok())
+        found.is_sorted_by(|name, next| name < next)
+            && (0..1_000).all(|number| found.binary_search(&name(number)).is_ok())
     );
     assert_eq!(set.scan(u64::MAX, 10), (set.len()..set.len(), 0));
 }
