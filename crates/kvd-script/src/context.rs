@@ -65,17 +65,19 @@ impl Context {
     /// Converts the fault of the running Rust function into the error to return to mlua.
     #[cold]
     pub(crate) fn throw(&self, lua: &Lua, fault: Fault) -> Error {
-        let placed = |message: String| {
-            let place = script_line(lua, 1).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
-            lua.create_string(place + &message).map(Value::String)
+        let with_location = |message: String| {
+            let location = script_line(lua, 1).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
+            lua.create_string(location + &message).map(Value::String)
         };
+
         let value = match fault {
-            Fault::Message(message) => placed(message),
-            Fault::Argument(number, message) => placed(argument_message(lua, number, &message)),
+            Fault::Message(message) => with_location(message),
+            Fault::Argument(number, message) => with_location(argument_message(lua, number, &message)),
             Fault::Value(value) => Ok(*value),
             Fault::Lua(error) => Err(*error),
             Fault::Aborted => Ok(Value::Nil),
         };
+
         match value {
             Ok(value) => {
                 self.thrown.set(value);
@@ -89,6 +91,7 @@ impl Context {
     pub(crate) fn caught(&self, lua: &Lua, error: Value) -> Outcome<Value> {
         let thrown = self.thrown.take();
         self.limits.check()?;
+
         match error {
             Value::Error(error) => match cause(&error) {
                 Error::ExternalError(_) => Ok(thrown),
@@ -99,16 +102,16 @@ impl Context {
             },
             // This message is the only sign of an allocation failure that Lua's `pcall` gives.
             Value::String(text) if text == "not enough memory" => Err(self.limits.abort(Failure::Memory)),
-            Value::String(text) => self.without_own_place(lua, text),
+            Value::String(text) => self.without_sandbox_location(lua, text),
             other => Ok(other),
         }
     }
 
-    fn without_own_place(&self, lua: &Lua, text: LuaString) -> Outcome<Value> {
+    fn without_sandbox_location(&self, lua: &Lua, text: LuaString) -> Outcome<Value> {
         let bytes = text.as_bytes();
-        match memchr::memchr(b' ', &bytes).filter(|_| bytes.starts_with(&OWN_CHUNK.as_bytes()[1..])) {
-            Some(space) => self.string(lua, &bytes[space + 1..]),
-            None => Ok(Value::String(text)),
+        match memchr::memchr(b' ', &bytes) {
+            Some(space) if bytes.starts_with(&OWN_CHUNK.as_bytes()[1..]) => self.string(lua, &bytes[space + 1..]),
+            _ => Ok(Value::String(text)),
         }
     }
 }
@@ -124,7 +127,8 @@ pub(crate) fn cause(error: &Error) -> &Error {
 /// script.
 pub(crate) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
     lua.inspect_stack(level, |frame| {
-        frame.current_line().filter(|_| frame.source().source.as_deref() != Some(OWN_CHUNK))
+        let line = frame.current_line()?;
+        (frame.source().source.as_deref() != Some(OWN_CHUNK)).then_some(line)
     })?
 }
 
@@ -134,6 +138,7 @@ fn argument_message(lua: &Lua, number: usize, message: &str) -> String {
         Some((names.name?.into_owned(), names.name_what == Some("method")))
     });
     let (name, is_method) = called.flatten().unwrap_or_else(|| ("?".to_owned(), false));
+
     match number.saturating_sub(usize::from(is_method)) {
         0 if is_method => format!("calling '{name}' on bad self ({message})"),
         number => format!("bad argument #{number} to '{name}' ({message})"),

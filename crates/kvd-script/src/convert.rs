@@ -47,6 +47,7 @@ pub(crate) fn read(call: &Call<'_>, fields: &Fields, rest: &mut &[u8]) -> Outcom
     let lua = call.lua;
     let line_bytes = memchr::memchr(b'\r', rest).ok_or_else(malformed)?;
     let (kind, line) = take_line(rest, line_bytes)?.split_first().ok_or_else(malformed)?;
+
     match kind {
         b':' => Ok(Value::Integer(parse(line)?)),
         b'$' | b'*' if line == b"-1" => Ok(Value::Boolean(false)),
@@ -71,7 +72,8 @@ pub(crate) fn read(call: &Call<'_>, fields: &Fields, rest: &mut &[u8]) -> Outcom
             Ok(Value::Table(table))
         }
         b'%' | b'~' => {
-            let (table, is_map) = (lua.create_table()?, *kind == b'%');
+            let table = lua.create_table()?;
+            let is_map = *kind == b'%';
             for _ in 0..parse::<usize>(line)? {
                 let key = read(call, fields, rest)?;
                 table.raw_set(key, if is_map { read(call, fields, rest)? } else { Value::Boolean(true) })?;
@@ -142,11 +144,13 @@ impl Writer<'_> {
         if self.scalar(table)? {
             return Ok(());
         }
+
         for (field, is_map) in [(&self.fields.map, true), (&self.fields.set, false)] {
             if let Value::Table(members) = table.raw_get(field)? {
                 return self.members(&members, is_map, depth);
             }
         }
+
         let mut count = 0_usize;
         while !table.raw_get::<Value>(count + 1)?.is_nil() {
             self.context.limits.spend_values(1)?;
@@ -180,6 +184,7 @@ impl Writer<'_> {
         } else {
             return Ok(false);
         }
+
         // Charge extra steps, because the conversion can cost much more than the output size suggests.
         self.context.limits.spend_values(32)?;
         Ok(true)
@@ -187,7 +192,8 @@ impl Writer<'_> {
 
     /// Writes a map or set. The header is written last, because a weak table can lose entries during iteration.
     fn members(&mut self, table: &Table, is_map: bool, depth: usize) -> Outcome<()> {
-        let (start, mut count) = (self.out.len(), 0_usize);
+        let start = self.out.len();
+        let mut count = 0_usize;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
             self.value(&key, depth)?;
@@ -196,6 +202,7 @@ impl Writer<'_> {
             }
             count += 1;
         }
+
         let body_bytes = self.out.len() - start;
         match (self.is_resp3, is_map) {
             (true, true) => self.head(b"%", count),

@@ -99,16 +99,19 @@ impl Interpreter {
                 Box::new(state)
             }
         };
+
         state.context.limits.start(deadline, stop);
         let outcome = work(&mut state);
+
         let result = match (state.context.limits.take_abort_reason(), outcome) {
-            (Some(breach @ (Failure::Memory | Failure::Stack)), _) => return Err(breach),
-            (Some(breach), _) => Err(breach),
+            (Some(reason @ (Failure::Memory | Failure::Stack)), _) => return Err(reason),
+            (Some(reason), _) => Err(reason),
             (None, Ok(())) => Ok(()),
             (None, Err(Fault::Message(text))) => Err(Failure::Error(text)),
             (None, Err(Fault::Lua(error))) => return Err(failure(&error)),
             (None, Err(_)) => Err(Failure::Error("ERR error in error handling".to_owned())),
         };
+
         self.state = state.shrink().then_some(state);
         result
     }
@@ -153,7 +156,9 @@ impl State {
         let context = Rc::new(Context::new(&lua, memory_bytes_max, is_wide)?);
         let fields = Rc::new(Fields::new(&lua)?);
         let stock = |name: &str| lua.globals().raw_get::<Function>(name);
-        let (load, tostring, xpcall) = (stock("load")?, stock("tostring")?, stock("xpcall")?);
+        let load = stock("load")?;
+        let tostring = stock("tostring")?;
+        let xpcall = stock("xpcall")?;
         let globals = sandbox::build(&lua, &context, &fields, host)?;
 
         let error_line = Rc::new(Cell::new(None));
@@ -172,6 +177,7 @@ impl State {
             Ok(()) => Ok(VmState::Continue),
             Err(fault) => Err(hooked.throw(lua, fault)),
         })?;
+
         lua.set_memory_limit(memory_bytes_max)?;
         let compiled = HashMap::new();
         Ok(State {
@@ -201,14 +207,17 @@ impl State {
 
     fn compile(&self, code: &[u8]) -> Outcome<Function> {
         self.context.limits.allow_bytes(code.len())?;
+
         // The leading space prevents Lua from interpreting the script as bytecode.
-        let (text, position) = ([b" ", code].concat(), Cell::new(0));
+        let text = [b" ", code].concat();
+        let position = Cell::new(0);
         let read = move |call: &Call<'_>| {
             call.limits.check()?;
             let end = text.len().min(position.get() + PIECE_BYTES);
             call.string(&text[position.replace(end)..end])
         };
         let read = native::function(&self.lua, &self.context, Box::new(read))?;
+
         match self.load.call((read, &self.chunk_name))? {
             (Some(function), _) => Ok(function),
             (None, error) => {
@@ -225,6 +234,7 @@ impl State {
         context.is_resp3.set(false);
         // Spreads seeds that are close to each other over the generator's 48 bits.
         context.random.set(run.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
+
         self.set_input([run.keys, run.arguments])?;
         match self.xpcall.call((function, &self.note_line))? {
             (true, result) => convert::write(context, &self.fields, run, &result, reply),
@@ -233,12 +243,14 @@ impl State {
     }
 
     fn set_input(&self, lists: [&[&[u8]]; 2]) -> Outcome<()> {
-        let (lua, limits) = (&self.lua, &self.context.limits);
+        let lua = &self.lua;
+        let limits = &self.context.limits;
         let bytes: usize = lists.iter().copied().flatten().map(|string| string.len() + ELEMENT_BYTES).sum();
         if lua.used_memory() + bytes > limits.idle_bytes_max() {
             self.collect()?;
             limits.allow_bytes(lua.used_memory() + bytes)?;
         }
+
         // The script's keys and arguments are known to fit, so disable the memory limit. Otherwise mlua would wrap each
         // allocation in a slow protected call.
         lua.set_memory_limit(0)?;
@@ -249,7 +261,8 @@ impl State {
     }
 
     fn array_of(&self, strings: &[&[u8]]) -> Outcome<Table> {
-        let (lua, limits) = (&self.lua, &self.context.limits);
+        let lua = &self.lua;
+        let limits = &self.context.limits;
         if strings.len() <= FEW_STRINGS
             && strings.iter().all(|string| string.len() <= SHORT_STRING_BYTES && string.is_ascii())
         {
@@ -258,6 +271,7 @@ impl State {
                 lua.create_sequence_from(strings.iter().map(|string| str::from_utf8(string).expect("it is ASCII")))?
             );
         }
+
         let table = lua.create_table_with_capacity(strings.len(), 0)?;
         for (index, string) in strings.iter().enumerate() {
             limits.spend(ELEMENT_BYTES + string.len())?;

@@ -39,6 +39,7 @@ pub(crate) fn install(
         globals.raw_set(name, &table)?;
         Ok(Library { lua, context, table })
     };
+
     base::install(&open("_G")?)?;
     bit::install(&open("bit")?)?;
     cjson::install(&open("cjson")?)?;

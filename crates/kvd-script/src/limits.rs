@@ -124,9 +124,9 @@ impl Limits {
     /// Charges `steps` of work, and checks the deadline when due. Examining one byte is one step.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Outcome<()> {
-        let left = self.steps_left.get().saturating_sub(steps);
-        self.steps_left.set(left);
-        if left == 0 { self.check() } else { Ok(()) }
+        let remaining = self.steps_left.get().saturating_sub(steps);
+        self.steps_left.set(remaining);
+        if remaining == 0 { self.check() } else { Ok(()) }
     }
 
     pub(crate) fn spend_values(&self, count: usize) -> Outcome<()> {
@@ -197,6 +197,7 @@ impl Limits {
             self.collect_at_bytes.set(due_at_bytes);
             return self.check();
         }
+
         // Unless the run was already aborted, a failed collection means that memory or stack ran out.
         collected.map_err(|_| self.abort(Failure::Memory))?;
         let live = lua.used_memory();

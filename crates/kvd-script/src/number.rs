@@ -26,14 +26,17 @@ pub(crate) fn write(out: &mut Vec<u8>, number: f64, digits: usize) {
     if number.is_sign_negative() {
         out.push(b'-');
     }
+
     let number = number.abs();
     if !number.is_finite() {
         return out.extend_from_slice(if number.is_nan() { b"nan" } else { b"inf" });
     }
+
     let whole = number as u64;
     if whole as f64 == number && whole < 10_u64.pow(digits as u32) {
         return out.extend_from_slice(itoa::Buffer::new().format(whole).as_bytes());
     }
+
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a small integer");
@@ -54,6 +57,7 @@ pub(crate) fn write_shortest(out: &mut Vec<u8>, number: f64) {
     if !number.is_finite() {
         return write(out, number, LUA_DIGITS);
     }
+
     if number.is_sign_negative() {
         out.push(b'-');
     }
@@ -61,12 +65,14 @@ pub(crate) fn write_shortest(out: &mut Vec<u8>, number: f64) {
     if number <= EXACT_INTEGER_MAX && number as u64 as f64 == number {
         return out.extend_from_slice(itoa::Buffer::new().format(number as u64).as_bytes());
     }
+
     let scientific = format!("{number:e}");
     let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a small integer");
     let fraction_digits = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
     // The power of ten of the last significant digit.
     let scale = exponent - fraction_digits as i32;
+
     let is_plain = (-6..=7).contains(&scale) || scale < 0 && exponent.abs() < 4;
     let text = if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") };
     out.extend_from_slice(text.as_bytes());

@@ -34,7 +34,8 @@ pub(crate) fn build(
 
     let refuse: Function = native::function(lua, context, Box::new(|_| fail::<()>(READ_ONLY)))?;
     let protect = |table: &Table| -> mlua::Result<Table> {
-        let (proxy, metatable) = (lua.create_table()?, lua.create_table()?);
+        let proxy = lua.create_table()?;
+        let metatable = lua.create_table()?;
         metatable.raw_set("__index", table)?;
         metatable.raw_set("__newindex", &refuse)?;
         metatable.raw_set("__metatable", false)?;
@@ -43,19 +44,20 @@ pub(crate) fn build(
         Ok(proxy)
     };
 
-    let (all, globals) = (lua.globals(), lua.create_table()?);
+    let stock_globals = lua.globals();
+    let globals = lua.create_table()?;
     for name in LIBRARIES.split(' ') {
-        globals.raw_set(name, protect(&all.raw_get(name)?)?)?;
+        globals.raw_set(name, protect(&stock_globals.raw_get(name)?)?)?;
     }
     for name in OTHER_GLOBALS.split(' ') {
-        globals.raw_set(name, all.raw_get::<Value>(name)?)?;
+        globals.raw_set(name, stock_globals.raw_get::<Value>(name)?)?;
     }
     let unknown = native::function(lua, context, Box::new(unknown_global))?;
     globals.set_metatable(Some(lua.create_table_from([("__index", unknown)])?))?;
 
-    let of_strings = lua.type_metatable::<LuaString>().expect("the string library has set a metatable");
-    let shown = lua.create_table_from([("__index", globals.raw_get::<Table>("string")?)])?;
-    of_strings.raw_set("__metatable", protect(&shown)?)?;
+    let string_metatable = lua.type_metatable::<LuaString>().expect("the string library has set a metatable");
+    let visible_metatable = lua.create_table_from([("__index", globals.raw_get::<Table>("string")?)])?;
+    string_metatable.raw_set("__metatable", protect(&visible_metatable)?)?;
 
     let proxy = protect(&globals)?;
     globals.raw_set("_G", &proxy)?;

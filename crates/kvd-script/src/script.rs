@@ -43,7 +43,8 @@ impl Script {
     /// Creates a script from its source, which may begin with a line like `#!lua flags=no-writes`. Returns a Redis
     /// error message if that line is invalid.
     pub fn new(text: &[u8]) -> Result<Script, String> {
-        let (mut code_start, mut is_read_only) = (0, false);
+        let mut code_start = 0;
+        let mut is_read_only = false;
         if text.starts_with(b"#!") {
             code_start = memchr::memchr(b'\n', text).ok_or("ERR Invalid script shebang")?;
             is_read_only = forbids_writes(&String::from_utf8_lossy(&text[..code_start]))?;
@@ -74,6 +75,7 @@ fn forbids_writes(shebang: &str) -> Result<bool, String> {
     if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
         return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
+
     let mut forbids = false;
     for word in words {
         let flags = word.strip_prefix("flags=").ok_or_else(|| format!("ERR Unknown lua shebang option: {word}"))?;

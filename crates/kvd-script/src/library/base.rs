@@ -15,12 +15,14 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         call.limits.on_hook(call.lua)?;
         Ok(next.call::<MultiValue>((call.proxy_target(table)?.as_ref().unwrap_or(table), call.value(2)))?)
     })?;
+
     let proxy_next: Function = library.table.raw_get("next")?;
     library.add("pairs", move |call| {
         let table = call.table(1)?;
         let next = if call.proxy_target(table)?.is_some() { &proxy_next } else { &stock_next };
         Ok((next.clone(), table.clone(), Value::Nil))
     })?;
+
     library.add("rawget", |call| {
         let table = call.table(1)?;
         Ok(call.proxy_target(table)?.as_ref().unwrap_or(table).raw_get::<Value>(call.any(2)?)?)
@@ -29,6 +31,7 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         call.writable_table(1)?.raw_set(call.any(2)?, call.any(3)?)?;
         Ok(call.value(1).clone())
     })?;
+
     library.add("unpack", unpack)?;
     library.add("collectgarbage", collect_garbage)
 }
@@ -36,11 +39,13 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
 /// Replaces Lua's `unpack`, whose element count can overflow.
 fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
     let table = call.table(1)?;
-    let (first, last) = (call.integer_or(2, 1)?, call.integer_or(3, table.raw_len() as i64)?);
+    let first = call.integer_or(2, 1)?;
+    let last = call.integer_or(3, table.raw_len() as i64)?;
     let count = (last - first + 1).max(0) as usize;
     if count + call.count() > RESULTS_MAX {
         return fail("too many results to unpack");
     }
+
     let mut values = MultiValue::with_capacity(count);
     for index in first..=last {
         call.limits.spend_values(1)?;

@@ -55,7 +55,9 @@ impl Settings {
         if call.count() > settings.len() {
             return bad_argument(settings.len() + 1, "found too many arguments");
         }
-        let (mut values, mut results) = (self.values(call), MultiValue::new());
+
+        let mut values = self.values(call);
+        let mut results = MultiValue::new();
         for (at, &setting) in (1..).zip(settings) {
             let value = &mut values[setting as usize];
             results.push_back(match setting {
@@ -68,6 +70,7 @@ impl Settings {
                 Setting::Precision => integer(call, at, value, 1..=14),
             }?);
         }
+
         self.0.set(Some((call.context.run_number.get(), values)));
         Ok(results)
     }
@@ -103,6 +106,7 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         let settings = settings.clone();
         library.add(name, move |call| settings.change(call, changed))?;
     }
+
     let add = |name, body: fn(&Call<'_>, Values) -> Outcome<Value>| {
         let settings = settings.clone();
         library.add(name, move |call| match call.count() {
@@ -118,11 +122,13 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     add("decode", |call, settings| {
         decode(call, settings[Setting::DecodeDepth as usize], settings[Setting::DecodeInvalid as usize] == 1)
     })?;
+
     library.add("new", |call| {
         let library = Library { lua: call.lua, context: call.context, table: call.lua.create_table()? };
         install(&library)?;
         Ok(Value::Table(library.table))
     })?;
+
     library.table.raw_set("null", Value::NULL)?;
     library.table.raw_set("_NAME", "cjson")?;
     library.table.raw_set("_VERSION", "2.1.0")
@@ -154,10 +160,11 @@ impl Encoder<'_> {
         }
     }
 
-    fn number(&mut self, value: &Value, complaint: &str) -> Outcome<()> {
+    fn number(&mut self, value: &Value, reason: &str) -> Outcome<()> {
         let Some(number) = number::of(value) else {
-            return fail(format!("Cannot serialise {}: {complaint}", type_name(value)));
+            return fail(format!("Cannot serialise {}: {reason}", type_name(value)));
         };
+
         match SWITCH[self.setting(Setting::EncodeInvalid)] {
             "off" if !number.is_finite() => fail("Cannot serialise number: must not be NaN or Inf"),
             "null" if !number.is_finite() => self.put(b"null"),

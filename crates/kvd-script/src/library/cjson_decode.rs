@@ -13,6 +13,7 @@ pub(super) fn decode(call: &Call<'_>, depth_max: usize, is_lenient: bool) -> Out
     if matches!(*text, [0, _, ..] | [_, 0, ..]) {
         return fail("JSON parser does not support UTF-16 or UTF-32");
     }
+
     let mut decoder =
         Decoder { call, text: until_nul(&text), at: 0, token_start: 0, depth_max, is_lenient, string: Vec::new() };
     let value = decoder.next_value(0)?;
@@ -118,7 +119,7 @@ impl Decoder<'_> {
             Token::Boolean(_) => "T_BOOLEAN",
             Token::Null => "T_NULL",
             Token::End => "T_END",
-            Token::Invalid(why) => why,
+            Token::Invalid(reason) => reason,
         };
         fail(format!("Expected {what} but found {found} at character {}", self.token_start + 1))
     }
@@ -127,6 +128,7 @@ impl Decoder<'_> {
         self.call.limits.spend_values(1)?;
         self.at += self.text[self.at..].iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
         self.token_start = self.at;
+
         let rest = &self.text[self.at..];
         let (token, length) = match rest.first() {
             None => (Token::End, 0),
@@ -139,6 +141,7 @@ impl Decoder<'_> {
             Some(&first) if self.is_lenient && (first == b'+' || number_word(rest).is_some()) => self.number(rest)?,
             _ => (Token::Invalid("invalid token"), 0),
         };
+
         self.at += length;
         Ok(token)
     }
@@ -153,9 +156,11 @@ impl Decoder<'_> {
             }
             _ => None,
         };
+
         let length = word.or(hex_length).or_else(|| numeral_length(unsigned, u8::is_ascii_digit, b'e'));
         let numeral = &text[..sign + length.unwrap_or(0)];
         self.call.limits.spend(numeral.len())?;
+
         let number =
             if !self.is_lenient && (word.is_some() || matches!(unsigned, [b'0', b'0'..=b'9' | b'x' | b'X', ..])) {
                 None
@@ -170,11 +175,12 @@ impl Decoder<'_> {
     fn quoted(&mut self) -> Outcome<Token> {
         self.string.clear();
         self.at += 1;
-        let why = loop {
+        let reason = loop {
             let rest = &self.text[self.at..];
             let plain = memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
             self.call.limits.append(&mut self.string, &rest[..plain])?;
             self.at += plain;
+
             let (character, length) = match rest[plain..] {
                 [] => break "unexpected end of string",
                 [b'"', ..] => {
@@ -196,8 +202,9 @@ impl Decoder<'_> {
             self.string.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             self.at += length;
         };
+
         self.token_start = self.at;
-        Ok(Token::Invalid(why))
+        Ok(Token::Invalid(reason))
     }
 }
 
@@ -221,6 +228,7 @@ fn numeral_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_letter: u8) -
     if text.get(end) == Some(&b'.') {
         end = skip(end + 1, is_digit);
     }
+
     if matches!(text[..end], [] | [b'.']) {
         return None;
     }

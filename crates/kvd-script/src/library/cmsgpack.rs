@@ -72,7 +72,8 @@ impl Packer<'_> {
     }
 
     fn number(&mut self, number: f64) -> Outcome<()> {
-        let (integer, single) = (number::truncate(number), number as f32);
+        let integer = number::truncate(number);
+        let single = number as f32;
         if integer as f64 != number {
             let is_single = f64::from(single) == number;
             return if is_single {
@@ -81,6 +82,7 @@ impl Packer<'_> {
                 self.put(0xCB, number.to_bits(), 8)
             };
         }
+
         let (first_marker, bits) = match integer {
             -32..128 => return self.put(integer as u8, 0, 0),
             128.. => (0xCC, 64 - integer.leading_zeros()),
@@ -95,13 +97,16 @@ impl Packer<'_> {
             self.length(count, 0x90, 0xDC)?;
             return (1..=count).try_for_each(|index| self.value(&table.raw_get(index)?, depth));
         }
-        let (start, mut count) = (self.out.len(), 0);
+
+        let start = self.out.len();
+        let mut count = 0;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
             self.value(&key, depth)?;
             self.value(&value, depth)?;
             count += 1;
         }
+
         let body_bytes = self.out.len() - start;
         self.length(count, 0x80, 0xDE)?;
         self.out[start..].rotate_left(body_bytes);
@@ -119,17 +124,20 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Outcome<MultiValue> {
     let Some(rest) = input.get(offset as usize..) else {
         return fail(format!("Start offset {offset} greater than input length {}.", input.len()));
     };
+
     let takes_all = limit == 0 && offset == 0;
-    let (mut unpacker, mut values) = (Unpacker { call, rest }, MultiValue::new());
+    let mut unpacker = Unpacker { call, rest };
+    let mut values = MultiValue::new();
     while !unpacker.rest.is_empty() && (takes_all || values.len() < limit as usize) {
         if values.len() + call.count() >= RESULTS_MAX {
             return fail("stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)");
         }
         values.push_back(unpacker.value(0)?);
     }
+
     if !takes_all {
-        let left = unpacker.rest.len();
-        values.push_front(Value::Integer(if left == 0 { -1 } else { (input.len() - left) as i64 }));
+        let remaining = unpacker.rest.len();
+        values.push_front(Value::Integer(if remaining == 0 { -1 } else { (input.len() - remaining) as i64 }));
     }
     Ok(values)
 }
@@ -159,6 +167,7 @@ impl<'a> Unpacker<'a> {
         if self.call.limits.is_too_deep(depth + 1) {
             return fail("stack overflow (too many nested tables in input)");
         }
+
         self.call.limits.collect_if_needed(self.call.lua, 0)?;
         let table = self.call.lua.create_table()?;
         for index in 1..=count {

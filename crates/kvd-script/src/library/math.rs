@@ -27,6 +27,7 @@ fn random(call: &Call<'_>) -> Outcome<f64> {
     let state = call.context.random.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(11) % (1 << 48);
     call.context.random.set(state);
     let fraction = f64::from((state >> 17) as i32 % i32::MAX) / f64::from(i32::MAX);
+
     let (low, high) = match call.count() {
         0 => return Ok(fraction),
         1 => (1, call.integer(1)?),

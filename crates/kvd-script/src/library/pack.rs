@@ -56,6 +56,7 @@ impl<'a> Format<'a> {
                     continue;
                 }
             };
+
             // Like Redis, compute the padding with a bit mask even if the size is not a power of 2.
             let unit = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
             let padding = (unit - (offset & (unit - 1))) & (unit - 1);
@@ -81,7 +82,8 @@ impl<'a> Format<'a> {
         let mut count = None;
         while let [digit @ b'0'..=b'9', rest @ ..] = self.rest {
             self.limits.spend(1)?;
-            (count, self.rest) = (Some(count.unwrap_or(0) * 10 + usize::from(digit - b'0')), rest);
+            count = Some(count.unwrap_or(0) * 10 + usize::from(digit - b'0'));
+            self.rest = rest;
             if count > Some(i32::MAX as usize) {
                 return fail("integral size overflow");
             }
@@ -92,7 +94,9 @@ impl<'a> Format<'a> {
 
 fn pack(call: &Call<'_>) -> Outcome<Value> {
     let text = call.text(1)?;
-    let (mut format, mut out, mut at) = (Format::new(call.limits, &text), Vec::new(), 1);
+    let mut format = Format::new(call.limits, &text);
+    let mut out = Vec::new();
+    let mut at = 1;
     while let Some(Field { letter, bytes, start }) = format.field(out.len())? {
         out.resize(start, 0);
         at += usize::from(letter != b'x');
@@ -100,6 +104,7 @@ fn pack(call: &Call<'_>) -> Outcome<Value> {
         if at > call.count() {
             return bad_argument(at, if is_text { "string expected, got nil" } else { "number expected, got nil" });
         }
+
         if is_text {
             let text = call.text(at)?;
             let Some(text) = text.get(..if bytes == 0 { text.len() } else { bytes }) else {
@@ -110,6 +115,7 @@ fn pack(call: &Call<'_>) -> Outcome<Value> {
             out.extend((letter == b's').then_some(0));
             continue;
         }
+
         let number = if letter == b'x' { 0.0 } else { call.number(at)? };
         let bits = match letter {
             b'f' => (number as f32).to_bits().into(),
@@ -123,16 +129,20 @@ fn pack(call: &Call<'_>) -> Outcome<Value> {
             out[start..].reverse();
         }
     }
+
     call.string(&out)
 }
 
 /// Implements `struct.unpack`. The last result is the position after the record.
 fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
-    let (text, data) = (call.text(1)?, call.text(2)?);
+    let text = call.text(1)?;
+    let data = call.text(2)?;
     let Ok(mut offset) = usize::try_from(call.integer_or(3, 1)? - 1) else {
         return bad_argument(3, "offset must be 1 or greater");
     };
-    let (mut format, mut values) = (Format::new(call.limits, &text), MultiValue::new());
+
+    let mut format = Format::new(call.limits, &text);
+    let mut values = MultiValue::new();
     while let Some(Field { letter, bytes, start }) = format.field(offset)? {
         let take = |bytes: usize| {
             data.get(start..start.saturating_add(bytes)).map_or_else(|| bad_argument(2, "data string too short"), Ok)
@@ -141,6 +151,7 @@ fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
         if values.len() + call.count() >= RESULTS_MAX {
             return fail("stack overflow (too many results)");
         }
+
         match letter {
             b'x' => {}
             b's' => {
@@ -161,6 +172,7 @@ fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
         }
         offset = start + field.len();
     }
+
     values.push_back(Value::Integer(offset as i64 + 1));
     Ok(values)
 }
@@ -179,7 +191,8 @@ fn read_number(letter: u8, field: &[u8], is_big_endian: bool) -> f64 {
 
 fn size(call: &Call<'_>) -> Outcome<f64> {
     let text = call.text(1)?;
-    let (mut format, mut size) = (Format::new(call.limits, &text), 0);
+    let mut format = Format::new(call.limits, &text);
+    let mut size = 0;
     while let Some(field) = format.field(size)? {
         size = match field {
             Field { letter: b's', .. } => return bad_argument(1, "option 's' has no fixed size"),

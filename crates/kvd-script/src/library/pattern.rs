@@ -68,22 +68,22 @@ impl<'a> Matcher<'a> {
     fn match_at(&mut self, start: usize) -> Outcome<Option<usize>> {
         self.captures.clear();
         self.backtracks.clear();
-        let mut places = Some((start, 0));
+        let mut offsets = Some((start, 0));
         loop {
             self.limits.spend(2)?;
-            places = match places {
+            offsets = match offsets {
                 Some((at, item)) if item == self.pattern.len() => return Ok(Some(at)),
                 Some((at, item)) => self.advance(at, item)?,
                 None => match self.backtracks.pop() {
-                    Some(retreat) => self.backtrack(retreat)?,
+                    Some(entry) => self.backtrack(entry)?,
                     None => return Ok(None),
                 },
             };
         }
     }
 
-    fn backtrack(&mut self, retreat: Backtrack) -> Outcome<Option<Offsets>> {
-        match retreat {
+    fn backtrack(&mut self, entry: Backtrack) -> Outcome<Option<Offsets>> {
+        match entry {
             Backtrack::DropCapture => self.captures.truncate(self.captures.len() - 1),
             Backtrack::Reopen { index, start } => self.captures[index] = Capture::Open(start),
             Backtrack::Shorter { mut ends, next } => {
@@ -145,6 +145,7 @@ impl<'a> Matcher<'a> {
             }
             _ => return Ok(self.accepts(&item, at)?.then_some((at + 1, item.end))),
         };
+
         let mut count = 0;
         while count < most && self.accepts(&item, at + count)? {
             count += 1;
@@ -179,6 +180,7 @@ impl<'a> Matcher<'a> {
         if self.subject.get(start) != Some(&open) {
             return Ok(None);
         }
+
         let mut depth = 1_usize;
         for (at, &byte) in self.subject.iter().enumerate().skip(start + 1) {
             self.limits.spend(1)?;
@@ -199,6 +201,7 @@ impl<'a> Matcher<'a> {
             [b'[', ..] => start + 1,
             _ => return Ok(start + 1),
         };
+
         // The first member of a set may be `]`.
         while let Some(&member) = self.pattern.get(at) {
             self.limits.spend(1)?;

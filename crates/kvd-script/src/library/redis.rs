@@ -41,6 +41,7 @@ pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefC
         let redis = Rc::clone(&redis);
         library.add(name, move |call| body(&redis, call))
     };
+
     add("call", |redis, call| redis.command(call)?.or_else(raise))?;
     add("pcall", |redis, call| redis.command(call)?.or_else(Ok))?;
     add("acl_check_cmd", Redis::allows)?;
@@ -50,10 +51,12 @@ pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefC
     add("log", Redis::log)?;
     add("setresp", Redis::set_protocol)?;
     add("set_repl", Redis::set_replication)?;
+
     // These functions are stubs, because kvd always replicates a script's effects and has no debugger.
     add("replicate_commands", |_, _| Ok(Value::Boolean(true)))?;
     add("breakpoint", |_, _| Ok(Value::Boolean(false)))?;
     add("debug", |_, _| Ok(Value::Nil))?;
+
     CONSTANTS.into_iter().try_for_each(|(name, value)| library.table.raw_set(name, value))?;
     library.table.raw_set("REDIS_VERSION", VERSION)
 }
@@ -76,6 +79,7 @@ impl Redis {
             Ok(Err(Halt)) => return Err(call.limits.abort(Failure::Halted)),
             Err(error) => return Ok(Err(error)),
         }
+
         let value = convert::read(call, &self.fields, &mut &reply[..])?;
         let is_error = reply.starts_with(b"-");
         if reply.capacity() <= BUFFER_BYTES_MAX {
@@ -97,7 +101,7 @@ impl Redis {
     fn call_host<T>(
         &self,
         call: &Call<'_>,
-        ask: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T,
+        use_host: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T,
     ) -> Outcome<Result<T, Value>> {
         // `wide.lua` passes the arguments as a table, followed by their count.
         let packed = if call.context.is_wide { Some(call.table(1)?) } else { None };
@@ -105,6 +109,7 @@ impl Redis {
         if count == 0 {
             return self.error(call, b"ERR Please specify at least one argument for this redis lib call").map(Err);
         }
+
         let (mut bytes, mut ends) = self.request.take();
         for at in 1..=count {
             call.limits.spend_values(1)?;
@@ -121,22 +126,27 @@ impl Redis {
             }
             ends.push(bytes.len());
         }
-        let (mut inline, mut allocated) = ([&[][..]; INLINE_ARGUMENTS_MAX], Vec::new());
+
+        // Slice the concatenated bytes into arguments.
+        let mut inline = [&[][..]; INLINE_ARGUMENTS_MAX];
+        let mut allocated = Vec::new();
         let arguments = inline.get_mut(..ends.len()).unwrap_or_else(|| {
             allocated.resize(ends.len(), &[][..]);
             &mut allocated
         });
         let mut start = 0;
         for (argument, &end) in arguments.iter_mut().zip(&ends) {
-            (*argument, start) = (&bytes[start..end], end);
+            *argument = &bytes[start..end];
+            start = end;
         }
-        let answer = ask(&mut *self.host.borrow_mut(), arguments);
+
+        let result = use_host(&mut *self.host.borrow_mut(), arguments);
         if bytes.capacity() <= BUFFER_BYTES_MAX {
             bytes.clear();
             ends.clear();
             self.request.replace((bytes, ends));
         }
-        Ok(Ok(answer))
+        Ok(Ok(result))
     }
 
     fn error_reply(&self, call: &Call<'_>) -> Outcome<Value> {
@@ -177,12 +187,14 @@ impl Redis {
             Some(_) => return self.raise_error(call, "ERR Invalid log level."),
             None => return self.raise_error(call, "ERR First argument must be a number (log level)."),
         };
+
         let mut line = Vec::new();
         for text in call.values.iter().skip(1).filter_map(Text::of) {
             call.limits.spend_values(1)?;
             call.limits.append(&mut line, &text)?;
             line.push(b' ');
         }
+
         line.pop();
         self.host.borrow_mut().log(level, &line);
         call.limits.check().map(|()| Value::Nil)

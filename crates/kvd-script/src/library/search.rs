@@ -38,10 +38,12 @@ fn without_anchor(pattern: &[u8]) -> (&[u8], bool) {
 }
 
 fn search(call: &Call<'_>, is_find: bool) -> Outcome<MultiValue> {
-    let (subject, text) = (call.text(1)?, call.text(2)?);
+    let subject = call.text(1)?;
+    let text = call.text(2)?;
     let from = from_start(call.integer_or(3, 1)?, subject.len()).saturating_sub(1).min(subject.len());
     let (pattern, is_anchored) = without_anchor(&text);
     let mut matcher = Matcher::new(call.limits, &subject, pattern);
+
     let is_special = |byte: &u8| matches!(byte, b'^' | b'$' | b'*' | b'+' | b'?' | b'.' | b'(' | b'[' | b'%' | b'-');
     let found = if is_find && (is_true(call.value(4)) || !is_anchored && !pattern.iter().any(is_special)) {
         call.limits.spend(subject.len() - from + text.len())?;
@@ -49,6 +51,7 @@ fn search(call: &Call<'_>, is_find: bool) -> Outcome<MultiValue> {
     } else {
         matcher.find(from, is_anchored)?
     };
+
     match found {
         None => Ok(MultiValue::from_vec(vec![Value::Nil])),
         Some(whole) if is_find => {
@@ -63,7 +66,9 @@ fn search(call: &Call<'_>, is_find: bool) -> Outcome<MultiValue> {
 
 /// Advances a `gmatch` iterator. Returns the offset for the next search, followed by the captures.
 fn next_match(call: &Call<'_>) -> Outcome<MultiValue> {
-    let (subject, pattern, from) = (call.text(1)?, call.text(2)?, call.integer(3)? as usize);
+    let subject = call.text(1)?;
+    let pattern = call.text(2)?;
+    let from = call.integer(3)? as usize;
     let mut matcher = Matcher::new(call.limits, &subject, until_nul(&pattern));
     let (next_from, mut results) = match matcher.find(from, false)? {
         Some(whole) => (whole.end + usize::from(whole.is_empty()), captures(call, &matcher, &whole)?),
@@ -90,15 +95,21 @@ fn capture(call: &Call<'_>, matcher: &Matcher<'_>, whole: &Range<usize>, index: 
 }
 
 fn substitute(call: &Call<'_>, index: &Function) -> Outcome<(Value, i64)> {
-    let (subject, pattern) = (call.text(1)?, call.text(2)?);
+    let subject = call.text(1)?;
+    let pattern = call.text(2)?;
     let (pattern, is_anchored) = without_anchor(&pattern);
     let count_max = call.integer_or(4, i64::MAX)?.min(if is_anchored { 1 } else { i64::MAX });
-    let (replacement, template) = (call.value(3), Text::of(call.value(3)));
+    let replacement = call.value(3);
+    let template = Text::of(call.value(3));
     if template.is_none() && !replacement.is_function() && !replacement.is_table() {
         return bad_argument(3, "string/function/table expected");
     }
+
     let mut matcher = Matcher::new(call.limits, &subject, pattern);
-    let (mut out, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
+    let mut out = Vec::new();
+    let mut copied = 0;
+    let mut from = 0;
+    let mut count = 0;
     while count < count_max
         && let Some(whole) = matcher.find(from, is_anchored)?
     {
@@ -116,8 +127,11 @@ fn substitute(call: &Call<'_>, index: &Function) -> Outcome<(Value, i64)> {
                 None => call.limits.append(&mut out, &subject[whole.clone()])?,
             }
         }
-        (copied, from, count) = (whole.end, whole.end + usize::from(whole.is_empty()), count + 1);
+        copied = whole.end;
+        from = whole.end + usize::from(whole.is_empty());
+        count += 1;
     }
+
     call.limits.append(&mut out, &subject[copied..])?;
     Ok((call.string(&out)?, count))
 }

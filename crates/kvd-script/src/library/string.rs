@@ -29,7 +29,8 @@ pub(super) fn from_start(position: i64, length: usize) -> usize {
 }
 
 fn repeat(call: &Call<'_>) -> Outcome<Value> {
-    let (text, count) = (call.text(1)?, call.integer(2)?.max(0) as usize);
+    let text = call.text(1)?;
+    let count = call.integer(2)?.max(0) as usize;
     call.limits.allow_bytes(text.len().saturating_mul(count))?;
     call.string(&text.repeat(count))
 }
@@ -51,7 +52,9 @@ fn bytes(call: &Call<'_>) -> Outcome<MultiValue> {
 /// at a time.
 fn format(call: &Call<'_>, stock: &Function) -> Outcome<Value> {
     let template = call.text(1)?;
-    let (mut rest, mut out, mut at) = (&*template, Vec::new(), 1);
+    let mut rest = &*template;
+    let mut out = Vec::new();
+    let mut at = 1;
     while let Some(percent) = memchr::memchr(b'%', rest) {
         call.limits.append(&mut out, &rest[..percent])?;
         rest = &rest[percent..];
@@ -60,10 +63,12 @@ fn format(call: &Call<'_>, stock: &Function) -> Outcome<Value> {
             rest = after;
             continue;
         }
+
         at += 1;
         if at > call.count() {
             return bad_argument(at, "no value");
         }
+
         let directive;
         (directive, rest) = rest.split_at(directive_length(rest)?);
         let argument = match directive {
@@ -83,6 +88,7 @@ fn format(call: &Call<'_>, stock: &Function) -> Outcome<Value> {
         let piece = call.invoke(stock, (call.string(directive)?, argument))?;
         call.limits.append(&mut out, &Text::of(&piece).expect("`format` returns a string"))?;
     }
+
     call.limits.append(&mut out, rest)?;
     call.string(&out)
 }
@@ -93,6 +99,7 @@ fn directive_length(text: &[u8]) -> Outcome<usize> {
     if flags > 5 {
         return fail("invalid format (repeated flags)");
     }
+
     let mut end = after_digits(1 + flags);
     if text.get(end) == Some(&b'.') {
         end = after_digits(end + 1);

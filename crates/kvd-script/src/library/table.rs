@@ -27,6 +27,7 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         }
         call.invoke(&sort, (table, order)).map(drop)
     })?;
+
     library.add("insert", insert)?;
     library.add("remove", remove)?;
     library.add("concat", concat)?;
@@ -49,6 +50,7 @@ fn insert(call: &Call<'_>) -> Outcome<()> {
         3 => call.integer(2)?,
         _ => return fail("wrong number of arguments to 'insert'"),
     };
+
     (position..end).rev().try_for_each(|index| copy(call, table, index, index + 1))?;
     Ok(table.raw_set(position, call.value(call.count()))?)
 }
@@ -75,7 +77,9 @@ fn copy(call: &Call<'_>, table: &Table, from: i64, to: i64) -> Outcome<()> {
 fn concat(call: &Call<'_>) -> Outcome<Value> {
     let separator = if call.value(2).is_nil() { None } else { Some(call.text(2)?) };
     let table = call.table(1)?;
-    let (first, last) = (call.integer_or(3, 1)?, call.integer_or(4, table.raw_len() as i64)?);
+    let first = call.integer_or(3, 1)?;
+    let last = call.integer_or(4, table.raw_len() as i64)?;
+
     let mut out = Vec::new();
     for index in first..=last {
         call.limits.spend_values(1)?;
@@ -84,7 +88,9 @@ fn concat(call: &Call<'_>) -> Outcome<Value> {
             return fail(format!("invalid value ({}) at index {index} in table for 'concat'", type_name(&value)));
         };
         call.limits.append(&mut out, &text)?;
-        if let Some(separator) = separator.as_ref().filter(|_| index < last) {
+        if let Some(separator) = &separator
+            && index < last
+        {
             call.limits.append(&mut out, separator)?;
         }
     }
@@ -117,7 +123,8 @@ pub(super) fn indexes(limits: &Limits, table: &Table) -> Outcome<Option<(usize, 
     for pair in table.pairs::<Value, Value>() {
         limits.spend_values(2)?;
         let Value::Integer(index @ 1..=0x7FFF_FFFF) = pair?.0 else { return Ok(None) };
-        (count, highest) = (count + 1, highest.max(index as usize));
+        count += 1;
+        highest = highest.max(index as usize);
     }
     Ok(Some((count, highest)))
 }

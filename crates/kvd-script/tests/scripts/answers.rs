@@ -7,13 +7,13 @@ use crate::rig::{Harness, LARGE, SMALL};
 /// Each script in the file is followed by the reply of redis-server 7.4.7.
 #[test]
 fn script_replies_match_recorded_redis_replies() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     let lines: Vec<&str> = include_str!("answers.txt").lines().collect();
     let differences: Vec<String> = lines
         .chunks(2)
         .filter_map(|case| {
-            let answer = rig.show(case[0]).replace(&Digest::of(case[0].as_bytes()).to_string(), "SHA");
-            (answer != case[1].trim_start()).then(|| format!("{}\n{}\n    {answer}\n", case[0], case[1]))
+            let reply = harness.show(case[0]).replace(&Digest::of(case[0].as_bytes()).to_string(), "SHA");
+            (reply != case[1].trim_start()).then(|| format!("{}\n{}\n    {reply}\n", case[0], case[1]))
         })
         .collect();
     assert!(differences.is_empty(), "{}", differences.concat());
@@ -40,21 +40,22 @@ fn the_clock_advances_during_a_run() {
 
 #[test]
 fn wide_run_handles_argument_counts_that_overflow_a_normal_run() {
-    let mut rig = Harness::new(LARGE);
+    let mut harness = Harness::new(LARGE);
     for count in (7_960..8_000).step_by(3) {
         for (call, expected) in [
             ("#{unpack(t)}", format!(":{count}")),
             ("redis.pcall('x', unpack(t))", "-ERR Unknown Redis command called from script".to_owned()),
         ] {
             let script = format!("local t = {{}} for i = 1, {count} do t[i] = 'k' end return {call}");
-            rig.is_wide = false;
-            let answer = rig.show(&script);
-            assert!(answer == expected || answer == "Stack", "{script}: {answer}");
-            rig.is_wide = true;
-            assert_eq!(rig.show(&script), expected, "{script}");
+            harness.is_wide = false;
+            let reply = harness.show(&script);
+            assert!(reply == expected || reply == "Stack", "{script}: {reply}");
+            harness.is_wide = true;
+            assert_eq!(harness.show(&script), expected, "{script}");
         }
     }
-    assert_eq!(rig.host.borrow().seen, [format!("RESP2 x{}", " k".repeat(7_999))]);
+    assert_eq!(harness.host.borrow().seen, [format!("RESP2 x{}", " k".repeat(7_999))]);
+
     for (script, expected) in [
         ("return unpack({}, 1, 8000)", "too many results to unpack"),
         ("return unpack({}, -2^31, 2^31 - 1)", "too many results to unpack"),
@@ -63,14 +64,14 @@ fn wide_run_handles_argument_counts_that_overflow_a_normal_run() {
         ("\nredis.call('echo', nil)", "must be strings or integers"),
         ("\nredis.call('x')", "on @user_script:2."),
     ] {
-        let answer = rig.show(script);
-        assert!(answer.contains(expected), "{script}: {answer}");
+        let reply = harness.show(script);
+        assert!(reply.contains(expected), "{script}: {reply}");
     }
 }
 
 #[test]
 fn every_type_of_reply_passes_through_a_script() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     for (resp3, resp2) in [
         ("*3 :-5 +OK *2 -ERR $1 a ", "*3 :-5 +OK *2 -ERR $1 a "),
         ("_ ", "$-1 "),
@@ -83,35 +84,37 @@ fn every_type_of_reply_passes_through_a_script() {
     ] {
         let bytes = |text: &str| text.replace(' ', "\r\n").into_bytes();
         for (is_resp3, expected) in [(true, resp3), (false, resp2)] {
-            rig.is_resp3 = is_resp3;
+            harness.is_resp3 = is_resp3;
             assert_eq!(
-                rig.run("redis.setresp(3) return redis.call('raw', ARGV[1])", &[&bytes(resp3)]),
+                harness.run("redis.setresp(3) return redis.call('raw', ARGV[1])", &[&bytes(resp3)]),
                 Ok(bytes(expected))
             );
         }
     }
-    rig.is_resp3 = true;
-    assert_eq!(rig.show(r"return {redis.call('raw', '$-1\r\n'), redis.call('raw', '*-1\r\n'), true}"), "*3 _ _ :1");
-    assert!(rig.show(r"return redis.call('raw', '$5\r\na\r\n')").contains("not valid RESP"));
+
+    harness.is_resp3 = true;
+    assert_eq!(harness.show(r"return {redis.call('raw', '$-1\r\n'), redis.call('raw', '*-1\r\n'), true}"), "*3 _ _ :1");
+    assert!(harness.show(r"return redis.call('raw', '$5\r\na\r\n')").contains("not valid RESP"));
 }
 
 #[test]
 fn host_receives_commands_and_log_lines() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     let script = "redis.pcall('x', KEYS[1], ARGV[1], 4, 5, 6, 7, 8, 0.5) redis.setresp(3) redis.call('ping')
                   redis.log(redis.LOG_WARNING, 'a', 1)";
-    rig.run(script, &[b"\0\xFF"]).unwrap();
-    assert_eq!(rig.host.borrow().seen, [r"RESP2 x key \x00\xff 4 5 6 7 8 0.5", "RESP3 ping", "log 3 a 1"]);
+    harness.run(script, &[b"\0\xFF"]).unwrap();
+    assert_eq!(harness.host.borrow().seen, [r"RESP2 x key \x00\xff 4 5 6 7 8 0.5", "RESP3 ping", "log 3 a 1"]);
 }
 
 #[test]
 fn error_is_a_single_line_with_the_line_number() {
-    let mut rig = Harness::new(SMALL);
-    assert!(rig.show("#!lua\n\nreturn redis.call('x')").ends_with("on @user_script:3."));
-    assert!(rig.show("\nerror('a\\r\\nb')").starts_with("-ERR user_script:2: a  b script: "));
-    assert!(rig.show("error({})").starts_with("-ERR unknown error script: "));
+    let mut harness = Harness::new(SMALL);
+    assert!(harness.show("#!lua\n\nreturn redis.call('x')").ends_with("on @user_script:3."));
+    assert!(harness.show("\nerror('a\\r\\nb')").starts_with("-ERR user_script:2: a  b script: "));
+    assert!(harness.show("error({})").starts_with("-ERR unknown error script: "));
+
     let text = "ERR Error compiling script (new function): user_script:2: unexpected symbol near ')'";
-    assert_eq!(rig.interpreter.compile(&Script::new(b"\n)").unwrap()), Err(Failure::Error(text.to_owned())));
+    assert_eq!(harness.interpreter.compile(&Script::new(b"\n)").unwrap()), Err(Failure::Error(text.to_owned())));
 }
 
 #[test]

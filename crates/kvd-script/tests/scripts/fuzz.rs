@@ -28,15 +28,18 @@ fn mix(rng: &mut Rng, pieces: &str, count_max: usize) -> Vec<u8> {
 }
 
 fn compare_with_lua(body: &str, rounds: u64, input: impl Fn(&mut Rng) -> Vec<Vec<u8>>) {
-    let (lua, mut rig, script) = (Lua::new(), Harness::new(LARGE), format!("{SHOW} {body}"));
+    let lua = Lua::new();
+    let mut harness = Harness::new(LARGE);
+    let script = format!("{SHOW} {body}");
     let stock = lua.load(&script).set_name("@user_script").into_function().unwrap();
+
     for seed in 0..rounds {
         let input = input(&mut Rng::with_seed(seed));
         let strings: Vec<LuaString> = input.iter().map(|bytes| lua.create_string(bytes).unwrap()).collect();
         lua.globals().set("ARGV", strings.clone()).unwrap();
         let expected = bulk(&stock.call::<LuaString>(()).unwrap().as_bytes());
-        let answer = rig.run(&script, &input.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap();
-        assert!(answer == expected, "{strings:?}\n{}\n{}", answer.escape_ascii(), expected.escape_ascii());
+        let reply = harness.run(&script, &input.iter().map(Vec::as_slice).collect::<Vec<_>>()).unwrap();
+        assert!(reply == expected, "{strings:?}\n{}\n{}", reply.escape_ascii(), expected.escape_ascii());
     }
 }
 
@@ -106,10 +109,11 @@ fn holds(body: &str) {
         end
         {body} return 1"
     );
-    let mut rig = Harness::new(LARGE);
+
+    let mut harness = Harness::new(LARGE);
     for seed in 0..300 {
-        rig.seed = seed;
-        assert_eq!(rig.show(&script), ":1", "seed {seed}");
+        harness.seed = seed;
+        assert_eq!(harness.show(&script), ":1", "seed {seed}");
     }
 }
 
@@ -168,12 +172,13 @@ fn every_function_survives_odd_arguments() {
           assert(is_ok or f == error or type(problem) == 'string')
         end
         return 1";
-    let mut rig = Harness::new(LARGE);
+
+    let mut harness = Harness::new(LARGE);
     // `table.insert` loops for a very long time if the position is far below 1, so shorten the deadline.
-    rig.time = std::time::Duration::from_millis(200);
+    harness.time = std::time::Duration::from_millis(200);
     for seed in 0..200 {
-        rig.seed = seed;
-        let answer = rig.show(script);
-        assert!([":1", "Time", "Memory"].contains(&answer.as_str()), "seed {seed}: {answer}");
+        harness.seed = seed;
+        let reply = harness.show(script);
+        assert!([":1", "Time", "Memory"].contains(&reply.as_str()), "seed {seed}: {reply}");
     }
 }

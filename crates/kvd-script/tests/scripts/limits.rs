@@ -21,7 +21,7 @@ const CATCHERS: [&str; 8] = [
 
 #[test]
 fn scripts_cannot_catch_termination() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     for (body, failure) in [
         ("while true do end", Failure::Time),
         ("redis.acl_check_cmd('stop') while true do end", Failure::Stopped),
@@ -31,21 +31,23 @@ fn scripts_cannot_catch_termination() {
         ("string.rep('x', 2^40)", Failure::Memory),
     ] {
         for catcher in CATCHERS {
-            let long = rig.time;
+            let default_time = harness.time;
             if failure == Failure::Time {
-                rig.time = Duration::from_millis(2);
+                harness.time = Duration::from_millis(2);
             }
+
             let script = format!("local function f() {body} end {catcher} redis.call('ping')");
-            assert_eq!(rig.run(&script, &[]), Err(failure.clone()), "{script}");
-            assert!(!rig.host.borrow().seen.concat().contains("ping"), "{script}");
+            assert_eq!(harness.run(&script, &[]), Err(failure.clone()), "{script}");
+            assert!(!harness.host.borrow().seen.concat().contains("ping"), "{script}");
             assert_eq!(
-                rig.interpreter.memory_bytes() == 0,
+                harness.interpreter.memory_bytes() == 0,
                 failure == Failure::Memory,
                 "only a memory failure \
                  drops the Lua state"
             );
-            rig.time = long;
-            assert_eq!(rig.show("return 1"), ":1");
+
+            harness.time = default_time;
+            assert_eq!(harness.show("return 1"), ":1");
         }
     }
 }
@@ -61,8 +63,10 @@ fn long_calls_are_interrupted() {
          local a, list = ('a'):rep(60), '[' .. ('1,'):rep(1000) .. '1]'
          local function stop(f, ...) redis.call('ping') redis.acl_check_cmd('stop') return f(...) end"
     );
-    let mut rig = Harness::new(SMALL);
-    assert_eq!(rig.show(&format!("{data} return #long")), ":268435456");
+
+    let mut harness = Harness::new(SMALL);
+    assert_eq!(harness.show(&format!("{data} return #long")), ":268435456");
+
     for call in [
         "string.find, a, ('a?'):rep(60) .. a",
         "string.gsub, a, ('.-'):rep(30) .. 'b', ''",
@@ -85,21 +89,23 @@ fn long_calls_are_interrupted() {
         "struct.size, ('b'):rep(1000)",
         "assert, shared",
     ] {
-        assert_eq!(rig.show(&format!("{data} return stop({call})")), "Stopped", "{call}");
+        assert_eq!(harness.show(&format!("{data} return stop({call})")), "Stopped", "{call}");
     }
+
     assert_eq!(
-        rig.show(&format!("{data} return stop(string.rep, '', 2^50)")),
+        harness.show(&format!("{data} return stop(string.rep, '', 2^50)")),
         "$0",
         "a short call finishes without \
          interruption"
     );
-    rig.time = Duration::ZERO;
-    assert_eq!(rig.show("the compiler does not get to this error"), "Time");
+
+    harness.time = Duration::ZERO;
+    assert_eq!(harness.show("the compiler does not get to this error"), "Time");
 }
 
 #[test]
 fn buffers_outside_lua_are_bounded() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     let data = "local s, t = ('x'):rep(1e5), {} for i = 1, 5000 do t[i] = s end";
     for body in [
         "table.concat(t)",
@@ -112,30 +118,31 @@ fn buffers_outside_lua_are_bounded() {
         "redis.call(unpack(t))",
         "redis.log(0, unpack(t))",
     ] {
-        assert_eq!(rig.show(&format!("{data} {body}")), "Memory", "{body}");
+        assert_eq!(harness.show(&format!("{data} {body}")), "Memory", "{body}");
     }
-    assert_eq!(rig.run("return 1", &[&vec![0; SMALL]]), Err(Failure::Memory));
-    rig.reply_bytes_max = 9;
-    assert_eq!([rig.show("return 'abc'"), rig.show("return 'abcd'")], ["$3 abc", "Memory"]);
+
+    assert_eq!(harness.run("return 1", &[&vec![0; SMALL]]), Err(Failure::Memory));
+    harness.reply_bytes_max = 9;
+    assert_eq!([harness.show("return 'abc'"), harness.show("return 'abcd'")], ["$3 abc", "Memory"]);
 }
 
 #[test]
 fn garbage_does_not_count_toward_memory_limit() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     for round in 0..10 {
-        assert_eq!(rig.run("return #ARGV[1]", &[&vec![round; 850_000]]), Ok(b":850000\r\n".to_vec()));
-        assert_eq!(rig.show("local s = ('x'):rep(2e5) for i = 1, 20 do local t = s .. i end return 1"), ":1");
-        assert_eq!(rig.show("local s = ('x'):rep(8e5) for i = 1, 5000 do local t = {i} end return 1"), ":1");
+        assert_eq!(harness.run("return #ARGV[1]", &[&vec![round; 850_000]]), Ok(b":850000\r\n".to_vec()));
+        assert_eq!(harness.show("local s = ('x'):rep(2e5) for i = 1, 20 do local t = s .. i end return 1"), ":1");
+        assert_eq!(harness.show("local s = ('x'):rep(8e5) for i = 1, 5000 do local t = {i} end return 1"), ":1");
     }
 }
 
 #[test]
 fn compiled_script_cache_is_bounded() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     for number in 0..2000 {
         let script = Script::new(format!("return '{number:01000}'").as_bytes()).unwrap();
-        assert_eq!(rig.interpreter.compile(&script), Ok(()));
-        assert!(rig.interpreter.memory_bytes() < SMALL / 2);
+        assert_eq!(harness.interpreter.compile(&script), Ok(()));
+        assert!(harness.interpreter.memory_bytes() < SMALL / 2);
     }
 }
 
@@ -165,7 +172,7 @@ fn memory_can_run_out_anywhere() {
 #[test]
 fn deep_nesting_fits_a_stack_of_two_mebibytes() {
     let test = || {
-        let mut rig = Harness::new(LARGE);
+        let mut harness = Harness::new(LARGE);
         let parameters: String = (0..190).map(|number| format!("p{number},")).collect();
         for (script, expected) in [
             ("local function f() return 1 + f() end f()", "stack overflow"),
@@ -187,10 +194,11 @@ fn deep_nesting_fits_a_stack_of_two_mebibytes() {
             (&format!("return {}", "(".repeat(10_000)), "too many syntax levels"),
             (&format!("coroutine.wrap(function({parameters} ...) return ... end)() return 1"), ":1"),
         ] {
-            let answer = rig.show(script);
-            assert!(answer.contains(expected), "{script}: {answer}");
+            let reply = harness.show(script);
+            assert!(reply.contains(expected), "{script}: {reply}");
         }
     };
+
     std::thread::Builder::new().stack_size(2 << 20).spawn(test).unwrap().join().unwrap();
 }
 

@@ -85,9 +85,11 @@ impl Harness {
             stop: Some(Arc::clone(&self.host.borrow().stop)),
             reply_bytes_max: self.reply_bytes_max,
         };
+
         let mut reply = b"earlier".to_vec();
         let method = if self.is_wide { Interpreter::run_wide } else { Interpreter::run };
         let result = method(&mut self.interpreter, &script, &run, &mut reply);
+
         let added = reply.strip_prefix(b"earlier").expect("earlier replies are preserved");
         assert_eq!(added.is_empty(), result.is_err());
         result.map(|()| added.to_vec())

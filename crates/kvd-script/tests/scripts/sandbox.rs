@@ -7,11 +7,11 @@ use crate::rig::{Harness, SMALL};
 
 #[test]
 fn dangerous_globals_do_not_exist() {
-    let mut rig = Harness::new(SMALL);
+    let mut harness = Harness::new(SMALL);
     for name in
         "io require package module debug load loadstring loadfile dofile print setfenv getfenv newproxy".split(' ')
     {
-        assert!(rig.show(&format!("return {name}")).contains("nonexistent global variable"), "{name}");
+        assert!(harness.show(&format!("return {name}")).contains("nonexistent global variable"), "{name}");
     }
 }
 
@@ -41,12 +41,14 @@ fn no_shared_table_can_be_changed() {
 
 #[test]
 fn settings_last_for_one_run() {
-    let mut rig = Harness::new(SMALL);
-    let look = "return {cjson.encode(1 / 3), false, math.random(1e9), KEYS[1], ARGV.x}";
-    let before = rig.show(look);
+    let mut harness = Harness::new(SMALL);
+    let probe = "return {cjson.encode(1 / 3), false, math.random(1e9), KEYS[1], ARGV.x}";
+    let before = harness.show(probe);
+
     let change = "cjson.encode_number_precision(2) redis.setresp(3) math.randomseed(7) KEYS[1] = 1 ARGV.x = 1";
-    assert_eq!(rig.show(&format!("{change} return cjson.encode(1 / 3)")), "$4 0.33");
-    assert_eq!(rig.show(look), before);
-    rig.seed += 1;
-    assert_ne!(rig.show(look), before);
+    assert_eq!(harness.show(&format!("{change} return cjson.encode(1 / 3)")), "$4 0.33");
+    assert_eq!(harness.show(probe), before);
+
+    harness.seed += 1;
+    assert_ne!(harness.show(probe), before);
 }
