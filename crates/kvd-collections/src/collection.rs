@@ -161,6 +161,12 @@ impl Contents {
         if self.trees().expiries.is_empty() { None } else { self.trees().expiries.get(name).map(number_of) }
     }
 
+    /// Returns whether a field has expired. It stays in the hash until the engine removes it.
+    #[inline]
+    pub fn field_has_expired(&self, name: &[u8], now_ms: u64) -> bool {
+        self.field_expiry(name).is_some_and(|time_ms| time_ms <= now_ms)
+    }
+
     /// Returns the number of fields whose expiry time is `time_ms` or earlier.
     #[inline]
     pub fn fields_expired_by(&self, time_ms: u64) -> usize {

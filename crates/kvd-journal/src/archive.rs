@@ -129,9 +129,7 @@ impl Archive {
             return Err(Error::Gone { after, begins: self.segments[0].1.base });
         };
         self.records(first, &mut |name, offset, head, body, last_valid| match head.kind {
-            Kind::Group => {
-                visit(head.now_ms, Group::new(name, offset, head, Revision(after.0 + 1)..=last_valid, body))
-            }
+            Kind::Group => visit(head.now_ms, Group::new(name, offset, head, Revision(after.0 + 1)..=last_valid, body)),
             _ => Ok(ControlFlow::Continue(())),
         })
     }

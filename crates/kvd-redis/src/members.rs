@@ -45,12 +45,6 @@ pub(crate) fn wait(answer: &mut Answer, timeout: Option<Duration>) {
     answer.set_wait(Wait { timeout, ..Wait::default() });
 }
 
-/// Returns whether a hash's field has expired. It stays in the hash until the engine removes it.
-#[inline]
-pub(crate) fn has_expired(contents: &Contents, name: &[u8], now_ms: u64) -> bool {
-    contents.field_expiry(name).is_some_and(|time_ms| time_ms <= now_ms)
-}
-
 /// Calls `edit`, and records a keyspace notification if it changes the collection. The draft may already have the edits of
 /// earlier commands in a pipeline.
 #[inline]

@@ -6,7 +6,7 @@ use kvd_types::collections::Contents;
 use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{SYNTAX, invalid, is, signed_count};
-use crate::members::{WriteValue, charge_all, charge_bytes, has_expired};
+use crate::members::{WriteValue, charge_all, charge_bytes};
 
 /// Returns the ranks below `len` in random order. It is a Fisher-Yates shuffle that stores only the displaced ranks, so its cost
 /// depends on the number of ranks taken.
@@ -88,7 +88,7 @@ fn write_sample(
 
         let mut member = contents.members(rank..rank + 1);
         let (name, value) = member.next_pair().expect("the rank is in range");
-        if !has_expired(contents, name, now_ms) {
+        if !contents.field_has_expired(name, now_ms) {
             charge_bytes(operands, name.len() + write_value.map_or(0, |_| value.len()))?;
             answer.bytes(name);
             if let Some(write_value) = write_value {
@@ -104,6 +104,6 @@ fn unexpired_ranks(operands: &Operands, contents: &Contents) -> Result<Vec<usize
     charge_all(operands, contents)?;
     let mut members = contents.members(0..contents.len());
     let is_unexpired =
-        |_: &usize| members.next_pair().is_some_and(|(name, _)| !has_expired(contents, name, operands.now_ms()));
+        |_: &usize| members.next_pair().is_some_and(|(name, _)| !contents.field_has_expired(name, operands.now_ms()));
     Ok((0..contents.len()).filter(is_unexpired).collect())
 }

@@ -4,7 +4,7 @@ use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
 use crate::glob;
-use crate::members::{WriteValue, charge_bytes, has_expired, ordered_integers};
+use crate::members::{WriteValue, charge_bytes, ordered_integers};
 
 const DEFAULT_COUNT: usize = 10;
 
@@ -74,7 +74,7 @@ pub(crate) fn scan(call: &mut Call, kind: Kind, write_value: Option<WriteValue>)
     let page = call.reply.open(Item::Array);
     let mut items = 0;
     let mut add = |name: &[u8], value: &[u8]| {
-        if options.matches(call.keys, name)? && !has_expired(contents, name, call.keys.now_ms()) {
+        if options.matches(call.keys, name)? && !contents.field_has_expired(name, call.keys.now_ms()) {
             charge_bytes(call.keys, name.len() + write_value.map_or(0, |_| value.len()))?;
             call.reply.bytes(name);
             items += 1;

@@ -117,7 +117,19 @@ pub fn put_entry(draft: &mut Draft, id: Id, strings: &[impl AsRef<[u8]>]) {
     draft.put_in(Section::Entries, Numbers::of_id(id).bytes(), &value);
 }
 
-/// Removes an entry, and returns whether it existed. The caller must then call [`set_header`].
-pub fn remove_entry(draft: &mut Draft, id: Id) -> bool {
-    draft.remove_in(Section::Entries, Numbers::of_id(id).bytes())
+/// Removes the entries with these IDs, and returns how many of them existed.
+pub fn remove_entries(draft: &mut Draft, ids: impl IntoIterator<Item = Id>) -> Result<usize, Damaged> {
+    let mut header = header(draft)?;
+    let mut removed = 0;
+    for id in ids {
+        if draft.remove_in(Section::Entries, Numbers::of_id(id).bytes()) {
+            header.max_deleted_id = header.max_deleted_id.max(id);
+            removed += 1;
+        }
+    }
+
+    if removed > 0 {
+        set_header(draft, header);
+    }
+    Ok(removed)
 }

@@ -20,6 +20,11 @@ impl Id {
         Some(Id { ms: ms.parse().ok()?, sequence: sequence.parse().ok()? })
     }
 
+    /// Returns the ID that a new entry gets at the Unix time `now_ms`, if this is the stream's last ID.
+    pub fn next_at(self, now_ms: u64) -> Option<Id> {
+        Some(self.next()?.max(Id { ms: now_ms, sequence: 0 }))
+    }
+
     /// Returns the smallest greater ID.
     pub fn next(self) -> Option<Id> {
         match self.sequence.checked_add(1) {

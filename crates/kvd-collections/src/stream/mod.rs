@@ -23,7 +23,7 @@ use std::ops::Range;
 
 use self::encoding::Reader;
 pub use self::entries::{
-    Fields, Header, decode_entry, entries, entry, entry_ranks, header, id_at, put_entry, remove_entry, set_header,
+    Fields, Header, decode_entry, entries, entry, entry_ranks, header, id_at, put_entry, remove_entries, set_header,
 };
 pub use self::groups::{
     Consumer, Group, NAME_BYTES_MAX, Pending, consumer, consumers, group, groups, pending, pending_bounds,

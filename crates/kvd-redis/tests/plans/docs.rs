@@ -59,9 +59,9 @@ fn command_info_and_docs_match_redis() {
     assert_eq!(info.replace("\r\n", " "), expected);
 
     let docs = encode(Protocol::Resp2, |output| docs::docs(output, Some(&[b"GETDEL", b"nosuch"])));
-    let expected = "*2|$6|getdel|*10|$7|summary|$65|Returns the string value of a key after deleting the key.|$5|since|$5|6.2.0|\
+    let expected = "*2|$6|getdel|*10|$7|summary|$57|Returns the string value of a key after deleting the key.|$5|since|$5|6.2.0|\
         $5|group|$6|string|$10|complexity|$4|O(1)|$9|arguments|*1|*6|$4|name|$3|key|$4|type|$3|key|$14|key_spec_index|:0|";
-    assert_eq!(docs.replace("\r\n", "|").replace("$57", "$65"), expected);
+    assert_eq!(docs.replace("\r\n", "|"), expected);
 
     assert_eq!(
         encode(Protocol::Resp2, docs::count),

@@ -3,7 +3,7 @@
 use kvd_types::collections::Contents;
 use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
-use crate::members::{charge_all, charge_bytes, has_expired};
+use crate::members::{charge_all, charge_bytes};
 use crate::random::random_members;
 use crate::scan::scan;
 
@@ -11,7 +11,7 @@ use crate::scan::scan;
 #[inline]
 pub(crate) fn field<'c>(hash: &'c Contents, name: &[u8], now_ms: u64) -> Option<&'c [u8]> {
     let value = hash.get(name)?;
-    if has_expired(hash, name, now_ms) { None } else { Some(value) }
+    if hash.field_has_expired(name, now_ms) { None } else { Some(value) }
 }
 
 /// Returns the value of a field of the command's key.
@@ -44,7 +44,8 @@ pub(super) fn hexists(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn hstrlen(call: &mut Call) -> Result<(), Error> {
-    call.reply.count(field_of_key(call.keys, &call.arguments[2])?.map_or(0, <[u8]>::len));
+    let value = field_of_key(call.keys, &call.arguments[2])?;
+    call.reply.count(value.map_or(0, <[u8]>::len));
     Ok(())
 }
 
@@ -86,7 +87,7 @@ fn write_all(
     answer.push(aggregate(hash.len() - expired));
     let mut fields = hash.members(0..hash.len());
     while let Some((name, value)) = fields.next_pair() {
-        if expired == 0 || !has_expired(hash, name, operands.now_ms()) {
+        if expired == 0 || !hash.field_has_expired(name, operands.now_ms()) {
             write(answer, name, value);
         }
     }

@@ -6,7 +6,7 @@ use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use super::read::field_of_key;
 use crate::arguments::{Arguments, float, integer, invalid, wrong_arity};
-use crate::members::{charge_bytes, has_expired, with_event};
+use crate::members::{charge_bytes, with_event};
 
 /// Sets a field and removes its expiry time. Returns whether the field is new.
 #[inline]
@@ -19,7 +19,7 @@ pub(super) fn overwrite(hash: &mut Draft, name: &[u8], value: &[u8], now_ms: u64
 
 /// Sets a field and keeps its expiry time, unless that time has passed.
 pub(super) fn update(hash: &mut Draft, name: &[u8], value: &[u8], now_ms: u64) {
-    if has_expired(hash, name, now_ms) {
+    if hash.field_has_expired(name, now_ms) {
         hash.set_field_expiry(name, None);
     }
     hash.put(name, value);
@@ -57,7 +57,7 @@ pub(super) fn hdel(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let hash = call.keys.edit(0, Kind::Hash)?;
     call.reply.count(with_event(hash, "hdel", |hash| {
-        call.arguments[2..].iter().filter(|name| !has_expired(hash, name, now_ms) && hash.remove(name)).count()
+        call.arguments[2..].iter().filter(|name| !hash.field_has_expired(name, now_ms) && hash.remove(name)).count()
     }));
     Ok(())
 }

@@ -79,11 +79,11 @@ impl NewId {
 
     /// Returns the ID of the entry that follows `last`.
     pub(super) fn after(self, last: Id, now_ms: u64) -> Result<Id, Error> {
-        let next = last
-            .next()
-            .ok_or(invalid("ERR The stream has exhausted the last possible ID, unable to add more items"))?;
+        let exhausted = || invalid("ERR The stream has exhausted the last possible ID, unable to add more items");
+        let next = last.next().ok_or_else(exhausted)?;
+
         match self {
-            NewId::Automatic => Ok(next.max(Id { ms: now_ms, sequence: 0 })),
+            NewId::Automatic => last.next_at(now_ms).ok_or_else(exhausted),
             NewId::AtTime(ms) if ms >= next.ms => Ok(next.max(Id { ms, sequence: 0 })),
             NewId::Explicit(id) if id >= next => Ok(id),
             _ => Err(invalid("ERR The ID specified in XADD is equal or smaller than the target stream top item")),

@@ -63,18 +63,10 @@ pub(super) fn xtrim(call: &mut Call) -> Result<(), Error> {
 pub(super) fn xdel(call: &mut Call) -> Result<(), Error> {
     let mut removed = 0;
     if call.keys.get(0, Kind::Stream)?.is_some() {
+        let ids: Vec<Id> = call.arguments[2..].iter().map(|id| ids::explicit(id)).collect::<Result<_, _>>()?;
         let draft = call.keys.edit(0, Kind::Stream)?;
-        let mut header = stream::header(draft)?;
-        for argument in &call.arguments[2..] {
-            let id = ids::explicit(argument)?;
-            if stream::remove_entry(draft, id) {
-                header.max_deleted_id = header.max_deleted_id.max(id);
-                removed += 1;
-            }
-        }
-
+        removed = stream::remove_entries(draft, ids)?;
         if removed > 0 {
-            stream::set_header(draft, header);
             draft.notify("xdel");
         }
     }

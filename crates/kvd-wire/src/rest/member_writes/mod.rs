@@ -6,8 +6,8 @@ pub(super) mod restore;
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use kvd_types::collections::stream::{self, Id};
-use kvd_types::collections::{Damaged, Direction, Draft};
+use kvd_types::collections::stream;
+use kvd_types::collections::{Direction, Draft};
 use kvd_types::{
     Answer, Call, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn,
     OperationKey, Properties, Transaction,
@@ -166,7 +166,7 @@ fn put(
         }
         Member::Entry { id, fields } => {
             let last = stream::header(draft)?.last_id;
-            let id = id.or_else(|| last.next().map(|next| next.max(Id { ms: now_ms, sequence: 0 })));
+            let id = id.or_else(|| last.next_at(now_ms));
             let id = id.filter(|id| *id > last).ok_or_else(|| {
                 invalid(format!("the ID of a new entry must be greater than the stream's last ID, which is {last}"))
             })?;
@@ -189,13 +189,16 @@ fn remove(call: &mut Call) -> Result<(), Error> {
     call.keys.charge(if kind == Kind::List { contents.len() } else { 0 })?;
     let draft = call.keys.edit(0, kind)?;
 
-    let is_live = |draft: &Draft, name: &[u8]| draft.field_expiry(name).is_none_or(|at_ms| at_ms > now_ms);
+    let is_live = |draft: &Draft, name: &[u8]| !draft.field_has_expired(name, now_ms);
     let (count, event) = match kind {
         Kind::Hash => (call.arguments.iter().filter(|name| is_live(draft, name) && draft.remove(name)).count(), "hdel"),
         Kind::Set => (call.arguments.iter().filter(|name| draft.remove(name)).count(), "srem"),
         Kind::SortedSet => (call.arguments.iter().filter(|name| draft.remove(name)).count(), "zrem"),
         Kind::List => (remove_elements(draft, call.arguments), "lrem"),
-        Kind::Stream => (remove_entries(draft, call.arguments)?, "xdel"),
+        Kind::Stream => {
+            let ids = call.arguments.iter().filter_map(|name| page::id_of(name));
+            (stream::remove_entries(draft, ids)?, "xdel")
+        }
         Kind::PagedString => return Err(Error::WrongType),
     };
     if count > 0 {
@@ -213,16 +216,6 @@ fn remove_elements(draft: &mut Draft, values: &[Cow<'_, [u8]>]) -> usize {
         draft.cut(run[0]..run[0] + run.len());
     }
     ranks.len()
-}
-
-fn remove_entries(draft: &mut Draft, names: &[Cow<'_, [u8]>]) -> Result<usize, Damaged> {
-    let header = stream::header(draft)?;
-    let ids = names.iter().filter_map(|name| page::id_of(name));
-    let removed: Vec<Id> = ids.filter(|id| stream::remove_entry(draft, *id)).collect();
-    if let Some(greatest) = removed.iter().max() {
-        stream::set_header(draft, stream::Header { max_deleted_id: header.max_deleted_id.max(*greatest), ..header });
-    }
-    Ok(removed.len())
 }
 
 /// The arguments are the maximum number of members and the name of the end.
