@@ -10,10 +10,12 @@ const OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 #[allow(clippy::print_stdout, reason = "cargo reads the standard output of a build script")]
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
+
     // A cross-compiled program cannot be run to test an option.
     if variable("OPT_LEVEL") != "3" || variable("HOST") != variable("TARGET") {
         return Ok(());
     }
+
     for option in OPTIONS {
         if is_supported(option)? {
             println!("cargo::rustc-link-arg-bins={option}");
@@ -27,10 +29,12 @@ fn is_supported(option: &str) -> io::Result<bool> {
     let program = Path::new(&variable("OUT_DIR")).join("probe");
     let source = program.with_extension("rs");
     fs::write(&source, "fn main() {}")?;
+
     let mut rustc = Command::new(variable("RUSTC"));
     rustc.args(variable("CARGO_ENCODED_RUSTFLAGS").split('\x1f').filter(|flag| !flag.is_empty()));
     rustc.args(env::var("RUSTC_LINKER").ok().map(|linker| format!("-Clinker={linker}")));
     rustc.arg(format!("-Clink-arg={option}")).arg("-o").arg(&program).arg(&source);
+
     Ok(rustc.output()?.status.success() && Command::new(&program).output().is_ok_and(|run| run.status.success()))
 }
 

@@ -18,7 +18,7 @@ fn eventually<T>(attempt: impl Fn() -> Result<T, Error>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         match attempt() {
-            Ok(done) => return done,
+            Ok(value) => return value,
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
     }
@@ -36,12 +36,16 @@ fn sets<'k>(keys: [&'k str; 3], value: &str) -> Vec<Set<'k>> {
 
 /// Checks which writes each mode admits. With partitions, the keys `a`, `b` and `c` are in different ones.
 fn only_the_writer_writes(server: &Server) {
-    let (client, mut resp) = (client(server), RespConnection::open(server.resp_address()));
-    let (mirror, stale) = (client.as_writer("mirror"), client.as_writer("stale"));
+    let client = client(server);
+    let mut resp = RespConnection::open(server.resp_address());
+    let mirror = client.as_writer("mirror");
+    let stale = client.as_writer("stale");
     let mode = AccessMode::read_only("moving").with_writer("mirror");
+
     assert_eq!(eventually(|| client.access()), AccessMode::read_write());
     eventually(|| client.set_many(sets(["a", "b", "c"], "1")));
     assert_eq!(resp.run_line("RPUSH list 1"), "(integer) 1");
+
     eventually(|| client.set_access(&mode));
     assert_eq!(client.access().unwrap(), mode);
 
@@ -54,17 +58,21 @@ fn only_the_writer_writes(server: &Server) {
         assert_refused(refused.delete_all());
         assert_refused(refused.import(Import::default(), file()));
     }
+
     for line in ["SET a 2", "MSET a 2 b 2 c 2", "INCR a", "BLPOP list 0", "FLUSHALL"] {
         let reply = resp.run_line(line);
         assert!(reply.contains("READONLY the store is read-only (moving)"), "{line}: {reply}");
     }
+
     let reply = format!("{:?}", resp.command(&["EVAL", "return redis.call('set', KEYS[1], 2)", "1", "a"]));
     assert!(reply.contains("READONLY"), "{reply}");
+
     for line in ["MULTI", "SET a 2", "SET b 2"] {
         resp.run_line(line);
     }
     let reply = resp.run_line("EXEC");
     assert!(reply.contains("READONLY"), "{reply}");
+
     for key in ["a", "b", "c"] {
         assert_eq!(client.get(key).unwrap().unwrap().bytes, "1");
     }
@@ -102,17 +110,22 @@ fn only_the_writer_writes(server: &Server) {
 
 /// Makes the store read-only while clients write, and checks that a read afterwards finds the last acknowledged writes.
 fn the_change_is_a_fence(servers: &[Server]) {
-    let (admin, started) = (client(&servers[0]), Barrier::new(5));
+    let admin = client(&servers[0]);
+    let started = Barrier::new(5);
     eventually(|| admin.set_access(&AccessMode::read_write()));
+
     let keys = |writer: usize| ["x", "y", "z"].map(|name| format!("{name}{writer}"));
     let write = |writer: usize| {
-        let (client, keys) = (client(&servers[writer % servers.len()]), keys(writer));
+        let client = client(&servers[writer % servers.len()]);
+        let keys = keys(writer);
         let write = |count: u64| match writer % 2 {
             0 => client.set(&keys[0], count.to_string()).map(drop),
             _ => client.set_many(sets(keys.each_ref().map(String::as_str), &count.to_string())).map(drop),
         };
+
         eventually(|| write(0));
         started.wait();
+
         let mut acknowledged = 0;
         loop {
             match write(acknowledged + 1) {
@@ -127,9 +140,11 @@ fn the_change_is_a_fence(servers: &[Server]) {
         let writers = [0, 1, 2, 3].map(|writer| scope.spawn(move || write(writer)));
         started.wait();
         eventually(|| admin.set_access(&AccessMode::read_only("fence")));
+
         let seen = [0, 1, 2, 3].map(|writer| eventually(|| admin.get(&keys(writer)[0])).unwrap().bytes);
         for (writer, seen) in writers.into_iter().zip(seen) {
-            let (acknowledged, seen) = (writer.join().unwrap(), str::from_utf8(&seen).unwrap().parse::<u64>().unwrap());
+            let acknowledged = writer.join().unwrap();
+            let seen = str::from_utf8(&seen).unwrap().parse::<u64>().unwrap();
             assert!(seen >= acknowledged, "write {acknowledged} was acknowledged, but the fence ended at write {seen}");
         }
     });
@@ -147,12 +162,19 @@ fn assert_fenced(server: &Server) {
 fn check_replicated(mut nodes: Nodes) {
     only_the_writer_writes(&nodes[1]);
     the_change_is_a_fence(&nodes[..]);
+
     nodes[0].kill();
     assert_fenced(&nodes[1]);
+
     nodes[0].restart();
     eventually(|| client(&nodes[0]).snapshot());
-    (0..3).for_each(|node| nodes[node].kill());
-    (0..3).for_each(|node| nodes[node].restart());
+
+    for node in 0..3 {
+        nodes[node].kill();
+    }
+    for node in 0..3 {
+        nodes[node].restart();
+    }
     assert_fenced(&nodes[0]);
 }
 
@@ -161,9 +183,11 @@ fn a_standalone_server_enforces_and_keeps_its_mode() {
     let mut server = Server::start();
     only_the_writer_writes(&server);
     the_change_is_a_fence(std::slice::from_ref(&server));
+
     server.kill();
     server.restart();
     assert_fenced(&server);
+
     client(&server).set_access(&AccessMode::read_write()).unwrap();
     server.kill();
     server.restart();

@@ -24,10 +24,10 @@ fn real_s() -> i64 {
 
 /// Waits until the server has detected that its clock was moved by `by_s` seconds.
 fn wait_until_set(server: &Server, by_s: i64) {
-    let begun = Instant::now();
+    let started = Instant::now();
     let set_ms = || ask(server, "GET /v1/stats", "").1["clock"]["set_ms"].as_i64().unwrap();
     while set_ms().abs_diff(1_000 * by_s) > 1_000 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the server did not detect the clock change");
+        assert!(started.elapsed() < Duration::from_secs(60), "the server did not detect the clock change");
     }
 }
 
@@ -38,11 +38,11 @@ fn number(redis: &mut RespConnection, line: &str) -> i64 {
 }
 
 /// Asserts that each key has approximately the given TTL in seconds.
-fn assert_left(server: &Server, expected: &[(&str, i64)]) {
+fn assert_ttls(server: &Server, expected: &[(&str, i64)]) {
     let mut redis = RespConnection::open(server.resp_address());
-    for (key, left_s) in expected {
+    for (key, ttl_s) in expected {
         let reply = number(&mut redis, &format!("TTL {key}"));
-        assert!((left_s - 30..=left_s + 1).contains(&reply), "{key} has {reply} s left, and should have {left_s}");
+        assert!((ttl_s - 30..=ttl_s + 1).contains(&reply), "{key} has {reply} s left, and should have {ttl_s}");
     }
 }
 
@@ -61,15 +61,15 @@ fn correcting_the_clock_after_startup_expires_no_key_early() {
         faults.set_clock(0);
         wait_until_set(&server, -ahead_s);
         let until_noon_s = 2 * HOUR_S + ahead_s.max(0);
-        assert_left(&server, &[("hour", HOUR_S), ("noon", until_noon_s)]);
+        assert_ttls(&server, &[("hour", HOUR_S), ("noon", until_noon_s)]);
         assert_eq!(redis.run_line(&format!("SET minute 1 EXAT {}", real_s() + 60)), "OK");
-        assert_left(&server, &[("minute", 60)]);
+        assert_ttls(&server, &[("minute", 60)]);
 
         // Once the snapshot is acknowledged, the corrected expiry times must be on disk.
         assert_eq!(ask(&server, "POST /v1/admin/snapshot?wait=true", "").0, 204);
         server.kill();
         server.restart();
-        assert_left(&server, &[("hour", HOUR_S), ("noon", until_noon_s), ("minute", 60)]);
+        assert_ttls(&server, &[("hour", HOUR_S), ("noon", until_noon_s), ("minute", 60)]);
     }
 }
 
@@ -79,13 +79,15 @@ fn acknowledged_write_after_a_clock_change_makes_corrected_ttls_durable() {
     faults.set_clock(-8 * HOUR_S);
     let mut server = Server::launched(faults.of_clock(&["--fsync", "always"]));
     assert_eq!(ask(&server, "PUT /v1/keys/hour?ttl=1h", "1").0, 201);
+
     faults.set_clock(0);
     // One acknowledged write must be enough to persist the corrected expiry times. Kill the server right after that
     // write.
     assert_eq!(ask(&server, "PUT /v1/keys/other", "1").0, 201);
+
     server.kill();
     server.restart();
-    assert_left(&server, &[("hour", HOUR_S)]);
+    assert_ttls(&server, &[("hour", HOUR_S)]);
 }
 
 #[test]
@@ -94,9 +96,11 @@ fn starting_with_a_fast_clock_has_no_lasting_effect() {
     faults.set_clock(YEAR_S);
     let mut server = Server::launched(faults.of_clock(&[]));
     assert_eq!(ask(&server, "PUT /v1/keys/a", "1").0, 201);
+
     assert!(server.stop().success());
     faults.set_clock(0);
     server.restart();
+
     // The warning appears in the log, in /readyz and in the statistics.
     let warning = "the system clock is 364 days ";
     assert!(server.log().contains(warning), "{}", server.log());
@@ -104,10 +108,12 @@ fn starting_with_a_fast_clock_has_no_lasting_effect() {
         let text = reply["warning"].as_str().or(reply["clock"]["warning"].as_str());
         assert!(status == 200 && text.is_some_and(|text| text.starts_with(warning)), "{reply}");
     }
+
     let mut redis = RespConnection::open(server.resp_address());
     assert_eq!(redis.run_line(&format!("SET x 1 EXAT {}", real_s() + 600)), "OK");
     assert_eq!(ask(&server, "PUT /v1/keys/y", "1").0, 201);
     assert_eq!(number(&mut redis, &format!("EXPIREAT y {}", real_s() + 600)), 1);
+
     let export = r#"{"kvd_export":1}
 {"key":"z","value":"1","expires_at_ms":MS}
 {"end":true,"items":1}
@@ -115,12 +121,12 @@ fn starting_with_a_fast_clock_has_no_lasting_effect() {
     let export = export.replace("MS", &(1_000 * (real_s() + 600)).to_string());
     let (status, imported) = ask(&server, "POST /v1/import", &export);
     assert_eq!((status, &imported["created"]), (200, &Value::from(1)), "{imported}");
-    assert_left(&server, &[("x", 600), ("y", 600), ("z", 600)]);
+    assert_ttls(&server, &[("x", 600), ("y", 600), ("z", 600)]);
 
     // After another restart, the warning is gone.
     assert!(server.stop().success());
     server.restart();
-    assert_left(&server, &[("x", 600), ("y", 600), ("z", 600)]);
+    assert_ttls(&server, &[("x", 600), ("y", 600), ("z", 600)]);
     assert_eq!(ask(&server, "GET /readyz", "").1["warning"], Value::Null);
 }
 
@@ -134,18 +140,22 @@ fn absolute_expiry_is_exact_after_a_slow_startup() {
         let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
         assert_eq!(redis.command(&words).to_string(), "OK");
     }
+
     assert!(server.stop().success());
     server.restart();
+
     let mut redis = RespConnection::open(server.resp_address());
     assert_eq!(redis.run_line("SET k 1"), "OK");
     let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
-    let (before, at_ms) = (now_ms(), now_ms() + 60_000);
+    let before = now_ms();
+    let at_ms = now_ms() + 60_000;
     assert_eq!(redis.run_line(&format!("GETEX k PXAT {at_ms}")), "\"1\"");
-    let left_ms = number(&mut redis, "PTTL k");
+
+    let ttl_ms = number(&mut redis, "PTTL k");
     let after = now_ms();
     assert!(
-        (at_ms - after - 5..=at_ms - before + 5).contains(&left_ms),
-        "the TTL is {left_ms} ms, expected about \
+        (at_ms - after - 5..=at_ms - before + 5).contains(&ttl_ms),
+        "the TTL is {ttl_ms} ms, expected about \
          60,000"
     );
     assert_eq!(number(&mut redis, "PEXPIRETIME k"), at_ms);

@@ -33,8 +33,8 @@ fn client(member: &Machine, secret: &str) -> Client {
 }
 
 /// Extracts the secret from the output of `kvd token create`.
-fn secret(said: &str) -> &str {
-    said.split_whitespace().find(|word| word.starts_with("kvd_")).expect("a secret is printed")
+fn secret(output: &str) -> &str {
+    output.split_whitespace().find(|word| word.starts_with("kvd_")).expect("a secret is printed")
 }
 
 /// A three-member cluster with an authenticated client for each member.
@@ -52,24 +52,27 @@ impl Cluster {
         let machines = [1, 2, 3].map(|number| network.machine(number));
         let [first, others @ ..] = &machines;
         first.run("kvd start && kvcli set before=1 && kvd stop");
+
         let [for_first, for_others] = blocks(GUIDE, "Turn a server into a cluster", "sh")[..] else {
             panic!("the section has an unexpected number of code blocks");
         };
-        let said = first.run(for_first);
+        let output = first.run(for_first);
         for machine in others {
             machine.run(for_others);
         }
-        Cluster::connect(network, machines, secret(&said))
+        Cluster::connect(network, machines, secret(&output))
     }
 
     fn connect(network: &Network, machines: [Machine; 3], secret: &str) -> Cluster {
-        let (first, for_client) = (&machines[0], blocks(GUIDE, "Three machines", "sh")[3]);
+        let first = &machines[0];
+        let for_client = blocks(GUIDE, "Three machines", "sh")[3];
         let clients = machines.each_ref().map(|machine| client(machine, secret));
+
         let client = network.machine(4);
         std::fs::copy(first.path(AUTHORITY), client.path("ca.pem")).unwrap();
         std::fs::write(client.path("secret"), secret).unwrap();
-        let said = client.run(&format!("{{\n{for_client}\n}} < secret"));
-        assert!(said.contains("10.0.0.3:7490"), "{said}");
+        let output = client.run(&format!("{{\n{for_client}\n}} < secret"));
+        assert!(output.contains("10.0.0.3:7490"), "{output}");
         Cluster { machines, clients, client, secret: secret.to_owned() }
     }
 
@@ -96,18 +99,20 @@ impl Cluster {
     }
 }
 
-/// Returns the index of the leader, as reported to the client `asked`.
-fn leader(asked: &Client) -> usize {
-    asked.cluster().unwrap().members.iter().position(|member| member.role == "leader").expect(
-        "the cluster has a \
-         leader",
-    )
+/// Returns the index of the leader, as reported to `client`.
+fn leader(client: &Client) -> usize {
+    let members = client.cluster().unwrap().members;
+    members.iter().position(|member| member.role == "leader").expect("the cluster has a leader")
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+
         // Print the server logs to help diagnose a failed test.
-        for machine in self.machines.iter().filter(|_| std::thread::panicking()) {
+        for machine in &self.machines {
             let log = machine.run("tail --lines=30 /var/lib/kvd/kvd.log || true");
             drop(writeln!(io::stderr(), "{}: {log}", machine.address()));
         }
@@ -121,12 +126,14 @@ fn listen(cluster: &Cluster, members: &[usize]) -> Vec<RespConnection> {
     for (at, next) in members.iter().zip(members.iter().cycle().skip(1)) {
         let [mut subscriber, mut reader, mut writer] = [at, next, next].map(|at| cluster.authenticated_resp(*at));
         let name = format!("{at}-of-{}", members.len());
+
         let RespReply::Integer(id) = subscriber.command(&["CLIENT", "ID"]) else { panic!("no ID") };
         assert_eq!(reader.run_line(&format!("CLIENT TRACKING ON REDIRECT {id}")), "OK");
         let events = format!("__keyspace@0__:{name}");
         for channel in [&name, &events, "__redis__:invalidate"] {
             assert!(subscriber.run_line(&format!("SUBSCRIBE {channel}")).starts_with(r#"["subscribe""#));
         }
+
         assert_eq!(reader.run_line(&format!("GET cached-{name}")), "(nil)");
         for (command, pushed) in [
             (format!("PUBLISH {name} hello"), format!(r#"["message", "{name}", "hello"]"#)),
@@ -150,10 +157,10 @@ fn logs(text: &str) -> String {
 }
 
 /// Retries a request for as long as it fails with the error `code`.
-fn retry_on<T>(code: &str, ask: impl Fn() -> Result<T, kvd_client::Error>) -> T {
+fn retry_on<T>(code: &str, request: impl Fn() -> Result<T, kvd_client::Error>) -> T {
     loop {
-        match ask() {
-            Ok(answer) => return answer,
+        match request() {
+            Ok(response) => return response,
             Err(error) => assert_eq!(error.code(), Some(code), "{error}"),
         }
     }
@@ -166,6 +173,7 @@ fn three_machines_form_a_cluster_from_one_command() {
     let [settings, copy, start, _] = blocks(GUIDE, "Three machines", "sh")[..] else {
         panic!("the section has an unexpected number of code blocks");
     };
+
     machines[0].run(settings);
     for machine in &machines[1..] {
         machine.run(copy);
@@ -175,6 +183,7 @@ fn three_machines_form_a_cluster_from_one_command() {
             scope.spawn(|| machine.run(start));
         }
     });
+
     let secret = machines[0].run("cat /etc/kvd/admin.token");
     assert_eq!(machines[1].run("ls /etc/kvd/tls"), "ca.pem\nserver.key\nserver.pem\n");
     let cluster = Cluster::connect(&network, machines, secret.trim());
@@ -214,7 +223,7 @@ fn three_members_replicate_and_survive_leader_failure() {
         assert_eq!(found.bytes, "1");
         assert_eq!(client.reading(Reads::Lease).get("read").unwrap().unwrap().bytes, "1");
         let mut connection = cluster.resp(at);
-        for (command, answer) in [
+        for (command, reply) in [
             (&["AUTH", &cluster.secret][..], RespReply::Simple("OK".to_owned())),
             (&["READONLY"], RespReply::Simple("OK".to_owned())),
             (&["GET", "read"], RespReply::Bulk(b"1".to_vec())),
@@ -222,7 +231,7 @@ fn three_members_replicate_and_survive_leader_failure() {
             (&["INCR", "read only"], RespReply::Integer(at as i64 + 1)),
             (&["GET", "read only"], RespReply::Bulk((at + 1).to_string().into_bytes())),
         ] {
-            assert_eq!(connection.command(command), answer, "{command:?} of {at}");
+            assert_eq!(connection.command(command), reply, "{command:?} of {at}");
         }
     }
 
@@ -230,26 +239,27 @@ fn three_members_replicate_and_survive_leader_failure() {
     for at in 0..3 {
         let mut connection = cluster.resp(at);
         assert_eq!(connection.command(&["AUTH", &cluster.secret]), RespReply::Simple("OK".to_owned()));
-        let asked = [&["GET", "read"][..], &["GET", "none"], &["SET", "many", "1"], &["GET", "many"], &["GET", "read"]];
-        connection.send(&asked.map(resp_request).concat());
-        let [one, many] = [b"1", b"1"].map(|value| RespReply::Bulk(value.to_vec()));
-        for answer in [one.clone(), RespReply::Null, RespReply::Simple("OK".to_owned()), many, one] {
-            assert_eq!(connection.read(), answer, "of {at}");
+        let requests =
+            [&["GET", "read"][..], &["GET", "none"], &["SET", "many", "1"], &["GET", "many"], &["GET", "read"]];
+        connection.send(&requests.map(resp_request).concat());
+        let [read_reply, many_reply] = [b"1", b"1"].map(|value| RespReply::Bulk(value.to_vec()));
+        for reply in [read_reply.clone(), RespReply::Null, RespReply::Simple("OK".to_owned()), many_reply, read_reply] {
+            assert_eq!(connection.read(), reply, "of {at}");
         }
     }
 
     // Commit a transaction through a different member, then check a failing condition.
-    let begun = clients[1].begin(kvd_client::Mode::ReadWrite).unwrap();
-    begun.set("in transaction", "1").unwrap();
-    clients[2].within(&begun.id()).unwrap().commit().unwrap();
+    let transaction = clients[1].begin(kvd_client::Mode::ReadWrite).unwrap();
+    transaction.set("in transaction", "1").unwrap();
+    clients[2].within(&transaction.id()).unwrap().commit().unwrap();
     assert!(clients[0].get("in transaction").unwrap().is_some());
     let refused =
         clients[2].set_with(Set { condition: Condition::Absent, ..Set::new(Key::new(&b"before"[..]).unwrap(), "2") });
     assert_eq!(refused.unwrap_err().code(), Some("precondition-failed"));
 
     // Creating or revoking a token on one member takes effect on all members.
-    let said = machines[1].run("kvd token create worker --write=jobs/");
-    let workers = machines.each_ref().map(|machine| client(machine, secret(&said)));
+    let output = machines[1].run("kvd token create worker --write=jobs/");
+    let workers = machines.each_ref().map(|machine| client(machine, secret(&output)));
     for worker in &workers {
         worker.set("jobs/1", "x").unwrap();
         assert_eq!(worker.set("other", "x").unwrap_err().code(), Some("forbidden"));
@@ -274,7 +284,9 @@ fn three_members_replicate_and_survive_leader_failure() {
     assert_eq!(clients[rest[1]].get("key 0").unwrap().unwrap().bytes, "0");
 
     // Subscribers are disconnected and subscribe again. Keyspace notifications remain enabled.
-    listening.into_iter().for_each(|mut connection| assert!(connection.is_closed()));
+    for mut connection in listening {
+        assert!(connection.is_closed());
+    }
     let listening = listen(&cluster, &rest);
 
     // The killed member returns after the others have purged the log entries that it needs. It restarts from a snapshot
@@ -294,13 +306,15 @@ fn three_members_replicate_and_survive_leader_failure() {
     assert_eq!(missed.unwrap().bytes, MISSED.to_string());
 
     // The leader cannot be removed, but leadership can be transferred.
-    let asked = &clients[rest[0]];
-    let numbers: Vec<u64> = asked.cluster().unwrap().members.iter().map(|member| member.id).collect();
-    let before = leader(asked);
-    assert_eq!(asked.remove_member(numbers[before]).unwrap_err().code(), Some("members-unchanged"));
-    asked.lead(numbers[(before + 1) % 3]).unwrap();
-    assert_eq!(leader(asked), (before + 1) % 3);
-    listening.into_iter().for_each(|mut connection| assert!(connection.is_closed()));
+    let client = &clients[rest[0]];
+    let ids: Vec<u64> = client.cluster().unwrap().members.iter().map(|member| member.id).collect();
+    let before = leader(client);
+    assert_eq!(client.remove_member(ids[before]).unwrap_err().code(), Some("members-unchanged"));
+    client.lead(ids[(before + 1) % 3]).unwrap();
+    assert_eq!(leader(client), (before + 1) % 3);
+    for mut connection in listening {
+        assert!(connection.is_closed());
+    }
 
     // A clean shutdown transfers leadership first.
     let stopped = leader(&clients[rest[0]]);
@@ -310,34 +324,34 @@ fn three_members_replicate_and_survive_leader_failure() {
     assert_ne!(leader(next), stopped);
 
     // Remove the stopped member. The remaining two keep serving.
-    next.remove_member(numbers[stopped]).unwrap();
+    next.remove_member(ids[stopped]).unwrap();
     assert_eq!(next.cluster().unwrap().members.len(), 2);
     assert_eq!(next.get("last").unwrap().unwrap().bytes, "3");
 
     // The removed member refuses to start. It can rejoin with an empty data directory, and if it is removed while
     // running, it finds out immediately.
-    let again = &machines[stopped];
+    let removed = &machines[stopped];
     let address = machines[(stopped + 1) % 3].address();
-    let ends = logs("removed from its cluster");
-    assert!(again.run_failing("kvd start").contains("removed from its cluster"));
-    again.run("rm -r /var/lib/kvd");
-    again.run(&format!("kvd start --join {address}:7490"));
+    let wait_for_removal = logs("removed from its cluster");
+    assert!(removed.run_failing("kvd start").contains("removed from its cluster"));
+    removed.run("rm -r /var/lib/kvd");
+    removed.run(&format!("kvd start --join {address}:7490"));
     assert_eq!(clients[stopped].get("last").unwrap().unwrap().bytes, "3");
     let members = next.cluster().unwrap().members;
     let joined = members.iter().max_by_key(|member| member.id).expect("the cluster has members");
     next.remove_member(joined.id).unwrap();
-    again.run(&ends);
+    removed.run(&wait_for_removal);
 
     // Run the README's example of three members on one machine.
     let fifth = network.machine(5);
-    let said = fifth.run(&blocks(README, "Three servers as one", "sh").concat());
-    assert!(said.contains("hello") && said.contains("127.0.0.1:7492"), "{said}");
+    let output = fifth.run(&blocks(README, "Three servers as one", "sh").concat());
+    assert!(output.contains("hello") && output.contains("127.0.0.1:7492"), "{output}");
     // `kvd cluster try` restarts a killed member.
-    let said = fifth.run(
+    let output = fifth.run(
         "kvd cluster try && kill -9 $(head -1 kvd-try/2/kvd.pid) && kvd cluster try
         kvcli --url 127.0.0.1:7481 get greeting && kvd cluster try --stop",
     );
-    assert!(said.contains("hello"), "{said}");
+    assert!(output.contains("hello"), "{output}");
 
     // Write more data than the log has preallocated space for.
     for byte in 0..3 {
@@ -356,16 +370,16 @@ fn documented_recovery_procedures_work() {
     else {
         panic!("the section has an unexpected number of code blocks");
     };
-    let has = |count: &str| {
+    let expect_members = |count: &str| {
         assert_eq!(client.run("kvcli get before").trim_end(), "1");
         assert_eq!(client.run("kvcli status --json | grep -o '\"id\"' | wc -l").trim_end(), count);
     };
 
     cluster.lose(2);
     client.run(remove);
-    has("2");
+    expect_members("2");
     third.run(join_first);
-    has("3");
+    expect_members("3");
 
     // Make the first member the leader for a second time.
     client.run("kvcli member lead 10.0.0.2:7490 && kvcli member lead 10.0.0.1:7490");
@@ -380,28 +394,34 @@ fn documented_recovery_procedures_work() {
     third.run("mount --bind -o ro /etc/kvd /etc/kvd");
     let output = third.run("kvd token create unwritten && umount /etc/kvd");
     assert!(output.contains("the change is in effect, but /etc/kvd/tokens.toml was not updated"), "{output}");
+
     let [export, export_settings] = blocks(OPERATIONS, "Backup and restore", "sh")[..] else {
         panic!("the section has an unexpected number of code blocks");
     };
     client.run(export);
     first.run(export_settings);
+
     cluster.lose(0);
     cluster.lose(2);
     // The only surviving member has no quorum, but it still serves local reads.
     assert_eq!(client.run("kvcli --url https://10.0.0.2:7481 --read local get before").trim_end(), "1");
     assert!(second.run_failing("kvd token export").contains("cannot reach a quorum"));
+
     second.run(recover);
-    has("1");
+    expect_members("1");
     for machine in [first, third] {
         machine.run(join_second);
     }
-    has("3");
+    expect_members("3");
 
-    (0..3).for_each(|at| cluster.lose(at));
+    for at in 0..3 {
+        cluster.lose(at);
+    }
     first.run(begin);
     second.run(join_first);
     client.run(import);
-    has("2");
+    expect_members("2");
+
     for machine in [first, second] {
         assert_eq!(self::client(machine, &revoked).get("before").unwrap_err().code(), Some("unauthenticated"));
         assert!(self::client(machine, &newer).get("before").unwrap().is_some());

@@ -131,28 +131,36 @@ fn file_errors_name_the_line_and_column() {
 fn other_errors_name_the_variable_or_argument() {
     let unknown = Check::new().env("KVD_LOG__LEVLE", "info").rejected();
     assert_eq!(unknown, "environment variable KVD_LOG__LEVLE: unknown key \"log.levle\"; did you mean \"log.level\"?");
+
     let of_another_version = Check::new().env("KVD_REPLICATION__PEERS", "3").rejected();
     assert!(
         of_another_version.starts_with("environment variable KVD_REPLICATION__PEERS: unknown key"),
         "{of_another_version}"
     );
+
     let wrong = Check::new().env("KVD_SERVER__WORKERS", "many").rejected();
     assert_eq!(
         wrong.split("; ").next().unwrap(),
         "environment variable KVD_SERVER__WORKERS: invalid value: string \"many\", expected a whole number"
     );
+
     let unknown = Check::new().args(&["--set", "log.lvel=info"]).rejected();
     assert_eq!(unknown, "--set log.lvel=info: unknown key \"log.lvel\"; did you mean \"log.level\"?");
+
     let incomplete = Check::new().args(&["--set", "log.level"]).rejected();
     assert_eq!(incomplete, "--set log.level: expected section.key=value, such as log.level=debug");
+
     let small = Check::new().env("KVD_log__level", "info").rejected();
     assert_eq!(small, "environment variable KVD_log__level: the name must be in upper case: KVD_LOG__LEVEL");
+
     let one_underscore = Check::new().env("KVD_SERVER_LISTEN", "127.0.0.1:0").rejected();
     assert_eq!(
         one_underscore,
         "environment variable KVD_SERVER_LISTEN: unknown setting; did you mean KVD_SERVER__LISTEN?"
     );
+
     Check::new().file("kvd.toml", "").env("KVD_URL", "http://h:1").env("KVD_TX", "1").accepted();
+
     let wrong = Check::new().args(&["--listen", "localhost"]).rejected();
     assert!(
         wrong.starts_with(
@@ -168,8 +176,10 @@ fn a_memory_limit_is_a_size_and_shown_as_given() {
     let shown = Check::new().args(&["--max-memory", "64MiB", "--set", "memory.policy=evict"]).accepted();
     assert!(shown.contains("64MiB") && shown.contains("--max-memory"), "{shown}");
     assert!(shown.contains("evict"), "{shown}");
+
     let refused = Check::new().args(&["--max-memory", "much"]).rejected();
     assert!(refused.starts_with("--max-memory: ") && refused.contains("a size: bytes"), "{refused}");
+
     let refused = Check::new().args(&["--set", "memory.policy=lru"]).rejected();
     assert!(refused.contains("expected `reject` or `evict`"), "{refused}");
 }
@@ -213,6 +223,7 @@ fn variables_and_flags_are_parsed_as_the_type_of_their_key() {
         .args(&["--set", "http.allowed_hosts=a.example, b.example", "--set", "limits.batch_items_max=7"])
         .args(&["--listen", "127.0.0.1:1", "--listen", "[::1]:2"])
         .accepted();
+
     for line in [
         "http.allowed_hosts = [\"a.example\", \"b.example\"]",
         "limits.batch_items_max = 7",
@@ -245,6 +256,7 @@ fn default_ttl_is_none_or_within_range() {
             }
         }
     }
+
     let transactions = Check::new().args(&["--set", "limits.transactions_bytes_max=1MiB"]).rejected();
     assert!(transactions.starts_with("limits.batch_bytes_max (the default): "), "{transactions}");
 }
@@ -258,11 +270,13 @@ fn explicit_file_takes_precedence_over_default_locations() {
         let xdg = check.dir.path().join("xdg");
         check.env("XDG_CONFIG_HOME", xdg)
     };
+
     let by_flag = everywhere().env("KVD_CONFIG", "b.toml").args(&["--config", "a.toml"]);
     assert_eq!(file_in(by_flag.accepted()), "configuration file a.toml");
     let by_variable = everywhere().env("KVD_CONFIG", "b.toml");
     assert_eq!(file_in(by_variable.accepted()), "configuration file b.toml");
     assert_eq!(file_in(everywhere().accepted()), "configuration file kvd.toml");
+
     let of_user = Check::new().file(".config/kvd/kvd.toml", "");
     let path = of_user.dir.path().join(".config/kvd/kvd.toml");
     assert_eq!(file_in(of_user.accepted()), format!("configuration file {}", path.display()));
@@ -286,8 +300,10 @@ fn public_address_without_tokens_requires_opt_in() {
         let consent = "security.insecure_no_auth=true";
         Check::new().file("kvd.toml", "").args(&["--listen", public, "--set", consent]).accepted();
     }
+
     let resp = Check::new().file("kvd.toml", "").args(&["--resp", "0.0.0.0:0"]).rejected();
     assert!(resp.starts_with("resp.listen (--resp): 0.0.0.0:0 is reachable"), "{resp}");
+
     for private in ["127.0.0.1:0", "127.1.2.3:0", "[::1]:0", "[::ffff:127.0.0.1]:0"] {
         Check::new().file("kvd.toml", "").args(&["--listen", private]).accepted();
     }
@@ -299,6 +315,7 @@ fn resp_flag_accepts_an_address_or_off() {
         let checked = Check::new().file("kvd.toml", "").args(&["--resp", accepted]).accepted();
         assert!(checked.contains(&format!("resp.listen = \"{accepted}\"  (--resp)")), "{checked}");
     }
+
     for wrong in ["on", "unix:", ""] {
         let refused = Check::new().file("kvd.toml", "").args(&["--resp", wrong]).rejected();
         let names_the_value = refused.contains(&format!("found \"{wrong}\""));
@@ -382,8 +399,8 @@ fn config(check: &Check, args: &[&str]) -> (Option<i32>, String, String) {
 
 #[test]
 fn config_show_prints_an_equivalent_file() {
-    let place = Check::new().file("kvd.toml", "[log]\nlevel = \"warn\"\n");
-    let (code, shown, stderr) = config(&place, &["show", "--set", "limits.value_bytes_max=1MiB", "--origin"]);
+    let check = Check::new().file("kvd.toml", "[log]\nlevel = \"warn\"\n");
+    let (code, shown, stderr) = config(&check, &["show", "--set", "limits.value_bytes_max=1MiB", "--origin"]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
     for line in [
         "log.level = \"warn\"  # kvd.toml:2:1",
@@ -393,10 +410,12 @@ fn config_show_prints_an_equivalent_file() {
     ] {
         assert!(shown.lines().any(|shown| shown == line), "{line} is not in\n{shown}");
     }
-    let (_, without_origin, _) = config(&place, &["show", "--set", "limits.value_bytes_max=1MiB"]);
+
+    let (_, without_origin, _) = config(&check, &["show", "--set", "limits.value_bytes_max=1MiB"]);
     assert!(!without_origin.contains("the default"), "{without_origin}");
-    let place = place.file("shown.toml", &shown);
-    let (code, reloaded, stderr) = config(&place, &["show", "--config", "shown.toml"]);
+
+    let check = check.file("shown.toml", &shown);
+    let (code, reloaded, stderr) = config(&check, &["show", "--config", "shown.toml"]);
     // The file sets the two count limits explicitly, so they now apply to Redis clients too.
     let (warnings, settings): (Vec<_>, Vec<_>) = reloaded.lines().partition(|line| line.contains("Redis clients"));
     assert_eq!((code, warnings.len(), stderr.as_str()), (Some(0), 2, ""));
@@ -408,15 +427,16 @@ fn a_file_may_be_saved_by_any_editor() {
     let text = "\u{feff}[server]\r\nlisten = \"127.0.0.1:1\"\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for bytes in [text.as_bytes(), &utf16] {
-        let place = Check::new();
-        std::fs::write(place.dir.path().join("kvd.toml"), bytes).unwrap();
-        assert!(place.accepted().contains("\nserver.listen = \"127.0.0.1:1\"  (kvd.toml:2:1)"));
+        let check = Check::new();
+        std::fs::write(check.dir.path().join("kvd.toml"), bytes).unwrap();
+        assert!(check.accepted().contains("\nserver.listen = \"127.0.0.1:1\"  (kvd.toml:2:1)"));
     }
-    let place = Check::new();
-    std::fs::write(place.dir.path().join("kvd.toml"), b"# f\xfcr\n").unwrap();
+
+    let check = Check::new();
+    std::fs::write(check.dir.path().join("kvd.toml"), b"# f\xfcr\n").unwrap();
     let error = "cannot read the configuration file kvd.toml: line 1 is not UTF-8 (possibly Windows-1252): save the \
          file as UTF-8; specify another file with --config";
-    assert_eq!(place.rejected(), error);
+    assert_eq!(check.rejected(), error);
 }
 
 #[test]
@@ -425,6 +445,7 @@ fn file_created_by_root_is_readable_by_the_service_user() {
     let dir = tempfile::tempdir().unwrap();
     let line = format!("umask 077; {} config init etc/kvd/kvd.toml", env!("CARGO_BIN_EXE_kvd"));
     assert!(Command::new("sh").args(["-c", &line]).current_dir(dir.path()).output().unwrap().status.success());
+
     let mode = |path: &str| std::fs::metadata(dir.path().join(path)).unwrap().permissions().mode() & 0o777;
     let expected = if rustix::process::geteuid().is_root() { [0o755, 0o755, 0o644] } else { [0o700, 0o700, 0o600] };
     assert_eq!(["etc", "etc/kvd", "etc/kvd/kvd.toml"].map(mode), expected);
@@ -432,18 +453,20 @@ fn file_created_by_root_is_readable_by_the_service_user() {
 
 #[test]
 fn config_init_never_overwrites_a_file() {
-    let place = Check::new();
+    let check = Check::new();
     let example = include_str!("../../../kvd.example.toml");
-    assert_eq!(config(&place, &["init", "-"]), (Some(0), example.to_owned(), String::new()));
-    assert_eq!(config(&place, &["init", "etc/kvd/kvd.toml"]).0, Some(0), "missing directories are created");
-    let (code, said, _) = config(&place, &["init"]);
-    assert_eq!((code, said.starts_with("wrote the default configuration to kvd.toml;")), (Some(0), true), "{said}");
-    let path = place.dir.path().join("kvd.toml");
+    assert_eq!(config(&check, &["init", "-"]), (Some(0), example.to_owned(), String::new()));
+
+    assert_eq!(config(&check, &["init", "etc/kvd/kvd.toml"]).0, Some(0), "missing directories are created");
+    let (code, stdout, _) = config(&check, &["init"]);
+    assert_eq!((code, stdout.starts_with("wrote the default configuration to kvd.toml;")), (Some(0), true), "{stdout}");
+    let path = check.dir.path().join("kvd.toml");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), example);
+
     std::fs::write(&path, "log.level = \"warn\"\n").unwrap();
-    let (code, _, error) = config(&place, &["init"]);
+    let (code, _, error) = config(&check, &["init"]);
     assert_eq!(code, Some(1));
     assert!(error.starts_with("kvd: kvd.toml already exists and was not changed"), "{error}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "log.level = \"warn\"\n");
-    place.accepted();
+    check.accepted();
 }

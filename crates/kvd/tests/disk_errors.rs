@@ -58,13 +58,15 @@ fn assert_journal_failed(server: &Server, reason: &str) {
     assert_eq!(code(client.delete("before")), "journal-failed");
     assert_eq!(client.get("before").unwrap().unwrap().bytes, "1");
     assert!(client.get("refused").unwrap().is_none());
+
     let ready = ask(server, "GET /readyz");
     let problem: Value = serde_json::from_slice(&ready.body).unwrap();
     assert_eq!((ready.status, &problem["code"]), (503, &Value::from("journal-failed")));
-    let told = client.stats().unwrap().durability.error.unwrap();
-    for text in [problem["detail"].as_str().unwrap(), &told] {
+    let error = client.stats().unwrap().durability.error.unwrap();
+    for text in [problem["detail"].as_str().unwrap(), &error] {
         assert!(text.contains(reason) && text.contains(".journal") && text.contains("os error 5"), "{text}");
     }
+
     assert_eq!(ask(server, "GET /healthz").status, 200);
     crate::refused_writes::wait_for_report(server, "journal", true);
 }
@@ -75,13 +77,15 @@ fn assert_stop_is_refused(server: &Server) {
     let kvd = |command| {
         Launch::default().command("kvd").args([command, "--data-dir"]).arg(server.data_dir()).output().unwrap()
     };
+
     let error = failure(kvd("stop"));
     let export = format!("Save the data with `kvcli --url {} export --db all -f FILE`", server.url());
     assert!(error.contains(&export) && error.contains("--force"), "{error}");
+
     let status = kvd("status");
-    let told = String::from_utf8(status.stdout).unwrap();
+    let stdout = String::from_utf8(status.stdout).unwrap();
     let reason = client(server).stats().unwrap().durability.error.unwrap();
-    assert!(told.starts_with(&format!("kvd is not ready: {reason}\n")), "{told}");
+    assert!(stdout.starts_with(&format!("kvd is not ready: {reason}\n")), "{stdout}");
     assert_eq!(status.status.code(), Some(4));
     assert_eq!(client(server).get("before").unwrap().unwrap().bytes, "1");
 }
@@ -92,19 +96,23 @@ fn failed_fsync_rejects_writes_until_restart_and_loses_no_acknowledged_write() {
     let mut server = Server::launched(faults.of_syncs(&["--fsync", "always"]));
     let before = client(&server);
     before.set("before", "1").unwrap();
+
     faults.break_syncs();
     assert_eq!(code(before.set("during", "1")), "outcome-unknown");
     assert!(before.get("during").unwrap().is_none(), "a write that is not durable must not be visible");
     assert_journal_failed(&server, "cannot sync");
+
     // The kernel may have dropped the dirty pages, so the journal stays failed even after fsync works again.
     faults.restore_syncs();
     assert_journal_failed(&server, "cannot sync");
     assert_stop_is_refused(&server);
+
     assert_eq!(server.stop().code(), Some(1), "the shutdown must be reported as unclean");
     let log = server.log();
     for text in ["Reads continue, but writes are rejected until kvd is restarted", "cannot close the journal cleanly"] {
         assert!(log.contains(text), "{log}");
     }
+
     server.restart();
     let after = client(&server);
     assert_eq!((ask(&server, "GET /readyz").status, after.stats().unwrap().durability.error), (200, None));
@@ -119,18 +127,21 @@ fn failed_write_rejects_writes_until_restart_and_leaves_no_gap() {
     let mut server = Server::launched(faults.of_writes_from(64 << 10, &[]));
     let before = client(&server);
     before.set("before", "1").unwrap();
+
     // With the default fsync policy, writes are acknowledged before they reach the journal file.
     let count = (0_u64..).find(|number| before.set(format!("key{number}"), vec![7; 1_000]).is_err()).unwrap();
     assert!(count > 50, "{count}");
     assert_journal_failed(&server, "cannot write");
+
     assert_eq!(server.stop().code(), Some(1), "the shutdown must be reported as unclean");
     server.launch_mut().env.clear();
     server.restart();
+
     let after = client(&server);
     assert_eq!(after.get("before").unwrap().unwrap().bytes, "1");
-    let is_there = |number: &u64| after.get(format!("key{number}")).unwrap().is_some();
-    let there = (0..count).take_while(is_there).count() as u64;
-    assert!(there > 50 && after.stats().unwrap().keys == there + 1, "{there} keys, and more after a gap");
+    let exists = |number: &u64| after.get(format!("key{number}")).unwrap().is_some();
+    let recovered = (0..count).take_while(exists).count() as u64;
+    assert!(recovered > 50 && after.stats().unwrap().keys == recovered + 1, "{recovered} keys, and more after a gap");
 }
 
 /// Simulates a thin-provisioned volume that runs out of space.
@@ -141,25 +152,33 @@ fn enospc_in_preallocated_space_rejects_writes_and_blocks_stop() {
         let mut server = Server::launched(faults.of_full_writes_from(64 << 10, &["--fsync", fsync]));
         let before = client(&server);
         before.set("before", "1").unwrap();
+
         let set = |number: &u64| before.set(format!("key{number}"), vec![7; 1_000]);
         let (count, refused) = (0..).find_map(|number| Some((number, set(&number).err()?))).unwrap();
         assert!(count > 50, "{count}");
         if fsync == "always" {
             assert_eq!(code::<()>(Err(refused)), "outcome-unknown", "the write was in flight");
         }
+
         assert_eq!(code(before.set("refused", "1")), "disk-full");
         assert_eq!(code(before.delete("before")), "disk-full");
-        let told = before.stats().unwrap().durability.error.unwrap();
-        assert!(told.contains("only in memory") && told.contains("os error 28"), "{told}");
+        let error = before.stats().unwrap().durability.error.unwrap();
+        assert!(error.contains("only in memory") && error.contains("os error 28"), "{error}");
         assert_eq!(ask(&server, "GET /readyz").status, 503);
         assert_stop_is_refused(&server);
+
         server.kill();
         server.launch_mut().env.clear();
         server.restart();
+
         let after = client(&server);
-        let there = (0..count).take_while(|number| after.get(format!("key{number}")).unwrap().is_some()).count() as u64;
-        assert!(there > 50 && after.stats().unwrap().keys == there + 1, "{there} keys, and more after a gap");
-        assert!(fsync != "always" || there == count, "found {there} of {count} acknowledged writes");
+        let recovered =
+            (0..count).take_while(|number| after.get(format!("key{number}")).unwrap().is_some()).count() as u64;
+        assert!(
+            recovered > 50 && after.stats().unwrap().keys == recovered + 1,
+            "{recovered} keys, and more after a gap"
+        );
+        assert!(fsync != "always" || recovered == count, "found {recovered} of {count} acknowledged writes");
         after.set("after", "1").unwrap();
     }
 }
@@ -170,20 +189,24 @@ fn writes_are_rejected_while_file_descriptors_are_exhausted() {
     let client = client(&server);
     let value = vec![7; 60 << 20];
     client.set("before", "1").unwrap();
+
     let pid = Pid::from_raw(server.pid() as i32);
     let before = prlimit(pid, Resource::Nofile, getrlimit(Resource::Nofile)).unwrap();
     let open = fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() as u64;
     prlimit(pid, Resource::Nofile, Rlimit { current: Some(open), ..before }).unwrap();
+
     // Only one of these values fits in the current segment.
     let refused = (0..3).find_map(|number| client.set(format!("key{number}"), value.clone()).err());
     assert_eq!(code::<()>(Err(refused.expect("the next segment cannot be opened"))), "busy");
-    let told = client.stats().unwrap().durability.error.unwrap();
-    assert!(told.contains("os error 24") && told.contains("LimitNOFILE"), "{told}");
+    let error = client.stats().unwrap().durability.error.unwrap();
+    assert!(error.contains("os error 24") && error.contains("LimitNOFILE"), "{error}");
     assert_eq!(client.get("before").unwrap().unwrap().bytes, "1");
+
     prlimit(pid, Resource::Nofile, before).unwrap();
     client.set("after", value).unwrap();
     // A snapshot may have become due during the shortage. Its error stays until the next snapshot.
     assert_eq!(client.stats().unwrap().durability.error.filter(|error| !error.starts_with("no snapshot")), None);
+
     assert!(server.stop().success());
     server.restart();
     let after = self::client(&server);
@@ -195,8 +218,12 @@ fn journal_deleted_while_in_use_is_recreated() {
     for is_stopped in [false, true] {
         let mut server = Server::start_with(&["--fsync", "always"]);
         client(&server).set("before", "1").unwrap();
+
         let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "journal");
-        files(&server.data_dir()).into_keys().filter(is_segment).for_each(|path| fs::remove_file(path).unwrap());
+        for path in files(&server.data_dir()).into_keys().filter(is_segment) {
+            fs::remove_file(path).unwrap();
+        }
+
         if is_stopped {
             assert!(server.stop().success());
         } else {
@@ -208,6 +235,7 @@ fn journal_deleted_while_in_use_is_recreated() {
             client(&server).set("during", "2").unwrap();
             server.kill();
         }
+
         server.restart();
         assert_eq!(client(&server).stats().unwrap().keys, if is_stopped { 1 } else { 2 });
     }
@@ -218,6 +246,7 @@ fn server_keeps_serving_reads_after_its_directory_is_deleted() {
     let server = Server::start_with(&["--fsync", "always"]);
     let client = client(&server);
     client.set("before", "1").unwrap();
+
     fs::remove_dir_all(server.data_dir()).unwrap();
     // Keep writing until the server detects that its files were deleted, which takes at most a second.
     while client.set("during", "1").is_ok() {}
@@ -231,12 +260,15 @@ fn server_keeps_serving_reads_after_its_directory_is_deleted() {
 fn data_of_a_deleted_segment_is_saved_at_shutdown() {
     let mut server = Server::start();
     client(&server).set("before", "1").unwrap();
+
     server.stop();
     server.restart();
     client(&server).set("after", "1").unwrap();
+
     // Since the restart, this segment is no longer the active one.
     fs::remove_file(server.data_dir().join("00000000000000000001.journal")).unwrap();
     assert!(server.stop().success());
+
     server.restart();
     assert_eq!(client(&server).stats().unwrap().keys, 2);
 }
@@ -247,28 +279,32 @@ fn a_file_of_a_newer_format_is_named_and_left_alone() {
     client(&server).set("key", "1").unwrap();
     client(&server).snapshot().unwrap();
     server.stop();
+
     for suffix in ["snapshot", "journal"] {
         let is_wanted = |path: &PathBuf| path.extension().is_some_and(|extension| extension == suffix);
         let path = files(&server.data_dir()).into_keys().find(is_wanted).unwrap();
-        let whole = fs::read(&path).unwrap();
-        let mut newer = whole.clone();
+        let original = fs::read(&path).unwrap();
+        let mut newer = original.clone();
         newer[8] = 1 + FORMAT as u8;
         fs::write(&path, newer).unwrap();
-        let left = files(&server.data_dir());
+
+        let files_before = files(&server.data_dir());
         let name = path.file_name().unwrap().to_str().unwrap();
-        let says = format!(
+        let expected = format!(
             "{name} has format {}, but this kvd reads formats up to {FORMAT}: use the newer kvd that wrote it",
             1 + FORMAT
         );
         for output in [server.failing_start(), kvd(&server, "check")] {
             let error = failure(output);
-            assert!(error.contains(&says), "{error}");
+            assert!(error.contains(&expected), "{error}");
         }
+
         let dump = kvd(&server, "dump");
-        assert!(!dump.status.success() && String::from_utf8_lossy(&dump.stderr).contains(&says), "{dump:?}");
-        assert!(files(&server.data_dir()) == left, "nothing was changed");
-        fs::write(&path, whole).unwrap();
+        assert!(!dump.status.success() && String::from_utf8_lossy(&dump.stderr).contains(&expected), "{dump:?}");
+        assert!(files(&server.data_dir()) == files_before, "nothing was changed");
+        fs::write(&path, original).unwrap();
     }
+
     server.restart();
     assert_eq!(client(&server).stats().unwrap().keys, 1);
 }
@@ -290,7 +326,7 @@ fn set_modes(dir: &Path, of_dir: u32, of_files: u32) {
 fn permission_errors_are_reported_with_advice() {
     let under = match without_override() {
         Ok(under) => under,
-        Err(why) => return not_tested(&format!("a data directory without permission: {why}")),
+        Err(reason) => return not_tested(&format!("a data directory without permission: {reason}")),
     };
     let mut server = Server::launched(Launch { under, ..Launch::default() });
     let dir = server.data_dir();
@@ -318,15 +354,17 @@ fn permission_errors_are_reported_with_advice() {
     server.stop();
 
     set_modes(&dir, 0o500, 0o600);
-    let left = files(&dir);
+    let files_before = files(&dir);
     let error = failure(server.failing_start());
-    let says = format!("cannot use the data directory {}: Permission denied", dir.display());
-    assert!(error.contains(&says) && error.contains("change its owner to the user that kvd runs as"), "{error}");
+    let expected = format!("cannot use the data directory {}: Permission denied", dir.display());
+    assert!(error.contains(&expected) && error.contains("change its owner to the user that kvd runs as"), "{error}");
+
     // `kvd check` and `kvd dump` need only read permission.
     set_modes(&dir, 0o500, 0o400);
     let check = kvd(&server, "check");
     assert!(check.status.success() && check.stdout.ends_with(b"ok\n"), "{check:?}");
     assert!(kvd(&server, "dump").status.success());
+
     set_modes(&dir, 0o700, 0o000);
     for output in [server.failing_start(), kvd(&server, "check")] {
         let error = failure(output);
@@ -335,8 +373,9 @@ fn permission_errors_are_reported_with_advice() {
             "{error}"
         );
     }
+
     set_modes(&dir, 0o700, 0o600);
-    assert!(files(&dir) == left, "nothing was changed");
+    assert!(files(&dir) == files_before, "nothing was changed");
     server.restart();
     assert_eq!(client(&server).get("key").unwrap().unwrap().bytes, "2");
     server.stop();
@@ -346,21 +385,26 @@ fn permission_errors_are_reported_with_advice() {
 fn second_server_is_rejected_even_without_a_pid_file() {
     let server = Server::start();
     client(&server).set("key", "1").unwrap();
+
     let error = failure(server.failing_start());
-    let says = format!("kvd is already running with the data directory {} (pid ", server.data_dir().display());
-    assert!(error.contains(&says), "{error}");
+    let expected = format!("kvd is already running with the data directory {} (pid ", server.data_dir().display());
+    assert!(error.contains(&expected), "{error}");
+
     fs::remove_file(server.data_dir().join("kvd.pid")).unwrap();
     let error = failure(server.failing_start());
-    assert!(error.contains(&says), "{error}");
-    let says = format!("{} is in use by another kvd: stop that process", server.data_dir().display());
+    assert!(error.contains(&expected), "{error}");
+
+    let expected = format!("{} is in use by another kvd: stop that process", server.data_dir().display());
     for command in ["check", "dump"] {
         let error = failure(kvd(&server, command));
-        assert!(error.contains(&says), "{error}");
+        assert!(error.contains(&expected), "{error}");
     }
+
     let saved = server.data_dir().join("saved");
     let mut salvage = Launch::default().command("kvd");
     let error = failure(salvage.arg("salvage").args([server.data_dir(), saved.clone()]).output().unwrap());
-    assert!(error.contains(&says) && !saved.exists(), "{error}");
+    assert!(error.contains(&expected) && !saved.exists(), "{error}");
+
     client(&server).set("key", "2").unwrap();
     assert_eq!(client(&server).get("key").unwrap().unwrap().bytes, "2");
 }
@@ -392,21 +436,23 @@ fn salvaged_data_survives_a_signal_during_the_report() {
     let mut server = Server::start();
     client(&server).set("key", "1").unwrap();
     server.stop();
+
     // Fill the pipe so that the first line of the report fits and the second one blocks.
-    let (mut said, mut saying) = io::pipe().unwrap();
-    fcntl_setfl(&saying, OFlags::NONBLOCK).unwrap();
-    let room = iter::from_fn(|| saying.write(&[0; 4096]).ok()).sum::<usize>();
-    said.read_exact(&mut vec![0; room]).unwrap();
-    let taken = room - 70;
-    saying.write_all(&vec![0; taken]).unwrap();
-    fcntl_setfl(&saying, OFlags::empty()).unwrap();
+    let (mut reader, mut writer) = io::pipe().unwrap();
+    fcntl_setfl(&writer, OFlags::NONBLOCK).unwrap();
+    let capacity = iter::from_fn(|| writer.write(&[0; 4096]).ok()).sum::<usize>();
+    reader.read_exact(&mut vec![0; capacity]).unwrap();
+    let filled = capacity - 70;
+    writer.write_all(&vec![0; filled]).unwrap();
+    fcntl_setfl(&writer, OFlags::empty()).unwrap();
 
     let dir = tempfile::tempdir().unwrap();
     let mut salvage = Launch::default().command("kvd");
-    let mut salvage = salvage.arg("salvage").arg(server.data_dir()).arg(dir.path()).stdout(saying).spawn().unwrap();
-    while ioctl_fionread(&said).unwrap() == taken as u64 {
+    let mut salvage = salvage.arg("salvage").arg(server.data_dir()).arg(dir.path()).stdout(writer).spawn().unwrap();
+    while ioctl_fionread(&reader).unwrap() == filled as u64 {
         thread::yield_now();
     }
+
     kill_process(Pid::from_child(&salvage), Signal::TERM).unwrap();
     assert_eq!(wait_for_exit(&mut salvage).signal(), Some(Signal::TERM.as_raw()));
     let check = Launch::default().command("kvd").arg("check").arg(dir.path()).output().unwrap();
@@ -421,14 +467,17 @@ fn damaged_older_snapshot_is_reported_and_does_not_prevent_startup() {
         assert_eq!(client(&server).snapshot().unwrap().0, revision);
     }
     server.stop();
+
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
     let older = files(&server.data_dir()).into_keys().find(is_snapshot).unwrap();
     let mut bytes = fs::read(&older).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&older, bytes).unwrap();
+
     let check = String::from_utf8(kvd(&server, "check").stdout).unwrap();
-    let says = format!("damaged    {}: ", older.file_name().unwrap().to_str().unwrap());
-    assert!(check.contains(&says) && check.ends_with("ok\n"), "{check}");
+    let expected = format!("damaged    {}: ", older.file_name().unwrap().to_str().unwrap());
+    assert!(check.contains(&expected) && check.ends_with("ok\n"), "{check}");
+
     server.restart();
     assert_eq!(client(&server).stats().unwrap().keys, 1);
 }
@@ -439,9 +488,10 @@ fn check_and_dump_do_not_modify_the_directory() {
     client(&server).set("key", "1").unwrap();
     server.stop();
     fs::remove_file(server.data_dir().join("journal.lock")).unwrap();
-    let left = files(&server.data_dir());
+    let files_before = files(&server.data_dir());
+
     for command in ["check", "dump"] {
         assert!(kvd(&server, command).status.success());
-        assert!(files(&server.data_dir()) == left, "{command} changes nothing");
+        assert!(files(&server.data_dir()) == files_before, "{command} changes nothing");
     }
 }

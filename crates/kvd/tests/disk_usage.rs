@@ -12,13 +12,13 @@ use crate::mounts::fill;
 const MIB: usize = 1 << 20;
 
 /// Keeps the leaders stable on a busy machine.
-const PATIENT: &[&str] = &["--set", "cluster.election_timeout=2s"];
+const LONG_ELECTION_TIMEOUT: &[&str] = &["--set", "cluster.election_timeout=2s"];
 
 /// Restarts a server with its files on a file system of `megabytes`. Returns `None` if none can be mounted.
 pub(crate) fn move_to_mount(server: &mut Server, megabytes: u32) -> Option<Mount> {
     server.stop();
     let mount = Mount::new(&server.data_dir(), megabytes);
-    let mount = mount.inspect_err(|why| not_tested(&format!("a small file system: {why}"))).ok()?;
+    let mount = mount.inspect_err(|reason| not_tested(&format!("a small file system: {reason}"))).ok()?;
     let copied = Command::new("cp").arg("-a").arg(server.data_dir().join(".")).arg(mount.path()).status();
     assert!(copied.unwrap().success());
 
@@ -68,7 +68,9 @@ fn check_disk_usage(server: &Server) {
         }
     }
 
-    (0..800).for_each(|key| set(&mut client, key, &value));
+    for key in 0..800 {
+        set(&mut client, key, &value);
+    }
     eventually(|| kvcli(server, &["snapshot"]));
     assert_eq!(client.run_line("FLUSHALL"), "OK");
     eventually(|| match disk_bytes(&server.data_dir()) / MIB {
@@ -85,7 +87,7 @@ fn a_standalone_server_stays_within_its_disk_budget() {
 #[test]
 #[ignore = "slow: make test-full"]
 fn a_cluster_with_a_stopped_follower_stays_within_its_disk_budget() {
-    let mut nodes = Nodes::unpartitioned_with(3, PATIENT);
+    let mut nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
     nodes[2].kill();
     check_disk_usage(&nodes[0]);
 
@@ -96,7 +98,7 @@ fn a_cluster_with_a_stopped_follower_stays_within_its_disk_budget() {
 #[test]
 #[ignore = "slow: make test-full"]
 fn partitions_share_one_disk_budget() {
-    check_disk_usage(&Nodes::start_with(64, 1, PATIENT)[0]);
+    check_disk_usage(&Nodes::start_with(64, 1, LONG_ELECTION_TIMEOUT)[0]);
 }
 
 #[test]
@@ -113,7 +115,11 @@ fn a_disk_of_the_promised_size_refuses_no_write() {
             assert!(!matches!(reply, RespReply::Error(_)), "{reply:?}");
         }
     };
-    std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(write))));
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(write);
+        }
+    });
 }
 
 #[test]
@@ -127,9 +133,14 @@ fn a_snapshot_on_a_full_disk_removes_no_entries_that_raft_needs() {
     let mut client = RespConnection::open(nodes[0].resp_address());
     let value = "x".repeat(MIB);
     for _ in 0..3 {
-        (0..10).for_each(|key| set(&mut client, key, &value));
-        nodes[..2].iter().for_each(|node| drop(eventually(|| kvcli(node, &["snapshot"]))));
+        for key in 0..10 {
+            set(&mut client, key, &value);
+        }
+        for node in &nodes[..2] {
+            eventually(|| kvcli(node, &["snapshot"]));
+        }
     }
+
     for (node, mount) in nodes.iter().zip(&mounts) {
         let filler = fill(mount);
         kvcli(node, &["snapshot"]).unwrap_err();

@@ -36,9 +36,10 @@ fn try_request(address: SocketAddr, head: &str, body: &str) -> Option<(String, S
     let head =
         format!("{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n");
     stream.write_all((head + body).as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     Some((head.split(' ').nth(1)?.to_owned(), body.to_owned()))
 }
 
@@ -64,18 +65,23 @@ fn values_versions_types_and_sizes_survive_stop_and_kill() {
         before.set("a", "1").unwrap();
         before.set("b", vec![7; 100_000]).unwrap();
         before.delete("a").unwrap();
+
         let mut connection = RawConnection::open(server.address());
         let head = "PUT /v1/keys/typed HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\nContent-Length: 2";
         connection.send(format!("{head}\r\n\r\nhi").as_bytes());
         assert_eq!(connection.read_response().status, 201);
-        let (heads, stats) = ([before.head("b").unwrap(), before.head("typed").unwrap()], before.stats().unwrap());
+
+        let heads = [before.head("b").unwrap(), before.head("typed").unwrap()];
+        let stats = before.stats().unwrap();
         assert_eq!(stats.durability.policy, fsync);
+
         if is_killed {
             server.kill();
         } else {
             assert!(server.stop().success());
         }
         server.restart();
+
         let after = client(&server);
         let now = after.stats().unwrap();
         assert_eq!([after.head("b").unwrap(), after.head("typed").unwrap()], heads);
@@ -127,9 +133,9 @@ impl Load {
     /// are durable.
     fn read_in_transactions(&self, address: SocketAddr) -> Option<()> {
         for writer in (0..WRITERS).cycle() {
-            let (_, begun) = try_request(address, "POST /v1/tx", r#"{"mode":"read-write"}"#)?;
-            let begun: Value = serde_json::from_str(&begun).unwrap();
-            let id = begun["id"].as_str().unwrap();
+            let (_, transaction) = try_request(address, "POST /v1/tx", r#"{"mode":"read-write"}"#)?;
+            let transaction: Value = serde_json::from_str(&transaction).unwrap();
+            let id = transaction["id"].as_str().unwrap();
             let get = format!("GET /v1/keys/right{writer}\nKvd-Tx: {id}\r\n");
             let (status, value) = try_request(address, &get, "")?;
             if status == "200" {
@@ -152,11 +158,12 @@ fn kill(seed: u64) -> Result<u64, String> {
     let load = Load { acknowledged: Default::default(), tried: Default::default(), seen: Default::default() };
     for cycle in (seed - 1) * KILLS..seed * KILLS {
         // Relaxed: the counter is only polled for progress.
-        let enough = load.acknowledged[0].load(Ordering::Relaxed) + 20 + cycle % 7 * 10;
+        let target = load.acknowledged[0].load(Ordering::Relaxed) + 20 + cycle % 7 * 10;
         let url = server.url();
         thread::scope(|scope| {
             for writer in 0..WRITERS {
-                let (client, load) = (client(&server), &load);
+                let client = client(&server);
+                let load = &load;
                 scope.spawn(move || load.write(writer, &client));
             }
             let reader = client(&server);
@@ -164,8 +171,9 @@ fn kill(seed: u64) -> Result<u64, String> {
             scope.spawn(move || load.read(&reader));
             let address = server.address();
             scope.spawn(move || load.read_in_transactions(address));
+
             // Relaxed: the counter is only polled for progress.
-            while load.acknowledged[0].load(Ordering::Relaxed) < enough {
+            while load.acknowledged[0].load(Ordering::Relaxed) < target {
                 thread::yield_now();
             }
             if cycle % 3 == 0 {
@@ -173,21 +181,27 @@ fn kill(seed: u64) -> Result<u64, String> {
             }
             server.kill();
         });
+
         server.restart();
         let client = client(&server);
         for writer in 0..WRITERS {
             // Relaxed: the load threads have been joined.
             let get = |numbers: &[AtomicU64; WRITERS]| numbers[writer].load(Ordering::Relaxed);
-            let (left, right) = (number(&client, &format!("left{writer}")), number(&client, &format!("right{writer}")));
-            let (acknowledged, seen, tried) = (get(&load.acknowledged), get(&load.seen), get(&load.tried));
-            let what = format!("cycle {cycle}, {url}: {acknowledged} acknowledged, {seen} seen, {tried} tried");
-            assert_eq!(left, right, "a commit was partially applied; {what}");
-            assert!((acknowledged.max(seen)..=tried).contains(&left), "recovered {left}; {what}");
+            let left = number(&client, &format!("left{writer}"));
+            let right = number(&client, &format!("right{writer}"));
+            let acknowledged = get(&load.acknowledged);
+            let seen = get(&load.seen);
+            let tried = get(&load.tried);
+
+            let context = format!("cycle {cycle}, {url}: {acknowledged} acknowledged, {seen} seen, {tried} tried");
+            assert_eq!(left, right, "a commit was partially applied; {context}");
+            assert!((acknowledged.max(seen)..=tried).contains(&left), "recovered {left}; {context}");
             // The next cycle continues from the recovered value, whether or not that write was acknowledged.
             load.tried[writer].store(left, Ordering::Relaxed); // Relaxed: the load threads have been joined.
             load.acknowledged[writer].store(left, Ordering::Relaxed); // Relaxed: the load threads have been joined.
         }
     }
+
     server.kill();
     let check = kvd(&server, "check");
     assert!(check.status.success(), "{check:?}");
@@ -197,7 +211,7 @@ fn kill(seed: u64) -> Result<u64, String> {
 #[test]
 fn kill_under_load_loses_no_acknowledged_or_read_write() {
     let summary = sweep("kills of a server under load", "KVD_KILL_CYCLES", KILLS, kill);
-    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
+    println!("{}", summary.unwrap_or_else(|error| panic!("{error}")));
 }
 
 #[test]
@@ -206,7 +220,8 @@ fn stop_under_load_loses_nothing_and_is_clean() {
     let load = Load { acknowledged: Default::default(), tried: Default::default(), seen: Default::default() };
     let status = thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (client, load) = (client(&server), &load);
+            let client = client(&server);
+            let load = &load;
             scope.spawn(move || load.write(writer, &client));
         }
         // Relaxed: the counter is only polled for progress.
@@ -216,8 +231,10 @@ fn stop_under_load_loses_nothing_and_is_clean() {
         server.stop()
     });
     assert!(status.success());
+
     let check = String::from_utf8(kvd(&server, "check").stdout).unwrap();
     assert!(check.contains(" clean shutdown") && check.ends_with("ok\n"), "{check}");
+
     server.restart();
     let client = client(&server);
     for writer in 0..WRITERS {
@@ -234,17 +251,21 @@ fn requested_snapshot_is_taken_and_loaded() {
     for number in 0..500_u64 {
         before.set(format!("key{number}"), number.to_string()).unwrap();
     }
+
     assert_eq!(before.snapshot().unwrap().0, 500);
     before.set("after", "1").unwrap();
     server.stop();
+
     let check = String::from_utf8(kvd(&server, "check").stdout).unwrap();
     for part in ["snapshot   revision 500, 500 keys", "journal    1 segments"] {
         assert!(check.contains(part), "{part:?} is not in {check}");
     }
+
     let dump = String::from_utf8(kvd(&server, "dump").stdout).unwrap();
     for part in ["500 keys", "put \"after\", 1 bytes: \"1\"", "commit 501", "clean shutdown: revision 501"] {
         assert!(dump.contains(part), "{part:?} is not in {dump}");
     }
+
     server.restart();
     let stats = client(&server).stats().unwrap();
     assert_eq!((stats.keys, stats.durability.snapshot_revision), (501, Some(500)));
@@ -257,6 +278,7 @@ fn journal_growth_triggers_a_snapshot() {
     for _ in 0..30 {
         client.set("hot", vec![7; 100_000]).unwrap();
     }
+
     // Poll without sleeping, since each request already takes a round trip.
     let started = std::time::Instant::now();
     loop {
@@ -277,10 +299,12 @@ fn damage_stops_the_start_and_is_named() {
         before.set(format!("key{number}"), "value").unwrap();
     }
     server.stop();
+
     let journal = server.data_dir().join("00000000000000000001.journal");
     let mut bytes = fs::read(&journal).unwrap();
     bytes[600] ^= 1;
     fs::write(&journal, bytes).unwrap();
+
     let check = kvd(&server, "check");
     assert_eq!(check.status.code(), Some(1));
     let start = server.failing_start();
@@ -289,8 +313,10 @@ fn damage_stops_the_start_and_is_named() {
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(error.contains("00000000000000000001.journal is damaged at byte"), "{error}");
     }
+
     let dump = String::from_utf8(kvd(&server, "dump").stdout).unwrap();
     assert!(dump.contains("bad: "), "{dump}");
+
     let headless = server.data_dir().join("00000000000000000000.journal");
     fs::write(&headless, [0; 4096]).unwrap();
     let dump = String::from_utf8(kvd(&server, "dump").stdout).unwrap();
@@ -306,13 +332,16 @@ fn damage_stops_the_start_and_is_named() {
         || Command::new(binary("kvd")).arg("salvage").args([server.data_dir().as_path(), saved.path()]).output();
     let salvaged = salvage().unwrap();
     assert!(salvaged.status.success(), "{salvaged:?}");
-    let said = String::from_utf8(salvaged.stdout).unwrap();
-    let revision = said.split("everything up to revision ").nth(1).and_then(|rest| rest.split(';').next()).unwrap();
+
+    let report = String::from_utf8(salvaged.stdout).unwrap();
+    let revision = report.split("everything up to revision ").nth(1).and_then(|rest| rest.split(';').next()).unwrap();
     let revision: u64 = revision.parse().unwrap();
-    assert!(said.starts_with("damaged    00000000000000000001.journal: at byte ") && revision < 50, "{said}");
-    assert!(said.contains("any later commits are lost"), "{said}");
+    assert!(report.starts_with("damaged    00000000000000000001.journal: at byte ") && revision < 50, "{report}");
+    assert!(report.contains("any later commits are lost"), "{report}");
+
     let again = String::from_utf8(salvage().unwrap().stderr).unwrap();
     assert!(again.contains("is not empty: specify a new directory"), "{again}");
+
     fs::remove_dir_all(server.data_dir()).unwrap();
     fs::rename(saved.path(), server.data_dir()).unwrap();
     server.restart();
@@ -338,6 +367,7 @@ fn data_exceeding_the_memory_limit_fails_startup_with_advice() {
         client(&server).set(format!("key{number}"), vec![7; 500_000]).unwrap();
     }
     server.stop();
+
     server.launch_mut().args = vec!["--max-memory".to_owned(), "16MiB".to_owned()];
     let start = server.failing_start();
     let error = String::from_utf8(start.stderr).unwrap();
@@ -345,6 +375,7 @@ fn data_exceeding_the_memory_limit_fails_startup_with_advice() {
     for part in ["--max-memory (memory.max) is too small", "but the limit is 16777216; nothing was changed"] {
         assert!(error.contains(part), "{part:?} is not in {error}");
     }
+
     server.launch_mut().args = vec!["--max-memory".to_owned(), "64MiB".to_owned()];
     server.restart();
     assert_eq!(client(&server).stats().unwrap().keys, 60);
@@ -357,9 +388,11 @@ fn history_exceeding_the_memory_limit_is_dropped_at_startup() {
         client(&server).set("key", vec![number; 500_000]).unwrap();
     }
     server.stop();
+
     server.launch_mut().args = ["--max-memory", "16MiB", "--history", "100"].map(str::to_owned).to_vec();
     server.restart();
     assert_eq!(client(&server).get("key").unwrap().unwrap().bytes, vec![59; 500_000]);
+
     let history = ask(&server, "GET /v1/history/key");
     let history: Value = serde_json::from_slice(&history.body).unwrap();
     assert_eq!(history["items"].as_array().map(Vec::len), Some(1), "{history}");

@@ -27,8 +27,9 @@ impl Nodes {
     fn new(settings: &'static str) -> Nodes {
         static PORT: AtomicU16 = AtomicU16::new(19_000);
         // A process ID has 22 bits, so it fits into a loopback address.
-        let (host, port) =
-            (Ipv4Addr::from_bits(0x7f40_0000 + std::process::id()), PORT.fetch_add(20, Ordering::SeqCst));
+        let host = Ipv4Addr::from_bits(0x7f40_0000 + std::process::id());
+        let port = PORT.fetch_add(20, Ordering::SeqCst);
+
         let nodes = Nodes { dir: TempDir::new().unwrap(), host, port, settings, running: Default::default() };
         nodes.write("admin.token", &format!("\u{feff}{TOKEN}\r\n"));
         assert!(nodes.kvd(0, "cluster secret secret").status().unwrap().success());
@@ -65,7 +66,9 @@ impl Nodes {
     }
 
     fn start(&mut self, nodes: &[usize]) {
-        nodes.iter().for_each(|node| self.running[*node] = Some(self.kvd(*node, "serve").spawn().unwrap()));
+        for node in nodes.iter() {
+            self.running[*node] = Some(self.kvd(*node, "serve").spawn().unwrap());
+        }
     }
 
     fn kill(&mut self, nodes: &[usize]) {
@@ -90,9 +93,9 @@ impl Nodes {
     }
 
     #[track_caller]
-    fn until(&self, is_so: impl Fn() -> bool) {
+    fn until(&self, condition: impl Fn() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(120);
-        while !is_so() {
+        while !condition() {
             assert!(Instant::now() < deadline, "{}", Vec::from_iter((0..5).map(|node| self.log(node))).join("\n---\n"));
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -134,6 +137,7 @@ fn forms_and_repairs_itself(settings: &'static str) {
     nodes.start(&[2, 0]);
     nodes.until_logged(0, "no answer from");
     assert_eq!(nodes.client(0).set("k", "early").unwrap_err().code(), Some("loading"));
+
     nodes.start(&[1]);
     nodes.until_members(&[0, 1, 2]);
     nodes.client(1).set("k", "v").unwrap();
@@ -167,23 +171,22 @@ fn a_cluster_grows_shrinks_and_rotates_its_secret_without_restarts() {
     nodes.client(0).set("k", "v").unwrap();
 
     nodes.write("extra", &"new secret ".repeat(4));
-    (0..3).for_each(|node| nodes.until_logged(node, "the cluster secrets have changed"));
+    for node in 0..3 {
+        nodes.until_logged(node, "the cluster secrets have changed");
+    }
+
     fs::rename(nodes.path("extra"), nodes.path("secret")).unwrap();
     nodes.list(&[0, 1, 2, 3]);
     nodes.start(&[3]);
     nodes.until_members(&[0, 1, 2, 3]);
 
     let remaining = [1, 2, 3].map(|node| nodes.address(node)).join(",");
-    assert!(
-        !nodes
-            .kvd(4, &format!("cluster shrink --nodes {},{}", nodes.address(1), nodes.address(4)))
-            .status()
-            .unwrap()
-            .success()
-    );
+    let with_non_member = format!("cluster shrink --nodes {},{}", nodes.address(1), nodes.address(4));
+    assert!(!nodes.kvd(4, &with_non_member).status().unwrap().success());
     assert!(nodes.kvd(4, &format!("cluster shrink --nodes {remaining}")).status().unwrap().success());
     nodes.until_logged(0, "restart it to join again");
     nodes.until_members(&[1, 2, 3]);
+
     assert!(nodes.kvd(0, "stop").status().unwrap().success(), "{}", nodes.log(0));
     nodes.kill(&[0]);
     nodes.start(&[0]);
@@ -198,10 +201,12 @@ fn a_node_that_returns_at_another_address_replaces_its_old_id() {
     nodes.start(&[0, 1, 2]);
     nodes.until_members(&[0, 1, 2]);
     nodes.client(0).set("k", "v").unwrap();
+
     nodes.kill(&[2]);
     fs::rename(nodes.path("2"), nodes.path("3")).unwrap();
     nodes.list(&[0, 1, 3]);
     nodes.start(&[3]);
+
     nodes.until_members(&[0, 1, 3]);
     assert!(nodes.has_key(3));
 }
@@ -220,6 +225,7 @@ fn an_empty_store_is_not_created_against_the_settings_or_over_other_data() {
     nodes.until(|| nodes.client(0).set("k", "v").is_ok());
     assert!(nodes.kvd(0, "stop").status().unwrap().success());
     nodes.kill(&[0]);
+
     assert!(!nodes.kvd(0, "serve").status().unwrap().success() && nodes.log(0).contains("run `kvd cluster init`"));
     assert!(nodes.kvd(0, &format!("cluster init {}", nodes.address(0))).status().unwrap().success());
     nodes.start(&[0]);
@@ -247,6 +253,7 @@ fn an_empty_node_with_an_outdated_list_does_not_create_a_second_cluster() {
     nodes.until_members(&[0, 1, 2]);
     nodes.wipe(0);
     nodes.until(|| nodes.client(1).set("k", "v").is_ok());
+
     let mut alone = nodes.kvd(0, &format!("serve --nodes {} --set cluster.election_timeout=5s", nodes.address(0)));
     nodes.running[0] = Some(alone.spawn().unwrap());
     nodes.until(|| nodes.client(0).get("k").is_err_and(|error| error.to_string().contains("has met a member")));
@@ -259,8 +266,12 @@ fn the_last_node_with_data_recovers_the_cluster() {
     nodes.until_members(&[0, 1, 2]);
     nodes.client(0).set("k", "v").unwrap();
     assert!(nodes.has_key(1));
-    [0, 2].into_iter().for_each(|node| nodes.wipe(node));
+
+    for node in [0, 2] {
+        nodes.wipe(node);
+    }
     nodes.start(&[0, 2]);
+
     assert!(nodes.kvd(1, "stop").status().unwrap().success());
     nodes.kill(&[1]);
     fs::rename(nodes.path("1"), nodes.path("old")).unwrap();
@@ -269,6 +280,7 @@ fn the_last_node_with_data_recovers_the_cluster() {
         "{}",
         nodes.log(1)
     );
+
     nodes.start(&[1]);
     nodes.until_members(&[0, 1, 2]);
     assert!(nodes.has_key(0));

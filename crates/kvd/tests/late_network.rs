@@ -22,8 +22,8 @@ fn becomes_ready(machine: &Machine) {
 fn a_member_waits_for_its_name_and_address() {
     let Some(network) = Network::enter("late_network::a_member_waits_for_its_name_and_address") else { return };
     let [first, second, third] = [1, 2, 3].map(|number| network.machine(number));
-    let (remove, add) =
-        ("ip address flush dev eth0", |number: u8| format!("ip address add 10.0.0.{number}/24 dev eth0"));
+    let remove = "ip address flush dev eth0";
+    let add = |number: u8| format!("ip address add 10.0.0.{number}/24 dev eth0");
 
     // Start an existing member while its host name does not resolve, and then remove its IP address.
     first.run("echo 'hosts: files' > /etc/nsswitch.conf; echo '10.0.0.1 first' > /etc/hosts");

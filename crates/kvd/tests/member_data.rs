@@ -70,6 +70,7 @@ fn salvaged(dir: &Path) -> (String, Server) {
     let mut server = Server::start();
     server.stop();
     fs::remove_dir_all(server.data_dir()).unwrap();
+
     let report = succeeded(kvd("salvage", &[dir, &server.data_dir()]));
     let checked = succeeded(kvd("check", &[&server.data_dir()]));
     assert!(!checked.contains("member"), "{checked}");
@@ -83,10 +84,12 @@ fn the_last_copy_of_a_member_is_salvaged_up_to_the_damage_as_a_standalone_store(
     fill(&members[0], 0..10);
     let mut redis = RespConnection::open(members[0].resp_address());
     assert_eq!(["SELECT 3", "SET other 1 EX 100000"].map(|line| redis.run_line(line)), ["OK", "OK"]);
+
     assert_eq!(send(&members[0], "POST /v1/admin/snapshot?wait=true").status, 204);
     fill(&members[0], 10..KEYS);
     let etag = send(&members[0], "GET /v1/keys/key1").header("etag").unwrap().to_owned();
     members[0].stop();
+
     let dir = members[0].data_dir();
     let checked = succeeded(kvd("check", &[&dir]));
     assert!(checked.contains("member     1 ") && checked.ends_with("ok\n"), "{checked}");
@@ -96,10 +99,12 @@ fn the_last_copy_of_a_member_is_salvaged_up_to_the_damage_as_a_standalone_store(
         assert!(error.contains(".journal is damaged at byte") && error.contains("kvd start --join"), "{error}");
         assert!(error.contains(&format!("`kvd salvage {} NEW-DIR`", dir.display())), "{error}");
     }
+
     let before = files(&dir, "journal");
     let (report, mut saved) = salvaged(&dir);
     assert!(before == files(&dir, "journal"), "salvage changed the damaged directory");
     assert!(report.contains("are lost") && report.contains("21 keys in a standalone store"), "{report}");
+
     assert_eq!(send(&saved, "GET /v1/keys/key19").text(), "value-019");
     assert_eq!(send(&saved, "GET /v1/keys/key20").status, 404);
     assert_ne!(send(&saved, "GET /v1/keys/key1").header("etag").unwrap(), etag);
@@ -121,10 +126,14 @@ fn a_first_member_without_an_intact_snapshot_is_salvaged_from_its_log() {
     fill(&members[0], 0..KEYS);
     members[0].stop();
     let dir = members[0].data_dir();
-    files(&dir, "snapshot").into_iter().for_each(|(path, bytes)| fs::write(path, &bytes[..bytes.len() / 2]).unwrap());
+
+    for (path, bytes) in files(&dir, "snapshot") {
+        fs::write(path, &bytes[..bytes.len() / 2]).unwrap();
+    }
     for error in [failed(kvd("check", &[&dir])), failed(members[0].failing_start())] {
         assert!(error.contains("If this is the last copy, `kvd salvage"), "{error}");
     }
+
     let (report, saved) = salvaged(&dir);
     assert!(report.contains("nothing is missing"), "{report}");
     assert_eq!(client(&saved).stats().unwrap().keys, KEYS);
@@ -136,7 +145,9 @@ fn a_damaged_member_joins_again_as_advised() {
     fill(&members[0], 0..KEYS);
     assert_eq!(send(&members[2], "GET /v1/keys/key29").status, 200);
     members[2].stop();
-    let (dir, away) = (members[2].data_dir(), members[2].data_dir().with_extension("damaged"));
+
+    let dir = members[2].data_dir();
+    let away = members[2].data_dir().with_extension("damaged");
     damage_log(&dir, "value-010");
     let error = failed(members[2].failing_start());
     assert!(error.contains(&format!("move {} away, copy its cluster.secret", dir.display())), "{error}");
@@ -155,10 +166,13 @@ fn a_node_is_checked_with_its_replicas_and_copies_a_damaged_one_again() {
     for number in 0..KEYS {
         client(&nodes[0]).set(format!("{{b}}{number}"), format!("value-{number:03}")).unwrap();
     }
-    let has_all_keys = |places: &Value| places["nodes"].as_array().unwrap().iter().all(|node| node["keys"] == KEYS);
+    let has_all_keys =
+        |placement: &Value| placement["nodes"].as_array().unwrap().iter().all(|node| node["keys"] == KEYS);
     nodes.until(0, has_all_keys);
+
     nodes[2].stop();
-    let (dir, replica) = (nodes[2].data_dir(), nodes[2].data_dir().join("partitions/0"));
+    let dir = nodes[2].data_dir();
+    let replica = nodes[2].data_dir().join("partitions/0");
     let checked = succeeded(kvd("check", &[&dir]));
     assert!(checked.contains("partition  0: ok") && checked.contains("partition  1: ok"), "{checked}");
     succeeded(kvd("check", &[&replica]));
@@ -207,10 +221,10 @@ fn history_has_the_time_of_the_write_on_every_member_and_after_a_restart() {
 
     for restarts in [false, true] {
         if restarts {
-            members.iter_mut().for_each(|member| {
+            for member in members.iter_mut() {
                 member.stop();
                 member.restart();
-            });
+            }
         }
         for member in 0..3 {
             // The leader serves history requests, so transfer leadership to the member under test.

@@ -37,8 +37,8 @@ fn server_on_mount(megabytes: u32, args: &[&str]) -> Option<(Server, Mount)> {
             server.launch_mut().under = mount.under();
             Some((server, mount))
         }
-        Err(why) => {
-            not_tested(&format!("a file system that is full or read-only, since none can be mounted: {why}"));
+        Err(reason) => {
+            not_tested(&format!("a file system that is full or read-only, since none can be mounted: {reason}"));
             None
         }
     }
@@ -57,32 +57,38 @@ fn full_disk_rejects_writes_accepts_deletes_and_recovers_without_a_restart() {
     fs::write(&filler, vec![0; 140 << 20]).unwrap();
     server.restart();
     let before = client(&server);
-    let refused = |error: kvd_client::Error| {
+
+    let assert_disk_full = |error: kvd_client::Error| {
         let problem = error.problem().expect("the server responds").code().to_owned();
         assert_eq!(problem, "disk-full", "{error}");
     };
-    let says_so = || ask(&server, "GET /readyz").status == 503 && before.stats().unwrap().durability.error.is_some();
+    let reports_failure =
+        || ask(&server, "GET /readyz").status == 503 && before.stats().unwrap().durability.error.is_some();
+
     let mut count = 0;
     loop {
         match before.set(format!("key{count}"), vec![7; 1 << 20]) {
             Ok(_) => count += 1,
             Err(error) => {
-                refused(error);
+                assert_disk_full(error);
                 // Snapshots free space for a few more writes, until live data fills the disk.
-                if says_so() {
+                if reports_failure() {
                     break;
                 }
             }
         }
     }
+
     assert!(count > 20, "stored only {count} MiB on a disk with 80 MiB free");
     assert!(before.delete("key0").unwrap().found, "space is reserved for deletes");
     assert_eq!(before.get("key1").unwrap().unwrap().bytes, vec![7; 1 << 20], "reads still work");
+
     fs::remove_file(&filler).unwrap();
     // Poll without sleeping, since each request already takes a round trip.
     while ask(&server, "GET /readyz").status != 200 {}
     assert!(before.stats().unwrap().durability.error.is_none());
     before.set("after", vec![7; 1 << 20]).unwrap();
+
     server.kill();
     server.restart();
     let after = client(&server);
@@ -120,6 +126,7 @@ fn a_start_after_a_crash_on_a_full_disk_serves_reads_and_deletes_and_recovers() 
     }
     server.kill();
     let filler = fill(&mount);
+
     // Restart several times, to check that one start does not use up the space that the next one needs.
     for number in 0..4 {
         server.restart();
@@ -130,15 +137,18 @@ fn a_start_after_a_crash_on_a_full_disk_serves_reads_and_deletes_and_recovers() 
         server.kill();
         fs::write(mount.path().join(format!("more{number}")), vec![0; 100 << 20]).unwrap_err();
     }
+
     server.restart();
     for file in fs::read_dir(mount.path()).unwrap().map(|file| file.unwrap()) {
         if file.file_name().to_string_lossy().starts_with("more") {
             fs::remove_file(file.path()).unwrap();
         }
     }
+
     fs::remove_file(filler).unwrap();
     while ask(&server, "GET /readyz").status != 200 {}
     client(&server).set("large", vec![7; 20 << 20]).unwrap();
+
     server.stop();
     server.restart();
     assert_eq!(client(&server).stats().unwrap().keys, 17);
@@ -150,6 +160,7 @@ fn start_without_free_space_serves_reads_reports_the_need_and_recovers() {
     server.restart();
     client(&server).set("key", "1").unwrap();
     server.kill();
+
     // Deallocate the segment's preallocated space, and then fill the disk.
     let segment = fs::read_dir(mount.path()).unwrap().map(|file| file.unwrap().path());
     let segment =
@@ -158,18 +169,22 @@ fn start_without_free_space_serves_reads_reports_the_need_and_recovers() {
     let punched = Command::new("fallocate").args(hole).arg(segment).output().unwrap();
     assert!(punched.status.success(), "{punched:?}");
     let filler = fill(&mount);
+
     server.restart();
     let client = client(&server);
     assert_eq!(client.get("key").unwrap().unwrap().bytes, "1");
     assert_eq!(error_code(client.set("refused", "1")), "disk-full");
     assert_eq!(error_code(client.delete("key")), "disk-full");
+
     let ready = ask(&server, "GET /readyz");
-    let told = String::from_utf8(ready.body).unwrap();
-    assert!(ready.status == 503 && told.contains("no space for") && told.contains("Free at least that much"), "{told}");
+    let body = String::from_utf8(ready.body).unwrap();
+    assert!(ready.status == 503 && body.contains("no space for") && body.contains("Free at least that much"), "{body}");
     assert!(server.log().contains("no space for"), "{}", server.log());
+
     fs::remove_file(filler).unwrap();
     while ask(&server, "GET /readyz").status != 200 {}
     client.set("after", "1").unwrap();
+
     server.kill();
     server.restart();
     assert_eq!(self::client(&server).stats().unwrap().keys, 2);
@@ -180,6 +195,7 @@ fn overwritten_values_do_not_keep_the_disk_full() {
     let Some((mut server, _mount)) = server_on_mount(200, &[]) else { return };
     server.restart();
     let client = client(&server);
+
     let value = vec![7; 500 << 10];
     let mut refused = 0;
     for number in 0..800 {
@@ -197,11 +213,16 @@ fn overwritten_values_do_not_keep_the_disk_full() {
 fn restart_on_a_full_disk_keeps_the_old_server_running() {
     let Some((server, mount)) = server_on_mount(50, &[]) else { return };
     let started = kvd(&server, &["start", "--listen", "127.0.0.1:0", "--resp", "off"]);
+
     let filler = mount.path().join("filler");
     fs::write(&filler, vec![0; 50 << 20]).unwrap_err();
-    let (refused, status) = (kvd(&server, &["restart"]), kvd(&server, &["status"]));
+    let refused = kvd(&server, &["restart"]);
+    let status = kvd(&server, &["status"]);
+
     fs::remove_file(&filler).unwrap();
-    let (restarted, stopped) = (kvd(&server, &["restart"]), kvd(&server, &["stop"]));
+    let restarted = kvd(&server, &["restart"]);
+    let stopped = kvd(&server, &["stop"]);
+
     let error = String::from_utf8(refused.stderr).unwrap();
     assert!(error.contains("kvd was not restarted") && error.contains("the disk is full"), "{error}");
     assert!([started, status, restarted, stopped].iter().all(|output| output.status.success()));
@@ -213,6 +234,7 @@ fn server_started_on_a_full_disk_is_found_once_space_is_freed() {
     let filler = fill(&mount);
     server.restart();
     assert_eq!(kvd(&server, &["status"]).status.code(), Some(4));
+
     fs::remove_file(filler).unwrap();
     while !kvd(&server, &["status"]).status.success() {}
     server.stop();
@@ -226,11 +248,13 @@ fn read_only_file_system_prevents_startup_but_can_be_inspected() {
     client(&server).set("key", "1").unwrap();
     server.stop();
     mount.make_read_only();
+
     let start = server.failing_start();
     let error = String::from_utf8(start.stderr).unwrap();
     assert_eq!((start.status.code(), start.stdout.is_empty()), (Some(1), true), "{error}");
-    let says = format!("cannot use the data directory {}: Read-only file system", server.data_dir().display());
-    assert!(error.contains(&says) && error.contains("mount it read-write"), "{error}");
+    let expected = format!("cannot use the data directory {}: Read-only file system", server.data_dir().display());
+    assert!(error.contains(&expected) && error.contains("mount it read-write"), "{error}");
+
     let check = kvd(&server, &["check"]);
     assert!(check.status.success() && check.stdout.ends_with(b"ok\n"), "{check:?}");
     let dump = String::from_utf8(kvd(&server, &["dump"]).stdout).unwrap();

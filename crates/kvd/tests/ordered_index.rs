@@ -32,8 +32,8 @@ fn index_bytes(server: &Server) -> u64 {
 fn list(server: &Server, query: &str, mut cursor: Option<String>) -> Vec<String> {
     let mut names = Vec::new();
     loop {
-        let place = cursor.map_or(String::new(), |cursor| format!("&cursor={cursor}"));
-        let page = get(server, &format!("/v1/keys?{query}&limit=30{place}"));
+        let cursor_query = cursor.map_or(String::new(), |cursor| format!("&cursor={cursor}"));
+        let page = get(server, &format!("/v1/keys?{query}&limit=30{cursor_query}"));
         let keys = page["items"].as_array().unwrap().iter().map(|item| &item["key"]);
         let folders = page["prefixes"].as_array().into_iter().flatten();
         names.extend(keys.chain(folders).map(|name| name.as_str().unwrap().to_owned()));
@@ -71,13 +71,16 @@ fn text(reply: &RespReply) -> String {
 
 /// Returns the keys of a whole SCAN, and the number of calls that it took.
 fn scan(server: &Server, pattern: &str) -> (Vec<String>, usize) {
-    let (mut connection, mut cursor, mut keys) =
-        (RespConnection::open(server.resp_address()), "0".to_owned(), Vec::new());
+    let mut connection = RespConnection::open(server.resp_address());
+    let mut cursor = "0".to_owned();
+    let mut keys = Vec::new();
     let mut calls = 0;
+
     while calls == 0 || cursor != "0" {
         let reply = connection.command(&["SCAN", &cursor, "MATCH", pattern, "COUNT", "100"]);
         let RespReply::Array(parts) = reply else { panic!("expected an array, found {reply}") };
-        (cursor, calls) = (text(&parts[0]), calls + 1);
+        cursor = text(&parts[0]);
+        calls += 1;
         keys.extend(texts(&parts[1]));
     }
     (keys, calls)
@@ -103,10 +106,13 @@ fn expected(prefix: &str) -> Vec<String> {
 fn check_listings(server: &Server) {
     assert_eq!(sorted(list(server, "prefix=f7/", None)), expected("f7/"));
     assert_eq!(list(server, "prefix=f7/&sort=key", None), expected("f7/"));
+
     let folders: BTreeSet<_> = (0..40).map(|number| format!("f{number}/")).collect();
     assert_eq!(list(server, "delimiter=/", None), Vec::from_iter(folders));
+
     assert_eq!(sorted(export(server, "f1 --unsorted")), expected("f1"));
     assert_eq!(export(server, "f1"), expected("f1"));
+
     assert_eq!(sorted(scan(server, "f1*").0), expected("f1"));
     assert_eq!(sorted(scan(server, "f7/00?7").0), ["f7/0007", "f7/0047", "f7/0087"]);
     let mut connection = RespConnection::open(server.resp_address());
@@ -131,6 +137,7 @@ fn check_with_and_without_index(server: &Server) {
 fn a_standalone_server_lists_the_same_keys() {
     let server = Server::start();
     check_with_and_without_index(&server);
+
     let script = "redis.call('set', 'f7/own', 1) return redis.call('scan', 0, 'match', 'f7/*')[2]";
     let keys = texts(&RespConnection::open(server.resp_address()).command(&["EVAL", script, "0"]));
     assert_eq!(sorted(keys), [expected("f7/"), vec!["f7/own".to_owned()]].concat());
@@ -164,9 +171,9 @@ fn an_unsorted_listing_survives_the_loss_of_the_index_and_keeps_its_cursor_short
     let first = get(&server, "/v1/keys?prefix=f7/&limit=30");
 
     let long_keys = ["a", "b"].map(|end| format!("long/{}{end}", "x".repeat(20_000)));
-    long_keys
-        .iter()
-        .for_each(|key| assert_eq!(ask(server.address(), &format!("PUT /v1/keys/{key}"), b"v").status, 201));
+    for key in &long_keys {
+        assert_eq!(ask(server.address(), &format!("PUT /v1/keys/{key}"), b"v").status, 201);
+    }
     assert_eq!(list(&server, "prefix=long/&sort=key", None), long_keys);
     assert!(get(&server, "/v1/keys?prefix=long/&limit=1")["cursor"].as_str().unwrap().len() < 100);
 

@@ -40,9 +40,9 @@ fn reload_applies_dynamic_settings_and_lists_the_others() {
     assert_eq!((reload().status, ask_as(&server, "kv.example", "GET /v1/info").status), (204, 200));
 
     fs::write(&file, "[http]\nallowed_hosts = []\n[server]\nworkers = 3\n[limits]\nvalue_bytes_max = 5\n").unwrap();
-    let answer = reload();
+    let response = reload();
     assert_eq!(
-        (answer.status, answer.text()),
+        (response.status, response.text()),
         (200, r#"{"needs_restart":["limits.value_bytes_max","server.workers"]}"#)
     );
     assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 421);
@@ -70,6 +70,7 @@ fn open_connections_are_rechecked_when_allowed_hosts_change() {
         fs::write(&file, text).unwrap();
         assert_eq!(ask_as(&server, "localhost", "POST /v1/admin/reload").status, 204);
     };
+
     reload("http.allowed_hosts = [\"kv.example\"]\n");
     let mut connection = RawConnection::open(server.address());
     let mut get = || {
@@ -77,6 +78,7 @@ fn open_connections_are_rechecked_when_allowed_hosts_change() {
         connection.read_response().status
     };
     assert_eq!([get(), get()], [404, 404]);
+
     reload("");
     assert_eq!(get(), 421);
 }
@@ -92,11 +94,14 @@ fn a_reload_by_the_service_manager_fails_when_the_configuration_is_refused() {
         let output = command.args(line.split(' ')).arg("--config").arg(&file).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
+
     assert_eq!(reload(), (Some(0), String::new()));
+
     // The server is found by its process ID, because the configured directory only applies after a restart.
     fs::write(&file, "[storage]\ndir = \"elsewhere\"\n[http]\nallowed_hosts = [\"kv.example\"]\n").unwrap();
     assert_eq!(reload(), (Some(0), String::new()));
     assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 200);
+
     fs::write(&file, "[server]\nworkers = 0\n").unwrap();
     let (code, reason) = reload();
     assert_eq!(code, Some(2));
@@ -114,12 +119,15 @@ fn the_limit_on_memory_changes_without_a_restart() {
         connection.read_response()
     };
     let put = |key: usize| ask(&format!("PUT /v1/keys/{key}"), &[7; 300_000]).status;
+
     assert!((0..5).all(|key| put(key) == 201));
+
     fs::write(&file, "memory.max = \"1MiB\"\n").unwrap();
     assert_eq!((ask("POST /v1/admin/reload", b"").status, put(5)), (204, 507));
     let info: Value = serde_json::from_slice(&ask("GET /v1/info", b"").body).unwrap();
     let limits = &info["limits"];
     assert_eq!((&limits["memory_bytes_max"], &limits["inbound_bytes_max"]), (&1_048_576.into(), &1_048_576.into()));
+
     fs::write(&file, "memory.max = \"4MiB\"\n").unwrap();
     assert_eq!((ask("POST /v1/admin/reload", b"").status, put(5)), (204, 201));
 }
@@ -132,6 +140,7 @@ fn lowered_memory_limit_allows_writes_and_a_restart() {
         fs::write(&file, format!("memory.max = \"{max}\"\n")).unwrap();
         assert_eq!(ask_as(&server, "localhost", "POST /v1/admin/reload").status, 204);
     };
+
     lower("64MiB");
     // Fill memory with commits retained for watches, and with more keys than the lower limit allows.
     for _ in 0..40 {
@@ -140,12 +149,14 @@ fn lowered_memory_limit_allows_writes_and_a_restart() {
     for key in 0..8 {
         limited.set(format!("{key}"), vec![7; 300_000]).unwrap();
     }
+
     let overfilled = Some(limited.stats().unwrap().revision);
     lower("2MiB");
     for key in 0..8 {
         limited.delete(format!("{key}")).unwrap();
     }
     limited.set("small", "fits").unwrap();
+
     // The server takes a snapshot on its own.
     while limited.stats().unwrap().durability.snapshot_revision <= overfilled {}
     server.kill();
@@ -157,15 +168,18 @@ fn lowered_memory_limit_allows_writes_and_a_restart() {
 fn a_reload_changes_what_is_logged() {
     let (server, _dir, file) = configured();
     let reload = || assert_eq!(ask_as(&server, "localhost", "POST /v1/admin/reload").status, 204);
-    let told = || server.log().matches("reloaded the configuration").count();
+    let reloads_logged = || server.log().matches("reloaded the configuration").count();
+
     reload();
-    assert_eq!(told(), 1);
+    assert_eq!(reloads_logged(), 1);
+
     fs::write(&file, "log.level = \"error\"\n").unwrap();
     reload();
-    assert_eq!(told(), 1);
+    assert_eq!(reloads_logged(), 1);
+
     fs::write(&file, "").unwrap();
     reload();
-    assert_eq!(told(), 2);
+    assert_eq!(reloads_logged(), 2);
 }
 
 #[test]
@@ -173,19 +187,22 @@ fn service_manager_is_notified_of_ready_reloading_and_stopping() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
-    let told = || {
+    let next_message = || {
         let mut message = [0; 4096];
         let length = manager.recv(&mut message).unwrap();
         String::from_utf8(message[..length].to_vec()).unwrap()
     };
+
     let env = vec![("NOTIFY_SOCKET".to_owned(), path.to_str().unwrap().to_owned())];
     let mut server = Server::launched(Launch { env, ..Launch::default() });
-    assert_eq!(told(), "READY=1\nSTATUS=ready\n");
+    assert_eq!(next_message(), "READY=1\nSTATUS=ready\n");
+
     server.signal(Signal::HUP);
-    let reloading = told();
-    let at = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").expect(&reloading);
-    assert!(at.trim_end().parse::<u64>().is_ok(), "{reloading}");
-    assert_eq!(told(), "READY=1\nSTATUS=ready\n");
+    let reloading = next_message();
+    let monotonic_us = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").expect(&reloading);
+    assert!(monotonic_us.trim_end().parse::<u64>().is_ok(), "{reloading}");
+    assert_eq!(next_message(), "READY=1\nSTATUS=ready\n");
+
     assert!(server.stop().success());
-    assert!(told().starts_with("STOPPING=1\n"));
+    assert!(next_message().starts_with("STOPPING=1\n"));
 }

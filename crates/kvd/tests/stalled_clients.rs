@@ -53,8 +53,8 @@ fn resp(pipeline: &str) -> Request {
     Request::Resp(commands.concat(), commands.len())
 }
 
-fn value_bytes(answer: &RespReply) -> usize {
-    match answer {
+fn value_bytes(reply: &RespReply) -> usize {
+    match reply {
         RespReply::Bulk(value) => value.len(),
         RespReply::Array(items) => items.iter().map(value_bytes).sum(),
         RespReply::Null | RespReply::Simple(_) | RespReply::Integer(_) => 0,
@@ -96,23 +96,27 @@ fn process_bytes(server: &Server, field: &str) -> u64 {
 fn assert_bounded(server: &Server, requests: &[Request]) {
     let client = client(server);
     let buffers = || client.stats().map(|stats| stats.memory.buffers - stats.watch.retained_bytes).unwrap();
-    let wait_until = |what: &str, is_so: &dyn Fn(u64) -> bool| {
+    let wait_until = |what: &str, condition: &dyn Fn(u64) -> bool| {
         let deadline = Instant::now() + Duration::from_secs(120);
-        while !is_so(buffers()) {
+        while !condition(buffers()) {
             assert!(Instant::now() < deadline, "{what}: {} bytes are counted", buffers());
         }
     };
+
     // Reset the kernel's record of the server's peak resident memory.
     fs::write(format!("/proc/{}/clear_refs", server.pid()), "5").unwrap();
     let before = process_bytes(server, "VmRSS:");
+
     let stalled: Vec<_> = requests.iter().cycle().take(STALLED_CLIENTS).map(|request| request.send(server)).collect();
     wait_until("unread responses are counted", &|bytes| bytes >= VALUE_BYTES as u64);
     for request in requests {
         assert!(request.read(server) >= VALUE_BYTES);
     }
+
     let growth = process_bytes(server, "VmHWM:").saturating_sub(before);
     assert!(growth < GROWTH_BYTES_MAX, "the process grew by {} MiB", growth >> 20);
     wait_until("responses stay within the budget", &|bytes| bytes <= BUFFER_BYTES_MAX);
+
     drop(stalled);
     wait_until("closed connections release their memory", &|bytes| bytes < 1 << 20);
 }
@@ -170,11 +174,13 @@ fn writes_that_wait_for_memory_take_effect_once() {
     let nodes = Nodes::start_with(2, 2, FLAGS);
     let node = &nodes[0];
     fill(node);
+
     std::thread::scope(|scope| {
         for request in WRITTEN.iter().flat_map(|(key, counter)| writes(key, counter)) {
             scope.spawn(move || assert!(request.read(node) >= VALUE_BYTES));
         }
     });
+
     let mut connection = RespConnection::open(node.resp_address());
     for (_, counter) in WRITTEN {
         connection.send(&resp_request(&["GET", counter]));

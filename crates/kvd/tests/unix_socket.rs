@@ -32,12 +32,13 @@ fn both_protocols_are_served_on_sockets() {
     let long = vec![7; 3 << 20];
     client.set("long", long.clone()).unwrap();
     assert_eq!(client.get("long").unwrap().unwrap().bytes, long);
+
     let mut resp = UnixStream::connect(path(&server, "resp.sock")).unwrap();
     resp.write_all(b"GET a\r\nCLIENT LIST\r\nQUIT\r\n").unwrap();
-    let mut answers = String::new();
-    resp.read_to_string(&mut answers).unwrap();
-    assert!(answers.starts_with("$1\r\n1\r\n") && answers.contains(" addr=unix:0 laddr=unix:0 "), "{answers}");
-    assert!(answers.ends_with("+OK\r\n"), "{answers}");
+    let mut responses = String::new();
+    resp.read_to_string(&mut responses).unwrap();
+    assert!(responses.starts_with("$1\r\n1\r\n") && responses.contains(" addr=unix:0 laddr=unix:0 "), "{responses}");
+    assert!(responses.ends_with("+OK\r\n"), "{responses}");
 }
 
 #[test]
@@ -49,6 +50,7 @@ fn sockets_have_the_configured_mode() {
             let file = fs::symlink_metadata(socket).unwrap();
             assert_eq!((file.file_type().is_socket(), file.permissions().mode() & 0o777), (true, expected));
         }
+
         assert!(server.stop().success());
         assert!(sockets.iter().all(|socket| !socket.exists()), "sockets are removed at shutdown");
     }
@@ -59,6 +61,7 @@ fn stale_socket_is_replaced_but_a_live_one_is_not() {
     let mut server = start(&[]);
     let socket = path(&server, "kvd.sock");
     let argument = format!("unix:{}", socket.display());
+
     let second = Server::start()
         .launch()
         .command("kvd")
@@ -70,6 +73,7 @@ fn stale_socket_is_replaced_but_a_live_one_is_not() {
     let error = String::from_utf8(second.stderr).unwrap();
     assert_eq!(second.status.code(), Some(1));
     assert!(error.contains(&format!("cannot listen on {argument}: it is in use")), "{error}");
+
     client(&server).set("a", "1").unwrap();
     server.kill();
     assert!(socket.exists());
@@ -83,6 +87,7 @@ fn cannot_replace_a_regular_file_with_a_socket() {
     assert!(server.stop().success());
     let file = path(&server, "kvd.sock");
     fs::write(&file, "precious").unwrap();
+
     let output = server.failing_start();
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(error.contains("the path exists and is not a socket"), "{error}");

@@ -22,9 +22,11 @@ fn over_tls(trio: &Trio, commands: &str) -> String {
     let config =
         ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
     let config = Arc::new(config.unwrap().with_root_certificates(roots).with_no_client_auth());
+
     let connection = ClientConnection::new(config, "10.0.0.1".try_into().unwrap()).unwrap();
     let mut stream = StreamOwned::new(connection, TcpStream::connect("10.0.0.1:6680").unwrap());
     stream.write_all(format!("AUTH {}\r\n{commands}\r\nQUIT\r\n", trio.admin).as_bytes()).unwrap();
+
     let mut replies = Vec::new();
     if let Err(error) = io::copy(&mut stream, &mut replies) {
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
@@ -57,7 +59,8 @@ fn each_client_gets_addresses_that_it_can_reach() {
     let error = trio.machines[0].run_failing("kvd config check --resp 127.0.0.1:1 --set resp.advertise=tls:a:1");
     assert!(error.contains("resp.listen has no TLS"), "{error}");
 
-    let [nodes, slots, shards] = ["CLUSTER NODES", "CLUSTER SLOTS", "CLUSTER SHARDS"].map(|one| over_tls(&trio, one));
+    let [nodes, slots, shards] =
+        ["CLUSTER NODES", "CLUSTER SLOTS", "CLUSTER SHARDS"].map(|command| over_tls(&trio, command));
     for (host, port) in [("10.0.0.1", 6680), ("10.0.0.2", 6680), ("nat.example", 7003)] {
         assert!(nodes.contains(&format!(" {host}:{port}@")), "{nodes}");
         assert!(slots.contains(&format!("{host}\r\n:{port}\r\n")), "{slots}");

@@ -38,6 +38,7 @@ impl Trio {
         for (machine, flags) in machines.iter().zip(start).skip(1) {
             machine.run(&format!("scp -r 10.0.0.1:/etc/kvd /etc/\nkvd start --join 10.0.0.1:7490 {flags}"));
         }
+
         let admin = secret(&output).to_owned();
         Trio { clients: machines.each_ref().map(|machine| client(machine, &admin)), machines, admin }
     }
@@ -54,13 +55,14 @@ impl Trio {
     }
 
     pub(crate) fn watch(&self, member: usize, secret: &str, query: &str) -> EventStream {
-        let (target, headers) = (format!("/v1/watch{query}"), format!("Authorization: Bearer {secret}\n"));
+        let target = format!("/v1/watch{query}");
+        let headers = format!("Authorization: Bearer {secret}\n");
         self.machines[member].within(|| EventStream::open("127.0.0.1:7480".parse().unwrap(), &target, &headers))
     }
 
     /// Drops all packets between two members.
-    pub(crate) fn cut(&self, one: usize, other: usize) {
-        for (from, to) in [(one, other), (other, one)] {
+    pub(crate) fn cut(&self, first: usize, second: usize) {
+        for (from, to) in [(first, second), (second, first)] {
             self.machines[from].run(&format!("ip route add blackhole {}", self.machines[to].address()));
         }
     }
@@ -76,7 +78,7 @@ pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         match attempt() {
-            Ok(done) => return done,
+            Ok(value) => return value,
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
     }
@@ -84,7 +86,11 @@ pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T
 
 impl Drop for Trio {
     fn drop(&mut self) {
-        for machine in self.machines.iter().filter(|_| std::thread::panicking()) {
+        if !std::thread::panicking() {
+            return;
+        }
+
+        for machine in &self.machines {
             let log = machine.run("tail --lines=30 /var/lib/kvd/kvd.log || true");
             drop(writeln!(io::stderr(), "{}: {log}", machine.address()));
         }

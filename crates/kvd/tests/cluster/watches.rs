@@ -30,25 +30,37 @@ fn expect_key(watch: &mut EventStream, key: &str) {
 fn revoking_ends_watches_at_every_member(trio: &Trio) {
     let secret = trio.create_reader("revoked");
     let mut watches = [0, 1, 2].map(|member| trio.watch(member, &secret, ""));
+
     let connect = |member: usize, secret: &str| {
         let mut connection = trio.machines[member].within(|| RespConnection::open("127.0.0.1:6679".parse().unwrap()));
         assert_eq!(connection.run_line(&format!("AUTH {secret}")), "OK");
         connection
     };
+
     assert_eq!(connect(0, &trio.admin).run_line("CONFIG SET notify-keyspace-events EA"), "OK");
     let mut subscribers = [0, 1, 2].map(|member| connect(member, &secret));
     for subscriber in &mut subscribers {
         assert!(subscriber.run_line("SUBSCRIBE __keyevent@0__:set").contains("subscribe"));
     }
+
     trio.set(0, "before");
-    subscribers.iter_mut().for_each(|subscriber| assert!(subscriber.read().to_string().contains("before")));
-    watches.iter_mut().for_each(|watch| expect_key(watch, "before"));
+    for subscriber in &mut subscribers {
+        assert!(subscriber.read().to_string().contains("before"));
+    }
+    for watch in &mut watches {
+        expect_key(watch, "before");
+    }
+
     trio.machines[1].run("kvd token revoke revoked");
-    KEYS.iter().for_each(|key| trio.set(0, key));
+    for key in KEYS {
+        trio.set(0, key);
+    }
     for reason in watches.map(reason) {
         assert!(reason.contains("revoked"), "{reason}");
     }
-    subscribers.iter_mut().for_each(|subscriber| assert_eq!(subscriber.try_read(), None));
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.try_read(), None);
+    }
 }
 
 #[test]
@@ -65,13 +77,17 @@ fn a_watch_survives_a_new_leader_but_not_revocation_or_isolation() {
     let next = trio.clients[0].cluster().unwrap().members[trio.roles()[1]].id;
     eventually(|| trio.clients[0].lead(next).map_err(|error| error.to_string()));
     trio.set(0, "new leader");
-    watches.iter_mut().for_each(|watch| expect_key(watch, "new leader"));
+    for watch in &mut watches {
+        expect_key(watch, "new leader");
+    }
 
     // A follower that is paused for longer than the election timeout briefly has no leader.
     let paused = trio.roles()[1];
     trio.machines[paused].run("pid=$(head -1 /var/lib/kvd/kvd.pid); kill -STOP $pid; sleep 4; kill -CONT $pid");
     trio.set(paused, "resumed");
-    watches.iter_mut().for_each(|watch| expect_key(watch, "resumed"));
+    for watch in &mut watches {
+        expect_key(watch, "resumed");
+    }
 
     // Isolate one member, so that it misses the token revocation and the write that the other members commit.
     let [leader, isolated, follower] = trio.roles();
@@ -100,6 +116,7 @@ fn a_forwarded_watch_ends_with_a_reason() {
         expect_key(&mut watch, "old");
         watch
     };
+
     let watch = open();
     trio.machines[follower].run("kvd restart");
     assert_eq!(reason(watch), "the server is stopping");
@@ -126,7 +143,9 @@ fn a_node_that_cannot_check_a_token_sends_no_values() {
     let watch = trio.watch(stale, &secret, "");
     trio.cut(stale, leader);
     trio.machines[follower].run("kvd token revoke stale");
-    KEYS.iter().for_each(|key| trio.set(follower, key));
+    for key in KEYS {
+        trio.set(follower, key);
+    }
     let reason = reason(watch);
     assert!(reason.contains("resume at another member") || reason.contains("revoked"), "{reason}");
 }

@@ -20,46 +20,57 @@ fn counts(servers: &[Server], protocol: &str, operation: &str) -> Vec<f64> {
 #[test]
 fn member_that_executes_a_request_records_it() {
     let nodes = Nodes::unpartitioned_with(2, &flags());
-    let leads = usize::from(metrics(&nodes[1])["kvd_cluster_leads"] == 1.0);
-    let (leader, follower) = (&nodes[leads], &nodes[1 - leads]);
-    let on = |server: usize| if server == 0 { [1.0, 0.0] } else { [0.0, 1.0] };
+    let leader_index = usize::from(metrics(&nodes[1])["kvd_cluster_leads"] == 1.0);
+    let leader = &nodes[leader_index];
+    let follower = &nodes[1 - leader_index];
+    let only_on = |server: usize| if server == 0 { [1.0, 0.0] } else { [0.0, 1.0] };
+
     let mut connection = resp(follower);
     pipeline(&mut connection, &[&["GET", "read"], &["SET", "written", "1"], &["EVAL", ENDLESS, "0"]]);
     assert_eq!(ask(follower.address(), "PUT /v1/keys/written", b"2").status, 204);
     assert_eq!(ask(follower.address(), "GET /v1/keys/read", b"").status, 404);
+
     for (protocol, operation, server, key) in [
-        ("resp", "get", 1 - leads, "read"),
-        ("http", "get", 1 - leads, "read"),
-        ("resp", "set", leads, "written"),
-        ("http", "put", leads, "written"),
+        ("resp", "get", 1 - leader_index, "read"),
+        ("http", "get", 1 - leader_index, "read"),
+        ("resp", "set", leader_index, "written"),
+        ("http", "put", leader_index, "written"),
     ] {
-        assert_eq!(counts(&nodes, protocol, operation), on(server), "{protocol} {operation}");
+        assert_eq!(counts(&nodes, protocol, operation), only_on(server), "{protocol} {operation}");
         assert_eq!(keys(&logged(&nodes[server], protocol, operation)[0]), [key]);
         assert_eq!(keys(&get(&nodes[server], "/v1/popular")), [key]);
     }
+
     assert!(logged(leader, "resp", "eval")[0]["duration_us"].as_u64() >= Some(300_000));
     let found = metrics(leader);
     assert!(found["kvd_raft_commit_duration_seconds_count"] >= 2.0 && found["kvd_fsync_duration_seconds_count"] >= 2.0);
 
     ask(leader.address(), "GET /v1/keys/on-leader", b"");
     assert_eq!(keys(&logged(leader, "http", "get")[0]), ["on-leader"]);
+
     assert_eq!(connection.run_line("CONFIG SET slowlog-log-slower-than 777"), "OK");
-    nodes.until_health(1 - leads, |_| get(follower, "/v1/slow")["threshold_us"] == 777);
+    nodes.until_health(1 - leader_index, |_| get(follower, "/v1/slow")["threshold_us"] == 777);
 }
 
 #[test]
 fn wait_for_a_quorum_counts_towards_reads_and_writes() {
-    let (nodes, timer) = (Nodes::unpartitioned_with(2, &flags()), Server::start());
-    let leads = usize::from(metrics(&nodes[1])["kvd_cluster_leads"] == 1.0);
-    let (leader, follower) = (&nodes[leads], &nodes[1 - leads]);
-    let (mut writer, mut reader, mut timer) = (resp(leader), RawConnection::open(leader.address()), resp(&timer));
+    let nodes = Nodes::unpartitioned_with(2, &flags());
+    let timer = Server::start();
+    let leader_index = usize::from(metrics(&nodes[1])["kvd_cluster_leads"] == 1.0);
+    let leader = &nodes[leader_index];
+    let follower = &nodes[1 - leader_index];
+    let mut writer = resp(leader);
+    let mut reader = RawConnection::open(leader.address());
+    let mut timer = resp(&timer);
     assert_eq!(writer.run_line("SET early 1"), "OK");
+
     follower.signal(Signal::STOP);
     timer.run_line("WAIT 1 200");
     writer.send(&resp_request(&["SET", "held", "1"]));
     reader.send(&request("GET /v1/keys/early", b""));
     timer.run_line("WAIT 1 1000");
     follower.signal(Signal::CONT);
+
     assert_eq!((writer.read().to_string(), reader.read_response().status), ("OK".to_owned(), 200));
     for (protocol, operation, key) in [("resp", "set", "held"), ("http", "get", "early")] {
         let entry = logged(leader, protocol, operation).pop().unwrap();
@@ -71,6 +82,7 @@ fn wait_for_a_quorum_counts_towards_reads_and_writes() {
 fn node_of_the_client_records_a_forwarded_request() {
     let nodes = Nodes::start_with(2, 2, &flags());
     let mut connection = resp(&nodes[1]);
+
     // The keys `a` and `b` are in different partitions, which have different leaders.
     let replies = pipeline(
         &mut connection,
@@ -88,6 +100,7 @@ fn node_of_the_client_records_a_forwarded_request() {
     for key in ["a", "b"] {
         assert_eq!(ask(nodes[1].address(), &format!("GET /v1/keys/{key}"), b"").status, 200);
     }
+
     for (protocol, operation, expected) in [
         ("resp", "set", &["a", "b"][..]),
         ("resp", "mget", &["a b"]),
@@ -99,11 +112,13 @@ fn node_of_the_client_records_a_forwarded_request() {
         let entries = logged(&nodes[1], protocol, operation);
         assert_eq!(Vec::from_iter(entries.iter().map(|entry| keys(entry).join(" "))), expected);
     }
+
     assert!(logged(&nodes[1], "resp", "eval")[0]["duration_us"].as_u64() >= Some(300_000));
     assert_eq!(info(&mut connection, "stats")["total_error_replies"], "3");
     assert_eq!(keys(&get(&nodes[1], "/v1/popular")).len(), 2);
     assert_eq!(keys(&get(&nodes[0], "/v1/popular")).len(), 0);
     assert!(nodes.iter().all(|node| metrics(node)["kvd_fsync_duration_seconds_count"] > 0.0));
+
     assert_eq!(connection.run_line("CONFIG SET slowlog-log-slower-than 777"), "OK");
     nodes.until_health(0, |_| nodes.iter().all(|node| get(node, "/v1/slow")["threshold_us"] == 777));
 }

@@ -65,10 +65,11 @@ fn keys(report: &Value) -> Vec<&str> {
 /// Repeats `attempt` until it returns a value. The standalone server's WAIT paces the attempts.
 #[track_caller]
 fn eventually<T>(server: &Server, attempt: impl Fn() -> Option<T>) -> T {
-    let (deadline, mut connection) = (Instant::now() + Duration::from_secs(60), resp(server));
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut connection = resp(server);
     loop {
-        if let Some(done) = attempt() {
-            return done;
+        if let Some(value) = attempt() {
+            return value;
         }
         assert!(Instant::now() < deadline, "the condition did not hold within a minute");
         connection.run_line("WAIT 1 50");

@@ -21,7 +21,8 @@ fn script_that_times_out_is_logged_among_many_requests() {
     let is_shorter = |set: &serde_json::Value| set["duration_us"].as_u64().unwrap() < duration_us;
     assert!(logged(&server, "resp", "set").iter().all(is_shorter), "the script's time counts only for the script");
 
-    let (id, time_s) = (&entry["id"], entry["time_ms"].as_u64().unwrap() / 1_000);
+    let id = &entry["id"];
+    let time_s = entry["time_ms"].as_u64().unwrap() / 1_000;
     let expected =
         format!(r#"[(integer) {id}, (integer) {time_s}, (integer) {duration_us}, ["EVAL", "lock"], "127.0.0.1:"#);
     assert!(connection.run_line("SLOWLOG GET -1").contains(&expected));
@@ -48,6 +49,7 @@ fn script_that_times_out_is_logged_among_many_requests() {
 fn every_path_logs_its_keys_and_no_other_argument() {
     let server = Server::start_with(&LOG_ALL);
     let mut connection = resp(&server);
+
     pipeline(&mut connection, &[&["GET", "fast"][..]; 100]);
     for line in [
         "AUTH hidden",
@@ -68,6 +70,7 @@ fn every_path_logs_its_keys_and_no_other_argument() {
     ] {
         connection.run_line(line);
     }
+
     for (head, body) in [
         ("PUT /v1/keys/plain", "hidden"),
         ("GET /v1/keys/plain", ""),
@@ -77,12 +80,14 @@ fn every_path_logs_its_keys_and_no_other_argument() {
     ] {
         ask(server.address(), head, body.as_bytes());
     }
+
     assert!(!get(&server, "/v1/slow?limit=10000").to_string().contains("hidden"));
     let through_resp = connection.run_line("SLOWLOG GET -1");
     assert!(
         !through_resp.contains("hidden") && through_resp.contains(r#"["HTTP", "mset", "a", "b"]"#),
         "{through_resp}"
     );
+
     for (protocol, operation, expected) in [
         ("resp", "get", vec!["0: fast"; 100]),
         ("resp", "mset", vec!["0: a b", "0: "]),
@@ -105,6 +110,7 @@ fn entries_are_bounded_in_number_and_size() {
     let long = "k".repeat(900);
     let arguments = [&b"MGET"[..], b"\xff"].into_iter().chain([long.as_bytes(); 99]);
     connection.command(&Vec::from_iter(arguments));
+
     let entry = &logged(&server, "resp", "mget")[0];
     assert_eq!(entry["keys"][0], json!({"key_b64": "/w=="}));
     assert_eq!(
@@ -118,6 +124,7 @@ fn entries_are_bounded_in_number_and_size() {
     assert_eq!(connection.run_line("SLOWLOG LEN"), "(integer) 3");
     assert!(matches!(connection.command(&["SLOWLOG", "GET", "2"]), RespReply::Array(entries) if entries.len() == 2));
     assert_eq!(get(&server, "/v1/slow?limit=1")["entries"].as_array().unwrap().len(), 1);
+
     assert_eq!(ask(server.address(), "DELETE /v1/slow", b"").status, 204);
     assert_eq!(get(&server, "/v1/slow")["entries"].as_array().unwrap().len(), 1, "only the DELETE itself is left");
 }
@@ -138,9 +145,11 @@ fn waiting_for_the_client_is_not_slow() {
     let server = Server::start_with(&LOG_ALL);
     let mut upload = RawConnection::open(server.address());
     upload.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n1");
+
     assert_eq!(resp(&server).run_line("WAIT 1 2000"), "(integer) 0");
     upload.send(b"2");
     assert_eq!(upload.read_response().status, 201);
+
     for (protocol, operation) in [("resp", "wait"), ("http", "put")] {
         let entry = &logged(&server, protocol, operation)[0];
         assert!(entry["duration_us"].as_u64().unwrap() < 1_900_000, "{entry}");
@@ -152,19 +161,23 @@ fn settings_and_queries_are_validated() {
     let server = Server::start();
     let mut connection = resp(&server);
     let defaults = r#"["slowlog-log-slower-than", "10000", "slowlog-max-len", "128"]"#;
+
     for setting in
         ["slowlog-log-slower-than -2", "slowlog-log-slower-than 1ms", "slowlog-max-len 10001", "slowlog-max-len -1"]
     {
         assert!(connection.run_line(&format!("CONFIG SET {setting}")).contains("expected a number"), "{setting}");
     }
     assert_eq!(connection.run_line("CONFIG GET slowlog*"), defaults);
+
     connection.run_line("CONFIG SET slowlog-log-slower-than 5 slowlog-max-len 7");
     assert_eq!(
         connection.run_line("CONFIG GET slowlog*"),
         r#"["slowlog-log-slower-than", "5", "slowlog-max-len", "7"]"#
     );
+
     connection.run_line("CONFIG SET slowlog-log-slower-than default slowlog-max-len default");
     assert_eq!(connection.run_line("CONFIG GET slowlog*"), defaults);
+
     for target in ["slow?limit=0", "slow?limit=10001", "popular?limit=x", "samples?since=-1", "samples?limit=1"] {
         assert_eq!(code(&ask(server.address(), &format!("GET /v1/{target}"), b"")), "bad-query", "{target}");
     }

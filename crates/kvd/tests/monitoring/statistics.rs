@@ -8,7 +8,9 @@ use crate::rest::support::{Session, ask};
 #[test]
 fn every_request_is_counted_and_reaches_its_histogram() {
     let server = Server::start();
-    let (mut connection, mut http) = (resp(&server), Session::open(server.address()));
+    let mut connection = resp(&server);
+    let mut http = Session::open(server.address());
+
     for _ in 0..20 {
         pipeline(&mut connection, &[&["GET", "a"][..]; 50]);
         pipeline(&mut connection, &[&["SET", "a", "1"], &["GET", "a"], &["DEL", "b"], &["CLIENT", "ID"], &["NOSUCH"]]);
@@ -17,6 +19,7 @@ fn every_request_is_counted_and_reaches_its_histogram() {
         }
         http.ask("PUT /v1/keys/c", b"1");
     }
+
     let expected = [
         ("resp", "get", 1_020.0),
         ("resp", "set", 20.0),
@@ -33,11 +36,12 @@ fn every_request_is_counted_and_reaches_its_histogram() {
     for protocol in ["resp", "http"] {
         assert_eq!(found[&format!("kvd_request_errors_total{{protocol=\"{protocol}\"}}")], 20.0);
     }
+
     for (protocol, operation, count) in expected {
-        let of = |part: &str| series(&format!("kvd_request_duration_seconds_{part}"), protocol, operation);
-        let found = eventually(&server, || Some(metrics(&server)).filter(|found| found[&of("count")] == count));
-        let bucket = |bound: &str| found[&of("bucket").replace('}', &format!(",le=\"{bound}\"}}"))];
-        assert!(found[&of("sum")] > 0.0, "{protocol} {operation}");
+        let histogram = |part: &str| series(&format!("kvd_request_duration_seconds_{part}"), protocol, operation);
+        let found = eventually(&server, || Some(metrics(&server)).filter(|found| found[&histogram("count")] == count));
+        let bucket = |bound: &str| found[&histogram("bucket").replace('}', &format!(",le=\"{bound}\"}}"))];
+        assert!(found[&histogram("sum")] > 0.0, "{protocol} {operation}");
         assert_eq!((bucket("67.108864"), bucket("+Inf")), (count, count));
     }
 }
@@ -46,10 +50,12 @@ fn every_request_is_counted_and_reaches_its_histogram() {
 fn fsyncs_and_snapshots_are_timed() {
     let server = Server::start_with(&["--fsync", "always"]);
     let before = metrics(&server);
+
     for _ in 0..5 {
         ask(server.address(), "PUT /v1/keys/a", b"1");
     }
     assert!(metrics(&server)["kvd_fsync_duration_seconds_count"] >= before["kvd_fsync_duration_seconds_count"] + 5.0);
+
     assert_eq!(ask(server.address(), "POST /v1/admin/snapshot?wait=true", b"").status, 204);
     let after = metrics(&server);
     assert_eq!(after["kvd_snapshot_duration_seconds_count"], before["kvd_snapshot_duration_seconds_count"] + 1.0);
@@ -65,6 +71,7 @@ fn ten_requests_show_in_the_samples_and_hot_keys() {
     for key in ["hot"; 6].into_iter().chain(["warm", "warm", "cold"]) {
         http.ask(&format!("GET /v1/keys/{key}"), b"");
     }
+
     let popular = get(&server, "/v1/popular");
     assert_eq!(keys(&popular), ["hot", "warm", "cold"]);
     let rate = |at: usize| popular["keys"][at]["requests_per_second"].as_f64().unwrap();
@@ -72,9 +79,9 @@ fn ten_requests_show_in_the_samples_and_hot_keys() {
     assert_eq!(keys(&get(&server, "/v1/popular?limit=1")), ["hot"]);
 
     // The sample that is being taken right now may have read only some of the counters.
-    let count = || get(&server, "/v1/samples")["samples"].as_array().unwrap().clone();
-    let before = count().len();
-    let samples = eventually(&server, || Some(count()).filter(|samples| samples.len() >= before + 2));
+    let read_samples = || get(&server, "/v1/samples")["samples"].as_array().unwrap().clone();
+    let before = read_samples().len();
+    let samples = eventually(&server, || Some(read_samples()).filter(|samples| samples.len() >= before + 2));
     let sum = |field: &str| samples.iter().map(|sample| sample[field].as_u64().unwrap()).sum::<u64>();
     assert_eq!(["gets", "hits", "misses", "sets", "deletes", "errors"].map(sum), [9, 6, 3, 1, 0, 0]);
     assert!(sum("requests") >= 10 && samples.iter().any(|sample| sample["p50_us"].as_u64() > Some(0)));
@@ -87,12 +94,14 @@ fn ten_requests_show_in_the_samples_and_hot_keys() {
 fn hot_key_stands_out_under_load() {
     let server = Server::start();
     let mut connection = resp(&server);
+
     for round in 0..100 {
         let names =
             Vec::from_iter((0..500).map(|at| if at % 2 == 0 { "hot".to_owned() } else { format!("{round}-{at}") }));
         let commands = Vec::from_iter(names.iter().map(|name| ["GET", name]));
         pipeline(&mut connection, &Vec::from_iter(commands.iter().map(|command| &command[..])));
     }
+
     assert_eq!(keys(&get(&server, "/v1/popular"))[0], "hot");
 }
 
@@ -102,16 +111,19 @@ fn resetstat_resets_only_what_redis_clients_see() {
     let mut connection = resp(&server);
     connection.command(&["SET", "large", &"x".repeat(500_000)]);
     let used: u64 = info(&mut connection, "memory")["used_memory"].parse().unwrap();
+
     for line in ["DEL large", "SET a x", "GET a", "GET a", "INCR a", "EXEC", "EVALSHA 0 0", "MULTI", "INCR a", "EXEC"] {
         connection.run_line(line);
     }
     connection.command(&["EVAL", "redis.pcall('incr', 'a') return redis.error_reply('OWN error')", "0"]);
+
     let all = info(&mut connection, "all");
     assert!(all["cmdstat_get"].starts_with("calls=2,usec=") && all["latency_percentiles_usec_get"].starts_with("p50="));
     let errors = ["errorstat_ERR", "errorstat_NOSCRIPT", "errorstat_OWN", "total_error_replies"].map(|name| &all[name]);
     assert_eq!(errors, ["count=3", "count=1", "count=1", "5"]);
     assert!(all["used_memory_peak"].parse::<u64>().unwrap() >= used);
     assert!(!info(&mut connection, "default").contains_key("cmdstat_get"));
+
     let histogram = connection.run_line("LATENCY HISTOGRAM GET nosuch");
     assert!(histogram.starts_with(r#"["get", ["calls", (integer) 2, "histogram_usec", ["#), "{histogram}");
     assert!(histogram.ends_with("(integer) 2]]]"), "{histogram}");

@@ -12,8 +12,9 @@ use crate::secure::guarded::{AuthServer, bearer};
 #[test]
 fn reports_show_only_readable_keys() {
     let server = AuthServer::start("", &LOG_ALL);
-    let (reader, monitor) =
-        (server.token(&["create", "reader", "--read=app/", "--db=0"]), server.token(&["create", "monitor"]));
+    let reader = server.token(&["create", "reader", "--read=app/", "--db=0"]);
+    let monitor = server.token(&["create", "monitor"]);
+
     let mut admin = server.resp(&server.admin);
     for line in ["MGET private app/a", "COPY private app/elsewhere DB 1", "SELECT 1", "EXISTS app/elsewhere"] {
         admin.run_line(line);
@@ -31,10 +32,12 @@ fn reports_show_only_readable_keys() {
             BTreeSet::from_iter(keys(&get(secret, "/v1/popular"))),
             BTreeSet::from_iter(popular.iter().copied())
         );
+
         let log = get(secret, "/v1/slow");
         let is_mget = |entry: &&Value| entry["operation"] == "mget";
         let entry = log["entries"].as_array().unwrap().iter().find(is_mget).unwrap();
         assert_eq!((&keys(entry)[..], entry["keys_omitted"].as_u64()), (slow, Some(2 - slow.len() as u64)));
+
         let is_admin = *secret == server.admin;
         for text in [log.to_string(), server.resp(secret).run_line("SLOWLOG GET -1")] {
             for only_for_admins in ["private", "elsewhere", "127.0.0.1"] {

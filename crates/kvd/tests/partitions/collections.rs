@@ -26,12 +26,16 @@ fn members_stay_in_their_partition() {
         let is_intact =
             format!("{count} => (integer) 1\ntype a => {name}\nget b => \"text\"\nexists c d => (integer) 0");
         expect(&mut client, &format!("flushall => OK\nset b text => OK\n{create} => {created}\n{is_intact}"));
+
         refuses_members(&mut client, create, count);
         expect(&mut client, &is_intact);
+
         works_without_members(&mut client, name);
         expect(&mut client, &is_intact);
+
         open_transaction_changes_the_expiry(&nodes, &mut client);
         expect(&mut client, &is_intact);
+
         expect(
             &mut client,
             &format!(

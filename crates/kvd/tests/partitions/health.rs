@@ -54,9 +54,12 @@ fn a_standalone_server_has_one_copy_and_no_alarms() {
 /// Checks that the health reports reflect a member's failure and recovery. `groups` is the number of Raft groups that
 /// each of the three members belongs to.
 fn follows_failures_and_recovery(mut nodes: Nodes, groups: usize) {
-    (0..3).for_each(|node| drop(nodes.until_health(node, |health| *health == healthy(3, 1))));
+    for node in 0..3 {
+        nodes.until_health(node, |health| *health == healthy(3, 1));
+    }
     let cluster: Value = serde_json::from_str(get(&nodes[0], "/v1/cluster").text()).unwrap();
-    let (id, address) = (&cluster["members"][2]["id"], nodes.peer_address(2).to_owned());
+    let id = &cluster["members"][2]["id"];
+    let address = nodes.peer_address(2).to_owned();
 
     nodes[2].kill();
     for node in 0..2 {
@@ -68,6 +71,7 @@ fn follows_failures_and_recovery(mut nodes: Nodes, groups: usize) {
         });
         assert_eq!((&health["healthy"], &health["tolerated_failures"]), (&json!(false), &json!(0)), "{health}");
         assert!(alarms(&health, "unreachable").iter().all(|alarm| alarm["address"] == *address), "{health}");
+
         let alarm = format!("kvd_cluster_alarms{{code=\"unreachable\",member=\"{id}\"}} {groups}");
         let expected = ["kvd_cluster_healthy 0", "kvd_cluster_copies 2", "kvd_cluster_tolerated_failures 0", &alarm];
         eventually(&nodes, node, || {
@@ -90,7 +94,9 @@ fn follows_failures_and_recovery(mut nodes: Nodes, groups: usize) {
 
     nodes[1].restart();
     nodes[2].restart();
-    (0..3).for_each(|node| drop(nodes.until_health(node, |health| *health == healthy(3, 1))));
+    for node in 0..3 {
+        nodes.until_health(node, |health| *health == healthy(3, 1));
+    }
 }
 
 #[test]
@@ -118,17 +124,19 @@ fn status_wait_returns_with_two_nodes_but_not_while_a_replica_is_stuck() {
     fs::remove_dir_all(&replicas).unwrap();
     std::os::unix::fs::symlink("missing", &replicas).unwrap();
     nodes[2].restart();
+
     nodes.until_health(0, |health| {
         let alarms = health["alarms"].as_array().unwrap();
         health["copies"] == 2 && !alarms.is_empty() && alarms.iter().all(|alarm| alarm["partition"].is_number())
     });
+
     let mut waiting = kvcli(&nodes[0], &nodes[0].url(), &["status", "--wait", "--json"]);
     let mut waiting = waiting.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(waiting.stderr.take().unwrap()).lines();
     assert!(progress.by_ref().any(|line| line.unwrap().contains("partitions 0 1")), "the wait ended without an alarm");
 
     fs::create_dir(nodes[2].data_dir().join("missing")).unwrap();
-    progress.for_each(drop);
+    for _line in progress {}
     let document: Value = serde_json::from_slice(&waiting.wait_with_output().unwrap().stdout).unwrap();
     assert_eq!((&document["healthy"], &document["tolerated_failures"]), (&json!(true), &json!(1)), "{document}");
     assert!(["members", "nodes", "partitions"].iter().all(|field| document[field].is_array()), "{document}");
@@ -139,10 +147,12 @@ fn commands_use_the_other_members_when_the_first_address_is_silent() {
     let nodes = Nodes::unpartitioned(3);
     nodes[2].signal(Signal::STOP);
     nodes.until_health(0, |health| health["copies"] == 2);
+
     let urls = [2, 0, 1].map(|node| nodes[node].url()).join(",");
     let run = |words: &[&str]| kvcli(&nodes[0], &urls, words).output().unwrap();
     let written = run(&["set", "a=1"]);
     assert!(written.status.success(), "{}", String::from_utf8_lossy(&written.stderr));
+
     let document: Value = serde_json::from_slice(&run(&["status", "--json"]).stdout).unwrap();
     assert_eq!((&document["copies"], alarms(&document, "no-leader").len()), (&json!(2), 0), "{document}");
 }

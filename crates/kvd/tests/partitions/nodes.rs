@@ -43,9 +43,9 @@ fn replicas_move_to_new_nodes_and_off_removed_nodes() {
     nodes.add();
     nodes.settle();
     nodes[1].kill();
-    nodes.until(2, |places| places["nodes"][0]["answers"] == false);
+    nodes.until(2, |placement| placement["nodes"][0]["answers"] == false);
     stdout_of_success(kvcli(&nodes[2], &["member", "remove", nodes.peer_address(1)]));
-    nodes.until(4, |places| places["nodes"].as_array().unwrap().len() == 3);
+    nodes.until(4, |placement| placement["nodes"].as_array().unwrap().len() == 3);
     nodes.settle();
     assert_eq!(nodes[2..].iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
 
@@ -61,14 +61,20 @@ fn replicas_move_to_new_nodes_and_off_removed_nodes() {
 fn lagging_replica_restarts_from_a_snapshot() {
     let mut nodes = Nodes::start(2, 3);
     nodes[2].kill();
+
     let mut client = RespConnection::open(nodes[0].resp_address());
     // The log is purged up to the second newest snapshot.
     for _ in 0..2 {
-        (0..220).for_each(|_| assert!(client.run_line("INCR a").starts_with("(integer)")));
-        nodes[..2].iter().for_each(|node| drop(stdout_of_success(kvcli(node, &["snapshot"]))));
+        for _ in 0..220 {
+            assert!(client.run_line("INCR a").starts_with("(integer)"));
+        }
+        for node in &nodes[..2] {
+            stdout_of_success(kvcli(node, &["snapshot"]));
+        }
     }
+
     nodes[2].restart();
-    nodes.until(2, |places| places["nodes"][2]["bytes"] == 4);
+    nodes.until(2, |placement| placement["nodes"][2]["bytes"] == 4);
     nodes.settle();
     assert_eq!(stdout_of_success(kvcli(&nodes[2], &["--read", "local", "get", "a"])), "440");
     assert!(nodes[2].log().contains("restarting the replica with a snapshot from another node"));
@@ -79,28 +85,26 @@ fn lagging_replica_restarts_from_a_snapshot() {
     assert!(
         ["kvd_keys 1", "kvd_partitions 2", "kvd_replicas_missing 0"]
             .iter()
-            .all(|line| metrics.text().lines().any(|is| is == *line))
+            .all(|line| metrics.text().lines().any(|found| found == *line))
     );
 }
 
 #[test]
 fn first_ttl_on_an_idle_store_counts_from_the_current_time() {
-    let (nodes, mut member) = (Nodes::start(4, 1), Server::start());
+    let nodes = Nodes::start(4, 1);
+    let mut member = Server::start();
     member.stop();
     let address = nodes.peer_address(0).replace(":17", ":18");
-    stdout_of_success(
-        Launch::default()
-            .command("kvd")
-            .args(["cluster", "init", &address, "--data-dir"])
-            .arg(member.data_dir())
-            .output()
-            .unwrap(),
-    );
+    let mut init = Launch::default().command("kvd");
+    init.args(["cluster", "init", &address, "--data-dir"]).arg(member.data_dir());
+    stdout_of_success(init.output().unwrap());
     member.restart();
+
     let wall_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     // Stay idle until the wall clock is well ahead of the store's replicated time.
     let idle_until = wall_ms() + 4_000;
     nodes.until(0, |_| wall_ms() > idle_until);
+
     // The keys `a`, `b` and `c` are in three different partitions.
     stdout_of_success(kvcli(&nodes[0], &["set", "a=1", "--ttl", "100s"]));
     let clients = [&nodes[0], &member].map(|server| RespConnection::open(server.resp_address()));
@@ -126,8 +130,10 @@ fn damaged_replica_is_reported_and_copied_again_after_removal() {
     for file in fs::read_dir(&dir).unwrap() {
         fs::write(file.unwrap().path(), vec![7; 8_192]).unwrap();
     }
+
     let error = stderr_of_failure(nodes[2].failing_start());
     assert!(error.contains("cannot start partition 1") && error.contains("move its directory away"), "{error}");
+
     fs::remove_dir_all(&dir).unwrap();
     nodes[2].restart();
     nodes.settle();
@@ -139,6 +145,7 @@ fn commands_that_would_lose_data_are_rejected() {
     let mut server = Server::start();
     stdout_of_success(kvcli(&server, &["set", "a=1"]));
     server.stop();
+
     let kvd = |words: &[&str], server: &Server| {
         Launch::default().command("kvd").args(words).arg("--data-dir").arg(server.data_dir()).output().unwrap()
     };
@@ -147,6 +154,7 @@ fn commands_that_would_lose_data_are_rejected() {
     assert!(
         stderr_of_failure(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions=1"], &server)).contains("2 to 256")
     );
+
     server.restart();
     assert_eq!(stdout_of_success(kvcli(&server, &["get", "a"])), "1");
 
@@ -154,6 +162,7 @@ fn commands_that_would_lose_data_are_rejected() {
     assert!(stderr_of_failure(kvcli(&nodes[0], &["member", "remove", "1"])).contains("add one first"));
     assert!(nodes[0].stop().success());
     assert!(stdout_of_success(kvd(&["check"], &nodes[0])).contains("partition  1: ok"));
+
     let dir = nodes[0].data_dir().join("partitions");
     fs::remove_dir_all(dir.join("0")).and_then(|()| fs::rename(dir.join("1"), dir.join("0"))).unwrap();
     assert!(stderr_of_failure(kvd(&["check"], &nodes[0])).contains("belongs to another partition"));
@@ -166,10 +175,18 @@ fn a_live_node_is_not_removed_if_the_others_cannot_hold_the_data() {
     let mut nodes = Nodes::start_with(4, 4, &["--max-memory", "24MiB", "--set", "watch.retain_bytes=1MiB"]);
     let mut client = RespConnection::open(nodes[0].resp_address());
     let value = "x".repeat(110_000);
-    (0..216).for_each(|key| crate::disk_usage::set(&mut client, key, &value));
+    for key in 0..216 {
+        crate::disk_usage::set(&mut client, key, &value);
+    }
     for node in 0..nodes.len() {
-        nodes.until(node, |places| {
-            places["partitions"].as_array().unwrap().iter().filter_map(|one| one["keys"].as_u64()).sum::<u64>() == 216
+        nodes.until(node, |placement| {
+            placement["partitions"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter_map(|partition| partition["keys"].as_u64())
+                .sum::<u64>()
+                == 216
         });
     }
 

@@ -16,7 +16,9 @@ pub(super) fn client(server: &Server) -> Client {
 
 pub(super) fn become_redundant(nodes: &Nodes) {
     let redundant = json!({"healthy": true, "copies": 3, "tolerated_failures": 1, "alarms": []});
-    (0..3).for_each(|node| drop(nodes.until_health(node, |health| *health == redundant)));
+    for node in 0..3 {
+        nodes.until_health(node, |health| *health == redundant);
+    }
 }
 
 /// Writes the keys `prefix0` to `prefix19` through a node, and retries any write that a leader election interrupts.
@@ -40,10 +42,10 @@ pub(super) fn check_keys(nodes: &Nodes, node: usize, prefix: &str) {
 fn id_and_leader(nodes: &Nodes, node: usize) -> (u64, usize) {
     nodes.until_health(node, |health| health["copies"] != 0);
     let cluster = client(&nodes[node]).cluster().unwrap();
-    let at = |address: &str| (0..3).find(|node| nodes.peer_address(*node) == address).unwrap();
+    let index_of = |address: &str| (0..3).find(|node| nodes.peer_address(*node) == address).unwrap();
     let leader = cluster.members.iter().find(|member| member.role == "leader").unwrap();
-    let own = cluster.members.iter().rfind(|member| at(&member.address) == node).unwrap();
-    (own.id, at(&leader.address))
+    let member = cluster.members.iter().rfind(|member| index_of(&member.address) == node).unwrap();
+    (member.id, index_of(&leader.address))
 }
 
 /// Stops a node temporarily and copies its data directory. Returns the path of the copy.
@@ -74,12 +76,14 @@ fn replaces_a_wiped_node(mut nodes: Nodes) {
     become_redundant(&nodes);
     write_keys(&nodes, 0, "before");
     let (old_id, _) = id_and_leader(&nodes, 1);
+
     nodes[1].kill();
     let dir = nodes[1].data_dir();
     fs::remove_dir_all(&dir).unwrap();
     fs::create_dir(&dir).unwrap();
     fs::copy(nodes[0].data_dir().join("cluster.secret"), dir.join("cluster.secret")).unwrap();
     nodes[1].restart();
+
     assert!(id_and_leader(&nodes, 1).0 > old_id);
     survives_another_failure(&mut nodes, 1);
 }
@@ -102,9 +106,11 @@ fn restores_a_follower(nodes: &mut Nodes) -> usize {
     if id_and_leader(nodes, 0).1 == 0 {
         client(&nodes[0]).lead(id_and_leader(nodes, 1).0).unwrap();
     }
+
     let copy = back_up(nodes, 0);
     write_keys(nodes, 1, "before");
     check_keys(nodes, 0, "before");
+
     nodes[0].kill();
     restore(&nodes[0], &copy);
     nodes[0].restart();
@@ -137,9 +143,11 @@ fn a_member_with_writes_that_the_cluster_has_lost_stops_and_its_data_can_be_expo
     let mut nodes = Nodes::unpartitioned(3);
     become_redundant(&nodes);
     let copy = back_up(&mut nodes, 1);
+
     nodes[2].kill();
     write_keys(&nodes, 0, "lost");
     check_keys(&nodes, 0, "lost");
+
     nodes[0].kill();
     nodes[1].kill();
     restore(&nodes[1], &copy);
@@ -149,13 +157,15 @@ fn a_member_with_writes_that_the_cluster_has_lost_stops_and_its_data_can_be_expo
 
     // A member whose log has diverged from the cluster's exits before or just after it becomes ready. Starting it again
     // also fails.
-    let (dir, saved) = (nodes[0].data_dir(), nodes[0].data_dir().with_extension("saved"));
+    let dir = nodes[0].data_dir();
+    let saved = nodes[0].data_dir().with_extension("saved");
     for _ in 0..2 {
         let output = nodes[0].failing_start();
         let log = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && log.contains("has diverged"), "{log}");
         assert!(log.contains(&format!("kvd salvage {} {}", dir.display(), saved.display())), "{log}");
     }
+
     write_keys(&nodes, 2, "still");
     nodes.until_health(2, |health| health["alarms"][0]["code"] == "diverged");
     let check = nodes[0].launch().command("kvd").arg("check").arg(&dir).output().unwrap();
@@ -176,12 +186,14 @@ fn different_settings_raise_an_alarm_until_they_are_equal() {
     nodes[2].stop();
     nodes[2].launch_mut().args.extend(["--set", "memory.max=64MiB", "--set", "history.versions=3"].map(str::to_owned));
     nodes[2].restart();
+
     let names_both = |alarm: &Value| {
         let detail = alarm["detail"].as_str().unwrap();
         alarm["code"] == "settings-differ" && detail.contains("memory.max") && detail.contains("history.versions")
     };
     nodes.until_health(0, |health| health["alarms"].as_array().unwrap().iter().any(names_both));
     nodes.until_health(0, |_| nodes.iter().any(|node| node.log().contains("settings-differ")));
+
     nodes[2].stop();
     let args = &mut nodes[2].launch_mut().args;
     args.truncate(args.len() - 4);
@@ -194,22 +206,28 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
     const LEASE: Duration = Duration::from_millis(900);
     /// The tolerance for rounding, because the server measures time in whole milliseconds.
     const ROUNDING: Duration = Duration::from_millis(3);
+
     let mut nodes = Nodes::unpartitioned(3);
     for round in 0..4 {
         become_redundant(&nodes);
         let (_, leader) = id_and_leader(&nodes, 0);
-        let (next, key) = ((leader + 1) % 3, format!("lock{round}"));
-        let (next_id, sent) = (id_and_leader(&nodes, next).0, Instant::now());
+        let next = (leader + 1) % 3;
+        let key = format!("lock{round}");
+        let next_id = id_and_leader(&nodes, next).0;
+        let sent = Instant::now();
+
         let set = ["SET", &key, "1", "NX", "PX", &LEASE.as_millis().to_string()];
         assert_eq!(
             RespConnection::open(nodes[leader].resp_address()).command(&set),
             RespReply::Simple("OK".to_owned())
         );
+
         if round % 2 == 0 {
             client(&nodes[leader]).lead(next_id).unwrap();
         } else {
             nodes[leader].stop();
         }
+
         let reader = client(&nodes[next]);
         nodes.until_health(next, |_| matches!(reader.get(&key), Ok(None)));
         assert!(sent.elapsed() + ROUNDING >= LEASE, "the lock was free after {:?}", sent.elapsed());
@@ -230,10 +248,12 @@ fn a_member_that_has_just_restarted_can_take_the_leadership() {
         let (_, leader) = id_and_leader(&nodes, 0);
         let next = (leader + 1) % 3;
         let (next_id, _) = id_and_leader(&nodes, next);
+
         nodes[next].stop();
         let stopped = Instant::now();
         write_keys(&nodes, leader, "key");
         nodes.until_health(leader, |_| stopped.elapsed() > DOWNTIME);
+
         nodes[next].restart();
         client(&nodes[leader]).lead(next_id).unwrap();
     }

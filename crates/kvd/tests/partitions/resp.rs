@@ -22,9 +22,9 @@ pub(super) fn open(server: &Server) -> RespConnection {
 #[track_caller]
 pub(super) fn expect(client: &mut RespConnection, lines: &str) {
     for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (request, begin) = line.split_once(" => ").unwrap();
-        let answer = client.run_line(request);
-        assert!(answer.starts_with(begin), "{request}: {answer}");
+        let (request, prefix) = line.split_once(" => ").unwrap();
+        let reply = client.run_line(request);
+        assert!(reply.starts_with(prefix), "{request}: {reply}");
     }
 }
 
@@ -35,13 +35,13 @@ fn pipeline(client: &mut RespConnection, lines: &[impl AsRef<str>]) -> Vec<Strin
     lines.iter().map(|_| client.read().to_string()).collect()
 }
 
-fn elements(answer: RespReply) -> Vec<RespReply> {
-    let RespReply::Array(things) = answer else { panic!("{answer}") };
-    things
+fn elements(reply: RespReply) -> Vec<RespReply> {
+    let RespReply::Array(items) = reply else { panic!("{reply}") };
+    items
 }
 
-fn text(answer: &RespReply) -> String {
-    answer.to_string().trim_matches('"').to_owned()
+fn text(reply: &RespReply) -> String {
+    reply.to_string().trim_matches('"').to_owned()
 }
 
 /// Calls SCAN once, adds the keys to `seen` and returns the next cursor.
@@ -83,10 +83,12 @@ fn any_node_serves_the_entire_store() {
 }
 
 fn keys(client: &mut RespConnection) {
-    let sent = ["set a 1", "set b 2", "incr a", "nosuch", "get b", "select 1", "get a", "set c 3", "select 0", "get a"];
-    let answers = pipeline(client, &sent);
-    assert!(answers[3].starts_with("(error) ERR unknown command"));
-    assert_eq!(answers[..3].join(" ") + &answers[4..].join(" "), r#"OK OK (integer) 2"2" OK (nil) OK OK "2""#);
+    let commands =
+        ["set a 1", "set b 2", "incr a", "nosuch", "get b", "select 1", "get a", "set c 3", "select 0", "get a"];
+    let replies = pipeline(client, &commands);
+    assert!(replies[3].starts_with("(error) ERR unknown command"));
+    assert_eq!(replies[..3].join(" ") + &replies[4..].join(" "), r#"OK OK (integer) 2"2" OK (nil) OK OK "2""#);
+
     expect(
         client,
         r#"mget a c b a => ["2", (nil), "2", "2"]
@@ -132,15 +134,17 @@ fn keys(client: &mut RespConnection) {
         command getkeys ping => (error) ERR The command has no key arguments
         asking => OK"#,
     );
+
     let info = client.run_line("info");
     assert!(["cluster_enabled:1", "db0:keys=4,", "db1:keys=2,"].iter().all(|line| info.contains(line)), "{info}");
 }
 
 fn transactions(client: &mut RespConnection) {
-    let sent =
+    let commands =
         ["watch a", "multi", "incr a", "ping", "select 1", "set {a}1 x", "incr {a}1", "echo e", "exec", "get {a}1"];
     let expected = r#"[(integer) 1, PONG, OK, OK, (error) ERR value is not an integer or out of range, "e"]"#;
-    assert_eq!(pipeline(client, &sent)[8..], [expected, "\"x\""]);
+    assert_eq!(pipeline(client, &commands)[8..], [expected, "\"x\""]);
+
     expect(
         client,
         r#"watch c => OK
@@ -176,6 +180,7 @@ fn scripts(client: &mut RespConnection) {
     let digest = text(&client.command(&["script", "load", INCR]));
     let runs = ["a", "b", "c", "d", "a"].map(|key| format!("evalsha {digest} 1 {key}"));
     assert_eq!(pipeline(client, &runs).join(" "), "(integer) 1 ".repeat(4) + "(integer) 2");
+
     expect(
         client,
         &format!(
@@ -204,7 +209,8 @@ fn scripts(client: &mut RespConnection) {
 
 fn scans(client: &mut RespConnection) {
     expect(client, "randomkey => (nil)\nset d 1 => OK\nrandomkey => \"d\"\nscan 0 => [\"0\", [\"d\"]]");
-    let (keys, mut seen) = (fill(client, 200), BTreeSet::new());
+    let keys = fill(client, 200);
+    let mut seen = BTreeSet::new();
     scan_to_end(client, "0", &mut seen);
     assert_eq!(seen, keys);
     assert_eq!(elements(client.command(&["keys", "key:*"])).iter().map(text).collect::<BTreeSet<_>>(), keys);
@@ -217,6 +223,7 @@ fn large_replies(client: &mut RespConnection) {
     for key in [b"a", b"b"] {
         assert_eq!(client.command(&[&b"set"[..], key, &value]).to_string(), "OK");
     }
+
     client.send("get a\r\nincr {a}n\r\nget b\r\n".repeat(7).as_bytes());
     for count in 1..=7 {
         let expected = [RespReply::Bulk(value.clone()), RespReply::Integer(count), RespReply::Bulk(value.clone())];
@@ -229,11 +236,19 @@ fn messages(nodes: &Nodes) {
     for subscriber in &mut subscribers {
         // The input ends in a partial request, which must survive when SUBSCRIBE causes the connection to be proxied.
         subscriber.send(b"get nokey\r\nsubscribe news\r\npsubscribe __keyevent@0__:*\r\n*1\r\n$4\r\npi");
-        assert_eq!([subscriber.read(), subscriber.read(), subscriber.read()].map(|one| one.to_string())[0], "(nil)");
+        assert_eq!(
+            [subscriber.read(), subscriber.read(), subscriber.read()].map(|reply| reply.to_string())[0],
+            "(nil)"
+        );
         subscriber.send(b"ng\r\n");
         assert_eq!(subscriber.read().to_string(), r#"["pong", ""]"#);
     }
-    let mut hear = |expected: &str| subscribers.iter_mut().for_each(|one| assert_eq!(one.read().to_string(), expected));
+
+    let mut hear = |expected: &str| {
+        for subscriber in &mut subscribers {
+            assert_eq!(subscriber.read().to_string(), expected);
+        }
+    };
     for node in nodes.iter() {
         expect(
             &mut open(node),
@@ -246,8 +261,11 @@ fn messages(nodes: &Nodes) {
             eval "redis.call('publish', 'news', 3)" 1 d => (nil)
             pubsub numsub news => ["news", (integer) 4]"#,
         );
-        (1..=3).for_each(|n| hear(&format!(r#"["message", "news", "{n}"]"#)));
+        for n in 1..=3 {
+            hear(&format!(r#"["message", "news", "{n}"]"#));
+        }
     }
+
     let mut client = open(&nodes[3]);
     expect(&mut client, "config set notify-keyspace-events EA => OK");
     expect(&mut client, r#"config get notify-keyspace-events => ["notify-keyspace-events", "AE"]"#);
@@ -262,7 +280,8 @@ fn messages(nodes: &Nodes) {
 /// Checks that SCRIPT KILL works across nodes. Each node leads one partition, so three of the four scripts run on a
 /// node other than the one that receives SCRIPT KILL.
 fn endless_script(nodes: &Nodes) {
-    let (mut client, mut killer) = (open(&nodes[0]), open(&nodes[1]));
+    let mut client = open(&nodes[0]);
+    let mut killer = open(&nodes[1]);
     for key in ["a", "b", "c", "d"] {
         client.send(&resp_request(&["eval", "while true do end", "1", key]));
         while killer.run_line("script kill") != "OK" {}
@@ -273,18 +292,22 @@ fn endless_script(nodes: &Nodes) {
 #[test]
 fn token_permissions_apply_in_every_partition() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, tokens) = (dir.path().join("kvd.toml"), dir.path().join("tokens.toml"));
+    let config = dir.path().join("kvd.toml");
+    let tokens = dir.path().join("tokens.toml");
     fs::write(&config, format!("security.tokens = '{}'", tokens.display())).unwrap();
+
     let create = |words: &[&str], data_dir: &Path| {
         let mut kvd = Launch::default().command("kvd");
         kvd.args(["token", "create"]).args(words).arg("--config").arg(&config).arg("--data-dir").arg(data_dir);
-        let made = kvd.output().unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        String::from_utf8(made.stdout).unwrap().trim().to_owned()
+        let output = kvd.output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     };
+
     create(&["ops", "--admin"], &dir.path().join("unused"));
     let nodes = Nodes::start_with(PARTITIONS, 2, &["--config", config.to_str().unwrap()]);
     let secret = create(&["app", "--write=a", "--write=b", "--read=c"], &nodes[0].data_dir());
+
     for node in nodes.iter() {
         expect(
             &mut open(node),
@@ -324,12 +347,14 @@ fn count(mut client: RespConnection, name: usize, is_over: &AtomicBool) -> usize
     while rounds == 0 || !is_over.load(Ordering::Relaxed) {
         rounds += 1;
         for tag in ["a", "b", "c", "d"] {
-            let (all, own) = (format!("{{{tag}}}all"), format!("{{{tag}}}{name}"));
-            let sent =
-                format!("incr {all},evalsha {digest} 1 {all},watch {own},multi,incr {own},incr {all},exec,get {own}");
-            let answers = pipeline(&mut client, &sent.split(',').collect::<Vec<_>>());
-            assert!(answers.iter().all(|answer| !answer.contains("(error)")), "{answers:?}");
-            assert_eq!(answers[7], format!("\"{rounds}\""), "{answers:?}");
+            let all = format!("{{{tag}}}all");
+            let private = format!("{{{tag}}}{name}");
+            let commands = format!(
+                "incr {all},evalsha {digest} 1 {all},watch {private},multi,incr {private},incr {all},exec,get {private}"
+            );
+            let replies = pipeline(&mut client, &commands.split(',').collect::<Vec<_>>());
+            assert!(replies.iter().all(|reply| !reply.contains("(error)")), "{replies:?}");
+            assert_eq!(replies[7], format!("\"{rounds}\""), "{replies:?}");
         }
     }
     rounds
@@ -347,29 +372,41 @@ impl Drop for StopOnDrop<'_> {
 #[test]
 #[ignore = "slow: make test-full"]
 fn no_request_fails_while_nodes_join_and_leaders_change() {
-    let (mut nodes, is_over) = (Nodes::start(PARTITIONS, 2), AtomicBool::new(false));
-    let (mut client, mut subscriber, mut listener) = (open(&nodes[1]), open(&nodes[0]), open(&nodes[1]));
-    let (keys, mut seen) = (fill(&mut client, 400), BTreeSet::new());
+    let mut nodes = Nodes::start(PARTITIONS, 2);
+    let is_over = AtomicBool::new(false);
+    let mut client = open(&nodes[1]);
+    let mut subscriber = open(&nodes[0]);
+    let mut listener = open(&nodes[1]);
+    let keys = fill(&mut client, 400);
+    let mut seen = BTreeSet::new();
+
     // Start one SCAN in each partition and leave it unfinished.
     let cursors: Vec<_> =
-        (0..PARTITIONS).map(|one| (scan(&mut client, &one.to_string(), &mut seen), seen.clone())).collect();
+        (0..PARTITIONS).map(|partition| (scan(&mut client, &partition.to_string(), &mut seen), seen.clone())).collect();
+
     expect(&mut client, "config set notify-keyspace-events K$ => OK");
     expect(&mut subscriber, "subscribe news => [\"subscribe\"");
     expect(&mut listener, "psubscribe __keyspace@0__:{?}0 => [\"psubscribe\"");
+
     let rounds: Vec<usize> = thread::scope(|scope| {
-        let (over, is_over) = (StopOnDrop(&is_over), &is_over);
+        let stop_guard = StopOnDrop(&is_over);
+        let is_over = &is_over;
         let load = [0, 1].map(|name| (name, open(&nodes[name])));
         let load = load.map(|(name, client)| scope.spawn(move || count(client, name, is_over)));
         nodes.add();
         nodes.add();
         nodes.settle();
-        drop(over);
-        load.map(|one| one.join().unwrap()).into()
+        drop(stop_guard);
+        load.map(|thread| thread.join().unwrap()).into()
     });
+
     let all = format!("\"{}\"", 3 * rounds.iter().sum::<usize>());
     assert_eq!(client.run_line("mget {a}all {b}all {c}all {d}all"), format!("[{all}, {all}, {all}, {all}]"));
-    (0..4 * rounds[0]).for_each(|_| assert!(listener.read().to_string().ends_with("\"set\"]")));
+    for _ in 0..4 * rounds[0] {
+        assert!(listener.read().to_string().ends_with("\"set\"]"));
+    }
     expect(&mut listener, "ping => [\"pong\"");
+
     for (first, (cursor, mut seen)) in (0..).zip(cursors) {
         scan_to_end(&mut client, &cursor, &mut seen);
         let is_due = |key: &&String| Partitions::new(PARTITIONS).unwrap().of(key.as_bytes()) >= first;
@@ -377,26 +414,29 @@ fn no_request_fails_while_nodes_join_and_leaders_change() {
     }
 
     // When the leader of the nodes' Raft group changes, subscribers are disconnected and other clients are unaffected.
-    let mut beside = open(&nodes[0]);
-    expect(&mut beside, "watch a => OK");
+    let mut bystander = open(&nodes[0]);
+    expect(&mut bystander, "watch a => OK");
     let mut kvcli = nodes[1].launch().command("kvcli");
-    let led = kvcli.args(["--url", &nodes[1].url(), "member", "lead", nodes.peer_address(1)]).output().unwrap();
-    assert!(led.status.success(), "{}", String::from_utf8_lossy(&led.stderr));
+    let output = kvcli.args(["--url", &nodes[1].url(), "member", "lead", nodes.peer_address(1)]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!((subscriber.try_read(), listener.try_read()), (None, None));
-    expect(&mut beside, "multi => OK\nincr a => QUEUED\nexec => [(integer) 1]\npublish news 1 => (integer) 0");
+    expect(&mut bystander, "multi => OK\nincr a => QUEUED\nexec => [(integer) 1]\npublish news 1 => (integer) 0");
 
     // Two partitions and the nodes' Raft group lose their quorum.
     let mut client = open(&nodes[3]);
-    nodes[..2].iter_mut().for_each(Server::kill);
-    nodes.until(3, |places| (0..2).all(|node| places["nodes"][node]["answers"] == false));
+    for node in &mut nodes[..2] {
+        node.kill();
+    }
+    nodes.until(3, |placement| (0..2).all(|node| placement["nodes"][node]["answers"] == false));
     expect(&mut client, "flushall => (error) CLUSTERDOWN");
-    let places = nodes.places(3);
-    let has_majority = |one: &usize| {
-        let wanted = places["partitions"][one]["wanted"].as_array().unwrap();
-        (2..4).all(|node| wanted.contains(&places["nodes"][node]["id"]))
+
+    let placement = nodes.places(3);
+    let has_majority = |partition: &usize| {
+        let wanted = placement["partitions"][partition]["wanted"].as_array().unwrap();
+        (2..4).all(|node| wanted.contains(&placement["nodes"][node]["id"]))
     };
     let healthy: Vec<_> =
-        (0..4).filter(has_majority).map(|one| format!("{{{}}}all", ["b", "c", "d", "a"][one])).collect();
+        (0..4).filter(has_majority).map(|partition| format!("{{{}}}all", ["b", "c", "d", "a"][partition])).collect();
     assert_eq!(client.run_line(&format!("del {}", healthy.join(" "))), "(integer) 2", "nothing was flushed");
 }
 
@@ -404,11 +444,13 @@ fn no_request_fails_while_nodes_join_and_leaders_change() {
 fn redirecting_node_behaves_like_redis_cluster() {
     let nodes = Nodes::start_with(PARTITIONS, 2, &["--set", "cluster.redirect=true"]);
     let mut clients: Vec<_> = nodes.iter().map(open).collect();
+
     // Wait until both nodes report the same slot map.
     let mut slots = Vec::new();
     while slots.is_empty() || slots != elements(clients[0].command(&["cluster", "slots"])) {
         slots = elements(clients[1].command(&["cluster", "slots"]));
     }
+
     for (key, range) in ["b", "c", "d", "a"].into_iter().zip(slots) {
         let RespReply::Integer(port) = elements(elements(range).remove(2))[1] else { panic!("no port") };
         let leader = nodes.iter().position(|node| i64::from(node.resp_address().port()) == port).unwrap();
@@ -417,12 +459,14 @@ fn redirecting_node_behaves_like_redis_cluster() {
         let lines = format!("get {key} => {moved}\nmulti => OK\ndel {key} => QUEUED\nexec => {moved}");
         expect(&mut clients[1 - leader], &lines);
     }
+
     for client in &mut clients {
         expect(client, "dbsize => (integer) 2\nexists a b c d => (integer) 4");
         expect(client, "mset a 2 b 2 => (error) CROSSSLOT Keys in request don't hash to the same slot");
         assert_eq!(elements(client.command(&["keys", "*"])).len(), 2);
         assert_eq!(elements(elements(client.command(&["scan", "0"])).remove(1)).len(), 2);
-        let (id, lines) = (text(&client.command(&["cluster", "myid"])), text(&client.command(&["cluster", "nodes"])));
+        let id = text(&client.command(&["cluster", "myid"]));
+        let lines = text(&client.command(&["cluster", "nodes"]));
         assert!(lines.split("\\n").any(|line| line.starts_with(&id) && line.contains("myself,master")), "{lines}");
         assert_eq!(elements(client.command(&["cluster", "shards"])).len(), 2);
     }
@@ -447,6 +491,7 @@ fn exists_inside_multi_does_not_fetch_values() {
     for key in ["a", "b", "c", "d"] {
         assert_eq!(client.run_line(&format!("setrange {key} 399999 x")), "(integer) 400000");
     }
+
     // SETBIT makes the transaction run as a procedure.
     for write in ["set e 1", "setbit f 0 1"] {
         let replies = pipeline(&mut client, &["multi", "exists a b c d", "touch a b c d", write, "exec"]);

@@ -57,8 +57,10 @@ fn kvcli(server: &Server, words: &[&str]) -> Output {
 /// Sends one request. `head` contains the request line, followed by newline-terminated headers.
 fn send(server: &Server, head: &str, body: &str) -> RawResponse {
     let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
-    let (headers, length) = (headers.replace('\n', "\r\n"), body.len());
+    let headers = headers.replace('\n', "\r\n");
+    let length = body.len();
     let length = if length > 0 { format!("Content-Length: {length}\r\n") } else { String::new() };
+
     let mut connection = RawConnection::open(server.address());
     connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{length}{headers}\r\n{body}").as_bytes());
     if head.starts_with("HEAD ") { connection.read_head_response() } else { connection.read_response() }
@@ -81,11 +83,11 @@ fn expect_problem(response: &RawResponse, status: u16, code: &str) -> Value {
 /// highest of them.
 #[track_caller]
 fn check_revisions(response: &RawResponse, partitions: usize) {
-    let answer = expect_success(response);
+    let body = expect_success(response);
     let revisions: Vec<_> =
-        answer["revisions"].as_object().unwrap().values().map(|one| one.as_u64().unwrap()).collect();
-    assert_eq!((revisions.len(), revisions.into_iter().max()), (partitions, answer["revision"].as_u64()), "{answer}");
-    assert_eq!(response.header("kvd-revision"), Some(&*answer["revision"].to_string()));
+        body["revisions"].as_object().unwrap().values().map(|revision| revision.as_u64().unwrap()).collect();
+    assert_eq!((revisions.len(), revisions.into_iter().max()), (partitions, body["revision"].as_u64()), "{body}");
+    assert_eq!(response.header("kvd-revision"), Some(&*body["revision"].to_string()));
 }
 
 /// Returns an export file that contains `items`.

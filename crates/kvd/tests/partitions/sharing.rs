@@ -52,21 +52,25 @@ fn tear(server: &Server, value: &str) -> PathBuf {
 fn write_that_is_only_in_the_shared_journal_survives_a_power_failure_of_all_nodes() {
     let mut nodes = Nodes::start(3, 3);
     let value = write_shared(&nodes);
-    nodes.iter_mut().for_each(Server::kill);
+    for node in nodes.iter_mut() {
+        node.kill();
+    }
     let replicas: Vec<_> = nodes.iter().map(|node| tear(node, &value)).collect();
 
     let dump = nodes[0].launch().command("kvd").arg("dump").arg("--data-dir").arg(&replicas[0]).output().unwrap();
     assert!(dump.status.success() && String::from_utf8_lossy(&dump.stdout).contains(&value), "{dump:?}");
 
-    let (moved, salvaged) =
-        (nodes[0].data_dir().with_extension("moved"), nodes[0].data_dir().with_extension("salvaged"));
+    let moved = nodes[0].data_dir().with_extension("moved");
+    let salvaged = nodes[0].data_dir().with_extension("salvaged");
     fs::rename(&replicas[0], &moved).unwrap();
     let salvage = nodes[0].launch().command("kvd").arg("salvage").arg(&moved).arg(&salvaged).output().unwrap();
     let report = String::from_utf8_lossy(&salvage.stdout);
     assert!(report.contains("shared-journal") && report.contains("later commits are lost"), "{salvage:?}");
     fs::rename(&moved, &replicas[0]).unwrap();
 
-    nodes.iter_mut().for_each(Server::restart);
+    for node in nodes.iter_mut() {
+        node.restart();
+    }
     become_redundant(&nodes);
     assert_eq!(client(&nodes[1]).get("key").unwrap().unwrap().bytes, value);
 }
@@ -75,13 +79,18 @@ fn write_that_is_only_in_the_shared_journal_survives_a_power_failure_of_all_node
 fn damage_to_a_write_that_the_shared_journal_has_dropped_is_not_mistaken_for_a_torn_write() {
     let mut nodes = Nodes::start(3, 3);
     let value = write_shared(&nodes);
+
     // The key "b" is in another partition than "key".
-    let (client, filler) = (client(&nodes[0]), vec![b'x'; 64 << 10]);
+    let client = client(&nodes[0]);
+    let filler = vec![b'x'; 64 << 10];
     nodes.until_health(0, |_| {
         // A write that fails is repeated by the next poll.
-        (0..8).for_each(|_| drop(client.set("b", filler.clone())));
+        for _ in 0..8 {
+            drop(client.set("b", filler.clone()));
+        }
         shared_journal(&nodes[0]).iter().all(|file| find(file, &value).is_none())
     });
+
     nodes[0].kill();
     tear(&nodes[0], &value);
     let error = String::from_utf8(nodes[0].failing_start().stderr).unwrap();
@@ -95,7 +104,9 @@ fn crashed_node_without_its_shared_journal_refuses_to_start_and_its_advice_works
     write_keys(&nodes, 0, "before");
     write_shared(&nodes);
     nodes[2].kill();
-    shared_journal(&nodes[2]).into_iter().for_each(|file| fs::remove_file(file).unwrap());
+    for file in shared_journal(&nodes[2]) {
+        fs::remove_file(file).unwrap();
+    }
 
     let mut refusals = 0;
     for replica in files(&nodes[2].data_dir().join("partitions"), |name| name.parse::<u16>().is_ok()) {
@@ -108,6 +119,7 @@ fn crashed_node_without_its_shared_journal_refuses_to_start_and_its_advice_works
         }
     }
     assert!(refusals > 0);
+
     nodes[2].restart();
     become_redundant(&nodes);
     nodes[0].kill();
@@ -123,21 +135,12 @@ fn idle_node_has_no_thread_per_partition_and_its_failure_is_noticed() {
     nodes.until_health(0, |_| nodes.iter().all(|node| threads(node) <= 16));
 
     // No request wakes the idle partitions, so only the missing heartbeats of the node can start their elections.
-    let id = client(&nodes[0])
-        .cluster()
-        .unwrap()
-        .members
-        .iter()
-        .find(|one| one.address == nodes.peer_address(2))
-        .unwrap()
-        .id;
+    let members = client(&nodes[0]).cluster().unwrap().members;
+    let id = members.iter().find(|member| member.address == nodes.peer_address(2)).unwrap().id;
     nodes[2].kill();
-    nodes.until(0, |places| {
-        places["partitions"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(|one| one["leader"].as_u64().is_some_and(|leader| leader != id))
+    nodes.until(0, |placement| {
+        let partitions = placement["partitions"].as_array().unwrap();
+        partitions.iter().all(|partition| partition["leader"].as_u64().is_some_and(|leader| leader != id))
     });
     check_keys(&nodes, 1, "before");
     write_keys(&nodes, 1, "after");

@@ -19,7 +19,8 @@ fn has_store(dir: &Path) -> bool {
 
 #[test]
 fn an_empty_directory_with_a_cluster_secret_does_not_start_standalone() {
-    let (nodes, mut server) = (Nodes::unpartitioned(1), Server::start());
+    let nodes = Nodes::unpartitioned(1);
+    let mut server = Server::start();
     assert!(server.stop().success());
     let secret = nodes[0].data_dir().join("cluster.secret");
     server.launch_mut().args = vec![format!("--set=cluster.secret_file={}", secret.display())];
@@ -42,14 +43,17 @@ fn an_empty_directory_with_a_cluster_secret_does_not_start_standalone() {
 
 #[test]
 fn init_is_refused_while_a_member_in_cluster_join_is_running() {
-    let (mut nodes, dir) = (Nodes::unpartitioned(1), tempfile::tempdir().unwrap());
+    let mut nodes = Nodes::unpartitioned(1);
+    let dir = tempfile::tempdir().unwrap();
     let live = nodes.peer_address(0).to_owned();
-    let (own, secret) = (live.replace(":17", ":18"), dir.path().join("cluster.secret"));
+    let address = live.replace(":17", ":18");
+    let secret = dir.path().join("cluster.secret");
     let init = || {
         let mut command = Launch::default().command("kvd");
-        command.args(["cluster", "init", &own, "--data-dir"]).arg(dir.path());
-        command.env("KVD_CLUSTER__JOIN", format!("{own},{live}")).output().unwrap()
+        command.args(["cluster", "init", &address, "--data-dir"]).arg(dir.path());
+        command.env("KVD_CLUSTER__JOIN", format!("{address},{live}")).output().unwrap()
     };
+
     let error = stderr_of_failure(init());
     assert!(error.contains(&format!("running at {live},")) && error.contains("copy its secret"), "{error}");
     assert!(!secret.exists());

@@ -11,7 +11,9 @@ fn recover_first_node(nodes: &mut Nodes, lost: &[u16]) -> String {
     become_redundant(nodes);
     write_keys(nodes, 0, "before");
     check_keys(nodes, 0, "before");
-    nodes.iter_mut().rev().for_each(|node| node.kill());
+    for node in nodes.iter_mut().rev() {
+        node.kill();
+    }
 
     let new_dir = nodes[0].data_dir();
     let old_dir = new_dir.with_extension("old");

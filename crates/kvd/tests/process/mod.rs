@@ -15,50 +15,55 @@ mod place;
 mod side_by_side;
 mod tilde;
 
-use place::{Outcome, Sandbox, kill};
+use sandbox::{Outcome, Sandbox, kill};
 
 #[test]
 fn invalid_configuration_file_does_not_prevent_stop() {
-    let place = Sandbox::new();
-    let ready = place.start().ready();
-    let file = place.dir.path().join("kvd.toml");
+    let sandbox = Sandbox::new();
+    let ready = sandbox.start().ready();
+    let file = sandbox.dir.path().join("kvd.toml");
     fs::write(&file, "[history]\nfoo = 1\n").unwrap();
-    let mut by_address = place.bare_command(&["status", "--listen", ready["listen"][0].as_str().unwrap()]);
+
+    let mut by_address = sandbox.bare_command(&["status", "--listen", ready["listen"][0].as_str().unwrap()]);
     let found = Outcome::of(by_address.env("KVD_CONFIG", &file).output().unwrap()).exits_with(0);
     assert!(found.stderr.contains("foo") && found.stdout.contains(&ready["pid"].to_string()), "{}", found.stderr);
-    let lost = Outcome::of(place.bare_command(&["stop"]).env("KVD_CONFIG", &file).output().unwrap()).exits_with(2);
+
+    let lost = Outcome::of(sandbox.bare_command(&["stop"]).env("KVD_CONFIG", &file).output().unwrap()).exits_with(2);
     assert!(lost.stderr.contains("foo") && lost.stderr.contains("--listen or --data-dir"), "{}", lost.stderr);
+
     for command in ["status", "stop"] {
-        let found = Outcome::of(place.command(&[command]).env("KVD_CONFIG", &file).output().unwrap()).exits_with(0);
+        let found = Outcome::of(sandbox.command(&[command]).env("KVD_CONFIG", &file).output().unwrap()).exits_with(0);
         assert!(found.stderr.contains("foo"), "{}", found.stderr);
     }
 }
 
 #[test]
 fn start_and_status_print_the_address_of_the_console_if_it_is_enabled() {
-    let place = Sandbox::new();
-    let started = place.kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(0);
+    let sandbox = Sandbox::new();
+    let started = sandbox.kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(0);
     let url = started.stdout.split([' ', ',']).find(|word| word.starts_with("http://")).unwrap();
     assert!(started.stderr.contains(&format!("web console: {url}/ui/\n")), "{}", started.stderr);
-    assert!(place.kvd(&["status"]).exits_with(0).stdout.contains(&format!("web console     {url}/ui/\n")));
-    place.kvd(&["stop"]).exits_with(0);
-    let disabled = place.kvd(&["start", "--listen", "127.0.0.1:0", "--set", "http.console=false"]).exits_with(0);
+    assert!(sandbox.kvd(&["status"]).exits_with(0).stdout.contains(&format!("web console     {url}/ui/\n")));
+    sandbox.kvd(&["stop"]).exits_with(0);
+
+    let disabled = sandbox.kvd(&["start", "--listen", "127.0.0.1:0", "--set", "http.console=false"]).exits_with(0);
     assert!(!disabled.stderr.contains("web console"), "{}", disabled.stderr);
-    place.kvd(&["stop"]).exits_with(0);
+    sandbox.kvd(&["stop"]).exits_with(0);
 }
 
 #[test]
 fn start_suggests_a_worker_count_only_when_it_would_help() {
-    let place = Sandbox::new();
+    let sandbox = Sandbox::new();
     let start = |workers: &str| {
-        let started = place.kvd(&["start", "--listen", "127.0.0.1:0", "--workers", workers]).exits_with(0);
+        let started = sandbox.kvd(&["start", "--listen", "127.0.0.1:0", "--workers", workers]).exits_with(0);
         assert_eq!(started.stdout.lines().count(), 1, "programs read one line");
-        place.kvd(&["stop"]).exits_with(0);
+        sandbox.kvd(&["stop"]).exits_with(0);
         started.stderr
     };
+
     let cores = std::thread::available_parallelism().unwrap().get();
-    let told = start(&(cores + 1).to_string());
-    assert!(told.contains(&format!("with `--workers {cores}`")), "{told}");
+    let stderr = start(&(cores + 1).to_string());
+    assert!(stderr.contains(&format!("with `--workers {cores}`")), "{stderr}");
     assert!(!start(&cores.to_string()).contains("workers"));
 }
 
@@ -69,102 +74,114 @@ fn an_idle_connection_takes_few_kilobytes() {
     let mut launch = Launch::with(&["--workers", "1"]);
     launch.env.push(("_RJEM_MALLOC_CONF".into(), "thp:never".into()));
     let server = Server::launched(launch);
+
     let resident_bytes = || {
         let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
         let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
         kib.unwrap().parse::<usize>().unwrap() << 10
     };
-    let mut open = Vec::new();
+
+    let mut connections = Vec::new();
     let resp = (server.resp_address(), &b"PING\r\n"[..], 7_500);
-    for (address, request, most) in
+    for (address, request, bytes_max) in
         [resp, (server.address(), b"GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n", 4_500)]
     {
         let mut ask = || {
             let mut connection = TcpStream::connect(address).unwrap();
             connection.write_all(request).unwrap();
             connection.read_exact(&mut [0]).unwrap();
-            open.push(connection);
+            connections.push(connection);
         };
+
         ask();
         let before = resident_bytes();
-        (0..COUNT).for_each(|_| ask());
-        let each = resident_bytes().saturating_sub(before) / COUNT;
-        assert!(each <= most, "{each} bytes per connection after the request {}", request.escape_ascii());
+        for _ in 0..COUNT {
+            ask();
+        }
+        let bytes_each = resident_bytes().saturating_sub(before) / COUNT;
+        assert!(
+            bytes_each <= bytes_max,
+            "{bytes_each} bytes per connection after the request {}",
+            request.escape_ascii()
+        );
     }
 }
 
 #[test]
 fn start_waits_for_readiness_and_stop_waits_for_exit() {
-    let place = Sandbox::new();
-    let ready = place.start().ready();
-    assert_eq!(ready["pid"], place.pid().as_raw_nonzero().get());
+    let sandbox = Sandbox::new();
+    let ready = sandbox.start().ready();
+    assert_eq!(ready["pid"], sandbox.pid().as_raw_nonzero().get());
     assert_eq!((&ready["policy"], &ready["keys"]), (&Value::from("interval"), &Value::from(0)));
-    assert_eq!(ready["data_dir"], place.data().to_str().unwrap());
+    assert_eq!(ready["data_dir"], sandbox.data().to_str().unwrap());
     let address = ready["listen"][0].as_str().unwrap();
     let resp = ready["resp"][0].as_str().unwrap();
     let mut connection = RawConnection::open(address.parse().unwrap());
     connection.send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(connection.read_response().status, 200);
 
-    let status = place.kvd(&["status"]).exits_with(0);
+    let status = sandbox.kvd(&["status"]).exits_with(0);
     for part in
         ["kvd is ready\n", &format!("http://{address} redis://{resp}\n"), "data/kvd.log\n", "interval\n", "uptime"]
     {
         assert!(status.stdout.contains(part), "{part:?} is not in {}", status.stdout);
     }
 
-    place.kvd(&["stop"]).exits_with(0);
-    let status = place.kvd(&["status"]).exits_with(3);
+    sandbox.kvd(&["stop"]).exits_with(0);
+    let status = sandbox.kvd(&["status"]).exits_with(3);
     assert!(status.stdout.starts_with("kvd is not running with the data directory /"), "{}", status.stdout);
     assert!(
         status.stdout.ends_with("pass the --data-dir or --config that it was started with, or its --listen address\n"),
         "{}",
         status.stdout
     );
-    assert!(!place.data().join("kvd.pid").exists() && !place.data().join("kvd.ready").exists());
-    place.kvd(&["stop"]).exits_with(0);
+    assert!(!sandbox.data().join("kvd.pid").exists() && !sandbox.data().join("kvd.ready").exists());
+    sandbox.kvd(&["stop"]).exits_with(0);
 }
 
 #[test]
 fn daemon_is_detached_and_its_files_are_private() {
-    let place = Sandbox::new();
-    place.start().ready();
-    let pid = place.pid();
+    let sandbox = Sandbox::new();
+    sandbox.start().ready();
+    let pid = sandbox.pid();
     assert_eq!(getsid(Some(pid)).unwrap(), pid);
     assert_eq!(fs::read_link(format!("/proc/{}/cwd", pid.as_raw_nonzero())).unwrap().to_str(), Some("/"));
     let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    assert_eq!((mode(place.data()), mode(place.data().join("kvd.log"))), (0o700, 0o600));
+    assert_eq!((mode(sandbox.data()), mode(sandbox.data().join("kvd.log"))), (0o700, 0o600));
 }
 
 #[test]
 fn a_failed_start_shows_what_this_server_logged_and_nothing_older() {
-    let place = Sandbox::new();
-    fs::create_dir(place.data()).unwrap();
-    fs::write(place.data().join("kvd.log"), "of an earlier life\n").unwrap();
+    let sandbox = Sandbox::new();
+    fs::create_dir(sandbox.data()).unwrap();
+    fs::write(sandbox.data().join("kvd.log"), "of an earlier life\n").unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let failed = place.kvd(&["start", "--listen", &address]).exits_with(1);
+
+    let failed = sandbox.kvd(&["start", "--listen", &address]).exits_with(1);
     assert_eq!(failed.stdout, "");
     assert!(failed.stderr.contains(&address) && failed.stderr.contains("in use"), "{}", failed.stderr);
     assert!(failed.stderr.contains("data/kvd.log") && !failed.stderr.contains("earlier life"), "{}", failed.stderr);
-    place.kvd(&["status"]).exits_with(3);
-    place.start().ready();
+
+    sandbox.kvd(&["status"]).exits_with(3);
+    sandbox.start().ready();
 }
 
 #[test]
 fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
-    let place = Sandbox::new();
-    let file = place.dir.path().join("kvd.toml");
+    let sandbox = Sandbox::new();
+    let file = sandbox.dir.path().join("kvd.toml");
     fs::write(&file, "").unwrap();
     let flags =
         ["--listen", "127.0.0.1:0", "--listen", "unix:kvd.sock", "--config", "kvd.toml", "--log-format", "json"];
-    let before = place.kvd(&[&["start"], &flags[..]].concat()).ready();
+    let before = sandbox.kvd(&[&["start"], &flags[..]].concat()).ready();
     let mut connection = RawConnection::open(before["listen"][0].as_str().unwrap().parse().unwrap());
     connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
     assert_eq!(connection.read_response().status, 201);
+
     // Restart from another directory and without the original environment variables.
     let restart = || {
-        let mut command = place.bare_command(&["restart", "--data-dir", place.data().to_str().unwrap()]);
+        let mut command = sandbox.bare_command(&["restart", "--data-dir", sandbox.data().to_str().unwrap()]);
         Outcome::of(command.current_dir("/").env_remove("KVD_RESP__LISTEN").output().unwrap())
     };
 
@@ -172,7 +189,7 @@ fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
     let refused = restart().exits_with(2);
     let advice = format!("kvd was not restarted (pid {})", before["pid"]);
     assert!(refused.stderr.contains(&advice) && refused.stderr.contains("(kvd.toml:2:1)"), "{}", refused.stderr);
-    assert_eq!(before["pid"], place.pid().as_raw_nonzero().get());
+    assert_eq!(before["pid"], sandbox.pid().as_raw_nonzero().get());
 
     fs::write(&file, "[storage]\nfsync = \"always\"\n").unwrap();
     let restarted = restart().exits_with(0);
@@ -184,22 +201,23 @@ fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
     assert_ne!(ready["pid"], before["pid"]);
 
     // A killed server can be restarted too, because its command line is recorded on disk.
-    kill(place.pid());
+    kill(sandbox.pid());
     let again = restart().exits_with(0);
-    let (said, ready) = again.stdout.trim_end().split_once('\n').unwrap();
-    assert!(said.starts_with("kvd was not running: starting it"), "{said}");
+    let (notice, ready) = again.stdout.trim_end().split_once('\n').unwrap();
+    assert!(notice.starts_with("kvd was not running: starting it"), "{notice}");
     let ready: Value = serde_json::from_str(ready).unwrap();
     assert_eq!((&ready["listen"][1], &ready["policy"]), (&before["listen"][1], &"always".into()));
 }
 
 #[test]
 fn only_background_servers_can_be_restarted() {
-    let place = Sandbox::new();
-    let nothing = place.kvd(&["restart"]).exits_with(1);
+    let sandbox = Sandbox::new();
+    let nothing = sandbox.kvd(&["restart"]).exits_with(1);
     assert!(nothing.stderr.contains("kvd is not running with") && nothing.stderr.contains("`kvd start --data-dir /"));
+
     let server = Server::start();
     let foreground =
-        place.bare_command(&["restart", "--data-dir", server.data_dir().to_str().unwrap()]).output().unwrap();
+        sandbox.bare_command(&["restart", "--data-dir", server.data_dir().to_str().unwrap()]).output().unwrap();
     let foreground = Outcome::of(foreground).exits_with(1);
     assert!(foreground.stderr.contains("runs in the foreground"), "{}", foreground.stderr);
     drop(RawConnection::open(server.address()));
@@ -207,48 +225,53 @@ fn only_background_servers_can_be_restarted() {
 
 #[test]
 fn reload_reopens_a_rotated_log() {
-    let place = Sandbox::new();
-    place.start().ready();
-    let log = place.data().join("kvd.log");
-    let moved = place.data().join("kvd.log.1");
+    let sandbox = Sandbox::new();
+    sandbox.start().ready();
+
+    let log = sandbox.data().join("kvd.log");
+    let moved = sandbox.data().join("kvd.log.1");
     fs::rename(&log, &moved).unwrap();
     let before = fs::read(&moved).unwrap();
-    let reloaded = place.kvd(&["reload"]).exits_with(0);
+
+    let reloaded = sandbox.kvd(&["reload"]).exits_with(0);
     assert_eq!(reloaded.stdout, "the configuration was reloaded, and all settings are in effect\n");
     assert!(fs::read_to_string(&log).unwrap().contains("reloaded the configuration"));
     assert_eq!(fs::read(&moved).unwrap(), before);
-    place.kvd(&["stop"]).exits_with(0);
-    place.kvd(&["reload"]).exits_with(1);
+
+    sandbox.kvd(&["stop"]).exits_with(0);
+    sandbox.kvd(&["reload"]).exits_with(1);
 }
 
 #[test]
 fn a_wrong_configuration_starts_nothing() {
-    let place = Sandbox::new();
-    place.kvd(&["start", "--set", "limits.value_bytes_max=-1"]).exits_with(2);
-    place.kvd(&["serve", "--listen", "0.0.0.0:0"]).exits_with(2);
-    assert!(!place.data().exists());
+    let sandbox = Sandbox::new();
+    sandbox.kvd(&["start", "--set", "limits.value_bytes_max=-1"]).exits_with(2);
+    sandbox.kvd(&["serve", "--listen", "0.0.0.0:0"]).exits_with(2);
+    assert!(!sandbox.data().exists());
 }
 
 #[test]
 fn server_without_a_ready_file_is_not_ready() {
-    let place = Sandbox::new();
-    place.start().ready();
-    fs::remove_file(place.data().join("kvd.ready")).unwrap();
-    let status = place.kvd(&["status"]).exits_with(4);
+    let sandbox = Sandbox::new();
+    sandbox.start().ready();
+    fs::remove_file(sandbox.data().join("kvd.ready")).unwrap();
+    let status = sandbox.kvd(&["status"]).exits_with(4);
     assert!(status.stdout.starts_with("kvd is starting with the data directory "), "{}", status.stdout);
 }
 
 #[test]
 fn stop_times_out_with_advice() {
-    let place = Sandbox::new();
-    place.start().ready();
-    let pid = place.pid();
+    let sandbox = Sandbox::new();
+    sandbox.start().ready();
+    let pid = sandbox.pid();
+
     kill_process(pid, Signal::STOP).unwrap();
-    let late = place.kvd(&["stop", "--timeout", "50ms"]).exits_with(1);
+    let late = sandbox.kvd(&["stop", "--timeout", "50ms"]).exits_with(1);
     let advice = format!("process {} did not exit within 50ms", pid.as_raw_nonzero());
     assert!(late.stderr.contains(&advice) && late.stderr.contains("kill -9"), "{}", late.stderr);
+
     kill_process(pid, Signal::CONT).unwrap();
-    place.kvd(&["stop"]).exits_with(0);
+    sandbox.kvd(&["stop"]).exits_with(0);
 }
 
 #[test]
@@ -270,52 +293,59 @@ fn signal_shuts_down_a_foreground_server_cleanly() {
 fn startup_line_shows_the_durability_policy() {
     let server = Server::start_with(&["--in-memory"]);
     assert!(!server.data_dir().join("journal.lock").exists());
-    let place = Sandbox::new();
-    let start = |more: &str| place.kvd(&["start", "--listen", "127.0.0.1:0", more]).exits_with(0);
-    let line = format!("data directory {}, policy in-memory (data is lost when it stops)", place.data().display());
+
+    let sandbox = Sandbox::new();
+    let start = |more: &str| sandbox.kvd(&["start", "--listen", "127.0.0.1:0", more]).exits_with(0);
+    let line = format!("data directory {}, policy in-memory (data is lost when it stops)", sandbox.data().display());
     assert!(start("--in-memory").stdout.contains(&line));
-    place.kvd(&["stop"]).exits_with(0);
+    sandbox.kvd(&["stop"]).exits_with(0);
+
     let started = start("--fsync=always");
-    let line = format!("data directory {}, policy always (0 keys loaded)", place.data().display());
+    let line = format!("data directory {}, policy always (0 keys loaded)", sandbox.data().display());
     assert!(
         started.stdout.starts_with(concat!("kvd ", env!("CARGO_PKG_VERSION"), " is ready: http://127.0.0.1:")),
         "{}",
         started.stdout
     );
     assert!(started.stdout.contains(&line), "{}", started.stdout);
-    place.kvd(&["stop"]).exits_with(0);
+    sandbox.kvd(&["stop"]).exits_with(0);
+
     let started = start("--in-memory");
     let line = "(data is lost when it stops; the existing store in that directory was neither loaded nor changed)";
     assert!(started.stdout.contains(line), "{}", started.stdout);
     // The directory has only this server, so `--data-dir` is enough to find it.
-    assert!(place.kvd(&["stop"]).exits_with(0).stdout.starts_with("kvd has stopped"));
+    assert!(sandbox.kvd(&["stop"]).exits_with(0).stdout.starts_with("kvd has stopped"));
 }
 
 /// Creates a stopped store with a snapshot that contains one key.
-fn with_a_snapshot(place: &Sandbox) {
-    let ready = place.start().ready();
+fn with_a_snapshot(sandbox: &Sandbox) {
+    let ready = sandbox.start().ready();
     let ask = |line: &str| {
         let mut connection = RawConnection::open(ready["listen"][0].as_str().unwrap().parse().unwrap());
         connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n").as_bytes());
         connection.read_response()
     };
+
     assert_eq!(ask("PUT /v1/keys/a").status, 201);
     assert_eq!(ask("POST /v1/admin/snapshot?wait=true").status, 204);
-    place.kvd(&["stop"]).exits_with(0);
+    sandbox.kvd(&["stop"]).exits_with(0);
 }
 
 #[test]
 fn startup_line_reports_repairs() {
-    let place = Sandbox::new();
-    with_a_snapshot(&place);
-    let snapshot = place.data().join("00000000000000000001.snapshot");
+    let sandbox = Sandbox::new();
+    with_a_snapshot(&sandbox);
+
+    let snapshot = sandbox.data().join("00000000000000000001.snapshot");
     let mut bytes = fs::read(&snapshot).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&snapshot, bytes).unwrap();
-    let ready = place.start().ready();
+
+    let ready = sandbox.start().ready();
     assert_eq!(ready["mended"][0], "00000000000000000001.snapshot is damaged, but no data is lost");
-    place.kvd(&["stop"]).exits_with(0);
-    let again = place.kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(0).stdout;
+    sandbox.kvd(&["stop"]).exits_with(0);
+
+    let again = sandbox.kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(0).stdout;
     assert!(
         again.contains("(1 keys loaded; 00000000000000000001.snapshot is damaged, but no data is lost)"),
         "{again}"
@@ -324,9 +354,10 @@ fn startup_line_reports_repairs() {
 
 #[test]
 fn loading_progress_is_shown_only_on_a_terminal() {
-    let place = Sandbox::new();
-    with_a_snapshot(&place);
-    let start = || place.command(&["start", "--listen", "127.0.0.1:0"]);
+    let sandbox = Sandbox::new();
+    with_a_snapshot(&sandbox);
+    let start = || sandbox.command(&["start", "--listen", "127.0.0.1:0"]);
+
     let piped = Outcome::of(start().output().unwrap()).exits_with(0);
     assert!(
         piped.stdout.starts_with(concat!("kvd ", env!("CARGO_PKG_VERSION"), " is ready"))
@@ -335,7 +366,8 @@ fn loading_progress_is_shown_only_on_a_terminal() {
         piped.stdout
     );
     assert!(piped.stderr.lines().all(|line| line.starts_with("web console: ")), "{}", piped.stderr);
-    place.kvd(&["stop"]).exits_with(0);
+    sandbox.kvd(&["stop"]).exits_with(0);
+
     let shown = on_terminal(start());
     let (loading, ready) = shown.rsplit_once("\r\x1b[K").expect("the progress line is erased");
     assert_eq!(loading, "\r\x1b[Kloading: 1 keys of the snapshot (100%)");

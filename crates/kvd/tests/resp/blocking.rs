@@ -60,7 +60,9 @@ fn check_lists(clients: &mut Clients<'_>, writer: &mut RespConnection) {
 
     for write in ["RENAME {q}from {q}a", "COPY {q}from {q}a", "EVAL \"redis.call('rpush',KEYS[1],'x')\" 1 {q}a"] {
         let waiting = clients.block(["BLPOP {q}a 0"]);
-        ["DEL {q}from", "RPUSH {q}from x", write].into_iter().for_each(|line| drop(writer.run_line(line)));
+        for line in ["DEL {q}from", "RPUSH {q}from x", write] {
+            writer.run_line(line);
+        }
         assert_eq!(replies(waiting), [r#"["{q}a", "x"]"#], "{write}");
     }
 
@@ -79,10 +81,11 @@ const NOT_A_TIMEOUT: &str = "(error) ERR timeout is not a float or out of range"
 
 fn check_streams(clients: &mut Clients<'_>, writer: &mut RespConnection) {
     expect(writer, "XADD s 1 f old; XGROUP CREATE s g $", &["\"1-0\"", "OK"]);
-    let (read, read_group) = ("XREAD BLOCK 0 STREAMS s $", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
-    let [one, other, in_group] = clients.block([read, read, read_group]);
+    let read = "XREAD BLOCK 0 STREAMS s $";
+    let read_group = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
+    let [first, second, in_group] = clients.block([read, read, read_group]);
     expect(writer, "XADD s 2 f new", &["\"2-0\""]);
-    assert_eq!(replies([one, other, in_group]), [r#"[["s", [["2-0", ["f", "new"]]]]]"#; 3]);
+    assert_eq!(replies([first, second, in_group]), [r#"[["s", [["2-0", ["f", "new"]]]]]"#; 3]);
 
     for removal in ["XGROUP DESTROY s g", "DEL s", "FLUSHALL"] {
         writer.run_line("XGROUP CREATE s g $ MKSTREAM");
@@ -116,16 +119,22 @@ fn check_workers(servers: &[Server]) {
             let mut client = open(&servers[worker % servers.len()]);
             scope.spawn(move || Vec::from_iter((0..JOBS / WORKERS).map(|_| client.run_line("BRPOP jobs 0"))))
         };
-        let (workers, mut producer) = (Vec::from_iter((0..WORKERS).map(work)), open(&servers[0]));
-        (0..JOBS).step_by(2).for_each(|job| drop(producer.run_line(&format!("LPUSH jobs {job:03} {:03}", job + 1))));
+
+        let workers = Vec::from_iter((0..WORKERS).map(work));
+        let mut producer = open(&servers[0]);
+        for job in (0..JOBS).step_by(2) {
+            producer.run_line(&format!("LPUSH jobs {job:03} {:03}", job + 1));
+        }
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
+
     jobs.sort();
     assert_eq!(jobs, Vec::from_iter((0..JOBS).map(|job| format!(r#"["jobs", "{job:03}"]"#))));
 }
 
 fn check_all(servers: &[Server]) {
-    let (clients, writer) = (&mut Clients::of(&servers[servers.len() - 1]), &mut open(&servers[0]));
+    let clients = &mut Clients::of(&servers[servers.len() - 1]);
+    let writer = &mut open(&servers[0]);
     check_lists(clients, writer);
     check_streams(clients, writer);
     check_unblock(clients);
@@ -146,6 +155,7 @@ fn commands_block_in_a_cluster() {
 fn commands_block_with_partitions() {
     let nodes = Nodes::start(2, 3);
     check_all(&nodes);
+
     let reply = open(&nodes[0]).run_line("BLPOP a b 0");
     assert!(reply.starts_with("(error) CROSSSLOT"), "{reply}");
 }
@@ -157,8 +167,11 @@ fn a_wait_continues_at_the_next_leader_of_its_partition() {
     let keys = ["a", "b", "c", "d"];
     let commands = keys.map(|key| format!("BLPOP {key} 0"));
     let waiting = Clients::of(&nodes[2]).block(commands.each_ref().map(String::as_str));
+
     assert!(nodes[0].stop().success());
-    keys.iter().for_each(|key| assert_eq!(open(&nodes[1]).run_line(&format!("RPUSH {key} x")), "(integer) 1"));
+    for key in keys {
+        assert_eq!(open(&nodes[1]).run_line(&format!("RPUSH {key} x")), "(integer) 1");
+    }
     assert_eq!(replies(waiting), keys.map(|key| format!(r#"["{key}", "x"]"#)));
 }
 
@@ -168,6 +181,7 @@ fn a_failover_ends_the_waits_in_a_cluster_and_loses_no_member() {
     let mut nodes = Nodes::unpartitioned(3);
     let [mut waiting] = Clients::of(&nodes[1]).block(["BLPOP jobs 0"]);
     expect(&mut open(&nodes[2]), "RPUSH other acknowledged", &["(integer) 1"]);
+
     nodes[0].kill();
     assert_eq!(waiting.try_read(), None);
 
@@ -229,6 +243,7 @@ fn a_wait_is_not_a_slow_request_and_does_not_delay_shutdown() {
     let mut clients = Clients::of(&server);
     expect(&mut clients.observer, "CONFIG SET slowlog-log-slower-than 1000000; BLPOP a 1.1", &["OK", "(nil)"]);
     assert!(!clients.observer.run_line("SLOWLOG GET").contains("blpop"));
+
     let [mut waiting] = clients.block(["BLPOP a 0"]);
     assert!(server.stop().success());
     assert_eq!(waiting.try_read(), None);

@@ -31,6 +31,7 @@ fn check_long_commands(server: &Server) {
     push_many(client, "l", &element);
     client.send("LPOP l\r\nLRANGE l 0 -1\r\n".repeat(10).as_bytes());
     client.send(b"MULTI\r\nLRANGE l 0 -1\r\nEXEC\r\n");
+
     let bulk = client.read();
     let all = |count| RespReply::Array(vec![bulk.clone(); count]);
     assert_eq!(bulk.to_string(), format!("\"{element}\""));
@@ -40,20 +41,26 @@ fn check_long_commands(server: &Server) {
             "after {popped} pops"
         );
     }
+
     assert_eq!([client.read().to_string(), client.read().to_string()], ["OK", "QUEUED"]);
     assert!(client.read() == RespReply::Array(vec![all(MEMBERS - 10)]));
     expect(client, "RENAME l {l}2; LLEN {l}2", &["OK", "(integer) 4990"]);
 }
 
 fn check_notifications(server: &Server) {
-    let (client, subscriber) = (&mut open(server), &mut open(server));
+    let client = &mut open(server);
+    let subscriber = &mut open(server);
     expect(client, "CONFIG SET notify-keyspace-events Kghlzt", &["OK"]);
     subscriber.run_line("SUBSCRIBE __keyspace@0__:n");
+
     let commands = "SADD n m; DEL n; HSET n f v; EXPIRE n 99; PERSIST n; DEL n; RPUSH n 1 2; LPOP n; DEL n; ZADD n 1 m; \
         ZADD {n}2 1 m; RENAME {n}2 n; DEL n; \
         MULTI; HSET n f v; EXPIRE n 99; EXEC; MULTI; PERSIST n; HSET n f w; EXEC; \
         RPUSH {n}2 1; MULTI; RENAME {n}2 n; RPUSH n 2; EXEC; DEL n; XADD n 1 f v";
-    commands.split("; ").for_each(|line| drop(client.run_line(line)));
+    for line in commands.split("; ") {
+        client.run_line(line);
+    }
+
     for event in
         "del hset expire persist del rpush lpop del zadd restore del hset expire hset persist restore rpush del xadd"
             .split(' ')
@@ -84,6 +91,7 @@ fn collections_work_with_partitions() {
     let nodes = Nodes::start(2, 3);
     check_long_commands(&nodes[1]);
     check_notifications(&nodes[1]);
+
     let client = &mut open(&nodes[0]);
     expect(client, "RPUSH {s}ids 1; SET {s}name:1 one; SORT {s}ids GET {s}name:*", &["(integer) 1", "OK", "[\"one\"]"]);
     for pattern in ["name:*", "{t}name:*", "*{s}"] {
@@ -95,9 +103,11 @@ fn collections_work_with_partitions() {
 #[test]
 fn a_write_of_a_collection_invalidates_client_side_caches() {
     let server = Server::start();
-    let (reader, writer) = (&mut open(&server), &mut open(&server));
+    let reader = &mut open(&server);
+    let writer = &mut open(&server);
     reader.run_line("HELLO 3");
     expect(reader, "CLIENT TRACKING ON; HLEN h; SINTERCARD 2 a b", &["OK", "(integer) 0", "(integer) 0"]);
+
     for (write, key) in [("HSET h f v", "h"), ("SADD b m", "b")] {
         writer.run_line(write);
         let push = reader.read().to_string();
@@ -116,10 +126,13 @@ fn a_slow_script_commits_beside_pipelined_pushes() {
                 // Relaxed: the flag guards no other data.
                 while !is_done.load(Ordering::Relaxed) {
                     client.send("RPUSH q x\r\nLTRIM q -9 -1\r\n".repeat(100).as_bytes());
-                    (0..200).for_each(|_| drop(client.read()));
+                    for _ in 0..200 {
+                        client.read();
+                    }
                 }
             });
         }
+
         let mut client = open(&server);
         eventually(|| client.run_line("EXISTS q") == "(integer) 1");
         let script =
@@ -128,5 +141,6 @@ fn a_slow_script_commits_beside_pipelined_pushes() {
         is_done.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
         reply
     });
+
     assert_eq!(reply.to_string(), "\"done\"");
 }

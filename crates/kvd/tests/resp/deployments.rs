@@ -17,9 +17,9 @@ pub(crate) fn expect(client: &mut RespConnection, commands: &str, replies: &[&st
 }
 
 #[track_caller]
-pub(super) fn eventually(mut is_true: impl FnMut() -> bool) {
+pub(super) fn eventually(mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_true() {
+    while !condition() {
         assert!(Instant::now() < deadline, "timed out");
     }
 }
@@ -53,7 +53,8 @@ fn check_memory_settings(servers: &[Server]) {
             eventually(|| open(server).run_line("CONFIG GET maxmemory*") == settings);
         }
     };
-    let (value, mut keys) = ("v".repeat(64 << 10), 0..);
+    let value = "v".repeat(64 << 10);
+    let mut keys = 0..;
     let mut set = |client: &mut RespConnection| {
         client.command(&["SET", &format!("{{m}}{}", keys.next().unwrap()), &value]).to_string()
     };
@@ -79,7 +80,9 @@ fn check_memory_settings(servers: &[Server]) {
 /// Runs all checks on three members, and then kills the last of them.
 fn check_cluster(mut nodes: Nodes, wait_in_multi: &str) {
     run_script(nodes[1].resp_address(), include_str!("scripts/conditions.txt"), false);
-    nodes.iter().for_each(check_reply_modes);
+    for node in nodes.iter() {
+        check_reply_modes(node);
+    }
 
     let client = &mut open(&nodes[1]);
     expect(client, "SET a 1; SET b 1; WAIT 2 0; WAIT 3 150", &["OK", "OK", "(integer) 2", "(integer) 2"]);
@@ -118,13 +121,16 @@ fn the_commands_work_with_partitions() {
 #[test]
 fn eviction_enabled_at_runtime_keeps_hot_keys() {
     let server = Server::start_with(&["--in-memory"]);
-    let (client, value) = (&mut open(&server), "v".repeat(16 << 10));
+    let client = &mut open(&server);
+    let value = "v".repeat(16 << 10);
     client.command(&["SET", "hot", &value]);
     assert_eq!(client.run_line("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lfu"), "OK");
+
     for number in 0..1_000 {
         client.command(&["SET", &format!("cold:{number}"), &value]);
         assert_eq!(client.run_line("STRLEN hot"), "(integer) 16384", "after {number} writes");
     }
+
     assert!(!client.run_line("INFO stats").contains("evicted_keys:0"));
 }
 
@@ -132,11 +138,15 @@ fn eviction_enabled_at_runtime_keeps_hot_keys() {
 fn an_unlimited_wait_ends_with_its_client_or_the_server() {
     let mut server = Server::start();
     let mut waiting = [open(&server), open(&server)];
-    waiting.iter_mut().for_each(|client| expect(client, "PING; WAIT 1 0", &["PONG"]));
+    for client in &mut waiting {
+        expect(client, "PING; WAIT 1 0", &["PONG"]);
+    }
+
     let [closed, mut remaining] = waiting;
     drop(closed);
     let mut observer = open(&server);
     eventually(|| observer.run_line("INFO clients").contains("connected_clients:2"));
+
     assert!(server.stop().success());
     assert_eq!(remaining.read(), RespReply::Integer(0));
 }
@@ -154,11 +164,13 @@ fn memory_settings_that_the_leader_already_has_reach_the_other_members() {
     nodes[1].stop();
     nodes[1].launch_mut().args.extend(["--max-memory", "64MiB", "--set", "memory.policy=evict"].map(str::to_owned));
     nodes[1].restart();
+
     eventually(|| {
         let mut client = open(&nodes[0]);
         client.send(b"CONFIG SET maxmemory 0 maxmemory-policy noeviction\r\n");
         client.try_read() == Some(RespReply::Simple("OK".to_owned()))
     });
+
     let expected = r#"["maxmemory", "0", "maxmemory-policy", "noeviction"]"#;
     eventually(|| open(&nodes[1]).run_line("CONFIG GET maxmemory*") == expected);
 }

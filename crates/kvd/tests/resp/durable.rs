@@ -26,10 +26,11 @@ fn a_pipeline_sees_its_own_writes_before_they_are_on_disk() {
             resp_request(&["KEYS", "*"]),
         ];
         connection.send(&pipeline.concat());
-        let answers: Vec<_> = (0..pipeline.len()).map(|_| connection.read().to_string()).collect();
+
+        let replies: Vec<_> = (0..pipeline.len()).map(|_| connection.read().to_string()).collect();
         let quoted = format!("\"{value}\"");
         assert_eq!(
-            answers,
+            replies,
             [
                 "OK",
                 &quoted,
@@ -56,12 +57,16 @@ fn acknowledged_writes_survive_a_kill() {
     let mut connection = RespConnection::open(server.resp_address());
     for n in 1..=20 {
         connection.send(&resp_request(&["INCR", "n"]).repeat(10));
-        (0..10).for_each(|at| assert_eq!(connection.read(), RespReply::Integer((n - 1) * 10 + at + 1)));
+        for at in 0..10 {
+            assert_eq!(connection.read(), RespReply::Integer((n - 1) * 10 + at + 1));
+        }
     }
+
     connection.run_line("MULTI");
     connection.run_line("SET x 1");
     connection.run_line("SET y 1");
     assert_eq!(connection.run_line("EXEC"), "[OK, OK]");
+
     server.kill();
     server.restart();
     let mut connection = RespConnection::open(server.resp_address());

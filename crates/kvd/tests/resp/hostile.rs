@@ -18,10 +18,11 @@ fn protocol_error_follows_earlier_replies_and_closes_the_connection() {
     ] {
         let mut connection = RespConnection::open(server.resp_address());
         drop(connection.try_send(&[&b"PING\r\n"[..], bytes, b"PING\r\n"].concat()));
-        let answer = connection.wait_until_closed();
+        let reply = connection.wait_until_closed();
         let expected = format!("+PONG\r\n-ERR Protocol error: {error}\r\n");
-        assert_eq!(String::from_utf8_lossy(&answer), expected);
+        assert_eq!(String::from_utf8_lossy(&reply), expected);
     }
+
     assert_eq!(RespConnection::open(server.resp_address()).run_line("DBSIZE"), "(integer) 0");
 }
 
@@ -40,6 +41,7 @@ fn http_and_tls_get_no_reply_and_change_nothing() {
         connection.send(bytes);
         assert_eq!(connection.wait_until_closed(), b"", "{}", bytes.escape_ascii());
     }
+
     assert_eq!(RespConnection::open(server.resp_address()).run_line("EXISTS smuggled"), "(integer) 0");
 }
 
@@ -62,8 +64,10 @@ fn declared_length_allocates_no_memory_until_data_arrives() {
     for connection in &mut silent {
         connection.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$67108864\r\nx");
     }
+
     let mut connection = RespConnection::open(server.resp_address());
     assert_eq!(connection.run_line("SET b 1"), "OK");
+
     let rss = connection.run_line("INFO memory");
     let rss: u64 = rss.split("used_memory_rss:").nth(1).unwrap().split("\\r").next().unwrap().parse().unwrap();
     assert!(rss < 300 << 20, "{rss} bytes resident");

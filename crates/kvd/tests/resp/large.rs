@@ -28,11 +28,13 @@ fn set_all(client: &mut RespConnection) -> String {
 }
 
 fn check_many_keys(server: &Server) {
-    let (mut client, all) = (open(server), format!("(integer) {KEYS}"));
+    let mut client = open(server);
+    let all = format!("(integer) {KEYS}");
     assert_eq!(set_all(&mut client), "OK");
     for command in ["EXISTS", "TOUCH"] {
         assert_eq!(with_keys(&mut client, &[command]).to_string(), all, "{command}");
     }
+
     let RespReply::Array(values) = with_keys(&mut client, &["MGET"]) else { panic!("MGET returned no array") };
     assert_eq!(values.iter().filter(|value| value.to_string() == r#""v""#).count(), KEYS);
     assert_eq!(with_keys(&mut client, &["DEL"]).to_string(), all);
@@ -69,10 +71,13 @@ fn transaction_accepts_many_commands() {
     let server = Server::start_with(&[]);
     let mut client = open(&server);
     assert_eq!(client.run_line("MULTI"), "OK");
-    for some in keys().collect::<Vec<_>>().chunks(500) {
-        client.send(&some.iter().flat_map(|key| resp_request(&["INCR", key])).collect::<Vec<_>>());
-        some.iter().for_each(|_| assert_eq!(client.read().to_string(), "QUEUED"));
+    for batch in keys().collect::<Vec<_>>().chunks(500) {
+        client.send(&batch.iter().flat_map(|key| resp_request(&["INCR", key])).collect::<Vec<_>>());
+        for _ in batch.iter() {
+            assert_eq!(client.read().to_string(), "QUEUED");
+        }
     }
+
     assert!(matches!(client.command(&["EXEC"]), RespReply::Array(replies) if replies.len() == KEYS));
     assert_eq!(client.run_line("DBSIZE"), format!("(integer) {KEYS}"));
 }
@@ -96,8 +101,10 @@ fn rest_keeps_its_default_limits() {
         connection.send(format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes());
         serde_json::from_slice::<serde_json::Value>(&connection.read_response().body).unwrap()
     };
+
     let limits = &ask("GET /v1/info", "")["limits"];
     assert_eq!([&limits["batch_items_max"], &limits["transaction_ops_max"]], [10_000, 10_000]);
+
     // Each branch of the transaction is within the operation limit on its own.
     let ops = vec![r#"{"op":"get","key":"k"}"#; 6_000].join(",");
     let refused = ask("POST /v1/txn", &format!(r#"{{"ops":[{ops}],"else":[{ops}]}}"#));
@@ -108,14 +115,19 @@ fn rest_keeps_its_default_limits() {
 fn values_that_a_script_deletes_do_not_count_against_its_byte_limit() {
     let limits = ["--set", "limits.value_bytes_max=64KiB", "--set", "limits.batch_bytes_max=64KiB"];
     let server = Server::start_with(&[&limits[..], &LONG_SCRIPT_TIMEOUT].concat());
-    let (mut client, value) = (open(&server), "v".repeat(1_000));
-    (0..1_000).for_each(|key| assert_eq!(client.run_line(&format!("SET {key} {value}")), "OK"));
+    let mut client = open(&server);
+    let value = "v".repeat(1_000);
+    for key in 0..1_000 {
+        assert_eq!(client.run_line(&format!("SET {key} {value}")), "OK");
+    }
+
     let delete = "for key = 0, 999 do redis.call('del', key) end";
     // The deletes of a failed script are undone, and later commands of the transaction see the values.
     client.run_line("MULTI");
     client.command(&["EVAL", &format!("{delete} error('no')"), "0"]);
     client.run_line("STRLEN 7");
     assert!(client.run_line("EXEC").ends_with(", (integer) 1000]"));
+
     assert_eq!(client.command(&["EVAL", delete, "0"]).to_string(), "(nil)");
     assert_eq!(client.run_line("DBSIZE"), "(integer) 0");
 }
@@ -124,15 +136,17 @@ fn values_that_a_script_deletes_do_not_count_against_its_byte_limit() {
 fn fill_partition_of(client: &mut RespConnection, key: &str, round: u32) {
     for len in [100_000, 5_000, 50] {
         let value = "v".repeat(len);
-        let mut answers = (0..).map(|n| client.run_line(&format!("SET {{{key}}}{round}:{len}:{n} {value}")));
-        assert_eq!(answers.find(|answer| answer != "OK").unwrap(), OOM);
+        let mut replies = (0..).map(|n| client.run_line(&format!("SET {{{key}}}{round}:{len}:{n} {value}")));
+        assert_eq!(replies.find(|reply| reply != "OK").unwrap(), OOM);
     }
 }
 
 /// Checks that a full server accepts commits that free more memory than they use. With 4 partitions, `a` and `b` are in
 /// different partitions.
 fn check_freeing_commits(server: &Server) {
-    let (mut client, large, small) = (open(server), "v".repeat(50_000), "v".repeat(200));
+    let mut client = open(server);
+    let large = "v".repeat(50_000);
+    let small = "v".repeat(200);
     let script = "redis.call('del', KEYS[1]) return redis.call('set', KEYS[2], ARGV[1])";
     let cases: [&[&[&str]]; 4] = [
         &[&["EVAL", script, "2", "{a}0", "{b}new", &small]],
@@ -140,13 +154,22 @@ fn check_freeing_commits(server: &Server) {
         &[&["SET", "{a}2", &large[1_000..]]],
         &[&["MSET", "{a}3", &small, "{b}third", &small]],
     ];
-    (0..cases.len()).for_each(|key| assert_eq!(client.run_line(&format!("SET {{a}}{key} {large}")), "OK"));
+
+    for key in 0..cases.len() {
+        assert_eq!(client.run_line(&format!("SET {{a}}{key} {large}")), "OK");
+    }
+
     for (round, requests) in (0..).zip(cases) {
-        ["a", "b"].iter().for_each(|key| fill_partition_of(&mut client, key, round));
+        for key in ["a", "b"] {
+            fill_partition_of(&mut client, key, round);
+        }
         let last = requests.iter().fold(String::new(), |_, request| client.command(request).to_string());
         assert!(last == "OK" || last == "[OK, (integer) 1]", "case {round}: {last}");
     }
-    ["a", "b"].iter().for_each(|key| fill_partition_of(&mut client, key, 9));
+
+    for key in ["a", "b"] {
+        fill_partition_of(&mut client, key, 9);
+    }
     assert_eq!(client.command(&["EVAL", script, "2", "{a}2", "{b}grown", &large.repeat(10)]).to_string(), OOM);
     assert_eq!(client.run_line("EXISTS {a}0 {a}1 {a}2 {b}grown"), "(integer) 1");
 }
@@ -168,15 +191,18 @@ fn explicit_default_limits_cause_a_warning_and_removing_them_needs_a_restart() {
     std::fs::write(&file, "[limits]\nbatch_items_max = 10000\ntransaction_ops_max = 10000\n").unwrap();
     let mut server = Server::start_with(&["--config", file.to_str().unwrap()]);
     assert_eq!(server.log().matches("is set to 10000, which also limits Redis clients").count(), 2);
+
     let reload = |server: &Server| {
         let mut command = server.launch().command("kvd");
         String::from_utf8(command.args(["reload", "--data-dir"]).arg(server.data_dir()).output().unwrap().stdout)
             .unwrap()
     };
     assert!(reload(&server).contains("all settings are in effect"));
+
     std::fs::write(&file, "").unwrap();
-    let said = reload(&server);
-    assert!(said.ends_with("): limits.batch_items_max, limits.transaction_ops_max\n"), "{said}");
+    let output = reload(&server);
+    assert!(output.ends_with("): limits.batch_items_max, limits.transaction_ops_max\n"), "{output}");
+
     server.stop();
     server.restart();
     assert_eq!(set_all(&mut open(&server)), "OK");

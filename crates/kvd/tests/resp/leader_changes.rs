@@ -104,7 +104,7 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 /// A long election timeout keeps a slow machine from changing the leader by itself.
-const PATIENT: &[&str] = &["--set", "cluster.election_timeout=3s"];
+const LONG_ELECTION_TIMEOUT: &[&str] = &["--set", "cluster.election_timeout=3s"];
 
 /// Waits until the members have agreed on a feature level that has collections.
 fn wait_for_collections(server: &Server) {
@@ -117,7 +117,7 @@ fn member_ids(server: &Server) -> Vec<u64> {
 
 #[test]
 fn workers_keep_their_connections_and_jobs_through_transfers() {
-    let nodes = Nodes::unpartitioned_with(3, PATIENT);
+    let nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
     wait_for_collections(&nodes[0]);
     let addresses: Vec<_> = nodes.iter().map(Server::resp_address).collect();
 
@@ -142,12 +142,12 @@ fn check_stop(mut nodes: Nodes, leader: usize) {
 
 #[test]
 fn workers_keep_their_connections_and_jobs_when_the_leader_stops() {
-    check_stop(Nodes::unpartitioned_with(3, PATIENT), 0);
+    check_stop(Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT), 0);
 }
 
 #[test]
 fn workers_keep_their_connections_and_jobs_when_a_node_stops() {
-    let nodes = Nodes::start_with(2, 3, PATIENT);
+    let nodes = Nodes::start_with(2, 3, LONG_ELECTION_TIMEOUT);
     let layout = nodes.settle();
 
     let partition = usize::from(slot(b"jobs") >= SLOTS / 2);
@@ -158,7 +158,7 @@ fn workers_keep_their_connections_and_jobs_when_a_node_stops() {
 
 #[test]
 fn rest_writes_succeed_during_transfers() {
-    let nodes = Nodes::unpartitioned_with(3, PATIENT);
+    let nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
     let is_done = &AtomicBool::new(false);
 
     let increments: usize = thread::scope(|scope| {
@@ -189,10 +189,14 @@ fn a_write_with_an_unknown_outcome_closes_its_connection() {
     let mut connection = open(&nodes[0]);
     expect(&mut connection, "SET a 1", &["OK"]);
 
-    nodes[1..].iter().for_each(|follower| follower.signal(Signal::STOP));
+    for follower in &nodes[1..] {
+        follower.signal(Signal::STOP);
+    }
     connection.send(&resp_request(&["SET", "a", "2"]));
     let reply = connection.try_read();
-    nodes[1..].iter().for_each(|follower| follower.signal(Signal::CONT));
+    for follower in &nodes[1..] {
+        follower.signal(Signal::CONT);
+    }
 
     // On a slow machine the leader may step down first. The write then has no effect, and the error says so.
     if let Some(reply) = reply {

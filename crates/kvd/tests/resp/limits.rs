@@ -30,33 +30,39 @@ fn the_destination_of_a_move_is_bounded() {
 fn keys_values_and_batches_are_bounded() {
     let server = server(&["key_bytes_max=10", "value_bytes_max=100", "batch_items_max=3"]);
     let mut connection = RespConnection::open(server.resp_address());
-    let (fits, over) = ("k".repeat(10), "k".repeat(11));
+    let fits = "k".repeat(10);
+    let over = "k".repeat(11);
+
     assert_eq!(connection.run_line(&format!("SET {fits} 1")), "OK");
     for command in [format!("SET {over} 1"), format!("INCR {over}"), format!("COPY {fits} {over}")] {
         let refused = connection.run_line(&command);
         assert_eq!(refused, "(error) ERR key_bytes_max is 10, but this request has 11", "{command}");
     }
+
     // Longer keys can still be read and deleted, because they may have been stored under a higher limit.
-    for (command, answer) in
+    for (command, reply) in
         [("GET", "(nil)"), ("DEL", "(integer) 0"), ("TTL", "(integer) -2"), ("EXISTS", "(integer) 0")]
     {
-        assert_eq!(connection.run_line(&format!("{command} {over}")), answer);
+        assert_eq!(connection.run_line(&format!("{command} {over}")), reply);
     }
+
     // Other commands in the same pipeline still succeed.
     let pipeline = [resp_request(&["GET", &fits]), resp_request(&["INCR", &over]), resp_request(&["GET", &fits])];
     connection.send(&pipeline.concat());
-    let answers: Vec<_> = (0..3).map(|_| connection.read().to_string()).collect();
-    assert_eq!(answers, ["\"1\"", "(error) ERR key_bytes_max is 10, but this request has 11", "\"1\""]);
+    let replies: Vec<_> = (0..3).map(|_| connection.read().to_string()).collect();
+    assert_eq!(replies, ["\"1\"", "(error) ERR key_bytes_max is 10, but this request has 11", "\"1\""]);
 
     assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(100))), "OK");
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)";
     assert_eq!(connection.run_line("APPEND a x"), too_long);
     assert_eq!(connection.run_line("SETRANGE a 100 x"), too_long);
     assert_eq!(connection.run_line("STRLEN a"), "(integer) 100");
+
     let refused = connection.run_line("MSET a 1 b 2 c 3 d 4");
     assert_eq!(refused, "(error) ERR batch_items_max is 3, but this request has 4");
     assert_eq!(connection.run_line("EXISTS b"), "(integer) 0");
     assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(101))), too_long);
+
     // An argument that exceeds both the value limit and the longest possible key is a protocol error.
     connection.send(&resp_request(&["SET".to_owned(), "a".to_owned(), "v".repeat(65_537)]));
     assert_eq!(connection.read().to_string(), "(error) ERR Protocol error: invalid bulk length");
@@ -71,10 +77,12 @@ fn oversized_transaction_is_rejected_entirely() {
     for _ in 0..3 {
         assert_eq!(connection.run_line("INCR n"), "QUEUED");
     }
+
     let refused = connection.run_line("INCR n");
     assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
     assert!(connection.run_line("EXEC").starts_with("(error) EXECABORT"));
     assert_eq!(connection.run_line("EXISTS n"), "(integer) 0");
+
     let refused = connection.run_line("WATCH a b c d");
     assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
 }
@@ -87,8 +95,12 @@ fn connection_limit_is_shared_by_both_protocols() {
         connection.send(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n");
         assert_eq!(connection.read_response().status, 200);
     }
+
     let mut resp: Vec<_> = (0..2).map(|_| RespConnection::open(server.resp_address())).collect();
-    resp.iter_mut().for_each(|connection| assert_eq!(connection.run_line("PING"), "PONG"));
+    for connection in &mut resp {
+        assert_eq!(connection.run_line("PING"), "PONG");
+    }
+
     let mut waiting = RespConnection::open(server.resp_address());
     waiting.send(b"PING\r\n");
     drop(rest.pop());
@@ -117,44 +129,57 @@ fn total_size_of_in_flight_requests_is_limited() {
         connection.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000000\r\n");
         connection
     };
-    let mut begun = [begin(), begin()];
-    begun.iter_mut().for_each(|connection| connection.send(&vec![b'x'; 999_999]));
+
+    let mut partial = [begin(), begin()];
+    for connection in &mut partial {
+        connection.send(&vec![b'x'; 999_999]);
+    }
     let client = blocking::Client::new(Client::new(&server.url()).unwrap()).unwrap();
     // The first few KiB of each request do not count towards buffer memory.
     while client.stats().unwrap().memory.buffers < 2 * 990_000 {
         std::thread::yield_now();
     }
+
     let mut refused = begin();
     // The server may close the connection while the client is still sending.
     drop(refused.try_send(&vec![b'x'; 999_999]));
-    let answer = refused.wait_until_closed();
+    let reply = refused.wait_until_closed();
     let expected = "-ERR the requests of all clients together exceed limits.inbound_bytes_max";
-    assert!(String::from_utf8_lossy(&answer).starts_with(expected) || answer.is_empty(), "{}", answer.escape_ascii());
-    for connection in &mut begun {
+    assert!(String::from_utf8_lossy(&reply).starts_with(expected) || reply.is_empty(), "{}", reply.escape_ascii());
+
+    for connection in &mut partial {
         connection.send(b"x\r\n");
         assert_eq!(connection.read().to_string(), "OK");
     }
+
     // The buffer memory of the earlier requests has been released, so two more requests fit.
     let mut more = [begin(), begin()];
-    more.iter_mut().for_each(|connection| connection.send(&[&[b'x'; 1_000_000][..], b"\r\n"].concat()));
-    more.iter_mut().for_each(|connection| assert_eq!(connection.read().to_string(), "OK"));
+    for connection in &mut more {
+        connection.send(&[&[b'x'; 1_000_000][..], b"\r\n"].concat());
+    }
+    for connection in &mut more {
+        assert_eq!(connection.read().to_string(), "OK");
+    }
 }
 
 #[test]
 fn client_names_and_library_info_are_limited() {
     let server = server(&[]);
     let mut connection = RespConnection::open(server.resp_address());
-    let (fits, over) = ("n".repeat(256), "n".repeat(257));
-    for (begin, what) in [
+    let fits = "n".repeat(256);
+    let over = "n".repeat(257);
+
+    for (prefix, subject) in [
         ("HELLO 2 SETNAME", "Client names"),
         ("CLIENT SETNAME", "Client names"),
         ("CLIENT SETINFO LIB-NAME", "lib-name"),
         ("CLIENT SETINFO lib-ver", "lib-ver"),
     ] {
-        let refused = connection.run_line(&format!("{begin} {over}"));
-        assert_eq!(refused, format!("(error) ERR {what} cannot be longer than 256 bytes, got 257"), "{begin}");
-        assert!(!connection.run_line(&format!("{begin} {fits}")).starts_with("(error)"), "{begin}");
+        let refused = connection.run_line(&format!("{prefix} {over}"));
+        assert_eq!(refused, format!("(error) ERR {subject} cannot be longer than 256 bytes, got 257"), "{prefix}");
+        assert!(!connection.run_line(&format!("{prefix} {fits}")).starts_with("(error)"), "{prefix}");
     }
+
     assert_eq!(connection.run_line("CLIENT LIST").matches(&fits).count(), 3);
 }
 
@@ -170,15 +195,18 @@ fn command_introspection_replies_are_limited() {
     }
 
     connection.run_line("MULTI");
-    (0..500).for_each(|_| assert_eq!(connection.run_line("COMMAND DOCS"), "QUEUED"));
+    for _ in 0..500 {
+        assert_eq!(connection.run_line("COMMAND DOCS"), "QUEUED");
+    }
     assert_eq!(connection.run_line("INCR n"), "QUEUED");
-    let RespReply::Array(answers) = connection.command(&["EXEC"]) else { panic!("expected an array") };
-    assert_eq!(answers.len(), 501);
-    let is_refused = |answer: &RespReply| answer.to_string().contains("exceed 1 MiB");
-    let told = answers.iter().take_while(|answer| !is_refused(answer)).count();
-    assert!((2..100).contains(&told), "{told}");
-    assert!(answers[told..500].iter().all(is_refused));
-    assert_eq!(answers[500].to_string(), "(integer) 1", "replies to data commands are not limited");
+
+    let RespReply::Array(replies) = connection.command(&["EXEC"]) else { panic!("expected an array") };
+    assert_eq!(replies.len(), 501);
+    let is_refused = |reply: &RespReply| reply.to_string().contains("exceed 1 MiB");
+    let served = replies.iter().take_while(|reply| !is_refused(reply)).count();
+    assert!((2..100).contains(&served), "{served}");
+    assert!(replies[served..500].iter().all(is_refused));
+    assert_eq!(replies[500].to_string(), "(integer) 1", "replies to data commands are not limited");
 }
 
 #[test]
@@ -228,8 +256,8 @@ fn a_transaction_that_exceeds_a_limit_changes_nothing_in_any_mode() {
 
     check_exceeded_limit_aborts_transaction(&Server::start_with(&flags));
     check_exceeded_limit_aborts_transaction(&Nodes::unpartitioned_with(2, &flags)[1]);
-    Nodes::start_with(2, 2, &flags).iter().for_each(|node| {
+    for node in Nodes::start_with(2, 2, &flags).iter() {
         check_exceeded_limit_aborts_transaction(node);
         expect(&mut open(node), "DEL l", &["(integer) 1"]);
-    });
+    }
 }

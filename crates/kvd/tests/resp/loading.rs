@@ -10,7 +10,8 @@ use kvd_testkit::{Faults, RawConnection, RespConnection, Server};
 fn data_commands_fail_while_loading_and_others_succeed() {
     // All of 127.0.0.0/8 is loopback, so fixed ports are free on an address derived from the process ID.
     let [_, a, b, c] = process::id().to_be_bytes();
-    let (resp, rest) = (SocketAddr::from(([127, a, b, c], 6679)), SocketAddr::from(([127, a, b, c], 7480)));
+    let resp = SocketAddr::from(([127, a, b, c], 6679));
+    let rest = SocketAddr::from(([127, a, b, c], 7480));
     let mut server = Server::start();
     RespConnection::open(server.resp_address()).run_line("SET a 1");
     assert!(server.stop().success());
@@ -22,17 +23,20 @@ fn data_commands_fail_while_loading_and_others_succeed() {
         server
     });
     let held = faults.hold();
+
     let mut connection = RespConnection::open(resp);
     let loading = "(error) LOADING kvd is loading the dataset in memory";
     for command in ["GET a", "SET a 2", "PING", "DBSIZE", "KEYS *", "SCAN 0", "FLUSHALL", "OBJECT ENCODING a", "BGSAVE"]
     {
         assert_eq!(connection.run_line(command), loading, "{command}");
     }
-    for (command, answer) in [("ECHO hi", "\"hi\""), ("SELECT 0", "OK"), ("CONFIG GET save", "[\"save\", \"\"]")] {
-        assert_eq!(connection.run_line(command), answer, "{command}");
+
+    for (command, reply) in [("ECHO hi", "\"hi\""), ("SELECT 0", "OK"), ("CONFIG GET save", "[\"save\", \"\"]")] {
+        assert_eq!(connection.run_line(command), reply, "{command}");
     }
     assert!(connection.run_line("HELLO").contains("\"server\", \"redis\""));
     assert!(connection.run_line("INFO persistence").contains("\\r\\nloading:1\\r\\n"));
+
     let mut probe = RawConnection::open(rest);
     probe.send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(probe.read_response().status, 503);

@@ -21,16 +21,22 @@ fn short_and_long_scripts_on_the_same_keys_are_atomic() {
     let server = Server::start_with(&["--set", "server.workers=4", "--set", "script.time_max=50s"]);
     let mut reader = connect(&server);
     reader.run_line("MSET a 0 b 0");
+
     thread::scope(|scope| {
         for (rounds, pause) in [(300, "0"), (300, "0"), (300, "1000"), (10, "100000")] {
             let mut connection = connect(&server);
             scope.spawn(move || {
                 connection.send(&resp_request(&["EVAL", TRANSFER, "2", "a", "b", pause]).repeat(rounds));
-                (0..rounds).for_each(|_| assert_eq!(connection.read(), RespReply::Integer(0)));
+                for _ in 0..rounds {
+                    assert_eq!(connection.read(), RespReply::Integer(0));
+                }
             });
         }
-        (0..200).for_each(|_| assert_eq!(eval(&mut reader, SUM), "(integer) 0"));
+        for _ in 0..200 {
+            assert_eq!(eval(&mut reader, SUM), "(integer) 0");
+        }
     });
+
     assert_eq!(reader.run_line("MGET a b"), r#"["-910", "910"]"#);
 }
 
@@ -46,12 +52,16 @@ fn a_transaction_keeps_its_share_of_memory_while_its_script_runs() {
         "--set",
         "script.time_max=50s",
     ]);
-    let (mut first, mut second, value) = (connect(&server), connect(&server), "v".repeat(2_000));
+    let mut first = connect(&server);
+    let mut second = connect(&server);
+    let value = "v".repeat(2_000);
+
     let queue = |client: &mut RespConnection| {
         client.run_line("MULTI");
         client.command(&["EVAL", "redis.log(redis.LOG_WARNING, 'it runs') while true do end", "0"]);
         (0..300).all(|_| client.command(&["SET", "key", &value]).to_string() == "QUEUED")
     };
+
     assert!(queue(&mut first));
     first.send(&resp_request(&["EXEC"]));
     while !server.log().contains("it runs") {}
@@ -65,9 +75,9 @@ fn concurrent_setbits_in_one_byte_are_not_lost() {
         for client in 0..4 {
             let mut connection = connect(&server);
             scope.spawn(move || {
-                (0..200).for_each(|n| {
-                    assert_eq!(connection.run_line(&format!("SETBIT k {} 1", 4 * n + client)), "(integer) 0")
-                });
+                for n in 0..200 {
+                    assert_eq!(connection.run_line(&format!("SETBIT k {} 1", 4 * n + client)), "(integer) 0");
+                }
             });
         }
     });
@@ -89,8 +99,10 @@ fn failed_script_discards_its_writes_and_messages() {
         let server = Server::start_with(&["--set", &time_max, "--set", "limits.batch_items_max=10000"]);
         let [mut client, mut subscriber] = [connect(&server), connect(&server)];
         subscriber.run_line("SUBSCRIBE c");
-        let answer = eval(&mut client, &format!("redis.call('set', 'k', 1) redis.call('publish', 'c', 'early') {end}"));
-        assert!(answer.starts_with("(error) ERR") && answer.contains(refusal), "{end}: {answer}");
+
+        let reply = eval(&mut client, &format!("redis.call('set', 'k', 1) redis.call('publish', 'c', 'early') {end}"));
+        assert!(reply.starts_with("(error) ERR") && reply.contains(refusal), "{end}: {reply}");
+
         assert_eq!(client.run_line("DBSIZE"), "(integer) 0", "{end}");
         client.run_line("PUBLISH c late");
         assert_eq!(subscriber.read().to_string(), r#"["message", "c", "late"]"#, "{end}");
@@ -102,8 +114,10 @@ fn retried_script_publishes_once_and_in_order() {
     let server = Server::start_with(&["--fsync", "always", "--set", "script.time_max=50s"]);
     let [mut client, mut subscriber, mut reader] = [(); 3].map(|()| connect(&server));
     subscriber.run_line("SUBSCRIBE c");
+
     let script = "redis.call('publish', 'c', redis.call('incr', 'n')) redis.call('keys', '*')";
     client.send(&[resp_request(&["EVAL", script, "0"]), resp_request(&["PUBLISH", "c", "end"])].concat());
+
     assert_eq!(subscriber.read().to_string(), r#"["message", "c", "1"]"#);
     assert_eq!(reader.run_line("GET n"), "\"1\"");
     assert_eq!(subscriber.read().to_string(), r#"["message", "c", "end"]"#);
@@ -114,6 +128,7 @@ fn endless_script_does_not_block_its_worker_and_can_be_killed() {
     let mut server = Server::start_with(&["--set", "server.workers=1", "--set", "script.time_max=1h"]);
     let [mut endless, mut other] = [connect(&server), connect(&server)];
     assert!(other.run_line("SCRIPT KILL").starts_with("(error) NOTBUSY"));
+
     endless.send(&resp_request(&["EVAL", "redis.call('set', KEYS[1], 'lost') while true do end", "1", "k"]));
     while !other.run_line("INFO memory").contains("number_of_cached_scripts:1") {}
     assert_eq!(other.run_line("INCR k"), "(integer) 1");
@@ -121,9 +136,11 @@ fn endless_script_does_not_block_its_worker_and_can_be_killed() {
         other.run_line(r#"EVAL "redis.call('keys', '*') return redis.call('incr', KEYS[1])" 1 k"#),
         "(integer) 2"
     );
+
     while other.run_line("SCRIPT KILL") != "OK" {}
     assert!(endless.read().to_string().contains("Script killed by user"));
     assert_eq!(endless.run_line("GET k"), "\"2\"");
+
     assert!(server.stop().success(), "the script's thread has stopped");
 }
 
@@ -135,8 +152,10 @@ fn script_writes_and_swaps_survive_a_kill_but_cached_scripts_do_not() {
         client.run_line(r#"SCRIPT LOAD "for d = 0, 2 do redis.call('select', d) redis.call('set', 'k', d) end""#);
     assert_eq!(client.run_line(&format!("EVALSHA {digest} 0")), "(nil)");
     assert_eq!(client.run_line("SWAPDB 0 2"), "OK");
+
     server.kill();
     server.restart();
+
     let mut client = connect(&server);
     assert!(client.run_line(&format!("EVALSHA {digest} 0")).starts_with("(error) NOSCRIPT"));
     for database in 0..3 {
@@ -150,11 +169,11 @@ fn script_writes_and_swaps_survive_a_kill_but_cached_scripts_do_not() {
 fn oversized_flush_aborts_its_transaction_but_works_alone() {
     let server = Server::start_with(&["--set", "limits.transaction_ops_max=3"]);
     let mut client = connect(&server);
-    let answers =
+    let replies =
         ["MSET a 1 b 2 c 3 d 4", "MULTI", "SET e 5", "FLUSHDB", "EXEC", "SWAPDB 0 1"].map(|line| client.run_line(line));
     assert!(
-        answers[4].ends_with("send the flush as a separate command") && answers[5].ends_with("raise that limit"),
-        "{answers:?}"
+        replies[4].ends_with("send the flush as a separate command") && replies[5].ends_with("raise that limit"),
+        "{replies:?}"
     );
     assert_eq!(
         ["DBSIZE", "MULTI", "FLUSHDB", "EXEC", "DBSIZE"].map(|line| client.run_line(line)),
@@ -177,10 +196,12 @@ fn neither_a_swap_nor_the_pending_writes_of_a_script_evict_keys() {
     let fill = "local v = ('x'):rep(100000) for i = 1, 100 do redis.call('set', i, v) end";
     assert_eq!(eval(&mut client, fill), "(nil)");
     assert!(client.run_line("SWAPDB 0 1").ends_with("raise memory.max"));
+
     endless.send(&resp_request(&["EVAL", &format!("{fill} redis.log(3, 'is filled') while true do end"), "0"]));
     while !server.log().contains("is filled") {
         assert_eq!(client.run_line("PING"), "PONG");
     }
+
     assert_eq!(["SET k v", "DBSIZE"].map(|line| client.run_line(line)), ["OK", "(integer) 101"]);
     assert!(eval(&mut client, fill).ends_with("try again"));
 }
@@ -197,6 +218,7 @@ fn commands_accept_as_many_unpacked_arguments_as_redis() {
         );
         assert_eq!(eval(&mut connection, &script), format!(r#"[(integer) {runs}, "19.99", (integer) 1]"#));
     }
+
     let error = eval(&mut connection, "local t = {} for i = 1, 7999 do t[i] = '1' end return math.max(unpack(t))");
     assert!(error.contains("too many values") && !error.contains("memory"), "{error}");
 }

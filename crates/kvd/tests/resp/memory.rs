@@ -9,7 +9,7 @@ fn fill(connection: &mut RespConnection, count: usize) -> Option<String> {
     let value = "v".repeat(1 << 20);
     (0..count)
         .map(|n| connection.command(&["SET", &format!("key:{n}"), &value]).to_string())
-        .find(|answer| answer != "OK")
+        .find(|reply| reply != "OK")
 }
 
 #[test]
@@ -18,18 +18,22 @@ fn full_server_rejects_writes_and_accepts_deletes() {
     let mut connection = RespConnection::open(server.resp_address());
     let full = "(error) OOM command not allowed when used memory > 'maxmemory'.";
     assert_eq!(fill(&mut connection, 100).as_deref(), Some(full));
+
     let value = "v".repeat(1 << 20);
     assert_eq!(connection.command(&["MSET", "small", "1", "large", &value]).to_string(), full);
+
     connection.run_line("MULTI");
     connection.run_line("SET small 1");
     connection.command(&["SET", "large", &value]);
     assert_eq!(connection.run_line("EXEC"), full);
     assert_eq!(connection.run_line("EXISTS small large"), "(integer) 0");
+
     assert_eq!(connection.run_line("DEL key:0 key:1"), "(integer) 2");
     assert_eq!(
         connection.run_line("CONFIG GET maxmemory*"),
         r#"["maxmemory", "16777216", "maxmemory-policy", "noeviction"]"#
     );
+
     // Deleted values are freed only after their readers have finished, so retry until then.
     while connection.command(&["SET", "large", &value]).to_string() != "OK" {
         std::thread::yield_now();
@@ -63,24 +67,28 @@ fn error_for_an_oversized_value_reports_the_size_that_fits() {
             let mut connection = RespConnection::open(server.resp_address());
             assert_eq!(connection.run_line("SET small 1"), "OK");
             let set = |bytes: usize| resp_request(&[b"SET".to_vec(), b"large".to_vec(), vec![b'v'; bytes]]);
+
             // The commands before and after the oversized SET still get their replies in order.
             connection
                 .send(&[resp_request(&["GET", "small"]), set(40 << 20), resp_request(&["GET", "small"])].concat());
             assert_eq!(connection.read().to_string(), "\"1\"");
             let first = size_that_fits(&connection.read());
             assert_eq!(connection.read().to_string(), "\"1\"");
+
             connection.send(&set(first + 1));
-            let most = size_that_fits(&connection.read());
-            assert_eq!(most, first);
+            let bytes_max = size_that_fits(&connection.read());
+            assert_eq!(bytes_max, first);
+
             // The first value, which is retained for watches, must not cause the second to be rejected.
             for _ in 0..2 {
-                connection.send(&set(most));
+                connection.send(&set(bytes_max));
                 assert_eq!(connection.read().to_string(), "OK", "{args:?}");
                 assert_eq!(connection.run_line("DEL large"), "(integer) 1");
             }
-            connection.send(&set(most));
+
+            connection.send(&set(bytes_max));
             assert_eq!(connection.read().to_string(), "OK", "{args:?}");
-            assert_eq!(connection.run_line("STRLEN large"), format!("(integer) {most}"));
+            assert_eq!(connection.run_line("STRLEN large"), format!("(integer) {bytes_max}"));
 
             // Inside MULTI, an oversized value aborts the transaction like any other queueing error.
             assert_eq!(connection.run_line("MULTI"), "OK");

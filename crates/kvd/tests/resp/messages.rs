@@ -31,10 +31,12 @@ fn all_subscribers_get_all_messages_in_one_order() {
         publisher.send(&texts(name).flat_map(|text| resp_request(&["PUBLISH", "c", &text])).collect::<Vec<_>>());
         publisher
     });
-    let got = subscribers.each_mut().map(|one| (0..3 * EACH).map(|_| message(one)).collect::<Vec<_>>());
-    assert!(got.iter().all(|one| *one == got[0]));
+
+    let received =
+        subscribers.each_mut().map(|connection| (0..3 * EACH).map(|_| message(connection)).collect::<Vec<_>>());
+    assert!(received.iter().all(|messages| *messages == received[0]));
     for name in ["a", "b", "c"] {
-        assert!(got[0].iter().filter(|text| text.starts_with(name)).cloned().eq(texts(name)));
+        assert!(received[0].iter().filter(|text| text.starts_with(name)).cloned().eq(texts(name)));
     }
 }
 
@@ -49,8 +51,8 @@ fn message_arrives_after_its_publishers_writes_are_visible() {
             _ => format!("MULTI\r\nPUBLISH c {number}\r\nSET k {number}\r\nEXEC\r\n"),
         };
         publisher.send(commands.as_bytes());
-        let told = message(&mut listener);
-        assert_eq!(reader.command(&["GET", "k"]), RespReply::Bulk(told.into_bytes()));
+        let published = message(&mut listener);
+        assert_eq!(reader.command(&["GET", "k"]), RespReply::Bulk(published.into_bytes()));
     }
 }
 
@@ -66,29 +68,34 @@ fn no_message_follows_the_end_of_a_subscription() {
             assert_eq!(client.run_line("PING"), "PONG");
         }
     });
+
     while !changing.is_finished() {
         publisher.send(&b"PUBLISH c m\r\n".repeat(20));
-        (0..20).for_each(|_| drop(publisher.read()));
+        for _ in 0..20 {
+            publisher.read();
+        }
     }
     changing.join().unwrap();
 }
 
 #[test]
 fn stalled_subscriber_is_disconnected_and_others_continue() {
-    for (args, why) in [(&[][..], "exceeded 32 MiB"), (&["--set", "memory.max=64MiB"], "the largest backlog")] {
+    for (args, reason) in [(&[][..], "exceeded 32 MiB"), (&["--set", "memory.max=64MiB"], "the largest backlog")] {
         let server = Server::start_with(args);
         let [mut stuck, mut reading] = [(); 2].map(|()| subscriber(&server, "c"));
         let mut publisher = RespConnection::open(server.resp_address());
         let text = "m".repeat(256 << 10);
+
         let is_cut = (0..400).any(|_| {
             let receivers = publisher.command(&["PUBLISH", "c", &text]);
             assert!(message(&mut reading) == text);
             receivers == RespReply::Integer(1)
         });
         assert!(is_cut, "the subscriber is still connected with a backlog of 100 MiB");
+
         stuck.wait_until_closed();
         assert!(publisher.run_line("INFO stats").contains("client_output_buffer_limit_disconnections:1\\r"));
-        assert!(server.log().contains(why), "{}", server.log());
+        assert!(server.log().contains(reason), "{}", server.log());
     }
 }
 
@@ -103,8 +110,8 @@ fn subscriptions_above_a_limit_are_rejected_entirely() {
         ("SUBSCRIBE", 40, 60_000, "OOM the subscriptions"),
     ] {
         let names = (0..count).map(|number| format!("{number}{}", "n".repeat(length)));
-        let answer = client.command(&[command.to_owned()].into_iter().chain(names).collect::<Vec<_>>()).to_string();
-        assert!(answer.contains(refusal), "{answer}");
+        let reply = client.command(&[command.to_owned()].into_iter().chain(names).collect::<Vec<_>>()).to_string();
+        assert!(reply.contains(refusal), "{reply}");
         assert_eq!(client.run_line("PING"), "PONG");
     }
 }
@@ -117,10 +124,12 @@ fn client_list_and_info_show_subscribers() {
     let mut client = RespConnection::open(server.resp_address());
     client.run_line("CLIENT TRACKING ON");
     client.run_line("GET k");
+
     for (kind, shown) in [("pubsub", "flags=P db=0 sub=1 psub=1"), ("normal", "flags=t db=0 sub=0")] {
         let list = client.run_line(&format!("CLIENT LIST TYPE {kind}"));
         assert!(list.contains(shown) && list.matches("flags=").count() == 1, "{list}");
     }
+
     let info = client.run_line("INFO");
     for name in ["pubsub_clients", "pubsub_channels", "pubsub_patterns", "tracking_clients", "tracking_total_keys"] {
         assert!(info.contains(&format!("{name}:1\\r")), "{name}");
@@ -132,12 +141,16 @@ fn a_subscriber_that_would_miss_notifications_is_disconnected() {
     let server = Server::start_with(&["--set", "resp.notify=EA", "--set", "watch.retain_bytes=1MiB"]);
     let [mut events, mut other] = ["__keyevent@0__:del", "c"].map(|channel| subscriber(&server, channel));
     let mut writer = RespConnection::open(server.resp_address());
+
     // Each COPY is large enough to evict the previous commit from the buffer of commits retained for watches.
     writer.run_line("SETRANGE large 1100000 x");
     while !writer.run_line("INFO stats").contains("disconnections:1\\r") {
         writer.send(&b"COPY large copy REPLACE\r\n".repeat(4));
-        (0..4).for_each(|_| drop(writer.read()));
+        for _ in 0..4 {
+            writer.read();
+        }
     }
+
     assert!(events.is_closed());
     assert_eq!(other.run_line("PING"), r#"["pong", ""]"#);
 }
@@ -155,11 +168,13 @@ fn monitor_shows_one_line_per_command_and_redacts_secrets() {
     let server = Server::start();
     let [mut monitor, mut client] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
     assert_eq!([monitor.run_line("MONITOR"), monitor.run_line("MONITOR")], ["OK", "OK"]);
+
     for line in
         ["SELECT 2", "AUHT secret", "AUTH secret", r#"SET k "it's\r\n""#, &format!("ECHO {}", "x".repeat(9_000))]
     {
         client.run_line(line);
     }
+
     for (database, end) in [
         (0, r#""SELECT" "2""#),
         (2, r#""AUTH" "(redacted)""#),

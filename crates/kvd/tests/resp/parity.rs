@@ -10,10 +10,11 @@ fn rest(server: &Server) -> blocking::Client {
 /// The key, value and revision of each entry in a store.
 type State = Vec<(String, Vec<u8>, u64)>;
 
-/// Starts a server, runs `ask` against it, and returns the resulting contents and counters.
-fn after(ask: impl FnOnce(&Server)) -> (State, [u64; 8]) {
+/// Starts a server, runs `send_requests` against it, and returns the resulting contents and counters.
+fn after(send_requests: impl FnOnce(&Server)) -> (State, [u64; 8]) {
     let server = Server::start();
-    ask(&server);
+    send_requests(&server);
+
     let client = rest(&server);
     let stats = client.stats().unwrap();
     let counters = [
@@ -26,6 +27,7 @@ fn after(ask: impl FnOnce(&Server)) -> (State, [u64; 8]) {
         stats.delete_misses,
         stats.revision,
     ];
+
     let mut state: Vec<_> = ["a", "b", "c", "bin"]
         .into_iter()
         .filter_map(|name| Some((name, client.get(name).unwrap()?)))
@@ -39,6 +41,7 @@ fn after(ask: impl FnOnce(&Server)) -> (State, [u64; 8]) {
 fn the_same_commands_give_the_same_store_and_counters() {
     let set = |name: &'static str, value: &'static str| Set::new(Key::new(name.as_bytes()).unwrap(), value);
     let delete = |name: &'static str| Delete::new(Key::new(name.as_bytes()).unwrap());
+
     let by_rest = after(|server| {
         let client = rest(server);
         client.set("a", "1").unwrap();
@@ -54,9 +57,10 @@ fn the_same_commands_give_the_same_store_and_counters() {
         let absent = Set { condition: Condition::Absent, ..set("a", "3") };
         client.set_with(absent).unwrap_err();
     });
+
     let by_resp = after(|server| {
         let mut connection = RespConnection::open(server.resp_address());
-        for (command, answer) in [
+        for (command, reply) in [
             ("SET a 1", "OK"),
             ("SET bin \"\\x00\\xff\"", "OK"),
             ("SET a 2", "OK"),
@@ -69,9 +73,10 @@ fn the_same_commands_give_the_same_store_and_counters() {
             ("DEL c c nosuch", "(integer) 1"),
             ("SETNX a 3", "(integer) 0"),
         ] {
-            assert_eq!(connection.run_line(command), answer, "{command}");
+            assert_eq!(connection.run_line(command), reply, "{command}");
         }
     });
+
     assert_eq!(by_rest, by_resp);
 }
 
@@ -111,7 +116,9 @@ const PAIRS: &[(&str, &str, &[&str])] = &[
 fn each_request_and_its_command_give_the_same_store_and_counters() {
     // Run ever longer prefixes of `PAIRS`, so that a failure identifies the first pair that differs.
     for count in 1..=PAIRS.len() {
-        let (pairs, last) = (&PAIRS[..count], PAIRS[count - 1]);
+        let pairs = &PAIRS[..count];
+        let last = PAIRS[count - 1];
+
         let by_rest = after(|server| {
             for (line, body, _) in pairs {
                 let mut connection = RawConnection::open(server.address());
@@ -119,22 +126,24 @@ fn each_request_and_its_command_give_the_same_store_and_counters() {
                 let length = body.len();
                 connection
                     .send(format!("{line} HTTP/1.1\r\n{head}\r\nContent-Length: {length}\r\n\r\n{body}").as_bytes());
-                let answer = connection.read_response();
+                let reply = connection.read_response();
                 assert!(
-                    !matches!(answer.status, 400 | 405 | 415 | 422 | 500..),
+                    !matches!(reply.status, 400 | 405 | 415 | 422 | 500..),
                     "{line}: {} {}",
-                    answer.status,
-                    answer.text()
+                    reply.status,
+                    reply.text()
                 );
             }
         });
+
         let by_resp = after(|server| {
             let mut connection = RespConnection::open(server.resp_address());
             for command in pairs.iter().flat_map(|(_, _, commands)| *commands) {
-                let answer = connection.run_line(command);
-                assert!(!answer.contains("unknown command") && !answer.contains("syntax"), "{command}: {answer}");
+                let reply = connection.run_line(command);
+                assert!(!reply.contains("unknown command") && !reply.contains("syntax"), "{command}: {reply}");
             }
         });
+
         assert_eq!(by_rest, by_resp, "{last:?}");
     }
 }
@@ -146,11 +155,13 @@ fn each_protocol_sees_the_writes_of_the_other() {
     let mut connection = RespConnection::open(server.resp_address());
     let written = client.set("a/b c", &b"\x00\r\n\xff"[..]).unwrap();
     assert_eq!(connection.run_line("GET \"a/b c\""), r#""\x00\r\n\xff""#);
+
     connection.run_line("WATCH \"a/b c\"");
     client.set("a/b c", "other").unwrap();
     connection.run_line("MULTI");
     connection.run_line("SET \"a/b c\" mine");
     assert_eq!(connection.run_line("EXEC"), "(nil)");
+
     assert_eq!(connection.run_line("SET \"a/b c\" mine"), "OK");
     let read = client.get("a/b c").unwrap().unwrap();
     assert_eq!(
@@ -167,14 +178,17 @@ fn content_type_is_kept_until_the_value_is_replaced() {
         rest.send(b"GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n");
         rest.read_response().header("content-type").unwrap().to_owned()
     };
+
     let mut rest = RawConnection::open(server.address());
     rest.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\nContent-Length: 1\r\n\r\n1");
     assert_eq!(rest.read_response().status, 201);
+
     let mut connection = RespConnection::open(server.resp_address());
     for command in ["INCR a", "APPEND a 0", "SETRANGE a 0 7", "EXPIRE a 100"] {
         connection.run_line(command);
         assert_eq!(content_type(), "text/plain", "{command}");
     }
+
     connection.run_line("SET a 1");
     assert_eq!(content_type(), "application/octet-stream");
 }

@@ -18,13 +18,15 @@ fn long_pipeline_replies_in_order_and_sees_its_own_writes() {
     let count = 5_000;
     let mut bytes = Vec::new();
     for n in 0..count {
-        let (key, value) = (format!("k{}", n % 100), n.to_string());
+        let key = format!("k{}", n % 100);
+        let value = n.to_string();
         bytes.extend(resp_request(&["SET", &key, &value]));
         bytes.extend(resp_request(&["GET", &key]));
         bytes.extend(resp_request(&["NOSUCH", &value]));
         bytes.extend(resp_request(&["PING", &value]));
         bytes.extend(resp_request(&["GET", "nosuch"]));
     }
+
     let mut writer = connection.clone_writer();
     thread::scope(|scope| {
         scope.spawn(|| writer.send(&bytes));
@@ -37,6 +39,7 @@ fn long_pipeline_replies_in_order_and_sees_its_own_writes() {
             assert_eq!(connection.read(), RespReply::Null);
         }
     });
+
     let stats = rest(&server).stats().unwrap();
     assert_eq!((stats.ops.set, stats.hits, stats.misses), (count, count, count));
 }
@@ -46,9 +49,12 @@ fn commands_can_arrive_one_byte_at_a_time() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());
     let bytes = [resp_request(&["SET", "a", "1"]), b"GET a\r\n".to_vec(), resp_request(&["DEL", "a", "b"])].concat();
-    bytes.iter().for_each(|byte| connection.send(&[*byte]));
-    let answers: Vec<_> = (0..3).map(|_| connection.read().to_string()).collect();
-    assert_eq!(answers, ["OK", "\"1\"", "(integer) 1"]);
+    for byte in bytes.iter() {
+        connection.send(&[*byte]);
+    }
+
+    let replies: Vec<_> = (0..3).map(|_| connection.read().to_string()).collect();
+    assert_eq!(replies, ["OK", "\"1\"", "(integer) 1"]);
 }
 
 #[test]
@@ -70,16 +76,21 @@ fn get_is_parsed_correctly_wherever_the_input_is_split() {
         &["get", "b"],
         &["GET", "a"],
     ];
-    let (ok, found) = (|| RespReply::Simple("OK".to_owned()), || RespReply::Bulk(value.clone().into_bytes()));
+
+    let ok = || RespReply::Simple("OK".to_owned());
+    let found = || RespReply::Bulk(value.clone().into_bytes());
     let queued = RespReply::Simple("QUEUED".to_owned());
     let expected = [ok(), found(), ok(), RespReply::Null, ok(), ok(), queued, ok(), RespReply::Null, found()];
     let bytes = requests.map(resp_request).concat();
+
     for cut in 0..bytes.len() {
         // The PONG confirms that the server has read the first part.
         connection.send(&[&resp_request(&["PING"]), &bytes[..cut]].concat());
         assert_eq!(connection.read().to_string(), "PONG");
         connection.send(&bytes[cut..]);
-        expected.iter().for_each(|answer| assert_eq!(connection.read(), *answer, "split at byte {cut}"));
+        for reply in expected.iter() {
+            assert_eq!(connection.read(), *reply, "split at byte {cut}");
+        }
     }
 }
 
@@ -91,8 +102,10 @@ fn truncated_pipeline_runs_up_to_its_last_complete_command() {
     bytes.extend(b"*2\r\n$4\r\nINCR\r\n$1\r\n");
     connection.send(&bytes);
     connection.finish_sending();
-    let answers = connection.wait_until_closed();
-    assert!(answers.ends_with(b":999\r\n"), "{}", answers.escape_ascii());
+
+    let replies = connection.wait_until_closed();
+    assert!(replies.ends_with(b":999\r\n"), "{}", replies.escape_ascii());
+
     let client = rest(&server);
     assert_eq!(client.get("n").unwrap().unwrap().bytes, "999");
     let stats = client.stats().unwrap();
@@ -111,6 +124,7 @@ fn large_values_round_trip() {
             resp_request(&["GET", "big"]),
             resp_request(&["STRLEN", "big"]),
         ];
+
         thread::scope(|scope| {
             scope.spawn(|| writer.send(&pipeline.concat()));
             assert_eq!(connection.read().to_string(), "OK");
@@ -118,11 +132,14 @@ fn large_values_round_trip() {
             assert_eq!(connection.read(), RespReply::Integer(len as i64));
         });
     }
+
     assert_eq!(connection.run_line("SETRANGE far 1000000 x"), "(integer) 1000001");
     assert_eq!(connection.run_line("GETRANGE far 999999 -1"), r#""\x00x""#);
+
     let many: Vec<_> = (0..2_000).flat_map(|n| [format!("key{n}"), "v".repeat(200)]).collect();
     let mset: Vec<_> = std::iter::once("MSET".to_owned()).chain(many.iter().cloned()).collect();
     assert_eq!(connection.command(&mset).to_string(), "OK");
+
     let keys = many.iter().step_by(2).cloned();
     let mget: Vec<_> = std::iter::once("MGET".to_owned()).chain(keys).collect();
     let RespReply::Array(values) = connection.command(&mget) else { panic!("expected an array") };
@@ -137,14 +154,16 @@ fn increments_of_many_clients_add_up() {
             scope.spawn(|| {
                 let mut connection = RespConnection::open(server.resp_address());
                 connection.send(&resp_request(&["INCR", "n"]).repeat(1_000));
+
                 let mut last = 0;
                 for _ in 0..1_000 {
-                    let RespReply::Integer(now) = connection.read() else { panic!("expected an integer") };
-                    assert!(now > last, "a client's own increments come in order");
-                    last = now;
+                    let RespReply::Integer(count) = connection.read() else { panic!("expected an integer") };
+                    assert!(count > last, "a client's own increments come in order");
+                    last = count;
                 }
             });
         }
     });
+
     assert_eq!(RespConnection::open(server.resp_address()).run_line("GET n"), "\"4000\"");
 }

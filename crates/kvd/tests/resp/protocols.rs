@@ -13,11 +13,13 @@ fn hello_identifies_the_server_and_switches_protocols() {
     let hello = connection.run_line("HELLO");
     assert!(hello.starts_with("[\"server\", \"redis\", \"version\", \"7."), "{hello}");
     assert!(hello.contains("\"proto\", (integer) 2, \"id\", (integer) 1,"), "{hello}");
+
     let hello = connection.run_line("HELLO 3 AUTH default any SETNAME me");
     assert!(hello.starts_with("{\"server\"") && hello.contains("\"proto\", (integer) 3"), "{hello}");
     assert_eq!(connection.run_line("CLIENT GETNAME"), "\"me\"");
     assert!(matches!(connection.command(&["CONFIG", "GET", "save"]), RespReply::Map(_)));
     assert!(matches!(connection.command(&["INFO"]), RespReply::Verbatim(_)));
+
     connection.run_line("HELLO 2");
     assert!(matches!(connection.command(&["INFO"]), RespReply::Bulk(_)));
 }
@@ -31,17 +33,27 @@ fn client_list_shows_each_open_connection() {
     second.run_line("CLIENT SETINFO LIB-NAME lib");
     second.run_line("MULTI");
     second.run_line("PING");
+
     let list = first.run_line("CLIENT LIST");
     let lines: Vec<_> = list.trim_matches('"').split("\\n").filter(|line| !line.is_empty()).collect();
-    let [one, two] = lines[..] else { panic!("{list}") };
+    let [first_line, second_line] = lines[..] else { panic!("{list}") };
     assert!(
-        one.starts_with("id=1 addr=127.0.0.1:") && one.contains(" name=one ") && one.contains(" cmd=client|list "),
-        "{one}"
+        first_line.starts_with("id=1 addr=127.0.0.1:")
+            && first_line.contains(" name=one ")
+            && first_line.contains(" cmd=client|list "),
+        "{first_line}"
     );
-    assert!(two.contains(" flags=x ") && two.contains(" multi=1 ") && two.contains(" lib-name=lib "), "{two}");
+    assert!(
+        second_line.contains(" flags=x ")
+            && second_line.contains(" multi=1 ")
+            && second_line.contains(" lib-name=lib "),
+        "{second_line}"
+    );
+
     assert_eq!(first.run_line("CLIENT ID"), "(integer) 1");
     assert!(first.run_line("CLIENT INFO").contains("id=1 "));
     assert_eq!(first.run_line("CLIENT LIST ID 2").matches("id=").count(), 1);
+
     second.run_line("QUIT");
     assert!(second.is_closed());
     while first.run_line("CLIENT LIST").matches("id=").count() > 1 {
@@ -56,6 +68,7 @@ fn info_has_the_fields_that_dashboards_read() {
     connection.run_line("SET a 1");
     connection.run_line("GET a");
     connection.run_line("GET b");
+
     let info = connection.run_line("INFO");
     let port = server.resp_address().port();
     for line in [
@@ -95,6 +108,7 @@ fn info_has_the_fields_that_dashboards_read() {
             "{line} is not in {info}"
         );
     }
+
     let memory = connection.run_line("INFO memory KEYSPACE");
     assert!(memory.contains("# Memory") && memory.contains("# Keyspace") && !memory.contains("# Server"), "{memory}");
     assert_eq!(connection.run_line("INFO nosuch"), "\"\"");
@@ -122,12 +136,14 @@ fn time_and_save_commands_work() {
     let RespReply::Bulk(seconds) = &time[0] else { panic!("expected the seconds as a bulk string") };
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     assert!(now.abs_diff(String::from_utf8(seconds.clone()).unwrap().parse().unwrap()) < 100);
+
     connection.run_line("SET a 1");
     assert_eq!(connection.run_line("SAVE"), "OK");
     let snapshots = std::fs::read_dir(server.data_dir())
         .unwrap()
         .filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|extension| extension == "snapshot"));
     assert_eq!(snapshots.count(), 1);
+
     assert_eq!(connection.run_line("BGSAVE"), "Background saving started");
     let RespReply::Integer(saved) = connection.command(&["LASTSAVE"]) else { panic!("expected a timestamp") };
     assert!(now.abs_diff(saved as u64) < 100);
@@ -144,24 +160,32 @@ fn time_and_save_commands_work() {
 fn client_kill_closes_only_matching_connections() {
     let server = Server::start();
     let connections: Vec<_> = (0..5).map(|_| open(&server)).collect();
-    let Ok([mut own, mut first, mut second, mut third, mut busy]) = <[_; 5]>::try_from(connections) else {
+    let Ok([mut caller, mut first, mut second, mut third, mut busy]) = <[_; 5]>::try_from(connections) else {
         panic!("five")
     };
     let id = |connection: &mut RespConnection| connection.run_line("CLIENT ID").replace("(integer) ", "");
-    let ids = [&mut own, &mut first, &mut second, &mut third, &mut busy].map(id);
-    assert_eq!(own.run_line(&format!("CLIENT KILL ID {}", ids[1])), "(integer) 1");
+    let ids = [&mut caller, &mut first, &mut second, &mut third, &mut busy].map(id);
+
+    assert_eq!(caller.run_line(&format!("CLIENT KILL ID {}", ids[1])), "(integer) 1");
     assert!(first.is_closed());
-    assert_eq!(own.run_line(&format!("CLIENT KILL ID {}", ids[0])), "(integer) 0", "the caller is skipped by default");
-    let list = own.run_line(&format!("CLIENT LIST ID {}", ids[2]));
+    assert_eq!(
+        caller.run_line(&format!("CLIENT KILL ID {}", ids[0])),
+        "(integer) 0",
+        "the caller is skipped by default"
+    );
+
+    let list = caller.run_line(&format!("CLIENT LIST ID {}", ids[2]));
     let address = list.split(' ').find_map(|field| field.strip_prefix("addr=")).unwrap();
-    assert_eq!(own.run_line(&format!("CLIENT KILL {address}")), "OK");
+    assert_eq!(caller.run_line(&format!("CLIENT KILL {address}")), "OK");
     assert!(second.is_closed());
+
     // A connection inside MULTI can be killed too.
     busy.run_line("MULTI");
-    assert_eq!(own.run_line("CLIENT KILL TYPE normal"), "(integer) 2");
+    assert_eq!(caller.run_line("CLIENT KILL TYPE normal"), "(integer) 2");
     assert!(third.is_closed() && busy.is_closed());
-    assert_eq!(own.run_line("CLIENT KILL TYPE normal SKIPME no"), "(integer) 1");
-    assert!(own.is_closed(), "the caller is closed after it gets the reply");
+
+    assert_eq!(caller.run_line("CLIENT KILL TYPE normal SKIPME no"), "(integer) 1");
+    assert!(caller.is_closed(), "the caller is closed after it gets the reply");
 }
 
 #[test]
@@ -170,12 +194,14 @@ fn memory_usage_is_reported_and_lcs_input_is_limited() {
     let mut connection = open(&server);
     connection.run_line("SET key value");
     assert_eq!(connection.run_line("MEMORY USAGE key"), "(integer) 72", "key, value and 64 bytes of overhead");
+
     let long = "x".repeat(4_096);
     connection.command(&["MSET", "a", &long, "b", &long]);
     let refused = connection.run_line("LCS a b LEN");
     assert_eq!(refused, "(error) ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");
     connection.command(&["SET", "b", &long[..4_094]]);
     assert_eq!(connection.run_line("LCS a b LEN"), "(integer) 4094");
+
     connection.run_line("MULTI");
     assert!(connection.run_line("LCS a b").starts_with("(error) ERR"));
 }
@@ -184,6 +210,7 @@ fn memory_usage_is_reported_and_lcs_input_is_limited() {
 fn keys_with_an_expiry_are_counted() {
     let server = Server::start();
     let mut connection = open(&server);
+
     for (command, keys) in [
         ("SET a 1 EX 100", "keys=1,expires=1,"),
         ("SET a 2 KEEPTTL", "keys=1,expires=1,"),
@@ -201,6 +228,7 @@ fn keys_with_an_expiry_are_counted() {
         let info = connection.run_line("INFO keyspace");
         assert!(info.contains(&format!("db0:{keys}")), "{command}: {info}");
     }
+
     connection.run_line("FLUSHALL");
     connection.run_line("SET a 1");
     assert!(connection.run_line("INFO keyspace").contains("db0:keys=1,expires=0,"));

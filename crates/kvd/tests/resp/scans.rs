@@ -7,8 +7,8 @@ use std::net::TcpStream;
 use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 use rustix::process::Signal;
 
-fn keys_of(answer: &RespReply) -> Vec<String> {
-    let RespReply::Array(items) = answer else { panic!("expected an array, found {answer}") };
+fn keys_of(reply: &RespReply) -> Vec<String> {
+    let RespReply::Array(items) = reply else { panic!("expected an array, found {reply}") };
     let key = |item: &RespReply| match item {
         RespReply::Bulk(bytes) => String::from_utf8(bytes.clone()).unwrap(),
         other => panic!("expected a key, found {other}"),
@@ -18,7 +18,10 @@ fn keys_of(answer: &RespReply) -> Vec<String> {
 
 /// Runs SCAN to completion, calling `between` between pages. Returns all keys and the number of pages.
 fn scan(connection: &mut RespConnection, more: &[&str], mut between: impl FnMut(usize)) -> (Vec<String>, usize) {
-    let (mut cursor, mut all, mut answers) = ("0".to_owned(), Vec::new(), 0);
+    let mut cursor = "0".to_owned();
+    let mut keys = Vec::new();
+    let mut pages = 0;
+
     loop {
         let mut arguments = vec!["SCAN".to_owned(), cursor];
         arguments.extend(more.iter().map(|word| (*word).to_owned()));
@@ -26,36 +29,40 @@ fn scan(connection: &mut RespConnection, more: &[&str], mut between: impl FnMut(
         let RespReply::Bulk(next) = &parts[0] else { panic!("expected a cursor") };
         cursor = String::from_utf8(next.clone()).unwrap();
         assert!(cursor.len() <= 14, "Lua keeps only 14 digits: {cursor}");
-        all.extend(keys_of(&parts[1]));
-        answers += 1;
+
+        keys.extend(keys_of(&parts[1]));
+        pages += 1;
         if cursor == "0" {
-            return (all, answers);
+            return (keys, pages);
         }
-        between(answers);
+        between(pages);
     }
 }
 
 fn fill(connection: &mut RespConnection, count: usize) {
     let sets: Vec<u8> = (0..count).flat_map(|n| resp_request(&["SET", &format!("key:{n}"), "v"])).collect();
     connection.send(&sets);
-    (0..count).for_each(|_| assert_eq!(connection.read().to_string(), "OK"));
+    for _ in 0..count {
+        assert_eq!(connection.read().to_string(), "OK");
+    }
 }
 
 #[test]
 fn scan_returns_every_stable_key_despite_concurrent_changes() {
     let server = Server::start();
-    let (mut connection, mut other) =
-        (RespConnection::open(server.resp_address()), RespConnection::open(server.resp_address()));
+    let mut connection = RespConnection::open(server.resp_address());
+    let mut other = RespConnection::open(server.resp_address());
     fill(&mut connection, 3_000);
+
     for count in ["1", "10", "1000", "100000"] {
         let change = |round: usize| {
             other.run_line(&format!("SET passing:{round} 1"));
             other.run_line(&format!("DEL passing:{}", round.saturating_sub(3)));
         };
-        let (keys, answers) = scan(&mut connection, &["MATCH", "key:*", "COUNT", count], change);
+        let (keys, pages) = scan(&mut connection, &["MATCH", "key:*", "COUNT", count], change);
         let distinct: BTreeSet<_> = keys.iter().collect();
         assert_eq!(distinct.len(), 3_000, "COUNT {count}");
-        assert!(answers > 3_000 / count.parse::<usize>().unwrap() / 20, "COUNT {count}: {answers} pages");
+        assert!(pages > 3_000 / count.parse::<usize>().unwrap() / 20, "COUNT {count}: {pages} pages");
     }
 }
 
@@ -75,6 +82,7 @@ fn cursors_survive_conversion_to_lua_numbers() {
         );
         assert_eq!(connection.command(&["EVAL", &script, "0"]), RespReply::Integer(300), "{convert}");
     }
+
     let RespReply::Array(first) = connection.command(&["SCAN", "0"]) else { panic!("expected an array") };
     let cursor = first[0].to_string().replace('"', "");
     let in_script = connection.command(&["EVAL", "return redis.call('scan', ARGV[1])", "0", &cursor]);
@@ -87,6 +95,7 @@ fn a_cursor_of_another_process_restarts_the_scan() {
     let [mut before, mut after] = servers.each_ref().map(|server| RespConnection::open(server.resp_address()));
     fill(&mut before, 300);
     fill(&mut after, 300);
+
     let RespReply::Array(page) = before.command(&["SCAN", "0", "COUNT", "150"]) else { panic!("expected an array") };
     // The second cursor is a 63-bit value, like the cursors that earlier releases returned.
     for cursor in [&page[0].to_string().replace('"', ""), "4611686018427387904"] {
@@ -106,11 +115,13 @@ fn patterns_filter_keys() {
         keys.sort();
         keys
     };
+
     let expected = ["key:50", "key:51", "key:52"];
     assert_eq!(sorted(keys_of(&connection.command(&["KEYS", "key:5[0-2]"]))), expected);
     assert_eq!(sorted(scan(&mut connection, &["MATCH", "key:5[0-2]"], |_| {}).0), expected);
     assert_eq!(keys_of(&connection.command(&["KEYS", "*"])).len(), 1_000);
     assert_eq!(scan(&mut connection, &["TYPE", "hash", "COUNT", "1000"], |_| {}).0, [""; 0]);
+
     let random: BTreeSet<_> = (0..50).map(|_| connection.run_line("RANDOMKEY")).collect();
     assert!(random.len() > 10, "{random:?}");
 }
@@ -141,10 +152,11 @@ fn wait_for_scans(server: &Server, command: &str, count: usize) {
 fn slow_pattern_match_blocks_neither_clients_nor_shutdown() {
     for command in ["SCAN", "KEYS"] {
         let mut server = Server::start_with(&["--set", "server.stop_timeout=200ms"]);
-        let walk = endless(&server, command);
+        let request = endless(&server, command);
         let mut connection = RespConnection::open(server.resp_address());
-        connection.send(&walk);
+        connection.send(&request);
         wait_for_scans(&server, command, 1);
+
         server.signal(Signal::TERM);
         assert!(!server.wait().success(), "the scan was aborted");
         assert!(server.log().contains("were still busy"), "{}", server.log());
@@ -155,12 +167,13 @@ fn slow_pattern_match_blocks_neither_clients_nor_shutdown() {
 fn scan_stops_when_its_client_resets_the_connection() {
     for command in ["SCAN", "KEYS"] {
         let server = Server::start();
-        let walk = endless(&server, command);
+        let request = endless(&server, command);
         let mut connection = TcpStream::connect(server.resp_address()).unwrap();
         connection.write_all(b"PING\r\n").unwrap();
         connection.peek(&mut [0]).unwrap();
-        connection.write_all(&walk).unwrap();
+        connection.write_all(&request).unwrap();
         wait_for_scans(&server, command, 1);
+
         // Closing a socket with unread data sends a TCP reset to the server.
         drop(connection);
         wait_for_scans(&server, command, 0);

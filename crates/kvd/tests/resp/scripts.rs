@@ -53,10 +53,12 @@ impl Redis {
             let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
             let dir = tempfile::tempdir().unwrap();
             let port = address.port().to_string();
+
             let mut command = Command::new("redis-server");
             command.args(["--bind", "127.0.0.1", "--port", &port, "--save", "", "--dir"]).arg(dir.path());
             let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
             let mut redis = Redis { child: child.ok()?, address, _dir: dir };
+
             let lines = BufReader::new(redis.child.stdout.take().unwrap()).lines();
             let is_ready = lines.map_while(Result::ok).any(|line| line.contains("Ready to accept connections"));
             if is_ready && TcpStream::connect(address).is_ok() {

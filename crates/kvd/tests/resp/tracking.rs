@@ -22,11 +22,13 @@ impl Caching {
 
     /// Reads one message. Returns it if it is a reply, or applies it and returns `None` if it is an invalidation.
     fn read(&mut self) -> Option<RespReply> {
-        let answer = self.connection.read();
-        let RespReply::Push(parts) = &answer else { return Some(answer) };
+        let reply = self.connection.read();
+        let RespReply::Push(parts) = &reply else { return Some(reply) };
         match &parts[1] {
             RespReply::Array(keys) => {
-                keys.iter().for_each(|key| drop(self.cache.remove(key.to_string().trim_matches('"'))))
+                for key in keys {
+                    self.cache.remove(key.to_string().trim_matches('"'));
+                }
             }
             _ => self.cache.clear(),
         }
@@ -37,10 +39,10 @@ impl Caching {
     fn run(&mut self, commands: &[String]) {
         self.connection.send((commands.join("\r\n") + "\r\n").as_bytes());
         for command in commands {
-            let answer = std::iter::repeat_with(|| self.read()).flatten().next().unwrap();
-            assert!(!matches!(answer, RespReply::Error(_)), "{command}: {answer}");
+            let reply = std::iter::repeat_with(|| self.read()).flatten().next().unwrap();
+            assert!(!matches!(reply, RespReply::Error(_)), "{command}: {reply}");
             match command.split(' ').collect::<Vec<_>>()[..] {
-                ["GET", key] => drop(self.cache.insert(key.to_owned(), answer)),
+                ["GET", key] => drop(self.cache.insert(key.to_owned(), reply)),
                 // With NOLOOP, a client must invalidate its own writes.
                 ["INCR", key] => drop(self.cache.remove(key)),
                 _ => {}
@@ -85,19 +87,26 @@ fn no_stale_value_stays_in_a_random_run() {
         let server = Server::start_with(&["--set", setting, "--set", "server.workers=3"]);
         let mut clients = ["", "NOLOOP", "BCAST", "BCAST NOLOOP"].map(|options| Caching::open(&server, options));
         let mut writer = RespConnection::open(server.resp_address());
+
         let mut compared = 0;
         for round in 0..25 {
             println!("{setting}, round {round}");
             thread::scope(|scope| {
                 for (client, seed) in clients.iter_mut().zip(1_000 + 10 * round..) {
                     let commands = random(seed, &["GET @", "GET @", "GET @", "GET @", "INCR @"]);
-                    scope.spawn(move || commands.chunks(3).for_each(|some| client.run(some)));
+                    scope.spawn(move || {
+                        for batch in commands.chunks(3) {
+                            client.run(batch);
+                        }
+                    });
                 }
+
                 // Allow FLUSHALL only in every fifth round, because it would hide other missed invalidations.
                 for command in random(round, &WRITES[..WRITES.len() - usize::from(round % 5 != 0)]) {
                     assert!(!writer.run_line(&command).starts_with("(error)"), "{command}");
                 }
             });
+
             compared += clients.iter_mut().map(|client| client.check(&mut writer, "mark")).sum::<usize>();
         }
         assert!(compared > 0, "nothing stayed in the caches");
@@ -111,10 +120,13 @@ fn no_stale_value_stays_when_the_feed_misses_commits() {
     // Each COPY of this value evicts the earlier commits from the buffer of commits retained for watches.
     writer.run_line("SETRANGE large 1100000 x");
     let mut client = Caching::open(&server, "");
+
     while server.log().matches("fell behind").count() < 3 {
         client.run(&["GET k".to_owned()]);
         writer.send(b"INCR l\r\nINCR k\r\nCOPY large copy REPLACE\r\n");
-        (0..3).for_each(|_| drop(writer.read()));
+        for _ in 0..3 {
+            writer.read();
+        }
         assert_eq!(client.check(&mut writer, "mark"), 0);
     }
 }
@@ -124,6 +136,7 @@ fn own_write_invalidates_immediately_and_only_once() {
     // With `fsync=off`, the change feed lags by a few milliseconds.
     let server = Server::start_with(&["--set", "storage.fsync=off"]);
     let mut client = Caching::open(&server, "");
+
     for write in [
         &["SET k 1"][..],
         &["APPEND k 1"],
@@ -137,6 +150,7 @@ fn own_write_invalidates_immediately_and_only_once() {
         }
         assert!(client.cache.is_empty(), "{write:?}");
     }
+
     client.run(&["GET k".to_owned()]);
     assert_eq!(client.check(&mut RespConnection::open(server.resp_address()), "mark"), 1);
 }
@@ -158,8 +172,12 @@ fn eviction_from_the_tracking_table_sends_an_invalidation() {
     let server = Server::start_with(&["--set", "memory.max=64MiB"]);
     let mut client = Caching::open(&server, "");
     let gets: Vec<_> = (0..KEYS).map(|number| format!("GET {number:0>900}")).collect();
-    gets.chunks(50).for_each(|some| client.run(some));
+
+    for batch in gets.chunks(50) {
+        client.run(batch);
+    }
     client.run(&["PING".to_owned()]);
+
     let cached = client.cache.len();
     assert!((1..KEYS).contains(&cached), "{cached}");
     assert!(client.connection.run_line("INFO stats").contains(&format!("tracking_total_keys:{cached}\\r")));
@@ -178,9 +196,11 @@ fn invalidations_are_redirected_until_the_target_disconnects() {
         target.run_line(first);
         let mut reader = Caching::open(&server, &format!("REDIRECT {id}")).connection;
         assert_eq!(reader.command(&["CLIENT", "GETREDIR"]), RespReply::Integer(id));
+
         reader.run_line("MGET k l");
         writer.run_line("INCR k");
         assert_eq!(target.read().to_string(), pushed);
+
         drop(target);
         while writer.run_line(&format!("CLIENT LIST ID {id}")) != "\"\"" {}
         writer.run_line("INCR l");

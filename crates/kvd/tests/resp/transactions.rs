@@ -12,11 +12,12 @@ fn add_one(connection: &mut RespConnection) {
             RespReply::Bulk(digits) => String::from_utf8(digits).unwrap().parse().unwrap(),
             _ => 0,
         };
+
         connection.run_line("MULTI");
         connection.run_line(&format!("SET n {}", n + 1));
         connection.run_line("INCR commits");
         match connection.command(&["EXEC"]) {
-            RespReply::Array(answers) => return assert_eq!(answers.len(), 2),
+            RespReply::Array(replies) => return assert_eq!(replies.len(), 2),
             RespReply::Null => {}
             other => panic!("{other}"),
         }
@@ -30,10 +31,13 @@ fn no_update_is_lost_between_watch_and_exec() {
         for _ in 0..4 {
             scope.spawn(|| {
                 let mut connection = RespConnection::open(server.resp_address());
-                (0..100).for_each(|_| add_one(&mut connection));
+                for _ in 0..100 {
+                    add_one(&mut connection);
+                }
             });
         }
     });
+
     let mut connection = RespConnection::open(server.resp_address());
     assert_eq!(connection.run_line("MGET n commits"), r#"["400", "400"]"#);
 }
@@ -43,12 +47,13 @@ fn readers_never_see_a_partial_transfer() {
     let server = Server::start();
     let mut writer = RespConnection::open(server.resp_address());
     writer.run_line("MSET x 500 y 500");
+
     thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let mut connection = RespConnection::open(server.resp_address());
             while connection.run_line("GET end") == "(nil)" {
-                for ask in ["MGET x y", "EXEC"] {
-                    let answer = if ask == "EXEC" {
+                for command in ["MGET x y", "EXEC"] {
+                    let reply = if command == "EXEC" {
                         connection.run_line("MULTI");
                         connection.run_line("GET x");
                         connection.run_line("GET y");
@@ -56,12 +61,14 @@ fn readers_never_see_a_partial_transfer() {
                     } else {
                         connection.command(&["MGET", "x", "y"])
                     };
-                    let RespReply::Array(values) = &answer else { panic!("{answer}") };
+
+                    let RespReply::Array(values) = &reply else { panic!("{reply}") };
                     let value = |at: usize| -> i64 { values[at].to_string().trim_matches('"').parse().unwrap() };
-                    assert_eq!(value(0) + value(1), 1_000, "{answer}");
+                    assert_eq!(value(0) + value(1), 1_000, "{reply}");
                 }
             }
         });
+
         for n in 0..1_000 {
             writer.run_line("MULTI");
             writer.run_line(&format!("INCRBY x {}", n % 7));
@@ -76,7 +83,7 @@ fn readers_never_see_a_partial_transfer() {
 #[test]
 fn concurrent_msetnx_has_one_winner() {
     let server = Server::start();
-    let won: usize = thread::scope(|scope| {
+    let wins: usize = thread::scope(|scope| {
         let clients: Vec<_> = (0..4)
             .map(|client| {
                 let address = server.resp_address();
@@ -89,7 +96,8 @@ fn concurrent_msetnx_has_one_winner() {
             .collect();
         clients.into_iter().map(|client| client.join().unwrap()).sum()
     });
-    assert_eq!(won, 200);
+
+    assert_eq!(wins, 200);
     let mut connection = RespConnection::open(server.resp_address());
     for n in 0..200 {
         let RespReply::Array(pair) = connection.command(&["MGET".to_owned(), format!("a{n}"), format!("b{n}")]) else {

@@ -28,24 +28,25 @@ struct Clients {
 }
 
 impl Clients {
-    fn execute(&mut self, who: &str, asked: &[&str]) -> String {
-        let header = self.transactions.get(who).map(|id| format!("Kvd-Tx: {id}\n")).unwrap_or_default();
+    fn execute(&mut self, client: &str, words: &[&str]) -> String {
+        let header = self.transactions.get(client).map(|id| format!("Kvd-Tx: {id}\n")).unwrap_or_default();
         let of_json = |value: Value| value.to_string().into_bytes();
-        match asked {
+
+        match words {
             ["begin", mode] => {
-                let begun = self.session.ask("POST /v1/tx", &of_json(json!({ "mode": mode })));
-                if begun.status == 201 {
-                    let id = json_of(&begun)["id"].as_str().unwrap().to_owned();
-                    self.transactions.insert(who.to_owned(), id);
+                let response = self.session.ask("POST /v1/tx", &of_json(json!({ "mode": mode })));
+                if response.status == 201 {
+                    let id = json_of(&response)["id"].as_str().unwrap().to_owned();
+                    self.transactions.insert(client.to_owned(), id);
                 }
-                format_response(&begun, |_| String::new())
+                format_response(&response, |_| String::new())
             }
             ["commit"] => {
-                let id = self.transactions.remove(who).expect("the client has an open transaction");
+                let id = self.transactions.remove(client).expect("the client has an open transaction");
                 format_response(&self.session.ask(&format!("POST /v1/tx/{id}/commit"), b""), |_| String::new())
             }
             ["rollback"] => {
-                let id = self.transactions.remove(who).expect("the client has an open transaction");
+                let id = self.transactions.remove(client).expect("the client has an open transaction");
                 format_response(&self.session.ask(&format!("DELETE /v1/tx/{id}"), b""), |_| String::new())
             }
             ["get", key] => {
@@ -102,6 +103,7 @@ fn format_response(response: &RawResponse, more: impl FnOnce(&RawResponse) -> St
     if response.status < 300 {
         return format!("{}{}", response.status, more(response));
     }
+
     let problem: Value = serde_json::from_slice(&response.body).unwrap();
     let errors = problem["errors"].as_array().cloned().unwrap_or_default();
     let keys: String = errors.iter().filter_map(|error| error["key"].as_str()).map(|key| format!(" {key}")).collect();
@@ -111,18 +113,18 @@ fn format_response(response: &RawResponse, more: impl FnOnce(&RawResponse) -> St
 /// Runs the script and returns its text with the actual responses filled in.
 fn run(script: &str, server: &Server) -> String {
     let mut clients = Clients { session: Session::open(server.address()), transactions: BTreeMap::new() };
-    let mut played = String::new();
+    let mut transcript = String::new();
     for line in script.lines() {
         match line.split_once("->") {
-            Some((asked, _)) if !line.starts_with('#') => {
-                let words: Vec<&str> = asked.split_whitespace().collect();
-                let (who, words) = words.split_first().expect("the line starts with a client name");
-                played.push_str(&format!("{asked}-> {}\n", clients.execute(who, words)));
+            Some((request, _)) if !line.starts_with('#') => {
+                let words: Vec<&str> = request.split_whitespace().collect();
+                let (client, words) = words.split_first().expect("the line starts with a client name");
+                transcript.push_str(&format!("{request}-> {}\n", clients.execute(client, words)));
             }
-            _ => played.push_str(&format!("{line}\n")),
+            _ => transcript.push_str(&format!("{line}\n")),
         }
     }
-    played
+    transcript
 }
 
 #[test]
@@ -131,12 +133,17 @@ fn anomaly_scripts_get_the_expected_responses() {
     let mut names: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     names.sort();
     assert!(names.len() >= 8, "scripts are missing: {names:?}");
+
     for fsync in ["always", "off"] {
         for path in &names {
             let script = fs::read_to_string(path).unwrap();
             let server = Server::start_with(&["--fsync", fsync]);
-            let played = run(&script, &server);
-            assert!(played == script, "{} with --fsync {fsync} got different responses:\n{played}", path.display());
+            let transcript = run(&script, &server);
+            assert!(
+                transcript == script,
+                "{} with --fsync {fsync} got different responses:\n{transcript}",
+                path.display()
+            );
         }
     }
 }

@@ -19,14 +19,15 @@ fn one_failed_condition_rejects_a_batch_of_ten_thousand() {
         sets[7000].condition = bad;
         sets
     };
+
     let error = client.set_many(sets(Condition::Absent)).unwrap_err();
     assert_eq!(error.code(), Some("precondition-failed"), "{error}");
     assert_eq!(client.stats().unwrap().keys, 1);
     assert_eq!(client.get("k7000").unwrap().unwrap().bytes, "old");
     assert!(client.get("k0").unwrap().is_none() && client.get("k9999").unwrap().is_none());
 
-    let answer = client.set_many(sets(Condition::Exists)).unwrap();
-    assert_eq!((answer.created, answer.replaced), (9_999, 1));
+    let response = client.set_many(sets(Condition::Exists)).unwrap();
+    assert_eq!((response.created, response.replaced), (9_999, 1));
 }
 
 #[test]
@@ -34,6 +35,7 @@ fn invalid_item_is_reported_and_nothing_is_applied() {
     let server = Server::start();
     let item = |n: usize| format!(r#"{{"key":"k{n}","value":"v"}}"#);
     let long_key = "k".repeat(65_537);
+
     // Each case has the third of five items, the expected status and the expected JSON pointer.
     let broken = [
         (r#"{"key":"k0","value":"v"}"#.to_owned(), 422, "#/items/2"),
@@ -48,6 +50,7 @@ fn invalid_item_is_reported_and_nothing_is_applied() {
         (r#"{"key":"x","value":"v","content_type":"a\nb"}"#.to_owned(), 422, "#/items/2"),
         (format!(r#"{{"key":"{long_key}","value":"v"}}"#), 413, "#/items/2"),
     ];
+
     for (bad, status, pointer) in broken {
         let body = format!(r#"{{"items":[{},{},{bad},{},{}]}}"#, item(0), item(1), item(3), item(4));
         let refused = ask(server.address(), "POST /v1/mset\nContent-Type: application/json\n", body.as_bytes());
@@ -57,6 +60,7 @@ fn invalid_item_is_reported_and_nothing_is_applied() {
         let points_to = problem["errors"][0]["pointer"].as_str().unwrap_or_default();
         assert!(points_to.starts_with(pointer), "{shown}: points to {points_to}: {problem}");
     }
+
     let stats = json(&ask(server.address(), "GET /v1/stats", b""));
     assert_eq!((&stats["keys"], &stats["revision"], &stats["ops"]["set"]), (&0.into(), &0.into(), &0.into()));
 }
@@ -67,6 +71,7 @@ fn mdelete_can_require_all_keys_to_exist() {
     let client = client(&server);
     client.set("a", "1").unwrap();
     client.set("b", "2").unwrap();
+
     let refused = ask(
         server.address(),
         "POST /v1/mdelete\nContent-Type: application/json\n",
@@ -74,10 +79,11 @@ fn mdelete_can_require_all_keys_to_exist() {
     );
     assert_eq!((refused.status, code(&refused).as_str()), (404, "not-found"));
     assert_eq!(client.stats().unwrap().keys, 2);
-    let done =
+
+    let response =
         ask(server.address(), "POST /v1/mdelete\nContent-Type: application/json\n", br#"{"keys":["a","a","b","c"]}"#);
-    let done = json(&done);
-    assert_eq!((&done["deleted"], &done["missing"]), (&2.into(), &2.into()), "{done}");
+    let response = json(&response);
+    assert_eq!((&response["deleted"], &response["missing"]), (&2.into(), &2.into()), "{response}");
 }
 
 #[test]
@@ -85,7 +91,8 @@ fn mdelete_can_require_all_keys_to_exist() {
 fn readers_never_see_a_partial_batch() {
     const WRITES: usize = 2_000;
     let server = Server::start();
-    let done = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
+
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let client = client(&server);
@@ -95,21 +102,23 @@ fn readers_never_see_a_partial_batch() {
                 client.set_many(vec![set("k1"), set("k2")]).unwrap();
             }
         });
+
         for _ in 0..2 {
             scope.spawn(|| {
                 let client = client(&server);
                 let mut last = None;
                 // Relaxed: the stop flag publishes no other data.
-                while !done.load(Ordering::Relaxed) {
-                    let answer = client.get_many(&["k1", "k2"]).unwrap();
-                    let value = |item: usize| answer.items[item].found.as_ref().map(|found| found.value.clone());
-                    assert_eq!(value(0), value(1), "partial batch at revision {}", answer.revision);
-                    assert!(Some(answer.revision) >= last, "the revision decreased");
-                    last = Some(answer.revision);
+                while !is_done.load(Ordering::Relaxed) {
+                    let response = client.get_many(&["k1", "k2"]).unwrap();
+                    let value = |item: usize| response.items[item].found.as_ref().map(|found| found.value.clone());
+                    assert_eq!(value(0), value(1), "partial batch at revision {}", response.revision);
+                    assert!(Some(response.revision) >= last, "the revision decreased");
+                    last = Some(response.revision);
                 }
             });
         }
+
         writer.join().unwrap();
-        done.store(true, Ordering::Relaxed); // Relaxed: the flag publishes no other data
+        is_done.store(true, Ordering::Relaxed); // Relaxed: the flag publishes no other data
     });
 }

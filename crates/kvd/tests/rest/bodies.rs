@@ -27,7 +27,9 @@ fn peak_resident_bytes(server: &Server) -> usize {
 fn largest_value_is_streamed_with_bounded_buffers() {
     let server = Server::start();
     let client = client(&server);
-    let (value, idle) = (pattern(64 * MIB), peak_resident_bytes(&server));
+    let value = pattern(64 * MIB);
+    let idle = peak_resident_bytes(&server);
+
     client.set("big", value.clone()).unwrap();
     for _ in 0..3 {
         assert!(client.get("big").unwrap().unwrap().bytes == value, "the value differs");
@@ -37,6 +39,7 @@ fn largest_value_is_streamed_with_bounded_buffers() {
     // Allow for the value itself plus far less than a second copy. The allocator releases freed memory with a delay.
     let growth = peak_resident_bytes(&server) - idle;
     assert!(growth < 64 * MIB + 24 * MIB, "{} MiB for one value of 64 MiB", growth / MIB);
+
     let part = ask(server.address(), "GET /v1/keys/big\nRange: bytes=33554430-33554433\n", b"");
     assert_eq!((part.status, &part.body[..]), (206, &value[33_554_430..33_554_434]));
 }
@@ -45,6 +48,7 @@ fn largest_value_is_streamed_with_bounded_buffers() {
 fn value_can_use_chunked_encoding() {
     let server = Server::start();
     let value = pattern(3 * MIB + 5);
+
     let mut connection = RawConnection::open(server.address());
     connection.send(b"PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n");
     for chunk in value.chunks(100_001) {
@@ -53,6 +57,7 @@ fn value_can_use_chunked_encoding() {
         connection.send(b"\r\n");
     }
     connection.send(b"0\r\n\r\n");
+
     assert_eq!(connection.read_response().status, 201);
     assert!(ask(server.address(), "GET /v1/keys/k", b"").body == value);
 }
@@ -65,6 +70,7 @@ fn gzip_transfer_encoding_is_rejected() {
     connection.send(format!("{head}5\r\nzippd\r\n0\r\n\r\n").as_bytes());
     let refused = connection.read_response();
     assert_eq!((refused.status, code(&refused).as_str()), (501, "not-implemented"));
+
     // The next request on the connection must still be parsed correctly.
     connection.send(&request("GET /v1/keys/k", b""));
     assert_eq!(connection.read_response().status, 404);
@@ -75,6 +81,7 @@ fn gzip_transfer_encoding_is_rejected() {
 fn disconnect_during_a_body_changes_nothing() {
     let server = Server::start();
     client(&server).set("k", "old").unwrap();
+
     let batch = br#"{"items":[{"key":"a","value":"1"},{"key":"k","value":"2"}]}"#;
     for (head, body) in [
         ("PUT /v1/keys/k", &pattern(200_000)[..]),
@@ -90,6 +97,7 @@ fn disconnect_during_a_body_changes_nothing() {
             connection.wait_until_closed();
         }
     }
+
     let stats = client(&server).stats().unwrap();
     // Only the commits retained for watches may still use buffer memory. The request bodies must have been freed.
     assert_eq!((stats.keys, stats.revision, stats.memory.buffers), (1, 1, stats.watch.retained_bytes));
@@ -103,12 +111,15 @@ fn oversized_body_is_rejected_with_the_limit_name() {
         let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
         (response.status, problem["limit_name"].as_str().unwrap().to_owned(), problem["limit"].as_u64().unwrap())
     };
+
     assert_eq!(ask(server.address(), "PUT /v1/keys/k", &pattern(1000)).status, 201);
     let refused = ask(server.address(), "PUT /v1/keys/k", &pattern(1001));
     assert_eq!(code(&refused), "limit-exceeded");
     assert_eq!(limit_of(&refused), (413, "value_bytes_max".to_owned(), 1000), "{}", refused.text());
+
     let refused = ask(server.address(), "POST /v1/mset\nContent-Type: application/json\n", &pattern(2001));
     assert_eq!(limit_of(&refused), (413, "batch_bytes_max".to_owned(), 2000), "{}", refused.text());
+
     // With chunked encoding, the length is not known in advance.
     let chunked = b"PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
     let mut connection = RawConnection::open(server.address());
@@ -117,6 +128,7 @@ fn oversized_body_is_rejected_with_the_limit_name() {
         connection.send(&[b"190\r\n", &pattern(400)[..], b"\r\n"].concat());
     }
     connection.send(b"0\r\n\r\n");
+
     assert_eq!(limit_of(&connection.read_response()).0, 413);
     assert_eq!(client(&server).stats().unwrap().revision, 1);
 }

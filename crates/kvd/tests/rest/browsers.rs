@@ -13,14 +13,14 @@ fn raw(server: &Server, request: &str) -> RawResponse {
 #[test]
 fn only_allowed_hosts_are_served() {
     let server = Server::start_with(&["--set", "http.allowed_hosts=kvd.example"]);
-    let own = format!("Host: {}", server.address());
+    let listen_host = format!("Host: {}", server.address());
     for (hosts, status) in [
         ("Host: localhost", 404),
         ("Host: localhost:7480", 404),
         ("Host: 127.0.0.1", 404),
         ("Host: [::1]:80", 404),
         ("Host: kvd.example", 404),
-        (own.as_str(), 404),
+        (listen_host.as_str(), 404),
         ("Host: evil.example", 421),
         ("Host: localhost.evil.example", 421),
         ("Host: 127.0.0.1.evil.example", 421),
@@ -32,16 +32,17 @@ fn only_allowed_hosts_are_served() {
         ("Host: localhost\nHost: evil.example", 400),
     ] {
         for method in ["GET", "PUT", "OPTIONS"] {
-            let answer = raw(&server, &format!("{method} /v1/keys/k HTTP/1.1\n{hosts}\nContent-Length: 0\n\n"));
+            let response = raw(&server, &format!("{method} /v1/keys/k HTTP/1.1\n{hosts}\nContent-Length: 0\n\n"));
             let expected = match (status, method) {
-                (404, "PUT") => [201, 204].contains(&answer.status),
-                (404, "OPTIONS") => answer.status == 405,
-                (404, _) => [200, 404].contains(&answer.status),
-                _ => answer.status == status,
+                (404, "PUT") => [201, 204].contains(&response.status),
+                (404, "OPTIONS") => response.status == 405,
+                (404, _) => [200, 404].contains(&response.status),
+                _ => response.status == status,
             };
-            assert!(expected, "{method} {hosts}: {}", answer.status);
+            assert!(expected, "{method} {hosts}: {}", response.status);
         }
     }
+
     let rebound = raw(&server, "GET http://evil.example/v1/keys/k HTTP/1.1\nHost: localhost\n\n");
     assert_eq!((rebound.status, code(&rebound).as_str()), (421, "unknown-host"));
     let by_proxy = raw(&server, "GET http://kvd.example/healthz HTTP/1.1\nHost: evil.example\n\n");
@@ -52,8 +53,8 @@ fn only_allowed_hosts_are_served() {
 fn health_probes_need_no_host_header() {
     let server = Server::start();
     for probe in ["/healthz", "/readyz"] {
-        let answer = raw(&server, &format!("GET {probe} HTTP/1.0\n\n"));
-        assert_eq!((answer.status, answer.text()), (200, r#"{"status":"ok"}"#), "{probe}");
+        let response = raw(&server, &format!("GET {probe} HTTP/1.0\n\n"));
+        assert_eq!((response.status, response.text()), (200, r#"{"status":"ok"}"#), "{probe}");
     }
     assert_eq!(raw(&server, "GET /v1/keys/k HTTP/1.0\n\n").status, 421);
 }
@@ -70,13 +71,15 @@ fn cross_site_requests_are_rejected() {
         ("Origin: null", false),
         ("Origin: http://localhost:1", false),
     ] {
-        let answer = raw(&server, &format!("GET /v1/stats HTTP/1.1\nHost: localhost\n{headers}\n\n"));
-        assert_eq!(answer.status, if allowed { 200 } else { 403 }, "{headers}");
+        let response = raw(&server, &format!("GET /v1/stats HTTP/1.1\nHost: localhost\n{headers}\n\n"));
+        assert_eq!(response.status, if allowed { 200 } else { 403 }, "{headers}");
     }
+
     let typed = "PUT /v1/keys/k HTTP/1.1\nHost: localhost\nSec-Fetch-Site: none\nContent-Length: 0\n\n";
     assert_eq!(raw(&server, typed).status, 403, "`Sec-Fetch-Site: none` is allowed only for safe methods");
     let form = "POST /v1/mset HTTP/1.1\nHost: localhost\nContent-Type: text/plain\nContent-Length: 2\n\n{}";
     assert_eq!(raw(&server, form).status, 415);
-    let answer = raw(&server, "GET /v1/stats HTTP/1.1\nHost: localhost\n\n");
-    assert!(answer.header("access-control-allow-origin").is_none());
+
+    let response = raw(&server, "GET /v1/stats HTTP/1.1\nHost: localhost\n\n");
+    assert!(response.header("access-control-allow-origin").is_none());
 }

@@ -11,34 +11,36 @@ fn every_get_response_has_cache_control() {
     let ask = |head: &str| ask(server.address(), head, b"");
     let put = ask("PUT /v1/keys/a?ttl=1h");
     assert_eq!(put.header("cache-control"), None, "responses to PUT are never cached");
+
     let not_modified = format!("/v1/keys/a\nIf-None-Match: {}\n", put.header("etag").unwrap());
-    let ask_first = Some("no-cache");
+    let no_cache = Some("no-cache");
     for (target, status, cache_control, vary) in [
         // The first two requests use the fast path with precomputed headers. The others use the general path.
-        ("/v1/keys/a", 200, ask_first, None),
-        ("/v1/keys/missing", 404, ask_first, None),
-        ("/v1/k64/YQ", 200, ask_first, None),
-        ("/v1/k64/YWE", 404, ask_first, None),
-        (not_modified.as_str(), 304, ask_first, None),
-        ("/v1/keys/a?rev=1", 200, ask_first, None),
-        ("/v1/keys/a?x=1", 400, ask_first, None),
-        ("/v1/keys", 200, ask_first, Some("accept")),
-        ("/v1/ttl/a", 200, ask_first, Some("accept")),
-        ("/v1/history/a", 200, ask_first, Some("accept")),
-        ("/v1/stats", 200, ask_first, Some("accept")),
-        ("/v1/info", 200, ask_first, Some("accept")),
-        ("/metrics", 200, ask_first, None),
-        ("/healthz", 200, ask_first, None),
-        ("/readyz", 200, ask_first, None),
-        ("/openapi.json", 200, ask_first, None),
-        ("/nothing", 404, ask_first, None),
+        ("/v1/keys/a", 200, no_cache, None),
+        ("/v1/keys/missing", 404, no_cache, None),
+        ("/v1/k64/YQ", 200, no_cache, None),
+        ("/v1/k64/YWE", 404, no_cache, None),
+        (not_modified.as_str(), 304, no_cache, None),
+        ("/v1/keys/a?rev=1", 200, no_cache, None),
+        ("/v1/keys/a?x=1", 400, no_cache, None),
+        ("/v1/keys", 200, no_cache, Some("accept")),
+        ("/v1/ttl/a", 200, no_cache, Some("accept")),
+        ("/v1/history/a", 200, no_cache, Some("accept")),
+        ("/v1/stats", 200, no_cache, Some("accept")),
+        ("/v1/info", 200, no_cache, Some("accept")),
+        ("/metrics", 200, no_cache, None),
+        ("/healthz", 200, no_cache, None),
+        ("/readyz", 200, no_cache, None),
+        ("/openapi.json", 200, no_cache, None),
+        ("/nothing", 404, no_cache, None),
     ] {
         for method in ["GET", "HEAD"] {
-            let answer = ask(&format!("{method} {target}"));
-            let found = (answer.status, answer.header("cache-control"), answer.header("vary"));
+            let response = ask(&format!("{method} {target}"));
+            let found = (response.status, response.header("cache-control"), response.header("vary"));
             assert_eq!(found, (status, cache_control, vary), "{method} {target}");
         }
     }
+
     let export = ask("HEAD /v1/export");
     assert_eq!((export.header("cache-control"), export.header("vary")), (Some("no-store"), Some("accept")));
 }
@@ -49,9 +51,10 @@ fn reads_in_a_transaction_are_not_cacheable() {
     let transaction = begin(server.address(), "read-write");
     assert_eq!(transaction.ask("PUT /v1/keys/a", b"never").status, 201);
     for (target, status) in [("/v1/keys/a", 200), ("/v1/keys/b", 404), ("/v1/ttl/a", 200)] {
-        let answer = transaction.ask(&format!("GET {target}"), b"");
-        assert_eq!((answer.status, answer.header("cache-control")), (status, Some("no-store")), "{target}");
+        let response = transaction.ask(&format!("GET {target}"), b"");
+        assert_eq!((response.status, response.header("cache-control")), (status, Some("no-store")), "{target}");
     }
+
     assert_eq!(transaction.roll_back().status, 204);
     assert_eq!(transaction.ask("GET /v1/keys/a", b"").header("cache-control"), Some("no-store"));
 }

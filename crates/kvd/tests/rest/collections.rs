@@ -77,6 +77,7 @@ fn string_operations_fail_and_change_nothing(server: &Server) {
         let response = ask(server.address(), head, body.as_bytes());
         assert_eq!((response.status, &*code(&response)), (409, "wrong-type"), "{head} {body}");
     }
+
     let if_empty = json!({"items": [{"key": "a", "value": "new", "if": {"value": ""}}]});
     assert!(matches!(post(server, "mset", if_empty).status, 409 | 412), "a collection is not an empty string");
     assert_eq!((client.get("b").unwrap(), members(server, "a")), (None, json!([{"field": "name", "value": "Ada"}])));
@@ -85,6 +86,7 @@ fn string_operations_fail_and_change_nothing(server: &Server) {
     assert_eq!((head.status, head.header("kvd-type"), head.header("content-length")), (200, Some("hash"), Some("7")));
     client.set("b", "text").unwrap();
     assert_eq!(code(&ask(server.address(), "GET /v1/members/b", b"")), "wrong-type");
+
     let options = ListOptions { values: ListValues::Full, sorted: true, ..ListOptions::default() };
     let listing = client.pages_with_types(options).next().unwrap().unwrap();
     assert_eq!(listing.types, [Some(ValueType::Hash), Some(ValueType::String)]);
@@ -130,6 +132,7 @@ fn members_of_every_type_are_changed(server: &Server) {
     assert_eq!(count("remove/x", json!({"names": ["5-1"]})), 1);
     let repeated = post(server, "add/x", json!({"type": "stream", "members": [entry]}));
     assert_eq!((code(&repeated), members(server, "x")), ("invalid-operation".into(), json!([])));
+
     for body in [
         json!({"type": "zset", "members": [{"value": "a"}]}),
         json!({"type": "zset", "members": [{"value": "a", "score": "nan"}]}),
@@ -140,12 +143,15 @@ fn members_of_every_type_are_changed(server: &Server) {
         assert_eq!(post(server, "add/bad", body.clone()).status, 422, "{body}");
     }
 
-    let (client, mut options) = (client(server).database(2).unwrap(), ChangeOptions::default());
+    let client = client(server).database(2).unwrap();
+    let mut options = ChangeOptions::default();
     let added = client.add_members("s", ValueType::Set, &values(3), &options).unwrap();
-    (options.condition, options.end) = (Condition::AnyOf(vec![added.etag.unwrap()]), Some(End::Back));
+    options.condition = Condition::AnyOf(vec![added.etag.unwrap()]);
+    options.end = Some(End::Back);
     let popped = client.pop_members("s", 2, &options).unwrap();
     assert!(popped.length == 1 && popped.members.iter().all(|member| values(3).contains(member)));
     assert_eq!(client.remove_members("s", &["value 1"], &options).unwrap_err().code(), Some("precondition-failed"));
+
     client.update(|tx| tx.add_members("s", ValueType::Set, &values(3), &ChangeOptions::default())).unwrap();
     assert_eq!(client.members("s", &MemberOptions::default()).unwrap().unwrap().length, 3);
     client.delete_all().unwrap();
@@ -156,9 +162,13 @@ fn pages_cover_large_collections(server: &Server) {
     for (key, value_type, all) in
         [("l", ValueType::List, values(700)), ("s", ValueType::Set, values(700)), ("big", ValueType::Set, large)]
     {
-        let (client, mut options, mut read, mut pages) = (client(server), MemberOptions::default(), Vec::new(), 0);
+        let client = client(server);
+        let mut options = MemberOptions::default();
+        let mut read = Vec::new();
+        let mut pages = 0;
         client.add_members(key, value_type, &all, &ChangeOptions::default()).unwrap();
         options.limit = Some(300);
+
         loop {
             let page = client.members(key, &options).unwrap().unwrap();
             read.extend(page.members);
@@ -166,6 +176,7 @@ fn pages_cover_large_collections(server: &Server) {
             let Some(cursor) = page.cursor else { break };
             options.cursor = cursor;
         }
+
         assert!(
             pages >= 3 && read.len() == all.len() && all.iter().all(|member| read.contains(member)),
             "{key}: {pages} pages"
@@ -174,7 +185,8 @@ fn pages_cover_large_collections(server: &Server) {
 }
 
 fn watches_show_patches_only_on_request(server: &Server) {
-    let (client, always) = (client(server), ChangeOptions::default());
+    let client = client(server);
+    let always = ChangeOptions::default();
     let created = client.add_members("{w}l", ValueType::List, &values(5_000), &always).unwrap().etag.unwrap();
     client.pop_members("{w}l", 1, &always).unwrap();
     client.set("{w}s", "text").unwrap();
@@ -206,6 +218,7 @@ fn exports_round_trip(server: &Server) {
     let client = client(server);
     client.set("string", "text").unwrap();
     assert!(export(server, Format::Json).starts_with(b"{\"kvd_export\":1}"));
+
     let state = r#"{"record":"header","id":"9-0","max_deleted_id":"9-0","entries_added":4},"#.to_owned()
         + r#"{"record":"group","group":"g","id":"5-1","entries_read":1},"#
         + r#"{"record":"consumer","group":"g","consumer_b64":"/w==","seen_at_ms":7},"#
@@ -221,28 +234,34 @@ fn exports_round_trip(server: &Server) {
         // serde_json's default parser reads the first score with an error in the last bit.
         r#"{"key":"z","type":"zset","members":[{"value":"a","score":1.0715660391465826e-75},{"value":"b","score":"inf"}]}"#,
     ];
+
     let file = format!("{{\"kvd_export\":2}}\n{}\n{{\"end\":true,\"items\":3}}\n", lines.join("\n"));
     assert_eq!(client.import(Import::default(), Cursor::new(file)).unwrap().created, 3);
     client.add_members("l", ValueType::List, &values(2_500), &ChangeOptions::default()).unwrap();
 
     let text = String::from_utf8(export(server, Format::Json)).unwrap();
     assert!(text.starts_with("{\"kvd_export\":2}") && text.ends_with("\"items\":5}\n") && text.lines().count() == 9);
-    lines.iter().for_each(|line| assert!(text.contains(line), "{line}"));
+    for line in lines.iter() {
+        assert!(text.contains(line), "{line}");
+    }
+
     for format in [Format::Json, Format::Cbor] {
         let file = export(server, format);
         client.delete_all().unwrap();
         client.set("l", "replaced").unwrap();
-        let answer = client.import(Import { format, ..Import::default() }, Cursor::new(file)).unwrap();
-        assert_eq!((answer.items, answer.created, answer.replaced, answer.skipped), (5, 4, 1, 0));
+        let response = client.import(Import { format, ..Import::default() }, Cursor::new(file)).unwrap();
+        assert_eq!((response.items, response.created, response.replaced, response.skipped), (5, 4, 1, 0));
         assert!(export(server, Format::Json) == text.as_bytes(), "{format:?}");
     }
 }
 
 fn import_modes_apply_to_whole_keys(server: &Server) {
-    let (client, always) = (client(server), ChangeOptions::default());
+    let client = client(server);
+    let always = ChangeOptions::default();
     for key in ["a", "b"] {
         client.add_members(key, ValueType::List, &values(2_500), &always).unwrap();
     }
+
     let file = String::from_utf8(export(server, Format::Json)).unwrap();
     let lengths =
         || ["a", "b"].map(|key| client.members(key, &MemberOptions::default()).unwrap().map_or(0, |page| page.length));
@@ -251,6 +270,7 @@ fn import_modes_apply_to_whole_keys(server: &Server) {
         client.add_members("a", ValueType::List, &values(1_000), &always).unwrap();
         client.import(Import { mode, skip, format: Format::Json }, Cursor::new(file.to_owned()))
     };
+
     assert_eq!((import(ImportMode::Insert, 0, &file).unwrap().skipped, lengths()), (1, [1_000, 2_500]));
     assert_eq!((import(ImportMode::Replace, 0, &file).unwrap().skipped, lengths()), (1, [2_500, 0]));
     assert_eq!((import(ImportMode::Upsert, 1, &file).unwrap().skipped, lengths()), (1, [1_000, 2_500]));
@@ -292,9 +312,11 @@ fn old_versions_of_a_collection_are_read_and_restored() {
     let server = Server::start_with(&["--history", "3"]);
     let revision = add(&server, "s", "set", json!([{"value": "old"}]))["revision"].take();
     client(&server).set("s", "text").unwrap();
+
     assert_eq!(members(&server, &format!("s?rev={revision}")), json!([{"value": "old"}]));
     assert_eq!(code(&ask(server.address(), &format!("GET /v1/keys/s?rev={revision}"), b"")), "wrong-type");
     assert_eq!(client(&server).history("s").unwrap().unwrap().items[1].size, 3);
+
     assert_eq!(post(&server, "rollback/s", json!({"to_revision": revision})).status, 200);
     assert_eq!(members(&server, "s"), json!([{"value": "old"}]));
 }

@@ -14,6 +14,7 @@ fn exactly_one_of_two_writes_with_the_same_etag_succeeds() {
     let server = Server::start();
     client(&server).set("k", "0").unwrap();
     let barrier = Barrier::new(2);
+
     let wins: usize = thread::scope(|scope| {
         let racer = || {
             let client = client(&server);
@@ -33,6 +34,7 @@ fn exactly_one_of_two_writes_with_the_same_etag_succeeds() {
         let racers = [scope.spawn(racer), scope.spawn(racer)];
         racers.into_iter().map(|racer| racer.join().unwrap()).sum()
     });
+
     assert_eq!(wins, ROUNDS);
     let stats = client(&server).stats().unwrap();
     assert_eq!((stats.revision, stats.rejected), (ROUNDS as u64 + 1, ROUNDS as u64));
@@ -80,6 +82,7 @@ fn values_keep_their_content_type_and_support_ranges() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     ask("PUT /v1/keys/k\nContent-Type: text/html; charset=utf-8\n", b"0123456789");
+
     let whole = ask("GET /v1/keys/k", b"");
     assert_eq!((whole.header("content-type"), whole.text()), (Some("text/html; charset=utf-8"), "0123456789"));
     assert_eq!(whole.header("x-content-type-options"), Some("nosniff"));
@@ -87,6 +90,7 @@ fn values_keep_their_content_type_and_support_ranges() {
     assert_eq!(whole.header("cross-origin-resource-policy"), Some("same-origin"));
     let head = ask("HEAD /v1/keys/k", b"");
     assert_eq!((head.status, head.header("content-length")), (200, Some("10")));
+
     for (range, status, content_range, body) in [
         ("bytes=2-4", 206, Some("bytes 2-4/10"), "234"),
         ("bytes=7-", 206, Some("bytes 7-9/10"), "789"),
@@ -97,8 +101,10 @@ fn values_keep_their_content_type_and_support_ranges() {
         let part = ask(&format!("GET /v1/keys/k\nRange: {range}\n"), b"");
         assert_eq!((part.status, part.header("content-range"), part.text()), (status, content_range, body), "{range}");
     }
+
     let beyond = ask("GET /v1/keys/k\nRange: bytes=10-\n", b"");
     assert_eq!((beyond.status, beyond.header("content-range")), (416, Some("bytes */10")));
+
     // A PUT without `Content-Type` resets the type to the default.
     ask("PUT /v1/keys/k", b"x");
     assert_eq!(ask("GET /v1/keys/k", b"").header("content-type"), Some("application/octet-stream"));

@@ -24,7 +24,7 @@ fn served_files(dir: &Path) -> Vec<String> {
             names.extend(served_files(&path));
         } else if path
             .extension()
-            .is_some_and(|extension| ["html", "css", "js"].iter().any(|known| extension == *known))
+            .is_some_and(|extension| ["html", "css", "js"].iter().any(|served| extension == *served))
         {
             names.push(path.strip_prefix(web_dir()).unwrap().to_str().unwrap().to_owned());
         }
@@ -35,13 +35,16 @@ fn served_files(dir: &Path) -> Vec<String> {
 #[test]
 fn every_console_file_is_served_with_its_headers_within_the_size_limit() {
     let server = Server::start();
+
     let mut total = 0;
     for name in served_files(&web_dir()) {
         let get = |headers: &str| ask(server.address(), &format!("GET /ui/{name}\n{headers}"), b"");
-        let (plain, compressed) = (get("Accept-Encoding: gzip;q=0\n"), get("Accept-Encoding: br, gzip\n"));
+        let plain = get("Accept-Encoding: gzip;q=0\n");
+        let compressed = get("Accept-Encoding: br, gzip\n");
         assert!(plain.body == fs::read(web_dir().join(&name)).unwrap(), "{name} differs from its source");
         assert_eq!((plain.header("content-encoding"), compressed.header("content-encoding")), (None, Some("gzip")));
         total += compressed.body.len();
+
         let media_type =
             format!("text/{}; charset=utf-8", name.rsplit('.').next().unwrap().replace("js", "javascript"));
         let policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src blob:; connect-src 'self'; \
@@ -56,9 +59,11 @@ fn every_console_file_is_served_with_its_headers_within_the_size_limit() {
         ] {
             assert_eq!(compressed.header(header), Some(expected), "{name}");
         }
+
         assert_eq!(get(&format!("If-None-Match: {}\n", plain.header("etag").unwrap())).status, 304, "{name}");
         assert_eq!(get("If-None-Match: W/\"older\"\n").status, 200, "{name}");
     }
+
     assert!((1..=CONSOLE_BYTES_MAX).contains(&total), "the console takes {total} bytes");
 }
 
@@ -67,6 +72,7 @@ fn vendored_console_files_match_their_recorded_hashes() {
     let table = fs::read_to_string(web_dir().join("vendor/README.md")).unwrap();
     let names = served_files(&web_dir().join("vendor"));
     assert!(!names.is_empty());
+
     for name in names {
         let hash = digest(&SHA256, &fs::read(web_dir().join(&name)).unwrap());
         let hash: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -79,6 +85,7 @@ fn vendored_console_files_match_their_recorded_hashes() {
 fn browsers_and_links_reach_only_the_console_page() {
     let server = Server::start();
     let link = "Accept: text/html\nSec-Fetch-Site: cross-site\nSec-Fetch-Mode: navigate\n";
+
     for (request, headers, status) in [
         ("GET /", "Accept: text/html,*/*\n", 302),
         ("GET /", "Accept: */*\n", 404),
@@ -108,6 +115,7 @@ fn the_console_can_be_disabled() {
         let response = ask(server.address(), &format!("GET {path}\nAccept: text/html\n"), b"");
         assert_eq!((response.status, code(&response).as_str()), (404, "no-such-route"), "{path}");
     }
+
     let settings = json(&ask(server.address(), "GET /v1/admin/settings", b""));
     let setting =
         |name: &str| settings["settings"].as_array().unwrap().iter().find(|entry| entry["name"] == name).unwrap();

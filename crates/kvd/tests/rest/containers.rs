@@ -24,9 +24,11 @@ fn readme_container_is_reachable_by_name() {
     let words: Vec<_> = readme.split('`').find(|code| code.starts_with("podman run")).unwrap().split(' ').collect();
     let values = |flag: &'static str| words.windows(2).filter(move |pair| pair[0] == flag).map(|pair| pair[1]);
     assert_eq!(values("--network").count(), 1, "the default network does not resolve names");
+
     let env = values("-e").map(|variable| variable.split_once('=').unwrap());
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let server = Server::launched(Launch { env, ..Launch::default() });
+
     assert_eq!(get(&server, values("--name").next().unwrap(), "/v1/keys").status, 200);
     let rebound = get(&server, "other.example", "/v1/keys");
     assert!(rebound.status == 421 && rebound.text().contains("other.example"), "{}", rebound.text());
@@ -46,6 +48,7 @@ fn a_probe_under_an_unknown_name_gets_its_status_and_no_details() {
     for probe in ["/healthz", "/readyz"] {
         assert_eq!(get(&server, "other.example", probe).text(), r#"{"status":"ok"}"#);
     }
+
     faults.break_syncs();
     assert_eq!(ask(server.address(), "PUT /v1/keys/a", b"1").status, 503);
     for (host, has_details) in [("localhost", true), ("other.example", false)] {
@@ -99,6 +102,7 @@ fn nearly_equal_memory_limits_raise_no_alarm() {
     // settings.
     args.splice(..2, ["--max-memory", "1010MiB", "--history", "3"].map(str::to_owned));
     nodes[1].restart();
+
     let health = nodes.until_health(0, |health| health.to_string().contains("history.versions"));
     assert!(!health.to_string().contains("memory.max"), "{health}");
 }

@@ -11,6 +11,7 @@ fn increments_of_many_clients_add_up() {
     const CLIENTS: i64 = 4;
     const EACH: i64 = 250;
     let server = Server::start();
+
     thread::scope(|scope| {
         for client in 0..CLIENTS {
             let server = &server;
@@ -26,6 +27,7 @@ fn increments_of_many_clients_add_up() {
             });
         }
     });
+
     let value = ask(server.address(), "GET /v1/keys/n", b"");
     assert_eq!(value.text(), (EACH * CLIENTS * (CLIENTS + 1) / 2).to_string());
     let stats = json(&ask(server.address(), "GET /v1/stats", b""));
@@ -37,6 +39,7 @@ fn increment_starts_at_zero_detects_overflow_and_keeps_metadata() {
     let server = Server::start();
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     assert_eq!(json(&ask("POST /v1/incr/n", b""))["value"], 1);
+
     ask("PUT /v1/keys/n?ttl=1h\nContent-Type: text/x\n", b"9223372036854775800");
     let sum = json(&ask("POST /v1/incr64/bg?by=7", b""));
     assert_eq!(sum["value"], i64::MAX);
@@ -46,14 +49,17 @@ fn increment_starts_at_zero_detects_overflow_and_keeps_metadata() {
         (Some("text/x"), Some(&*format!("\"{}\"", sum["etag"].as_str().unwrap())))
     );
     assert!(value.header("kvd-ttl").is_some());
+
     let over = ask("POST /v1/incr/n", b"");
     assert_eq!((over.status, code(&over).as_str()), (409, "overflow"));
+
     for text in ["", " 1", "+1", "01", "-0", "1.0", "x", "9223372036854775808"] {
         ask("PUT /v1/keys/t", text.as_bytes());
         let refused = ask("POST /v1/incr/t", b"");
         assert_eq!((refused.status, code(&refused).as_str()), (409, "not-an-integer"), "{text:?}");
         assert_eq!(ask("GET /v1/keys/t", b"").text(), text);
     }
+
     let refused = ask("POST /v1/incr/n\nIf-Match: \"00000000-1\"\n", b"");
     assert_eq!((refused.status, code(&refused).as_str()), (412, "precondition-failed"));
     assert_eq!(ask("POST /v1/incr/new\nIf-None-Match: *\n", b"").status, 200);
@@ -66,22 +72,27 @@ fn write_can_return_the_previous_or_new_value() {
     let ask = |head: &str, body: &[u8]| ask(server.address(), head, body);
     let created = ask("PUT /v1/keys/a?return=previous\nContent-Type: text/x\n", b"one");
     assert_eq!((created.status, created.text()), (201, ""));
+
     let replaced = ask("PUT /v1/keys/a?return=previous", b"two");
     assert_eq!((replaced.status, replaced.text(), replaced.header("content-type")), (200, "one", Some("text/x")));
     let current = ask("GET /v1/keys/a", b"");
     assert_eq!((current.text(), current.header("etag")), ("two", replaced.header("etag")));
+
     let refused = ask("PUT /v1/keys/a?return=previous\nIf-None-Match: *\n", b"three");
     assert_eq!((refused.status, code(&refused).as_str()), (412, "precondition-failed"));
+
     let shown = ask("PUT /v1/keys/a?ttl=1h\nPrefer: return=representation\n", b"four");
     assert_eq!(
         (shown.status, shown.text(), shown.header("preference-applied")),
         (200, "four", Some("return=representation"))
     );
     assert!(shown.header("kvd-ttl").is_some());
+
     let deleted = ask("DELETE /v1/keys/a?return=previous", b"");
     assert_eq!((deleted.status, deleted.text()), (200, "four"));
     let nothing = ask("DELETE /v1/keys/a?return=previous", b"");
     assert_eq!((nothing.status, nothing.text()), (204, ""));
+
     let stats = json(&ask("GET /v1/stats", b""));
     // A request with `return=previous` also counts as a get, unless it is rejected.
     assert_eq!(
@@ -109,7 +120,8 @@ fn sum_beyond_float_precision_is_also_returned_as_text() {
         assert_eq!(sum.get("value_text").and_then(|text| text.as_str()), text, "{sum}");
         assert!(text.is_none_or(|text| sum["value"].as_i64() == text.parse().ok()), "{sum}");
     }
+
     let ops = br#"{"ops":[{"op":"incr","key":"n","by":1}]}"#;
-    let answer = ask("POST /v1/txn\nContent-Type: application/json\n", ops);
-    assert_eq!(answer["results"][0]["value_text"], "-9223372036854775807", "{answer}");
+    let response = ask("POST /v1/txn\nContent-Type: application/json\n", ops);
+    assert_eq!(response["results"][0]["value_text"], "-9223372036854775807", "{response}");
 }

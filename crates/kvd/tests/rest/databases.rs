@@ -32,18 +32,19 @@ fn a_request_changes_only_its_own_database() {
     let server = Server::start_with(&["--history", "5"]);
     let clients = three(&server);
     let [zero, one, last] = &clients;
+
     // Alternate between fast-path GETs and other GETs on one connection.
     let mut session = Session::open(server.address());
-    for (query, held) in [("", "0"), ("", "0"), ("?db=1", "1"), ("", "0"), ("?db=15", "15"), ("?db=0", "0")] {
-        assert_eq!(session.ask(&format!("GET /v1/keys/a{query}"), b"").text(), held);
+    for (query, expected) in [("", "0"), ("", "0"), ("?db=1", "1"), ("", "0"), ("?db=15", "15"), ("?db=0", "0")] {
+        assert_eq!(session.ask(&format!("GET /v1/keys/a{query}"), b"").text(), expected);
     }
 
-    let then = one.increment("a", 5).unwrap().etag.unwrap().revision;
+    let revision = one.increment("a", 5).unwrap().etag.unwrap().revision;
     one.append("a", "0").unwrap();
     assert_eq!(values(&clients), ["0", "60", "15"]);
-    one.rollback("a", then).unwrap();
+    one.rollback("a", revision).unwrap();
     assert_eq!(values(&clients), ["0", "6", "15"]);
-    assert_eq!(last.get_at("a", then).unwrap().unwrap().bytes, "15");
+    assert_eq!(last.get_at("a", revision).unwrap().unwrap().bytes, "15");
     assert_eq!([zero, one].map(|client| client.history("a").unwrap().unwrap().items.len()), [1, 4]);
 
     // This key is too long for a URL path, so the client sends it in a body, a header or a long query.
@@ -69,6 +70,7 @@ fn pages_and_cursors_show_no_key_of_another_database() {
         zero.set(format!("{folder}0/x"), "").unwrap();
         one.set(format!("{folder}1/x"), "").unwrap();
     }
+
     for sorted in [false, true] {
         let pages = one.pages(ListOptions { limit: Some(1), sorted, ..ListOptions::default() });
         let items = pages.flat_map(|page| page.unwrap().items);
@@ -76,6 +78,7 @@ fn pages_and_cursors_show_no_key_of_another_database() {
         names.sort();
         assert_eq!(names, ["a", "b1/x", "c1/x", "d1/x"]);
     }
+
     // The server caches the upcoming key names of a sorted listing under its cursor. A request for another database
     // must not receive those names.
     let folders = ListOptions { limit: Some(1), delimiter: Some(b"/".to_vec()), ..ListOptions::default() };
@@ -88,6 +91,7 @@ fn an_open_transaction_spans_databases_unless_it_was_opened_for_one() {
     let server = Server::start();
     let clients = three(&server);
     let [_, one, last] = &clients;
+
     let both = begin(server.address(), "read-write");
     assert_eq!(both.ask("PUT /v1/keys/a", b"x").status, 204);
     assert_eq!(both.ask("GET /v1/keys/a?db=1", b"").text(), "1");
@@ -98,11 +102,11 @@ fn an_open_transaction_spans_databases_unless_it_was_opened_for_one() {
 
     let late = begin(server.address(), "read-write");
     assert_eq!(late.ask("PUT /v1/keys/a?db=1&return=previous", b"late").text(), "y");
-    let own = one.begin(Mode::ReadWrite).unwrap();
-    let refused = own.database(0).unwrap().set("a", "lost").unwrap_err();
+    let transaction = one.begin(Mode::ReadWrite).unwrap();
+    let refused = transaction.database(0).unwrap().set("a", "lost").unwrap_err();
     assert!(refused.to_string().contains("opened for database 1"), "{refused}");
-    own.set("a", "own").unwrap();
-    own.commit().unwrap();
+    transaction.set("a", "own").unwrap();
+    transaction.commit().unwrap();
     let conflict: Value = serde_json::from_slice(&late.commit().body).unwrap();
     assert_eq!(conflict["errors"], json!([{"db": 1, "key": "a"}]));
     assert_eq!(values(&clients), ["x", "own", "z"]);
@@ -113,12 +117,14 @@ fn watch_reports_only_its_own_database() {
     let server = Server::start();
     let mut streams = ["/v1/watch", "/v1/watch?db=1&key=a"].map(|url| EventStream::open(server.address(), url, ""));
     let [zero, one, last] = three(&server);
+
     last.delete_all().unwrap();
     for client in [&one, &zero] {
         client.delete("a").unwrap();
         client.set("a", "again").unwrap();
         client.delete_all().unwrap();
     }
+
     for (stream, db) in streams.iter_mut().zip([None, Some(json!(1))]) {
         for op in ["set", "delete", "set", "clear"] {
             let commit: Value = serde_json::from_str(&stream.next_event().data.unwrap()).unwrap();
@@ -139,12 +145,14 @@ fn export_of_all_databases_is_consistent_and_restorable() {
     let clients = three(&server);
     let [zero, one, last] = &clients;
     let all = zero.all_databases();
+
     let left_out = |client: &Client| client.export(ExportOptions::default()).unwrap().other_databases().to_vec();
     assert_eq!([zero, one, &all].map(left_out), [vec![1, 15], vec![0, 15], vec![]]);
     for (client, item) in [(zero, r#"{"key":"a","value":"0"}"#), (one, r#"{"db":1,"key":"a","value":"1"}"#)] {
         let file = String::from_utf8(exported(client, true, Format::Json)).unwrap();
         assert_eq!(file.lines().collect::<Vec<_>>(), [r#"{"kvd_export":1}"#, item, r#"{"end":true,"items":1}"#]);
     }
+
     for (sorted, format) in [(true, Format::Json), (false, Format::Cbor)] {
         let file = exported(&all, sorted, format);
         for client in &clients {
@@ -174,16 +182,17 @@ fn import_into_one_database_rejects_files_with_several() {
     let [zero, one, _] = three(&server);
     let two = zero.database(2).unwrap();
     let import = |query: &str, file: &[u8]| ask(server.address(), &format!("POST /v1/import{query}"), file);
+
     let refused = import("?db=2", &exported(&zero.all_databases(), true, Format::Json));
     assert_eq!((&*code(&refused), &*value(&two, "a")), ("invalid-item", "none"));
     assert_eq!(import("?db=2", &exported(&one, true, Format::Json)).status, 200);
     assert_eq!(value(&two, "a"), "1");
 
-    for (query, db, said) in [("?db=2", "3", "databases 0 and 3"), ("", "16", "0 to 15"), ("", "256", "0 to 15")] {
+    for (query, db, expected) in [("?db=2", "3", "databases 0 and 3"), ("", "16", "0 to 15"), ("", "256", "0 to 15")] {
         let second = format!(r#"{{"db":{db},"key":"b","value":"2"}}"#);
         let file = [r#"{"kvd_export":1}"#, r#"{"key":"b","value":"1"}"#, &second, r#"{"end":true,"items":2}"#];
         let refused = import(query, file.join("\n").as_bytes());
-        assert!(refused.text().contains("line 3") && refused.text().contains(said), "{}", refused.text());
+        assert!(refused.text().contains("line 3") && refused.text().contains(expected), "{}", refused.text());
     }
     assert_eq!([value(&zero, "b"), value(&two, "b")], ["1", "1"]);
 }
@@ -194,12 +203,14 @@ fn stats_list_only_non_empty_databases() {
     let [zero, one, last] = three(&server);
     last.expire("a", Duration::from_secs(3_600)).unwrap();
     one.delete("a").unwrap();
+
     let get = |path: &str| ask(server.address(), &format!("GET {path}"), b"");
     let stats = body(&get("/v1/stats"));
     assert_eq!(stats["keys"], 2);
     assert_eq!(stats["databases"], json!({"15": {"keys": 1, "expires": 1, "key_bytes": 1, "value_bytes": 2}}));
     assert_eq!(zero.stats().unwrap().databases[&15].value_bytes, 2);
     assert!(get("/metrics").text().contains("\nkvd_database_value_bytes{db=\"15\"} 2\n"));
+
     last.delete_all().unwrap();
     assert!(!get("/metrics").text().contains("database") && !get("/v1/stats").text().contains("database"));
 }
@@ -209,6 +220,7 @@ fn client_rejects_a_key_of_another_database() {
     let server = Server::start();
     let clients = three(&server);
     let key = || Key::new(&b"a"[..]).unwrap().in_database("1".parse().unwrap());
+
     for client in [&client(&server), &clients[2]] {
         for outcome in [
             client.set_with(Set::new(key(), "x")).map(drop),
@@ -220,6 +232,7 @@ fn client_rejects_a_key_of_another_database() {
             assert!(matches!(outcome, Err(Error::NotExpressible(_))), "{outcome:?}");
         }
     }
+
     clients[1].set_with(Set::new(key(), "own")).unwrap();
     assert_eq!(values(&clients), ["0", "own", "15"]);
     assert!(clients[0].database(16).is_err());

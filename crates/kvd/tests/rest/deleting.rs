@@ -20,15 +20,18 @@ fn prefix_delete_removes_only_matching_keys() {
     let mut server = Server::start_with(&["--fsync", "always"]);
     fill(&server, "user/", 3_500);
     fill(&server, "users/", 700);
-    let answer = json_of(&ask(server.address(), "DELETE /v1/keys?prefix=user/", b""));
+
+    let response = json_of(&ask(server.address(), "DELETE /v1/keys?prefix=user/", b""));
     let revision = json_of(&ask(server.address(), "GET /v1/stats", b""))["revision"].clone();
-    assert_eq!(answer, json!({"deleted": 3_500, "revision": revision}));
+    assert_eq!(response, json!({"deleted": 3_500, "revision": revision}));
+
     server.kill();
     server.restart();
     let stats = json_of(&ask(server.address(), "GET /v1/stats", b""));
     assert_eq!(stats["keys"], 700, "with `--fsync always`, an acknowledged delete survives a kill");
-    let answer = json_of(&ask(server.address(), "DELETE /v1/keys?prefix=user/", b""));
-    assert_eq!(answer["deleted"], 0);
+
+    let response = json_of(&ask(server.address(), "DELETE /v1/keys?prefix=user/", b""));
+    assert_eq!(response["deleted"], 0);
 }
 
 #[test]
@@ -39,10 +42,11 @@ fn delete_all_is_one_commit_and_must_be_explicit() {
         let refused = ask(server.address(), &format!("DELETE {target}"), b"");
         assert_eq!((refused.status, code(&refused).as_str()), (400, "bad-query"), "{target}");
     }
+
     let before = json_of(&ask(server.address(), "GET /v1/stats", b""));
-    let answer = json_of(&ask(server.address(), "DELETE /v1/keys?all=true", b""));
+    let response = json_of(&ask(server.address(), "DELETE /v1/keys?all=true", b""));
     let revision = before["revision"].as_u64().unwrap() + 1;
-    assert_eq!((&before["keys"], answer), (&json!(2_500), json!({"deleted": 2_500, "revision": revision})));
+    assert_eq!((&before["keys"], response), (&json!(2_500), json!({"deleted": 2_500, "revision": revision})));
     let stats = json_of(&ask(server.address(), "GET /v1/stats", b""));
     assert_eq!((&stats["keys"], &stats["ops"]["delete"]), (&json!(0), &json!(2_500)));
 }

@@ -72,6 +72,7 @@ fn every_response_matches_the_document() {
         seen: BTreeSet::new(),
         errors: Vec::new(),
     };
+
     in_both_encodings(api, any_store);
     standalone(api, &file);
     limits(api);
@@ -103,8 +104,8 @@ fn in_both_encodings(api: &mut Checker, requests: impl Fn(&mut Checker)) {
 }
 
 fn begin(api: &mut Checker, mode: &str) -> String {
-    let begun = api.expect(201, "POST /v1/tx", &json!({"mode": mode}).to_string());
-    begun["id"].as_str().unwrap().to_owned()
+    let transaction = api.expect(201, "POST /v1/tx", &json!({"mode": mode}).to_string());
+    transaction["id"].as_str().unwrap().to_owned()
 }
 
 /// Sets `a` and `b`, and returns the body of a rollback to the new version of `a`.
@@ -118,15 +119,18 @@ fn any_store(api: &mut Checker) {
     api.expect(200, "DELETE /v1/keys?all=true", "");
     let mut watches =
         ["/v1/watch?types=all", "/v1/watch?key=a&enc=base64", "/v1/watch?db=1"].map(|target| api.watch(target));
+
     single_keys(api);
     many_keys(api);
     transactions(api);
     history(api);
     collections(api);
     reports(api);
+
     for db in [0, 1] {
         api.expect(200, &format!("DELETE /v1/keys?all=true&db={db}"), "");
     }
+
     for watch in &mut watches {
         let mut is_cleared = false;
         while !is_cleared {
@@ -172,6 +176,7 @@ fn single_keys(api: &mut Checker) {
     ] {
         api.expect(status, head, body);
     }
+
     for (head, body) in &WRITES[..5] {
         api.expect(412, &format!("{head}\nIf-None-Match: *"), body);
     }
@@ -184,6 +189,7 @@ fn many_keys(api: &mut Checker) {
         {"op": "expire", "key": "a", "ttl": "none"}, {"op": "expire", "key": "a", "ttl": "1h"}, {"op": "get", "key": "a"},
         {"op": "append", "key": "b", "value": "1"}, {"op": "delete", "key": "b"}, {"op": "get", "key": "b"},
     ]});
+
     for (status, head, body) in [
         (200, "POST /v1/mset", SETS),
         (200, "POST /v1/mset", r#"{"items":[{"key_b64":"/w==","value_b64":"/w=="},{"key":"dir/c","value":""}]}"#),
@@ -217,13 +223,16 @@ fn many_keys(api: &mut Checker) {
 
 fn transactions(api: &mut Checker) {
     fill(api);
-    let (read_only, read_write) = (begin(api, "read-only"), begin(api, "read-write"));
+    let read_only = begin(api, "read-only");
+    let read_write = begin(api, "read-write");
+
     for (head, body) in WRITES {
         api.expect(422, &format!("{head}\nKvd-Tx: {read_only}"), &body.replace("\"b\"", "\"{a}\""));
     }
     for (head, body) in READS.into_iter().chain(WRITES).chain([("GET /v1/keys?prefix=%7Ba%7D", "")]) {
         api.expect(410, &format!("{head}\nKvd-Tx: {UNKNOWN_TX}"), body);
     }
+
     // A transaction's uncommitted writes have no ETags.
     for (status, (head, body)) in
         [204, 204, 200, 204, 204, 200].into_iter().zip(WRITES).chain(READS.map(|read| (200, read)))
@@ -231,10 +240,12 @@ fn transactions(api: &mut Checker) {
         api.expect(status, &format!("{head}\nKvd-Tx: {read_write}"), body);
     }
     api.expect(422, &format!("GET /v1/keys\nKvd-Tx: {read_write}"), "");
+
     let loser = begin(api, "read-write");
     api.expect(200, &format!("POST /v1/incr/a\nKvd-Tx: {loser}"), "");
     api.expect(200, &format!("POST /v1/tx/{read_write}/commit"), "");
     api.expect(409, &format!("POST /v1/tx/{loser}/commit"), "");
+
     api.expect(204, &format!("DELETE /v1/tx/{read_only}"), "");
     api.expect(410, &format!("DELETE /v1/tx/{read_only}"), "");
     api.expect(410, &format!("POST /v1/tx/{read_only}/commit"), "");
@@ -243,12 +254,16 @@ fn transactions(api: &mut Checker) {
 
 fn history(api: &mut Checker) {
     let rollback = fill(api);
+
     api.expect(404, "GET /v1/history/none", "");
     api.expect(404, "POST /v1/rollback/a?db=2", &rollback);
     api.expect(412, "POST /v1/rollback/a\nIf-None-Match: *", &rollback);
     api.expect(422, "POST /v1/rollback/a", "{}");
     api.expect(200, "POST /v1/rollback/a", &rollback);
-    (0..3).for_each(|_| drop(fill(api)));
+
+    for _ in 0..3 {
+        fill(api);
+    }
     api.expect(410, "POST /v1/rollback/a", &rollback);
 }
 
@@ -256,6 +271,7 @@ fn collections(api: &mut Checker) {
     fill(api);
     let read_only = begin(api, "read-only");
     api.expect(200, COLLECTION_WRITES[0].0, COLLECTION_WRITES[0].1);
+
     for (status, head) in [
         (200, "GET /v1/members/l?limit=1"),
         (304, "GET /v1/members/l\nIf-None-Match: *"),
@@ -269,14 +285,17 @@ fn collections(api: &mut Checker) {
     ] {
         api.expect(status, head, "");
     }
+
     for (head, body) in &COLLECTION_WRITES[..3] {
         api.expect(409, &head.replace("/l", "/a"), body);
         api.expect(412, &format!("{head}\nIf-None-Match: *"), body);
     }
+
     for verb in ["copy", "rename"] {
         api.expect(404, &format!("POST /v1/{verb}/none?to=%7Bnone%7D"), "");
         api.expect(412, &format!("POST /v1/{verb}/a?to=b"), "");
     }
+
     for (head, body) in COLLECTION_WRITES {
         api.expect(410, &format!("{head}\nKvd-Tx: {UNKNOWN_TX}"), body);
         api.expect(422, &format!("{head}\nKvd-Tx: {read_only}"), body);
@@ -293,6 +312,7 @@ fn reports(api: &mut Checker) {
     {
         api.expect(200, head, "");
     }
+
     api.expect(200, "GET /v1/admin/settings", "");
     api.expect(200, "GET /v1/admin/access", "");
     api.expect(422, "PUT /v1/admin/access", "{}");
@@ -300,6 +320,7 @@ fn reports(api: &mut Checker) {
     api.expect(409, "DELETE /v1/keys?all=true", "");
     api.expect(409, IMPORT, "{\"kvd_export\":1}\n{\"key\":\"a\",\"value\":\"1\"}\n");
     api.expect(204, "PUT /v1/admin/access", r#"{"mode":"read-write"}"#);
+
     api.expect(410, "GET /v1/watch?key=a&from=999999", "");
     api.expect(204, "POST /v1/admin/snapshot?wait=true", "");
     for path in ["samples", "popular", "slow"] {
@@ -313,10 +334,12 @@ fn standalone(api: &mut Checker, configuration: &Path) {
     api.expect(200, "GET /openapi.json", "");
     api.expect(414, &format!("GET /v1/keys/{}", "a".repeat(70_000)), "");
     api.expect(431, &format!("GET /v1/info{}", "\nX: 1".repeat(101)), "");
+
     for head in ["POST /v1/admin/lead?member=1", "POST /v1/admin/remove?member=1", "DELETE /v1/admin/tokens?name=a"] {
         api.expect(409, head, "");
     }
     api.expect(409, "POST /v1/admin/tokens", "#");
+
     for (status, text) in [(204, ""), (200, "history.deleted_keys = 1"), (422, "unknown = 1")] {
         fs::write(configuration, text).unwrap();
         api.expect(status, "POST /v1/admin/reload", "");
@@ -328,6 +351,7 @@ fn limits(api: &mut Checker) {
         Server::start_with(&["--set", "limits.transactions_max=1", "--set", "limits.value_bytes_max=1", "--in-memory"]);
     api.address = server.address();
     begin(api, "read-only");
+
     in_both_encodings(api, |api| {
         api.expect(429, "POST /v1/tx", r#"{"mode":"read-only"}"#);
         api.expect(429, "GET /v1/export", "");
@@ -343,11 +367,15 @@ fn full_disk(api: &mut Checker) {
     let faults = Faults::build();
     let server = Server::launched(faults.of_full_writes_from(64 << 10, &["--fsync", "always", "--history", "3"]));
     api.address = server.address();
-    let (rollback, open) = (fill(api), begin(api, "read-write"));
+
+    let rollback = fill(api);
+    let open = begin(api, "read-write");
     api.expect(200, COLLECTION_WRITES[0].0, COLLECTION_WRITES[0].1);
     api.expect(201, &format!("PUT /v1/keys/c\nKvd-Tx: {open}"), "1");
+
     assert!((0..1_000).any(|_| ask(server.address(), "PUT /v1/keys/filler", &[0; 4_000]).status == 503));
     api.expect(507, &format!("POST /v1/tx/{open}/commit"), "");
+
     let others = [
         ("POST /v1/txn", r#"{"ops":[{"op":"delete","key":"a"}]}"#),
         ("POST /v1/rollback/a", &rollback),
@@ -398,9 +426,11 @@ fn partitions(api: &mut Checker, dir: &Path) {
     let (setting, secret) = create_token(dir, "first");
     create_token(dir, "second");
     let nodes = Nodes::start_with(2, 2, &["--history", "3", "--set", &setting]);
+
     api.address = nodes[1].address();
     api.expect(401, "GET /v1/keys/a", "");
     api.headers = format!("Authorization: Bearer {secret}\n");
+
     in_both_encodings(api, |api| {
         any_store(api);
         fill(api);
@@ -410,6 +440,7 @@ fn partitions(api: &mut Checker, dir: &Path) {
             api.expect(422, &format!("{head}\nKvd-Tx: {read_only}"), body);
         }
     });
+
     let second = fs::read_to_string(dir.join("second")).unwrap();
     for status in [204, 422] {
         api.expect(status, "POST /v1/admin/tokens", &second);
@@ -417,6 +448,7 @@ fn partitions(api: &mut Checker, dir: &Path) {
     for status in [204, 422] {
         api.expect(status, "DELETE /v1/admin/tokens?name=second", "");
     }
+
     let members = api.expect(200, "GET /v1/cluster", "")["members"].take();
     api.expect(204, &format!("POST /v1/admin/lead?member={}", members[0]["id"]), "");
     api.expect(204, &format!("POST /v1/admin/remove?member={}", members[1]["id"]), "");

@@ -12,14 +12,16 @@ fn list_all(server: &Server, query: &str, limit: usize) -> Vec<String> {
     let mut names = Vec::new();
     let mut cursor = String::new();
     loop {
-        let answer = json_of(&ask(server.address(), &format!("GET /v1/keys?{query}&limit={limit}{cursor}"), b""));
+        let response = json_of(&ask(server.address(), &format!("GET /v1/keys?{query}&limit={limit}{cursor}"), b""));
         let text = |name: &Value| name.as_str().unwrap().to_owned();
-        let mut page: Vec<String> = answer["items"].as_array().unwrap().iter().map(|item| text(&item["key"])).collect();
-        page.extend(answer["prefixes"].as_array().into_iter().flatten().map(text));
+        let mut page: Vec<String> =
+            response["items"].as_array().unwrap().iter().map(|item| text(&item["key"])).collect();
+        page.extend(response["prefixes"].as_array().into_iter().flatten().map(text));
         page.sort();
-        assert!(page.len() <= limit, "{answer}");
+
+        assert!(page.len() <= limit, "{response}");
         names.extend(page);
-        match answer["cursor"].as_str() {
+        match response["cursor"].as_str() {
             Some(next) => cursor = format!("&cursor={next}"),
             None => return names,
         }
@@ -28,12 +30,12 @@ fn list_all(server: &Server, query: &str, limit: usize) -> Vec<String> {
 
 /// Returns the keys and prefixes that a listing must contain.
 fn expected(keys: &BTreeSet<String>, prefix: &str, delimiter: Option<&str>) -> Vec<String> {
-    let place = |key: &String| {
+    let listed_name = |key: &String| {
         let rest = key.strip_prefix(prefix)?;
         let end = delimiter.and_then(|delimiter| Some(rest.find(delimiter)? + delimiter.len()));
         Some(key[..prefix.len() + end.unwrap_or(rest.len())].to_owned())
     };
-    keys.iter().filter_map(place).collect::<BTreeSet<_>>().into_iter().collect()
+    keys.iter().filter_map(listed_name).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 #[test]
@@ -47,11 +49,14 @@ fn listing_returns_each_name_once_in_order() {
         let digits = (number >> 40).to_string();
         keys.insert(digits.chars().map(|digit| if digit < '3' { '/' } else { digit }).collect());
     }
+
     let items: Vec<_> = keys.iter().map(|key| json!({"key": key, "value": "1"})).collect();
     assert_eq!(ask(server.address(), "POST /v1/mset", json!({ "items": items }).to_string().as_bytes()).status, 200);
+
     // An expired key must not contribute a prefix.
     ask(server.address(), "PUT /v1/keys/gone/x?ttl=1ms", b"1");
     while ask(server.address(), "GET /v1/keys/gone/x", b"").status != 404 {}
+
     let table = [
         ("sort=key", "", None),
         ("delimiter=/", "", Some("/")),
@@ -77,6 +82,7 @@ fn sorted_page_includes_the_requested_fields() {
     let server = Server::start();
     ask(server.address(), "PUT /v1/keys/b?ttl=1h\nContent-Type: text/x\n", b"two");
     ask(server.address(), "PUT /v1/keys/a/x", b"one");
+
     let page = json_of(&ask(server.address(), "GET /v1/keys?delimiter=/&values=full", b""));
     assert_eq!((&page["prefixes"], &page["cursor"]), (&json!(["a/"]), &Value::Null));
     let item = &page["items"][0];
@@ -86,6 +92,7 @@ fn sorted_page_includes_the_requested_fields() {
         "{page}"
     );
     assert!(item["ttl_ms"].as_u64() > Some(3_500_000), "{page}");
+
     let page = json_of(&ask(server.address(), "GET /v1/keys?sort=key", b""));
     assert_eq!((&page["items"][0]["key"], page.get("prefixes")), (&json!("a/x"), None));
 }

@@ -31,7 +31,8 @@ fn record<T: Send>(
     client: impl Fn(u64, &mut Session, &LogicalClock) -> Vec<Record<T>> + Sync,
 ) -> Vec<Record<T>> {
     let clock = LogicalClock::new();
-    let (client, clock) = (&client, &clock);
+    let client = &client;
+    let clock = &clock;
     thread::scope(|scope| {
         let run = move |id| client(id, &mut Session::open(address), clock);
         let threads: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || run(id))).collect();
@@ -51,11 +52,13 @@ fn one_key(session: &mut Session, numbers: &mut Rng, key: u64, unique: u64) -> O
         1 => ("If-Match: *\n", Condition::Exists),
         _ => ("", Condition::Always),
     };
+
     let answer = |response: &RawResponse| match response.status {
         201 | 204 => WriteResult::Done { revision: Some(revision(response)) },
         404 | 412 => WriteResult::Refused,
         status => panic!("{status} {}", response.text()),
     };
+
     match numbers.below(4) {
         0 => {
             let put = session.ask(&format!("PUT /v1/keys/{key}\n{header}"), unique.to_string().as_bytes());
@@ -90,6 +93,7 @@ fn single_keys_are_linearizable_over_the_network() {
             }
             process.into_records()
         });
+
         assert_eq!(records.len() as u64, CLIENTS * operations);
         linearizable::assert_linearizable(&records);
     }
@@ -101,8 +105,8 @@ fn version(item: &Value) -> Option<Version> {
     Some(Version { value, revision: Some(item["revision"].as_u64().unwrap()) })
 }
 
-fn reads_in(answer: &Value, keys: &[u64]) -> Vec<(u64, Option<Version>)> {
-    keys.iter().copied().zip(answer["items"].as_array().unwrap().iter().map(version)).collect()
+fn reads_in(response: &Value, keys: &[u64]) -> Vec<(u64, Option<Version>)> {
+    keys.iter().copied().zip(response["items"].as_array().unwrap().iter().map(version)).collect()
 }
 
 fn names(keys: &[u64]) -> Vec<String> {
@@ -120,15 +124,15 @@ fn one_shot(
 
 fn mset(session: &mut Session, keys: &[u64], unique: u64) -> Transaction {
     let items: Vec<_> = keys.iter().map(|key| json!({"key": key.to_string(), "value": unique.to_string()})).collect();
-    let answer = session.ask("POST /v1/mset", json!({ "items": items }).to_string().as_bytes());
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    one_shot(Some(revision(&answer)), None, vec![], keys.iter().map(|key| (*key, Some(unique))).collect())
+    let response = session.ask("POST /v1/mset", json!({ "items": items }).to_string().as_bytes());
+    assert_eq!(response.status, 200, "{}", response.text());
+    one_shot(Some(revision(&response)), None, vec![], keys.iter().map(|key| (*key, Some(unique))).collect())
 }
 
 fn mget(session: &mut Session, keys: &[u64]) -> Transaction {
-    let answer = session.ask("POST /v1/mget", json!({ "keys": names(keys) }).to_string().as_bytes());
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    one_shot(None, Some(revision(&answer)), reads_in(&json_of(&answer), keys), vec![])
+    let response = session.ask("POST /v1/mget", json!({ "keys": names(keys) }).to_string().as_bytes());
+    assert_eq!(response.status, 200, "{}", response.text());
+    one_shot(None, Some(revision(&response)), reads_in(&json_of(&response), keys), vec![])
 }
 
 /// Reads some keys and writes another in one request.
@@ -136,9 +140,10 @@ fn txn(session: &mut Session, keys: &[u64], unique: u64) -> Transaction {
     let (written, read) = keys.split_first().unwrap();
     let mut ops: Vec<_> = read.iter().map(|key| json!({"op": "get", "key": key.to_string()})).collect();
     ops.push(json!({"op": "set", "key": written.to_string(), "value": unique.to_string()}));
-    let answer = session.ask("POST /v1/txn", json!({ "ops": ops }).to_string().as_bytes());
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    let body = json_of(&answer);
+
+    let response = session.ask("POST /v1/txn", json!({ "ops": ops }).to_string().as_bytes());
+    assert_eq!(response.status, 200, "{}", response.text());
+    let body = json_of(&response);
     let reads = read.iter().copied().zip(body["results"].as_array().unwrap().iter().map(version)).collect();
     one_shot(body["revision"].as_u64(), None, reads, vec![(*written, Some(unique))])
 }
@@ -155,13 +160,14 @@ fn checked_delete(session: &mut Session, keys: &[u64]) -> Option<Transaction> {
         }
         _ => (json!({"key": read.to_string(), "absent": true}), None),
     };
+
     let body = json!({"checks": [check, {"key": deleted.to_string(), "exists": true}],
         "ops": [{"op": "delete", "key": deleted.to_string()}]});
-    let answer = session.ask("POST /v1/txn", body.to_string().as_bytes());
-    let (outcome, writes) = match answer.status {
-        200 => (Outcome::Committed { revision: json_of(&answer)["revision"].as_u64() }, vec![(*deleted, None)]),
+    let response = session.ask("POST /v1/txn", body.to_string().as_bytes());
+    let (outcome, writes) = match response.status {
+        200 => (Outcome::Committed { revision: json_of(&response)["revision"].as_u64() }, vec![(*deleted, None)]),
         412 => (Outcome::Aborted, vec![(*deleted, None)]),
-        status => panic!("{status} {}", answer.text()),
+        status => panic!("{status} {}", response.text()),
     };
     Some(Transaction { mode: Mode::Optimistic, outcome, read_revision: None, reads: vec![(*read, found)], writes })
 }
@@ -170,9 +176,10 @@ fn checked_delete(session: &mut Session, keys: &[u64]) -> Option<Transaction> {
 fn interactive(session: &mut Session, numbers: &mut Rng, keys: &[u64], unique: u64) -> Transaction {
     let mode = if numbers.below(2) == 0 { Mode::View } else { Mode::Update };
     let name = if mode == Mode::View { "read-only" } else { "read-write" };
-    let begun = json_of(&session.ask("POST /v1/tx", json!({ "mode": name }).to_string().as_bytes()));
-    let id = begun["id"].as_str().unwrap();
+    let transaction = json_of(&session.ask("POST /v1/tx", json!({ "mode": name }).to_string().as_bytes()));
+    let id = transaction["id"].as_str().unwrap();
     let header = format!("Kvd-Tx: {id}\n");
+
     let (written, read) = keys.split_first().unwrap();
     let mut reads = Vec::new();
     for key in read {
@@ -181,27 +188,30 @@ fn interactive(session: &mut Session, numbers: &mut Rng, keys: &[u64], unique: u
             (got.status == 200).then(|| Version { value: got.text().parse().unwrap(), revision: Some(revision(&got)) });
         reads.push((*key, found));
     }
+
     let mut writes = Vec::new();
     if mode == Mode::Update {
         let put = session.ask(&format!("PUT /v1/keys/{written}\n{header}"), unique.to_string().as_bytes());
         assert!(matches!(put.status, 201 | 204), "{}", put.text());
         writes.push((*written, Some(unique)));
     }
+
     let outcome = if numbers.below(8) == 0 {
         assert_eq!(session.ask(&format!("DELETE /v1/tx/{id}"), b"").status, 204);
         Outcome::Aborted
     } else {
-        let answer = session.ask(&format!("POST /v1/tx/{id}/commit"), b"");
-        match answer.status {
+        let response = session.ask(&format!("POST /v1/tx/{id}/commit"), b"");
+        match response.status {
             200 if writes.is_empty() => Outcome::Committed { revision: None },
-            200 => Outcome::Committed { revision: json_of(&answer)["revision"].as_u64() },
+            200 => Outcome::Committed { revision: json_of(&response)["revision"].as_u64() },
             _ => {
-                assert_eq!((answer.status, code(&answer).as_str()), (409, "conflict"));
+                assert_eq!((response.status, code(&response).as_str()), (409, "conflict"));
                 Outcome::Aborted
             }
         }
     };
-    Transaction { mode, outcome, read_revision: begun["revision"].as_u64(), reads, writes }
+
+    Transaction { mode, outcome, read_revision: transaction["revision"].as_u64(), reads, writes }
 }
 
 #[test]
@@ -217,7 +227,9 @@ fn transactions_are_strictly_serializable_over_the_network() {
                 let mut keys = vec![numbers.below(KEYS), numbers.below(KEYS), numbers.below(KEYS)];
                 keys.sort_unstable();
                 keys.dedup();
-                let (kind, unique) = (numbers.below(6), id << 32 | n);
+
+                let kind = numbers.below(6);
+                let unique = id << 32 | n;
                 let invocation = process.invoke();
                 let transaction = match kind {
                     0 => mset(session, &keys, unique),
@@ -233,6 +245,7 @@ fn transactions_are_strictly_serializable_over_the_network() {
             }
             process.into_records()
         });
+
         let conflicts = records.iter().filter(|record| record.operation.outcome == Outcome::Aborted).count();
         assert!(conflicts > 0, "no transactions conflicted");
         serializable::assert_serializable(&records);

@@ -26,10 +26,10 @@ fn roll_back(server: &Server, path: &str, headers: &str, to: u64) -> RawResponse
 
 /// Returns the operation and size of each version of a key, newest first.
 fn history(server: &Server, path: &str) -> Vec<(String, u64)> {
-    let answer = json(&get(server, &format!("GET {path}")));
-    let items = answer["items"].as_array().unwrap();
+    let response = json(&get(server, &format!("GET {path}")));
+    let items = response["items"].as_array().unwrap();
     let item = |item: &Value| (item["op"].as_str().unwrap().to_owned(), item["size"].as_u64().unwrap());
-    assert!(items.iter().all(|item| item["time_ms"].as_u64().unwrap() > 1_600_000_000_000), "{answer}");
+    assert!(items.iter().all(|item| item["time_ms"].as_u64().unwrap() > 1_600_000_000_000), "{response}");
     assert!(items.is_sorted_by_key(|item| std::cmp::Reverse(item["revision"].as_u64())), "newest first");
     items.iter().map(item).collect()
 }
@@ -39,16 +39,19 @@ fn old_versions_can_be_read_listed_and_restored() {
     let server = Server::start_with(&["--history", "2"]);
     put(&server, "/v1/keys/other", "");
     let [first, second, third] = ["one", "two!", "three"].map(|value| put(&server, "/v1/keys/a", value));
+
     let old = get(&server, &format!("GET /v1/keys/a?rev={first}"));
     assert_eq!((old.status, old.text()), (200, "one"));
     assert_eq!(old.header("kvd-revision"), Some(&*first.to_string()));
     assert!(old.header("etag").unwrap().ends_with(&format!("-{first}\"")), "{:?}", old.header("etag"));
     assert_eq!(old.header("content-type"), Some("text/plain"));
+
     let part = get(&server, &format!("GET /v1/k64/YQ?rev={second}\nRange: bytes=1-2\n"));
     assert_eq!((part.status, part.text()), (206, "wo"));
     assert_eq!(part.header("content-range"), Some("bytes 1-2/4"));
     let head = get(&server, &format!("HEAD /v1/keys/a?rev={second}"));
     assert_eq!((head.status, head.header("content-length")), (200, Some("4")));
+
     let tag = old.header("etag").unwrap();
     assert_eq!(get(&server, &format!("GET /v1/keys/a?rev={first}\nIf-None-Match: {tag}\n")).status, 304);
     assert_eq!(get(&server, &format!("GET /v1/keys/a?rev={third}\nIf-Match: {tag}\n")).status, 412);
@@ -81,6 +84,7 @@ fn old_versions_can_be_read_listed_and_restored() {
     );
     let response = ask(server.address(), &format!("POST /v1/rollback/a\n{JSON}"), b"{}");
     assert_eq!(refused(response), (422, "invalid-item".into()));
+
     let back = json(&roll_back(&server, "/v1/rollback64/YQ", "If-None-Match: *\n", second));
     assert_eq!((&back["key"], &back["revision"]), (&json!("a"), &json!(third + 2)));
     let now = get(&server, "GET /v1/keys/a");
@@ -95,21 +99,25 @@ fn history_is_reported_and_survives_restarts() {
     assert_eq!(info["limits"]["history_versions"], 5);
     assert!(info["features"].as_array().unwrap().contains(&json!("history")), "{info}");
     assert_eq!(json(&get(&server, "GET /v1/stats"))["memory"]["history"], 0);
+
     for value in ["1", "22", "333"] {
         put(&server, "/v1/keys/a", value);
         put(&server, "/v1/keys/gone", value);
     }
     assert_eq!(get(&server, "DELETE /v1/keys/gone").status, 204);
-    let answers = |server: &Server| {
+
+    let responses = |server: &Server| {
         let versions = ["a", "gone"].map(|key| get(server, &format!("GET /v1/history/{key}")).text().to_owned());
         let values: Vec<_> =
             (0..=7).map(|revision| get(server, &format!("GET /v1/keys/a?rev={revision}")).text().to_owned()).collect();
         let held = json(&get(server, "GET /v1/stats"))["memory"]["history"].clone();
         (versions, values.into_iter().filter(|text| !text.starts_with('{')).collect::<Vec<_>>(), held)
     };
-    let before = answers(&server);
+
+    let before = responses(&server);
     assert_eq!(before.1, ["1", "1", "22", "22", "333", "333", "333"]);
     assert!(before.2.as_u64().unwrap() > 0);
+
     for is_killed in [true, false, true] {
         if is_killed {
             server.kill();
@@ -118,7 +126,7 @@ fn history_is_reported_and_survives_restarts() {
             assert!(server.stop().success());
         }
         server.restart();
-        assert_eq!(answers(&server), before, "killed: {is_killed}");
+        assert_eq!(responses(&server), before, "killed: {is_killed}");
     }
 }
 
@@ -126,19 +134,21 @@ fn history_is_reported_and_survives_restarts() {
 fn history_routes_explain_how_to_enable_history() {
     let server = Server::start();
     put(&server, "/v1/keys/a", "1");
-    let answers = [
+
+    let responses = [
         get(&server, "GET /v1/keys/a?rev=1"),
         get(&server, "GET /v1/history/a"),
         roll_back(&server, "/v1/rollback/a", "", 1),
     ];
-    for answer in answers {
-        assert_eq!((answer.status, code(&answer)), (409, "history-off".into()));
+    for response in responses {
+        assert_eq!((response.status, code(&response)), (409, "history-off".into()));
         assert!(
-            answer.text().contains("--history N") && answer.text().contains("history.versions"),
+            response.text().contains("--history N") && response.text().contains("history.versions"),
             "{}",
-            answer.text()
+            response.text()
         );
     }
+
     let info = json(&get(&server, "GET /v1/info"));
     assert_eq!(info["limits"]["history_versions"], 0);
     assert!(!info["features"].as_array().unwrap().contains(&json!("history")), "{info}");

@@ -35,10 +35,11 @@ fn malformed_request_closes_its_connection_and_changes_nothing() {
         let mut connection = RawConnection::open(server.address());
         connection.send(frame);
         connection.finish_sending();
-        let answer = connection.wait_until_closed();
-        let accepted = answer.windows(4).any(|window| window == b" 20\x00") || answer.starts_with(b"HTTP/1.1 2");
-        assert!(!accepted, "{} was accepted: {}", frame.escape_ascii(), answer.escape_ascii());
+        let response = connection.wait_until_closed();
+        let accepted = response.windows(4).any(|window| window == b" 20\x00") || response.starts_with(b"HTTP/1.1 2");
+        assert!(!accepted, "{} was accepted: {}", frame.escape_ascii(), response.escape_ascii());
     }
+
     assert_eq!(client(&server).stats().unwrap().revision, 0);
 }
 
@@ -61,6 +62,7 @@ fn oversized_request_heads_are_rejected() {
     let many: String = (0..200).map(|n| format!("x-{n}: 1\r\n")).collect();
     let large = format!("x: {}\r\n", "y".repeat(300_000));
     let long = "k".repeat(70_000);
+
     for (request, status) in [
         (format!("GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n{many}\r\n"), 431),
         (format!("GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n{large}\r\n"), 431),
@@ -125,10 +127,11 @@ fn invalid_requests_get_problem_responses() {
         ("POST /v1/mget\nContent-Type: text/plain\n", b"{}", 415),
         ("POST /v1/mget\nContent-Type: application/json\nAccept: text/html\n", b"{\"keys\":[]}", 406),
     ] {
-        let answer = ask(server.address(), head, body);
-        assert_eq!(answer.status, status, "{head}: {}", answer.text());
-        assert_eq!(answer.header("content-type"), Some("application/problem+json"), "{head}");
+        let response = ask(server.address(), head, body);
+        assert_eq!(response.status, status, "{head}: {}", response.text());
+        assert_eq!(response.header("content-type"), Some("application/problem+json"), "{head}");
     }
+
     for body in [
         "",
         "{",
@@ -141,9 +144,10 @@ fn invalid_requests_get_problem_responses() {
         "{\"keys\":[1]}",
         "[[[[[[",
     ] {
-        let answer = ask(server.address(), &format!("POST /v1/mget\n{json}"), body.as_bytes());
-        assert!(matches!(answer.status, 400 | 422), "{body}: {}", answer.text());
+        let response = ask(server.address(), &format!("POST /v1/mget\n{json}"), body.as_bytes());
+        assert!(matches!(response.status, 400 | 422), "{body}: {}", response.text());
     }
+
     for body in [
         &b"\xff"[..],
         b"\x9f",
@@ -152,9 +156,10 @@ fn invalid_requests_get_problem_responses() {
         b"\x1b\xff\xff\xff\xff\xff\xff\xff\xff",
         &[0x81; 100_000],
     ] {
-        let answer = ask(server.address(), "POST /v1/mget\nContent-Type: application/cbor\n", body);
-        assert!(matches!(answer.status, 400 | 422), "{:?}: {}", &body[..body.len().min(9)], answer.text());
+        let response = ask(server.address(), "POST /v1/mget\nContent-Type: application/cbor\n", body);
+        assert!(matches!(response.status, 400 | 422), "{:?}: {}", &body[..body.len().min(9)], response.text());
     }
+
     assert_eq!(client(&server).stats().unwrap().revision, 0);
 }
 
@@ -169,6 +174,7 @@ fn pipelined_responses_are_in_order() {
         bytes.extend(crate::rest::support::request("GET /v1/keys/%zz", b""));
     }
     connection.send(&bytes);
+
     for n in 0..100 {
         assert_eq!(connection.read_response().status, 201);
         assert_eq!(connection.read_response().text(), n.to_string());

@@ -58,6 +58,7 @@ fn odd_keys() -> Vec<Vec<u8>> {
     ]
     .map(|key| key.as_bytes().to_vec())
     .into();
+
     keys.extend((0..=255).map(|byte| vec![byte]));
     keys.push((0..=255).collect());
     keys.push(b"\xff\xfe/..".to_vec());
@@ -72,17 +73,20 @@ fn unusual_keys_keep_distinct_values() {
     let server = Server::start();
     let client = client(&server);
     let keys: HashSet<Vec<u8>> = odd_keys().into_iter().collect();
+
     for key in &keys {
         let mut value = key.clone();
         value.extend_from_slice(b" is my key");
         client.set(key, value).unwrap();
     }
+
     for key in &keys {
         let value = client.get(key).unwrap().unwrap_or_else(|| panic!("{} is missing", key.escape_ascii()));
-        let (own, rest) = value.bytes.split_at(key.len());
-        assert!(own == key && rest == b" is my key", "{} has another key's value", key.escape_ascii());
+        let (prefix, rest) = value.bytes.split_at(key.len());
+        assert!(prefix == key && rest == b" is my key", "{} has another key's value", key.escape_ascii());
         assert_eq!(client.head(key).unwrap().unwrap().size as usize, value.bytes.len());
     }
+
     let listed: Vec<Vec<u8>> = client
         .pages(ListOptions { limit: Some(7), values: ListValues::None, ..ListOptions::default() })
         .flat_map(|page| page.unwrap().items)
@@ -90,6 +94,7 @@ fn unusual_keys_keep_distinct_values() {
         .collect();
     assert_eq!(listed.len(), keys.len());
     assert_eq!(listed.into_iter().collect::<HashSet<_>>(), keys);
+
     for key in &keys {
         assert!(client.delete(key).unwrap().found);
         assert!(client.get(key).unwrap().is_none());
@@ -115,6 +120,7 @@ fn all_key_encodings_address_the_same_key() {
         ("/v1/keys/%F0%9F%98%80", "/v1/k64/8J-YgA", r#"{"key":"😀"}"#),
         ("/v1/keys/%F0%9F%98%80", "/v1/k64/8J-YgA", r#"{"key_b64":"8J-YgA"}"#),
     ];
+
     for (path, base64, item) in forms {
         assert!(matches!(ask(server.address(), &format!("PUT {path}"), path.as_bytes()).status, 201 | 204), "{path}");
         let got = ask(server.address(), &format!("GET {base64}"), b"");
@@ -157,14 +163,17 @@ fn hundred_thousand_random_keys_round_trip() {
             assert!(found.value == value(n), "key {n} has the wrong value");
         }
     }
+
     // Also read every hundredth key with a single GET.
     for n in (0..KEYS).step_by(100) {
         assert!(client.get(key(n)).unwrap().unwrap().bytes == value(n), "key {n}");
     }
+
     for batch in (0..KEYS).step_by(BATCH) {
         let deletes = (batch..batch + BATCH).map(|n| Delete::new(Key::new(key(n)).unwrap())).collect();
         assert_eq!(client.delete_many(deletes, true).unwrap().deleted, BATCH as u64);
     }
+
     let stats = client.stats().unwrap();
     assert_eq!((stats.keys, stats.value_bytes, stats.key_bytes), (0, 0, 0));
     let ops = (stats.ops.get, stats.ops.set, stats.ops.delete);

@@ -8,7 +8,9 @@ use super::support::{ask, client, json};
 use crate::resp::deployments::{expect, open};
 
 fn check(server: &Server) {
-    let (client, redis, text) = (client(server), &mut open(server), "x".repeat(300_000));
+    let client = client(server);
+    let redis = &mut open(server);
+    let text = "x".repeat(300_000);
     client.set("s", text.clone()).unwrap();
     assert_eq!(client.append("s", "end").unwrap(), 300_003);
     expect(
@@ -25,6 +27,7 @@ fn check(server: &Server) {
             "(integer) 1",
         ],
     );
+
     let text = format!("xyy{}end", &text[3..]);
     for request in [&["GET", "s"][..], &["GETEX", "s"], &["EVAL", "return redis.call('get', KEYS[1])", "1", "s"]] {
         assert!(redis.command(request).to_string() == format!("\"{text}\""), "{request:?}");
@@ -34,12 +37,15 @@ fn check(server: &Server) {
     assert!(value.bytes == text && ask(server.address(), "GET /v1/keys/s?db=0", b"").body == text.as_bytes());
     assert_eq!(client.head("s").unwrap().unwrap().size, 300_003);
     assert!(client.get_many(&["s", "other"]).unwrap().items[0].found.as_ref().unwrap().value == text);
+
     let transaction = json!({"ops": [{"op": "get", "key": "s"}, {"op": "set", "key": "other", "value": "1"}]});
     assert!(
         json(&ask(server.address(), "POST /v1/txn", transaction.to_string().as_bytes())).to_string().contains(&text)
     );
+
     let listed = json(&ask(server.address(), "GET /v1/keys?prefix=s", b""))["items"][0].take();
     assert_eq!((&listed["size"], &listed["content_type"]), (&json!(300_003), &json!("application/octet-stream")));
+
     for sorted in [false, true] {
         let pieces = client.export(ExportOptions { prefix: Vec::new(), sorted, format: Format::Json }).unwrap();
         let export = String::from_utf8(pieces.map(Result::unwrap).collect::<Vec<_>>().concat()).unwrap();
@@ -53,6 +59,7 @@ fn check(server: &Server) {
         panic!("the watch has no commit")
     };
     assert!(matches!(&commit.events[..], [WatchEvent::Set { value, .. }] if *value == format!("{text}!")));
+
     expect(redis, "RENAME s renamed; STRLEN renamed", &["OK", "(integer) 300003"]);
 }
 

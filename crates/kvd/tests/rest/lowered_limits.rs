@@ -41,9 +41,11 @@ fn lowered() -> (Server, Revision) {
     let client_before = client(&server);
     let first = client_before.set(key(), value(b'1')).unwrap().etag.unwrap().revision;
     client_before.set(key(), value(b'2')).unwrap();
+
     let items: String = (0..KEYS).map(|n| format!("{{\"key\":\"a{n}\",\"value\":\"{n}\"}}\n")).collect();
     let file = format!("{{\"kvd_export\":1}}\n{items}{{\"end\":true,\"items\":{KEYS}}}\n");
     client_before.import(Import::default(), Cursor::new(file)).unwrap();
+
     assert!(server.stop().success());
     for limit in LOWERED {
         server.launch_mut().args.extend(["--set".to_owned(), format!("limits.{limit}")]);
@@ -60,16 +62,20 @@ fn oversized_stored_data_can_be_read_restored_and_deleted() {
     assert_eq!(client.head(key()).unwrap().unwrap().size, VALUE_BYTES as u64);
     assert!(client.get_at(key(), first).unwrap().unwrap().bytes == value(b'1'));
     assert_eq!(client.history(key()).unwrap().unwrap().items.len(), 2);
+
     assert_eq!(client.ttl(key()).unwrap().unwrap().ttl_ms, None);
     assert!(client.expire(key(), Duration::from_secs(1_000)).unwrap());
     assert!(client.ttl(key()).unwrap().unwrap().ttl_ms.unwrap() > 900_000);
     client.rollback(key(), first).unwrap();
     assert!(client.get(key()).unwrap().unwrap().bytes == value(b'1'));
+
     let listed = client.pages(ListOptions::of_prefix(vec![0xfe; 11])).map(|page| page.unwrap().items.len());
     assert_eq!(listed.sum::<usize>(), 1);
+
     // A new write is client input, so the lowered limits apply.
     let refused = client.set(key(), "3").unwrap_err();
     assert_eq!(refused.problem().unwrap().limit().unwrap().name, "key_bytes_max", "{refused}");
+
     assert!(client.delete(key()).unwrap().found);
     assert!(client.get(key()).unwrap().is_none());
 }
@@ -79,16 +85,18 @@ fn oversized_stored_data_is_accessible_in_transactions() {
     let (server, _) = lowered();
     let mut resp = RespConnection::open(server.resp_address());
     assert_eq!(resp.command(&[b"RENAME".to_vec(), key(), b"big".to_vec()]).to_string(), "OK");
+
     let transaction = begin(server.address(), "read-write");
     assert_eq!(transaction.ask("PUT /v1/ttl/big?ttl=1h", b"").status, 204);
     assert_eq!(transaction.ask("PUT /v1/keys/small", b"1").status, 201);
     assert_eq!(transaction.ask("GET /v1/keys/big", b"").body.len(), VALUE_BYTES);
     assert_eq!(transaction.commit().status, 200);
     assert!(client(&server).ttl("big").unwrap().unwrap().ttl_ms.is_some());
+
     let body =
         br#"{"checks":[{"key":"big","exists":true}],"ops":[{"op":"get","key":"big"},{"op":"delete","key":"big"}]}"#;
-    let answer = json(&ask(server.address(), "POST /v1/txn\nContent-Type: application/json\n", body));
-    assert_eq!(answer["results"][0]["value"].as_str().unwrap().len(), VALUE_BYTES);
+    let response = json(&ask(server.address(), "POST /v1/txn\nContent-Type: application/json\n", body));
+    assert_eq!(response["results"][0]["value"].as_str().unwrap().len(), VALUE_BYTES);
     assert!(client(&server).get("big").unwrap().is_none());
 }
 
@@ -100,8 +108,9 @@ fn oversized_stored_data_is_accessible_over_resp() {
         let more = more.iter().map(|argument| argument.as_bytes().to_vec());
         resp.command(&[name.as_bytes().to_vec(), key()].into_iter().chain(more).collect::<Vec<_>>())
     };
+
     assert_eq!(on_key("GET", &[]), RespReply::Bulk(value(b'2').to_vec()));
-    for (command, arguments, answer) in [
+    for (command, arguments, response) in [
         ("STRLEN", &[][..], "(integer) 3000000"),
         ("TTL", &[], "(integer) -1"),
         ("EXPIRE", &["100"], "(integer) 1"),
@@ -111,19 +120,23 @@ fn oversized_stored_data_is_accessible_over_resp() {
         ("RENAME", &["big"], "OK"),
         ("DEL", &["x"], "(integer) 0"),
     ] {
-        assert_eq!(on_key(command, arguments).to_string(), answer, "{command}");
+        assert_eq!(on_key(command, arguments).to_string(), response, "{command}");
     }
+
     // An oversized value can be modified as long as it does not grow.
     assert_eq!(resp.run_line("SETRANGE big 2999999 x"), "(integer) 3000000");
     assert_eq!(resp.run_line("GETRANGE big -2 -1"), "\"2x\"");
     for grown in ["SETRANGE big 2999999 xx", "APPEND big x"] {
         assert!(resp.run_line(grown).contains("exceeds maximum allowed size"), "{grown}");
     }
+
     resp.run_line("MULTI");
     resp.run_line("GET big");
     resp.run_line("DEL big copy");
-    let RespReply::Array(answers) = resp.command(&["EXEC"]) else { panic!("expected an array") };
-    assert!(answers[0] == RespReply::Bulk([&value(b'2')[1..], b"x"].concat()) && answers[1] == RespReply::Integer(2));
+    let RespReply::Array(responses) = resp.command(&["EXEC"]) else { panic!("expected an array") };
+    assert!(
+        responses[0] == RespReply::Bulk([&value(b'2')[1..], b"x"].concat()) && responses[1] == RespReply::Integer(2)
+    );
 }
 
 #[test]
@@ -149,11 +162,13 @@ fn value_at_the_size_limit_can_be_reimported() {
     let args: Vec<&str> = limits.iter().flat_map(|limit| ["--set", limit]).collect();
     let server = Server::start_with(&args);
     let client = client(&server);
+
     // The value is not UTF-8, so JSON encodes it in base64, which is a third longer.
     let value = Bytes::from(vec![0xff; 6 << 20]);
     client.set("large", value.clone()).unwrap();
     let file = client.export(ExportOptions::default()).unwrap().map(Result::unwrap).collect::<Vec<Bytes>>().concat();
     assert!(file.len() > 8 << 20);
+
     client.delete_all().unwrap();
     client.import(Import::default(), Cursor::new(file)).unwrap();
     assert!(client.get("large").unwrap().unwrap().bytes == value);
@@ -174,6 +189,7 @@ fn prefixes_and_cursors_too_long_for_a_url_work() {
     for key in [&first, &second] {
         client.set(key, "1").unwrap();
     }
+
     for sorted in [true, false] {
         let options = ListOptions { sorted, limit: Some(1), ..ListOptions::of_prefix(key()) };
         let pages = client.pages(options).flat_map(|page| page.unwrap().items);
@@ -181,13 +197,16 @@ fn prefixes_and_cursors_too_long_for_a_url_work() {
         listed.sort();
         assert!(listed == [first.clone(), second.clone()], "{} keys, sorted: {sorted}", listed.len());
     }
+
     let export = client.export(ExportOptions { prefix: key(), ..ExportOptions::default() }).unwrap();
     let file = export.map(Result::unwrap).collect::<Vec<Bytes>>().concat();
     assert!(file.ends_with(b"{\"end\":true,\"items\":2}\n"));
+
     assert_eq!(client.delete_prefix(key()).unwrap().deleted, 2);
     let watched = client.watch(WatchOptions { prefix: key(), from: Some(Revision(1)) }).next();
     assert!(matches!(watched, Some(Ok(_))), "{watched:?}");
     assert_eq!(client.pages(ListOptions::default()).map(|page| page.unwrap().items.len()).sum::<usize>(), 1);
+
     let refused = ask(server.address(), "GET /v1/keys?query=header", b"");
     assert_eq!((refused.status, code(&refused)), (400, "bad-header".to_owned()));
 }

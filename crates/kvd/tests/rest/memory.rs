@@ -76,9 +76,10 @@ fn full(refused: &RawResponse) -> (u16, String, bool) {
 fn write_that_can_never_fit_is_not_retryable() {
     let server = Server::start_with(&["--max-memory", "4MiB"]);
     let address = server.address();
-    let (most, half) = (vec![b'v'; 4 << 20], "v".repeat(2 << 20));
+    let whole_limit = vec![b'v'; 4 << 20];
+    let half = "v".repeat(2 << 20);
     for (request, body) in [
-        ("PUT /v1/keys/a", most.clone()),
+        ("PUT /v1/keys/a", whole_limit.clone()),
         // The body of a batch request stays in memory while the request executes, so the value counts twice.
         ("POST /v1/mset", format!(r#"{{"items":[{{"key":"a","value":"{half}"}}]}}"#).into_bytes()),
         ("POST /v1/txn", format!(r#"{{"ops":[{{"op":"set","key":"a","value":"{half}"}}]}}"#).into_bytes()),
@@ -86,10 +87,12 @@ fn write_that_can_never_fit_is_not_retryable() {
         let refused = ask(address, &format!("{request}\nContent-Type: application/json\n"), &body);
         assert_eq!(full(&refused), (507, "memory-full".to_owned(), false), "{request}: {}", refused.text());
     }
+
     let client = client(&server);
     client.set("a", half.clone()).unwrap();
     let refused = client.append("a", half.clone()).unwrap_err();
     assert_eq!((refused.code(), refused.is_retryable()), (Some("memory-full"), false), "{refused}");
+
     // This write would fit after a delete, so the error is retryable.
     let refused = client.set("b", half.clone()).unwrap_err();
     assert_eq!((refused.code(), refused.is_retryable()), (Some("memory-full"), true), "{refused}");
@@ -102,6 +105,7 @@ fn write_that_can_never_fit_is_not_retryable() {
     client.delete("b").unwrap();
     let imported = ask(address, "POST /v1/import", file.as_bytes());
     assert_eq!(imported.status, 200, "{}", imported.text());
+
     client.delete("b").unwrap();
     let endless = format!("{{\"kvd_export\":1}}\n{{\"key\":\"{}", "k".repeat(7 << 20));
     assert_eq!(full(&ask(address, "POST /v1/import", endless.as_bytes())), (507, "memory-full".to_owned(), false));
@@ -124,6 +128,7 @@ fn evicting_server_accepts_every_write_that_fits() {
     // Allow some slack for memory that a worker has retired but not yet passed on for reclamation.
     let used = client.stats().unwrap().memory.used;
     assert!(used <= LIMIT + (1 << 20), "{used}");
+
     let stats = settled(&client);
     assert!((250..420).contains(&stats.keys), "{} keys are left", stats.keys);
     assert_eq!((stats.keys + stats.evicted, stats.rejected), (1_000, 0));
@@ -135,15 +140,15 @@ fn evicting_server_accepts_every_write_that_fits() {
     assert_eq!(client.stats().unwrap().keys, stats.keys);
 
     // A key that a client has seen as evicted must still be absent after a crash.
-    let is_there = |client: &Client| -> Vec<bool> {
+    let presence = |client: &Client| -> Vec<bool> {
         (0..1_000).map(|number| client.get(format!("k{number}")).unwrap().is_some()).collect()
     };
-    let before = is_there(&client);
+    let before = presence(&client);
     server.kill();
     server.restart();
-    let after = is_there(&crate::rest::support::client(&server));
+    let after = presence(&crate::rest::support::client(&server));
     assert!(before.iter().zip(&after).all(|(before, after)| *before || !after), "an evicted key came back");
-    assert!(after.iter().filter(|there| **there).count() >= 250);
+    assert!(after.iter().filter(|is_present| **is_present).count() >= 250);
 }
 
 #[test]
@@ -169,9 +174,11 @@ fn in_flight_bodies_evict_at_most_half_of_a_cache() {
     while client.stats().unwrap().memory.buffers < 1_500_000 {}
     let busy = ask(server.address(), "PUT /v1/keys/other", &[b'v'; 1_000_000]);
     assert_eq!((busy.status, code(&busy)), (503, "busy".to_owned()));
+
     client.set("small", "value").unwrap();
-    let left = settled(&client).keys;
-    assert!(left >= keys * 2 / 5 && left < keys, "{left} of {keys}");
+    let remaining = settled(&client).keys;
+    assert!(remaining >= keys * 2 / 5 && remaining < keys, "{remaining} of {keys}");
+
     slow.send(&[b'v'; 500_000]);
     assert!(slow.read_response().status < 300);
     assert_eq!(client.get("slow").unwrap().unwrap().bytes.len(), 2_000_000);
@@ -184,14 +191,17 @@ fn in_flight_bodies_count_toward_the_limit() {
     for number in 0..20 {
         client.set(format!("k{number}"), vec![b'v'; 100_000]).unwrap();
     }
+
     // Send part of a body and never finish it.
     let mut slow = RawConnection::open(server.address());
     slow.send(b"PUT /v1/keys/slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3000000\r\n\r\n");
     slow.send(&vec![b'v'; 1_500_000]);
     let buffers = || json(&ask(server.address(), "GET /v1/stats", b""))["memory"]["buffers"].as_u64().unwrap();
     while buffers() < 1_500_000 {}
+
     let refused = client.set("one more", vec![b'v'; 1_000_000]).unwrap_err();
     assert_eq!(refused.code(), Some("memory-full"), "{refused}");
+
     drop(slow);
     while buffers() > 0 {}
     client.set("one more", vec![b'v'; 1_000_000]).unwrap();
@@ -207,6 +217,7 @@ fn unread_response_is_counted_until_it_is_sent() {
     for key in &keys {
         client.set(key, vec![b'v'; 15_000]).unwrap();
     }
+
     let buffers = || json(&ask(server.address(), "GET /v1/stats", b""))["memory"]["buffers"].as_u64().unwrap();
     let body = serde_json::json!({ "keys": keys }).to_string();
     let mut unread: Vec<RawConnection> = (0..20).map(|_| RawConnection::open(server.address())).collect();
@@ -214,6 +225,7 @@ fn unread_response_is_counted_until_it_is_sent() {
         connection.send(&request("POST /v1/mget", body.as_bytes()));
     }
     while buffers() < 20 * 375_000 {}
+
     for connection in &mut unread {
         assert_eq!(connection.read_response().status, 200);
     }

@@ -11,13 +11,16 @@ use crate::rest::support::{ask, code, json};
 /// and that no sample is repeated.
 pub(crate) fn samples(response: &RawResponse) -> BTreeMap<String, f64> {
     assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
-    let (mut samples, mut families) = (BTreeMap::new(), Vec::new());
+    let mut samples = BTreeMap::new();
+    let mut families = Vec::new();
     let mut lines = response.text().strip_suffix('\n').expect("the last line ends with a newline").lines();
     let mut line = lines.next();
+
     while let Some(help) = line {
         let (name, help) = help.strip_prefix("# HELP ").and_then(|help| help.split_once(' ')).expect(help);
         assert!(help.ends_with('.') && !families.contains(&name), "{name} {help}");
         families.push(name);
+
         let kind = lines.next().and_then(|kind| kind.strip_prefix("# TYPE ")?.strip_prefix(name)).expect(name);
         let (expected, suffixes) = match name {
             _ if name.ends_with("_total") => (" counter", &[""][..]),
@@ -25,10 +28,11 @@ pub(crate) fn samples(response: &RawResponse) -> BTreeMap<String, f64> {
             _ => (" gauge", &[""][..]),
         };
         assert_eq!(kind, expected, "{name}");
+
         line = lines.next();
         while let Some(sample) = line.filter(|line| !line.starts_with('#')) {
             let (series, value) = sample.rsplit_once(' ').expect(sample);
-            let suffix = series.split('{').next().and_then(|own| own.strip_prefix(name));
+            let suffix = series.split('{').next().and_then(|base_name| base_name.strip_prefix(name));
             assert!(suffix.is_some_and(|suffix| suffixes.contains(&suffix)), "{series} in {name}");
             assert!(samples.insert(series.to_owned(), value.parse().expect(sample)).is_none(), "{series} twice");
             line = lines.next();
@@ -45,6 +49,7 @@ fn metrics_match_the_stats() {
     ask("GET /v1/keys/a", b"");
     ask("GET /v1/keys/b", b"");
     ask("DELETE /v1/keys/b", b"");
+
     let stats = json(&ask("GET /v1/stats", b""));
     let samples = samples(&ask("GET /metrics", b""));
     for (series, pointer, value) in [
@@ -62,10 +67,12 @@ fn metrics_match_the_stats() {
     ] {
         assert_eq!((samples[series], stats.pointer(pointer).unwrap().as_f64()), (value, Some(value)), "{series}");
     }
+
     assert_eq!(
         samples[concat!("kvd_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\",policy=\"interval\"}")],
         1.0
     );
+
     assert_eq!(ask("HEAD /metrics", b"").status, 200);
     assert_eq!(code(&ask("GET /metrics?a=b", b"")), "bad-query");
 }

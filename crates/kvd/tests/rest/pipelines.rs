@@ -15,6 +15,7 @@ fn responses_of_all_sizes_are_complete_and_in_order() {
     for size in sizes {
         client(&server).set(format!("k{size}"), value(size)).unwrap();
     }
+
     let mut connection = RawConnection::open(server.address());
     let rounds = 20;
     let round: Vec<u8> = sizes.iter().flat_map(|size| request(&format!("GET /v1/keys/k{size}"), b"")).collect();
@@ -31,6 +32,7 @@ fn late_reader_gets_every_response() {
     for key in 0..10 {
         client(&server).set(format!("k{key}"), value(key)).unwrap();
     }
+
     // The queued responses far exceed the socket buffers.
     let mut connection = RawConnection::open(server.address());
     let ten: Vec<u8> = (0..10).flat_map(|key| request(&format!("GET /v1/keys/k{key}"), b"")).collect();
@@ -46,9 +48,11 @@ fn half_closed_connection_gets_every_response() {
     let mut connection = RawConnection::open(server.address());
     let get = request("GET /healthz", b"");
     let put = request("PUT /v1/keys/a", b"value");
+
     // The last request waits for an fsync, so the server sees the end of the input while that request is in flight.
     connection.send(&[&get[..], &get, &put, &get, &put].concat());
     connection.finish_sending();
+
     for status in [200, 200, 201, 200, 204] {
         assert_eq!(connection.read_response().status, status);
     }
@@ -81,6 +85,7 @@ fn requests_before_a_malformed_one_get_responses() {
 fn mixed_pipeline_works_when_split_at_any_byte() {
     let server = Server::start();
     client(&server).set("a", "1").unwrap();
+
     let get = request("GET /v1/keys/a", b"");
     let chunked =
         b"PUT /v1/keys/c HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
@@ -89,6 +94,7 @@ fn mixed_pipeline_works_when_split_at_any_byte() {
     let conditional = b"GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nRange: bytes=0-0\r\n\r\n";
     let put = request("PUT /v1/keys/b", b"two");
     let refused = request("PUT /v1/keys/a?nonsense", b"a body that nobody reads");
+
     let requests: [(&[u8], u16, &[u8]); 13] = [
         (plain, 200, b"1"),
         (plain, 200, b"1"),
@@ -105,11 +111,13 @@ fn mixed_pipeline_works_when_split_at_any_byte() {
         (plain, 200, b"1"),
     ];
     let all: Vec<u8> = requests.iter().flat_map(|(request, ..)| request.iter().copied()).collect();
+
     for cut in 1..all.len() {
         client(&server).delete("b").unwrap();
         client(&server).delete("c").unwrap();
         let mut connection = RawConnection::open(server.address());
         connection.send(&all[..cut]);
+
         // Read the responses to the complete requests before sending the rest, so that the server has read up to the
         // split.
         let mut end = 0;
@@ -140,6 +148,7 @@ fn both_paths_answer_a_put_alike() {
                 );
                 connection.send(&[head.as_bytes(), &[0; 9_000]].concat());
                 let response = connection.read_response();
+
                 let mut names: Vec<_> = response.headers.iter().map(|(name, _)| name.to_lowercase()).collect();
                 names.sort();
                 let revision = response.header("kvd-revision").map(str::to_owned);
@@ -148,6 +157,7 @@ fn both_paths_answer_a_put_alike() {
                 assert!(revision.iter().all(is_tagged));
                 (response.status, names, revision)
             };
+
             [put(0), put(0), (1..1_000).map(put).find(|(status, ..)| *status != 201).unwrap()]
         });
         assert_eq!((fast.each_ref().map(|(status, ..)| *status), &fast), ([201, 204, 507], &slow));

@@ -31,8 +31,8 @@ fn stalled_body_gets_408() {
     for line in ["PUT /v1/keys/a", "POST /v1/import"] {
         let mut slow = RawConnection::open(server.address());
         slow.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 10\r\n\r\n12345").as_bytes());
-        let answer = slow.read_response();
-        assert_eq!((answer.status, code(&answer).as_str()), (408, "request-timeout"), "{line}");
+        let response = slow.read_response();
+        assert_eq!((response.status, code(&response).as_str()), (408, "request-timeout"), "{line}");
     }
     assert_eq!(client(&server).stats().unwrap().keys, 0);
 }
@@ -77,12 +77,14 @@ fn total_size_of_in_flight_bodies_is_limited() {
     let limits = limits.map(|limit| format!("limits.{limit}"));
     let args: Vec<&str> = limits.iter().flat_map(|limit| ["--set", limit.as_str()]).collect();
     let server = Server::start_with(&args);
+
     // Two clients each send all but the last byte of a 1 MiB body.
-    let mut begun: Vec<RawConnection> = (0..2).map(|_| RawConnection::open(server.address())).collect();
-    for connection in &mut begun {
+    let mut partial: Vec<RawConnection> = (0..2).map(|_| RawConnection::open(server.address())).collect();
+    for connection in &mut partial {
         connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1048576\r\n\r\n");
         connection.send(&vec![1; (1 << 20) - 1]);
     }
+
     // Exclude the commits that are retained for watches.
     let inbound = || {
         let stats = client(&server).stats().unwrap();
@@ -91,10 +93,12 @@ fn total_size_of_in_flight_bodies_is_limited() {
     while inbound() < (2 << 20) - 2 {
         std::thread::yield_now();
     }
+
     let refused = ask(server.address(), "PUT /v1/keys/b", &[2; 1000]);
     assert_eq!((refused.status, code(&refused).as_str()), (503, "busy"));
     assert!(refused.header("retry-after").is_some());
-    for connection in &mut begun {
+
+    for connection in &mut partial {
         connection.send(b"1");
         assert!(matches!(connection.read_response().status, 201 | 204));
     }
@@ -110,6 +114,7 @@ fn connections_over_the_limit_wait_for_a_free_slot() {
         connection.send(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n");
         assert_eq!(connection.read_response().status, 200);
     }
+
     let mut waiting = RawConnection::open(server.address());
     waiting.send(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n");
     drop(open.pop());

@@ -14,24 +14,25 @@ fn shutdown_finishes_requests_and_closes_idle_connections() {
     let mut idle = RawConnection::open(server.address());
     idle.send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(idle.read_response().status, 200);
-    let mut begun = RawConnection::open(server.address());
-    begun.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n");
-    assert_eq!(begun.read_response().status, 100, "the server is waiting for the body");
+    let mut upload = RawConnection::open(server.address());
+    upload.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n");
+    assert_eq!(upload.read_response().status, 100, "the server is waiting for the body");
 
     server.signal(Signal::TERM);
     assert!(idle.is_closed());
-    begun.send(b"0123456789");
-    assert_eq!(begun.read_response().status, 201);
-    assert!(begun.is_closed());
+    upload.send(b"0123456789");
+    assert_eq!(upload.read_response().status, 201);
+    assert!(upload.is_closed());
     assert!(server.wait().success());
 }
 
 #[test]
 fn unfinished_request_is_aborted_after_the_timeout() {
     let mut server = Server::start_with(&["--set", "server.stop_timeout=200ms"]);
-    let mut begun = RawConnection::open(server.address());
-    begun.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n");
-    assert_eq!(begun.read_response().status, 100);
+    let mut upload = RawConnection::open(server.address());
+    upload.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n");
+    assert_eq!(upload.read_response().status, 100);
+
     server.signal(Signal::TERM);
     assert!(!server.wait().success());
     assert!(server.log().contains("1 connections were still busy"), "{}", server.log());
@@ -41,9 +42,11 @@ fn unfinished_request_is_aborted_after_the_timeout() {
 fn shutdown_under_load_sends_no_partial_responses() {
     let mut server = Server::start();
     let acknowledged = AtomicUsize::new(0);
+
     thread::scope(|scope| {
         for thread in 0..4 {
-            let (server, acknowledged) = (&server, &acknowledged);
+            let server = &server;
+            let acknowledged = &acknowledged;
             let client = client(server);
             scope.spawn(move || {
                 for n in 0.. {
@@ -59,6 +62,7 @@ fn shutdown_under_load_sends_no_partial_responses() {
                 }
             });
         }
+
         // Relaxed: the counter publishes no other data.
         while acknowledged.load(Ordering::Relaxed) < 1000 {
             thread::yield_now();
@@ -66,6 +70,7 @@ fn shutdown_under_load_sends_no_partial_responses() {
         server.signal(Signal::TERM);
     });
     assert!(server.wait().success());
+
     // The last log line reports the number of keys.
     let log = server.log();
     let keys: usize =
@@ -80,6 +85,7 @@ fn connection_is_idle_after_a_large_pipeline() {
     client(&server).set("a", "1").unwrap();
     const HEAD: &str = "GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nX: ";
     let get = |bytes: usize| format!("{HEAD}{}\r\n\r\n", "x".repeat(bytes - HEAD.len() - 4));
+
     let mut connection = RawConnection::open(server.address());
     // The first pipeline exceeds the server's read buffer, and the second fills it exactly.
     for gets in [get(100).repeat(1_000), get(100).repeat(160) + &get(384)] {
@@ -88,6 +94,7 @@ fn connection_is_idle_after_a_large_pipeline() {
             assert_eq!(connection.read_response().status, 200);
         }
     }
+
     assert!(server.stop().success(), "no request had to be aborted");
     assert!(connection.is_closed());
 }

@@ -26,10 +26,10 @@ impl Session {
 
 /// Opens an interactive transaction in the given mode.
 pub(crate) fn begin(address: SocketAddr, mode: &str) -> Transaction {
-    let begun = ask(address, "POST /v1/tx", format!(r#"{{"mode":"{mode}"}}"#).as_bytes());
-    assert_eq!(begun.status, 201, "{}", begun.text());
-    let id = json(&begun)["id"].as_str().unwrap().to_owned();
-    assert_eq!(begun.header("location"), Some(&*format!("/v1/tx/{id}")));
+    let response = ask(address, "POST /v1/tx", format!(r#"{{"mode":"{mode}"}}"#).as_bytes());
+    assert_eq!(response.status, 201, "{}", response.text());
+    let id = json(&response)["id"].as_str().unwrap().to_owned();
+    assert_eq!(response.header("location"), Some(&*format!("/v1/tx/{id}")));
     Transaction { address, id }
 }
 

@@ -60,9 +60,9 @@ fn repeated_commit_returns_the_same_response() {
 /// Commits the transaction, retrying while another request is still using it.
 fn commit_when_idle(open: &Transaction) -> RawResponse {
     loop {
-        let answer = open.commit();
-        if answer.status != 409 || code(&answer) != "tx-busy" {
-            return answer;
+        let response = open.commit();
+        if response.status != 409 || code(&response) != "tx-busy" {
+            return response;
         }
     }
 }
@@ -74,11 +74,13 @@ fn data_routes_work_in_a_transaction_and_stay_isolated() {
     ask(server.address(), "PUT /v1/keys/a?ttl=1h", b"1");
     let open = begin(server.address(), "read-write");
     let json_body = "Content-Type: application/json";
+
     assert_eq!(open.ask("PUT /v1/keys/b\nContent-Type: text/plain", b"2").status, 201);
     let got = open.ask("GET /v1/keys/b", b"");
     assert_eq!((got.status, got.text(), got.header("content-type")), (200, "2", Some("text/plain")));
     assert_eq!(open.ask("HEAD /v1/keys/b", b"").status, 200);
     assert_eq!(open.ask("POST /v1/incr/b?by=5", b"").status, 200);
+
     let mset = br#"{"items":[{"key":"c","value":"3"},{"key":"d","value":"4","if":{"absent":true}}]}"#;
     assert_eq!(open.ask(&format!("POST /v1/mset\n{json_body}"), mset).status, 200);
     let refused = open.ask(&format!("POST /v1/mset\n{json_body}"), mset);
@@ -88,16 +90,20 @@ fn data_routes_work_in_a_transaction_and_stay_isolated() {
         "the transaction sees its own \
          write"
     );
+
     let mget = open.ask(&format!("POST /v1/mget\n{json_body}"), br#"{"keys":["a","b","c","d","e"]}"#);
     let values: Vec<_> = json(&mget)["items"].as_array().unwrap().iter().map(|item| item["value"].clone()).collect();
     assert_eq!(serde_json::Value::from(values), serde_json::json!(["1", "7", "3", "4", null]));
+
     assert!(json(&open.ask("GET /v1/ttl/a", b""))["ttl_ms"].as_u64() > Some(3_500_000));
     assert_eq!(open.ask("DELETE /v1/ttl/a", b"").status, 204);
     assert_eq!(open.ask("PUT /v1/ttl/b?ttl=2h", b"").status, 204);
     assert_eq!(json(&open.ask("GET /v1/ttl/a", b""))["ttl_ms"], serde_json::Value::Null);
+
     assert_eq!(open.ask("PUT /v1/keys/c?return=previous", b"33").text(), "3");
     let shown = open.ask("PUT /v1/keys/c\nPrefer: return=representation", b"333");
     assert_eq!((shown.text(), shown.header("preference-applied")), ("333", Some("return=representation")));
+
     let deleted = open.ask(&format!("POST /v1/mdelete\n{json_body}"), br#"{"keys":["d","e"]}"#);
     assert_eq!(json(&deleted)["deleted"], 1);
     assert_eq!(status_and_code(&open.ask("PUT /v1/keys/c\nIf-None-Match: *", b"x")).0, 412);
@@ -108,10 +114,12 @@ fn data_routes_work_in_a_transaction_and_stay_isolated() {
     }
     assert!(json(&outside("GET /v1/ttl/a"))["ttl_ms"].as_u64().is_some());
     assert_eq!(json(&outside("GET /v1/stats"))["transactions"], 1);
+
     let committed = open.commit();
     assert_eq!(committed.status, 200, "{}", committed.text());
     let revision = json(&committed)["revision"].as_u64().unwrap();
     assert_eq!(revision, 2, "the transaction is a single commit");
+
     let mget = ask(server.address(), "POST /v1/mget", br#"{"keys":["a","b","c","d"]}"#);
     let items = json(&mget);
     let values: Vec<_> = items["items"].as_array().unwrap().iter().map(|item| item["value"].clone()).collect();
@@ -128,6 +136,7 @@ fn uncommitted_write_has_no_etag_and_matches_none() {
     let old = before.header("etag").unwrap().to_owned();
     let revision = json(&ask(server.address(), "GET /v1/stats", b""))["revision"].as_u64().unwrap();
     let zero = format!("{}-0\"", old.rsplit_once('-').unwrap().0);
+
     let open = begin(server.address(), "read-write");
     assert_eq!(
         open.ask("GET /v1/keys/e", b"").header("etag"),
@@ -135,13 +144,15 @@ fn uncommitted_write_has_no_etag_and_matches_none() {
         "the transaction has not written the \
          key yet"
     );
+
     let json_body = "Content-Type: application/json";
     let untagged = |head: &str, body: &[u8], status: u16| {
-        let answer = open.ask(head, body);
-        let found = (answer.status, answer.header("etag"), answer.header("kvd-revision"));
+        let response = open.ask(head, body);
+        let found = (response.status, response.header("etag"), response.header("kvd-revision"));
         assert_eq!(found, (status, None, Some("0")), "{head}");
-        answer
+        response
     };
+
     untagged(&format!("PUT /v1/keys/e\nIf-Match: {old}"), b"new", 204);
     untagged("GET /v1/keys/e", b"", 200);
     untagged("HEAD /v1/keys/e", b"", 200);
@@ -151,11 +162,13 @@ fn uncommitted_write_has_no_etag_and_matches_none() {
     untagged("DELETE /v1/ttl/e", b"", 204);
     untagged("PUT /v1/keys/gone", b"1", 201);
     untagged("DELETE /v1/keys/gone", b"", 204);
+
     let sum = untagged("POST /v1/incr/n", b"", 200);
     assert_eq!(json(&sum), serde_json::json!({"key":"n","value":1}));
     let body = br#"{"items":[{"key":"m","value":"1"}]}"#;
     let set = untagged(&format!("POST /v1/mset\n{json_body}"), body, 200);
     assert_eq!(json(&set), serde_json::json!({"revision":0,"created":1,"replaced":0,"items":[{"key":"m"}]}));
+
     let got = json(&open.ask(&format!("POST /v1/mget\n{json_body}"), br#"{"keys":["e"]}"#));
     assert_eq!((&got["revision"], &got["items"][0]["value"]), (&revision.into(), &"new".into()));
     assert_eq!((got["items"][0].get("etag"), got["items"][0].get("revision")), (None, None), "{got}");
@@ -167,10 +180,12 @@ fn uncommitted_write_has_no_etag_and_matches_none() {
         assert_eq!(open.ask(&format!("PUT /v1/keys/e\nIf-Match: {tag}"), b"x").status, 412, "{tag}");
         assert_eq!(open.ask(&format!("PUT /v1/keys/e\nIf-None-Match: {tag}"), b"new").status, 204, "{tag}");
     }
-    for asked in [0, revision] {
-        let body = format!(r#"{{"items":[{{"key":"e","value":"x","if":{{"revision":{asked}}}}}]}}"#);
-        assert_eq!(open.ask(&format!("POST /v1/mset\n{json_body}"), body.as_bytes()).status, 412, "{asked}");
+
+    for expected in [0, revision] {
+        let body = format!(r#"{{"items":[{{"key":"e","value":"x","if":{{"revision":{expected}}}}}]}}"#);
+        assert_eq!(open.ask(&format!("POST /v1/mset\n{json_body}"), body.as_bytes()).status, 412, "{expected}");
     }
+
     assert_eq!(open.ask("PUT /v1/keys/e\nIf-Match: *", b"newer").status, 204);
     let committed = json(&open.commit())["revision"].as_u64().unwrap();
     let after = ask(server.address(), "GET /v1/keys/e", b"");
@@ -184,6 +199,7 @@ fn listing_in_a_read_only_transaction_uses_one_revision() {
     for n in 0..50 {
         ask(server.address(), &format!("PUT /v1/keys/k{n:02}"), b"old");
     }
+
     let open = begin(server.address(), "read-only");
     let mut keys = Vec::new();
     let mut cursor = String::new();
@@ -191,16 +207,18 @@ fn listing_in_a_read_only_transaction_uses_one_revision() {
         // Modify the store between pages.
         ask(server.address(), &format!("PUT /v1/keys/new{page}"), b"new");
         ask(server.address(), &format!("DELETE /v1/keys/k{page:02}"), b"");
-        let answer = json(&open.ask(&format!("GET /v1/keys?limit=7&values=full{cursor}"), b""));
-        for item in answer["items"].as_array().unwrap() {
+        let response = json(&open.ask(&format!("GET /v1/keys?limit=7&values=full{cursor}"), b""));
+        for item in response["items"].as_array().unwrap() {
             assert_eq!(item["value"], "old");
             keys.push(item["key"].as_str().unwrap().to_owned());
         }
-        let Some(next) = answer["cursor"].as_str() else { break };
+        let Some(next) = response["cursor"].as_str() else { break };
         cursor = format!("&cursor={next}");
     }
+
     keys.sort();
     assert_eq!(keys, (0..50).map(|n| format!("k{n:02}")).collect::<Vec<_>>());
+
     let sorted = json(&open.ask("GET /v1/keys?sort=key&limit=2&values=none", b""));
     assert_eq!(sorted["items"], serde_json::json!([{"key":"k00"},{"key":"k01"}]));
     assert_eq!(open.commit().status, 200);
@@ -211,13 +229,17 @@ fn any_thread_serves_any_transaction() {
     let server = Server::start_with(&["--workers", "2"]);
     // Concurrent connections are distributed evenly among the worker threads.
     let mut sessions = [Session::open(server.address()), Session::open(server.address())];
-    sessions.iter_mut().for_each(|session| assert_eq!(session.ask("GET /healthz", b"").status, 200));
+    for session in &mut sessions {
+        assert_eq!(session.ask("GET /healthz", b"").status, 200);
+    }
+
     let open = begin(server.address(), "read-write");
     let header = format!("Kvd-Tx: {}\n", open.id);
     for n in 1..=20 {
         let sum = sessions[n % 2].ask(&format!("POST /v1/incr/n\n{header}"), b"");
         assert_eq!(json(&sum)["value"], n);
     }
+
     assert_eq!(sessions[0].ask(&format!("POST /v1/tx/{}/commit", open.id), b"").status, 200);
     assert_eq!(sessions[1].ask("GET /v1/keys/n", b"").text(), "20");
 }
@@ -226,20 +248,24 @@ fn any_thread_serves_any_transaction() {
 fn transaction_runs_one_request_at_a_time() {
     let server = Server::start();
     let open = begin(server.address(), "read-write");
+
     // The request is large enough to be processed on a background thread.
     let keys: Vec<String> = (0..9_000).map(|n| format!("{:>032}", n % 100)).collect();
     let body = serde_json::json!({ "keys": keys }).to_string();
     let mut connections: Vec<_> = (0..4).map(|_| RawConnection::open(server.address())).collect();
-    let asked = request(&format!("POST /v1/mget\nKvd-Tx: {}\n", open.id), body.as_bytes());
+    let mget = request(&format!("POST /v1/mget\nKvd-Tx: {}\n", open.id), body.as_bytes());
+
     let (mut done, mut busy) = (0, 0);
     for _ in 0..500 {
-        connections.iter_mut().for_each(|connection| connection.send(&asked));
         for connection in &mut connections {
-            let answer = connection.read_response();
-            match answer.status {
+            connection.send(&mget);
+        }
+        for connection in &mut connections {
+            let response = connection.read_response();
+            match response.status {
                 200 => done += 1,
                 _ => {
-                    assert_eq!(status_and_code(&answer), (409, "tx-busy".to_owned()));
+                    assert_eq!(status_and_code(&response), (409, "tx-busy".to_owned()));
                     busy += 1;
                 }
             }
@@ -248,6 +274,7 @@ fn transaction_runs_one_request_at_a_time() {
             break;
         }
     }
+
     assert!(busy > 0 && done > 0, "{done} requests succeeded, {busy} found the transaction busy");
     assert_eq!(commit_when_idle(&open).status, 200);
 }
@@ -255,26 +282,27 @@ fn transaction_runs_one_request_at_a_time() {
 #[test]
 fn idle_or_old_transactions_time_out() {
     let server = Server::start_with(&["--set", "limits.transaction_idle_timeout=2s"]);
-    let begun = Instant::now();
+    let started = Instant::now();
     let open = begin(server.address(), "read-write");
     assert_eq!(open.ask("PUT /v1/keys/a", b"1").status, 201);
+
     // Requesting statistics does not reset the transaction's idle timer.
     while json(&ask(server.address(), "GET /v1/stats", b""))["transactions"] != 0 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the transaction is still open");
+        assert!(started.elapsed() < Duration::from_secs(60), "the transaction is still open");
     }
-    assert!(begun.elapsed() >= Duration::from_secs(2));
+    assert!(started.elapsed() >= Duration::from_secs(2));
     assert_eq!(status_and_code(&open.ask("GET /v1/keys/a", b"")), (410, "transaction-ended".to_owned()));
     assert_eq!(status_and_code(&open.commit()), (410, "transaction-ended".to_owned()));
     assert_eq!(ask(server.address(), "GET /v1/keys/a", b"").status, 404);
 
     let server = Server::start_with(&["--set", "limits.transaction_age_max=300ms"]);
-    let begun = Instant::now();
+    let started = Instant::now();
     let open = begin(server.address(), "read-only");
     // The maximum age applies even to a transaction that is in constant use.
     while open.ask("GET /v1/keys/a", b"").status == 404 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the transaction is still open");
+        assert!(started.elapsed() < Duration::from_secs(60), "the transaction is still open");
     }
-    assert!(begun.elapsed() >= Duration::from_millis(300));
+    assert!(started.elapsed() >= Duration::from_millis(300));
     assert_eq!(status_and_code(&open.ask("GET /v1/keys/a", b"")), (410, "transaction-ended".to_owned()));
 }
 
@@ -290,30 +318,35 @@ fn transaction_count_and_memory_are_limited() {
 
     let bounds = ["limits.value_bytes_max=1000", "limits.batch_bytes_max=1000", "limits.transactions_bytes_max=2500"];
     let server = Server::start_with(&bounds.map(|bound| ["--set", bound]).concat());
-    let (one, two) = (begin(server.address(), "read-write"), begin(server.address(), "read-write"));
-    assert_eq!(one.ask("PUT /v1/keys/a", &[b'x'; 900]).status, 201);
+    let first = begin(server.address(), "read-write");
+    let second = begin(server.address(), "read-write");
+
+    assert_eq!(first.ask("PUT /v1/keys/a", &[b'x'; 900]).status, 201);
     assert_eq!(
-        one.ask("PUT /v1/keys/b", &[b'x'; 200]).status,
+        first.ask("PUT /v1/keys/b", &[b'x'; 200]).status,
         413,
         "the batch size limit applies to each \
          transaction"
     );
-    let refused = two.ask("PUT /v1/keys/c", &[b'x'; 900]);
+
+    let refused = second.ask("PUT /v1/keys/c", &[b'x'; 900]);
     let problem: serde_json::Value = serde_json::from_slice(&refused.body).unwrap();
     assert_eq!(status_and_code(&refused), (429, "too-many-transactions".to_owned()), "{problem}");
     assert_eq!((&problem["limit_name"], &problem["limit"]), (&"transactions_bytes_max".into(), &2500.into()));
-    assert_eq!(one.commit().status, 200);
-    assert_eq!(two.ask("PUT /v1/keys/c", &[b'x'; 900]).status, 201, "the first transaction has released its memory");
-    assert_eq!(two.commit().status, 200);
+
+    assert_eq!(first.commit().status, 200);
+    assert_eq!(second.ask("PUT /v1/keys/c", &[b'x'; 900]).status, 201, "the first transaction has released its memory");
+    assert_eq!(second.commit().status, 200);
 
     // Repeated reads of a key are counted once. Changing a TTL counts the entire value, which has to be rewritten.
-    let (one, two) = (begin(server.address(), "read-write"), begin(server.address(), "read-write"));
+    let first = begin(server.address(), "read-write");
+    let second = begin(server.address(), "read-write");
     for _ in 0..20 {
-        assert_eq!(one.ask("GET /v1/keys/a", b"").status, 200);
+        assert_eq!(first.ask("GET /v1/keys/a", b"").status, 200);
     }
-    assert_eq!(one.ask("PUT /v1/ttl/a?ttl=1h", b"").status, 204);
-    assert_eq!(two.ask("PUT /v1/keys/c", &[b'x'; 900]).status, 429);
-    assert_eq!(two.ask("GET /v1/keys/c", b"").status, 200);
+    assert_eq!(first.ask("PUT /v1/ttl/a?ttl=1h", b"").status, 204);
+    assert_eq!(second.ask("PUT /v1/keys/c", &[b'x'; 900]).status, 429);
+    assert_eq!(second.ask("GET /v1/keys/c", b"").status, 200);
 }
 
 #[test]
@@ -323,32 +356,39 @@ fn transaction_ids_are_unpredictable() {
     for (at, name) in names.iter().enumerate() {
         assert!(name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit()), "{name}");
         // Two random IDs agree in about 2 of their 32 digits.
-        let alike = |other: &String| name.bytes().zip(other.bytes()).filter(|(one, two)| one == two).count();
+        let alike = |other: &String| {
+            name.bytes().zip(other.bytes()).filter(|(digit, other_digit)| digit == other_digit).count()
+        };
         assert!(names[..at].iter().all(|other| alike(other) < 16), "{names:?}");
     }
+
     for unknown in ["0".repeat(32), "x".to_owned()] {
-        let answer = ask(server.address(), &format!("GET /v1/keys/a\nKvd-Tx: {unknown}\n"), b"");
-        assert_eq!(status_and_code(&answer), (410, "transaction-ended".to_owned()));
+        let response = ask(server.address(), &format!("GET /v1/keys/a\nKvd-Tx: {unknown}\n"), b"");
+        assert_eq!(status_and_code(&response), (410, "transaction-ended".to_owned()));
     }
-    let answer = ask(server.address(), "POST /v1/tx", br#"{"mode":"write"}"#);
-    assert_eq!(status_and_code(&answer), (422, "invalid-item".to_owned()));
-    let answer = ask(server.address(), "GET /v1/stats\nKvd-Tx: x\n", b"");
-    assert_eq!(status_and_code(&answer), (400, "bad-header".to_owned()));
+
+    let response = ask(server.address(), "POST /v1/tx", br#"{"mode":"write"}"#);
+    assert_eq!(status_and_code(&response), (422, "invalid-item".to_owned()));
+    let response = ask(server.address(), "GET /v1/stats\nKvd-Tx: x\n", b"");
+    assert_eq!(status_and_code(&response), (400, "bad-header".to_owned()));
 }
 
 #[test]
 fn only_committed_transactions_survive_a_kill() {
     let mut server = Server::start_with(&["--fsync", "always"]);
-    let (done, left) = (begin(server.address(), "read-write"), begin(server.address(), "read-write"));
-    for (open, value) in [(&done, b"1"), (&left, b"2")] {
+    let committed = begin(server.address(), "read-write");
+    let uncommitted = begin(server.address(), "read-write");
+    for (open, value) in [(&committed, b"1"), (&uncommitted, b"2")] {
         assert_eq!(open.ask(&format!("PUT /v1/keys/x{}", value[0]), value).status, 201);
         assert_eq!(open.ask(&format!("PUT /v1/keys/y{}", value[0]), value).status, 201);
     }
-    assert_eq!(done.commit().status, 200);
+    assert_eq!(committed.commit().status, 200);
+
     server.kill();
     server.restart();
+
     let found = |key: &str| ask(server.address(), &format!("GET /v1/keys/{key}"), b"").status;
     assert_eq!([found("x49"), found("y49"), found("x50"), found("y50")], [200, 200, 404, 404]);
-    let gone = ask(server.address(), &format!("POST /v1/tx/{}/commit", left.id), b"");
+    let gone = ask(server.address(), &format!("POST /v1/tx/{}/commit", uncommitted.id), b"");
     assert_eq!(status_and_code(&gone), (410, "transaction-ended".to_owned()));
 }

@@ -240,10 +240,14 @@ fn every_route_is_authorized() {
     let document: Value = serde_json::from_slice(&request(&server, "", "GET /openapi.json", "").body).unwrap();
     let mut untested = BTreeSet::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
-        let methods = methods.as_object().unwrap().keys().filter(|method| *method != "parameters" && *method != "head");
         // Skip the duplicate routes that take the key in base64url.
-        untested.extend(methods.filter(|_| !path.contains("64/")).map(|method| (method.to_uppercase(), path.clone())));
+        if path.contains("64/") {
+            continue;
+        }
+        let methods = methods.as_object().unwrap().keys().filter(|method| *method != "parameters" && *method != "head");
+        untested.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
     }
+
     for (allowed, line, body, path) in ROUTES {
         for (letter, secret) in &clients {
             let response = request(&server, secret, line, body);
@@ -254,6 +258,7 @@ fn every_route_is_authorized() {
         }
         untested.remove(&(line.split(' ').next().unwrap().replace("HEAD", "GET"), (*path).to_owned()));
     }
+
     assert!(untested.is_empty(), "missing in ROUTES: {untested:?}");
 }
 
@@ -262,7 +267,10 @@ fn every_command_is_authorized() {
     let (server, clients) = start();
     let mut untested: BTreeSet<_> = kvd_redis::COMMANDS.iter().map(|spec| spec.name).collect();
     // Container commands are tested through their subcommands.
-    untested.retain(|name| !kvd_redis::COMMANDS.iter().any(|record| record.container() == Some(*name)) || *name == "command");
+    untested.retain(|name| {
+        !kvd_redis::COMMANDS.iter().any(|record| record.container() == Some(*name)) || *name == "command"
+    });
+
     // SHUTDOWN is not in the table, because the admin would stop the server with it.
     for (allowed, lines) in COMMANDS.iter().chain([&("", "shutdown")]) {
         for line in lines.split(", ") {
@@ -281,5 +289,6 @@ fn every_command_is_authorized() {
             untested.remove(line.rsplit(" then ").next().unwrap().split(' ').next().unwrap());
         }
     }
+
     assert!(untested.is_empty(), "missing in COMMANDS: {untested:?}");
 }

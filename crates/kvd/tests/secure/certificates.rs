@@ -107,6 +107,7 @@ fn a_new_certificate_differs_in_name_from_its_authority_and_lasts_825_days() {
         }
         succeeds(kvd(dir.path(), &["cert", "new", ".", "--host", "kvd"]));
         succeeds(kvd(dir.path(), &["cert", "client", ".", "kvd"]));
+
         let ca = parsed(&dir.path().join("ca.pem"));
         assert!(existing.is_none() || ca.common_name() == existing);
         for file in ["server.pem", "kvd.pem"] {
@@ -114,6 +115,7 @@ fn a_new_certificate_differs_in_name_from_its_authority_and_lasts_825_days() {
             assert!(certificate.issuer == ca.subject && !certificate.is_self_issued(), "{certificate:?}");
             assert_eq!(certificate.not_after_s - certificate.not_before_s + 1, 825 * 24 * 60 * 60);
         }
+
         assert_eq!(request(&serve(dir, "").0, "localhost", "ca.pem"), Ok(()));
     }
 }
@@ -125,8 +127,10 @@ fn no_certificate_is_created_for_a_bad_host_or_by_an_unusable_authority() {
     for host in ["db:7481", "a,b", "https://db", ""] {
         assert!(new(host).contains("one host name or IP address"), "{host}");
     }
+
     issue(dir.path(), "ca", expired(authority("old")), None);
     assert!(new("db").contains("ca.pem expired at 2001-01-01"));
+
     fs::write(dir.path().join("ca.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     assert!(new("db").contains("is not the key of a certificate in"));
     assert!(!dir.path().join("server.pem").exists());
@@ -138,6 +142,7 @@ fn a_trusted_self_signed_certificate_must_still_have_the_right_name_period_and_p
     issue(dir.path(), "server", authority("localhost"), None);
     issue(dir.path(), "other", authority("localhost"), None);
     let (mut guarded, _) = serve(dir, "");
+
     assert_eq!(request(&guarded, "localhost", "server.pem"), Ok(()));
     let error = request(&guarded, "127.0.0.1", "server.pem").unwrap_err();
     assert!(error.contains("not valid for 127.0.0.1, only for localhost"), "{error}");
@@ -161,6 +166,7 @@ fn a_trusted_self_signed_certificate_must_still_have_the_right_name_period_and_p
             (result, expected) => assert_eq!((result, expected), (Ok(()), None)),
         }
     }
+
     guarded.server.stop();
     issue(guarded.dir.path(), "server", expired(with_name("localhost")), None);
     guarded.server.restart();
@@ -174,8 +180,10 @@ fn a_certificate_from_an_authority_gets_no_exception() {
     let ca = issue(dir.path(), "ca", authority("ca"), None);
     issue(dir.path(), "server", leaf("localhost"), Some(&ca));
     let (guarded, _) = serve(dir, "");
+
     let error = request(&guarded, "localhost", "server.pem").unwrap_err();
     assert!(error.contains("was not signed by an authority in"), "{error}");
+
     let only_common_name = changed(authority("localhost"), |params| params.is_ca = IsCa::ExplicitNoCa);
     for (params, expected) in [(authority("localhost"), "(CA:TRUE)"), (only_common_name, "has no subjectAltName")] {
         issue(guarded.dir.path(), "server", params, Some(&ca));
@@ -195,14 +203,17 @@ fn the_earliest_expiry_in_the_chain_counts_and_an_expired_chain_fails_a_reload()
         let chain = ["server.pem", "intermediate.pem"].map(|file| fs::read(dir.join(file)).unwrap());
         fs::write(dir.join("server.pem"), chain.concat()).unwrap();
     };
+
     let expires_s = |guarded: &AuthServer| {
         let stats = guarded.request(&bearer(&guarded.admin), "GET /v1/stats", "");
         serde_json::from_slice::<serde_json::Value>(&stats.body).unwrap()["certificate_expires_s"].as_u64().unwrap()
     };
+
     let soon_s = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 60 * 60 * 60;
     let soon = date_time_ymd(1970, 1, 1) + Duration::from_secs(soon_s);
     write_chain(dir.path(), changed(authority("middle"), |params| params.not_after = soon));
     let (mut guarded, _) = serve(dir, "");
+
     assert_eq!(expires_s(&guarded), soon_s);
     let log = guarded.server.log();
     assert!(log.contains("certificate 2 in") && log.contains("expires in 2 days"), "{log}");
@@ -233,11 +244,13 @@ fn a_server_warns_only_of_addresses_that_its_certificate_does_not_cover() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    let (one, all) = ("server.listen=tls:192.0.2.1:1", "server.listen=tls:0.0.0.0:1");
-    assert!(check("192.0.2.2", &[one]).contains("--host 192.0.2.1"));
-    assert!(check("localhost", &[all]).contains("covers no network address"));
-    assert!(check("db.example", &[all, "cluster.address=192.0.2.3:2"]).contains("address 192.0.2.3"));
-    for (host, listen) in [("192.0.2.1", one), ("db.example", all)] {
+
+    let one_address = "server.listen=tls:192.0.2.1:1";
+    let all_addresses = "server.listen=tls:0.0.0.0:1";
+    assert!(check("192.0.2.2", &[one_address]).contains("--host 192.0.2.1"));
+    assert!(check("localhost", &[all_addresses]).contains("covers no network address"));
+    assert!(check("db.example", &[all_addresses, "cluster.address=192.0.2.3:2"]).contains("address 192.0.2.3"));
+    for (host, listen) in [("192.0.2.1", one_address), ("db.example", all_addresses)] {
         assert!(!check(host, &[listen]).contains("warning"), "{host}");
     }
 }
@@ -250,6 +263,7 @@ fn the_parser_survives_truncated_and_changed_certificates() {
     });
     let der = params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec();
     assert_eq!(Certificate::parse(&der[..].into()).unwrap().hosts(), ["127.0.0.1"]);
+
     for index in 0..der.len() {
         assert!(Certificate::parse(&der[..index].into()).is_none(), "{index}");
         for byte in [0, 1, 0x1f, 0x30, 0x39, 0x7f, 0x80, 0x88, 0xff] {

@@ -32,6 +32,7 @@ fn a_token_that_names_databases_reaches_no_other() {
         assert_eq!(refused.status, 403, "{line}");
         assert!(refused.text().contains("in database 1 or 2"), "{}", refused.text());
     }
+
     let first = bearer(&guarded.token(&["create", "first", "--read", "--db", "0"]));
     assert_eq!(guarded.request(&first, "GET /v1/export?db=all", "").status, 403);
 
@@ -44,18 +45,21 @@ fn a_token_that_names_databases_reaches_no_other() {
     assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/b?db=3", "").status, 404);
 
     // Changing a token's databases invalidates the transactions that it began earlier.
-    let begun = guarded.request(&cache, "POST /v1/tx", r#"{"mode":"read-write"}"#);
+    let transaction = guarded.request(&cache, "POST /v1/tx", r#"{"mode":"read-write"}"#);
     let path = guarded.path("tokens.toml");
     fs::write(&path, fs::read_to_string(&path).unwrap().replace("databases = [1, 2]", "databases = [1]")).unwrap();
     assert_eq!(guarded.request(&bearer(&guarded.admin), "POST /v1/admin/reload", "").status, 204);
-    assert_eq!(guarded.request(&cache, &format!("POST {}/commit", begun.header("location").unwrap()), "").status, 410);
+    assert_eq!(
+        guarded.request(&cache, &format!("POST {}/commit", transaction.header("location").unwrap()), "").status,
+        410
+    );
 
     let data = guarded.server.data_dir();
-    for (flags, said) in
+    for (flags, expected) in
         [(&["--read", "--db=16"][..], "0 to 15"), (&["--admin", "--db=1"], "--admin"), (&["--db=1"], "--read")]
     {
-        let made =
+        let output =
             guarded.run("kvd", &[&["token", "create", "x", "--data-dir", data.to_str().unwrap()], flags].concat());
-        assert!(!made.status.success() && String::from_utf8_lossy(&made.stderr).contains(said), "{made:?}");
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
     }
 }

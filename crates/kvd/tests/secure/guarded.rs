@@ -26,10 +26,12 @@ impl AuthServer {
         let tokens = dir.path().join("tokens.toml");
         let settings = format!("security.tokens = '{}'\n{settings}", tokens.display());
         fs::write(dir.path().join("kvd.toml"), settings).unwrap();
+
         let launch = Launch { env: vec![variable(&dir)], ..Launch::with(args) };
-        let made = command(&dir, &launch, "kvd", &["token", "create", "ops", "--admin"]);
-        assert!(made.status.success(), "{made:?}");
-        let admin = String::from_utf8(made.stdout).unwrap().trim().to_owned();
+        let output = command(&dir, &launch, "kvd", &["token", "create", "ops", "--admin"]);
+        assert!(output.status.success(), "{output:?}");
+        let admin = String::from_utf8(output.stdout).unwrap().trim().to_owned();
+
         AuthServer { server: Server::launched(launch), dir, admin }
     }
 
@@ -53,16 +55,23 @@ impl AuthServer {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// Sends a request with `said` as its `Authorization` header, which is omitted if empty.
-    pub(crate) fn request(&self, said: &str, line: &str, body: &str) -> RawResponse {
+    /// Sends a request with `authorization` as its `Authorization` header, which is omitted if empty.
+    pub(crate) fn request(&self, authorization: &str, line: &str, body: &str) -> RawResponse {
         let mut connection = RawConnection::open(self.server.address());
-        self.request_on(&mut connection, said, line, body)
+        self.request_on(&mut connection, authorization, line, body)
     }
 
-    pub(crate) fn request_on(&self, connection: &mut RawConnection, said: &str, line: &str, body: &str) -> RawResponse {
-        let said = if said.is_empty() { String::new() } else { format!("Authorization: {said}\r\n") };
+    pub(crate) fn request_on(
+        &self,
+        connection: &mut RawConnection,
+        authorization: &str,
+        line: &str,
+        body: &str,
+    ) -> RawResponse {
+        let authorization =
+            if authorization.is_empty() { String::new() } else { format!("Authorization: {authorization}\r\n") };
         let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
-        connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{said}{length}\r\n{body}").as_bytes());
+        connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{authorization}{length}\r\n{body}").as_bytes());
         connection.read_response()
     }
 

@@ -92,11 +92,14 @@ const REQUESTS: &[(&str, &str)] = &[
 fn token_can_access_only_its_own_keys() {
     let guarded = AuthServer::start("history.versions = 5\n", &[]);
     let secret = guarded.token(&["create", "fenced", "--write=in/"]);
-    let (admin, own) = (bearer(&guarded.admin), bearer(&secret));
+    let admin = bearer(&guarded.admin);
+    let fenced = bearer(&secret);
+
     let foreign = ["out/a", "out/b", "i", "in"];
     for key in foreign {
         assert_eq!(guarded.request(&admin, &format!("PUT /v1/keys/{key}"), MARK).status, 201);
     }
+
     let mut random = Random(7);
     let mut resp = guarded.resp(&secret);
     let mut rest = kvd_testkit::RawConnection::open(guarded.server.address());
@@ -108,7 +111,7 @@ fn token_can_access_only_its_own_keys() {
                 line + key + part
             })
         };
-        let answer = if random.below(2) == 0 {
+        let response = if random.below(2) == 0 {
             let template = random.of(COMMANDS);
             // Replace whole arguments only, because some command names contain a K.
             let words: Vec<String> = template
@@ -123,13 +126,16 @@ fn token_can_access_only_its_own_keys() {
         } else {
             let (line, body) = REQUESTS[random.below(REQUESTS.len())];
             let (method, path) = line.split_once(' ').unwrap();
-            let (path, body) = (fill(&mut random, path), fill(&mut random, &body.replace('V', "1")));
-            let answer = guarded.request_on(&mut rest, &own, &format!("{method} {path}"), &body);
-            format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body))
+            let path = fill(&mut random, path);
+            let body = fill(&mut random, &body.replace('V', "1"));
+            let response = guarded.request_on(&mut rest, &fenced, &format!("{method} {path}"), &body);
+            format!("{} {}", response.status, String::from_utf8_lossy(&response.body))
         };
-        assert!(!answer.contains(MARK), "{answer}");
-        served += usize::from(answer.starts_with("20") || answer == "OK");
+
+        assert!(!response.contains(MARK), "{response}");
+        served += usize::from(response.starts_with("20") || response == "OK");
     }
+
     assert!(served > 300, "too few requests succeeded: {served}");
     for key in foreign {
         let found = guarded.request(&admin, &format!("GET /v1/keys/{key}"), "");

@@ -19,15 +19,18 @@ fn token_receives_pushes_only_for_its_keys_until_revoked() {
             connection.run_line("MGET app/1 app/2");
             connection
         });
+
     for command in ["SET hidden 1", "PUBLISH __keys hidden", "SET app/1 1", "PUBLISH app/news app/1"] {
         admin.run_line(command);
     }
+
     for listener in &mut listeners {
         let pushed = listener.read().to_string();
         assert!(pushed.contains("\"app/1\""), "{pushed}");
     }
 
-    let (mut other, mut client) = (guarded.resp(&guarded.admin), guarded.resp(&secret));
+    let mut other = guarded.resp(&guarded.admin);
+    let mut client = guarded.resp(&secret);
     let RespReply::Integer(id) = other.command(&["CLIENT", "ID"]) else { panic!("no ID") };
     other.run_line("SUBSCRIBE hidden");
     assert_eq!(client.run_line("PUBSUB CHANNELS"), r#"["app/news"]"#);

@@ -25,11 +25,17 @@ fn certificates_keys_and_tokens_are_read_in_every_encoding() {
         let resave = |name: &str| {
             fs::write(path.join(name), &encodings(&fs::read_to_string(path.join(name)).unwrap())[encoding]).unwrap();
         };
+
         succeeds(kvd(&path, &["cert", "new", ".", "--host", "db.example"]));
-        ["ca.pem", "ca.key", "server.pem"].into_iter().for_each(resave);
+        for name in ["ca.pem", "ca.key", "server.pem"] {
+            resave(name);
+        }
         succeeds(kvd(&path, &["cert", "new", "."]));
         succeeds(kvd(&path, &["cert", "client", ".", "ops"]));
-        ["server.pem", "server.key", "ops.pem", "ops.key"].into_iter().for_each(resave);
+        for name in ["server.pem", "server.key", "ops.pem", "ops.key"] {
+            resave(name);
+        }
+
         let (guarded, port) = serve(dir, &format!("client_ca = '{}/ca.pem'", path.display()));
         resave("tokens.toml");
         fs::write(path.join("token"), guarded.token(&["create", "second"]) + "\n").unwrap();
@@ -40,6 +46,7 @@ fn certificates_keys_and_tokens_are_read_in_every_encoding() {
         let url = format!("https://localhost:{port}");
         succeeds(guarded.run("kvcli", &["login", &url, "--cacert", "ca.pem", "--cert", "ops.pem", "--key", "ops.key"]));
         succeeds(kvcli(&guarded).args(["--profile", "default", "whoami"]).output().unwrap());
+
         let url = guarded.server.url();
         succeeds(
             kvcli(&guarded).args(["login", &url]).stdin(File::open(path.join("token")).unwrap()).output().unwrap(),
@@ -62,9 +69,14 @@ fn version_1(der: &[u8]) -> String {
     let items = |der: &[u8]| yasna::parse_der(der, |list| list.collect_sequence_of(|item| item.read_der())).unwrap();
     let sequence = |items: &[Vec<u8>]| {
         yasna::construct_der(|list| {
-            list.write_sequence(|list| items.iter().for_each(|item| list.next().write_der(item)))
+            list.write_sequence(|list| {
+                for item in items {
+                    list.next().write_der(item);
+                }
+            })
         })
     };
+
     let mut parts = items(der);
     parts[0] = sequence(&items(&parts[0])[1..7]);
     let body = base64::engine::general_purpose::STANDARD.encode(sequence(&parts));
@@ -76,9 +88,12 @@ fn an_unusable_pem_file_is_named_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     succeeds(kvd(dir.path(), &["cert", "new", ".", "--host", "db.example"]));
     let read = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-    let (cert, key, ca) = (read("server.pem"), read("server.key"), read("ca.pem"));
+    let cert = read("server.pem");
+    let key = read("server.key");
+    let ca = read("ca.pem");
     let der = kvd_tls::read_certificates(&dir.path().join("server.pem")).unwrap()[0].to_vec();
     let with_header = key.replacen("KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\n\n", 1);
+
     let cases: [(&str, Vec<u8>, &str); 12] = [
         ("key", key.replace("PRIVATE", "ENCRYPTED PRIVATE").into(), "passphrase"),
         ("key", with_header.into(), "openssl pkey -in '"),
@@ -93,6 +108,7 @@ fn an_unusable_pem_file_is_named_with_the_cause() {
         ("cert", cert.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16 without a byte order mark"),
         ("client_ca", [ca.as_bytes(), &encodings(&ca)[1]].concat(), "mixes UTF-8 and UTF-16"),
     ];
+
     for (setting, contents, expected) in cases {
         fs::write(dir.path().join("bad file"), contents).unwrap();
         let good = [("cert", "server.pem"), ("key", "server.key"), ("client_ca", "ca.pem")];
@@ -121,19 +137,23 @@ fn a_cluster_secret_matches_in_every_encoding_and_as_older_members_read_it() {
         fs::write(&file, &saved).unwrap();
         let mut server = Server::start();
         server.stop();
+
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let (data, setting) = (server.data_dir(), format!("--set=cluster.secret_file={}", file.display()));
+        let data = server.data_dir();
+        let setting = format!("--set=cluster.secret_file={}", file.display());
         succeeds(kvd(dir.path(), &["cluster", "init", &address, "--data-dir", data.to_str().unwrap(), &setting]));
         server.launch_mut().args.push(setting);
         server.restart();
 
         let connects = |links: Links| runtime.block_on(links.connect(&address, &Purpose::Members)).is_ok();
-        let (links, text) = (|secret: &[u8]| Links::new(secret).unwrap(), secret.trim().as_bytes());
+        let links = |secret: &[u8]| Links::new(secret).unwrap();
+        let text = secret.trim().as_bytes();
         let with_two = |first: &[u8], second: &[u8]| {
             let links = links(first);
             links.set_secrets(&[first, second]);
             links
         };
+
         assert!(connects(links(saved.trim_ascii())), "an older member with the same file");
         assert!(connects(links(text)), "a member with the clean file");
         assert!(connects(with_two(b"another encoding", text)));

@@ -28,31 +28,34 @@ fn serve(client_ca: bool) -> TlsServer {
     let certificates = tempfile::tempdir().unwrap();
     let dir = certificates.path().to_str().unwrap().to_owned();
     for args in [&["cert", "new", &dir, "--host", "db.example"][..], &["cert", "client", &dir, "worker"]] {
-        let made = kvd_testkit::Launch::default().command("kvd").args(args).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
+        let output = kvd_testkit::Launch::default().command("kvd").args(args).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
-    let asked = if client_ca { format!("client_ca = '{dir}/ca.pem'\n") } else { String::new() };
-    let settings = format!("[tls]\ncert = '{dir}/server.pem'\nkey = '{dir}/server.key'\n{asked}");
+
+    let client_ca_setting = if client_ca { format!("client_ca = '{dir}/ca.pem'\n") } else { String::new() };
+    let settings = format!("[tls]\ncert = '{dir}/server.pem'\nkey = '{dir}/server.key'\n{client_ca_setting}");
     let args = ["--listen", "tls:127.0.0.1:0", "--set", "resp.listen=127.0.0.1:0,tls:127.0.0.1:0"];
     let guarded = AuthServer::start_in(certificates, &settings, &args);
+
     let ready = guarded.ready();
     let address = |key: &str| ready[key][1].as_str().unwrap().strip_prefix("tls:").unwrap().parse().unwrap();
-    let (rest, resp) = (address("listen"), address("resp"));
+    let rest = address("listen");
+    let resp = address("resp");
     TlsServer { guarded, rest, resp }
 }
 
-/// Opens a TLS connection that trusts the CA in `dir` and presents the client certificate named `own`, if any.
+/// Opens a TLS connection that trusts the CA in `dir` and presents the client certificate `certificate_name`, if any.
 fn connect(
     address: SocketAddr,
     dir: &Path,
     version: &'static rustls::SupportedProtocolVersion,
-    own: Option<&str>,
+    certificate_name: Option<&str>,
 ) -> Tls {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(dir.join("ca.pem")).unwrap()).unwrap();
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
-    let config = match own {
+    let config = match certificate_name {
         None => builder.with_no_client_auth(),
         Some(name) => {
             let certificate = CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).unwrap();
@@ -77,15 +80,18 @@ fn read_line(stream: &mut Tls) -> String {
 #[test]
 fn values_of_any_size_arrive_intact_over_tls() {
     let served = serve(false);
-    let (guarded, dir) = (&served.guarded, served.guarded.dir.path());
+    let guarded = &served.guarded;
+    let dir = served.guarded.dir.path();
     let url = format!("https://localhost:{}", served.rest.port());
     let client = Client::builder(&url).token(&guarded.admin).ca_file(dir.join("ca.pem")).build().unwrap();
     let client = blocking::Client::new(client).unwrap();
+
     for size in [0, 1, 16_000, 16_384, 70_000, 20 << 20] {
         let value: Vec<u8> = (0..size).map(|n: usize| (n * 7 + n / 251) as u8).collect();
         client.set("k", value.clone()).unwrap();
         assert!(client.get("k").unwrap().unwrap().bytes == value, "{size} bytes");
     }
+
     // Without a CA option, kvcli trusts the certificate configured in the local kvd.toml.
     let output = guarded.run_as(&guarded.admin, &["get", "none"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -109,7 +115,9 @@ fn command_of(guarded: &AuthServer, url: &str) -> std::process::Output {
 #[test]
 fn pipelines_work_when_split_at_any_byte() {
     let served = serve(false);
-    let (guarded, dir) = (&served.guarded, served.guarded.dir.path());
+    let guarded = &served.guarded;
+    let dir = served.guarded.dir.path();
+
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         let mut resp = connect(served.resp, dir, version, None);
         writeln!(resp, "AUTH {}\r", guarded.admin).unwrap();
@@ -120,9 +128,10 @@ fn pipelines_work_when_split_at_any_byte() {
                 resp.write_all(part).unwrap();
                 resp.flush().unwrap();
             }
-            let answers: Vec<String> = (0..5).map(|_| read_line(&mut resp)).collect();
-            assert_eq!(answers, ["+OK", ":2", "$1", "2", "+PONG"], "cut at {cut}");
+            let responses: Vec<String> = (0..5).map(|_| read_line(&mut resp)).collect();
+            assert_eq!(responses, ["+OK", ":2", "$1", "2", "+PONG"], "cut at {cut}");
         }
+
         let mut rest = connect(served.rest, dir, version, None);
         let get =
             format!("GET /v1/keys/a HTTP/1.1\r\nHost: db.example\r\nAuthorization: {}\r\n\r\n", bearer(&guarded.admin));
@@ -139,30 +148,36 @@ fn pipelines_work_when_split_at_any_byte() {
 #[test]
 fn a_watch_over_tls_ends_with_its_client() {
     let served = serve(false);
-    let (guarded, dir) = (&served.guarded, served.guarded.dir.path());
+    let guarded = &served.guarded;
+    let dir = served.guarded.dir.path();
+
     let mut watch = connect(served.rest, dir, &rustls::version::TLS13, None);
-    let said = bearer(&guarded.admin);
-    write!(watch, "GET /v1/watch HTTP/1.1\r\nHost: localhost\r\nAuthorization: {said}\r\n\r\n").unwrap();
+    let authorization = bearer(&guarded.admin);
+    write!(watch, "GET /v1/watch HTTP/1.1\r\nHost: localhost\r\nAuthorization: {authorization}\r\n\r\n").unwrap();
     assert_eq!(read_line(&mut watch), "HTTP/1.1 200 OK");
+
     let watches = || {
-        let stats = guarded.request(&said, "GET /v1/stats", "");
+        let stats = guarded.request(&authorization, "GET /v1/stats", "");
         serde_json::from_slice::<serde_json::Value>(&stats.body).unwrap()["watch"]["watches"].as_u64().unwrap()
     };
     assert_eq!(watches(), 1);
+
     // Send close_notify without closing the TCP connection.
     watch.conn.send_close_notify();
     watch.flush().unwrap();
-    let begin = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while watches() > 0 {
-        assert!(begin.elapsed().as_secs() < 30, "the watch is still open");
+        assert!(started.elapsed().as_secs() < 30, "the watch is still open");
     }
 }
 
 #[test]
 fn client_certificates_authenticate_and_reload_renews_the_server_certificate() {
     let served = serve(true);
-    let (guarded, dir) = (&served.guarded, served.guarded.dir.path());
+    let guarded = &served.guarded;
+    let dir = served.guarded.dir.path();
     guarded.token(&["create", "worker", "--read=config/"]);
+
     let whoami_with = |connection: &mut Tls, header: &str| {
         write!(connection, "GET /v1/whoami HTTP/1.1\r\nHost: localhost\r\n{header}\r\n").unwrap();
         let status = read_line(connection);
@@ -170,33 +185,37 @@ fn client_certificates_authenticate_and_reload_renews_the_server_certificate() {
         status
     };
     let whoami = |connection: &mut Tls| whoami_with(connection, "");
+
     let mut first = connect(served.rest, dir, &rustls::version::TLS13, Some("worker"));
     assert_eq!(whoami(&mut first), "HTTP/1.1 200 OK");
     let mut resp = connect(served.resp, dir, &rustls::version::TLS13, Some("worker"));
     resp.write_all(b"ACL WHOAMI\r\n").unwrap();
     assert_eq!((read_line(&mut resp), read_line(&mut resp)), ("$6".to_owned(), "worker".to_owned()));
+
     let mut without = connect(served.rest, dir, &rustls::version::TLS12, None);
     assert!(without.write_all(b"GET / HTTP/1.1\r\n\r\n").and_then(|()| without.read_exact(&mut [0])).is_err());
 
     let url = format!("https://localhost:{}", served.rest.port());
     let client = Client::builder(&url).ca_file(dir.join("ca.pem"));
     let client = client.certificate(dir.join("worker.pem"), dir.join("worker.key")).build().unwrap();
-    let known = blocking::Client::new(client).unwrap().whoami().unwrap();
-    assert_eq!((known.name.as_deref(), known.read), (Some("worker"), vec!["config/".to_owned()]));
+    let identity = blocking::Client::new(client).unwrap().whoami().unwrap();
+    assert_eq!((identity.name.as_deref(), identity.read), (Some("worker"), vec!["config/".to_owned()]));
 
     let renewed = guarded.run("kvd", &["cert", "new", dir.to_str().unwrap()]);
     assert!(renewed.status.success(), "{renewed:?}");
     let data = guarded.server.data_dir();
     assert!(guarded.run("kvd", &["reload", "--data-dir", data.to_str().unwrap()]).status.success());
+
     let mut second = connect(served.rest, dir, &rustls::version::TLS13, Some("worker"));
     assert_eq!(whoami(&mut second), "HTTP/1.1 200 OK");
     let shown = |connection: &Tls| connection.conn.peer_certificates().unwrap()[0].clone();
     assert!(shown(&first) != shown(&second), "new connections must get the new certificate");
+
     // The unread body of the previous response precedes the status line.
-    let answer = whoami_with(&mut second, "Authorization:\r\n");
+    let response = whoami_with(&mut second, "Authorization:\r\n");
     assert!(
-        answer.ends_with("HTTP/1.1 401 Unauthorized"),
+        response.ends_with("HTTP/1.1 401 Unauthorized"),
         "an invalid token must be rejected despite the \
-         certificate: {answer}"
+         certificate: {response}"
     );
 }

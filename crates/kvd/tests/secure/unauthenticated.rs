@@ -11,6 +11,7 @@ fn a_body_without_a_token_is_not_waited_for() {
     connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 20000000\r\n\r\nbegin");
     let refused = connection.read_response();
     assert_eq!((refused.status, refused.header("www-authenticate")), (401, Some("Bearer")));
+
     let mut connection = RawConnection::open(guarded.server.address());
     connection.send(b"GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(connection.read_response().status, 401);
@@ -31,7 +32,7 @@ fn kvcli_reports_a_missing_token_even_for_large_requests() {
 fn only_small_auth_commands_are_accepted_before_authentication() {
     let guarded = AuthServer::start("", &[]);
     let admin = &guarded.admin;
-    for (sent, answer) in [
+    for (sent, response) in [
         ("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000000\r\n", "(error) ERR Protocol error: invalid bulk length"),
         ("*11\r\n", "(error) ERR Protocol error: invalid multibulk length"),
         ("*1\r\n$4\r\nPING\r\n", "(error) NOAUTH Authentication required."),
@@ -41,8 +42,9 @@ fn only_small_auth_commands_are_accepted_before_authentication() {
         let mut connection = RespConnection::open(guarded.server.resp_address());
         connection.send(sent.as_bytes());
         let read = connection.read().to_string();
-        assert!(read.starts_with(answer), "{sent:?}: {read}");
+        assert!(read.starts_with(response), "{sent:?}: {read}");
     }
+
     // A command that is pipelined after AUTH gets the limits of an authenticated client.
     let value = "v".repeat(100_000);
     let mut connection = RespConnection::open(guarded.server.resp_address());
@@ -54,12 +56,12 @@ fn only_small_auth_commands_are_accepted_before_authentication() {
 #[test]
 fn unauthenticated_connections_do_not_crowd_out_authenticated_ones() {
     let guarded = AuthServer::start("", &["--workers", "1", "--set", "limits.connections_max=40"]);
-    let mut known = guarded.resp(&guarded.admin);
-    let strangers: Vec<RawConnection> = (0..200).map(|_| RawConnection::open(guarded.server.address())).collect();
-    assert_eq!(known.run_line("SET a 1"), "OK");
+    let mut authenticated = guarded.resp(&guarded.admin);
+    let unauthenticated: Vec<RawConnection> = (0..200).map(|_| RawConnection::open(guarded.server.address())).collect();
+    assert_eq!(authenticated.run_line("SET a 1"), "OK");
     // A new client can connect too, because the oldest unauthenticated connections were closed.
     assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/a", "").text(), "1");
-    drop(strangers);
+    drop(unauthenticated);
 }
 
 #[test]

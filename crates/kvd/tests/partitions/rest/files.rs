@@ -19,15 +19,18 @@ pub(super) fn export_round_trips(nodes: &Nodes) {
     // Use more data than a partition sends in one chunk.
     let mut items: Vec<_> = (0..3_000).map(|n| json!({"key": format!("{n:04}"), "value": "v".repeat(1_000)})).collect();
     items.push(json!({"db": 3, "key": "0", "value": "1", "content_type": "text/plain", "expires_at_ms": 1_u64 << 42}));
+
     let imported = send(&nodes[0], &format!("POST /v1/import{IMPORT}"), &file(&items));
     check_revisions(&imported, 4);
     assert_eq!(expect_success(&imported)["created"], items.len());
+
     let records = |text: &[u8]| -> Vec<Value> {
         let lines = str::from_utf8(text).unwrap().lines();
         lines.skip(1).map(|line| serde_json::from_str(line).unwrap()).collect()
     };
     let all = |at: usize| client(&nodes[at]).all_databases();
     assert!(records(&export(&all(1), true, Format::Json)) == records(file(&items).as_bytes()));
+
     let head = send(&nodes[2], "HEAD /v1/export", "");
     assert_eq!(head.header("kvd-other-databases"), Some("3"));
     assert_eq!(head.header("kvd-revisions").unwrap().split(", ").count(), 4);
@@ -48,7 +51,7 @@ pub(super) fn failed_import_reports_progress(nodes: &Nodes) {
     let found = client(&nodes[1]).get_many(&["a", "b", "c"]).unwrap();
     assert!(found.items.iter().map(|item| item.found.is_some()).eq([true, true, false]));
 
-    let mended = file(&[item("x"), item("b"), item("c")]);
-    let answer = expect_success(&send(&nodes[2], &format!("POST /v1/import?mode=insert&skip=1{IMPORT}"), &mended));
-    assert_eq!([&answer["items"], &answer["created"], &answer["skipped"]], [3, 1, 2]);
+    let corrected = file(&[item("x"), item("b"), item("c")]);
+    let response = expect_success(&send(&nodes[2], &format!("POST /v1/import?mode=insert&skip=1{IMPORT}"), &corrected));
+    assert_eq!([&response["items"], &response["created"], &response["skipped"]], [3, 1, 2]);
 }

@@ -9,7 +9,8 @@ use super::{check_revisions, client, expect_problem, expect_success, fill, send}
 
 /// Returns the sorted keys and prefixes of each page. Consecutive pages are requested from different nodes.
 fn pages(nodes: &Nodes, options: &ListOptions) -> Vec<Vec<String>> {
-    let (mut pages, mut cursor) = (Vec::new(), None);
+    let mut pages = Vec::new();
+    let mut cursor = None;
     loop {
         let page = client(&nodes[pages.len() % nodes.len()]).page(options, cursor.as_deref()).unwrap();
         assert!(!options.sorted || page.items.is_sorted_by_key(|item| &item.key));
@@ -29,16 +30,19 @@ pub(super) fn lists_cover_all_partitions(nodes: &Nodes) {
     let keys = (0..100).flat_map(|n| [format!("k{n}"), format!("dir{}/{n}", n % 7), format!("m{{t}}{n}")]);
     let keys = Vec::from_iter(BTreeSet::from_iter(keys));
     fill(&nodes[0], &keys);
+
     for (prefix, limit) in [("", 37), ("", 1_000), ("k", 20), ("m{t}", 30), ("none", 5)] {
         let wanted: Vec<_> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
         let options = ListOptions { limit: Some(limit), ..ListOptions::of_prefix(prefix) };
         let sorted = pages(nodes, &ListOptions { sorted: true, ..options.clone() });
         assert!(sorted.iter().filter(|page| !page.is_empty()).eq(wanted.chunks(limit)), "{prefix}: {sorted:?}");
+
         let unsorted = pages(nodes, &options);
         let mut all = unsorted.concat();
         all.sort();
         assert!(all == wanted && unsorted.iter().all(|page| page.len() <= limit), "{prefix}: {unsorted:?}");
     }
+
     let folders = ListOptions { limit: Some(3), delimiter: Some(b"/".to_vec()), ..ListOptions::of_prefix("d") };
     assert_eq!(pages(nodes, &folders).concat(), (0..7).map(|n| format!("dir{n}/")).collect::<Vec<_>>());
 

@@ -38,12 +38,15 @@ fn follow(watch: &mut impl Iterator<Item = Watched>, seen: &mut BTreeMap<String,
 
 #[test]
 fn requests_survive_node_joins_and_watches_survive_node_failure() {
-    let (mut nodes, keys) = (Nodes::start(PARTITIONS, 3), counters());
-    let (writer, reader) = (client(&nodes[0]), client(&nodes[1]));
+    let mut nodes = Nodes::start(PARTITIONS, 3);
+    let keys = counters();
+    let writer = client(&nodes[0]);
+    let reader = client(&nodes[1]);
     let watcher = blocking::Client::new(Client::builder(&nodes[2].url()).or(&nodes[1].url()).build().unwrap()).unwrap();
     let mut watch =
         watcher.watch(WatchOptions { from: Some(kvd_client::Revision(1)), ..Default::default() }).map(Result::unwrap);
     let mut seen: BTreeMap<_, _> = keys.iter().map(|key| (key.clone(), 0)).collect();
+
     let count_up = |to: i64| {
         for key in &keys {
             let counted = if to % 2 == 0 { writer.update(|tx| tx.increment(key, 1)) } else { writer.increment(key, 1) };
@@ -54,12 +57,13 @@ fn requests_survive_node_joins_and_watches_survive_node_failure() {
     follow(&mut watch, &mut seen, 1);
 
     let is_over = AtomicBool::new(false);
-    let goes_on = || !is_over.load(Ordering::Relaxed); // Relaxed: the flag publishes no other data
+    let is_running = || !is_over.load(Ordering::Relaxed); // Relaxed: the flag publishes no other data
     let rounds = thread::scope(|scope| {
-        let ends = StopOnDrop(&is_over);
-        let writing = scope.spawn(|| (2..).take_while(|_| goes_on()).inspect(|to| count_up(*to)).last().unwrap_or(1));
+        let stop_guard = StopOnDrop(&is_over);
+        let writing =
+            scope.spawn(|| (2..).take_while(|_| is_running()).inspect(|to| count_up(*to)).last().unwrap_or(1));
         scope.spawn(|| {
-            while goes_on() {
+            while is_running() {
                 assert!(reader.get_many(&keys).unwrap().items.iter().all(|item| item.found.is_some()));
                 for sorted in [false, true] {
                     let pages = reader.pages(ListOptions { limit: Some(3), sorted, ..ListOptions::default() });
@@ -68,10 +72,11 @@ fn requests_survive_node_joins_and_watches_survive_node_failure() {
                 assert!(export(&reader, true, Format::Json).ends_with(b"{\"end\":true,\"items\":4}\n"));
             }
         });
+
         nodes.add();
         nodes.add();
         nodes.settle();
-        drop(ends);
+        drop(stop_guard);
         writing.join().unwrap()
     });
     follow(&mut watch, &mut seen, rounds);
@@ -86,21 +91,26 @@ fn requests_survive_node_joins_and_watches_survive_node_failure() {
 #[test]
 #[ignore = "slow: make test-full"]
 fn prefix_delete_changes_nothing_if_a_partition_is_unavailable() {
-    let (mut nodes, keys) = (Nodes::start(PARTITIONS, 4), counters());
-    let places = nodes.settle();
-    let replicas = |partition: usize| places["partitions"][partition]["replicas"].as_array().unwrap().clone();
+    let mut nodes = Nodes::start(PARTITIONS, 4);
+    let keys = counters();
+    let placement = nodes.settle();
+
+    let replicas = |partition: usize| placement["partitions"][partition]["replicas"].as_array().unwrap().clone();
     let id = |node: usize| {
-        let mut all = places["nodes"].as_array().unwrap().iter();
-        all.find(|one| one["address"] == nodes.peer_address(node)).unwrap()["id"].clone()
+        let mut all = placement["nodes"].as_array().unwrap().iter();
+        all.find(|entry| entry["address"] == nodes.peer_address(node)).unwrap()["id"].clone()
     };
     let without = |pair: [usize; 2]| {
         let has_both = |partition: &usize| pair.iter().all(|node| replicas(*partition).contains(&id(*node)));
         (0..keys.len()).filter(has_both).count()
     };
-    let mut pairs = (1..4).flat_map(|one| (1..one).map(move |other| [one, other]));
+    let mut pairs = (1..4).flat_map(|first| (1..first).map(move |second| [first, second]));
     let pair = pairs.find(|pair| (1..keys.len()).contains(&without(*pair))).unwrap();
+
     super::fill(&nodes[0], &keys);
-    pair.into_iter().for_each(|node| nodes[node].kill());
+    for node in pair {
+        nodes[node].kill();
+    }
 
     expect_problem(&send(&nodes[0], "DELETE /v1/keys?prefix=n", ""), 503, "no-leader");
     nodes[pair[0]].restart();

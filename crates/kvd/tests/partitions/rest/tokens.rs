@@ -11,6 +11,7 @@ fn authorization_covers_the_entire_request() {
     let config = dir.path().join("kvd.toml");
     std::fs::write(&config, format!("security.tokens = '{}'\n", dir.path().join("tokens.toml").display())).unwrap();
     let config = ["--config", config.to_str().unwrap()];
+
     let create = |words: &[&str]| {
         let mut command = Launch::default().command("kvd");
         command.args(["token", "create"]).args(words).args(config).arg("--data-dir").arg(dir.path().join("data"));
@@ -18,8 +19,11 @@ fn authorization_covers_the_entire_request() {
         assert!(output.status.success(), "{output:?}");
         format!("\nAuthorization: Bearer {}\n", String::from_utf8(output.stdout).unwrap().trim())
     };
-    let (admin, worker) = (create(&["ops", "--admin"]), create(&["worker", "--write=a"]));
+
+    let admin = create(&["ops", "--admin"]);
+    let worker = create(&["worker", "--write=a"]);
     let nodes = Nodes::start_with(PARTITIONS, 2, &config);
+
     for node in nodes.iter() {
         expect_problem(&send(node, "GET /v1/keys/a", ""), 401, "unauthenticated");
         assert!(send(node, &format!("PUT /v1/keys/a{worker}"), "1").status < 300);
@@ -38,15 +42,17 @@ fn authorization_covers_the_entire_request() {
             expect_problem(&send(node, &format!("{line}{worker}"), ""), 403, "forbidden");
         }
     }
-    let (import, items) = (format!("POST /v1/import{worker}"), file(&[json!({"key": "b", "value": "1"})]));
+
+    let import = format!("POST /v1/import{worker}");
+    let items = file(&[json!({"key": "b", "value": "1"})]);
     expect_problem(
         &send(&nodes[1], &format!("{import}Content-Type: application/x-ndjson\n"), &items),
         403,
         "forbidden",
     );
 
-    let begun = expect_success(&send(&nodes[1], &format!("POST /v1/tx{worker}"), r#"{"mode":"read-write"}"#));
-    let id = begun["id"].as_str().unwrap();
+    let transaction = expect_success(&send(&nodes[1], &format!("POST /v1/tx{worker}"), r#"{"mode":"read-write"}"#));
+    let id = transaction["id"].as_str().unwrap();
     expect_problem(&send(&nodes[0], &format!("PUT /v1/keys/b{worker}Kvd-Tx: {id}\n"), "2"), 403, "forbidden");
     expect_problem(&send(&nodes[0], &format!("GET /v1/keys/a{admin}Kvd-Tx: {id}\n"), ""), 410, "transaction-ended");
     assert_eq!(send(&nodes[0], &format!("PUT /v1/keys/a{worker}Kvd-Tx: {id}\n"), "2").status, 204);

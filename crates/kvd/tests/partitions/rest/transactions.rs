@@ -14,11 +14,13 @@ pub(super) fn transaction_continues_on_any_node(nodes: &Nodes) {
     let clients: Vec<_> = nodes.iter().map(client).collect();
     let tx = clients[0].begin(Mode::ReadWrite).unwrap();
     let at = |node: usize| clients[node].within(&tx.id()).unwrap();
+
     // An empty multi-get keeps the transaction open without binding it to a partition.
     at(1).get_many::<&str>(&[]).unwrap();
     at(2).set("{a}1", "x").unwrap();
     assert_eq!(at(3).get("{a}1").unwrap().unwrap().bytes, "x");
     assert!(clients[3].get("{a}1").unwrap().is_none());
+
     let revision = at(1).commit().unwrap();
     assert_eq!(at(2).commit().unwrap(), revision, "a repeated commit returns the same revision");
     assert_eq!(code(at(3).get("a")), "transaction-ended");
@@ -52,6 +54,7 @@ pub(super) fn cross_partition_transaction_is_atomic(nodes: &Nodes) {
         let items = client.get_many(&["a", "b", "c", "d"]).unwrap().items.into_iter();
         items.map(|item| item.found.map_or("-".into(), |found| found.value)).collect::<Vec<_>>().concat()
     };
+
     clients[0].set("d", "4").unwrap();
     let tx = clients[0].begin(Mode::ReadWrite).unwrap();
     let post = |route: &str, body: &str| send(&nodes[1], &format!("POST /v1/{route}\nKvd-Tx: {}\n", tx.id()), body);
@@ -64,6 +67,7 @@ pub(super) fn cross_partition_transaction_is_atomic(nodes: &Nodes) {
     assert_eq!(expect_success(&post("mdelete", r#"{"keys":["c","d"]}"#))["deleted"], 2);
     assert_eq!(expect_success(&post("mget", r#"{"keys":["d","a","b"]}"#))["items"][2]["value"], "2");
     assert_eq!(values(&clients[2]), b"---4");
+
     let revision = clients[3].within(&tx.id()).unwrap().commit().unwrap();
     assert_eq!(tx.commit().unwrap(), revision, "a repeated commit returns the same revision");
     assert_eq!(values(&clients[2]), b"12--");
@@ -78,7 +82,9 @@ pub(super) fn cross_partition_transaction_is_atomic(nodes: &Nodes) {
     assert_eq!(code(tx.commit()), "conflict");
 
     let tx = clients[1].begin(Mode::ReadWrite).unwrap();
-    ["a", "b"].into_iter().for_each(|key| drop(tx.increment(key, 1).unwrap()));
+    for key in ["a", "b"] {
+        tx.increment(key, 1).unwrap();
+    }
     tx.abort().unwrap();
     assert_eq!(values(&clients[3]), b"125-");
 }

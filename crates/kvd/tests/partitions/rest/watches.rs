@@ -34,8 +34,10 @@ pub(super) fn watch_covers_all_partitions_and_resumes_on_any_node(nodes: &Nodes)
         let keys: BTreeSet<_> = (0..3).map(|_| key(&next(&mut resumed).0)).collect();
         assert!(keys.iter().eq(["b", "c", "{a}2"]), "{keys:?}");
     }
+
     let (data, id) = next(&mut EventStream::open(nodes[3].address(), &format!("/v1/watch?key=a&from={revision}"), ""));
     assert_eq!((key(&data), id), ("a".to_owned(), revision.to_string()));
+
     let mut all = EventStream::open(nodes[3].address(), "/v1/watch?db=1&from=1", "");
     assert_eq!(next(&mut all).0["events"][0]["value"], "elsewhere");
     client(&nodes[1]).database(1).unwrap().delete_all().unwrap();

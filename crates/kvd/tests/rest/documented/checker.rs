@@ -35,20 +35,28 @@ impl Checker {
     /// Sends a request and checks its response. A GET is also sent as a HEAD request. `head` is the method and the
     /// target, with a newline before each header. Returns the response body if it is JSON or CBOR.
     pub(super) fn expect(&mut self, status: u16, head: &str, body: &str) -> Value {
-        if let Some(rest) = head.strip_prefix("GET ").filter(|_| !head.contains("Range:")) {
+        if let Some(rest) = head.strip_prefix("GET ")
+            && !head.contains("Range:")
+        {
             self.expect(status, &format!("HEAD {rest}"), body);
         }
+
         let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
         let (method, target) = line.split_once(' ').unwrap();
         let target = if self.is_binary { in_base64(target) } else { target.to_owned() };
         let operation = self.operation(method, &target);
+
         let mut headers: String = self.headers.lines().chain(headers.lines()).map(|line| format!("{line}\n")).collect();
         let mut offered =
-            operation["responses"].as_object().unwrap().values().filter_map(|one| one["content"].as_object());
+            operation["responses"].as_object().unwrap().values().filter_map(|response| response["content"].as_object());
         let cbor = offered.find_map(|content| content.keys().find(|kind| kind.contains("cbor")));
-        if let Some(cbor) = cbor.filter(|_| self.is_binary && !headers.contains("Accept:")) {
+        if let Some(cbor) = cbor
+            && self.is_binary
+            && !headers.contains("Accept:")
+        {
             headers += &format!("Accept: {cbor}\n");
         }
+
         let mut text = String::from_utf8(request(&format!("{method} {target}\n{headers}"), body.as_bytes())).unwrap();
         if headers.contains("Host:") {
             text = text.replacen("Host: localhost\r\n", "", 1);
@@ -57,12 +65,15 @@ impl Checker {
             // Use HTTP/1.0, because the test client does not support chunked transfer encoding.
             text = text.replacen("HTTP/1.1", "HTTP/1.0", 1);
         }
+
         let mut connection = RawConnection::open(self.address);
         connection.send(text.as_bytes());
         let response = if method == "HEAD" { connection.read_head_response() } else { connection.read_response() };
-        let checked = match response.status == status {
-            true => self.check(&operation, method == "HEAD", &response),
-            false => Err(format!("expected {status}: {}", response.body.escape_ascii())),
+
+        let checked = if response.status == status {
+            self.check(&operation, method == "HEAD", &response)
+        } else {
+            Err(format!("expected {status}: {}", response.body.escape_ascii()))
         };
         checked.unwrap_or_else(|error| {
             self.errors.push(format!("{method} {target:.80} {headers:.80?} -> {}: {error}", response.status));
@@ -103,15 +114,18 @@ impl Checker {
     /// Checks a response's status and headers, and returns the OpenAPI `content` definition for that response.
     fn check_head(&mut self, operation: &Value, response: &RawResponse) -> Result<Value, String> {
         self.seen.insert((operation["operationId"].as_str().unwrap().to_owned(), response.status));
-        let general = operation["responses"].get("default").filter(|_| GENERAL.contains(&response.status));
+
+        let general = if GENERAL.contains(&response.status) { operation["responses"].get("default") } else { None };
         let documented = operation["responses"].get(response.status.to_string()).or(general);
         let documented = resolve(&self.document, documented.ok_or("the status is not documented")?);
+
         let headers = documented["headers"].as_object().cloned().unwrap_or_default();
         for (name, _) in &response.headers {
-            if !headers.keys().map(String::as_str).chain(FRAMING).any(|known| known.eq_ignore_ascii_case(name)) {
+            if !headers.keys().map(String::as_str).chain(FRAMING).any(|allowed| allowed.eq_ignore_ascii_case(name)) {
                 return Err(format!("the header {name} is not documented"));
             }
         }
+
         for (name, header) in &headers {
             let header = resolve(&self.document, header);
             let value = match response.header(name) {
@@ -143,6 +157,7 @@ impl Checker {
         if content.get("*/*").is_some() {
             return Ok(Value::Null);
         }
+
         let schema = &content.get(kind).ok_or(format!("{kind} is not documented"))?["schema"];
         let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap();
         let record = &self.document["components"]["schemas"]["ExportRecord"];
@@ -153,6 +168,7 @@ impl Checker {
             "application/cbor-seq" => (record, from_cbor(&response.body)),
             _ => (schema, vec![response.text().into()]),
         };
+
         values.iter().try_for_each(|value| validate(&self.document, schema, value))?;
         values.pop().ok_or_else(|| "the body is empty".to_owned())
     }
@@ -162,7 +178,9 @@ impl Drop for Checker {
     /// Reports the collected mismatches, even if one of them has caused a later step to panic.
     #[expect(clippy::print_stderr, reason = "the test harness captures it")]
     fn drop(&mut self) {
-        self.errors.iter().for_each(|error| eprintln!("{error}"));
+        for error in &self.errors {
+            eprintln!("{error}");
+        }
     }
 }
 

@@ -57,6 +57,7 @@ fn check(document: &Value, schema: &Value, value: &Value, is_closed: bool) -> Re
             }
             _ => panic!("the keyword {keyword} is not implemented"),
         };
+
         if !holds {
             return Err(format!("{value} violates {keyword}: {rule}"));
         }
