@@ -33,6 +33,7 @@ impl Address {
                 Err(bad("use the form unix:///PATH/TO/SOCKET"))
             };
         }
+
         let is_tls = url.starts_with("https://");
         if !is_tls && !url.starts_with("http://") {
             return Err(bad("use the form http://HOST:PORT"));
@@ -40,6 +41,7 @@ impl Address {
         if url.contains('#') {
             return Err(bad("unexpected text after the port; use the form http://HOST:PORT"));
         }
+
         let uri: Uri = url.parse().map_err(|_| bad("the URL is malformed; use the form http://HOST:PORT"))?;
         let authority = uri.authority().ok_or_else(|| bad("the host is missing; use the form http://HOST:PORT"))?;
         if authority.as_str().contains('@') {
@@ -54,6 +56,7 @@ impl Address {
         if uri.path() != "/" || uri.query().is_some() {
             return Err(bad("unexpected text after the port; use the form http://HOST:PORT"));
         }
+
         Ok(if is_tls { Address::Tls(authority.clone()) } else { Address::Tcp(authority.clone()) })
     }
 
@@ -102,7 +105,7 @@ mod tests {
 
     #[test]
     fn address_must_be_host_and_port_or_socket() {
-        for (url, shown) in [
+        for (url, expected) in [
             ("http://127.0.0.1:7480", "http://127.0.0.1:7480"),
             ("http://127.0.0.1:7480/", "http://127.0.0.1:7480"),
             ("http://[::1]:7480", "http://[::1]:7480"),
@@ -111,8 +114,9 @@ mod tests {
             ("unix:///run/kvd.sock", "unix:///run/kvd.sock"),
             ("unix:/run/my kvd.sock", "unix:///run/my kvd.sock"),
         ] {
-            assert_eq!(Address::parse(url).unwrap().to_string(), shown);
+            assert_eq!(Address::parse(url).unwrap().to_string(), expected);
         }
+
         for (url, reason) in [
             ("", "use the form http://HOST:PORT"),
             ("127.0.0.1:7480", "use the form http://HOST:PORT"),
@@ -143,7 +147,7 @@ mod tests {
 
     #[test]
     fn local_addresses_are_recognized() {
-        for (url, is_here) in [
+        for (url, is_local) in [
             ("http://localhost:1", true),
             ("https://127.0.0.2:1", true),
             ("http://[::1]:1", true),
@@ -151,7 +155,7 @@ mod tests {
             ("http://10.0.0.5:1", false),
             ("https://localhost.example:1", false),
         ] {
-            assert_eq!(Address::parse(url).unwrap().is_local(), is_here, "{url}");
+            assert_eq!(Address::parse(url).unwrap().is_local(), is_local, "{url}");
         }
     }
 }

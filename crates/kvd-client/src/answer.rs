@@ -190,6 +190,7 @@ fn successful(answer: Incoming) -> Result<Incoming, ResponseError> {
     if answer.status.is_success() {
         return Ok(answer);
     }
+
     let problem = problem(&answer);
     if problem.is_none() && answer.status == StatusCode::NOT_FOUND {
         // A 404 without problem details does not come from kvd, so it does not mean that the key is missing.
@@ -234,6 +235,7 @@ fn etag(headers: &HeaderMap) -> Result<Option<Etag>, ResponseError> {
     if header.is_none() && number(headers, KVD_REVISION).is_ok_and(|revision| revision == 0) {
         return Ok(None);
     }
+
     let text = header.and_then(|value| value.to_str().ok()).unwrap_or_default();
     let tag = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).and_then(|text| text.parse().ok());
     tag.map(Some).ok_or_else(|| no_kvd_answer("the ETag header is missing or invalid"))

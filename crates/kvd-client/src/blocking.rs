@@ -115,6 +115,7 @@ impl Client {
             Some(signal) => signal.poll_recv(context).map(drop),
             None => Poll::Pending,
         });
+
         let call = async {
             // A pooled connection may have closed while the runtime was idle. The first yield lets the runtime notice
             // that, and the second lets it drop the connection.
@@ -122,6 +123,7 @@ impl Client {
             tokio::task::yield_now().await;
             call.await
         };
+
         match self.runtime.block_on(select(interrupted, pin!(call))) {
             Either::Left(_) => Err(Error::Interrupted { is_write }),
             Either::Right((outcome, _)) => outcome,
@@ -287,8 +289,8 @@ impl Client {
     pub fn update<T, E: From<Error>>(&self, mut body: impl FnMut(&Tx) -> Result<T, E>) -> Result<T, E> {
         let mut attempts = Attempts::new(Policy::CONFLICT);
         loop {
-            let begun = self.runtime.block_on(self.client.begin_with_retry(Mode::ReadWrite, &mut attempts))?;
-            let tx = self.of(begun);
+            let async_tx = self.runtime.block_on(self.client.begin_with_retry(Mode::ReadWrite, &mut attempts))?;
+            let tx = self.of(async_tx);
             let outcome = body(&tx);
             if let Conclusion::Ended(outcome) = self.runtime.block_on(tx.tx.conclude(outcome, &mut attempts)) {
                 return outcome;
@@ -306,7 +308,8 @@ impl Client {
     /// See [`crate::Client::export`].
     pub fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
         let exported = self.read(self.client.export(options))?;
-        let (revision, other_databases) = (exported.revision(), exported.other_databases().to_vec());
+        let revision = exported.revision();
+        let other_databases = exported.other_databases().to_vec();
         let store = exported.store().map(str::to_owned);
         Ok(Exported { revision, store, other_databases, exported: Some(exported), client: self.clone() })
     }
@@ -370,17 +373,18 @@ impl Client {
     fn every<T>(
         &self,
         period: Duration,
-        ask: impl AsyncFn(&crate::Client) -> Result<T, Error>,
+        request: impl AsyncFn(&crate::Client) -> Result<T, Error>,
     ) -> impl Iterator<Item = Result<T, Error>> {
         let runtime = self.runtime.enter();
         let mut ticks = tokio::time::interval(period);
         drop(runtime);
         // After a slow response, do not send a burst of requests to catch up on missed ticks.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         std::iter::from_fn(move || {
             Some(self.read(async {
                 ticks.tick().await;
-                ask(&self.client).await
+                request(&self.client).await
             }))
         })
     }

@@ -105,7 +105,7 @@ impl Builder {
     /// Sets the PEM files of the client certificate and its private key, for a server that requires mutual TLS. Create
     /// them with `kvd cert client`.
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        self.files.own = Some((certificate.into(), key.into()));
+        self.files.identity = Some((certificate.into(), key.into()));
         self
     }
 
@@ -144,6 +144,7 @@ impl Builder {
             let reason = "the token would be sent unencrypted; use https://, or allow this with `plain`";
             return Err(Error::BadUrl { url: url.to_owned(), reason });
         }
+
         let unusable = |source: Cause| Error::NotReachable {
             address: address.to_string(),
             source: ConfigMismatch::new(source).into(),
@@ -153,7 +154,10 @@ impl Builder {
             header.map_err(|_| unusable("the token contains invalid characters".into()))
         });
         let mut authorization = authorization.transpose()?;
-        authorization.iter_mut().for_each(|header| header.set_sensitive(true));
+        if let Some(header) = &mut authorization {
+            header.set_sensitive(true);
+        }
+
         let connector = Connector::new(&address, self.connect_timeout, &self.files).map_err(unusable)?;
         Ok(Transport::new(address, connector, self.request_timeout, authorization))
     }

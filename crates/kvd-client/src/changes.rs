@@ -31,12 +31,12 @@ impl Position {
 
     /// Returns whether this position includes a commit. A store without partitions counts as partition 0.
     pub fn includes(&self, partition: u16, revision: u64) -> bool {
-        self.revisions().nth(usize::from(partition)).is_some_and(|own| revision <= own)
+        self.revisions().nth(usize::from(partition)).is_some_and(|included| revision <= included)
     }
 
     /// Returns the number of revisions that `other` includes and this position does not.
     pub fn behind(&self, other: &Position) -> u64 {
-        self.revisions().zip(other.revisions()).map(|(own, other)| other.saturating_sub(own)).sum()
+        self.revisions().zip(other.revisions()).map(|(revision, other)| other.saturating_sub(revision)).sum()
     }
 
     fn revisions(&self) -> impl Iterator<Item = u64> {
@@ -116,7 +116,7 @@ impl Changes {
     /// # Errors
     /// Returns [`Error::ConnectionLost`] when the stream ends for any other reason.
     pub async fn next(&mut self) -> Result<Option<(Position, Option<String>)>, Error> {
-        let why = loop {
+        let reason = loop {
             let event = match tokio::time::timeout(SILENCE_MAX, self.stream.next()).await {
                 Ok(Some(Ok(event))) => event,
                 Ok(Some(Err(error))) => break error.to_string(),
@@ -131,7 +131,8 @@ impl Changes {
                 _ => break "the server sent an incomplete event".to_owned(),
             }
         };
-        Err(self.client.lost(self.at, why))
+
+        Err(self.client.lost(self.at, reason))
     }
 }
 

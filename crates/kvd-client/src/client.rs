@@ -236,8 +236,8 @@ impl Client {
     /// snapshot.
     pub async fn snapshot(&self) -> Result<Revision, Error> {
         let order = request::order(Uri::from_static("/v1/admin/snapshot?wait=true"));
-        let nothing = Empty::new().map_err(|never| match never {}).boxed_unsync();
-        self.upload(order, nothing, answer::of_revision).await
+        let empty_body = Empty::new().map_err(|never| match never {}).boxed_unsync();
+        self.upload(order, empty_body, answer::of_revision).await
     }
 
     /// Returns a client that records in `log` the per-partition revisions of batches, one-shot transactions, lists, imports and
@@ -254,13 +254,14 @@ impl Client {
 
     /// Decodes a response that may come from several partitions, and logs its revisions.
     pub(crate) fn read_merged<M: Message>(&self, response: Incoming) -> Result<M, ResponseError> {
-        let (Some(log), Some(format)) = (&self.revisions, answer::format_of(&response.headers)) else {
-            return answer::document(response);
-        };
+        let Some(log) = &self.revisions else { return answer::document(response) };
+        let Some(format) = answer::format_of(&response.headers) else { return answer::document(response) };
+
         let body = response.body.clone();
         let message = answer::document(response)?;
         let revisions =
             decode_revisions(format, &body).map_err(|error| ResponseError::NotUnderstood(error.to_string()))?;
+
         let mut logged = log.lock();
         for (partition, revision) in revisions {
             logged.entry(partition).or_insert(revision);
@@ -310,7 +311,7 @@ impl Client {
         let is_write = outgoing.is_write;
         self.complete_query(&mut outgoing);
         let (at, answer) = self.members.send(outgoing).await?;
-        read(answer).map_err(|misread| self.error(at, is_write, misread))
+        read(answer).map_err(|error| self.error(at, is_write, error))
     }
 
     /// Sends a request with a streamed body, outside any transaction.
@@ -322,11 +323,12 @@ impl Client {
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
         self.complete_query(&mut outgoing);
+
         // The body can be sent only once, so it has to go to a server that is ready now.
         self.members.probe_again();
         let at = self.members.choose().await;
         let answer = self.members.upload(at, outgoing, body).await?;
-        read(answer).map_err(|misread| self.error(at, is_write, misread))
+        read(answer).map_err(|error| self.error(at, is_write, error))
     }
 
     /// Sends a request whose response is streamed. Returns the index of the server and the response.
@@ -336,20 +338,21 @@ impl Client {
             None => outgoing,
         };
         self.complete_query(&mut outgoing);
+
         let (at, answer) = self.members.open(outgoing).await?;
         match answer {
             Ok(answer) => Ok((at, answer)),
             Err(refused) => match answer::success(refused) {
-                Err(misread) => Err(self.error(at, false, misread)),
+                Err(error) => Err(self.error(at, false, error)),
                 Ok(()) => Err(self.not_understood(at, "expected an error status, found a success status".to_owned())),
             },
         }
     }
 
     /// Returns the error for a broken stream, and directs the next request to another server.
-    pub(crate) fn lost(&self, at: usize, why: String) -> Error {
+    pub(crate) fn lost(&self, at: usize, reason: String) -> Error {
         self.members.leave(at);
-        Error::ConnectionLost { address: self.members.address(at).to_string(), is_write: false, source: why.into() }
+        Error::ConnectionLost { address: self.members.address(at).to_string(), is_write: false, source: reason.into() }
     }
 
     /// Returns the error for streamed data that does not follow kvd's protocol.
@@ -362,8 +365,8 @@ impl Client {
         Error::OtherStore { address: self.members.address(at).to_string(), watched, found }
     }
 
-    pub(crate) fn error(&self, at: usize, is_write: bool, misread: ResponseError) -> Error {
-        match misread {
+    pub(crate) fn error(&self, at: usize, is_write: bool, error: ResponseError) -> Error {
+        match error {
             ResponseError::Refused { status, problem } => Error::Refused { status, is_write, problem },
             ResponseError::NotUnderstood(reason) => {
                 Error::BadAnswer { address: self.members.address(at).to_string(), is_write, reason }

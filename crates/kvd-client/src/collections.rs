@@ -65,18 +65,17 @@ impl Client {
     /// Returns [`Error::Refused`] with the code `wrong-type` if the key holds a string.
     pub async fn members(&self, key: impl AsRef<[u8]>, options: &MemberOptions) -> Result<Option<MemberPage>, Error> {
         let mut query = format!("cursor={}", options.cursor);
-        for (name, number) in
-            [("limit", options.limit.map(|limit| limit as u64)), ("rev", options.revision.map(|own| own.0))]
-        {
-            number
-                .into_iter()
-                .try_for_each(|number| write!(query, "&{name}={number}"))
-                .expect("writing to a String cannot fail");
+        if let Some(limit) = options.limit {
+            write!(query, "&limit={limit}").expect("writing to a String cannot fail");
+        }
+        if let Some(revision) = options.revision {
+            write!(query, "&rev={}", revision.0).expect("writing to a String cannot fail");
         }
         if let Some(name) = &options.name {
             query.push('&');
             push_key(&mut query, "name", named(name)?.as_bytes());
         }
+
         self.call(verbs::with_query(Method::GET, "members", &named(&key)?, &query), answer::document_if_found).await
     }
 
@@ -93,7 +92,8 @@ impl Client {
         members: &[Member],
         options: &ChangeOptions,
     ) -> Result<MembersChanged, Error> {
-        let (query, body) = (options.end_parameter().unwrap_or_default(), encode_add(value_type, members));
+        let query = options.end_parameter().unwrap_or_default();
+        let body = encode_add(value_type, members);
         self.call(verbs::change("add", &named(&key)?, &query, body, &options.condition)?, answer::document).await
     }
 

@@ -88,7 +88,10 @@ pub struct Transaction<'a> {
 impl<'a> Transaction<'a> {
     /// Returns `otherwise` if it exists and a check failed, or else `commands`.
     pub fn branch(&self, checks_hold: bool) -> &[Command<'a>] {
-        self.otherwise.as_ref().filter(|_| !checks_hold).unwrap_or(&self.commands)
+        match &self.otherwise {
+            Some(otherwise) if !checks_hold => otherwise,
+            _ => &self.commands,
+        }
     }
 }
 
@@ -152,8 +155,8 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Calls `see` for each key that the command names. Lists and clears name no keys.
-    pub fn each_key<'c>(&'c self, see: &mut impl FnMut(&'c Key<'a>)) {
+    /// Calls `visit` for each key that the command names. Lists and clears name no keys.
+    pub fn each_key<'c>(&'c self, visit: &mut impl FnMut(&'c Key<'a>)) {
         match self {
             Command::Get { key }
             | Command::Peek { key }
@@ -162,14 +165,33 @@ impl<'a> Command<'a> {
             | Command::Set(Set { key, .. })
             | Command::Delete(Delete { key, .. })
             | Command::Modify(Modify { key, .. })
-            | Command::Rollback(Rollback { key, .. }) => see(key),
-            Command::MultiGet { keys, .. } => keys.iter().for_each(see),
-            Command::MultiSet { sets } => sets.iter().for_each(|set| see(&set.key)),
-            Command::MultiDelete { deletes, .. } => deletes.iter().for_each(|delete| see(&delete.key)),
-            Command::Transfer(Transfer { from, to, .. }) => [from, to].into_iter().for_each(see),
+            | Command::Rollback(Rollback { key, .. }) => visit(key),
+            Command::MultiGet { keys, .. } => {
+                for key in keys {
+                    visit(key);
+                }
+            }
+            Command::MultiSet { sets } => {
+                for set in sets {
+                    visit(&set.key);
+                }
+            }
+            Command::MultiDelete { deletes, .. } => {
+                for delete in deletes {
+                    visit(&delete.key);
+                }
+            }
+            Command::Transfer(Transfer { from, to, .. }) => {
+                visit(from);
+                visit(to);
+            }
             Command::Transaction(Transaction { checks, commands, otherwise, .. }) => {
-                checks.iter().for_each(|check| see(&check.key));
-                commands.iter().chain(otherwise.iter().flatten()).for_each(|command| command.each_key(see));
+                for check in checks {
+                    visit(&check.key);
+                }
+                for command in commands.iter().chain(otherwise.iter().flatten()) {
+                    command.each_key(visit);
+                }
             }
             Command::List(_) | Command::ListSorted(_) | Command::Clear | Command::ClearDatabases(_) => {}
         }
@@ -194,12 +216,14 @@ mod tests {
 
     #[test]
     fn selecting_a_database_keeps_the_command() {
-        let (key, database) = (Key::new(&b"k"[..]).unwrap(), Database::new(3).unwrap());
+        let key = Key::new(&b"k"[..]).unwrap();
+        let database = Database::new(3).unwrap();
         let nested = |key: Key<'static>| {
-            let (commands, otherwise) =
-                (vec![Command::Set(Set::new(key.clone(), "v"))], Some(vec![Command::Get { key }]));
+            let commands = vec![Command::Set(Set::new(key.clone(), "v"))];
+            let otherwise = Some(vec![Command::Get { key }]);
             Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise, on_failure: OnFailure::Abort })
         };
+
         let mut command = nested(key.clone());
         command.select(database);
         assert_eq!(command.into_owned(), nested(key.in_database(database)));

@@ -41,12 +41,14 @@ impl Connector {
         if let Some(path) = address.socket() {
             return Ok(Connector::Unix(path.into()));
         }
+
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(connect_timeout));
         connector.set_keepalive(Some(TCP_KEEPALIVE));
         connector.set_keepalive_interval(Some(TCP_KEEPALIVE));
         connector.set_keepalive_retries(Some(TCP_KEEPALIVE_RETRIES));
+
         if matches!(address, Address::Tls(_)) {
             connector.enforce_http(false);
             let config = tls::config(files, address.is_local())?;

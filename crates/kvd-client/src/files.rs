@@ -59,15 +59,20 @@ impl Client {
         let ExportOptions { prefix, sorted, format } = options;
         let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format };
         let (at, answer) = self.open(verbs::export(&export)?).await?;
+
         let revisions = answer::revision(answer.headers()).zip(Position::of_response(answer.headers()));
         let (revision, position) = revisions
             .ok_or_else(|| self.not_understood(at, "the Kvd-Revision header is missing or invalid".to_owned()))?;
+
         let other_databases = match answer.headers().get(KVD_OTHER_DATABASES) {
-            Some(list) => String::from_utf8_lossy(list.as_bytes()).split(',').map(|one| one.trim().parse()).collect(),
+            Some(list) => {
+                String::from_utf8_lossy(list.as_bytes()).split(',').map(|number| number.trim().parse()).collect()
+            }
             None => Ok(Vec::new()),
         };
         let other_databases =
-            other_databases.map_err(|why| self.not_understood(at, format!("Kvd-Other-Databases: {why}")))?;
+            other_databases.map_err(|error| self.not_understood(at, format!("Kvd-Other-Databases: {error}")))?;
+
         let store = answer::store(answer.headers()).ok();
         Ok(Exported { client: self.clone(), at, revision, store, position, other_databases, body: answer.into_body() })
     }

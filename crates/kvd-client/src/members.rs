@@ -47,10 +47,10 @@ impl Members {
 
     /// Sends a request with failover. Returns the index of the server that responded and the complete response.
     pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<(usize, Incoming), Error> {
-        let mut round = Failover::new(self, &outgoing).await;
+        let mut failover = Failover::new(self, &outgoing).await;
         loop {
-            let outcome = self.servers[round.at].send(outgoing.clone(), round.began).await;
-            if let Some(end) = round.end_with(outcome, |answer| Some(answer)) {
+            let outcome = self.servers[failover.at].send(outgoing.clone(), failover.began).await;
+            if let Some(end) = failover.end_with(outcome, |answer| Some(answer)) {
                 return end;
             }
         }
@@ -61,10 +61,10 @@ impl Members {
         &self,
         outgoing: Outgoing,
     ) -> Result<(usize, Result<Response<body::Incoming>, Incoming>), Error> {
-        let mut round = Failover::new(self, &outgoing).await;
+        let mut failover = Failover::new(self, &outgoing).await;
         loop {
-            let outcome = self.servers[round.at].open(outgoing.clone(), round.began).await;
-            if let Some(end) = round.end_with(outcome, |answer| answer.as_ref().err()) {
+            let outcome = self.servers[failover.at].open(outgoing.clone(), failover.began).await;
+            if let Some(end) = failover.end_with(outcome, |answer| answer.as_ref().err()) {
                 return end;
             }
         }
@@ -95,6 +95,7 @@ impl Members {
         if !self.are_several() {
             return 0;
         }
+
         let First { at, responded } = *self.first();
         if responded.is_some_and(|responded| responded.elapsed() < TRUSTED_FOR) {
             return at;
@@ -135,30 +136,33 @@ impl<'m> Failover<'m> {
         }
     }
 
-    /// Returns the final result of the request, or `None` if the next server should be tried. `whole` extracts the
-    /// buffered response, if any, so that it can be checked for a transient error.
+    /// Returns the final result of the request, or `None` if the next server should be tried. `as_incoming` extracts
+    /// the buffered response, if any, so that it can be checked for a transient error.
     fn end_with<T>(
         &mut self,
         outcome: Result<T, Error>,
-        whole: impl FnOnce(&T) -> Option<&Incoming>,
+        as_incoming: impl FnOnce(&T) -> Option<&Incoming>,
     ) -> Option<Result<(usize, T), Error>> {
-        let (members, at) = (self.members, self.at);
+        let members = self.members;
+        let at = self.at;
         if !members.are_several() {
             return Some(outcome.map(|answer| (at, answer)));
         }
-        let why = match &outcome {
-            Ok(answer) => whole(answer).and_then(|answer| self.passing(answer)),
+
+        let reason = match &outcome {
+            Ok(answer) => as_incoming(answer).and_then(|answer| self.passing(answer)),
             Err(error @ Error::NotReachable { source, .. }) if error.is_retryable() => Some(source.to_string()),
             Err(_) => None,
         };
-        let Some(why) = why else {
+        let Some(reason) = reason else {
             match &outcome {
                 Ok(_) => *members.first() = First { at, responded: Some(Instant::now()) },
                 Err(_) => members.leave(at),
             }
             return Some(outcome.map(|answer| (at, answer)));
         };
-        self.tried.push((at, why));
+
+        self.tried.push((at, reason));
         self.at = (at + 1) % members.servers.len();
         (self.tried.len() == members.servers.len()).then(|| Err(self.failure()))
     }
@@ -175,22 +179,24 @@ impl<'m> Failover<'m> {
         if !TRANSIENT_CODES.contains(&problem.code()) {
             return None;
         }
-        let why = problem.detail().to_owned();
+
+        let reason = problem.detail().to_owned();
         self.refusal = Some(problem);
-        Some(why)
+        Some(reason)
     }
 
     /// Builds an error that lists every server and why it failed.
     fn failure(&mut self) -> Error {
-        let told = |(at, why): &(usize, String)| format!("{}: {why}", self.members.address(*at));
+        let describe = |(at, reason): &(usize, String)| format!("{}: {reason}", self.members.address(*at));
         if let Some(problem) = self.refusal.take() {
-            let all: Vec<_> = self.tried.iter().map(told).collect();
-            let problem = problem.with_detail(format!("no server can handle the request now: {}", all.join("; ")));
+            let failures: Vec<_> = self.tried.iter().map(describe).collect();
+            let problem = problem.with_detail(format!("no server can handle the request now: {}", failures.join("; ")));
             return Error::Refused { status: problem.status(), is_write: self.is_write, problem: Some(problem) };
         }
+
         // The last server's error becomes the source, which is displayed after the addresses.
         let (last, source) = self.tried.pop().unwrap_or_default();
-        let others = self.tried.iter().map(|tried| told(tried) + "; ");
+        let others = self.tried.iter().map(|tried| describe(tried) + "; ");
         Error::NotReachable {
             address: others.collect::<String>() + &self.members.address(last).to_string(),
             source: source.into(),

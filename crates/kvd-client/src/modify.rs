@@ -44,6 +44,7 @@ impl Client {
             None => (Vec::new(), None, Ttl::Default),
         };
         value.extend_from_slice(bytes);
+
         let size = value.len() as u64;
         self.set_with(Set { content_type, ttl, ..Set::new(key, value) }).await?;
         Ok(size)

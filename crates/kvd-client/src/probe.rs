@@ -23,13 +23,17 @@ const HEAD_START_DIVISOR: u32 = 4;
 
 /// Returns the index of a server that is ready. If there is none, returns a server that responded, or else `preferred`.
 pub(crate) async fn find_ready(servers: &[Transport], preferred: usize) -> usize {
-    let (began, limit) = (Instant::now(), SEARCH.min(servers[preferred].request_timeout() / 2));
+    let began = Instant::now();
+    let limit = SEARCH.min(servers[preferred].request_timeout() / 2);
     let probe = |at: usize| async move {
         let response = servers[at].send(request::report(Uri::from_static("/readyz")), began).await;
         // Ignore probe errors. If no server is usable, the caller's request will fail and report the cause.
         (at, response.ok().map(|response| response.status.is_success()))
     };
-    let (mut probes, mut responded) = (FuturesUnordered::new(), None);
+
+    // The preferred server gets a head start before the others are probed.
+    let mut probes = FuturesUnordered::new();
+    let mut responded = None;
     let others = (1..servers.len()).map(|offset| (preferred + offset) % servers.len()).collect();
     for (group, until) in [(vec![preferred], began + limit / HEAD_START_DIVISOR), (others, began + limit)] {
         probes.extend(group.into_iter().map(probe));
@@ -41,5 +45,6 @@ pub(crate) async fn find_ready(servers: &[Transport], preferred: usize) -> usize
             }
         }
     }
+
     responded.unwrap_or(preferred)
 }

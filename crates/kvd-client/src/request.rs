@@ -68,6 +68,7 @@ pub(crate) fn set(set: Set<'_>) -> Result<OneKey, Error> {
     let Some(mut request) = direct else {
         return many(&Command::Set(set)).map(OneKey::Batch);
     };
+
     if let Some(ttl) = ttl::to_text(set.ttl) {
         let header = HeaderValue::try_from(ttl).expect("a formatted TTL is alphanumeric");
         request.headers_mut().insert(KVD_TTL, header);
@@ -76,6 +77,7 @@ pub(crate) fn set(set: Set<'_>) -> Result<OneKey, Error> {
         let header = HeaderValue::from_maybe_shared(content_type.as_bytes().clone());
         request.headers_mut().insert(CONTENT_TYPE, header.expect("a content type is a valid header value"));
     }
+
     // hyper omits Content-Length for an empty body. Set it explicitly so that proxies see that the PUT has a body.
     request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(set.value.len()));
     *request.body_mut() = set.value;
@@ -160,6 +162,7 @@ fn direct(method: Method, key: &Key<'_>, condition: &Condition) -> Option<Reques
         KeyForm::Path(url) | KeyForm::Base64(url) => Uri::try_from(url).expect("form_for gives a URL, or Body"),
         KeyForm::Body => return None,
     };
+
     let mut request = bodiless(method, url);
     if *condition != Condition::Always {
         request.headers_mut().extend([condition::to_header(condition)?]);

@@ -38,28 +38,32 @@ pub(crate) struct Files {
     /// The certificate authorities to trust instead of the system's trust store.
     pub(crate) authority: Option<PathBuf>,
     /// The client certificate and its private key.
-    pub(crate) own: Option<(PathBuf, PathBuf)>,
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// Builds the TLS configuration. Set `is_here` if the server is on this machine. Fails if a certificate cannot be read.
-pub(crate) fn config(files: &Files, is_here: bool) -> Result<ClientConfig, Cause> {
+/// Builds the TLS configuration. Set `is_local` if the server is on this machine. Fails if a certificate cannot be
+/// read.
+pub(crate) fn config(files: &Files, is_local: bool) -> Result<ClientConfig, Cause> {
     let provider = Arc::new(default_provider());
     let (named, trusted) = files.authority.as_deref().map(read_roots).transpose()?.unzip();
-    let own = own_certificate().filter(|_| is_here && named.is_none());
+    let local_certificate = own_certificate();
+    let local_certificate = if is_local && named.is_none() { local_certificate } else { None };
     let authorities = LazyLock::new(Box::new({
         let provider = Arc::clone(&provider);
         move || authorities(named.unwrap_or_else(of_the_system), provider)
     }) as _);
+
     let verifier = Verifier {
-        own,
+        local_certificate,
         authority_file: files.authority.clone(),
         trusted: trusted.unwrap_or_default(),
         authorities,
         provider: Arc::clone(&provider),
     };
+
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
     let config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    let Some((certificate, key)) = &files.own else { return Ok(config.with_no_client_auth()) };
+    let Some((certificate, key)) = &files.identity else { return Ok(config.with_no_client_auth()) };
     let identity = Identity::read(certificate, key, &provider)?;
     Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified_key))))
 }
@@ -81,13 +85,15 @@ fn of_the_system() -> RootCertStore {
 /// verified like any other server.
 fn own_certificate() -> Option<CertificateDer<'static>> {
     let named = env::var_os("KVD_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from);
-    let home = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
-    let home = home.or_else(|| env::home_dir().map(|home| home.join(".config")));
-    let usual = [Some("kvd.toml".into()), home.map(|home| home.join("kvd/kvd.toml")), Some("/etc/kvd/kvd.toml".into())];
+    let config_dir = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let config_dir = config_dir.or_else(|| env::home_dir().map(|dir| dir.join(".config")));
+    let default_paths =
+        [Some("kvd.toml".into()), config_dir.map(|dir| dir.join("kvd/kvd.toml")), Some("/etc/kvd/kvd.toml".into())];
     let candidates = match named {
         Some(path) => vec![path],
-        None => usual.into_iter().flatten().collect(),
+        None => default_paths.into_iter().flatten().collect(),
     };
+
     let text = candidates.iter().find_map(|path| match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         read => Some(read.ok().and_then(|bytes| kvd_wire::text::decode_utf8(&bytes).ok()).unwrap_or_default()),
@@ -101,7 +107,7 @@ type Authorities<T = Option<Arc<WebPkiServerVerifier>>> = LazyLock<T, Box<dyn Fn
 /// Accepts a server certificate that is trusted directly or is signed by a trusted authority.
 #[derive(Debug)]
 struct Verifier {
-    own: Option<CertificateDer<'static>>,
+    local_certificate: Option<CertificateDer<'static>>,
     /// The CA file that replaces the system's trust store.
     authority_file: Option<PathBuf>,
     /// The certificates in `authority_file`.
@@ -132,9 +138,10 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.own.as_ref() == Some(certificate) {
+        if self.local_certificate.as_ref() == Some(certificate) {
             return Ok(ServerCertVerified::assertion());
         }
+
         let verified = match (self.trusted_directly(certificate), &*self.authorities) {
             (Some(trusted), _) => trusted.check_trusted_server(name, now).map(|()| ServerCertVerified::assertion()),
             (None, Some(authorities)) => {

@@ -121,8 +121,7 @@ impl Transport {
         match tokio::time::timeout(self.request_timeout.saturating_sub(began.elapsed()), exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                let (address, timeout) = (self.address.to_string(), self.request_timeout);
-                Err(Error::Timeout { address, timeout, is_write })
+                Err(Error::Timeout { address: self.address.to_string(), timeout: self.request_timeout, is_write })
             }
         }
     }
@@ -136,14 +135,15 @@ impl Transport {
             parts.headers.insert(AUTHORIZATION, authorization.clone());
         }
         let body = upload.map_or_else(|| Either::Left(Full::new(body)), Either::Right);
+
         self.http.request(Request::from_parts(parts, body)).await.map_err(|error| {
-            let of_http = error.source().and_then(|source| source.downcast_ref::<hyper::Error>());
+            let http_error = error.source().and_then(|source| source.downcast_ref::<hyper::Error>());
             // hyper reports a request as canceled if the connection closed before any of the request was written.
-            if error.is_connect() || of_http.is_some_and(hyper::Error::is_canceled) {
+            if error.is_connect() || http_error.is_some_and(hyper::Error::is_canceled) {
                 Error::NotReachable { address: self.address.to_string(), source: root_cause(error) }
-            } else if of_http.is_some_and(hyper::Error::is_user) {
+            } else if http_error.is_some_and(hyper::Error::is_user) {
                 Error::Unreadable { source: root_cause(error) }
-            } else if of_http.is_some_and(hyper::Error::is_parse) {
+            } else if http_error.is_some_and(hyper::Error::is_parse) {
                 let reason = format!("malformed HTTP: {}", root_cause(error));
                 Error::BadAnswer { address: self.address.to_string(), is_write, reason }
             } else {

@@ -203,7 +203,8 @@ impl Tx {
             if error.is_conflict() {
                 self.scope.end();
             }
-            let again = match &error {
+
+            let should_resend = match &error {
                 // The first commit request may still be in flight.
                 Error::NotReachable { .. } => lost.is_some(),
                 _ if error.code().is_some_and(|code| code == "tx-busy" || TRANSIENT_CODES.contains(&code)) => {
@@ -213,7 +214,7 @@ impl Tx {
                 // the commit.
                 _ => error.outcome_is_unknown() && error.code() != Some("outcome-unknown"),
             };
-            if !again {
+            if !should_resend {
                 return Err(match lost {
                     // The server has forgotten the transaction, so its outcome is still unknown. Return the original
                     // error.
@@ -221,6 +222,7 @@ impl Tx {
                     _ => error,
                 });
             }
+
             let first = lost.take().unwrap_or(error);
             if !attempts.again().await {
                 return Err(first);

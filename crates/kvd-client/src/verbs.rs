@@ -121,7 +121,7 @@ pub(crate) fn watch(
     all_types: bool,
     timelines: bool,
 ) -> Result<Outgoing, Error> {
-    let from = from.filter(|_| last_seen.is_none());
+    let from = if last_seen.is_none() { from } else { None };
     let watch = Watch { from, all_types, timelines, ..Watch::new(Filter::Prefix(check_prefix(prefix)?)) };
     Ok(resuming(&watch, last_seen))
 }

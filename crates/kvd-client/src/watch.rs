@@ -132,8 +132,9 @@ impl Watch {
             if self.stream.is_none() {
                 self.stream = Some(self.open().await?);
             }
+
             let Some(stream) = &mut self.stream else { continue };
-            let why = match stream.next().await {
+            let reason = match stream.next().await {
                 Some(Ok(event)) => match self.read(event)? {
                     Some(event) => return Ok(event),
                     None => continue,
@@ -141,8 +142,9 @@ impl Watch {
                 Some(Err(error)) => error.to_string(),
                 None => "the server closed the stream".to_owned(),
             };
+
             self.stream = None;
-            self.wait_before_another(self.client.lost(self.at, why)).await?;
+            self.wait_before_another(self.client.lost(self.at, reason)).await?;
         }
     }
 
@@ -150,6 +152,7 @@ impl Watch {
     async fn open(&mut self) -> Result<SseStream<Incoming>, Error> {
         let mut all_types = self.all_types;
         let mut timelines = true;
+
         loop {
             let last_seen = self.last_seen.as_ref().and_then(|id| id.to_str().ok());
             let request = verbs::watch(&self.prefix, self.from, last_seen, all_types, timelines)?;
@@ -157,11 +160,12 @@ impl Watch {
                 Ok((at, answer)) => {
                     self.at = at;
                     let found = answer::store(answer.headers());
-                    let found = found.map_err(|misread| self.client.error(at, false, misread))?;
+                    let found = found.map_err(|error| self.client.error(at, false, error))?;
                     let watched = self.store.get_or_insert_with(|| found.clone());
                     if *watched != found {
                         return Err(self.client.other_store(at, watched.clone(), found));
                     }
+
                     self.attempts.get_or_insert_with(|| Attempts::new(Policy::LOST_STREAM));
                     // Record the starting revision now, so that the watch can resume even if the stream breaks before
                     // its first event.
@@ -212,10 +216,13 @@ impl Watch {
     fn read(&mut self, event: Sse) -> Result<Option<TypedWatched>, Error> {
         self.attempts = Some(Attempts::new(Policy::LOST_STREAM));
         let id = event.id.as_deref().filter(|id| !id.is_empty()).and_then(|id| id.parse().ok());
-        let told = match (event.event.as_deref(), event.data) {
+
+        let watched = match (event.event.as_deref(), event.data) {
             (Some("lagged"), Some(data)) => {
                 let lagged = self.understood(WatchLagged::decode(Format::Json, data.as_bytes()))?;
-                (self.stream, self.last_seen, self.from) = (None, id, Some(lagged.oldest));
+                self.stream = None;
+                self.last_seen = id;
+                self.from = Some(lagged.oldest);
                 return Ok(Some(TypedWatched::Lagged(lagged)));
             }
             (Some("commit"), Some(data)) => {
@@ -227,8 +234,9 @@ impl Watch {
             // ignored.
             _ => None,
         };
+
         self.last_seen = id.or(self.last_seen.take());
-        Ok(told)
+        Ok(watched)
     }
 
     fn understood<M>(&self, decoded: Result<M, InvalidMessage>) -> Result<M, Error> {

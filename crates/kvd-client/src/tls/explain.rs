@@ -38,6 +38,7 @@ fn describe(
     authority: Option<&Path>,
 ) -> Option<String> {
     let Error::InvalidCertificate(cause) = error else { return None };
+
     let host = host.to_str();
     let replace = format!(
         "On the server, create a suitable certificate with `kvd cert new DIR --host {}`, and repeat --host for each \
@@ -46,28 +47,31 @@ fn describe(
     );
     let untrusted = || {
         let trusted = authority.map_or("the system's trust store".to_owned(), |path| path.display().to_string());
-        let (problem, file) = match certificate.is_self_issued() {
-            true => ("is self-signed, and is not in", "a copy of the server's certificate"),
-            false => {
-                ("was not signed by an authority in", "the authority's certificate, which `kvd cert new` calls ca.pem")
-            }
+        let (problem, file) = if certificate.is_self_issued() {
+            ("is self-signed, and is not in", "a copy of the server's certificate")
+        } else {
+            ("was not signed by an authority in", "the authority's certificate, which `kvd cert new` calls ca.pem")
         };
         format!(
             "its certificate {problem} {trusted}. Trust {file} (use kvcli login --cacert FILE, or `ca_file` in \
              the client library)"
         )
     };
-    let expired = |not_after_s: u64| match not_after_s == certificate.not_after_s {
-        true => format!("its certificate expired at {}. {RENEW}", timestamp(not_after_s)),
-        false => format!(
-            "an authority in its certificate chain expired at {}. On the server, replace the chain in tls.cert and run \
-             `kvd reload`",
-            timestamp(not_after_s)
-        ),
+    let expired = |not_after_s: u64| {
+        if not_after_s == certificate.not_after_s {
+            format!("its certificate expired at {}. {RENEW}", timestamp(not_after_s))
+        } else {
+            format!(
+                "an authority in its certificate chain expired at {}. On the server, replace the chain in tls.cert and \
+                 run `kvd reload`",
+                timestamp(not_after_s)
+            )
+        }
     };
     let early = |not_before_s| {
         format!("its certificate is not valid before {}. Check the clocks of both machines", timestamp(not_before_s))
     };
+
     Some(match cause {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => untrusted(),
         CertificateError::Expired => expired(certificate.not_after_s),
@@ -118,12 +122,14 @@ pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<C
         error = inner;
     }
     let error = error.downcast_ref::<Error>()?;
+
     let client_certificate = |problem: &str| {
         format!(
             "{problem}. Create one on the server with `kvd cert client DIR NAME`, then pass it to kvcli login \
              --cert FILE --key FILE, or to `certificate` in the client library"
         )
     };
+
     let text = match error {
         Error::InvalidMessage(_) => "it does not use TLS: use http:// instead of https://".to_owned(),
         Error::InvalidCertificate(CertificateError::Other(other)) if other.0.is::<Rejection>() => other.0.to_string(),

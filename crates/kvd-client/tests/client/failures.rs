@@ -7,14 +7,15 @@ use std::time::Duration;
 use crate::support::{MockServer, Reaction, answer, created, value};
 use kvd_client::{Client, Error};
 
-fn client(fake: &MockServer) -> Client {
-    Client::new(&fake.url).unwrap()
+fn client(server: &MockServer) -> Client {
+    Client::new(&server.url).unwrap()
 }
 
 #[tokio::test]
 async fn unreachable_server_is_a_retryable_error() {
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = Client::new(&format!("http://{closed}")).unwrap().set("k", "v").await.unwrap_err();
+
     assert!(matches!(error, Error::NotReachable { .. }), "{error:?}");
     assert!(error.is_retryable() && !error.outcome_is_unknown());
     assert_eq!(error.to_string(), format!("cannot reach a kvd server at http://{closed}"));
@@ -24,51 +25,55 @@ async fn unreachable_server_is_a_retryable_error() {
 
 #[tokio::test]
 async fn write_on_lost_connection_has_unknown_outcome_and_is_not_resent() {
-    let fake = MockServer::start(vec![vec![Reaction::Close], vec![created()]]);
-    let error = client(&fake).set("k", "v").await.unwrap_err();
+    let server = MockServer::start(vec![vec![Reaction::Close], vec![created()]]);
+    let error = client(&server).set("k", "v").await.unwrap_err();
+
     assert!(matches!(error, Error::ConnectionLost { is_write: true, .. }), "{error:?}");
     assert!(error.outcome_is_unknown() && !error.is_retryable());
-    assert_eq!(fake.seen.recv().unwrap().line, "PUT /v1/keys/k HTTP/1.1");
-    assert!(fake.seen.try_recv().is_err(), "sent once");
+    assert_eq!(server.seen.recv().unwrap().line, "PUT /v1/keys/k HTTP/1.1");
+    assert!(server.seen.try_recv().is_err(), "sent once");
 }
 
 #[tokio::test]
 async fn write_on_lost_pooled_connection_is_not_resent() {
-    let fake = MockServer::start(vec![vec![value("v"), Reaction::Close], vec![created()]]);
-    let client = client(&fake);
+    let server = MockServer::start(vec![vec![value("v"), Reaction::Close], vec![created()]]);
+    let client = client(&server);
     client.get("k").await.unwrap();
     let error = client.set("k", "v").await.unwrap_err();
+
     assert!(error.outcome_is_unknown(), "{error:?}");
-    let lines: Vec<_> = fake.seen.try_iter().map(|seen| (seen.connection, seen.line)).collect();
+    let lines: Vec<_> = server.seen.try_iter().map(|seen| (seen.connection, seen.line)).collect();
     assert_eq!(lines, [(0, "GET /v1/keys/k HTTP/1.1".to_owned()), (0, "PUT /v1/keys/k HTTP/1.1".to_owned())]);
 }
 
 #[tokio::test]
 async fn read_on_lost_connection_is_retryable() {
-    let fake = MockServer::start(vec![vec![Reaction::Close]]);
-    let error = client(&fake).get("k").await.unwrap_err();
+    let server = MockServer::start(vec![vec![Reaction::Close]]);
+    let error = client(&server).get("k").await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { is_write: false, .. }), "{error:?}");
     assert!(error.is_retryable() && !error.outcome_is_unknown());
 }
 
 #[tokio::test]
 async fn closed_idle_connection_is_replaced() {
-    let fake = MockServer::start(vec![vec![value("v")], vec![created()]]);
-    let client = client(&fake);
+    let server = MockServer::start(vec![vec![value("v")], vec![created()]]);
+    let client = client(&server);
     client.get("k").await.unwrap();
     // The runtime must poll its sockets after the close, or the client cannot notice it.
-    tokio::task::spawn_blocking(move || fake.closed.recv()).await.unwrap().unwrap();
+    tokio::task::spawn_blocking(move || server.closed.recv()).await.unwrap().unwrap();
     tokio::task::yield_now().await;
+
     assert!(client.set("k", "v").await.unwrap().created);
-    let connections: Vec<_> = fake.seen.try_iter().map(|seen| seen.connection).collect();
+    let connections: Vec<_> = server.seen.try_iter().map(|seen| seen.connection).collect();
     assert_eq!(connections, [0, 1]);
 }
 
 #[tokio::test]
 async fn slow_response_times_out() {
-    let fake = MockServer::start(vec![vec![Reaction::Hang]]);
-    let client = Client::builder(&fake.url).request_timeout(Duration::from_millis(20)).build().unwrap();
+    let server = MockServer::start(vec![vec![Reaction::Hang]]);
+    let client = Client::builder(&server.url).request_timeout(Duration::from_millis(20)).build().unwrap();
     let error = client.delete("k").await.unwrap_err();
+
     assert!(matches!(error, Error::Timeout { is_write: true, .. }), "{error:?}");
     assert!(error.outcome_is_unknown());
     assert!(error.to_string().contains("did not respond within 20ms; the write may or may not have been applied"));
@@ -77,8 +82,8 @@ async fn slow_response_times_out() {
 #[tokio::test]
 async fn truncated_response_is_a_lost_connection() {
     let cut = b"HTTP/1.1 200 OK\r\netag: \"e1b2c3d4-42\"\r\ncontent-length: 10\r\n\r\nhalf".to_vec();
-    let fake = MockServer::start(vec![vec![Reaction::Answer(cut)]]);
-    let error = client(&fake).get("k").await.unwrap_err();
+    let server = MockServer::start(vec![vec![Reaction::Answer(cut)]]);
+    let error = client(&server).get("k").await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { .. }), "{error:?}");
 }
 
@@ -89,8 +94,8 @@ async fn response_from_another_service_is_rejected() {
         (answer("200 OK", "etag: \"abc\"\r\n", "<html>"), "ETag header"),
         (Reaction::Answer(b"SSH-2.0-OpenSSH_9.9\r\n".to_vec()), "HTTP"),
     ] {
-        let fake = MockServer::start(vec![vec![bytes]]);
-        let error = client(&fake).get("k").await.unwrap_err();
+        let server = MockServer::start(vec![vec![bytes]]);
+        let error = client(&server).get("k").await.unwrap_err();
         assert!(matches!(error, Error::BadAnswer { .. }), "{error:?}");
         assert!(error.to_string().contains(part), "{error}");
     }
@@ -99,12 +104,13 @@ async fn response_from_another_service_is_rejected() {
 #[tokio::test]
 async fn only_404_with_revision_means_missing_key() {
     let revision = "kvd-revision: 7\r\n";
-    let fake = MockServer::start(vec![vec![
+    let server = MockServer::start(vec![vec![
         answer("404 Not Found", "content-type: text/html\r\n", "<html>"),
         answer("404 Not Found", revision, ""),
         answer("404 Not Found", revision, ""),
     ]]);
-    let client = client(&fake);
+    let client = client(&server);
+
     let error = client.get("k").await.unwrap_err();
     assert!(matches!(error, Error::BadAnswer { .. }), "{error:?}");
     assert_eq!(client.get("k").await.unwrap(), None);
@@ -113,8 +119,8 @@ async fn only_404_with_revision_means_missing_key() {
 
 #[tokio::test]
 async fn error_without_problem_details_reports_its_status() {
-    let fake = MockServer::start(vec![vec![answer("414 URI Too Long", "", "")]]);
-    let error = client(&fake).get("k").await.unwrap_err();
+    let server = MockServer::start(vec![vec![answer("414 URI Too Long", "", "")]]);
+    let error = client(&server).get("k").await.unwrap_err();
     assert_eq!((error.status().unwrap().as_u16(), error.code()), (414, None));
     assert_eq!(error.to_string(), "the server returned 414 URI Too Long");
 }
@@ -127,7 +133,8 @@ async fn server_errors_report_whether_the_outcome_is_unknown() {
             r#"{{"type":"about:blank","title":"t","status":{status},"code":"{code}","retryable":true,"detail":"d"}}"#
         )
     };
-    for (then, unknown) in [
+
+    for (reaction, unknown) in [
         (answer("502 Bad Gateway", "", ""), true),
         (answer("503 Service Unavailable", "", ""), true),
         (answer("500 Internal Server Error", json, &problem(500, "internal")), true),
@@ -137,11 +144,13 @@ async fn server_errors_report_whether_the_outcome_is_unknown() {
         (answer("413 Content Too Large", json, &problem(413, "limit-exceeded")), false),
         (answer("204 No Content", "", ""), true),
     ] {
-        let fake = MockServer::start(vec![vec![then.clone(), then.clone()]]);
-        let client = client(&fake);
+        let server = MockServer::start(vec![vec![reaction.clone(), reaction.clone()]]);
+        let client = client(&server);
+
         let error = client.set("k", "v").await.unwrap_err();
         assert_eq!(error.outcome_is_unknown(), unknown, "{error:?}");
         assert!(!(unknown && error.is_retryable()), "{error:?}");
+
         let error = client.get("k").await.unwrap_err();
         assert!(!error.outcome_is_unknown(), "a read changes nothing: {error:?}");
     }
@@ -152,12 +161,13 @@ async fn error_response_exposes_problem_details() {
     let problem = r#"{"type":"about:blank","title":"Precondition failed","status":412,"code":"precondition-failed",
         "retryable":false,"detail":"the condition was not met; nothing was changed","request_id":"r1",
         "errors":[{"key":"k","have":"e1b2c3d4-50"}]}"#;
-    let fake = MockServer::start(vec![vec![answer(
+    let server = MockServer::start(vec![vec![answer(
         "412 Precondition Failed",
         "content-type: application/problem+json\r\n",
         problem,
     )]]);
-    let error = client(&fake).set("k", "v").await.unwrap_err();
+
+    let error = client(&server).set("k", "v").await.unwrap_err();
     assert_eq!((error.status().unwrap().as_u16(), error.code()), (412, Some("precondition-failed")));
     assert!(!error.is_retryable() && !error.outcome_is_unknown());
     assert_eq!(error.to_string(), "the condition was not met; nothing was changed");

@@ -5,9 +5,9 @@ use crate::support::{MockServer, Reaction, RecordedRequest, created, value};
 use kvd_client::{Client, Command, Condition, ContentType, Epoch, Etag, Key, Revision, Set, Ttl, Txn, blocking};
 
 async fn seen_of_get(key: &[u8]) -> RecordedRequest {
-    let fake = MockServer::start(vec![vec![Reaction::Close]]);
-    let _ = Client::new(&fake.url).unwrap().get(key).await;
-    fake.seen.recv().unwrap()
+    let server = MockServer::start(vec![vec![Reaction::Close]]);
+    let _ = Client::new(&server.url).unwrap().get(key).await;
+    server.seen.recv().unwrap()
 }
 
 #[tokio::test]
@@ -56,32 +56,36 @@ async fn conditions_are_sent_as_headers_or_in_a_batch() {
         (Condition::AnyOf(vec![etag]), Some("if-match: \"e1b2c3d4-7\"")),
         (Condition::NoneOf(vec![etag]), Some("if-none-match: \"e1b2c3d4-7\"")),
     ] {
-        let fake = MockServer::start(vec![vec![created()]]);
+        let server = MockServer::start(vec![vec![created()]]);
         let content_type = Some(ContentType::new(b"text/plain").unwrap());
         let set = Set { condition, content_type, ..Set::new(Key::new(&b"k"[..]).unwrap(), "v") };
-        assert!(Client::new(&fake.url).unwrap().set_with(set).await.unwrap().created);
-        let seen = fake.seen.recv().unwrap();
+        assert!(Client::new(&server.url).unwrap().set_with(set).await.unwrap().created);
+
+        let seen = server.seen.recv().unwrap();
         assert_eq!((seen.line.as_str(), &seen.body[..]), ("PUT /v1/keys/k HTTP/1.1", &b"v"[..]));
         assert!(seen.headers.contains(&"content-type: text/plain".to_owned()), "{:?}", seen.headers);
         assert_eq!(seen.headers.iter().find(|line| line.starts_with("if-")).map(String::as_str), expected);
     }
+
     for condition in [Condition::Revision(Revision(7)), Condition::Value("old".into())] {
-        let fake = MockServer::start(vec![vec![Reaction::Close]]);
+        let server = MockServer::start(vec![vec![Reaction::Close]]);
         let set = Set { condition, ..Set::new(Key::new(&b"k"[..]).unwrap(), "v") };
-        let _ = Client::new(&fake.url).unwrap().set_with(set).await;
-        assert_eq!(fake.seen.recv().unwrap().line, "POST /v1/mset HTTP/1.1");
+        let _ = Client::new(&server.url).unwrap().set_with(set).await;
+        assert_eq!(server.seen.recv().unwrap().line, "POST /v1/mset HTTP/1.1");
     }
 }
 
 #[test]
 fn empty_value_has_content_length_and_connection_is_reused() {
-    let fake = MockServer::start(vec![vec![created(), value(""), value("v")]]);
-    let client = blocking::Client::new(Client::new(&fake.url).unwrap()).unwrap();
+    let server = MockServer::start(vec![vec![created(), value(""), value("v")]]);
+    let client = blocking::Client::new(Client::new(&server.url).unwrap()).unwrap();
+
     assert!(client.set("k", "").unwrap().created);
     assert_eq!(client.get("k").unwrap().unwrap().bytes, "");
     let value = client.get("k").unwrap().unwrap();
     assert_eq!((&value.bytes[..], value.meta.size, value.meta.etag.unwrap().revision), (&b"v"[..], 1, Revision(42)));
-    let seen: Vec<_> = fake.seen.try_iter().collect();
+
+    let seen: Vec<_> = server.seen.try_iter().collect();
     assert!(seen[0].headers.contains(&"content-length: 0".to_owned()), "{:?}", seen[0].headers);
     assert!(seen.iter().all(|seen| seen.connection == 0));
 }
@@ -89,9 +93,9 @@ fn empty_value_has_content_length_and_connection_is_reused() {
 #[tokio::test]
 async fn each_method_sends_the_expected_request() {
     async fn seen<F: Future<Output = ()>>(call: impl FnOnce(Client) -> F) -> (String, RecordedRequest) {
-        let fake = MockServer::start(vec![vec![Reaction::Close]]);
-        call(Client::new(&fake.url).unwrap()).await;
-        let seen = fake.seen.recv().unwrap();
+        let server = MockServer::start(vec![vec![Reaction::Close]]);
+        call(Client::new(&server.url).unwrap()).await;
+        let seen = server.seen.recv().unwrap();
         (seen.line.trim_end_matches(" HTTP/1.1").to_owned(), seen)
     }
     macro_rules! line {
@@ -99,6 +103,7 @@ async fn each_method_sends_the_expected_request() {
             seen(|$client| async move { drop($call.await) }).await.0
         };
     }
+
     assert_eq!(line!(c => c.increment("a/b", -5)), "POST /v1/incr/a/b?by=-5");
     assert_eq!(line!(c => c.increment("..", 1)), "POST /v1/incr64/Li4?by=1");
     assert_eq!(line!(c => c.append("a", "x")), "POST /v1/txn");
@@ -112,14 +117,17 @@ async fn each_method_sends_the_expected_request() {
     assert_eq!(line!(c => c.delete_prefix("a/")), "DELETE /v1/keys?prefix=a%2F");
     assert_eq!(line!(c => c.delete_all()), "DELETE /v1/keys?all=true");
     assert_eq!(line!(c => c.transaction(&kvd_client::Txn::new().get("a"))), "POST /v1/txn");
+
     assert_eq!(line!(c => c.increment(vec![b'k'; 60_000], 1)), "POST /v1/txn");
     assert_eq!(line!(c => c.persist(vec![b'k'; 60_000])), "POST /v1/txn");
     assert_eq!(line!(c => c.ttl(vec![b'k'; 60_000])), "GET /v1/ttl64/");
     assert_eq!(line!(c => c.get_at(vec![b'k'; 60_000], Revision(41))), "GET /v1/k64/?rev=41");
     assert_eq!(line!(c => c.rollback(vec![b'k'; 60_000], Revision(41))), "POST /v1/rollback64/");
+
     let (line, history) = seen(|client| async move { drop(client.history(vec![b'k'; 60_000]).await) }).await;
     assert_eq!(line, "GET /v1/history64/");
     assert!(history.headers.contains(&format!("kvd-key: {}", "a2tr".repeat(20_000))));
+
     let client = Client::new("http://127.0.0.1:1").unwrap();
     assert!(matches!(client.delete_prefix("").await, Err(kvd_client::Error::EmptyPrefix)));
 }
@@ -132,19 +140,20 @@ async fn ttl_is_sent_and_received_in_a_header() {
         (Ttl::Keep, Some("kvd-ttl: keep")),
         (Ttl::Ms(1_500), Some("kvd-ttl: 1500ms")),
     ] {
-        let fake = MockServer::start(vec![vec![created()]]);
+        let server = MockServer::start(vec![vec![created()]]);
         let set = Set { ttl, ..Set::new(Key::new(&b"k"[..]).unwrap(), "v") };
-        Client::new(&fake.url).unwrap().set_with(set).await.unwrap();
-        let seen = fake.seen.recv().unwrap();
+        Client::new(&server.url).unwrap().set_with(set).await.unwrap();
+        let seen = server.seen.recv().unwrap();
         assert_eq!(seen.headers.iter().find(|line| line.starts_with("kvd-ttl")).map(String::as_str), expected);
     }
+
     let absolute = Command::Set(Set { ttl: Ttl::At(1), ..Set::new(Key::new(&b"k"[..]).unwrap(), "v") });
     let client = Client::new("http://127.0.0.1:1").unwrap();
     let error = client.transaction(&Txn::new().op(absolute)).await.unwrap_err();
     assert!(matches!(error, kvd_client::Error::NotExpressible(_)), "{error:?}");
 
     let head = "etag: \"e1b2c3d4-42\"\r\nkvd-revision: 42\r\nkvd-ttl: 29000ms\r\n";
-    let fake = MockServer::start(vec![vec![crate::support::answer("200 OK", head, "v")]]);
-    let value = Client::new(&fake.url).unwrap().get("k").await.unwrap().unwrap();
+    let server = MockServer::start(vec![vec![crate::support::answer("200 OK", head, "v")]]);
+    let value = Client::new(&server.url).unwrap().get("k").await.unwrap().unwrap();
     assert_eq!(value.meta.ttl_ms, Some(29_000));
 }

@@ -56,6 +56,7 @@ impl MockServer {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (sender, seen) = channel();
         let (closes, closed) = channel();
+
         thread::spawn(move || {
             for (connection, script) in connections.into_iter().enumerate() {
                 serve(&listener.accept().unwrap().0, connection, script, readyz, &sender);
@@ -73,18 +74,20 @@ fn serve(
     readyz: Option<&[u8]>,
     sender: &Sender<RecordedRequest>,
 ) {
-    let (mut reader, mut writer) = (BufReader::new(stream), stream);
-    for then in script {
+    let mut reader = BufReader::new(stream);
+    let mut writer = stream;
+    for reaction in script {
         let seen = loop {
             let Some(seen) = read(&mut reader, connection) else { return };
-            match readyz.filter(|_| seen.line.starts_with("GET /readyz ")) {
-                Some(response) => writer.write_all(response).unwrap(),
-                None => break seen,
+            match readyz {
+                Some(response) if seen.line.starts_with("GET /readyz ") => writer.write_all(response).unwrap(),
+                _ => break seen,
             }
         };
+
         // The test may already have dropped the receiver.
         let _ = sender.send(seen);
-        match then {
+        match reaction {
             Reaction::Answer(bytes) => writer.write_all(&bytes).unwrap(),
             Reaction::Close => return,
             Reaction::Hang => thread::park(),
@@ -104,6 +107,7 @@ fn read(reader: &mut BufReader<&TcpStream>, connection: usize) -> Option<Recorde
             line => lines.push(line.to_owned()),
         }
     }
+
     let headers: Vec<String> = lines[1..].iter().map(|line| line.to_lowercase()).collect();
     let length = headers.iter().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];

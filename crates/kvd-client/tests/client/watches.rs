@@ -28,9 +28,13 @@ async fn revisions(watch: &mut kvd_client::Watch, count: usize) -> Vec<u64> {
     revisions
 }
 
-fn asked(fake: &MockServer) -> Vec<(String, Option<String>)> {
+fn recorded_requests(server: &MockServer) -> Vec<(String, Option<String>)> {
     let last = |headers: Vec<String>| headers.into_iter().find(|line| line.starts_with("last-event-id"));
-    fake.seen.try_iter().map(|seen| (seen.line.trim_end_matches(" HTTP/1.1").to_owned(), last(seen.headers))).collect()
+    server
+        .seen
+        .try_iter()
+        .map(|seen| (seen.line.trim_end_matches(" HTTP/1.1").to_owned(), last(seen.headers)))
+        .collect()
 }
 
 #[tokio::test]
@@ -43,22 +47,24 @@ async fn broken_stream_resumes_after_last_complete_event() {
         format!("{}id: 50\n\n", commit(43, "c")),
         commit(51, "d"),
     ];
-    let fake = MockServer::start(events.iter().map(|events| stream(events)).collect());
+
+    let server = MockServer::start(events.iter().map(|events| stream(events)).collect());
     let options = WatchOptions { prefix: b"p/".to_vec(), from: Some(Revision(41)) };
-    let mut watch = Client::new(&fake.url).unwrap().watch(options);
+    let mut watch = Client::new(&server.url).unwrap().watch(options);
     assert_eq!(revisions(&mut watch, 4).await, [41, 42, 43, 51]);
+
     let resumed = |id: u64| ("GET /v1/watch?prefix=p%2F".to_owned(), Some(format!("last-event-id: {id}")));
     let first = ("GET /v1/watch?prefix=p%2F&from=41".to_owned(), None);
-    assert_eq!(asked(&fake), [first, resumed(42), resumed(42), resumed(50)]);
+    assert_eq!(recorded_requests(&server), [first, resumed(42), resumed(42), resumed(50)]);
 }
 
 #[tokio::test]
 async fn stream_broken_before_first_event_resumes_at_its_start() {
-    let fake = MockServer::start(vec![stream(""), stream(&commit(41, "a"))]);
-    let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
+    let server = MockServer::start(vec![stream(""), stream(&commit(41, "a"))]);
+    let mut watch = Client::new(&server.url).unwrap().watch(WatchOptions::default());
     assert_eq!(revisions(&mut watch, 1).await, [41]);
     assert_eq!(
-        asked(&fake),
+        recorded_requests(&server),
         [("GET /v1/watch?prefix=".to_owned(), None), ("GET /v1/watch?prefix=&from=41".to_owned(), None)]
     );
 }
@@ -66,13 +72,14 @@ async fn stream_broken_before_first_event_resumes_at_its_start() {
 #[tokio::test]
 async fn slow_watcher_is_notified_and_resumes_at_oldest_revision() {
     let lagged = "event: lagged\ndata: {\"revision\":41,\"oldest\":90}\n\n";
-    let fake = MockServer::start(vec![stream(&(commit(41, "a") + lagged)), stream(&commit(90, "b"))]);
-    let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
+    let server = MockServer::start(vec![stream(&(commit(41, "a") + lagged)), stream(&commit(90, "b"))]);
+    let mut watch = Client::new(&server.url).unwrap().watch(WatchOptions::default());
+
     assert_eq!(revisions(&mut watch, 1).await, [41]);
     let Watched::Lagged(lagged) = watch.next().await.unwrap() else { panic!("expected a lagged event") };
     assert_eq!((lagged.revision, lagged.oldest), (Revision(41), Revision(90)));
     assert_eq!(revisions(&mut watch, 1).await, [90]);
-    assert_eq!(asked(&fake)[1], ("GET /v1/watch?prefix=&from=90".to_owned(), None));
+    assert_eq!(recorded_requests(&server)[1], ("GET /v1/watch?prefix=&from=90".to_owned(), None));
 }
 
 #[tokio::test]
@@ -80,9 +87,9 @@ async fn purged_revision_and_unreachable_server_fail_immediately() {
     let body =
         r#"{"type":"about:blank","title":"t","status":410,"code":"snapshot-too-old","retryable":false,"detail":"d"}"#;
     let gone = answer("410 Gone", "content-type: application/problem+json\r\n", body);
-    let fake = MockServer::start(vec![vec![gone]]);
+    let server = MockServer::start(vec![vec![gone]]);
     let mut watch =
-        Client::new(&fake.url).unwrap().watch(WatchOptions { from: Some(Revision(1)), ..Default::default() });
+        Client::new(&server.url).unwrap().watch(WatchOptions { from: Some(Revision(1)), ..Default::default() });
     assert_eq!(watch.next().await.unwrap_err().code(), Some("snapshot-too-old"));
 
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -96,9 +103,10 @@ async fn watch_does_not_resume_on_a_different_store() {
     let other = format!("{}{}", HEAD.replace("e1b2c3d4", "0a0b0c0d"), commit(42, "not ours"));
     let unnamed = format!("{}{}", HEAD.replace("kvd-store", "store"), commit(42, "whose?"));
     let [other, unnamed] = [other, unnamed].map(|text| vec![Reaction::Answer(text.into_bytes())]);
-    let fake =
+    let server =
         MockServer::start(vec![stream(&commit(41, "a")), other.clone(), other, unnamed, stream(&commit(42, "b"))]);
-    let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
+    let mut watch = Client::new(&server.url).unwrap().watch(WatchOptions::default());
+
     assert_eq!(revisions(&mut watch, 1).await, [41]);
     for _ in 0..2 {
         let error = watch.next().await.unwrap_err();
@@ -106,13 +114,14 @@ async fn watch_does_not_resume_on_a_different_store() {
         assert_eq!((watched.as_str(), found.as_str()), ("e1b2c3d4", "0a0b0c0d"));
     }
     assert!(matches!(watch.next().await, Err(Error::BadAnswer { .. })));
+
     // The original store is available again.
     assert_eq!(revisions(&mut watch, 1).await, [42]);
 }
 
 #[tokio::test]
 async fn malformed_event_is_an_error() {
-    let fake = MockServer::start(vec![stream("id: 1\nevent: commit\ndata: nonsense\n\n")]);
-    let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
+    let server = MockServer::start(vec![stream("id: 1\nevent: commit\ndata: nonsense\n\n")]);
+    let mut watch = Client::new(&server.url).unwrap().watch(WatchOptions::default());
     assert!(matches!(watch.next().await, Err(Error::BadAnswer { is_write: false, .. })));
 }
