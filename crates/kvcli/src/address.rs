@@ -68,6 +68,7 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
     if let Some(profile) = profile {
         return Ok(ResolvedServer { url: url(&profile.url)?, profile: Some(profile) });
     }
+
     let written = as_written(global, set)?;
     let url = url(&written)?;
     // A profile's saved credentials are used only if the profile lists every address in the URL. If the profile file is
@@ -77,6 +78,7 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
         // Ignore the profile's default database, because several profiles with different databases may match this URL.
         Some(ResolvedServer { url: url.to_owned(), profile: Some(Profile { db: None, ..profile }) })
     };
+
     // An address without a scheme uses https if a saved login for that address does.
     let found = login_for(&url).or_else(|| login_for(&normalize_with(&written, "https")));
     Ok(found.unwrap_or(ResolvedServer { url, profile: None }))
@@ -108,6 +110,7 @@ fn as_written(global: &Global, set: impl Fn(&str) -> Option<OsString>) -> Result
             )
         });
     }
+
     if let Some(path) = set("KVD_CONFIG") {
         let path = expand(Path::new(&path))?;
         return from_file(&path)?.ok_or_else(|| {
@@ -135,7 +138,7 @@ pub(crate) fn database(
         (None, None, Some(number)) => ("the profile's `db` setting in cli.toml", number.to_string()),
         (flag, ..) => return Ok(flag),
     };
-    text.parse().map(Some).map_err(|why| Failure::usage(format!("{source} is {text:?}, but {why}")))
+    text.parse().map(Some).map_err(|reason| Failure::usage(format!("{source} is {text:?}, but {reason}")))
 }
 
 /// Returns the transaction ID from `--tx` or `KVD_TX`, if any.
@@ -172,8 +175,8 @@ fn of_profile(profiles: Option<&Path>, name: &str) -> Result<Profile, Failure> {
 
 /// Returns kvd's default configuration file paths, in search order.
 fn default_config_paths(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
-    let own = config_directory(variable).map(|directory| directory.join("kvd.toml"));
-    [PathBuf::from("kvd.toml")].into_iter().chain(own).chain([PathBuf::from("/etc/kvd/kvd.toml")]).collect()
+    let user_config = config_directory(variable).map(|directory| directory.join("kvd.toml"));
+    [PathBuf::from("kvd.toml")].into_iter().chain(user_config).chain([PathBuf::from("/etc/kvd/kvd.toml")]).collect()
 }
 
 /// Returns the server URL derived from a configuration file, or `None` if the file does not exist.
@@ -200,11 +203,13 @@ fn parse(text: &str) -> anyhow::Result<String> {
         Some(Listen::One(listen)) => vec![listen],
         Some(Listen::Many(listens)) => listens,
     };
+
     // Prefer TCP, because a user who can read the file may lack permission to use the Unix socket.
-    let of = |is_meant: fn(&str) -> bool| listens.iter().find(|listen| is_meant(listen));
-    let tcp =
-        of(|listen| !listen.starts_with(UNIX) && !listen.starts_with(TLS)).or(of(|listen| listen.starts_with(TLS)));
+    let first_matching = |matches: fn(&str) -> bool| listens.iter().find(|listen| matches(listen));
+    let tcp = first_matching(|listen| !listen.starts_with(UNIX) && !listen.starts_with(TLS))
+        .or(first_matching(|listen| listen.starts_with(TLS)));
     let listen = tcp.or(listens.first()).context("`listen` contains no address")?;
+
     if let Some(path) = listen.strip_prefix(UNIX) {
         anyhow::ensure!(
             path.starts_with(['/', '~']),
@@ -212,6 +217,7 @@ fn parse(text: &str) -> anyhow::Result<String> {
         );
         return Ok(format!("{UNIX}//{path}"));
     }
+
     let url = reachable(listen);
     anyhow::ensure!(!url.ends_with(":0"), "`listen` uses port 0, so the actual port is unknown");
     Ok(url)
@@ -225,6 +231,7 @@ fn reachable(listen: &str) -> String {
     if let Ok(port) = listen.strip_prefix(':').unwrap_or(listen).parse::<u16>() {
         return format!("{scheme}://127.0.0.1:{port}");
     }
+
     let Ok(mut address) = listen.parse::<SocketAddr>() else {
         return format!("{scheme}://{listen}");
     };
@@ -246,7 +253,7 @@ mod tests {
     use crate::flags::Cli;
 
     fn environment(variables: &[(&str, &Path)]) -> impl Fn(&str) -> Option<OsString> {
-        move |name| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into())
+        move |name| variables.iter().find(|(variable, _)| *variable == name).map(|(_, value)| value.into())
     }
 
     fn global(flags: &[&str]) -> Global {
@@ -328,6 +335,7 @@ mod tests {
         ] {
             assert_eq!(find(&global(flags), environment(variables)).unwrap().url, expected);
         }
+
         assert_eq!(find(&global(&["--url", "unix:~nobody/x"]), environment(&[])).unwrap_err().exit, Exit::Usage);
     }
 
@@ -338,6 +346,7 @@ mod tests {
         assert_eq!(transaction(Some("2e"), &named).unwrap().as_deref(), Some("2e"));
         assert_eq!(transaction(None, &named).unwrap().as_deref(), Some("1f"));
         assert_eq!(transaction(None, environment(&[])).unwrap(), None);
+
         let empty = [("KVD_TX", Path::new(""))];
         assert_eq!(transaction(Some("2e"), environment(&empty)).unwrap().as_deref(), Some("2e"));
         let failure = transaction(None, environment(&empty)).unwrap_err();
@@ -347,9 +356,11 @@ mod tests {
     #[test]
     fn config_search_paths_match_the_server() {
         let paths = |variables: &[(&str, &Path)]| default_config_paths(environment(variables));
-        let (own, home) = (("XDG_CONFIG_HOME", Path::new("/x")), ("HOME", Path::new("/me")));
-        let expected = |own: &str| ["kvd.toml", own, "/etc/kvd/kvd.toml"].map(PathBuf::from).to_vec();
-        assert_eq!(paths(&[own, home]), expected("/x/kvd/kvd.toml"));
+        let xdg = ("XDG_CONFIG_HOME", Path::new("/x"));
+        let home = ("HOME", Path::new("/me"));
+        let expected = |user_config: &str| ["kvd.toml", user_config, "/etc/kvd/kvd.toml"].map(PathBuf::from).to_vec();
+
+        assert_eq!(paths(&[xdg, home]), expected("/x/kvd/kvd.toml"));
         assert_eq!(paths(&[home]), expected("/me/.config/kvd/kvd.toml"));
         assert_eq!(paths(&[("XDG_CONFIG_HOME", Path::new("relative")), home]), expected("/me/.config/kvd/kvd.toml"));
         assert_eq!(paths(&[]), ["kvd.toml", "/etc/kvd/kvd.toml"].map(PathBuf::from));
@@ -395,6 +406,7 @@ mod tests {
             assert!(message.contains(part), "{message}");
             assert_eq!(failure.exit, Exit::Usage);
         }
+
         let failure =
             find(&global(&[]), environment(&[("KVD_CONFIG", &directory.path().join("none.toml"))])).unwrap_err();
         assert!(failure.error.unwrap().to_string().ends_with("named by KVD_CONFIG, does not exist"));

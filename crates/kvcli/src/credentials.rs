@@ -62,21 +62,25 @@ mod tests {
         fs::write(&file, "\u{feff}of file\r\n").unwrap();
         let found = |profile: Option<&Profile>, variables: &[(&str, &str)]| {
             load_token(profile, |name| {
-                variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into())
+                variables.iter().find(|(variable, _)| *variable == name).map(|(_, value)| value.into())
             })
         };
+
         let path = file.to_str().unwrap();
         assert_eq!(found(None, &[("KVD_TOKEN", " own\n"), ("KVD_TOKEN_FILE", path)]).unwrap().unwrap(), "own");
         assert_eq!(found(None, &[("KVD_TOKEN", ""), ("KVD_TOKEN_FILE", path)]).unwrap().unwrap(), "of file");
+
         let of_command = |command: &str| Profile { token_command: Some(command.to_owned()), ..Profile::default() };
         assert_eq!(found(Some(&of_command("echo 'it is'")), &[]).unwrap().unwrap(), "it is");
         let of_file = Profile { token_file: Some(file.clone()), ..Profile::default() };
         assert_eq!(found(Some(&of_file), &[]).unwrap().unwrap(), "of file");
         assert_eq!(found(Some(&Profile::default()), &[]).unwrap(), None);
-        for (profile, said) in [(of_command("exit 3"), "exit status: 3"), (of_command("true"), "printed no token")] {
+
+        for (profile, expected) in [(of_command("exit 3"), "exit status: 3"), (of_command("true"), "printed no token")]
+        {
             let failure = found(Some(&profile), &[]).unwrap_err();
             let error = format!("{:#}", failure.error.unwrap());
-            assert!(failure.exit == Exit::Usage && error.contains(said), "{error}");
+            assert!(failure.exit == Exit::Usage && error.contains(expected), "{error}");
         }
         assert!(found(None, &[("KVD_TOKEN_FILE", "/none/such")]).is_err());
     }

@@ -44,9 +44,13 @@ pub(crate) enum WriteError {
 pub(crate) fn format(key: &[u8], value: &[u8]) -> Result<String, WriteError> {
     let is_identifier = key.first().is_some_and(|first| !first.is_ascii_digit())
         && key.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
-    let name = std::str::from_utf8(key).ok().filter(|_| is_identifier).ok_or_else(|| WriteError::Key(escape(key)))?;
+    let name = match std::str::from_utf8(key) {
+        Ok(name) if is_identifier => name,
+        _ => return Err(WriteError::Key(escape(key))),
+    };
     let is_printable = |text: &&str| text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t'));
     let value = std::str::from_utf8(value).ok().filter(is_printable).ok_or_else(|| WriteError::Value(escape(key)))?;
+
     Ok(if value.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:@%+".contains(c)) {
         format!("{name}={value}\n")
     } else if !value.contains('\'') {
@@ -60,7 +64,8 @@ pub(crate) fn format(key: &[u8], value: &[u8]) -> Result<String, WriteError> {
 /// Parses a whole file. CRLF is read as LF, including inside quotes.
 pub(crate) fn parse(text: &str) -> Result<Vec<Assignment>, ParseError> {
     let text = text.replace("\r\n", "\n");
-    let (mut rest, mut line) = (text.as_str(), 1);
+    let mut rest = text.as_str();
+    let mut line = 1;
     let mut assignments = Vec::new();
     while !rest.is_empty() {
         let after = match skip_comment(rest) {
@@ -74,6 +79,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Assignment>, ParseError> {
                 after
             }
         };
+
         line += rest[..rest.len() - after.len()].matches('\n').count();
         rest = after;
     }
@@ -107,6 +113,7 @@ fn read_value<'t>(text: &'t str, into: &mut Assignment) -> Result<&'t str, &'sta
         into.has_expansion = into.value.contains(['$', '`']);
         return Ok(after);
     }
+
     // Shells write an apostrophe by joining quoted parts: 'it'\''s' or 'it'"'"'s'.
     loop {
         rest = if let Some(inside) = rest.strip_prefix('\'') {

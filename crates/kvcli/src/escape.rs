@@ -19,7 +19,10 @@ pub(crate) enum BadEscape {
     TrailingBackslash,
     #[error("\\x needs two hexadecimal digits")]
     NotHex,
-    #[error("unknown escape \\{letter}; expected one of {}; write \\\\ for a literal backslash", form.known())]
+    #[error(
+        "unknown escape \\{letter}; expected one of {}; write \\\\ for a literal backslash",
+        form.supported_escapes()
+    )]
     Unknown { letter: String, form: EscapeStyle },
 }
 
@@ -36,7 +39,7 @@ impl EscapeStyle {
         }
     }
 
-    fn known(self) -> &'static str {
+    fn supported_escapes(self) -> &'static str {
         match self {
             EscapeStyle::Argument => r"\, \= \\ \n \t \xHH",
             EscapeStyle::Tsv => r"\t \n \r \\ \xHH",
@@ -60,6 +63,7 @@ pub(crate) fn unescape(text: &[u8], form: EscapeStyle) -> Result<Vec<u8>, BadEsc
             bytes.push(form.meaning(*letter).ok_or_else(|| unknown(*letter, after, form))?);
         }
     }
+
     bytes.extend_from_slice(rest);
     Ok(bytes)
 }

@@ -109,6 +109,7 @@ impl From<Error> for Failure {
         if matches!(error, Error::Interrupted { is_write: false }) {
             return Failure { exit: Exit::Interrupted, error: None, hint: None };
         }
+
         let hint = hint(&error).map(str::to_owned);
         let failure = match error.problem() {
             Some(problem) if problem.code() == "wrong-type" => {
@@ -145,6 +146,7 @@ fn without_rest_advice(detail: &str) -> &str {
 
 fn hint(error: &Error) -> Option<&'static str> {
     let limit = error.problem().and_then(|problem| problem.limit()).map(|limit| &*limit.name);
+
     match error {
         _ if limit == Some(Limit::BatchBytes.name()) => Some("use fewer keys per command"),
         _ if limit == Some(Limit::BatchItems.name()) => {
@@ -286,6 +288,7 @@ mod tests {
     fn broken_pipe_exits_silently() {
         let failure = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert!(failure.error.is_none() && failure.exit == Exit::Ok);
+
         let failure = Failure::from(io::Error::from(io::ErrorKind::StorageFull));
         assert!(failure.error.is_some() && failure.exit == Exit::BadFile);
     }

@@ -74,11 +74,12 @@ fn read(path: &Path) -> Result<BTreeMap<String, Profile>, Failure> {
     };
     let file = text.and_then(|text| toml::from_str(&text).with_context(|| format!("cannot use {}", path.display())));
     let File { mut profile } = file.map_err(|error| Failure::new(Exit::Usage, error))?;
-    let beginning = path.parent().unwrap_or(Path::new(""));
+
+    let directory = path.parent().unwrap_or(Path::new(""));
     for profile in profile.values_mut() {
         let Profile { cacert, cert, key, token_file, .. } = profile;
         for path in [cacert, cert, key, token_file].into_iter().flatten() {
-            *path = beginning.join(expand_in(beginning, path)?);
+            *path = directory.join(expand_in(directory, path)?);
         }
     }
     Ok(profile)
@@ -90,8 +91,9 @@ pub(crate) fn named(path: &Path, name: &str) -> Result<Profile, Failure> {
     if let Some(found) = profiles.remove(name) {
         return Ok(found);
     }
-    let known: Vec<_> = profiles.keys().map(String::as_str).collect();
-    let hint = if known.is_empty() { example(name) } else { format!("available profiles: {}", known.join(", ")) };
+
+    let names: Vec<_> = profiles.keys().map(String::as_str).collect();
+    let hint = if names.is_empty() { example(name) } else { format!("available profiles: {}", names.join(", ")) };
     let missing = if path.exists() { "" } else { ", which does not exist" };
     let error = anyhow::anyhow!("profile `{name}` not found in {}{missing}", path.display());
     Err(Failure::new(Exit::Usage, error).hint(hint))
@@ -115,6 +117,7 @@ pub(crate) fn write(path: &Path, name: &str, profile: &Profile) -> Result<(), Fa
     read(path)?;
     let before = if path.exists() { read_utf8(path)? } else { String::new() };
     let text = replaced(&before, name, profile).map_err(|error| Failure::new(Exit::BadFile, error))?;
+
     let written = || {
         make_dir(path.parent().unwrap_or(Path::new("")), 0o700)?;
         let mut draft = AtomicFile::new(path)?;
@@ -137,6 +140,7 @@ fn replaced(text: &str, name: &str, profile: &Profile) -> anyhow::Result<String>
     let others: String = others.flat_map(|line| [line, "\n"]).collect();
     let text = format!("{}\n\n{header}\n{}", others.trim_end(), toml::to_string(profile)?);
     let text = text.trim_start().to_owned();
+
     let read: File =
         toml::from_str(&text).context("the file already defines this profile in a different TOML syntax")?;
     anyhow::ensure!(read.profile.get(name) == Some(profile), "the profile name is not a plain TOML key");
@@ -159,13 +163,16 @@ mod tests {
                 format!("{:#}; {}", failure.error.unwrap(), failure.hint.unwrap_or_default())
             })
         };
+
         let missing = found("a").unwrap_err();
         assert!(missing.contains("cli.toml, which does not exist; `kvcli login URL --profile a`"), "{missing}");
+
         fs::write(&path, "[profile.a]\nurl = 'http://a:1'\n[profile.b]\nurl = 'https://b:1'\ncacert = 'ca.pem'")
             .unwrap();
         assert_eq!(found("a").unwrap().url, "http://a:1");
         assert_eq!(found("b").unwrap().cacert, Some(directory.path().join("ca.pem")));
         assert!(found("c").unwrap_err().ends_with("; available profiles: a, b"));
+
         fs::write(&path, "[profile.a]\nurl = 'http://a:1'\nuser = 'me'").unwrap();
         let error = found("a").unwrap_err();
         assert!(error.contains("line 3") && error.contains("`user`"), "{error}");

@@ -77,8 +77,11 @@ fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {
     if !has_space && !is_inside && plain.iter().zip(followed).all(|(plain, piece)| plain == piece) {
         return Ok(());
     }
+
     let mut several: Vec<&[u8]> = plain.iter().map(Vec::as_slice).chain([*last]).collect();
-    several[1..].iter_mut().for_each(|piece| *piece = without_space(piece));
+    for piece in &mut several[1..] {
+        *piece = without_space(piece);
+    }
     let hint = match (quote_for_hint(argument), quote_for_hint(&several.join(&b','))) {
         (Some(one), _) if is_inside => format!("for one value, write -f {one}; for several pairs, use one -f per pair"),
         (Some(one), Some(several)) => format!("for one value, write -f {one}; for several pairs, write {several}"),
@@ -90,7 +93,8 @@ fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {
 
 /// Returns whether `text` has an unclosed quote, brace or bracket.
 fn is_open(text: &[u8]) -> bool {
-    let (mut depth, mut is_quoted) = (0_isize, false);
+    let mut depth = 0_isize;
+    let mut is_quoted = false;
     for byte in text {
         match byte {
             b'"' => is_quoted = !is_quoted,
@@ -111,7 +115,8 @@ fn without_space(piece: &[u8]) -> &[u8] {
 /// Escapes each `=` in the value of a pair, except for trailing ones, which may be base64 padding.
 fn with_plain_value(pair: &[u8]) -> Vec<u8> {
     let value_at = unescaped(pair, b'=').map_or(pair.len(), |equals| equals + 1);
-    let (mut plain, mut rest) = (pair[..value_at].to_vec(), &pair[value_at..]);
+    let mut plain = pair[..value_at].to_vec();
+    let mut rest = &pair[value_at..];
     while let Some(equals) = unescaped(rest, b'=')
         && rest[equals..].iter().any(|byte| *byte != b'=')
     {
@@ -182,6 +187,7 @@ fn pieces(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
     if argument.is_empty() {
         return Err(SyntaxError::EmptyArgument);
     }
+
     let mut pieces = Vec::new();
     let mut rest = argument;
     while let Some(comma) = unescaped(rest, b',') {
@@ -189,6 +195,7 @@ fn pieces(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
         rest = &rest[comma + 1..];
     }
     pieces.push(rest);
+
     if pieces.iter().any(|piece| piece.is_empty()) {
         return Err(SyntaxError::EmptyPiece { argument: quoted(argument) });
     }
@@ -345,6 +352,7 @@ mod tests {
         ] {
             assert_eq!(pairs(argument.as_bytes()).unwrap_err().to_string(), message);
         }
+
         assert_eq!(
             pairs(&[b'x'; 100]).unwrap_err().to_string(),
             format!("expected KEY=VALUE, found `{}...`", "x".repeat(60))
@@ -368,9 +376,12 @@ mod tests {
         fn any_pairs_can_be_written(expected in vec((vec(any::<u8>(), 1..20), any::<Vec<u8>>()), 1..5)) {
             // Escape the first byte of a key, which may be a space. Also escape quotes and brackets, which could match
             // across pairs.
-            let written = |bytes: &[u8]| match bytes.iter().any(|byte| b"\"{}[]".contains(byte)) {
-                true => bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect(),
-                false => written(bytes),
+            let written = |bytes: &[u8]| {
+                if bytes.iter().any(|byte| b"\"{}[]".contains(byte)) {
+                    bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect()
+                } else {
+                    written(bytes)
+                }
             };
             let key = |key: &[u8]| [format!("\\x{:02x}", key[0]).as_bytes(), &written(&key[1..])].concat();
             let pieces = expected.iter().map(|(name, value)| [key(name), written(value)].join(&b'='));

@@ -51,11 +51,11 @@ fn is_socket(url: &str) -> bool {
     url.starts_with(UNIX) || url.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("unix"))
 }
 
-/// Returns whether every server in `asked` is also in `known`.
-pub(crate) fn are_among(asked: &str, known: &str) -> bool {
-    let known = normalize(known);
-    let known: Vec<_> = each(&known).map(server).collect();
-    each(&normalize(asked)).all(|url| known.contains(&server(url)))
+/// Returns whether every server in `requested` is also in `saved`.
+pub(crate) fn are_among(requested: &str, saved: &str) -> bool {
+    let saved = normalize(saved);
+    let saved: Vec<_> = each(&saved).map(server).collect();
+    each(&normalize(requested)).all(|url| saved.contains(&server(url)))
 }
 
 /// Returns a canonical form of a URL for comparison, in which `localhost`, `[::1]` and `127.0.0.1` are equal.
@@ -63,12 +63,12 @@ fn server(url: &str) -> String {
     let url = url.trim_end_matches('/');
     // Host names are case-insensitive, and paths are not.
     let url = &if is_socket(url) { url.to_owned() } else { url.to_ascii_lowercase() };
-    let of_here = ["localhost", "[::1]"].iter().find_map(|name| {
+    let loopback = ["localhost", "[::1]"].iter().find_map(|name| {
         let (scheme, rest) = url.split_once("://")?;
         let port = rest.strip_prefix(name).filter(|port| port.is_empty() || port.starts_with(':'))?;
         Some(format!("{scheme}://127.0.0.1{port}"))
     });
-    of_here.unwrap_or_else(|| url.clone())
+    loopback.unwrap_or_else(|| url.clone())
 }
 
 /// Returns a client builder for the listed servers.
@@ -96,6 +96,7 @@ mod tests {
         ] {
             assert_eq!(each(&normalize(typed)).collect::<Vec<_>>(), urls, "{typed}");
         }
+
         assert!(client("http://a:1,http://b:2").build().is_ok());
         let error = client(&normalize("a:1,b")).build().unwrap_err().to_string();
         assert!(error.starts_with("cannot use `http://b` as"), "{error}");
@@ -103,15 +104,15 @@ mod tests {
 
     #[test]
     fn cluster_login_applies_to_each_member() {
-        let known = "https://a:1,https://localhost:2/";
-        for (asked, is_known) in [
+        let saved = "https://a:1,https://localhost:2/";
+        for (requested, expected) in [
             ("https://a:1", true),
             ("https://127.0.0.1:2,a:1", true),
             ("https://A:1", true),
             ("http://a:1", false),
             ("https://a:1,https://b:1", false),
         ] {
-            assert_eq!(are_among(asked, known), is_known, "{asked}");
+            assert_eq!(are_among(requested, saved), expected, "{requested}");
         }
     }
 }

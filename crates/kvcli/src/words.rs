@@ -73,6 +73,7 @@ impl ArgKind {
         let arg = Arg::new(self.id()).value_parser(value_parser!(OsString)).action(ArgAction::Append);
         // These options take the next argument literally, even if it starts with a dash.
         let option = |value| arg.clone().long(self.id()).value_name(value).allow_hyphen_values(true);
+
         match self {
             ArgKind::Keys => arg
                 .value_name("KEY[,KEY...]")
@@ -184,10 +185,10 @@ fn collect(matches: &ArgMatches, forms: &[ArgKind]) -> Vec<Word> {
     let mut words: Vec<(usize, Word)> = Vec::new();
     for form in forms {
         let texts = matches.get_many::<OsString>(form.id()).into_iter().flatten().cloned().map(OsStringExt::into_vec);
-        let places = matches.indices_of(form.id()).into_iter().flatten();
-        words.extend(places.zip(texts).map(|(place, text)| (place, Word { form: *form, text })));
+        let indices = matches.indices_of(form.id()).into_iter().flatten();
+        words.extend(indices.zip(texts).map(|(index, text)| (index, Word { form: *form, text })));
     }
-    words.sort_by_key(|(place, _)| *place);
+    words.sort_by_key(|(index, _)| *index);
     words.into_iter().map(|(_, word)| word).collect()
 }
 

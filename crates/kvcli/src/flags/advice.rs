@@ -94,15 +94,18 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
         (None, Some(word)) => (command_in(words), word),
         (None, None) => return error,
     };
-    let small = word.to_lowercase();
-    let is_word = |known: &&str| **known == small || (*known == "*" && !word.starts_with('-'));
-    let advice = ADVICE.iter().find(|(of, known, _)| *of == command && known.iter().any(is_word));
-    let everywhere = || EVERYWHERE.iter().find(|(known, _)| known.contains(&&*word)).map(|(_, advice)| *advice);
+
+    let lowercase = word.to_lowercase();
+    let is_word = |trigger: &&str| **trigger == lowercase || (*trigger == "*" && !word.starts_with('-'));
+    let advice = ADVICE.iter().find(|(of, triggers, _)| *of == command && triggers.iter().any(is_word));
+    let everywhere = || EVERYWHERE.iter().find(|(triggers, _)| triggers.contains(&&*word)).map(|(_, advice)| *advice);
     let in_capitals = || {
-        let is_command = command.is_empty() && small != word && Cli::command().find_subcommand(&small).is_some();
-        is_command.then(|| format!("commands are lowercase: {small}"))
+        let is_command =
+            command.is_empty() && lowercase != word && Cli::command().find_subcommand(&lowercase).is_some();
+        is_command.then(|| format!("commands are lowercase: {lowercase}"))
     };
     let advice = advice.map(|(_, _, advice)| *advice).or_else(everywhere).map(str::to_owned).or_else(in_capitals);
+
     let is_harmless = |guess: &str| match command.as_str() {
         "" => READ_ONLY_COMMANDS.contains(&guess),
         // A similarly spelled `--if-` flag may have the opposite meaning.
@@ -115,11 +118,15 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
         Some(_) => READ_ONLY_COMMANDS.contains(&&*command) || word.contains('='),
         None => true,
     });
+
     if advice.is_some() || !is_guess_harmless {
-        GUESSES.into_iter().for_each(|kind| drop(error.remove(kind)));
+        for kind in GUESSES {
+            error.remove(kind);
+        }
         // Replace the usage line, which also contains the suggestion.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage(&command)));
     }
+
     if let Some(advice) = advice {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
     }
@@ -148,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    fn said(line: &str) -> String {
+    fn tips(line: &str) -> String {
         let words: Vec<OsString> = std::iter::once("kvcli").chain(line.split(' ')).map(OsString::from).collect();
         let error = advise(Cli::try_parse_from(&words).unwrap_err(), &words).to_string();
         error.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect::<Vec<_>>().join("; ")
@@ -179,7 +186,7 @@ mod tests {
             ("delet a", ""),
             ("get a --jsno", "a similar argument exists: '--json'"),
         ] {
-            assert_eq!(said(line), advice, "{line}");
+            assert_eq!(tips(line), advice, "{line}");
         }
     }
 

@@ -53,15 +53,15 @@ impl Global {
     /// Uses the shell's startup options as the defaults for options that a line does not set. This applies to the
     /// database, the read consistency, the output format and `--quiet`.
     pub(crate) fn or(self, shell: &Global) -> Global {
-        let says_form = self.json || self.output != Format::Auto;
+        let has_format = self.json || self.output != Format::Auto;
         Global {
             url: self.url,
             profile: self.profile,
             db: self.db.or(shell.db),
             tx: self.tx,
             read: self.read.or(shell.read),
-            output: if says_form { self.output } else { shell.output },
-            json: if says_form { self.json } else { shell.json },
+            output: if has_format { self.output } else { shell.output },
+            json: if has_format { self.json } else { shell.json },
             quiet: self.quiet || shell.quiet,
         }
     }

@@ -89,6 +89,7 @@ impl Cli {
             (Some("help"), 1) => words[0] = "-h".into(),
             _ => {}
         }
+
         let mut command = Cli::command().no_binary_name(true).after_help(SHELL);
         let matches = command.try_get_matches_from_mut(&words).map_err(|error| advice::advise(error, &words))?;
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))

@@ -41,6 +41,7 @@ fn argument_order_is_preserved() {
 fn lone_dash_and_non_utf8_arguments_are_accepted() {
     let Command::Set(set) = parse("put key -").unwrap().command else { panic!("not a set") };
     assert_eq!(set.pairs.words.0[1], Word { form: ArgKind::Pairs, text: b"-".to_vec() });
+
     let line = [&b"kvcli"[..], b"get", b"a\xff", b"-k", b"\xfe"].map(|word| OsString::from_vec(word.to_vec()));
     let Command::Get(keys) = Cli::try_parse_from(line).unwrap().command else { panic!("not a get") };
     let texts: Vec<_> = keys.keys.words.0.iter().map(|word| &word.text[..]).collect();
@@ -65,6 +66,7 @@ fn negative_numbers_are_not_flags() {
     let texts: Vec<_> = incr.words.0.iter().map(|word| (word.form, &word.text[..])).collect();
     assert_eq!(texts, [(ArgKind::KeyBy, &b"n"[..]), (ArgKind::KeyBy, b"-5")]);
     assert!(parse("incr n -x").is_err());
+
     // `set` also accepts a negative number here, so that its error can suggest the KEY=VALUE form.
     let Command::Set(set) = parse("set n -100").unwrap().command else { panic!("not a set") };
     assert_eq!(set.pairs.words.0[1].text, b"-100");
@@ -104,6 +106,7 @@ fn conflicting_flags_are_rejected() {
         let error = parse(line).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ArgumentConflict, "{line}");
     }
+
     for line in ["set --format tsv", "set a=1 --no-header", "get -0 a", "rollback k"] {
         let error = parse(line).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::MissingRequiredArgument, "{line}");

@@ -101,15 +101,17 @@ pub(super) fn reject_comment(file: &str, head: &[u8]) -> Result<(), Failure> {
 
 /// Detects the layout from the start of a file. `is_whole` is true if `head` is the entire file.
 pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -> Result<Layout, Failure> {
-    let begin = head.trim_ascii_start();
+    let start = head.trim_ascii_start();
     let is_object = |line: &[u8]| matches!(line, [b'{', b'"', first, ..] if first.is_ascii_alphabetic());
-    if begin.starts_with(b"{\"") || begin.starts_with(b"[{") || lines(head).any(is_object) {
+    if start.starts_with(b"{\"") || start.starts_with(b"[{") || lines(head).any(is_object) {
         return Err(bad(file, "this is JSON").hint("use --format ndjson, or --format json for a single document"));
     }
-    let said = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(declared_delimiter);
-    let skipped = usize::from(said.is_some());
+
+    let declared = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(declared_delimiter);
+    let skipped = usize::from(declared.is_some());
     let is_tsv = format_by_name(file.as_bytes()) == Some(FileFormat::Tsv) && head.contains(&b'\t');
-    let said = said.or(is_tsv.then_some(b'\t'));
+    let declared = declared.or(is_tsv.then_some(b'\t'));
+
     let rows = |delimiter| {
         let mut rows: Vec<ByteRecord> = reader(head, delimiter).into_byte_records().map_while(Result::ok).collect();
         // The last line of `head` may be truncated.
@@ -125,6 +127,7 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     if rows(b',').next().is_none() {
         return Ok(pairs(b','));
     }
+
     // Skip rows that contain only delimiters, such as `;;`, when finding the first row. Parsed with another delimiter,
     // such a row would look like data.
     let has_text = |row: &ByteRecord| row.as_slice().iter().any(|byte| !b",;\t ".contains(byte));
@@ -138,7 +141,8 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
          not empty",
         )
         .0;
-    let widest = said.unwrap_or(widest);
+    let widest = declared.unwrap_or(widest);
+
     let mut names = first(widest);
     names.truncate(width(&names, 2));
     let fields: Vec<Option<Field>> = names.iter().map(field).collect();
@@ -148,18 +152,23 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
         let columns = columns(&format!("{file}:{}", skipped + 1), &names, &fields)?;
         return Ok(Layout { delimiter: widest, columns, lines_before: skipped + 1, has_header: true });
     }
-    for (delimiter, _) in DELIMITERS.iter().filter(|_| !no_header) {
-        let is_header = |row: &ByteRecord| {
-            [Field::Key, Field::Value].iter().all(|name| row.iter().any(|cell| field(cell) == Some(*name)))
-        };
-        if rows(*delimiter).any(|row| is_header(&row)) {
-            return Err(bad(file, "found a header with `key` and `value` below the first line")
-                .hint("remove the lines above the header, or use --no-header to store every line as a pair"));
+
+    if !no_header {
+        for (delimiter, _) in &DELIMITERS {
+            let is_header = |row: &ByteRecord| {
+                [Field::Key, Field::Value].iter().all(|name| row.iter().any(|cell| field(cell) == Some(*name)))
+            };
+            if rows(*delimiter).any(|row| is_header(&row)) {
+                return Err(bad(file, "found a header with `key` and `value` below the first line")
+                    .hint("remove the lines above the header, or use --no-header to store every line as a pair"));
+            }
         }
     }
-    if said.is_some() {
+
+    if declared.is_some() {
         return Ok(pairs(widest));
     }
+
     let is_pairs = |(delimiter, _): &&(u8, &str)| rows(*delimiter).all(|row| width(&row, 2) == 2);
     let possible: Vec<_> = DELIMITERS.iter().filter(is_pairs).collect();
     match possible[..] {
@@ -180,11 +189,11 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
             Err(bad(&format!("{file}:{line}"), format!("expected 2 cells (key and value), found {cells}")).hint(hint))
         }
         // Suggest the second delimiter, because a comma next to semicolons is usually a decimal comma.
-        [(_, one), (delimiter, other), ..] => Err(bad(
+        [(_, first), (delimiter, second), ..] => Err(bad(
             file,
             format!(
-                "cannot determine whether the separator is {one} \
-             or {other}"
+                "cannot determine whether the separator is {first} \
+             or {second}"
             ),
         )
         .hint(format!("add a header line, such as {}", header(*delimiter, 2)))),
@@ -192,26 +201,27 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
 }
 
 /// Maps the names in a header to columns.
-fn columns(place: &str, names: &ByteRecord, fields: &[Option<Field>]) -> Result<Vec<Field>, Failure> {
+fn columns(location: &str, names: &ByteRecord, fields: &[Option<Field>]) -> Result<Vec<Field>, Failure> {
     if let Some(unknown) = fields.iter().position(Option::is_none) {
-        let why = match names[unknown].trim_ascii() {
+        let reason = match names[unknown].trim_ascii() {
             [] => format!("column {} has no name", unknown + 1),
             name => format!("unknown column `{}`", String::from_utf8_lossy(name)),
         };
-        return Err(bad(place, why).hint(
+        return Err(bad(location, reason).hint(
             "the supported columns are key, value, ttl and content_type; remove any \
              others",
         ));
     }
+
     let columns: Vec<Field> = fields.iter().copied().flatten().collect();
     for (name, field) in FIELDS {
         match columns.iter().filter(|column| **column == field).count() {
             0 if matches!(field, Field::Key | Field::Value) => {
-                return Err(bad(place, format!("the header has no column `{name}`"))
+                return Err(bad(location, format!("the header has no column `{name}`"))
                     .hint("use --no-header to read the first line as data"));
             }
             0 | 1 => {}
-            _ => return Err(bad(place, format!("duplicate column `{name}`"))),
+            _ => return Err(bad(location, format!("duplicate column `{name}`"))),
         }
     }
     Ok(columns)
@@ -242,12 +252,14 @@ pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iter
                     return Some(Err(bad(&file, error.to_string())));
                 }
             }
-            let place = format!("{file}:{}", row.position().map_or(0, csv::Position::line));
+
+            let location = format!("{file}:{}", row.position().map_or(0, csv::Position::line));
             if row.iter().next_back().is_some_and(|cell| cell.ends_with(b"\0") || cell.ends_with(END)) {
                 has_ended = true;
                 let is_whole = row.len() == 1 && &row[0] == b"\0";
-                return (!is_whole).then(|| Err(bad(&place, "unclosed quote")));
+                return (!is_whole).then(|| Err(bad(&location, "unclosed quote")));
             }
+
             if is_blank(&row) {
                 continue;
             }
@@ -255,34 +267,36 @@ pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iter
                 lines_before -= 1;
                 continue;
             }
-            return Some(item(place, &row, &layout.columns));
+            return Some(item(location, &row, &layout.columns));
         }
         None
     })
 }
 
-fn item(place: String, row: &ByteRecord, columns: &[Field]) -> Result<Item, Failure> {
+fn item(location: String, row: &ByteRecord, columns: &[Field]) -> Result<Item, Failure> {
     if width(row, columns.len()) != columns.len() {
-        return Err(bad(&place, format!("this line has {} cells, expected {}", row.len(), columns.len()))
+        return Err(bad(&location, format!("this line has {} cells, expected {}", row.len(), columns.len()))
             .hint("put \"quotes\" around a cell that contains the separator"));
     }
     if row.iter().any(|cell| std::str::from_utf8(cell).is_err()) {
-        return Err(bad(&place, NOT_UTF8));
+        return Err(bad(&location, NOT_UTF8));
     }
+
     let cell =
         |wanted| columns.iter().position(|field| *field == wanted).map(|column| &row[column]).unwrap_or_default();
     let name = cell(Field::Key);
     if name.is_empty() {
-        return Err(bad(&place, "the key is empty"));
+        return Err(bad(&location, "the key is empty"));
     }
-    let mut set = Set::new(key(name.to_vec()).map_err(|failure| failure.at(&place))?, cell(Field::Value).to_vec());
+    let mut set = Set::new(key(name.to_vec()).map_err(|failure| failure.at(&location))?, cell(Field::Value).to_vec());
+
     if let Some(text) = Some(cell(Field::Ttl).trim_ascii()).filter(|text| !text.is_empty()) {
-        set.ttl = ttl::parse(&String::from_utf8_lossy(text)).map_err(|error| bad(&place, error.to_string()))?;
+        set.ttl = ttl::parse(&String::from_utf8_lossy(text)).map_err(|error| bad(&location, error.to_string()))?;
     }
     if let Some(text) = Some(cell(Field::ContentType).trim_ascii()).filter(|text| !text.is_empty()) {
-        set.content_type = Some(ContentType::new(text).map_err(|error| bad(&place, error.to_string()))?);
+        set.content_type = Some(ContentType::new(text).map_err(|error| bad(&location, error.to_string()))?);
     }
-    Ok(Item { set, place: Some(place) })
+    Ok(Item { set, place: Some(location) })
 }
 
 #[cfg(test)]
@@ -321,6 +335,7 @@ mod tests {
                 expected.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
             assert_eq!(read(text, false), Ok(expected), "{text:?}");
         }
+
         assert_eq!(read("key,value\na,1", true).unwrap()[0], ("key".to_owned(), "value".to_owned()));
     }
 

@@ -48,6 +48,7 @@ pub(super) fn reject_unsupported(file: &str, head: &[u8]) -> Result<(), Failure>
     } else {
         return Ok(());
     };
+
     Err(bad(file, format!("this is {kind}, which kvcli cannot read")).hint(hint))
 }
 
@@ -72,11 +73,13 @@ pub(super) fn format(path: &[u8], head: &[u8]) -> Result<FileFormat, Failure> {
     if let Some(format @ (FileFormat::Tsv | FileFormat::Csv)) = named {
         return Ok(format);
     }
-    let mut filled = lines(head).map(<[u8]>::trim_ascii_start).filter(|line| !line.is_empty());
-    let first = filled.next().unwrap_or_default();
+
+    let mut nonblank_lines = lines(head).map(<[u8]>::trim_ascii_start).filter(|line| !line.is_empty());
+    let first = nonblank_lines.next().unwrap_or_default();
     // A first line with a tab is a TSV row, even if its key starts like a comment.
     let is_skipped = is_comment(first) && !first.contains(&b'\t');
-    let data = if is_skipped { filled.find(|line| !is_comment(line)).unwrap_or(first) } else { first };
+    let data = if is_skipped { nonblank_lines.find(|line| !is_comment(line)).unwrap_or(first) } else { first };
+
     Ok(match data.first() {
         // A CBOR map. No UTF-8 text starts with these bytes.
         Some(0xa0..=0xbf) => FileFormat::Cbor,
@@ -98,6 +101,7 @@ fn format_of_text(path: &[u8], head: &[u8], first: &[u8]) -> Result<FileFormat, 
     if csv::is_csv_start(first) {
         return Ok(FileFormat::Csv);
     }
+
     let is_assignment = |line: &[u8]| dotenv::split_name(&String::from_utf8_lossy(line)).is_some();
     let rows = || lines(head).filter(|line| !line.trim_ascii().is_empty() && !is_comment(line));
     let has_separator = |line: &[u8]| line.iter().any(|byte| b",;\t".contains(byte));

@@ -30,13 +30,16 @@ pub(super) enum Dump {
 impl Dump {
     pub(super) fn of(text: &[u8]) -> Option<Dump> {
         let head: Vec<u8> = text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).take(16).collect();
-        match () {
-            // An etcd response normally starts with `header`, but starts with `count` if it was piped through `jq
-            // --sort-keys`.
-            () if head.starts_with(b"{\"header\":{") || head.starts_with(b"{\"count\":") => Some(Dump::Etcd),
-            () if head.starts_with(b"[\"") && !text.contains(&b'\t') => Some(Dump::KeyNames),
-            () if head.starts_with(b"[{") || head == b"[]" => Some(Dump::List),
-            () => None,
+        // An etcd response normally starts with `header`, but starts with `count` if it was piped through `jq
+        // --sort-keys`.
+        if head.starts_with(b"{\"header\":{") || head.starts_with(b"{\"count\":") {
+            Some(Dump::Etcd)
+        } else if head.starts_with(b"[\"") && !text.contains(&b'\t') {
+            Some(Dump::KeyNames)
+        } else if head.starts_with(b"[{") || head == b"[]" {
+            Some(Dump::List)
+        } else {
+            None
         }
     }
 
@@ -47,6 +50,7 @@ impl Dump {
                 files.notes.push(format!("{file}: {what}: {count}"));
             }
         };
+
         let sets = match self {
             Dump::Etcd => parse_etcd(file, text, partial, &mut note)?,
             Dump::KeyNames => {
@@ -103,6 +107,7 @@ fn parse_etcd(
     note: &mut dyn FnMut(usize, &str),
 ) -> Result<Vec<Set<'static>>, Failure> {
     let Etcd { kvs, more, count, .. } = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
+
     let has_no_values = !kvs.is_empty() && kvs.iter().all(|pair| pair.value.is_empty());
     let mut advice = format!("to import all keys and values, {EXPORT_ETCD}");
     let mut no_values = "";
@@ -111,6 +116,7 @@ fn parse_etcd(
         no_values = "has no values (etcdctl omits them with --keys-only). Importing it overwrites existing keys \
              with empty values, unless you use --mode insert";
     }
+
     if more || usize::try_from(count).is_ok_and(|count| count > kvs.len()) {
         let total = if count > 0 { format!("the {count}") } else { "the".to_owned() };
         let and = if has_no_values { ", and " } else { "" };
@@ -122,6 +128,7 @@ fn parse_etcd(
     } else if has_no_values {
         partial.report(file, &format!("this etcd response {no_values}"), &advice)?;
     }
+
     let leased = kvs.iter().filter(|pair| pair.lease != 0).count();
     note(leased, "keys imported without an expiry, because the file does not record when their lease ends");
     kvs.iter().map(|pair| set(file, decode(file, &pair.key)?, decode(file, &pair.value)?, Ttl::None)).collect()
@@ -185,6 +192,7 @@ fn parse_list(file: &str, text: &[u8], note: &mut dyn FnMut(usize, &str)) -> Res
     let flagged = pairs.iter().filter(|pair| pair.flags.is_some_and(|flags| flags != 0)).count();
     note(flagged, "keys imported without their flags");
     note(pairs.iter().filter(|pair| pair.metadata.is_some()).count(), "keys imported without their metadata");
+
     let of_pair = |pair: ListedPair| {
         let is_base64 = pair.base64 || pair.flags.is_some();
         let value = if is_base64 { decode(file, &pair.value)? } else { pair.value.into_bytes() };
@@ -212,7 +220,7 @@ mod tests {
 
     #[test]
     fn invalid_dumps_are_rejected() {
-        for (text, why) in [
+        for (text, expected) in [
             (r#"[{"key":"a"}]"#, "missing field `value`"),
             (r#"[{"key":"a","value":"1","ttl":"30s"}]"#, "unknown field `ttl`"),
             (r#"[{"key":"a","value":"%","flags":0}]"#, "`%` is not valid base64"),
@@ -229,7 +237,7 @@ mod tests {
                 panic!("{text}")
             };
             let message = failure.error.unwrap().to_string();
-            assert!(message.starts_with("f: ") && message.contains(why), "{message}");
+            assert!(message.starts_with("f: ") && message.contains(expected), "{message}");
         }
     }
 }

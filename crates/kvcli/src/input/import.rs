@@ -42,9 +42,11 @@ pub(crate) fn open_import(
     files: &mut Files,
 ) -> Result<ImportSource, Failure> {
     let mut head = Vec::new();
-    let unread = |error| Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot read {file}")));
-    text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(unread)?;
+    let read_error =
+        |error| Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot read {file}")));
+    text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(read_error)?;
     let is_whole = (head.len() as u64) < HEAD_BYTES;
+
     let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let named = format_by_name(path);
     let is_named = form.format.is_some() || matches!(named, Some(FileFormat::Csv | FileFormat::Tsv | FileFormat::Env));
@@ -60,6 +62,7 @@ pub(crate) fn open_import(
         }
         return Ok(ImportSource::Export(Box::new(Cursor::new(head).chain(text))));
     }
+
     if form.format.is_none() && rdb::is_rdb(&head) {
         let left_out = SkippedCounts::default();
         let records = rdb::records(
@@ -76,26 +79,31 @@ pub(crate) fn open_import(
             ..ExportEncoder::of_records(records)
         }));
     }
-    if let (None, Some(dump)) = (form.format, Dump::of(&head)) {
-        text.read_to_end(&mut head).map_err(unread)?;
+    if form.format.is_none()
+        && let Some(dump) = Dump::of(&head)
+    {
+        text.read_to_end(&mut head).map_err(read_error)?;
         return Ok(ImportSource::Pairs(ExportEncoder::new(dump.items(file, &head, partial, files)?)));
     }
     if form.format.is_none() {
         detect::reject_unsupported(file, &head)?;
     }
+
     // `head` holds only the start of a large file, so its last line may be truncated. Exclude that line from format
     // detection.
-    let whole_lines = head.iter().rposition(|byte| *byte == b'\n').filter(|_| !is_whole).unwrap_or(head.len());
+    let last_newline = if is_whole { None } else { head.iter().rposition(|byte| *byte == b'\n') };
+    let whole_lines = last_newline.unwrap_or(head.len());
     let format = form.format.map_or_else(|| detect::format(path, &head[..whole_lines]), Ok)?;
     if format == FileFormat::Json || format == FileFormat::Ndjson && is_whole {
-        text.read_to_end(&mut head).map_err(unread)?;
+        text.read_to_end(&mut head).map_err(read_error)?;
         if let Some(items) = properties::items(file, &head, files) {
             return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items?.into_iter().map(Ok)))));
         }
     }
+
     let of_lines = match format {
         FileFormat::Env => {
-            text.read_to_end(&mut head).map_err(unread)?;
+            text.read_to_end(&mut head).map_err(read_error)?;
             return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(env(file, &head, files)?.into_iter().map(Ok)))));
         }
         FileFormat::Cbor | FileFormat::Json => {
@@ -108,6 +116,7 @@ pub(crate) fn open_import(
         }
         FileFormat::Csv | FileFormat::Tsv => Some(line_parser(file, &head, is_whole, form, format, files)?),
     };
+
     let text: Text = Box::new(Cursor::new(head).chain(text));
     Ok(ImportSource::Pairs(ExportEncoder::new(match of_lines {
         Some(items) => items(text),

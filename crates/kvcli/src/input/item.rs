@@ -35,9 +35,9 @@ pub(super) type Text = Box<dyn BufRead + Send>;
 /// The error for invalid UTF-8, which usually comes from a spreadsheet that saved the file in a legacy encoding.
 pub(super) const NOT_UTF8: &str = "this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8";
 
-/// Creates an error for invalid input at `place`, such as `FILE:LINE`.
-pub(super) fn bad(place: &str, why: impl Display) -> Failure {
-    Failure::new(Exit::BadFile, anyhow::anyhow!("{place}: {why}"))
+/// Creates an error for invalid input at `location`, such as `FILE:LINE`.
+pub(super) fn bad(location: &str, reason: impl Display) -> Failure {
+    Failure::new(Exit::BadFile, anyhow::anyhow!("{location}: {reason}"))
 }
 
 /// Whether a line looks like a comment.

@@ -26,6 +26,7 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
     } else if keys.is_empty() {
         return Err(Failure::usage("no key given").hint("pass a key as an argument; for the empty key, use -k ''"));
     }
+
     check_count(keys.len())?;
     Ok(keys)
 }
@@ -65,11 +66,11 @@ pub(crate) fn prefix(argument: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
 
 /// Parses the value of `--delimiter`.
 pub(crate) fn delimiter(argument: Option<&OsStr>) -> Result<Option<Vec<u8>>, Failure> {
-    let delimiter = argument.map(|text| match text.is_empty() {
-        true => Err(Failure::usage("the delimiter must not be empty").hint("use a delimiter such as --delimiter /")),
-        false => Ok(syntax::key(text.as_bytes())?),
-    });
-    delimiter.transpose()
+    let Some(text) = argument else { return Ok(None) };
+    if text.is_empty() {
+        return Err(Failure::usage("the delimiter must not be empty").hint("use a delimiter such as --delimiter /"));
+    }
+    Ok(Some(syntax::key(text.as_bytes())?))
 }
 
 /// Builds the request options for `list`.
@@ -153,6 +154,7 @@ mod tests {
         {
             assert_eq!(texts(of_lines(b"f", text.as_bytes()).unwrap()), expected, "{text:?}");
         }
+
         for (bytes, expected) in [
             ("a\nb\0c\0", &["a\nb", "c"][..]),
             ("\0a\r\n\0\0", &["", "a\r\n", ""]),
@@ -161,6 +163,7 @@ mod tests {
         ] {
             assert_eq!(texts(ended_by_nul(bytes.as_bytes()).unwrap()), expected, "{bytes:?}");
         }
+
         let failure = of_lines(b"f", b"a\n\nb\n").unwrap_err();
         assert_eq!(failure.exit, Exit::BadFile);
         assert_eq!(failure.error.unwrap().to_string(), "f:2: expected a key, found an empty line");

@@ -30,11 +30,13 @@ pub(crate) fn new_members(add: &Add, files: &mut Files) -> Result<(Key<'static>,
     if add.front && add.collection_type != CollectionType::List {
         return Err(Failure::usage("--front works only with --type list"));
     }
+
     let (key, values) = key_and_values(&add.words.0, files, "use kvcli add --type TYPE KEY VALUE...")?;
     let pairs = |form: &str| match values.as_chunks() {
         (pairs, []) => Ok(pairs.iter().cloned().map(|[first, second]| (first, second))),
         _ => Err(Failure::usage(format!("expected pairs of {form} after the key, found an odd number of arguments"))),
     };
+
     let has_fields = matches!(add.collection_type, CollectionType::Hash | CollectionType::Stream);
     let is_assignment = |Word { form, text }: &Word| {
         *form == ArgKind::KeyMembers
@@ -44,6 +46,7 @@ pub(crate) fn new_members(add: &Add, files: &mut Files) -> Result<(Key<'static>,
         return Err(Failure::usage("separate each field from its value with a space instead of `=`, as in `name Ada`")
             .hint("to store a field and a value that both contain `=`, pass one of them with --value"));
     }
+
     let field = |(field, value)| Member::Field { field, value, expires_at_ms: None };
     let (value_type, members) = match add.collection_type {
         CollectionType::Set => (ValueType::Set, values.iter().cloned().map(Member::Value).collect()),

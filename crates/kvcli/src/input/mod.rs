@@ -84,6 +84,7 @@ impl Files {
             let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
             return bytes.map_err(|error| Failure::new(Exit::BadFile, error));
         }
+
         self.take_stdin()?;
         let mut bytes = Vec::new();
         let read = io::stdin().lock().read_to_end(&mut bytes).context("cannot read standard input");
@@ -141,9 +142,9 @@ impl From<SyntaxError> for Failure {
 
 impl Failure {
     /// Prefixes the error with a position in a file, and turns a usage error into a file error.
-    pub(crate) fn at(self, place: &str) -> Failure {
+    pub(crate) fn at(self, location: &str) -> Failure {
         let exit = if self.exit == Exit::Usage { Exit::BadFile } else { self.exit };
-        Failure { exit, error: self.error.map(|error| anyhow::anyhow!("{place}: {error:#}")), hint: self.hint }
+        Failure { exit, error: self.error.map(|error| anyhow::anyhow!("{location}: {error:#}")), hint: self.hint }
     }
 }
 

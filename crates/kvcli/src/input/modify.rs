@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn parses_incr_arguments() {
         let by = |text| (ArgKind::KeyBy, text);
-        for (given, expected) in [
+        for (arguments, expected) in [
             (vec![by("n")], Ok(("n", 1))),
             (vec![by("n"), by("-5")], Ok(("n", -5))),
             (vec![by("9223372036854775807"), (ArgKind::Key, "a,b")], Ok(("a,b", i64::MAX))),
@@ -133,14 +133,14 @@ mod tests {
             (vec![], Err("no key given")),
         ] {
             let expected = expected.map(|(key, by)| (key.to_owned(), by)).map_err(str::to_owned);
-            assert_eq!(shown(increment(&words(&given))), expected, "{given:?}");
+            assert_eq!(shown(increment(&words(&arguments))), expected, "{arguments:?}");
         }
     }
 
     #[test]
     fn parses_append_arguments() {
         let value = |text| (ArgKind::KeyValue, text);
-        for (given, expected) in [
+        for (arguments, expected) in [
             (vec![value("log"), value(r"a, b\n")], Ok("a, b\n")),
             (vec![value("log"), (ArgKind::Value, r"-x\n")], Ok(r"-x\n")),
             (vec![(ArgKind::ValueB64, "YQ"), value("log")], Ok("a")),
@@ -158,14 +158,14 @@ mod tests {
             (vec![(ArgKind::Key, "log"), value("a"), value("b")], Err("expected one value to append, found several")),
         ] {
             let expected = expected.map(|text| ("log".to_owned(), text.as_bytes().to_vec())).map_err(str::to_owned);
-            assert_eq!(shown(append(&words(&given), &mut Files::default())), expected, "{given:?}");
+            assert_eq!(shown(append(&words(&arguments), &mut Files::default())), expected, "{arguments:?}");
         }
     }
 
     #[test]
     fn parses_expire_arguments() {
         let word = |text| (ArgKind::KeyDuration, text);
-        for (given, expected) in [
+        for (arguments, expected) in [
             (vec![word("k"), word("30s")], Ok(30_000)),
             (vec![(ArgKind::Key, "k"), word("500ms")], Ok(500)),
             (vec![word("k"), word("30")], Err("expected a duration, found `30`")),
@@ -174,7 +174,7 @@ mod tests {
             (vec![word("k")], Err("expire takes one key and one duration")),
         ] {
             let expected = expected.map(|ms| ("k".to_owned(), ms)).map_err(str::to_owned);
-            assert_eq!(shown(expiry(&words(&given))), expected, "{given:?}");
+            assert_eq!(shown(expiry(&words(&arguments))), expected, "{arguments:?}");
         }
     }
 }

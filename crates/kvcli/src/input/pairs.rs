@@ -15,7 +15,7 @@ use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags;
 use crate::syntax;
-use crate::words::{ArgKind as Given, Word};
+use crate::words::{ArgKind, Word};
 
 /// Returns all pairs of a `set`, with its flags applied to each pair.
 pub(crate) fn pairs(arguments: &flags::Set, files: &mut Files) -> Result<Vec<Set<'static>>, Failure> {
@@ -63,7 +63,7 @@ fn condition(flags: &flags::Condition) -> Condition {
 }
 
 fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
-    if let [Word { form: Given::Pairs, text: named }, Word { form: Given::Pairs, text: dash }] = words
+    if let [Word { form: ArgKind::Pairs, text: named }, Word { form: ArgKind::Pairs, text: dash }] = words
         && dash == b"-"
     {
         if !syntax::is_key_alone(named) {
@@ -72,10 +72,12 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
         }
         return Ok(vec![item(syntax::key(named)?, files.read(b"-")?)?]);
     }
+
     if let Some(failure) = value_from_file(words, files) {
         return Err(failure);
     }
-    if let [Word { form: Given::Pairs, text: first }, Word { form: Given::Pairs, text: second }] = words
+
+    if let [Word { form: ArgKind::Pairs, text: first }, Word { form: ArgKind::Pairs, text: second }] = words
         && syntax::is_key_alone(first)
         && syntax::is_key_alone(second)
     {
@@ -87,34 +89,38 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
         return Err(Failure::usage(format!("expected KEY=VALUE, found `{}`", name(first)))
             .hint(format!("join the key and the value with =: kvcli set {flag}{}", shell_quote(&pair))));
     }
+
     let mut items = Vec::new();
-    let mut waiting: Option<Vec<u8>> = None;
-    let is_value = |word: &Word| matches!(word.form, Given::Value | Given::ValueB64 | Given::ValueFile);
+    let mut pending_key: Option<Vec<u8>> = None;
+    let is_value = |word: &Word| matches!(word.form, ArgKind::Value | ArgKind::ValueB64 | ArgKind::ValueFile);
     for (index, word) in words.iter().enumerate() {
-        if let (Some(key), Given::Key | Given::KeyB64 | Given::Pairs) = (&waiting, word.form) {
+        if let Some(key) = &pending_key
+            && matches!(word.form, ArgKind::Key | ArgKind::KeyB64 | ArgKind::Pairs)
+        {
             return Err(no_value(key));
         }
         match word.form {
-            Given::Key => waiting = Some(word.text.clone()),
-            Given::KeyB64 => waiting = Some(base64(&word.text)?),
-            Given::Value => items.push(item(key_before(&mut waiting)?, word.text.clone())?),
-            Given::ValueB64 => items.push(item(key_before(&mut waiting)?, base64(&word.text)?)?),
-            Given::ValueFile => items.push(item(key_before(&mut waiting)?, files.read(&word.text)?)?),
-            Given::Pair => {
+            ArgKind::Key => pending_key = Some(word.text.clone()),
+            ArgKind::KeyB64 => pending_key = Some(base64(&word.text)?),
+            ArgKind::Value => items.push(item(key_before(&mut pending_key)?, word.text.clone())?),
+            ArgKind::ValueB64 => items.push(item(key_before(&mut pending_key)?, base64(&word.text)?)?),
+            ArgKind::ValueFile => items.push(item(key_before(&mut pending_key)?, files.read(&word.text)?)?),
+            ArgKind::Pair => {
                 let (key, value) = split(&word.text, "-f KEY=VALUE")?;
                 items.push(item(key.to_vec(), value.to_vec())?);
             }
-            Given::PairFile => {
+            ArgKind::PairFile => {
                 let (key, path) = split(&word.text, "-F KEY=PATH")?;
                 items.push(item(key.to_vec(), files.read(path)?)?);
             }
             _ if syntax::is_key_alone(&word.text) && words.get(index + 1).is_some_and(is_value) => {
-                waiting = Some(syntax::key(&word.text)?);
+                pending_key = Some(syntax::key(&word.text)?);
             }
             _ => {
                 for (key, value) in syntax::pairs(&word.text)? {
                     if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
-                        let (value, path) = (name(&value), shell_quote(path));
+                        let value = name(&value);
+                        let path = shell_quote(path);
                         files.notes.push(format!(
                             "the value is the text `{value}`; to store the file's contents instead, use \
                              --value-file {path}"
@@ -125,20 +131,21 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
             }
         }
     }
-    waiting.map_or(Ok(items), |key| Err(no_value(&key)))
+    pending_key.map_or(Ok(items), |key| Err(no_value(&key)))
 }
 
 /// Recognises `set KEY < FILE`, `set KEY @FILE` and `set KEY FILE`, and returns an error that suggests the working form.
 fn value_from_file(words: &[Word], files: &Files) -> Option<Failure> {
-    let [Word { form: Given::Pairs, text: key }, rest @ ..] = words else { return None };
+    let [Word { form: ArgKind::Pairs, text: key }, rest @ ..] = words else { return None };
     if !syntax::is_key_alone(key) {
         return None;
     }
+
     let hint = match rest {
         [] if files.has_redirected_stdin() => {
             format!("to read the value from standard input, write: kvcli set {} -", shell_quote(key))
         }
-        [Word { form: Given::Pairs, text }] => {
+        [Word { form: ArgKind::Pairs, text }] => {
             let path = text.strip_prefix(b"@").filter(|path| !path.is_empty()).or(is_file(text).then_some(&text[..]))?;
             format!(
                 "to store the contents of a file, write: kvcli set {} --value-file {}",
@@ -165,8 +172,8 @@ fn split<'w>(text: &'w [u8], usage: &str) -> Result<(&'w [u8], &'w [u8]), Failur
     Ok((&text[..equals], &text[equals + 1..]))
 }
 
-fn key_before(waiting: &mut Option<Vec<u8>>) -> Result<Vec<u8>, Failure> {
-    waiting
+fn key_before(pending_key: &mut Option<Vec<u8>>) -> Result<Vec<u8>, Failure> {
+    pending_key
         .take()
         .ok_or_else(|| Failure::usage("found a value without a preceding key").hint("use -k KEY --value VALUE"))
 }
@@ -182,7 +189,7 @@ fn check_unique(items: &[Item]) -> Result<(), Failure> {
         if seen.insert(&item.set.key, ()).is_some() {
             let message = format!("duplicate key `{}`", escape(item.set.key.as_bytes()));
             return Err(match &item.place {
-                Some(place) => Failure::new(Exit::BadFile, anyhow::anyhow!("{place}: {message}")),
+                Some(location) => Failure::new(Exit::BadFile, anyhow::anyhow!("{location}: {message}")),
                 None => Failure::usage(message).hint("specify each key only once; nothing was set"),
             });
         }
@@ -194,12 +201,12 @@ fn check_unique(items: &[Item]) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    fn words(words: &[(Given, &str)]) -> Vec<Word> {
+    fn words(words: &[(ArgKind, &str)]) -> Vec<Word> {
         words.iter().map(|(form, text)| Word { form: *form, text: text.as_bytes().to_vec() }).collect()
     }
 
-    fn read(given: &[(Given, &str)]) -> Result<Vec<(String, String)>, String> {
-        let items = of_words(&words(given), &mut Files::default());
+    fn read(arguments: &[(ArgKind, &str)]) -> Result<Vec<(String, String)>, String> {
+        let items = of_words(&words(arguments), &mut Files::default());
         let items = items.and_then(|items| check_unique(&items).map(|()| items));
         let items = items.map_err(|failure| failure.error.unwrap().to_string())?;
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
@@ -215,47 +222,51 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "from a file\n").unwrap();
         let path = file.path().to_str().unwrap();
-        for (given, expected) in [
-            (vec![(Given::Pairs, "a=1,b=2"), (Given::Pairs, "c=")], pairs(&[("a", "1"), ("b", "2"), ("c", "")])),
-            (vec![(Given::Key, "a,b=c"), (Given::Value, "-5,\\n")], pairs(&[("a,b=c", "-5,\\n")])),
-            (vec![(Given::Key, ""), (Given::Value, "")], pairs(&[("", "")])),
-            (vec![(Given::KeyB64, "YQ"), (Given::ValueB64, "Yg==")], pairs(&[("a", "b")])),
-            (vec![(Given::Key, "a"), (Given::ValueFile, path)], pairs(&[("a", "from a file\n")])),
-            (vec![(Given::Pair, "a=b=c, d\\")], pairs(&[("a", "b=c, d\\")])),
-            (vec![(Given::Pair, "=v")], pairs(&[("", "v")])),
-            (vec![(Given::PairFile, &format!("a={path}"))], pairs(&[("a", "from a file\n")])),
+
+        for (arguments, expected) in [
+            (vec![(ArgKind::Pairs, "a=1,b=2"), (ArgKind::Pairs, "c=")], pairs(&[("a", "1"), ("b", "2"), ("c", "")])),
+            (vec![(ArgKind::Key, "a,b=c"), (ArgKind::Value, "-5,\\n")], pairs(&[("a,b=c", "-5,\\n")])),
+            (vec![(ArgKind::Key, ""), (ArgKind::Value, "")], pairs(&[("", "")])),
+            (vec![(ArgKind::KeyB64, "YQ"), (ArgKind::ValueB64, "Yg==")], pairs(&[("a", "b")])),
+            (vec![(ArgKind::Key, "a"), (ArgKind::ValueFile, path)], pairs(&[("a", "from a file\n")])),
+            (vec![(ArgKind::Pair, "a=b=c, d\\")], pairs(&[("a", "b=c, d\\")])),
+            (vec![(ArgKind::Pair, "=v")], pairs(&[("", "v")])),
+            (vec![(ArgKind::PairFile, &format!("a={path}"))], pairs(&[("a", "from a file\n")])),
             (
                 vec![
-                    (Given::Key, "a"),
-                    (Given::Value, "1"),
-                    (Given::Pairs, "b=2"),
-                    (Given::Key, "c"),
-                    (Given::Value, "3"),
+                    (ArgKind::Key, "a"),
+                    (ArgKind::Value, "1"),
+                    (ArgKind::Pairs, "b=2"),
+                    (ArgKind::Key, "c"),
+                    (ArgKind::Value, "3"),
                 ],
                 pairs(&[("a", "1"), ("b", "2"), ("c", "3")]),
             ),
         ] {
-            assert_eq!(read(&given), expected, "{given:?}");
+            assert_eq!(read(&arguments), expected, "{arguments:?}");
         }
     }
 
     #[test]
     fn invalid_arguments_are_rejected() {
-        for (given, message) in [
-            (&[(Given::Pairs, "a=1,a=2")][..], "duplicate key `a`"),
-            (&[(Given::Pairs, "a=1"), (Given::Pair, "a=2")], "duplicate key `a`"),
-            (&[(Given::Key, "a")], "the key `a` has no value"),
-            (&[(Given::Key, "a"), (Given::Key, "b"), (Given::Value, "1")], "the key `a` has no value"),
-            (&[(Given::Value, "1")], "found a value without a preceding key"),
-            (&[(Given::Key, "a"), (Given::Value, "1"), (Given::Value, "2")], "found a value without a preceding key"),
-            (&[(Given::Pair, "a")], "`a` has no =: expected -f KEY=VALUE"),
-            (&[(Given::PairFile, "a")], "`a` has no =: expected -F KEY=PATH"),
-            (&[(Given::Pairs, "a=1"), (Given::Pairs, "-")], "expected exactly one key before -"),
-            (&[(Given::Pairs, "a,b"), (Given::Pairs, "-")], "expected exactly one key before -"),
-            (&[(Given::Pairs, "a"), (Given::Pairs, "b"), (Given::Pairs, "-")], "expected KEY=VALUE, found `a`"),
-            (&[(Given::PairFile, "a=/no/such/file")], "cannot read /no/such/file"),
+        for (arguments, message) in [
+            (&[(ArgKind::Pairs, "a=1,a=2")][..], "duplicate key `a`"),
+            (&[(ArgKind::Pairs, "a=1"), (ArgKind::Pair, "a=2")], "duplicate key `a`"),
+            (&[(ArgKind::Key, "a")], "the key `a` has no value"),
+            (&[(ArgKind::Key, "a"), (ArgKind::Key, "b"), (ArgKind::Value, "1")], "the key `a` has no value"),
+            (&[(ArgKind::Value, "1")], "found a value without a preceding key"),
+            (
+                &[(ArgKind::Key, "a"), (ArgKind::Value, "1"), (ArgKind::Value, "2")],
+                "found a value without a preceding key",
+            ),
+            (&[(ArgKind::Pair, "a")], "`a` has no =: expected -f KEY=VALUE"),
+            (&[(ArgKind::PairFile, "a")], "`a` has no =: expected -F KEY=PATH"),
+            (&[(ArgKind::Pairs, "a=1"), (ArgKind::Pairs, "-")], "expected exactly one key before -"),
+            (&[(ArgKind::Pairs, "a,b"), (ArgKind::Pairs, "-")], "expected exactly one key before -"),
+            (&[(ArgKind::Pairs, "a"), (ArgKind::Pairs, "b"), (ArgKind::Pairs, "-")], "expected KEY=VALUE, found `a`"),
+            (&[(ArgKind::PairFile, "a=/no/such/file")], "cannot read /no/such/file"),
         ] {
-            assert_eq!(read(given), Err(message.to_owned()), "{given:?}");
+            assert_eq!(read(arguments), Err(message.to_owned()), "{arguments:?}");
         }
     }
 
@@ -272,11 +283,15 @@ mod tests {
             place: None,
         };
         let text = ContentType::new(b"text/plain").unwrap();
-        let own_type = ContentType::new(b"text/html").unwrap();
+        let html = ContentType::new(b"text/html").unwrap();
         let plain = item(&b"a"[..], Condition::Always, Ttl::Default, None);
-        let own = item(&b"b"[..], Condition::Exists, Ttl::Keep, Some(own_type.clone()));
-        let sets = complete(&flags, vec![plain, own]).unwrap();
-        let said: Vec<_> = sets.into_iter().map(|set| (set.condition, set.ttl, set.content_type)).collect();
-        assert_eq!(said, [(Condition::Absent, Ttl::Ms(5), Some(text)), (Condition::Exists, Ttl::Keep, Some(own_type))]);
+        let explicit = item(&b"b"[..], Condition::Exists, Ttl::Keep, Some(html.clone()));
+
+        let sets = complete(&flags, vec![plain, explicit]).unwrap();
+        let attributes: Vec<_> = sets.into_iter().map(|set| (set.condition, set.ttl, set.content_type)).collect();
+        assert_eq!(
+            attributes,
+            [(Condition::Absent, Ttl::Ms(5), Some(text)), (Condition::Exists, Ttl::Keep, Some(html))]
+        );
     }
 }

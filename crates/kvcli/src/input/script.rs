@@ -66,15 +66,18 @@ pub(crate) fn script(path: &Path, files: &mut Files) -> Result<Script, Failure> 
 
 fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> {
     let mut script = Script { txn: Txn::new(), file: file.to_owned(), lines: Default::default(), has_else: false };
-    let (mut words, mut number) = (LineSplitter::default(), 0);
-    let place = |number: usize| format!("{file}:{number}");
+    let mut words = LineSplitter::default();
+    let mut number = 0;
+    let location = |number: usize| format!("{file}:{number}");
+
     for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
         // A multi-line command is reported at its first line.
         number = if words.is_open() { number } else { index + 1 };
         let command = words.line(line).and_then(|words| script.with(number, words, files));
-        script = command.map_err(|failure| failure.at(&place(number)))?;
+        script = command.map_err(|failure| failure.at(&location(number)))?;
     }
-    words.end().map_err(|failure| failure.at(&place(number)))?;
+    words.end().map_err(|failure| failure.at(&location(number)))?;
+
     if script.has_operations() || script.has_else {
         return Ok(script);
     }
@@ -90,7 +93,7 @@ impl Script {
     pub(crate) fn place(&self, pointer: &str) -> Option<String> {
         let mut parts = pointer.strip_prefix("#/")?.split('/');
         let array = parts.next()?;
-        let lines = &self.lines[ARRAYS.iter().position(|known| *known == array)?];
+        let lines = &self.lines[ARRAYS.iter().position(|name| *name == array)?];
         let line = lines.get(parts.next()?.parse::<usize>().ok()?)?;
         Some(format!("{}:{line}: ", self.file))
     }
@@ -103,6 +106,7 @@ impl Script {
     fn with(mut self, number: usize, words: Vec<OsString>, files: &mut Files) -> Result<Script, Failure> {
         let Some(first) = words.first() else { return Ok(self) };
         let first = name(first.as_bytes());
+
         match Line::try_parse_from(words).map_err(|error| refused(&first, &error))? {
             Line::Check(_) if self.has_operations() || self.has_else => {
                 return Err(bad("checks must come before all operations").hint(
@@ -158,17 +162,18 @@ fn commands(line: Line, files: &mut Files) -> Result<Vec<Command<'static>>, Fail
 }
 
 fn check(words: &CheckWords) -> Result<Check<'static>, Failure> {
-    let mut words_left = words.words.iter().map(|word| word.as_bytes());
+    let mut remaining = words.words.iter().map(|word| word.as_bytes());
     let key: Key<'static> = match &words.key {
         Some(exact) => key(exact.as_bytes().to_vec())?,
         None => {
-            let word = words_left.next().ok_or_else(|| bad("`check` requires a key"))?;
+            let word = remaining.next().ok_or_else(|| bad("`check` requires a key"))?;
             key(syntax::key(word)?)?
         }
     };
+
     let text =
         |word: &[u8]| unescape(word, Escapes::Argument).map_err(|reason| bad(format!("`{}`: {reason}", name(word))));
-    let words: Vec<&[u8]> = words_left.collect();
+    let words: Vec<&[u8]> = remaining.collect();
     let condition = match words[..] {
         [b"absent"] => Condition::Absent,
         [b"exists"] => Condition::Exists,
@@ -245,6 +250,7 @@ mod tests {
             two\"\n\
             else\n\
             get stock\n";
+
         let set = |key, value: &'static str| Set { ttl: Ttl::Ms(30_000), ..Set::new(named(key), value) };
         let hello = Set { condition: Condition::Absent, ..Set::new(named("greeting"), "hello, world") };
         let expected = Txn::new()
@@ -265,12 +271,14 @@ mod tests {
             .op(Command::Set(Set::new(named("c"), "one\ntwo")))
             .otherwise()
             .get("stock");
+
         let script = read(script).unwrap();
         assert_eq!(script.txn, expected);
-        let place = |pointer| script.place(pointer).unwrap_or_default();
-        assert_eq!((place("#/checks/1"), place("#/ops/1/ttl")), ("f:3: ".to_owned(), "f:7: ".to_owned()));
+
+        let location = |pointer| script.place(pointer).unwrap_or_default();
+        assert_eq!((location("#/checks/1"), location("#/ops/1/ttl")), ("f:3: ".to_owned(), "f:7: ".to_owned()));
         assert_eq!(
-            (place("#/else/0"), place("#/ops/99"), place("#")),
+            (location("#/else/0"), location("#/ops/99"), location("#")),
             ("f:18: ".to_owned(), String::new(), String::new())
         );
     }

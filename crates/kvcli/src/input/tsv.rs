@@ -83,28 +83,37 @@ pub(super) fn items(
     })
 }
 
-fn item(place: String, line: &[u8], is_explicit: bool) -> Result<Item, Failure> {
+fn item(location: String, line: &[u8], is_explicit: bool) -> Result<Item, Failure> {
     if std::str::from_utf8(line).is_err() {
-        return Err(bad(&place, NOT_UTF8).hint("write binary data as \\xHH"));
+        return Err(bad(&location, NOT_UTF8).hint("write binary data as \\xHH"));
     }
+
     let mut row = cells(line);
-    let (Some(name), Some(value), true) = (row.next(), row.next(), row.all(<[u8]>::is_empty)) else {
-        let found = cells(line).count() - 1;
-        let hint = match found {
-            0 if is_comment(line) => "TSV has no comments: remove this line",
-            _ => "write \\t for a tab and \\n for a newline, or use --format csv for a file from a spreadsheet",
-        };
-        return Err(bad(&place, format!("expected one tab between the key and the value, found {found}")).hint(hint));
+    let pair = row.next().zip(row.next());
+    let (name, value) = match pair {
+        Some(pair) if row.all(<[u8]>::is_empty) => pair,
+        _ => return Err(tab_error(&location, line)),
     };
+
     let decode = |cell: &[u8]| {
-        if let Some(reason) = spreadsheet_syntax(cell).filter(|_| !is_explicit) {
-            return Err(bad(&place, reason).hint(BOTH_READINGS));
+        if !is_explicit && let Some(reason) = spreadsheet_syntax(cell) {
+            return Err(bad(&location, reason).hint(BOTH_READINGS));
         }
         unescape(cell, EscapeStyle::Tsv)
-            .map_err(|error| bad(&place, error).hint("use --format csv to keep backslashes"))
+            .map_err(|error| bad(&location, error).hint("use --format csv to keep backslashes"))
     };
-    let set = Set::new(key(decode(name)?).map_err(|failure| failure.at(&place))?, decode(value)?);
-    Ok(Item { set, place: Some(place) })
+    let set = Set::new(key(decode(name)?).map_err(|failure| failure.at(&location))?, decode(value)?);
+    Ok(Item { set, place: Some(location) })
+}
+
+/// Returns the error for a line that does not have exactly one tab between its key and its value.
+fn tab_error(location: &str, line: &[u8]) -> Failure {
+    let found = cells(line).count() - 1;
+    let hint = match found {
+        0 if is_comment(line) => "TSV has no comments: remove this line",
+        _ => "write \\t for a tab and \\n for a newline, or use --format csv for a file from a spreadsheet",
+    };
+    bad(location, format!("expected one tab between the key and the value, found {found}")).hint(hint)
 }
 
 /// Describes why a cell appears to come from a spreadsheet, if it does.

@@ -34,6 +34,7 @@ impl LineSplitter {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         check_line(line)?;
+
         let text = match self.open.take() {
             None => line.to_vec(),
             Some(before) => {
@@ -48,6 +49,7 @@ impl LineSplitter {
                 text
             }
         };
+
         check_quotes(&text)?;
         match shlex::bytes::split(&text) {
             Some(mut words) => {
@@ -84,7 +86,7 @@ impl LineSplitter {
 
 /// Rejects invalid UTF-8 and lone carriage returns, which would not be parsed as they are displayed.
 fn check_line(line: &[u8]) -> Result<(), Failure> {
-    let (why, hint) = if std::str::from_utf8(line).is_err() {
+    let (reason, hint) = if std::str::from_utf8(line).is_err() {
         (NOT_UTF8, r"write binary data as \xHH, in quotes")
     } else if line.contains(&b'\r') {
         (
@@ -94,7 +96,7 @@ fn check_line(line: &[u8]) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{why}")).hint(hint))
+    Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{reason}")).hint(hint))
 }
 
 /// Rejects an unquoted Windows path, whose backslashes the splitter would remove.
@@ -105,6 +107,7 @@ fn check_paths(line: &[u8], words: &[Vec<u8>]) -> Result<(), Failure> {
     let Some(as_typed) = shlex::bytes::split(&doubled).filter(|typed| typed.len() == words.len()) else {
         return Ok(());
     };
+
     let value = |word: &[u8]| word.iter().position(|byte| *byte == b'=').map_or(0, |equals| equals + 1);
     let is_path = |typed: &&Vec<u8>| syntax::is_windows_path(&typed[value(typed)..]);
     let Some((_, path)) =
@@ -112,6 +115,7 @@ fn check_paths(line: &[u8], words: &[Vec<u8>]) -> Result<(), Failure> {
     else {
         return Ok(());
     };
+
     let path = String::from_utf8_lossy(path);
     let error = anyhow::anyhow!("`{path}` looks like a Windows path, but unquoted backslashes are removed");
     Err(Failure::new(Exit::BadFile, error).hint(format!("write: '{}'", path.replace('\\', r"\\"))))
@@ -125,6 +129,7 @@ fn check_quotes(line: &[u8]) -> Result<(), Failure> {
     if !line.contains(is_curly) {
         return Ok(());
     }
+
     // Mark each curly quote that follows whitespace. If a mark starts a word after splitting, it was outside ASCII
     // quotes.
     let mut marked = String::with_capacity(line.len() + 8);
@@ -138,6 +143,7 @@ fn check_quotes(line: &[u8]) -> Result<(), Failure> {
     if !shlex::Shlex::new(&marked).any(begins_curly) {
         return Ok(());
     }
+
     let plain = CURLY.iter().fold(line.trim().to_owned(), |line, (curly, plain)| line.replace(*curly, plain));
     let error = anyhow::anyhow!("a word starts with a curly quote, but only straight quotes are recognized");
     Err(Failure::new(Exit::BadFile, error).hint(format!("write: {plain}")))
@@ -149,12 +155,14 @@ mod tests {
 
     /// Returns the words of each command in a script.
     fn commands(script: &str) -> Result<Vec<Vec<String>>, String> {
-        let (mut words, mut commands) = (LineSplitter::default(), Vec::new());
+        let mut words = LineSplitter::default();
+        let mut commands = Vec::new();
         let text = |failure: Failure| format!("{}; {}", failure.error.unwrap(), failure.hint.unwrap_or_default());
         for line in script.split_inclusive('\n') {
             commands.push(words.line(line.as_bytes()).map_err(text)?);
         }
         words.end().map_err(text)?;
+
         commands.retain(|words| !words.is_empty());
         Ok(commands
             .into_iter()
@@ -179,18 +187,20 @@ mod tests {
 
     #[test]
     fn misleading_text_is_rejected() {
-        let told = |script: &str| commands(script).unwrap_err();
-        assert!(told("set a=1\rset b=2\r").starts_with("a line ends with CR alone"));
+        let error_of = |script: &str| commands(script).unwrap_err();
+        assert!(error_of("set a=1\rset b=2\r").starts_with("a line ends with CR alone"));
         assert!(LineSplitter::default().line(b"set a=caf\xe9").is_err());
+
         for (script, hint) in [
             (r"set path=C:\temp\new", r"write: 'path=C:\\temp\\new'"),
             (r"append log \\host\share", r"write: '\\\\host\\share'"),
         ] {
-            let told = told(script);
-            assert!(told.ends_with(hint), "{told}");
-            let advised = commands(&format!("set {}", told.split("write: ").nth(1).unwrap())).unwrap();
+            let error = error_of(script);
+            assert!(error.ends_with(hint), "{error}");
+            let advised = commands(&format!("set {}", error.split("write: ").nth(1).unwrap())).unwrap();
             assert!(advised[0][1].ends_with(hint.trim_start_matches("write: '").trim_end_matches('\'')));
         }
+
         for script in [r"set 'path=C:\temp'", r"set path=C:\\\\temp", r"set a=b\,c", r"get 'C:' \x"] {
             assert_eq!(commands(script).unwrap().len(), 1, "{script}");
         }

@@ -41,8 +41,10 @@ pub(crate) fn change_tsv(out: &mut impl Write, TypedCommit { commit, patches, ..
         }
         writeln!(out)?;
     }
+
     for patch in patches {
-        let (key, edits) = (escape(patch.key.as_bytes()), edit_summary(&patch.edits));
+        let key = escape(patch.key.as_bytes());
+        let edits = edit_summary(&patch.edits);
         writeln!(out, "{}\tpatch\t{key}\t{}\t{edits}", commit.revision, patch.value_type)?;
     }
     Ok(())
@@ -64,8 +66,10 @@ pub(crate) fn change_columns(
         }
         writeln!(out, "{}", cut(line.trim_end(), width))?;
     }
+
     for patch in patches {
-        let (key, edits) = (escape(patch.key.as_bytes()), edit_summary(&patch.edits));
+        let key = escape(patch.key.as_bytes());
+        let edits = edit_summary(&patch.edits);
         let line = format!("{:>10}  patch   {key} ({}) {edits}", commit.revision.to_string(), patch.value_type);
         writeln!(out, "{}", cut(line.trim_end(), width))?;
     }
@@ -118,6 +122,7 @@ mod tests {
         let removed = WatchEvent::Removed { key: key("c"), reason: Reason::Expired };
         let commit = WatchCommit { revision: Revision(57), events: vec![set, removed, WatchEvent::Cleared] };
         let commit = TypedCommit::from_json(&commit.encode(Format::Json, false)).unwrap();
+
         assert_eq!(shown(|out| change_tsv(out, &commit)), "57\tset\ta\\tb\tx\\ny\n57\texpire\tc\n57\tclear\n");
         assert_eq!(
             shown(|out| change_columns(out, None, &commit)),
@@ -128,6 +133,7 @@ mod tests {
             "        57  set     a\\t…"
         );
         assert_eq!(shown(|out| change_raw(out, &commit)), "a\tb\nc\n");
+
         let lines = shown(|out| change_lines(out, Database::ZERO, &commit));
         assert_eq!(lines.lines().count(), 3);
         assert_eq!(lines.lines().nth(1).unwrap(), r#"{"revision":57,"op":"expire","key":"c"}"#);

@@ -23,8 +23,8 @@ pub(crate) fn item_without_value(key: &Key<'static>, meta: Option<&ItemMeta>) ->
 }
 
 /// Encodes an mget response without its values and its top-level revision.
-pub(crate) fn items_without_values(known: &[(Key<'static>, Option<ItemMeta>)]) -> io::Result<Vec<u8>> {
-    let items: Vec<_> = known.iter().map(|(key, meta)| stripped(key, meta.as_ref())).collect::<Result<_, _>>()?;
+pub(crate) fn items_without_values(entries: &[(Key<'static>, Option<ItemMeta>)]) -> io::Result<Vec<u8>> {
+    let items: Vec<_> = entries.iter().map(|(key, meta)| stripped(key, meta.as_ref())).collect::<Result<_, _>>()?;
     Ok(serde_json::to_vec(&serde_json::json!({ "items": items }))?)
 }
 
@@ -100,8 +100,8 @@ mod tests {
         let etag = Etag { epoch: Epoch(0xe1b2_c3d4), revision: Revision(57) };
         let meta = ItemMeta { etag: Some(etag), size: 3, ttl_ms: None, content_type: None };
         let key = |bytes: &'static [u8]| Key::new(bytes).unwrap();
-        let known = [(key(b"a\n"), Some(meta)), (key(b"\xff\0"), None)];
-        let text = String::from_utf8(items_without_values(&known).unwrap()).unwrap();
+        let entries = [(key(b"a\n"), Some(meta)), (key(b"\xff\0"), None)];
+        let text = String::from_utf8(items_without_values(&entries).unwrap()).unwrap();
         let expected = concat!(
             r#"{"items":[{"key":"a\n","found":true,"revision":57,"etag":"e1b2c3d4-57","size":3,"#,
             r#""content_type":"application/octet-stream"},{"key_b64":"/wA=","found":false}]}"#

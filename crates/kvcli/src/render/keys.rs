@@ -43,8 +43,9 @@ impl Listed {
 
 /// Returns the entries of a page. If the page has folders, merges them with the keys in byte order.
 pub(crate) fn in_order(Listing { page, types, .. }: Listing) -> Vec<Listed> {
-    let listed =
-        |(item, value_type): (_, Option<_>)| Listed::Key(item, value_type.filter(|own| *own != ValueType::String));
+    let listed = |(item, value_type): (_, Option<_>)| {
+        Listed::Key(item, value_type.filter(|value_type| *value_type != ValueType::String))
+    };
     let keys = page.items.into_iter().zip(types).map(listed);
     match page.prefixes {
         None => keys.collect(),
@@ -165,10 +166,12 @@ mod tests {
         let each = |write: fn(&mut Vec<u8>, &Listed) -> io::Result<()>| {
             shown(|out| items.iter().try_for_each(|item| write(out, item)))
         };
+
         assert_eq!(each(key_line), "a\\nb\ndir/file\n");
         assert_eq!(each(key_raw), "a\nb\ndir/file\n");
         assert_eq!(each(key_tsv), "a\\nb\t0\t1\ndir/file\t1536\t123456\n");
         assert_eq!(each(key_columns), "       0 B           1  a\\nb\n   1.5 KiB      123456  dir/file\n");
+
         let marked = Listed::Key(item("\u{feff}a", 0, 1), None);
         assert_eq!(shown(|out| key_line(out, &marked)), "\\xef\\xbb\\xbfa\n");
         assert_eq!(shown(|out| key_raw(out, &marked)), "\\xef\\xbb\\xbfa\n");
@@ -183,6 +186,7 @@ mod tests {
         let each = |write: fn(&mut Vec<u8>, &Listed) -> io::Result<()>| {
             shown(|out| listed.iter().try_for_each(|listed| write(out, listed)))
         };
+
         assert_eq!(each(key_line), "a\nb/\nc\nd/\n");
         assert_eq!(each(key_tsv), "a\t1\t1\nb/\nc\t3\t3\nd/\n");
         assert_eq!(
@@ -204,8 +208,8 @@ mod tests {
     #[test]
     fn existence_is_shown_for_each_key() {
         let keys = [(Key::new(&b"a"[..]).unwrap(), true), (Key::new(&b"b\t"[..]).unwrap(), false)];
-        let known = || keys.iter().map(|(key, found)| (key, *found));
-        assert_eq!(shown(|out| existence_tsv(out, known())), "a\ttrue\nb\\t\tfalse\n");
-        assert_eq!(shown(|out| existence_table(out, known())), " key  exists\n─────────────\n a    yes\n b\\t  no\n");
+        let entries = || keys.iter().map(|(key, found)| (key, *found));
+        assert_eq!(shown(|out| existence_tsv(out, entries())), "a\ttrue\nb\\t\tfalse\n");
+        assert_eq!(shown(|out| existence_table(out, entries())), " key  exists\n─────────────\n a    yes\n b\\t  no\n");
     }
 }

@@ -156,8 +156,10 @@ impl Output {
         // Ignore a flush error, since a broken standard output may be the failure that is being reported.
         let _ = self.out.flush();
         let Some(error) = &failure.error else { return };
+
         let mut stderr = anstream::AutoStream::auto(io::stderr());
-        let (red, cyan) = (AnsiColor::Red.on_default().bold(), AnsiColor::Cyan.on_default());
+        let red = AnsiColor::Red.on_default().bold();
+        let cyan = AnsiColor::Cyan.on_default();
         let text = format!("{error:#}");
         let _ = writeln!(stderr, "{red}error:{red:#} {}", text.trim_end());
         if let Some(hint) = &failure.hint {

@@ -32,7 +32,8 @@ impl<'s> RateSample<'s> {
     /// restart.
     pub(crate) fn new(before: &StatsAnswer, stats: &'s StatsAnswer, seconds: f64) -> Self {
         let rates = COUNTERS.map(|(_, _, count)| {
-            let (before, now) = (count(before), count(stats));
+            let before = count(before);
+            let now = count(stats);
             now.checked_sub(before).unwrap_or(now) as f64 / seconds
         });
         RateSample { stats, rates }
@@ -101,18 +102,20 @@ mod tests {
 
     #[test]
     fn rates_are_per_second() {
-        let (before, now) = (stats(100, 40), stats(130, 41));
-        let look = RateSample::new(&before, &now, 2.0);
-        assert_eq!(shown(|out| look.line(out)), "3\t0\t0\t0\t15.0\t0.5\t0.0\t0.0\t0.0\t0.0\t0.0\n");
+        let before = stats(100, 40);
+        let now = stats(130, 41);
+        let sample = RateSample::new(&before, &now, 2.0);
+        assert_eq!(shown(|out| sample.line(out)), "3\t0\t0\t0\t15.0\t0.5\t0.0\t0.0\t0.0\t0.0\t0.0\n");
         let columns = |text: String| text.matches('\t').count();
-        assert_eq!(columns(shown(|out| look.line(out))), columns(shown(RateSample::heading)));
-        let document = String::from_utf8(look.document(br#"{"keys":3}"#).unwrap()).unwrap();
+        assert_eq!(columns(shown(|out| sample.line(out))), columns(shown(RateSample::heading)));
+        let document = String::from_utf8(sample.document(br#"{"keys":3}"#).unwrap()).unwrap();
         assert!(document.starts_with(r#"{"keys":3,"per_second":{"ops.get":15.0,"hits":0.5,"#), "{document}");
     }
 
     #[test]
     fn counters_restart_from_zero_after_a_server_restart() {
-        let (before, now) = (stats(100, 40), stats(10, 10));
+        let before = stats(100, 40);
+        let now = stats(10, 10);
         assert_eq!(RateSample::new(&before, &now, 1.0).rates[..2], [10.0, 10.0]);
     }
 }

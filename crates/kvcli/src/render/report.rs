@@ -63,7 +63,9 @@ fn dotted_value(out: &mut impl Write, separator: char, name: &str, value: &Value
 
 /// Builds the human-readable report of `kvcli stats`.
 pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
-    let (memory, durability) = (&stats.memory, &stats.durability);
+    let memory = &stats.memory;
+    let durability = &stats.durability;
+
     let mut groups = vec![
         (
             "Data",
@@ -125,14 +127,15 @@ pub(crate) fn stats(stats: &StatsAnswer) -> Vec<Group> {
             ],
         ),
     ];
+
     if !stats.databases.is_empty() {
         groups.insert(1, ("Databases other than 0 (included above)", stats.databases.iter().map(database).collect()));
     }
     groups
 }
 
-fn database((number, held): (&u8, &DatabaseStats)) -> Row {
-    let DatabaseStats { keys, expires, value_bytes, .. } = held;
+fn database((number, stats): (&u8, &DatabaseStats)) -> Row {
+    let DatabaseStats { keys, expires, value_bytes, .. } = stats;
     ("database", format!("{number}: keys {keys}, with an expiry {expires}, values {}", size(*value_bytes)))
 }
 
@@ -152,6 +155,7 @@ pub(crate) fn info(info: &InfoAnswer) -> Vec<Group> {
     let limits = &info.limits;
     let milliseconds = duration_ms;
     let features: Vec<_> = info.features.iter().map(|feature| escape(feature.as_bytes())).collect();
+
     vec![
         (
             "Server",

@@ -18,8 +18,8 @@ fn outcome<'r>(result: &'r OpResult<'_>) -> (&'static str, &'r Key<'r>, Option<S
         OpResult::Incremented(answer) => ("incr", &answer.key, Some(answer.value.to_string())),
         OpResult::Appended { key, size } => ("append", key, Some(size.to_string())),
         OpResult::Expired { key, found, ttl_ms } => {
-            let left = ttl_ms.map_or("none".to_owned(), |ms| ms.to_string());
-            ("expire", key, found.then_some(left))
+            let ttl = ttl_ms.map_or("none".to_owned(), |ms| ms.to_string());
+            ("expire", key, found.then_some(ttl))
         }
     }
 }
@@ -27,10 +27,10 @@ fn outcome<'r>(result: &'r OpResult<'_>) -> (&'static str, &'r Key<'r>, Option<S
 /// Writes the operation, key and result as TSV. The result is omitted for a missing key.
 pub(crate) fn results_tsv(out: &mut impl Write, results: &[OpResult<'_>]) -> io::Result<()> {
     for result in results {
-        let (op, key, told) = outcome(result);
+        let (op, key, text) = outcome(result);
         write!(out, "{op}\t{}", escape(key.as_bytes()))?;
-        match told {
-            Some(told) => writeln!(out, "\t{told}")?,
+        match text {
+            Some(text) => writeln!(out, "\t{text}")?,
             None => writeln!(out)?,
         }
     }
@@ -55,9 +55,10 @@ pub(crate) fn results_table(out: &mut impl Write, width: Option<u16>, results: &
     if let Some(width) = width {
         table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
     }
+
     for result in results {
-        let (op, key, told) = outcome(result);
-        let told = match (result, told) {
+        let (op, key, text) = outcome(result);
+        let text = match (result, text) {
             (_, None) => "(missing)".to_owned(),
             (OpResult::Got(item), Some(_)) => {
                 item.found.as_ref().map(|found| preview(&found.value)).unwrap_or_default()
@@ -66,12 +67,14 @@ pub(crate) fn results_table(out: &mut impl Write, width: Option<u16>, results: &
             (OpResult::Appended { .. }, Some(size)) => format!("{size} bytes"),
             (OpResult::Expired { ttl_ms: Some(ms), .. }, Some(_)) => format!("expires in {}", duration_ms(*ms)),
             (OpResult::Expired { .. }, Some(_)) => "no expiry".to_owned(),
-            (_, Some(told)) => told,
+            (_, Some(text)) => text,
         };
-        let mut row = Row::from([Cell::new(op), Cell::new(escape(key.as_bytes())), Cell::new(told)]);
+
+        let mut row = Row::from([Cell::new(op), Cell::new(escape(key.as_bytes())), Cell::new(text)]);
         row.max_height(1);
         table.add_row(row);
     }
+
     writeln!(out, "{}", table.trim_fmt())
 }
 
@@ -127,12 +130,14 @@ mod tests {
             OpResult::Expired { key: key("t"), found: true, ttl_ms: Some(90_000) },
             OpResult::Expired { key: key("u"), found: true, ttl_ms: None },
         ];
+
         assert_eq!(
             shown(|out| results_tsv(out, &results)),
             "set\ta\t59\nget\tb\tx\\ty\nget\tc\ndelete\td\tdeleted\ndelete\te\nincr\tn\t-5\nappend\tl\t7\n\
              expire\tt\t90000\nexpire\tu\tnone\n"
         );
         assert_eq!(shown(|out| results_raw(out, &results)), "x\ty");
+
         let table = shown(|out| results_table(out, Some(60), &results));
         for line in [
             " set        a    revision 59",

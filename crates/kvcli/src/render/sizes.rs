@@ -68,7 +68,8 @@ impl SizeReport<'_> {
             View::Ndjson => rows.try_for_each(|row| serialized(out, &self.json(row))),
             View::Human | View::Table if self.rows.is_empty() => Ok(()),
             View::Human | View::Table => {
-                let (lines, style) = (self.table(), heading(output.colour));
+                let lines = self.table();
+                let style = heading(output.colour);
                 writeln!(out, "{style}{}{style:#}\n{}", lines[0], lines[1..].join("\n"))
             }
             View::Piped | View::Tsv | View::Raw | View::Env => rows.try_for_each(|SizeRow { db, name, usage }| {
@@ -103,6 +104,7 @@ impl SizeReport<'_> {
                 name,
             ]
         };
+
         let name = Column::Left(if self.grouped_below.is_some() { "prefix" } else { "key" });
         let columns = [Column::Right("size"), Column::Right("share"), Column::Right("keys"), Column::Right("db"), name];
         align(columns, &self.rows.iter().map(cells).collect::<Vec<_>>())

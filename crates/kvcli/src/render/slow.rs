@@ -39,6 +39,7 @@ pub(super) fn slow_lines(
             keys.join(" "),
         ]
     };
+
     let columns = [
         time_column,
         Column::Right("duration"),
@@ -84,8 +85,10 @@ mod tests {
             "keys": [{ "key": "a\t\u{1b}[2J" }, { "key_b64": "/w==", "truncated": true }], "keys_omitted": 2, "client": "[::1]:5",
         }));
         let entry: SlowEntry = entry.unwrap();
+
         let line = "7\t2023-11-14T22:13:20.123Z\t25400\tresp\teval\t[::1]:5\t0\t2\ta\\t\\x1b[2J\t\\xff…\n";
         assert_eq!(shown(|out| slow_tsv(out, &entry)), line);
+
         let table = [
             "time (UTC)           duration  operation  client        keys",
             r"2023-11-14 22:13:20   25.4 ms  eval       resp [::1]:5  a\t\x1b[2J \xff… (2 not shown)",

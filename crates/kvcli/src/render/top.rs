@@ -133,6 +133,7 @@ impl Frame<'_> {
             let message = format!("{}. Retrying every second.{stale}", escape(error.as_bytes()));
             lines.extend(wrap(message.split(' '), " ", width).into_iter().map(|line| styled(RED, line)));
         }
+
         let Some(activity) = self.activity else {
             lines.extend(self.error.is_none().then(|| plain("connecting")));
             return lines;
@@ -147,7 +148,8 @@ impl Frame<'_> {
         let chart_width = height.map(|_| width.saturating_sub(NUMBERS_WIDTH)).filter(|width| *width >= CHART_WIDTH_MIN);
         lines.extend(activity.charts(chart_width, is_short));
 
-        let (mut hot_keys, mut slow) = (activity.hot_key_lines(), activity.slow_lines(width >= CLIENT_WIDTH_MIN));
+        let mut hot_keys = activity.hot_key_lines();
+        let mut slow = activity.slow_lines(width >= CLIENT_WIDTH_MIN);
         if let Some(height) = height {
             // Each list gets half of the remaining lines, and any lines that the other list does not need.
             let free = height.saturating_sub(lines.len());
@@ -186,11 +188,13 @@ impl Activity {
         let samples = &samples[samples.len().saturating_sub(chart_width.unwrap_or(PEAK_SAMPLES))..];
         let seconds = (*interval_ms).max(1) as f64 / 1e3;
         let numbers = |label: &str, now: &str, peak: &str| format!("{label:11} {now:>8} {peak:>8}");
+
         let mut titles = numbers("", "now", "peak");
         if let Some(width) = chart_width {
             let oldest = format!("-{:.0}s", width as f64 * seconds);
             titles += &format!("  {oldest:0$}now", width - "now".len());
         }
+
         let row = |series: &Series| {
             let values: Vec<Option<f64>> = samples.iter().map(|sample| (series.value)(sample, seconds)).collect();
             let peak = values.iter().flatten().copied().reduce(f64::max);
@@ -204,6 +208,7 @@ impl Activity {
             let chart: String = values.iter().map(bar).collect();
             Line(numbers, series.colour.on_default(), format!("  {chart:>width$}"))
         };
+
         let rows = SERIES.iter().filter(|series| series.is_essential || !is_short).map(row);
         [styled(DIM, titles)].into_iter().chain(rows).collect()
     }
@@ -273,6 +278,7 @@ mod tests {
             "id": 1, "time_ms": 1_000, "duration_us": 20_000, "protocol": "resp", "operation": "eval", "db": 2,
             "keys": [{ "key": "a\nb" }], "keys_omitted": 0, "client": "127.0.0.1:5000",
         });
+
         let keys: Vec<Value> = (0..40).map(key).collect();
         Activity {
             is_healthy: true,
@@ -291,6 +297,7 @@ mod tests {
         let activity = activity();
         let frame = Frame { url: "http://a:1", activity: Some(&activity), error: None, colour: false };
         let screen = frame.screen(44, 23, "q quit");
+
         let expected = [
             "http://a:1   kvd 9.9.9   up 1m",
             "keys 12   memory 2.0 KiB   connections 3",

@@ -64,6 +64,7 @@ pub(crate) fn pair_table<'a>(
     if let Some(width) = width {
         table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
     }
+
     for (key, value) in pairs {
         let mut row = Row::from([Cell::new(escape(key)), Cell::new(preview(value))]);
         row.max_height(1);
@@ -118,6 +119,7 @@ mod tests {
         let pairs = [("key1", "val"), ("k\ney", "two\nlines"), ("bin", "\0\0"), ("long", long.as_str())];
         let pairs = pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()));
         let table = shown(|out| pair_table(out, Some(40), pairs));
+
         assert_eq!(
             table,
             concat!(

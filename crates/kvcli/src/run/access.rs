@@ -19,6 +19,7 @@ pub(super) fn access(client: &Connection, output: &mut Output, change: Option<&A
     if change.is_some() {
         client.set_access(&mode)?;
     }
+
     if output.view.is_json() {
         let kind = if mode.is_read_only { AccessKind::ReadOnly } else { AccessKind::ReadWrite };
         let body = AccessBody { mode: kind, writer: mode.writer, reason: mode.reason };

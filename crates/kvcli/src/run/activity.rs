@@ -28,6 +28,7 @@ pub(super) fn first_responding<T>(
 ) -> Result<(T, Vec<Server>), Failure> {
     let server = |url: &str| Ok(Server { url: url.to_owned(), client: endpoint.client_with_timeout(url, TIMEOUT)? });
     let mut servers: Vec<Server> = urls::each(&endpoint.urls).map(server).collect::<Result<_, Error>>()?;
+
     let mut untried = servers.len();
     loop {
         untried -= 1;

@@ -24,24 +24,33 @@ pub(super) fn members(
     if arguments.rev.is_some() {
         client.require_no_tx("reading an old version")?;
     }
+
     let mut options = MemberOptions::default();
-    (options.name, options.revision) = (name, arguments.rev.map(Revision));
+    options.name = name;
+    options.revision = arguments.rev.map(Revision);
     let mut wanted = arguments.limit.map_or(usize::MAX, |limit| limit as usize);
+
     // The first page. For JSON output, it collects the members of all pages.
-    let (mut first, mut has_changed) = (None::<MemberPage>, false);
+    let mut first: Option<MemberPage> = None;
+    let mut has_changed = false;
     while wanted > 0 {
         options.limit = Some(wanted.min(LIST_ITEMS_MAX));
         let Some(mut page) = client.members(key, &options)? else {
             has_changed = true;
             break;
         };
-        if let (Some(name), []) = (&options.name, &page.members[..]) {
+        if let Some(name) = &options.name
+            && page.members.is_empty()
+        {
             return Err(Failure::new(
                 Exit::Missing,
                 anyhow::anyhow!("the {} has no member `{}`", page.value_type, escape(name)),
             ));
         }
-        let (mut members, cursor, etag) = (std::mem::take(&mut page.members), page.cursor.take(), page.etag);
+
+        let mut members = std::mem::take(&mut page.members);
+        let cursor = page.cursor.take();
+        let etag = page.etag;
         members.truncate(wanted);
         wanted -= members.len();
         let first = first.get_or_insert(page);
@@ -50,9 +59,11 @@ pub(super) fn members(
             View::Json => first.members.append(&mut members),
             _ => print(output, &members)?,
         }
+
         let Some(cursor) = cursor else { break };
         options.cursor = cursor;
     }
+
     let Some(first) = first else { return modify::missing(output, key) };
     if output.view == View::Json {
         output.json(&first.encode(Format::Json, false))?;

@@ -34,21 +34,23 @@ pub(super) fn copy(
         Err(error) if error.code() == Some("wrong-type") => execute_on_server(connection, from, to, source, force),
         result => result,
     };
+
     let outcome = match connection.tx {
         Some(_) => or_on_server(attempt(connection)).map_err(|error| {
             Failure::from(error).hint("the transaction may contain part of this command: roll it back and start again")
         })?,
-        None => {
-            or_on_server(connection.client.update(|tx| attempt(tx))).map_err(|error| match error.is_conflict() {
-                true => Failure::from(error).hint(
-                    "nothing was changed, because other clients keep modifying these keys; \
-                     try again",
-                ),
-                false => Failure::from(error),
-            })?
-        }
+        None => or_on_server(connection.client.update(|tx| attempt(tx))).map_err(|error| {
+            if error.is_conflict() {
+                Failure::from(error)
+                    .hint("nothing was changed, because other clients keep modifying these keys; try again")
+            } else {
+                Failure::from(error)
+            }
+        })?,
     };
-    let (shown_from, shown_to) = (escape(from.as_bytes()), escape(to.as_bytes()));
+
+    let shown_from = escape(from.as_bytes());
+    let shown_to = escape(to.as_bytes());
     match outcome {
         Outcome::SourceMissing => return modify::missing(output, from),
         Outcome::TargetExists => {
@@ -76,6 +78,7 @@ fn execute(tx: &Client, from: &Key<'_>, to: &Key<'_>, source: Source, force: boo
     if replaced && !force {
         return Ok(Outcome::TargetExists);
     }
+
     // `Ttl::Default` would give a permanent key the server's default time to live.
     let ttl = expiry.expires_at_ms.map_or(Ttl::None, Ttl::At);
     // Delete the source key before writing the destination, so that the freed memory is taken into account if the
@@ -99,6 +102,7 @@ fn execute_on_server(
             if source == Source::Keep { client.copy(from, to, replace) } else { client.rename(from, to, replace) };
         Ok::<_, Error>(written?.map_or(Outcome::SourceMissing, |_| Outcome::Done { replaced: replace }))
     };
+
     // The first attempt never overwrites, which reveals whether the destination exists.
     match transfer(false) {
         Err(error) if error.code() == Some("precondition-failed") => {

@@ -45,12 +45,12 @@ impl Editor {
         let mut script = self.command.clone();
         script.push(r#" "$1""#);
         let stdin = if self.inherits_stdin { Stdio::inherit() } else { Stdio::null() };
-        let why = match Command::new("sh").arg("-c").arg(script).arg("sh").arg(path).stdin(stdin).status() {
+        let reason = match Command::new("sh").arg("-c").arg(script).arg("sh").arg(path).stdin(stdin).status() {
             Ok(status) if status.success() => return Ok(()),
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
         };
-        Err(Failure::usage(format!("the editor `{}` failed ({why}); nothing was changed", self.command.display()))
+        Err(Failure::usage(format!("the editor `{}` failed ({reason}); nothing was changed", self.command.display()))
             .hint("set VISUAL or EDITOR to choose another editor"))
     }
 }
@@ -72,6 +72,7 @@ pub(super) fn edit(
         return Err(Failure::usage(format!("expected text, but `{name}` holds binary data"))
             .hint("save it with `kvcli get KEY > FILE`, and store it with `kvcli set KEY --value-file FILE`"));
     }
+
     let path = create_file(&key, &original).context(
         "cannot create a temporary file; set TMPDIR to use another \
          directory",
@@ -108,6 +109,7 @@ pub(super) fn edit(
         remove_file(&path, output)?;
         edited?;
     }
+
     if output.view.is_json() {
         output.json(&render::key_with(&key, "changed", changed.into())?)?;
     } else if !changed {
@@ -174,6 +176,7 @@ fn recovery_hint(global: &Global, set: &Set<'_>, path: &Path) -> String {
         Some(key) => format!("-k {}", quoted(key)),
         None => format!("--key-b64 {}", BASE64_STANDARD.encode(set.key.as_bytes())),
     };
+
     let options = [
         set.content_type
             .as_ref()
@@ -183,7 +186,9 @@ fn recovery_hint(global: &Global, set: &Set<'_>, path: &Path) -> String {
         global.profile.as_deref().map(|profile| format!(" --profile {}", quoted(profile))),
         global.db.and_then(|selection| selection.one()).map(|database| format!(" --db {database}")),
     ];
-    let (file, options) = (shell_quote(path.as_os_str().as_bytes()), options.into_iter().flatten().collect::<String>());
+    let options: String = options.into_iter().flatten().collect();
+
+    let file = shell_quote(path.as_os_str().as_bytes());
     format!(
         "your text is in {}. To store it, overwriting the key's current value, run:\n  \
          kvcli set {key} --value-file {file}{options}",

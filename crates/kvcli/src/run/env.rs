@@ -55,13 +55,16 @@ pub(super) fn export(
     if connection.selection == Some(Selection::All) {
         return Err(Failure::usage("a .env file can hold only one database").hint("choose a database with --db N"));
     }
+
     let options = ExportOptions { prefix: prefix.to_vec(), sorted: !arguments.unsorted, format: Format::Cbor };
     let mut exported = Vec::new();
     for piece in connection.require_no_tx("an export")?.export(options)? {
         exported.extend_from_slice(&piece?);
     }
+
     let mut reader = ImportReader::new(kvd_client::Import { mode: ImportMode::Upsert, skip: 0, format: Format::Cbor });
-    let (mut sets, mut rest) = (Vec::new(), &exported[..]);
+    let mut sets = Vec::new();
+    let mut rest = &exported[..];
     loop {
         let read = reader.read(rest, true, usize::MAX);
         if let Some(problem) = read.decode_error {
@@ -77,11 +80,13 @@ pub(super) fn export(
             break;
         }
     }
+
     super::warn_of_collections(output, reader.items() as usize - sets.len())?;
     if reader.items() == 0 && !prefix.is_empty() {
         let error = anyhow::anyhow!("no key starts with `{}`, so nothing was written", escape(prefix));
         return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
     }
+
     let stripped = if arguments.strip_prefix { prefix.len() } else { 0 };
     let text = format(sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))
         .map_err(|failure| adjust_hint(failure, arguments.strip_prefix))?;
@@ -89,6 +94,7 @@ pub(super) fn export(
         Some(path) => into_file(path, |file| Ok(file.write_all(text.as_bytes())?))?,
         None => output.out.write_all(text.as_bytes())?,
     }
+
     let expiring = sets.iter().filter(|set| matches!(set.ttl, Ttl::Ms(_) | Ttl::At(_))).count();
     if expiring > 0 {
         output.note(format_args!("keys written without their expiry, which a .env file cannot store: {expiring}"))?;

@@ -47,21 +47,25 @@ pub(super) fn export(
             Failure::usage("cannot write binary CBOR to a terminal").hint("use -f FILE, or redirect the output")
         );
     }
-    let progress = match output.shows_progress() && !is_shown {
+
+    let progress = if !output.shows_progress() || is_shown {
+        ProgressBar::hidden()
+    } else if prefix.is_empty() && format == Format::Json {
         // A full NDJSON export has about one line per key, so its total is known from the statistics.
-        true if prefix.is_empty() && format == Format::Json => {
-            bar(keys_in(&client.stats()?, connection.selection), "{pos}/{len} keys, {per_sec}")
-        }
-        true => styled(ProgressBar::no_length(), SPINNER),
-        false => ProgressBar::hidden(),
+        bar(keys_in(&client.stats()?, connection.selection), "{pos}/{len} keys, {per_sec}")
+    } else {
+        styled(ProgressBar::no_length(), SPINNER)
     };
+
     let name = escape(&prefix);
     let is_counted_in_lines = progress.length().is_some();
     let pieces = client.export(ExportOptions { prefix, sorted: !arguments.unsorted, format })?;
     let revision = pieces.revision();
     let others: Vec<String> = pieces.other_databases().iter().map(u8::to_string).collect();
-    let (mut bytes, mut last) = (0, Vec::new());
-    let watched = |piece: &[u8]| {
+
+    let mut bytes = 0;
+    let mut last = Vec::new();
+    let on_piece = |piece: &[u8]| {
         bytes += piece.len() as u64;
         last.extend_from_slice(&piece[piece.len().saturating_sub(END_BYTES)..]);
         last.drain(..last.len().saturating_sub(END_BYTES));
@@ -69,28 +73,33 @@ pub(super) fn export(
         progress.inc(if is_counted_in_lines { lines() } else { piece.len() as u64 });
     };
     match &arguments.file {
-        Some(path) => into_file(path, |file| copy(pieces, file, watched))?,
-        None => copy(pieces, &mut output.out, watched)?,
+        Some(path) => into_file(path, |file| copy(pieces, file, on_piece))?,
+        None => copy(pieces, &mut output.out, on_piece)?,
     }
     progress.finish_and_clear();
+
     // A file name without -f is taken as a prefix. Fail, so that the user does not rely on the empty export as a
     // backup.
     if arguments.file.is_none() && !name.is_empty() && items_at_end(format, &last) == Some(0) {
         let error = anyhow::anyhow!("no key starts with `{name}`: the export is empty");
         return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
     }
+
     if output.view.is_human_readable() {
         output.note(format_args!("exported revision {revision}, {}", ByteSize(bytes)))?;
     }
-    if let Some(advice) = format_advice(arguments, output.view).filter(|_| format == Format::Json) {
+    if format == Format::Json
+        && let Some(advice) = format_advice(arguments, output.view)
+    {
         output.note(format_args!("the export was written as NDJSON; {advice}"))?;
     }
     // Warn if other databases have keys, because without a prefix or --db the user may assume that the export backs up
     // all databases.
     if name.is_empty() && !has_db_flag && !others.is_empty() {
-        let (own, others) = (connection.selected_database().unwrap_or_default(), others.join(", "));
+        let database = connection.selected_database().unwrap_or_default();
+        let others = others.join(", ");
         output.warn(format_args!(
-"this export contains only database {own}, but there are also keys in database {others}: use --db all to export \
+"this export contains only database {database}, but there are also keys in database {others}: use --db all to export \
  every database"
 ))?;
     }
@@ -118,7 +127,7 @@ fn keys_in(stats: &StatsAnswer, selection: Option<Selection>) -> u64 {
     }
 }
 
-fn copy(pieces: Exported, to: &mut dyn Write, mut watched: impl FnMut(&[u8])) -> Result<(), Failure> {
+fn copy(pieces: Exported, to: &mut dyn Write, mut on_piece: impl FnMut(&[u8])) -> Result<(), Failure> {
     for piece in pieces {
         let piece = piece.map_err(|error| {
             let hint =
@@ -127,7 +136,7 @@ fn copy(pieces: Exported, to: &mut dyn Write, mut watched: impl FnMut(&[u8])) ->
             Failure::from(error).hint(hint)
         })?;
         to.write_all(&piece)?;
-        watched(&piece);
+        on_piece(&piece);
     }
     Ok(to.flush()?)
 }
@@ -138,12 +147,14 @@ pub(super) fn into_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> Resul
     let failed = |error| {
         Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
     };
+
     // Resolve symbolic links, so that the target is replaced and the link remains.
     let target = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
     if fs::metadata(&target).is_ok_and(|existing| !existing.is_file()) {
         // A pipe or device cannot be replaced by a rename, so write to it directly.
         return write(&mut File::options().write(true).open(&target).map_err(failed)?);
     }
+
     let mut draft = AtomicFile::new(&target).map_err(failed)?;
     write(&mut draft)?;
     draft.replace().map_err(failed)
@@ -161,6 +172,7 @@ pub(super) fn import(
     let text = Box::new(BufReader::new(TextReader::new(progress.wrap_read(source.reader))));
     let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
     let path = arguments.file.as_os_str().as_bytes();
+
     let mut left_out = SkippedCounts::default();
     let partial = Partial::new(arguments.allow_partial);
     let imported = open_import(path, &name, text, form, arguments.database, &partial, files)?;
@@ -185,7 +197,7 @@ pub(super) fn import(
         return Err(Failure::usage("--database cannot be combined with --db all")
             .hint("use --db N to choose the destination database"));
     }
-    if let Some(target) = connection.selected_database().filter(|_| has_all_databases) {
+    if has_all_databases && let Some(target) = connection.selected_database() {
         return Err(Failure::usage(format!(
             "{name} may contain several databases: specify which one to import into database {target}"
         ))
@@ -196,6 +208,7 @@ pub(super) fn import(
             "--database is ignored, because {name} is not a Redis snapshot; use --db N to choose the destination database"
         ))?;
     }
+
     if output.shows_progress() {
         progress.set_draw_target(ProgressDrawTarget::stderr());
         match source.bytes {
@@ -206,6 +219,7 @@ pub(super) fn import(
             None => drop(styled(progress.clone(), SPINNER)),
         }
     }
+
     let mode = match arguments.mode {
         ImportMode::Upsert => kvd_client::ImportMode::Upsert,
         ImportMode::Insert => kvd_client::ImportMode::Insert,
@@ -216,6 +230,7 @@ pub(super) fn import(
     progress.finish_and_clear();
     let answer = answer
         .map_err(|error| refused(error, &name, parse_error.and_then(|parse_error| parse_error.take()), is_snapshot))?;
+
     let is_empty = answer.items == 0;
     if let Some(missing) = partial.missing() {
         output.warn(missing)?;
@@ -226,6 +241,7 @@ pub(super) fn import(
         let kvd_client::ImportAnswer { items, created, replaced, skipped, .. } = answer;
         output.note(format_args!("imported {items}: {created} new, {replaced} replaced, {skipped} skipped"))?;
     }
+
     if !left_out.is_empty() {
         let error = anyhow::anyhow!("{name}: skipped: {left_out}");
         let outcome = match arguments.database {
@@ -281,6 +297,7 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
             last: None,
         });
     }
+
     let path = expand(path)?;
     if let Ok(entries) = fs::read_dir(&path) {
         let is_aof = entries.flatten().any(|entry| entry.file_name().as_bytes().ends_with(b".aof.manifest"));
@@ -290,6 +307,7 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
             return Err(Failure::new(Exit::BadFile, error).hint(TAKE_REDIS_SNAPSHOT));
         }
     }
+
     let open = || {
         let mut file = File::open(&path)?;
         let metadata = file.metadata()?;
@@ -313,8 +331,10 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
 /// Converts an import error to a failure that names the file and explains how to resume. A local parse error takes
 /// precedence.
 fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: bool) -> Failure {
-    let has_mistake = parse_error.is_some();
-    let (done, is_unknown) = (error.problem().and_then(kvd_client::Problem::items_done), error.outcome_is_unknown());
+    let has_parse_error = parse_error.is_some();
+    let done = error.problem().and_then(kvd_client::Problem::items_done);
+    let is_unknown = error.outcome_is_unknown();
+
     let failure = match (parse_error, error.problem().and_then(|problem| incomplete_collection(problem.detail()))) {
         (Some(failure), Some(state)) => {
             Failure { error: failure.error.map(|error| anyhow::anyhow!("{error:#}; {state}")), ..failure }
@@ -323,20 +343,23 @@ fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: 
         (None, _) => Failure::from(error),
     };
     let failure = if failure.exit == Exit::Usage { failure.at(name) } else { failure };
+
     match done {
         Some(0) => failure,
-        Some(done) if is_snapshot && has_mistake => {
+        Some(done) if is_snapshot && has_parse_error => {
             let advice = failure.hint.clone().unwrap_or_else(|| TAKE_REDIS_SNAPSHOT.to_owned());
             failure.hint(format!("{advice}; keys imported before the error: {done}"))
         }
         // Another format would also have changed the items that are already imported.
-        Some(done) if has_mistake && failure.hint.as_ref().is_some_and(|hint| hint.contains("--format")) => {
+        Some(done) if has_parse_error && failure.hint.as_ref().is_some_and(|hint| hint.contains("--format")) => {
             let advice = failure.hint.clone().unwrap_or_default();
             failure.hint(format!("{advice}; then import the whole file again. Keys imported before the error: {done}"))
         }
         Some(done) => {
-            let advice =
-                failure.hint.as_ref().filter(|_| has_mistake).map_or(String::new(), |hint| format!("{hint}; "));
+            let advice = match &failure.hint {
+                Some(hint) if has_parse_error => format!("{hint}; "),
+                _ => String::new(),
+            };
             failure.hint(format!("{advice}after fixing the error, continue with --skip {done}"))
         }
         None if is_unknown => failure.hint("run the import again; it is safe to repeat"),

@@ -21,6 +21,7 @@ pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
     if has(HealthAlarm::OLD_VERSION) {
         return "redundancy unknown until all members are upgraded".to_owned();
     }
+
     let copies = format!("{} up-to-date {}", health.copies, if health.copies == 1 { "copy" } else { "copies" });
     if !health.writes_refused.is_empty() {
         return format!(
@@ -86,6 +87,7 @@ fn alarm_line(label: &str, group: &[&HealthAlarm]) -> String {
         (None, Some(address)) => format!(", {address}"),
         (None, None) => String::new(),
     };
+
     let partitions: Vec<String> = group.iter().filter_map(|alarm| Some(alarm.partition?.to_string())).collect();
     let partitions = match partitions.len() {
         0 => String::new(),
@@ -104,12 +106,16 @@ mod tests {
     fn equal_alarms_of_many_partitions_share_a_line() {
         let alarm = |code, member, partition| {
             let mut alarm = HealthAlarm::new(code, "Fix it.");
-            (alarm.member, alarm.address, alarm.partition) = (Some(member), Some(format!("n{member}:7490")), partition);
+            alarm.member = Some(member);
+            alarm.address = Some(format!("n{member}:7490"));
+            alarm.partition = partition;
             alarm
         };
+
         let mut alarms = vec![alarm("unreachable", 3, None), alarm("behind", 2, Some(1)), alarm("behind", 4, Some(7))];
         alarms.extend((0..64).map(|partition| alarm("unreachable", 3, Some(partition))));
         alarms.push(alarm("behind", 2, Some(5)));
+
         let expected = [
             "alarm unreachable, member 3 at n3:7490, 64 partitions: Fix it.",
             "alarm behind, member 2 at n2:7490, partitions 1 5: Fix it.",

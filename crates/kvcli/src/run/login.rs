@@ -30,8 +30,9 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     }
     let directory = address::config_directory(variable)
         .ok_or_else(|| Failure::usage("profiles are in ~/.config/kvd/cli.toml, but HOME is not set"))?;
+
     let file = |path: &Option<PathBuf>| path.as_deref().map(expand).transpose();
-    let one = |selection: Selection| {
+    let single_database = |selection: Selection| {
         selection.one().ok_or_else(|| {
             Failure::usage(
                 "a profile cannot use --db all: choose \
@@ -41,13 +42,14 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     };
     let mut profile = Profile {
         url: urls::normalize(&login.server),
-        db: global.db.map(one).transpose()?.map(Database::number),
+        db: global.db.map(single_database).transpose()?.map(Database::number),
         cacert: file(&login.cacert)?,
         cert: file(&login.cert)?,
         key: file(&login.key)?,
         plain: login.plain,
         ..Profile::default()
     };
+
     let mut builder = profile.apply(urls::client(&profile.url));
     // A client certificate authenticates the user, so no token is needed.
     let secret = if profile.cert.is_none() { Some(ask()?) } else { None };
@@ -55,6 +57,7 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
         builder = builder.token(secret);
     }
     let whoami = Client::new(builder.build()?)?.whoami()?;
+
     // Copy the certificate files next to the profile, because the originals may be temporary.
     let keep = |extension: &str, bytes: &[u8]| {
         let name = format!("{name}.{extension}");
@@ -71,20 +74,22 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     if let Some(secret) = secret {
         profile.token_file = keep("token", secret.as_bytes())?;
     }
+
     let file = directory.join("cli.toml");
     profile::write(&file, &name, &profile)?;
-    let kept = profile::named(&file, &name)?;
+    let saved = profile::named(&file, &name)?;
+
     // The environment or a kvd.toml may take precedence over the saved profile.
     let bare = Global { url: None, profile: None, ..global.clone() };
-    let is_usual = address::find(&bare, variable).is_ok_and(|found| found.profile.as_ref() == Some(&kept));
-    let later = if is_usual { "kvcli".to_owned() } else { format!("kvcli --profile {name}") };
-    let unless = if is_usual && name == DEFAULT {
+    let is_default = address::find(&bare, variable).is_ok_and(|found| found.profile.as_ref() == Some(&saved));
+    let command = if is_default { "kvcli".to_owned() } else { format!("kvcli --profile {name}") };
+    let unless = if is_default && name == DEFAULT {
         ", unless KVD_URL, KVD_PROFILE or a kvd.toml in the current directory takes precedence"
     } else {
         ""
     };
-    output.note(format_args!("{}; `{later}` now connects to {}{unless}", whoami_line(&whoami), kept.url))?;
-    if !is_usual && name == DEFAULT {
+    output.note(format_args!("{}; `{command}` now connects to {}{unless}", whoami_line(&whoami), saved.url))?;
+    if !is_default && name == DEFAULT {
         output.note(format_args!(
             "KVD_URL, KVD_PROFILE or a kvd.toml file is present and takes precedence over this login unless you \
              pass --profile"

@@ -88,8 +88,10 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             Failure::usage("-o env works only with get, export and set --dry-run").hint("use -o tsv or -o json")
         );
     }
+
     let revisions = output.view.is_json().then(|| output.revisions.clone());
     let connect: Connect<'_> = &|| connect().map(|connection| connection.logging_revisions(revisions.as_ref()));
+
     let exit = match &cli.command {
         Command::Get(Get { prefix: Some(prefix), strip_prefix, .. }) => {
             let prefix = input::prefix(Some(prefix))?;
@@ -248,6 +250,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Access { change } => access::access(&connect()?, output, change.as_ref())?,
         Command::Ping => server::ping(&connect()?, output)?,
     };
+
     output.out.flush()?;
     Ok(exit)
 }
@@ -310,6 +313,7 @@ impl Connection {
             Some(reads) => client.reading(reads),
             None => client,
         })?;
+
         let selection = address::database(global, endpoint.profile.as_ref(), variable)?;
         Ok(Connection::new(Rc::new(endpoint), &client, None, selection))
     }

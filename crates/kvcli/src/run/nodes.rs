@@ -6,15 +6,16 @@ use kvd_client::{PartitionNode, PartitionsAnswer};
 /// Returns one line for each node, and one for the whole store.
 pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
     let node_line = |node: &PartitionNode| {
-        let leads = store.partitions.iter().filter(|one| one.leader == Some(node.id)).count();
-        let state = match node.answers {
-            true => format!(
+        let leads = store.partitions.iter().filter(|partition| partition.leader == Some(node.id)).count();
+        let state = if node.answers {
+            format!(
                 "{}, leads {leads}, {}, {}",
                 counted(node.replicas, "replica"),
                 counted(node.keys, "key"),
                 size(node.bytes)
-            ),
-            false => "not responding".to_owned(),
+            )
+        } else {
+            "not responding".to_owned()
         };
         format!(
             "{:<21}  member {:<4}  {state}{}",
@@ -23,10 +24,12 @@ pub(super) fn lines(store: &PartitionsAnswer) -> Vec<String> {
             if node.is_leaving { "; leaving" } else { "" }
         )
     };
-    let (keys, bytes) = store.partitions.iter().fold((0, 0), |(keys, bytes), one| (keys + one.keys, bytes + one.bytes));
+
+    let keys: u64 = store.partitions.iter().map(|partition| partition.keys).sum();
+    let bytes: u64 = store.partitions.iter().map(|partition| partition.bytes).sum();
     let state = progress(store).map(|progress| format!("; {progress}")).unwrap_or_default();
-    let whole = format!("{} partitions, {}, {}{state}", store.partitions.len(), counted(keys, "key"), size(bytes));
-    store.nodes.iter().map(node_line).chain([whole]).collect()
+    let summary = format!("{} partitions, {}, {}{state}", store.partitions.len(), counted(keys, "key"), size(bytes));
+    store.nodes.iter().map(node_line).chain([summary]).collect()
 }
 
 pub(super) fn counted(count: u64, noun: &str) -> String {
@@ -39,27 +42,36 @@ fn size(bytes: u64) -> String {
 
 /// Describes pending rebalancing or an outage. Returns `None` if the store is stable.
 pub(super) fn progress(store: &PartitionsAnswer) -> Option<String> {
-    let (nodes, partitions) = (&store.nodes, &store.partitions);
-    let unled: Vec<String> =
-        partitions.iter().filter(|one| one.leader.is_none()).map(|one| one.number.to_string()).collect();
-    if !unled.is_empty() {
-        return Some(format!("no leader for partition {}", unled.join(", ")));
+    let nodes = &store.nodes;
+    let partitions = &store.partitions;
+
+    let leaderless: Vec<String> = partitions
+        .iter()
+        .filter(|partition| partition.leader.is_none())
+        .map(|partition| partition.number.to_string())
+        .collect();
+    if !leaderless.is_empty() {
+        return Some(format!("no leader for partition {}", leaderless.join(", ")));
     }
-    let copies: usize = partitions.iter().map(|one| one.missing()).sum();
+
+    let copies: usize = partitions.iter().map(|partition| partition.missing()).sum();
     if copies > 0 {
-        let bytes = partitions.iter().map(|one| one.missing() as u64 * one.bytes).sum();
+        let bytes = partitions.iter().map(|partition| partition.missing() as u64 * partition.bytes).sum();
         return Some(format!("moving: {} with {} left to copy", counted(copies as u64, "replica"), size(bytes)));
     }
-    if let Some(gone) = nodes.iter().find(|node| !node.answers && !node.is_leaving) {
-        return Some(format!("member {0} is not responding: start it, or run `kvcli member remove {0}`", gone.id));
+
+    if let Some(silent) = nodes.iter().find(|node| !node.answers && !node.is_leaving) {
+        return Some(format!("member {0} is not responding: start it, or run `kvcli member remove {0}`", silent.id));
     }
-    let wanted = |node: &PartitionNode| partitions.iter().filter(|one| one.wanted.contains(&node.id)).count();
+
+    let wanted =
+        |node: &PartitionNode| partitions.iter().filter(|partition| partition.wanted.contains(&node.id)).count();
     // Replica placement is updated shortly after a node joins, so a node that is assigned fewer than its share of
     // replicas means that rebalancing has not finished.
     let least = partitions.len() * nodes.len().min(3) / nodes.len().max(1);
     let is_at_rest =
         |node: &PartitionNode| !node.is_leaving && wanted(node) >= least && node.replicas == wanted(node) as u64;
-    let is_settled = partitions.iter().all(|one| one.is_settled()) && nodes.iter().all(is_at_rest);
+    let is_settled = partitions.iter().all(|partition| partition.is_settled()) && nodes.iter().all(is_at_rest);
     (!is_settled).then(|| "moving: transferring leadership and deleting old replicas".to_owned())
 }
 
@@ -80,7 +92,7 @@ mod tests {
             bytes: 100 * replicas,
             ..PartitionNode::default()
         };
-        let place = PartitionPlace {
+        let partition = PartitionPlace {
             leader: Some(1),
             replicas: vec![1],
             wanted: vec![1, 2],
@@ -88,14 +100,17 @@ mod tests {
             bytes: 100,
             ..Default::default()
         };
-        let mut store = PartitionsAnswer { nodes: vec![node(1, 1), node(2, 0)], partitions: vec![place] };
+        let mut store = PartitionsAnswer { nodes: vec![node(1, 1), node(2, 0)], partitions: vec![partition] };
+
         let expected = [
             "10.0.0.1:7490          member 1     1 replica, leads 1, 5 keys, 100 B",
             "10.0.0.2:7490          member 2     0 replicas, leads 0, 0 keys, 0 B",
             "1 partitions, 5 keys, 100 B; moving: 1 replica with 100 B left to copy",
         ];
         assert_eq!(lines(&store), expected);
-        (store.nodes[1], store.partitions[0].replicas) = (node(2, 1), vec![1, 2]);
+
+        store.nodes[1] = node(2, 1);
+        store.partitions[0].replicas = vec![1, 2];
         assert_eq!(progress(&store), None);
     }
 }

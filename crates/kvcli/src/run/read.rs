@@ -22,6 +22,7 @@ pub(super) fn get(
     if rev.is_some() {
         client.require_no_tx("reading an old version")?;
     }
+
     let exit = match (keys, output.view) {
         ([], _) => nothing_to_do(output),
         ([key], View::Human | View::Piped | View::Raw) => {
@@ -42,7 +43,9 @@ pub(super) fn get(
             print_many(output, &answer)
         }
     }?;
-    if let ([key], Exit::Missing) = (keys, exit)
+
+    if let [key] = keys
+        && exit == Exit::Missing
         && let Some(hint) = pattern_hint([key.as_bytes()], "get")
     {
         output.note(format_args!("hint: {hint}"))?;
@@ -60,18 +63,21 @@ pub(super) fn get_prefix(
     let options = ListOptions { values: ListValues::Full, sorted: true, ..ListOptions::of_prefix(prefix) };
     // These formats are printed page by page, so that memory use does not grow with the store.
     let streams = matches!(output.view, View::Piped | View::Tsv | View::Raw | View::Ndjson);
-    let (mut first_revision, mut items, mut is_empty) = (None, Vec::new(), true);
+    let mut first_revision = None;
+    let mut items = Vec::new();
+    let mut is_empty = true;
     let mut collections = 0;
+
     for listing in client.pages_with_types(options) {
         let Listing { page, types, .. } = listing?;
         first_revision.get_or_insert(page.revision);
         is_empty &= page.items.is_empty();
         for (ListItem { key, meta, value }, value_type) in page.items.into_iter().zip(types) {
-            if value_type.is_some_and(|own| own != ValueType::String) {
+            if value_type.is_some_and(|value_type| value_type != ValueType::String) {
                 collections += 1;
                 continue;
             }
-            let (Some(meta), Some(value), Some(rest)) = (meta, value, key.as_bytes().strip_prefix(prefix)) else {
+            let Some(((meta, value), rest)) = meta.zip(value).zip(key.as_bytes().strip_prefix(prefix)) else {
                 let error = anyhow::anyhow!(
                     "invalid response from the server: expected keys that start with the prefix, each with its value"
                 );
@@ -84,6 +90,7 @@ pub(super) fn get_prefix(
             print_many(output, &MultiGetAnswer { revision: page.revision, items: std::mem::take(&mut items) })?;
         }
     }
+
     if !streams && (!is_empty || output.view.is_json()) {
         print_many(output, &MultiGetAnswer { revision: first_revision.unwrap_or_default(), items })
             .map_err(|failure| super::env::adjust_hint(failure, strip))?;
@@ -97,11 +104,11 @@ pub(super) fn get_prefix(
 
 /// Explains an empty result for a prefix.
 pub(super) fn no_keys(prefix: &str) -> String {
-    let what =
+    let message =
         if prefix.is_empty() { "there are no keys".to_owned() } else { format!("no key begins with `{prefix}`") };
     // Users of other stores expect glob patterns.
-    let why = if prefix.ends_with('*') { ": a prefix is not a pattern, so omit the *" } else { "" };
-    format!("{what}{why}")
+    let advice = if prefix.ends_with('*') { ": a prefix is not a pattern, so omit the *" } else { "" };
+    format!("{message}{advice}")
 }
 
 /// Reads keys at a past revision with one request each. The result is consistent because old versions are immutable.
@@ -155,19 +162,20 @@ pub(super) fn print_value(output: &mut Output, value: &[u8]) -> Result<Exit, Fai
 
 /// Checks each key with a HEAD request, so that no values are transferred.
 pub(super) fn exists(client: &Connection, output: &mut Output, keys: Vec<Key<'static>>) -> Result<Exit, Failure> {
-    let mut known = Vec::with_capacity(keys.len());
+    let mut entries = Vec::with_capacity(keys.len());
     for key in keys {
         let meta = client.head(&key)?;
-        known.push((key, meta));
+        entries.push((key, meta));
     }
-    let found = known.iter().map(|(key, meta)| (key, meta.is_some()));
-    match (output.view, known.len()) {
-        (View::Json | View::Ndjson, _) => output.json(&render::items_without_values(&known)?)?,
+
+    let found = entries.iter().map(|(key, meta)| (key, meta.is_some()));
+    match (output.view, entries.len()) {
+        (View::Json | View::Ndjson, _) => output.json(&render::items_without_values(&entries)?)?,
         (View::Table, _) => render::existence_table(&mut output.out, found)?,
         (View::Tsv, _) | (_, 2..) => render::existence_tsv(&mut output.out, found)?,
         _ => {}
     }
-    Ok(if known.iter().all(|(_, meta)| meta.is_some()) { Exit::Ok } else { Exit::Missing })
+    Ok(if entries.iter().all(|(_, meta)| meta.is_some()) { Exit::Ok } else { Exit::Missing })
 }
 
 pub(super) fn head(client: &Connection, output: &mut Output, key: Key<'static>) -> Result<Exit, Failure> {
@@ -195,10 +203,12 @@ pub(super) fn list(
     if output.view == View::Json {
         return list_as_one_document(pages, output);
     }
+
     let out = &mut output.out;
     if output.view.is_human_readable() && !null {
         render::key_heading(out, output.colour)?;
     }
+
     let mut is_empty = true;
     for page in pages {
         for entry in render::in_order(page?) {
@@ -213,6 +223,7 @@ pub(super) fn list(
             }
         }
     }
+
     if is_empty && output.view.is_human_readable() {
         output.note(no_keys(&prefix))?;
     }
@@ -235,6 +246,7 @@ fn list_as_one_document(
             answer.page.prefixes.get_or_insert_default().extend(prefixes);
         }
     }
+
     answer.page.cursor = None;
     output.json(&answer.encode(Format::Json, false))?;
     Ok(Exit::Ok)

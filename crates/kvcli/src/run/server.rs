@@ -22,13 +22,14 @@ pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Dura
     // The height of the previous report on the terminal, which the next report overwrites.
     let mut lines_shown = 0;
     for stats in client.stats_every(period) {
-        let (now, stats) = (Instant::now(), stats?);
+        let now = Instant::now();
+        let stats = stats?;
         if let Some((then, earlier)) = &before {
-            let look = RateSample::new(earlier, &stats, (now - *then).as_secs_f64());
+            let sample = RateSample::new(earlier, &stats, (now - *then).as_secs_f64());
             let out = &mut output.out;
             match output.view {
                 View::Json | View::Ndjson => {
-                    render::document(out, &look.document(&stats.encode(Format::Json, false))?)?;
+                    render::document(out, &sample.document(&stats.encode(Format::Json, false))?)?;
                 }
                 View::Human => {
                     if lines_shown > 0 {
@@ -36,16 +37,17 @@ pub(super) fn watch_stats(client: &Connection, output: &mut Output, period: Dura
                         write!(out, "\x1b[{lines_shown}F\x1b[J")?;
                     }
                     let mut text = Vec::new();
-                    render::groups(&mut text, output.colour, &look.groups())?;
+                    render::groups(&mut text, output.colour, &sample.groups())?;
                     out.write_all(&text)?;
                     lines_shown = text.iter().filter(|byte| **byte == b'\n').count();
                 }
-                View::Table => render::groups(out, output.colour, &look.groups())?,
-                View::Piped | View::Tsv | View::Raw | View::Env => look.line(out)?,
+                View::Table => render::groups(out, output.colour, &sample.groups())?,
+                View::Piped | View::Tsv | View::Raw | View::Env => sample.line(out)?,
             }
         } else if matches!(output.view, View::Piped | View::Tsv | View::Raw) {
             RateSample::heading(&mut output.out)?;
         }
+
         output.out.flush()?;
         before = Some((now, stats));
     }
@@ -77,6 +79,7 @@ pub(super) fn change_member(
             found.ok_or_else(|| Failure::usage(none()))?.id
         }
     };
+
     let done = match change {
         MemberChange::Lead => client.lead(member).map(|()| "is now the leader"),
         MemberChange::Remove if has_partitions(client)? => client.remove_member(member).map(|()| {
@@ -104,6 +107,7 @@ pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
         let keys = prefixes.iter().map(|prefix| if prefix.is_empty() { "every key" } else { prefix }.to_owned());
         keys.collect::<Vec<_>>().join(", ")
     };
+
     let WhoamiAnswer { name, read, write, admin, databases, .. } = whoami;
     let name = name.as_deref().unwrap_or("anonymous (the server requires no token)");
     let rights = match (admin, read.is_empty(), write.is_empty()) {
@@ -113,6 +117,7 @@ pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
         (false, true, false) => format!("you are {name}, and may write {}", keys(write)),
         (false, false, false) => format!("you are {name}, and may read {}, and write {}", keys(read), keys(write)),
     };
+
     let Some(databases) = databases else { return rights };
     let numbers: Vec<String> = databases.iter().map(u8::to_string).collect();
     format!("{rights}, only in database {}", numbers.join(" or "))

@@ -26,7 +26,9 @@ pub(super) fn largest(client: &Connection, output: &mut Output, prefix: &[u8], l
     let mut ranking = Ranking::new(limit);
     for &database in &scan.databases {
         for page in scan.pages(database, false) {
-            page?.iter().for_each(|item| ranking.add(database, item.key.as_bytes(), usage(item)));
+            for item in &page? {
+                ranking.add(database, item.key.as_bytes(), usage(item));
+            }
         }
     }
     scan.print(output, ranking, None)
@@ -60,7 +62,8 @@ fn sum_groups<Pages: Iterator<Item = Result<Vec<ListItem>, Failure>>>(
     bytes_max: usize,
     mut finished: impl FnMut(&[u8], Usage),
 ) -> Result<(), Failure> {
-    let (mut groups, mut bytes) = (HashMap::<Vec<u8>, Usage>::new(), 0);
+    let mut groups = HashMap::<Vec<u8>, Usage>::new();
+    let mut bytes = 0;
     for page in pages(false) {
         for item in page? {
             let name = group_of(item.key.as_bytes(), prefix, delimiter);
@@ -76,13 +79,17 @@ fn sum_groups<Pages: Iterator<Item = Result<Vec<ListItem>, Failure>>>(
             break;
         }
     }
+
     if bytes <= bytes_max {
-        groups.into_iter().for_each(|(name, usage)| finished(&name, usage));
+        for (name, usage) in groups {
+            finished(&name, usage);
+        }
         return Ok(());
     }
 
     drop(groups);
-    let (mut ungrouped, mut current) = (Usage::default(), (Vec::new(), Usage::default()));
+    let mut ungrouped = Usage::default();
+    let mut current = (Vec::new(), Usage::default());
     let mut finish = |name: &[u8], usage: Usage| {
         if usage.keys > 0 {
             finished(name, usage);
@@ -134,13 +141,16 @@ impl<'s> Scan<'s> {
     fn new(client: &'s Connection, output: &Output, prefix: &'s [u8]) -> Result<Self, Failure> {
         let databases = if client.selection == Some(Selection::All) {
             let permitted = client.whoami()?.databases;
-            Database::all().filter(|one| permitted.as_ref().is_none_or(|all| all.contains(&one.number()))).collect()
+            Database::all()
+                .filter(|database| permitted.as_ref().is_none_or(|all| all.contains(&database.number())))
+                .collect()
         } else {
             vec![client.selected_database().unwrap_or(Database::ZERO)]
         };
-        let progress = match output.shows_progress() {
-            true => files::styled(ProgressBar::no_length(), "{spinner} {human_pos} keys scanned, {elapsed}"),
-            false => ProgressBar::hidden(),
+        let progress = if output.shows_progress() {
+            files::styled(ProgressBar::no_length(), "{spinner} {human_pos} keys scanned, {elapsed}")
+        } else {
+            ProgressBar::hidden()
         };
         Ok(Scan { client, prefix, databases, progress })
     }
@@ -169,21 +179,23 @@ impl<'s> Scan<'s> {
     /// Prints the result. `grouped_below` is the scanned prefix if the rows are groups, and `None` if they are keys.
     fn print(&self, output: &mut Output, ranking: Ranking, grouped_below: Option<&[u8]>) -> Result<Exit, Failure> {
         self.progress.finish_and_clear();
-        let (total, count) = (ranking.total, ranking.count);
+        let total = ranking.total;
+        let count = ranking.count;
         let shows_database = self.client.selection == Some(Selection::All);
         let rows = ranking.into_rows();
         SizeReport { rows: &rows, total, grouped_below, shows_database }.write(output)?;
         if !output.view.is_human_readable() {
             return Ok(Exit::Ok);
         }
-        let place = match self.databases[..] {
+
+        let scope = match self.databases[..] {
             [database] => format!("database {}", database.number()),
             _ => format!("{} databases", self.databases.len()),
         };
         let summary =
-            format!("{} with {} in {place}", count_of_keys(total.keys as usize), render::bytes(total.bytes()));
+            format!("{} with {} in {scope}", count_of_keys(total.keys as usize), render::bytes(total.bytes()));
         output.note(match grouped_below {
-            _ if rows.is_empty() => format!("{place}: {}", read::no_keys(&escape(self.prefix))),
+            _ if rows.is_empty() => format!("{scope}: {}", read::no_keys(&escape(self.prefix))),
             Some(_) if count > rows.len() as u64 => {
                 format!("{summary}; the {} largest of {count} prefixes", rows.len())
             }
@@ -217,7 +229,9 @@ impl Ranking {
     fn add(&mut self, database: Database, name: &[u8], usage: Usage) {
         self.total += usage;
         self.count += 1;
-        let (size, db) = (Reverse(usage.bytes()), database.number());
+
+        let size = Reverse(usage.bytes());
+        let db = database.number();
         if self.rows.len() == self.limit {
             if self.rows.peek().is_none_or(|last| (size, db, name) >= (last.0, last.1, &last.2[..])) {
                 return;

@@ -19,8 +19,10 @@ pub(super) fn list(endpoint: &Endpoint, output: &mut Output, limit: usize) -> Re
             log.entries.iter().try_for_each(|entry| render::slow_tsv(out, entry))?;
         }
     }
+
     if output.view.is_human_readable() || servers.len() > 1 {
-        let (url, count) = (&servers[0].url, log.entries.len());
+        let url = &servers[0].url;
+        let count = log.entries.len();
         output.note(match log.threshold_us.map(render::latency) {
             None => format!("the slow log of {url} is off"),
             Some(threshold) if count == 0 => format!("{url} has logged no request that took {threshold} or more"),

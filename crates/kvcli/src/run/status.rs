@@ -43,18 +43,23 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
             Err(error) if error.code() == Some("no-such-route") => None,
             health => health?,
         };
-        let (cluster, partitions) = (client.cluster()?, has_partitions.then(|| client.partitions()).transpose()?);
+        let cluster = client.cluster()?;
+        let partitions = has_partitions.then(|| client.partitions()).transpose()?;
         let status = Status { cluster, partitions, health };
-        let Some(pending) = status.pending().filter(|_| wait) else { break status };
+
+        let pending = if wait { status.pending() } else { None };
+        let Some(pending) = pending else { break status };
         if shown.as_ref() != Some(&pending) {
             output.note(&pending)?;
         }
         shown = Some(pending);
     };
+
     if !(output.view.is_human_readable() || has_partitions && matches!(output.view, View::Piped)) {
         return print_document(output, &serde_json::to_vec(&status).expect("a status has only string keys"));
     }
     status.lines().iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
+
     // An older server does not report the access mode with its health. The request needs every leader, so it would delay the
     // report of an outage.
     if status.pending().is_none() && health::refusal_lines(status.health.as_ref()).is_empty() {
@@ -77,7 +82,7 @@ impl Status {
     }
 
     fn lines(&self) -> Vec<String> {
-        let ClusterAnswer { member: asked, members, .. } = &self.cluster;
+        let ClusterAnswer { member: serving_member, members, .. } = &self.cluster;
         let refusals = health::refusal_lines(self.health.as_ref());
         if members.is_empty() {
             let summary = if refusals.is_empty() {
@@ -87,6 +92,7 @@ impl Status {
             };
             return [vec![summary.to_owned()], refusals, health::other_lines(self.health.as_ref())].concat();
         }
+
         let mut lines = Vec::new();
         if let Some(partitions) = &self.partitions {
             lines = nodes::lines(partitions);
@@ -95,8 +101,9 @@ impl Status {
                 let outage = "no leader: writes fail until a quorum is available, and only `local` reads are served";
                 lines.push(outage.to_owned());
             }
-            lines.extend(members.iter().map(|member| member_line(member, *asked, self.alarms())));
+            lines.extend(members.iter().map(|member| member_line(member, *serving_member, self.alarms())));
         }
+
         lines.push(health::summary(self.health.as_ref()));
         lines.extend(refusals);
         lines.extend(health::alarm_lines(self.alarms()));
@@ -116,6 +123,7 @@ impl Status {
         };
         let alarms: Vec<_> = self.alarms().iter().filter(|alarm| !is_covered(&alarm.code)).cloned().collect();
         reasons.extend(health::alarm_lines(&alarms));
+
         if reasons.is_empty() && self.health.as_ref().is_none_or(|health| !health.healthy) {
             reasons.extend(self.pending_members());
         }
@@ -132,6 +140,7 @@ impl Status {
         if !members.is_empty() && !self.has_leader() {
             return Some("waiting for a leader".to_owned());
         }
+
         let is_current = |member: &ClusterMember| {
             let is_heard = member.heard_ms.is_some_and(|heard_ms| heard_ms < SILENCE_MS);
             member.role == "follower" && is_heard && member.behind.is_some_and(|behind| behind <= BEHIND_MAX)
@@ -142,12 +151,12 @@ impl Status {
 }
 
 /// Formats one line with a member's role and replication lag.
-fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm]) -> String {
+fn member_line(member: &ClusterMember, serving_member: Option<u64>, alarms: &[HealthAlarm]) -> String {
     let ClusterMember { id, address, role, behind, heard_ms, clock_ahead_ms } = member;
     let alarm = alarms.iter().find(|alarm| alarm.member == Some(*id));
     let state = match (&**role, behind, heard_ms) {
         ("leader", ..) => "leading".to_owned(),
-        _ if Some(*id) == asked && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => {
+        _ if Some(*id) == serving_member && heard_ms.is_none_or(|heard_ms| heard_ms >= SILENCE_MS) => {
             "serving this request".to_owned()
         }
         (_, None, _) => "no contact yet".to_owned(),
@@ -160,6 +169,7 @@ fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm
         },
         (_, Some(entries), _) => format!("not responding; was {entries} entries behind"),
     };
+
     let clock = match clock_ahead_ms.unwrap_or_default() {
         off if off.abs() <= CLOCK_MS => String::new(),
         ahead @ 0.. => format!("; its clock is {} s ahead", ahead / 1_000),

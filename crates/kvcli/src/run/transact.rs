@@ -21,15 +21,17 @@ pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> 
         View::Piped | View::Tsv | View::Env => render::results_tsv(out, &answer.results)?,
         View::Raw => render::results_raw(out, &answer.results)?,
     }
+
     if answer.is_committed() {
         if output.view.is_human_readable() {
             output.note(format_args!("committed at revision {}", answer.revision))?;
         }
         return Ok(Exit::Ok);
     }
+
     for index in &answer.failed_checks {
-        let place = script.place(&format!("#/checks/{index}")).unwrap_or_default();
-        output.note(format_args!("{place}check failed; the `else` operations were run"))?;
+        let location = script.place(&format!("#/checks/{index}")).unwrap_or_default();
+        output.note(format_args!("{location}check failed; the `else` operations were run"))?;
     }
     Ok(Exit::Conflict)
 }
@@ -47,9 +49,9 @@ fn commit_failure(error: Error) -> Failure {
 /// Prefixes a server error with the script line that caused it.
 fn refused(script: &Script, error: Error) -> Failure {
     let at_fault = error.problem().and_then(|problem| problem.errors().first()?.pointer.clone());
-    let place = at_fault.and_then(|pointer| script.place(&pointer)).unwrap_or_default();
+    let location = at_fault.and_then(|pointer| script.place(&pointer)).unwrap_or_default();
     let failure = Failure::from(error);
-    Failure { error: failure.error.map(|error| anyhow::anyhow!("{place}{error:#}")), ..failure }
+    Failure { error: failure.error.map(|error| anyhow::anyhow!("{location}{error:#}")), ..failure }
 }
 
 /// Begins an interactive transaction.

@@ -16,6 +16,7 @@ pub(super) fn history(client: &Connection, output: &mut Output, key: &Key<'_>) -
         }
         return report_missing(output, &[key]);
     };
+
     let out = &mut output.out;
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,

@@ -17,6 +17,7 @@ pub(super) fn watch(
 ) -> Result<Exit, Failure> {
     let database = client.selected_database().unwrap_or_default();
     let client = client.require_no_tx("a watch")?;
+
     for event in client.watch_all_types(WatchOptions { prefix, from: from.map(Revision) }) {
         let commit = match event? {
             TypedWatched::Commit(commit) => commit,
@@ -29,6 +30,7 @@ pub(super) fn watch(
             }
             other => return Err(Failure::new(Exit::Server, anyhow::anyhow!("unexpected event in a watch: {other:?}"))),
         };
+
         let out = &mut output.out;
         match output.view {
             View::Json => render::document(out, &commit.to_json(database))?,

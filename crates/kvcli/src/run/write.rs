@@ -23,6 +23,7 @@ pub(super) fn set(client: &Connection, output: &mut Output, mut sets: Vec<Set<'s
             (count, answer.created)
         }
     };
+
     if output.view.is_human_readable() {
         output.note(format_args!("ok: {}, {created} new", count_of_keys(count)))?;
     }
@@ -38,6 +39,7 @@ pub(super) fn set_and_get(client: &Connection, output: &mut Output, sets: Vec<Se
         client.set_many(sets)?;
         return print_before(output, before, count);
     }
+
     let txn = sets.into_iter().fold(Txn::new(), |txn, set| txn.get(&set.key).op(Command::Set(set)));
     let answer = client.transaction(&txn)?;
     let is_got = |result| if let OpResult::Got(item) = result { Some(item) } else { None };
@@ -95,11 +97,14 @@ pub(super) fn delete(
         Err(error) if Exit::of(&error) == Exit::Missing => return Err(Failure { hint, ..error.into() }),
         answer => answer?,
     };
+
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}, missing {}", answer.deleted, answer.missing))?,
     }
-    if let Some(hint) = hint.filter(|_| answer.deleted == 0) {
+    if answer.deleted == 0
+        && let Some(hint) = hint
+    {
         output.note(format_args!("hint: {hint}"))?;
     }
     Ok(Exit::Ok)
@@ -113,15 +118,16 @@ pub(super) fn delete_all(
     yes: bool,
 ) -> Result<Exit, Failure> {
     let connection = connect()?;
-    let place = connection.selected_database().map_or(String::new(), |database| format!(" in database {database}"));
+    let scope = connection.selected_database().map_or(String::new(), |database| format!(" in database {database}"));
     let what = match prefix {
-        [] => format!("every key{place}"),
-        _ => format!("every key{place} that begins with `{}`", escape(prefix)),
+        [] => format!("every key{scope}"),
+        _ => format!("every key{scope} that begins with `{}`", escape(prefix)),
     };
     if !yes && !confirmed(output, &what)? {
         output.note("nothing was deleted")?;
         return Ok(Exit::Ok);
     }
+
     let client = connection.require_no_tx("deleting by prefix")?;
     let answer = if prefix.is_empty() { client.delete_all()? } else { client.delete_prefix(prefix)? };
     match output.view {

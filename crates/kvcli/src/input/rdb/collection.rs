@@ -110,7 +110,9 @@ impl Collection {
                 self.remaining -= 1;
                 let members = self.read_members(input)?;
                 self.parts.extend(members.into_iter().map(LinePart::Member));
-            } else if let (Layout::Stream(rdb_type), false) = (self.encoding.layout, self.has_read_all) {
+            } else if let Layout::Stream(rdb_type) = self.encoding.layout
+                && !self.has_read_all
+            {
                 self.has_read_all = true;
                 self.parts.extend(stream::state(input, rdb_type)?.into_iter().map(LinePart::State));
             } else {
@@ -124,6 +126,7 @@ impl Collection {
     fn read_members(&self, input: &mut Input) -> io::Result<Vec<Member>> {
         let text = |input: &mut Input| input.text().map(Bytes::from);
         let block = |input: &mut Input, unpack: Unpack| unpack(text(input)?).ok_or_else(|| damaged(MALFORMED));
+
         let elements = match self.encoding.layout {
             Layout::Strings if self.encoding.kind == Kind::Hash => vec![text(input)?, text(input)?],
             Layout::Strings => vec![text(input)?],
@@ -146,7 +149,9 @@ impl Collection {
             }
             Layout::BinaryScores => return Ok(vec![scored(text(input)?, f64::from_le_bytes(input.array()?))?]),
             Layout::AbsoluteExpiries => {
-                let (field, value, at_ms) = (text(input)?, text(input)?, i64::from_le_bytes(input.array()?));
+                let field = text(input)?;
+                let value = text(input)?;
+                let at_ms = i64::from_le_bytes(input.array()?);
                 return Ok(vec![Member::Field { field, value, expires_at_ms: at_ms.try_into().ok() }]);
             }
             Layout::RelativeExpiries => {
@@ -161,6 +166,7 @@ impl Collection {
             }
             Layout::Stream(_) => return stream::entries(&text(input)?, block(input, packed::listpack)?),
         };
+
         match self.encoding.kind {
             Kind::Hash => grouped(&elements, |[field, value]| Ok(Member::Field { field, value, expires_at_ms: None })),
             Kind::SortedSet => grouped(&elements, |[value, score]| scored(value, number(&score)?)),

@@ -72,8 +72,9 @@ impl Input {
             Length::Coded(1) => i16::from_le_bytes(self.array()?).into(),
             Length::Coded(2) => i32::from_le_bytes(self.array()?),
             Length::Coded(3) => {
-                let (packed, length) = (self.number()?, self.number()?);
-                return decompress_lzf(&self.bytes(packed)?, length)
+                let compressed_length = self.number()?;
+                let length = self.number()?;
+                return decompress_lzf(&self.bytes(compressed_length)?, length)
                     .ok_or_else(|| damaged("corrupt compressed string"));
             }
             Length::Coded(_) => return Err(damaged("unknown string encoding")),
@@ -111,14 +112,15 @@ enum Length {
 
 const CUT_OFF: &str = "unexpected end of file";
 
-pub(super) fn damaged(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
+pub(super) fn damaged(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 /// Decompresses LZF data. Returns `None` if it is invalid or does not expand to `length` bytes.
 fn decompress_lzf(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
     let mut take = || packed.split_off_first().copied().map(usize::from);
     let mut bytes: Vec<u8> = Vec::new();
+
     while let Some(control) = take() {
         if control < 32 {
             for _ in 0..=control {
@@ -131,8 +133,11 @@ fn decompress_lzf(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
             };
             let begin = bytes.len().checked_sub(((control & 0x1f) << 8 | take()?) + 1)?;
             // A back-reference may overlap its own output, so copy one byte at a time.
-            (begin..begin + run + 2).for_each(|at| bytes.push(bytes[at]));
+            for at in begin..begin + run + 2 {
+                bytes.push(bytes[at]);
+            }
         }
+
         if bytes.len() as u64 > length {
             return None;
         }

@@ -48,6 +48,7 @@ pub(super) fn records(
         left_out,
         collection: None,
     };
+
     let mut has_ended = false;
     Box::new(iter::from_fn(move || {
         if has_ended {
@@ -124,6 +125,7 @@ impl Snapshot {
             let version = std::str::from_utf8(&header[6..]).ok().and_then(|digits| digits.parse().ok());
             self.version = version.ok_or_else(|| damaged("expected a version number in the header"))?;
         }
+
         let mut expires_at_ms = None;
         loop {
             if let Some(collection) = &mut self.collection {
@@ -132,6 +134,7 @@ impl Snapshot {
                     None => self.collection = None,
                 }
             }
+
             match self.input.byte()? {
                 opcode::END => {
                     // Version 5 added the checksum.
@@ -177,12 +180,14 @@ impl Snapshot {
 
     /// Reads a key of this RDB type. Returns a string, starts reading a collection, or skips the key.
     fn read_key(&mut self, kind: u8, ttl: Ttl) -> Result<Option<Set<'static>>, Stop> {
-        let (name, encoding) = (self.input.text()?, Encoding::of(kind, self.is_valkey));
+        let name = self.input.text()?;
+        let encoding = Encoding::of(kind, self.is_valkey);
         if kind != 0 && encoding.is_none() {
             let skipped = self.skip_value(kind)?.ok_or_else(|| self.unknown_type(kind, &name))?;
             self.left_out.add(skipped.to_owned());
             return Ok(None);
         }
+
         let database = match self.wanted {
             Some(wanted) => (self.current == wanted).then_some(Database::ZERO),
             None => u8::try_from(self.current).ok().and_then(Database::new),
@@ -193,6 +198,7 @@ impl Snapshot {
             let name = encoding.map_or("string", |encoding| encoding.kind.name());
             self.left_out.add(format!("{name} in database {}", self.current));
         }
+
         match (key, encoding) {
             (Some(key), None) => return Ok(Some(Set { ttl, ..Set::new(key, self.input.text()?) })),
             (Some(key), Some(encoding)) => {
@@ -210,7 +216,8 @@ impl Snapshot {
     /// Reads an auxiliary metadata field, and reports the snapshot as partial if the field shows that it comes from an
     /// append-only file or a Redis Cluster node. Those fields precede the first key.
     fn read_field(&mut self) -> Result<(), Stop> {
-        let (name, value) = (self.input.text()?, self.input.text()?);
+        let name = self.input.text()?;
+        let value = self.input.text()?;
         match &name[..] {
             b"aof-base" | b"aof-preamble" if value != b"0" => {
                 self.is_aof = true;
@@ -259,7 +266,8 @@ impl Snapshot {
         let has_insert_position = self.input.number()? != 0;
         self.skip(if has_insert_position { &[Part::Number] } else { &[] })?;
         for _element in 0..elements {
-            let (_index, tag) = (self.input.number()?, self.input.number()?);
+            let _index = self.input.number()?;
+            let tag = self.input.number()?;
             self.skip(&[match tag {
                 0 | 3 => Part::Text,
                 // An integer or a double.
@@ -372,6 +380,7 @@ mod tests {
         ];
         assert_eq!(pairs, expected);
         assert_eq!(left_out, "1 function library, 1 string in database 3");
+
         let (pairs, left_out) = read(SAMPLE, Some(3)).unwrap();
         assert_eq!(pairs, [pair(b"elsewhere", b"1")]);
         let counts = "2 hash, 2 list, 2 set, 1 stream, 11 string, 2 zset,".replace(',', " in database 0,");
@@ -425,7 +434,9 @@ mod tests {
             // Disable the checksum, so that only the parser can detect the corruption.
             let mut bytes = sample[..sample.len() - 8].to_vec();
             let length = bytes.len();
-            changes.iter().for_each(|(at, byte)| bytes[at.index(length)] = *byte);
+            for (at, byte) in &changes {
+                bytes[at.index(length)] = *byte;
+            }
             bytes.extend([0; 8]);
             bytes.extend(tail);
             let named = read(&bytes, None).err().is_none_or(|error| error.starts_with("f"));

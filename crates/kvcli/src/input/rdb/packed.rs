@@ -55,8 +55,10 @@ pub(super) fn listpack(data: Bytes) -> Option<Vec<Bytes>> {
     let mut reader = Reader(data);
     // The header has the total length and the number of elements, which the end mark makes redundant.
     reader.bytes(6)?;
+
     reader.until_end(|reader, first| {
-        let (before, high) = (reader.0.len() + 1, u64::from(first));
+        let before = reader.0.len() + 1;
+        let high = u64::from(first);
         let element = match first {
             0x00..=0x7f => first.to_string().into(),
             0x80..=0xbf => reader.bytes(high & 0x3f)?,
@@ -66,10 +68,11 @@ pub(super) fn listpack(data: Bytes) -> Option<Vec<Bytes>> {
             0xf1..=0xf4 => reader.integer([2, 3, 4, 8][usize::from(first - 0xf1)])?,
             _ => return None,
         };
+
         // Each element ends with its own length, in groups of 7 bits.
         let length = before - reader.0.len();
-        reader
-            .bytes(1 + [128, 16_383, 2_097_151, 268_435_455].iter().filter(|bound| length >= **bound).count() as u64)?;
+        let groups = 1 + [128, 16_383, 2_097_151, 268_435_455].iter().filter(|bound| length >= **bound).count();
+        reader.bytes(groups as u64)?;
         Some(element)
     })
 }
@@ -96,7 +99,8 @@ pub(super) fn ziplist(data: Bytes) -> Option<Vec<Bytes>> {
 }
 
 pub(super) fn zipmap(data: Bytes) -> Option<Vec<Bytes>> {
-    let (mut reader, mut is_value) = (Reader(data), true);
+    let mut reader = Reader(data);
+    let mut is_value = true;
     reader.byte()?;
     reader.until_end(|reader, first| {
         is_value = !is_value;
@@ -109,7 +113,8 @@ pub(super) fn zipmap(data: Bytes) -> Option<Vec<Bytes>> {
 
 pub(super) fn intset(data: Bytes) -> Option<Vec<Bytes>> {
     let mut reader = Reader(data);
-    let (width, count) = (reader.unsigned(4)?, reader.unsigned(4)?);
+    let width = reader.unsigned(4)?;
+    let count = reader.unsigned(4)?;
     let is_valid = matches!(width, 2 | 4 | 8) && width * count == reader.0.len() as u64;
     is_valid.then(|| (0..count).map(|_| reader.integer(width)).collect())?
 }

@@ -39,10 +39,12 @@ pub(super) fn entries(base: &[u8], elements: Vec<Bytes>) -> io::Result<Vec<Membe
     let base = raw_id(base.try_into().map_err(|_| damaged(MALFORMED))?);
     let mut elements = elements.into_iter();
     let mut next = || elements.next().ok_or_else(|| damaged(MALFORMED));
+
     let count = number::<u64>(&next()?)?.saturating_add(number(&next()?)?);
     let node_fields = (0..number::<u64>(&next()?)?).map(|_| next()).collect::<io::Result<Vec<_>>>()?;
     // The header and each entry end with a number that serves only to read backwards.
     next()?;
+
     let mut entries = Vec::new();
     for _ in 0..count {
         let flags: u8 = number(&next()?)?;
@@ -60,16 +62,20 @@ pub(super) fn entries(base: &[u8], elements: Vec<Bytes>) -> io::Result<Vec<Membe
 
 /// Reads everything that follows a stream's entries.
 pub(super) fn state(input: &mut Input, rdb_type: u8) -> io::Result<Vec<StreamState>> {
-    let (length, last_id) = (input.number()?, id(input)?);
+    let length = input.number()?;
+    let last_id = id(input)?;
     let mut header = Header { last_id, entries_added: length, max_deleted_id: Id::MIN };
     if rdb_type >= WITH_COUNTERS {
         let _first_id = id(input)?;
-        (header.max_deleted_id, header.entries_added) = (id(input)?, input.number()?);
+        header.max_deleted_id = id(input)?;
+        header.entries_added = input.number()?;
     }
+
     let mut records = vec![StreamState::Header(header)];
     for _ in 0..input.number()? {
         group(input, rdb_type, &mut records)?;
     }
+
     if rdb_type >= WITH_PRODUCERS {
         // kvd has no idempotent producers. Skip two settings, each producer with its message IDs, and two counters.
         id(input)?;
@@ -83,7 +89,8 @@ pub(super) fn state(input: &mut Input, rdb_type: u8) -> io::Result<Vec<StreamSta
 }
 
 fn group(input: &mut Input, rdb_type: u8, records: &mut Vec<StreamState>) -> io::Result<()> {
-    let (group, last_delivered_id) = (Bytes::from(input.text()?), id(input)?);
+    let group = Bytes::from(input.text()?);
+    let last_delivered_id = id(input)?;
     let entries_read =
         if rdb_type >= WITH_COUNTERS { Some(input.number()?).filter(|read| *read != u64::MAX) } else { None };
     records.push(StreamState::Group { group: group.clone(), state: Group { last_delivered_id, entries_read } });
@@ -93,25 +100,31 @@ fn group(input: &mut Input, rdb_type: u8, records: &mut Vec<StreamState>) -> io:
     for _ in 0..input.number()? {
         deliveries.insert(raw_id(input.array()?), (time(input)?.unwrap_or(0), input.number()?));
     }
+
     let mut read_owned = |input: &mut Input, consumer: Bytes, state: Consumer, count: u64| {
         records.push(StreamState::Consumer { group: group.clone(), consumer: consumer.clone(), state });
         for _ in 0..count {
             let id = raw_id(input.array()?);
             let (delivered_at_ms, delivery_count) =
                 deliveries.remove(&id).ok_or_else(|| damaged("a consumer has a pending entry that its group lacks"))?;
-            let (group, consumer) = (group.clone(), consumer.clone());
+            let group = group.clone();
+            let consumer = consumer.clone();
             records.push(StreamState::Pending { group, consumer, id, delivered_at_ms, delivery_count });
         }
         io::Result::Ok(())
     };
+
     for _ in 0..input.number()? {
-        let (consumer, seen_at_ms) = (input.text()?.into(), time(input)?.unwrap_or(0));
+        let consumer = input.text()?.into();
+        let seen_at_ms = time(input)?.unwrap_or(0);
         let active_at_ms = if rdb_type >= WITH_ACTIVE_TIMES { time(input)? } else { Some(seen_at_ms) };
         let count = input.number()?;
         read_owned(input, consumer, Consumer { seen_at_ms, active_at_ms }, count)?;
     }
+
     // An entry that XNACK released has no owner. kvd requires one, so a consumer with an empty name holds the entry.
-    match if rdb_type >= WITH_RELEASED_ENTRIES { input.number()? } else { 0 } {
+    let released = if rdb_type >= WITH_RELEASED_ENTRIES { input.number()? } else { 0 };
+    match released {
         0 => Ok(()),
         count => read_owned(input, Bytes::new(), Consumer { seen_at_ms: 0, active_at_ms: None }, count),
     }

@@ -58,6 +58,7 @@ impl Completion {
         let deadline = Instant::now() + COMPLETION_TIMEOUT;
         let mut offers = Vec::new();
         let mut pages = self.client.pages(options);
+
         let is_all = loop {
             match pages.next() {
                 None => break true,
@@ -72,7 +73,8 @@ impl Completion {
                 break false;
             }
         };
-        offers.sort_by(|one, other| one.display.cmp(&other.display));
+
+        offers.sort_by(|left, right| left.display.cmp(&right.display));
         if !is_all && !offers.is_empty() {
             // The line editor inserts the common prefix of all candidates. Add a placeholder candidate to prevent that,
             // because the keys that were not fetched may not share the prefix.
@@ -86,6 +88,7 @@ impl Completion {
         for word in &typed.words {
             command = command.find_subcommand(word).unwrap_or(command);
         }
+
         if let Some(option) = typed.words.last().and_then(|word| option(command, word)) {
             return match option.get_id().as_str() {
                 "key" => self.keys(typed, typed.word.as_bytes(), true),
@@ -100,8 +103,10 @@ impl Completion {
         if command.has_subcommands() {
             return typed.texts(command.get_subcommands().flat_map(Command::get_name_and_visible_aliases));
         }
+
         let piece = syntax::last_piece(typed.word.as_bytes());
-        match if piece.is_empty() { Ok(Vec::new()) } else { syntax::key(piece) } {
+        let prefix = if piece.is_empty() { Ok(Vec::new()) } else { syntax::key(piece) };
+        match prefix {
             Ok(prefix) if takes_keys(command) && syntax::is_key_alone(piece) => self.keys(typed, &prefix, false),
             _ => Vec::new(),
         }
@@ -121,7 +126,8 @@ fn commands() -> Command {
 /// Returns the option that `word` names, if that option takes a value.
 fn option<'c>(command: &'c Command, word: &str) -> Option<&'c Arg> {
     command.get_arguments().filter(|arg| arg.get_action().takes_values()).find(|arg| {
-        let (long, short) = (arg.get_long(), arg.get_short());
+        let long = arg.get_long();
+        let short = arg.get_short();
         long.is_some_and(|long| word.strip_prefix("--") == Some(long))
             || short.is_some_and(|short| word.strip_prefix('-') == Some(short.encode_utf8(&mut [0; 4])))
     })
@@ -146,6 +152,7 @@ impl<'l> PartialLine<'l> {
         let start = behind_spaces.rev().chain([0]).find(begins)?;
         let written = &line[start..];
         let words = shlex::split(&line[..start])?;
+
         if written.is_empty() {
             return Some(PartialLine { words, start, written, word: String::new(), quote: "" });
         }
@@ -166,10 +173,10 @@ impl<'l> PartialLine<'l> {
         texts.filter_map(offer).collect()
     }
 
-    /// Returns the candidate for a key whose first `known` bytes are already typed, or `None` if the key cannot be
-    /// typed in this form.
-    fn key(&self, key: &[u8], known: usize, is_exact: bool) -> Option<Pair> {
-        let rest = &key[known..];
+    /// Returns the candidate for a key whose first `typed_bytes` bytes are already typed, or `None` if the key cannot
+    /// be typed in this form.
+    fn key(&self, key: &[u8], typed_bytes: usize, is_exact: bool) -> Option<Pair> {
+        let rest = &key[typed_bytes..];
         let mut text = if is_exact {
             std::str::from_utf8(rest).ok().filter(|text| !text.contains(char::is_control))?.to_owned()
         } else {

@@ -54,13 +54,15 @@ impl Shell<'_> {
     /// Runs the commands on standard input, and stops at the first failure.
     fn script(&mut self, output: &mut Output) -> Result<Exit, Failure> {
         let mut script = BufReader::new(TextReader::new(io::stdin()));
-        let (mut words, mut number) = (LineSplitter::default(), 0);
-        for read in 1.. {
+        let mut words = LineSplitter::default();
+        let mut number = 0;
+        for line_number in 1.. {
             let mut line = Vec::new();
             let bytes = script.read_until(b'\n', &mut line).context("cannot read standard input");
             let is_end = bytes.map_err(|error| Failure::new(Exit::BadFile, error))? == 0;
+
             // A multi-line command is reported at its first line.
-            number = if words.is_open() { number } else { read };
+            number = if words.is_open() { number } else { line_number };
             let command = if is_end { words.end().map(|()| Vec::new()) } else { words.line(&line) };
             match self.command_of(command, output) {
                 None => break,
@@ -72,6 +74,7 @@ impl Shell<'_> {
                 }
             }
         }
+
         if self.has_begun() {
             return Err(Failure::usage("the script ended with an open transaction").hint(
                 "finish the transaction with \
@@ -104,9 +107,11 @@ impl Shell<'_> {
                 return Some(failure.exit);
             }
         };
+
         let cli = Cli { global: cli.global.or(self.global), ..cli };
         let mut output = Output::new(&cli.global);
         let outcome = self.command(&cli, &mut output);
+
         let has_ended = self.tx.as_ref().is_some_and(Tx::has_ended);
         if has_ended {
             self.tx = None;

@@ -24,7 +24,8 @@ type Editor = rustyline::Editor<Completion, FileHistory>;
 
 /// Reads and executes commands until Ctrl-D or `exit`.
 pub(super) fn run_interactive(shell: &mut Shell<'_>, output: &mut Output) -> Result<Exit, Failure> {
-    let (version, url) = (shell.client.info()?.version, &shell.endpoint.urls);
+    let version = shell.client.info()?.version;
+    let url = &shell.endpoint.urls;
     output.note(format_args!("kvd {version} at {url}; `help` lists the commands, Tab completes, Ctrl-D exits"))?;
 
     // As in other shells, a line that starts with a space is kept out of the history, because it may contain a secret.
@@ -54,6 +55,7 @@ pub(super) fn run_interactive(shell: &mut Shell<'_>, output: &mut Output) -> Res
         {
             editor.append_history(path).map_err(|error| unwritable(path, error))?;
         }
+
         shell.client.catch_interrupts()?;
         last = match shell.line(line.as_bytes(), output) {
             Some(exit) => exit,
@@ -79,6 +81,7 @@ fn prompt(shell: &Shell<'_>, last: Exit) -> String {
 fn read_line(editor: &mut Editor, tx: Option<&Tx>, prompt: &str) -> rustyline::Result<String> {
     let begun = tx.and_then(|tx| Some((tx, tx.begun()?)));
     let Some((tx, begun)) = begun else { return editor.readline(prompt) };
+
     let pause = Duration::from_millis(begun.idle_timeout_ms / 3);
     let (typing, typed) = mpsc::channel::<()>();
     thread::scope(|scope| {

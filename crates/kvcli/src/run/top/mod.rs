@@ -35,6 +35,7 @@ pub(super) fn top(endpoint: &Endpoint, output: &mut Output, arguments: &Top) -> 
     if arguments.once || output.view != View::Human || is_dumb || !io::stdin().is_terminal() {
         return snapshot(output, &servers[0].url, &activity);
     }
+
     output.out.flush()?;
     let outcome = live(&servers, activity, arguments.limit, output.colour).context("cannot use the terminal");
     outcome.map(|()| Exit::Ok).map_err(|error| Failure::new(Exit::BadFile, error))
@@ -55,13 +56,21 @@ fn snapshot(output: &mut Output, url: &str, activity: &Activity) -> Result<Exit,
 fn live(servers: &[Server], first: Activity, limit: usize, colour: bool) -> io::Result<()> {
     let mut screen = Screen::open()?;
     let mut poller = Poller::start(servers[0].clone(), limit, Some(first.clone()))?;
-    let (mut at, mut activity, mut error, mut is_paused) = (0, Some(first), None, false);
+    let mut at = 0;
+    let mut activity = Some(first);
+    let mut error = None;
+    let mut is_paused = false;
+
     loop {
         match poller.latest() {
-            Some(Ok(latest)) if !is_paused => (activity, error) = (Some(latest), None),
+            Some(Ok(latest)) if !is_paused => {
+                activity = Some(latest);
+                error = None;
+            }
             Some(Err(message)) if !is_paused => error = Some(message),
             _ => {}
         }
+
         let mut footer = if is_paused { "PAUSED   q quit   p resume" } else { "q quit   p pause" }.to_owned();
         if servers.len() > 1 {
             footer += &format!("   Tab next server ({} of {})", at + 1, servers.len());
@@ -73,7 +82,10 @@ fn live(servers: &[Server], first: Activity, limit: usize, colour: bool) -> io::
             Some(b'q' | CTRL_C | CTRL_D) => return Ok(()),
             Some(b'p' | b' ') => is_paused = !is_paused,
             Some(b'\t') if servers.len() > 1 => {
-                (at, activity, error, is_paused) = ((at + 1) % servers.len(), None, None, false);
+                at = (at + 1) % servers.len();
+                activity = None;
+                error = None;
+                is_paused = false;
                 poller = Poller::start(servers[at].clone(), limit, None)?;
             }
             Some(CTRL_L) => screen.invalidate(),

@@ -27,6 +27,7 @@ pub(super) fn fetch(client: &Client, limit: usize, before: Option<Activity>) -> 
         samples.append(&mut history.samples);
         history.samples = samples.split_off(samples.len().saturating_sub(SAMPLES_MAX));
     }
+
     let info = client.info()?;
     Ok(Activity {
         version: info.version.into_owned(),
@@ -46,16 +47,16 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    /// Starts polling. The first poll is immediate unless `known` has just been fetched.
-    pub(super) fn start(server: Server, limit: usize, mut known: Option<Activity>) -> io::Result<Poller> {
+    /// Starts polling. The first poll is immediate unless `previous` has just been fetched.
+    pub(super) fn start(server: Server, limit: usize, mut previous: Option<Activity>) -> io::Result<Poller> {
         let (sender, results) = mpsc::channel();
         let (running, stopped) = mpsc::channel();
         let poll = move || {
-            let mut pause = if known.is_some() { PERIOD } else { Duration::ZERO };
+            let mut pause = if previous.is_some() { PERIOD } else { Duration::ZERO };
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let began = Instant::now();
-                let result = fetch(&server.client, limit, known.take());
-                known = result.as_ref().ok().cloned();
+                let result = fetch(&server.client, limit, previous.take());
+                previous = result.as_ref().ok().cloned();
                 let message = |error| server.failure(error).error.map(|error| format!("{error:#}")).unwrap_or_default();
                 if sender.send(result.map_err(message)).is_err() {
                     return;
@@ -63,6 +64,7 @@ impl Poller {
                 pause = PERIOD.saturating_sub(began.elapsed());
             }
         };
+
         thread::Builder::new().name("poller".into()).spawn(poll)?;
         Ok(Poller { results, _running: running })
     }

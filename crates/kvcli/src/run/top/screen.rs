@@ -36,7 +36,8 @@ fn raw() -> MutexGuard<'static, Option<Raw>> {
 
 fn enter() -> io::Result<()> {
     let mut raw = raw();
-    let (original, out) = (tcgetattr(io::stdin())?, File::from(io::stdout().as_fd().try_clone_to_owned()?));
+    let original = tcgetattr(io::stdin())?;
+    let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let mut settings = original.clone();
     settings.make_raw();
     let raw = raw.insert(Raw { original, out });
@@ -78,6 +79,7 @@ impl Screen {
         if std::mem::replace(&mut self.size, size) != size {
             self.invalidate();
         }
+
         let lines = layout(size.0, size.1);
         let changed = lines.iter().enumerate().filter(|(row, line)| self.shown.get(*row) != Some(line));
         let text: String = changed.map(|(row, line)| format!("\x1b[{};1H\x1b[2K{line}", row + 1)).collect();
@@ -92,11 +94,13 @@ impl Screen {
 
     /// Waits up to `timeout` for one byte of input.
     pub(super) fn key(&self, timeout: Duration) -> io::Result<Option<u8>> {
-        let (stdin, mut byte) = (io::stdin(), [0]);
+        let stdin = io::stdin();
         let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         if matches!(poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&timeout)), Ok(0) | Err(Errno::INTR)) {
             return Ok(None);
         }
+
+        let mut byte = [0];
         // `Stdin` would buffer further input, which `poll` could not see.
         match rustix::io::read(&stdin, &mut byte)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
