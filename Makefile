@@ -63,7 +63,7 @@ endef
 test: ## Test the product, with a tenth of each randomised test
 	$(call run-tests,,)
 
-# The large models of kvd-atomic need an optimised build, so only `make models` runs them. Only `make test-commands` runs
+# The large models of kvd-two-phase need an optimised build, so only `make models` runs them. Only `make test-commands` runs
 # the tests that need Redis or Valkey, and only `make test-backups` those that need an S3 server.
 test-full test-slow: export KVD_TEST_FULL := 1
 test-full: test test-slow ## Run all tests at full size

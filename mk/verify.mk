@@ -81,7 +81,7 @@ test-workers: has-python3 has-unshare has-ip $(if $(BIN_DIR),,build) ## Run Cele
 
 # Each model checker replaces the locks and atomics, so it needs a separate build.
 models: loom shuttle ## Run loom and shuttle on the engine, and the large models of cross-partition writes
-	KVD_SEEDS=1000 $(CARGO) test --release --locked -p kvd-atomic -- --include-ignored
+	KVD_SEEDS=1000 $(CARGO) test --release --locked -p kvd-two-phase -- --include-ignored
 
 # Not part of CI: buckets are locked in address order, so the explored schedules and the duration vary between runs.
 loom: ## Check the engine's concurrent primitives with loom; several minutes

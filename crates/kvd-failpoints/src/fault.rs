@@ -63,7 +63,7 @@ pub enum Fault {
     /// Keys expire by the leader's own clock instead of the quorum's.
     OwnClock,
 
-    // Bugs in kvd-atomic.
+    // Bugs in kvd-two-phase.
     /// A `Prepare` message may be delivered twice, so an attempt ID no longer identifies a single lock.
     HoldRepeated,
     /// A retried write reuses its attempt ID.

@@ -1,7 +1,7 @@
 //! Describes what a request accesses. Authorization, routing, key latches and the reads of cross-partition requests all
 //! derive from this one description.
 
-use kvd_atomic::LockSet;
+use kvd_two_phase::LockSet;
 use kvd_types::{Check, Command, Condition, Database, Databases, Key, Modify, Partitions, Rule, Ttl, slot};
 
 /// The data or control that a request needs, independent of the protocol.

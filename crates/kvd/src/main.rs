@@ -1,4 +1,4 @@
-//! The `kvd` binary. Its commands are in the package `kvd-commands`, which is optimised for size. This crate cannot be, because
+//! The `kvd` binary. Its commands are in the package `kvd-daemon`, which is optimised for size. This crate cannot be, because
 //! its optimisation level also applies to link-time optimisation of the request path.
 
 #[global_allocator]

@@ -5,7 +5,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Mutex;
 
-use kvd_atomic::PerPartition;
+use kvd_two_phase::PerPartition;
 use kvd_types::{Database, Error, Key, Limits, Revision};
 use kvd_wire::rest::transaction::Mode;
 use tokio::time::Instant;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_atomic::cbor::WireKey;
 use kvd_engine::EffectCursor;
 use kvd_resp::events;
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::collections::{self, Edit};
 use kvd_types::{Effect, Reason, Revision};
 use minicbor::{Decode, Encode};

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use kvd_atomic::{Change, PerPartition, ReadResult};
 use kvd_engine::{Position, SuppliedKeys, WriteSet, fill_in_revision};
+use kvd_two_phase::{Change, PerPartition, ReadResult};
 use kvd_types::{Command, Database, Error, Now, Reply, Revision};
 use kvd_wire::rest::partitions::Revisions;
 use kvd_wire::rest::transaction::TransactionId;

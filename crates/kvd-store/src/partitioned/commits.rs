@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use kvd_atomic::cbor::WireKey;
 use kvd_cluster::Leader;
 use kvd_engine::{Change, EffectCursor, Engine, NotRetained, Timelines};
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Effect, Etag, Revision};
 use kvd_wire::rest::partitions::{EventId, Revisions};
 use kvd_wire::rest::watch::{CommitEncoder, Filter, Watch, WatchPosition};

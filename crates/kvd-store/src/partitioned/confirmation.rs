@@ -9,8 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use kvd_atomic::ParticipantState;
 use kvd_cluster::{Cluster, ReadQuorum, TermReport};
+use kvd_two_phase::ParticipantState;
 use minicbor::{Decode, Encode};
 use tokio::sync::oneshot::Receiver;
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
-use kvd_atomic::cbor::WireKey;
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Database, Databases, Revision};
 use kvd_wire::rest::body::Format;
 use kvd_wire::rest::export::{Export, ExportEncoder};

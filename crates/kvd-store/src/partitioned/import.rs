@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvd_atomic::LockSet;
-use kvd_atomic::cbor::bytes as as_bytes;
 use kvd_engine::Writer;
+use kvd_two_phase::LockSet;
+use kvd_two_phase::cbor::bytes as as_bytes;
 use kvd_types::Command;
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::import::{pack, unpack};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use kvd_atomic::cbor::WireKey;
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Command, Key, List, ListSorted, ListValues};
 use kvd_wire::rest::body::{ListItem, Listing};
 use kvd_wire::rest::collections::ValueType;

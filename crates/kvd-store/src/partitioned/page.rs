@@ -1,8 +1,8 @@
 //! Lists one partition's share of a page. The result is always sorted, because a position in key order is valid on
 //! every replica, while a position in hash order is valid on only one.
 
-use kvd_atomic::cbor::WireKey;
 use kvd_engine::{Awaited, Engine};
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Command, ListSorted, ListValues, Reply, SortedPage};
 use kvd_wire::rest::body::Listing;
 use kvd_wire::rest::reads::Reads;

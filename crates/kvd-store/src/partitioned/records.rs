@@ -1,8 +1,8 @@
 //! Exports one partition. The export lives in a read-only transaction on the leader, which defers leadership transfers
 //! until the last record is read. The transaction times out if the requesting node disappears.
 
-use kvd_atomic::LockSet;
-use kvd_atomic::cbor::WireKey;
+use kvd_two_phase::LockSet;
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::Database;
 use kvd_wire::rest::body::Format;
 use kvd_wire::rest::export::Export;

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd_atomic::{LamportClock, LatchGuard, LockSet, ParticipantState};
 use kvd_cluster::{Leader, LeadershipGuard};
 use kvd_config::Durability;
 use kvd_engine::Engine;
+use kvd_two_phase::{LamportClock, LatchGuard, LockSet, ParticipantState};
 use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 use tokio::time::timeout;
 use tracing::{Span, error, info_span};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvd_atomic::LockSet;
 use kvd_cluster::Leader;
 use kvd_cluster::rpc::RpcPool;
+use kvd_two_phase::LockSet;
 use minicbor::Decoder;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use kvd_atomic::LockSet;
+use kvd_two_phase::LockSet;
 use minicbor::{Decode, Encode};
 use tokio::time::Instant;
 

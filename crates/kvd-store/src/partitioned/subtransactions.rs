@@ -4,8 +4,8 @@
 use std::rc::Rc;
 
 use futures_util::future::join_all;
-use kvd_atomic::cbor::WireKey;
-use kvd_atomic::{KeyRequest, PerPartition, ReadResult, Value};
+use kvd_two_phase::cbor::WireKey;
+use kvd_two_phase::{KeyRequest, PerPartition, ReadResult, Value};
 use kvd_types::{
     Check, Command, Condition, Delete, Entry, Error, Expiry, ExpiryCondition, Key, Modify, Now, OnFailure, Reply,
     Revision, Rule, Set, Transaction, Ttl,

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvd_atomic::cbor::WireKey;
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Key, Kind as CollectionKind};
 use minicbor::{Decode, Encode};
 use tokio::sync::oneshot;

@@ -6,8 +6,8 @@
 use std::rc::Rc;
 
 use futures_util::future::join_all;
-use kvd_atomic::PerPartition;
-use kvd_atomic::cbor::WireKey;
+use kvd_two_phase::PerPartition;
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Database, Revision};
 use kvd_wire::rest::body::{BeginAnswer, CommitAnswer};
 use kvd_wire::rest::transaction::{Mode, TransactionId};

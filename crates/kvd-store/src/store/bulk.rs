@@ -3,9 +3,9 @@
 use std::slice;
 use std::sync::Arc;
 
-use kvd_atomic::Change;
-use kvd_atomic::cbor::WireKey;
 use kvd_engine::Writer;
+use kvd_two_phase::Change;
+use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Command, Databases, Epoch, Key, List, Partitions, Revision};
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::export::Export;

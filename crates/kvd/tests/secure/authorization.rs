@@ -267,9 +267,8 @@ fn every_command_is_authorized() {
     let (server, clients) = start();
     let mut untested: BTreeSet<_> = kvd_redis::COMMANDS.iter().map(|spec| spec.name).collect();
     // Container commands are tested through their subcommands.
-    untested.retain(|name| {
-        !kvd_redis::COMMANDS.iter().any(|spec| spec.container() == Some(*name)) || *name == "command"
-    });
+    untested
+        .retain(|name| !kvd_redis::COMMANDS.iter().any(|spec| spec.container() == Some(*name)) || *name == "command");
 
     // SHUTDOWN is not in the table, because the admin would stop the server with it.
     for (allowed, lines) in COMMANDS.iter().chain([&("", "shutdown")]) {

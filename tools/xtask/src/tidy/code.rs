@@ -43,7 +43,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
         "a broken connection: nothing signals when the other member is reachable again",
     ),
     ("crates/kvd-cluster/tests/members/time.rs", "polls members and simulates network delay"),
-    ("crates/kvd-commands/src/cluster/requests.rs", "waits for the delay that the operator asks for"),
+    ("crates/kvd-daemon/src/cluster/requests.rs", "waits for the delay that the operator asks for"),
     ("crates/kvd/tests/forming.rs", "polls nodes and their logs"),
     ("tools/kvd-testkit/src/nodes.rs", "polls until replicas have moved"),
     ("tools/kvd-trials/src/time.rs", "times faults and paces clients"),

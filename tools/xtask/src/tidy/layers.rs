@@ -19,7 +19,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-tree", &[]),
     ("kvd-engine", &["kvd-failpoints", "kvd-journal", "kvd-tree", "kvd-types"]),
     ("kvd-cluster", &["kvd-engine", "kvd-failpoints", "kvd-journal", "kvd-types"]),
-    ("kvd-atomic", &["kvd-failpoints", "kvd-types"]),
+    ("kvd-two-phase", &["kvd-failpoints", "kvd-types"]),
     ("kvd-wire", &["kvd-types"]),
     ("kvd-resp", &["kvd-wire", "kvd-types"]),
     ("kvd-tls", &["kvd-wire"]),
@@ -32,7 +32,7 @@ const GRAPH: &[(&str, &[&str])] = &[
         "kvd-store",
         &[
             "kvd-alloc",
-            "kvd-atomic",
+            "kvd-two-phase",
             "kvd-cluster",
             "kvd-config",
             "kvd-engine",
@@ -62,7 +62,7 @@ const GRAPH: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "kvd-commands",
+        "kvd-daemon",
         &[
             "kvd-cluster",
             "kvd-config",
@@ -77,7 +77,7 @@ const GRAPH: &[(&str, &[&str])] = &[
         ],
     ),
     // The binary needs `kvd-cluster` only to enable its features, and the last four crates only in tests.
-    ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-commands", "kvd-journal", "kvd-tls", "kvd-types", "kvd-wire"]),
+    ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-daemon", "kvd-journal", "kvd-tls", "kvd-types", "kvd-wire"]),
     ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
@@ -249,7 +249,7 @@ mod tests {
     fn dependency_on_higher_layer_is_reported() {
         let check = |package, rest| check_manifest(dependencies, package, rest);
         assert_eq!(
-            check("kvd-commands", "[dependencies]\nkvd-engine.workspace = true\nbytes.workspace = true\n"),
+            check("kvd-daemon", "[dependencies]\nkvd-engine.workspace = true\nbytes.workspace = true\n"),
             [0; 0]
         );
         assert_eq!(check("kvcli", "[dependencies]\nkvd-engine.workspace = true\n"), [4]);

@@ -1,5 +1,5 @@
 //! Cross-partition requests. The client's node reads the keys, runs the request as a local optimistic transaction, and
-//! has the partitions commit the write set. The atomic commit protocol is in `kvd-atomic`.
+//! has the partitions commit the write set. The atomic commit protocol is in `kvd-two-phase`.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -18,8 +18,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kvd_atomic::{Applied, Change, Failure, KeyRequest, PerPartition, Plan, ReadResult};
 use kvd_engine::{SuppliedKeys, WriteSet};
+use kvd_two_phase::{Applied, Change, Failure, KeyRequest, PerPartition, Plan, ReadResult};
 use kvd_types::{Error, Now, ReadOnly, Revision};
 use kvd_wire::rest::partitions::Revisions;
 
@@ -91,7 +91,7 @@ impl Partitioned {
         let weight = Weight::of(&self.node.map.load(), plan.parts.keys().copied());
         let ((mut result, write_set), applied) = match intent {
             Intent::LocalRead | Intent::Read => {
-                let found = self.admission.run(weight, pin!(kvd_atomic::read(&network, ages, plan))).await;
+                let found = self.admission.run(weight, pin!(kvd_two_phase::read(&network, ages, plan))).await;
                 let found = found.map_err(|failure| self.error_of(failure))?;
                 if !outbound::claim(outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
                     return Err(StoreError::NoResponseMemory);
@@ -114,7 +114,8 @@ impl Partitioned {
                         (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),
                     }
                 };
-                let written = self.admission.run(weight, pin!(kvd_atomic::write(&network, ages, plan, admitted))).await;
+                let written =
+                    self.admission.run(weight, pin!(kvd_two_phase::write(&network, ages, plan, admitted))).await;
                 match written.map_err(|failure| self.error_of(failure))? {
                     (Ok(done), applied) => (done?, applied),
                     (Err(needed), _) => {
@@ -158,7 +159,7 @@ impl Partitioned {
             Err(refusal) => (Err(refusal), PerPartition::new()),
         };
 
-        let written = kvd_atomic::write(&network, &self.node.ages, plan, work).await;
+        let written = kvd_two_phase::write(&network, &self.node.ages, plan, work).await;
         let (outcome, applied) = written.map_err(|failure| self.error_of(failure))?;
         Ok((outcome?, applied))
     }

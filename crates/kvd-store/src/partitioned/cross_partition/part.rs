@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_atomic::cbor::WireKey;
-use kvd_atomic::{
+use kvd_engine::{EffectCursor, Engine, Position, Worker, Writer};
+use kvd_two_phase::cbor::WireKey;
+use kvd_two_phase::{
     Applied, Change, Credit, KeyRequest, NotCommitted, ReadResult, ReadVersions, RecordUpdates, Rejection, Store,
 };
-use kvd_engine::{EffectCursor, Engine, Position, Worker, Writer};
 use kvd_types::{Database, Effect, Error, Key, Reason, Revision};
 use kvd_wire::rest::reads::Reads;
 use tokio::time::timeout;

@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_atomic::{CallError, Leader, MAINTENANCE_PERIOD, Message, Network, Response, Store as _};
 use kvd_cluster::next_tick;
+use kvd_two_phase::{CallError, Leader, MAINTENANCE_PERIOD, Message, Network, Response, Store as _};
 use kvd_types::Error;
 use minicbor::{Decode, Encode};
 

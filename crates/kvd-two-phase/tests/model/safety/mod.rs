@@ -1,4 +1,4 @@
-//! A safety model of kvd-atomic's two-phase commit.
+//! A safety model of kvd-two-phase's two-phase commit.
 //!
 //! The client's node coordinates, the prepare phase locks and reads keys, and the decision carries the changes. Each
 //! partition is a reliable log with one key. Operations with lower numbers are older. Lock queues are covered by the
