@@ -7,7 +7,7 @@ trap 'rm -rf "$work"' EXIT
 url=file://$PWD
 export CARGO_TARGET_DIR=$work/target
 
-cargo package --locked -p kvd-tree -p kvd-collections -p kvd-types -p kvd-wire -p kvd-tls -p kvd-client
+cargo package --locked -p kvd-tree -p kvd-collections -p kvd-types -p kvd-rest -p kvd-tls -p kvd-client
 
 mkdir -p "$work/program/src"
 cat >"$work/program/Cargo.toml" <<TOML

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kvd_files::expand;
-use kvd_wire::rest::database::Selection;
+use kvd_rest::database::Selection;
 use serde::Deserialize;
 
 use crate::exit::{Exit, Failure};

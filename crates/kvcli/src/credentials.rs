@@ -42,7 +42,7 @@ fn from_command(command: &str) -> Result<String, Failure> {
         let output =
             Command::new("sh").args(["-c", command]).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output()?;
         ensure!(output.status.success(), "the command failed with {}", output.status);
-        let secret = kvd_wire::text::decode_utf8(&output.stdout).ok().map(|text| text.trim().to_owned());
+        let secret = kvd_types::text::decode_utf8(&output.stdout).ok().map(|text| text.trim().to_owned());
         secret.filter(|secret| !secret.is_empty()).context("the command printed no token")
     };
     let secret = run().with_context(|| format!("token_command `{command}`"));

@@ -1,6 +1,6 @@
 //! Recognizes the rows of a table that are not data.
 
-use kvd_wire::text::lines;
+use kvd_types::text::lines;
 
 /// Typical names of the first and the second column, other than those that kvcli reads as a header.
 const KEY_NAMES: [&str; 10] =

@@ -2,9 +2,9 @@
 
 use std::time::SystemTime;
 
+use kvd_rest::import::collection_bytes;
 use kvd_types::collections::{MemoryAccount, allocated_bytes};
 use kvd_types::{Command, Key, Partitions, SLOTS, Set, Ttl, slot};
-use kvd_wire::rest::import::collection_bytes;
 
 /// The index's memory for each key, at its usual load.
 const INDEX_BYTES: usize = 13;

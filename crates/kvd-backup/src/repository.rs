@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::import::{Import, ImportReader};
+use kvd_rest::body::Format;
+use kvd_rest::import::{Import, ImportReader};
 
 use crate::directory::Directory;
 use crate::manifest::{MANIFEST, PART_BYTES, part_name, sha256};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::import::{END_BYTES, items_at_end};
+use kvd_rest::body::Format;
+use kvd_rest::import::{END_BYTES, items_at_end};
 
 use crate::id::UNFINISHED_AGE_MAX;
 use crate::manifest::{MANIFEST, PART_BYTES, part_name, sha256};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Uri};
-use kvd_wire::rest::access::{AccessBody, AccessKind};
+use kvd_rest::access::{AccessBody, AccessKind};
 
 use crate::transport::Outgoing;
 use crate::{Client, Error, answer, request};

@@ -1,7 +1,7 @@
 //! Reports on the recent activity of one server: samples, hot keys and the slow log.
 
 use http::{Method, Uri};
-use kvd_wire::rest::activity::{PopularAnswer, SamplesAnswer, SlowAnswer};
+use kvd_rest::activity::{PopularAnswer, SamplesAnswer, SlowAnswer};
 use serde::de::DeserializeOwned;
 
 use crate::transport::Outgoing;

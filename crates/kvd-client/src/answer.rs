@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, StatusCode};
-use kvd_types::{ContentType, Etag, Revision};
-use kvd_wire::rest::body::{
+use kvd_rest::body::{
     Format, Found, IncrementAnswer, ItemMeta, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
     TransactionAnswer,
 };
-use kvd_wire::rest::problem::Problem;
+use kvd_rest::problem::Problem;
+use kvd_types::{ContentType, Etag, Revision};
 
 use crate::transport::Incoming;
 

@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
-use kvd_types::{Delete, Revision, Set, UnknownDatabase};
-use kvd_wire::rest::body::{
+use kvd_rest::body::{
     BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HealthAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta,
     ListAnswer, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
     TransactionAnswer, TtlAnswer, WhoamiAnswer,
 };
-use kvd_wire::rest::transaction::Mode;
+use kvd_rest::transaction::Mode;
+use kvd_types::{Delete, Revision, Set, UnknownDatabase};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::MissedTickBehavior;

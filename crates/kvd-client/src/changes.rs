@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use http::{HeaderMap, Method};
 use hyper::body::Incoming;
+use kvd_rest::body::Format;
+use kvd_rest::export::Export;
+use kvd_rest::partitions::KVD_REVISIONS;
+use kvd_rest::watch::WatchPosition;
 use kvd_types::Key;
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::export::Export;
-use kvd_wire::rest::partitions::KVD_REVISIONS;
-use kvd_wire::rest::watch::WatchPosition;
 use sse_stream::SseStream;
 
 use crate::transport::Outgoing;

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Response, Uri};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body;
-use kvd_types::{Command, Delete, Key, KeyTooLong, Revision, Set};
-use kvd_wire::rest::access::KVD_WRITER;
-use kvd_wire::rest::body::{
+use kvd_rest::access::KVD_WRITER;
+use kvd_rest::body::{
     ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Message, MultiDeleteAnswer,
     MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, decode_revisions,
 };
-use kvd_wire::rest::database::Selection;
-use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::transaction::KVD_TX;
+use kvd_rest::database::Selection;
+use kvd_rest::reads::Reads;
+use kvd_rest::transaction::KVD_TX;
+use kvd_types::{Command, Delete, Key, KeyTooLong, Revision, Set};
 
 use crate::answer::{self, ResponseError};
 use crate::members::Members;

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use http::Method;
+use kvd_rest::body::{Listing, SetItem, encode_add, encode_remove};
+use kvd_rest::collections::{End, Member, MemberPage, MembersChanged, ValueType};
+use kvd_rest::query::push_key;
 use kvd_types::{Condition, Revision};
-use kvd_wire::rest::body::{Listing, SetItem, encode_add, encode_remove};
-use kvd_wire::rest::collections::{End, Member, MemberPage, MembersChanged, ValueType};
-use kvd_wire::rest::query::push_key;
 
 use crate::client::named;
 use crate::{Client, Error, ListOptions, answer, request, verbs};

@@ -1,8 +1,8 @@
 //! Selects the database that a client uses. The database is a property of the client, not of individual keys.
 
+use kvd_rest::body::NoBatchForm;
+use kvd_rest::database::{self, Selection};
 use kvd_types::{Command, Database, UnknownDatabase};
-use kvd_wire::rest::body::NoBatchForm;
-use kvd_wire::rest::database::{self, Selection};
 
 use crate::transport::Outgoing;
 use crate::{Client, Error, request};

@@ -5,9 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use http::StatusCode;
+use kvd_rest::body::NoBatchForm;
+use kvd_rest::problem::Problem;
 use kvd_types::KeyTooLong;
-use kvd_wire::rest::body::NoBatchForm;
-use kvd_wire::rest::problem::Problem;
 
 /// The codes of transient errors for which the server did not execute the request, so the client can try another
 /// server.

@@ -1,5 +1,5 @@
 //! Exports and imports data through `/v1/export` and `/v1/import`. Both are streamed, so neither side buffers the
-//! entire file. `kvd-wire` defines the file format.
+//! entire file. `kvd-rest` defines the file format.
 
 use std::io;
 
@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
+use kvd_rest::body::{Format, ImportAnswer};
+use kvd_rest::export::{Export, KVD_OTHER_DATABASES};
+use kvd_rest::import::Import;
 use kvd_types::{Key, Revision};
-use kvd_wire::rest::body::{Format, ImportAnswer};
-use kvd_wire::rest::export::{Export, KVD_OTHER_DATABASES};
-use kvd_wire::rest::import::Import;
 
 use crate::error::Cause;
 use crate::{Client, Error, Position, answer, verbs};

@@ -144,26 +144,24 @@ pub use command::Command;
 pub use error::{Cause, Error};
 pub use files::{ExportOptions, Exported};
 pub use http::StatusCode;
-pub use kvd_types::collections::stream::Id as EntryId;
-pub use kvd_types::{
-    Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues, Modify,
-    Revision, Rule, Set, Ttl, UnknownDatabase,
-};
-pub use kvd_wire::rest::activity::{
-    PopularAnswer, PopularKey, ReportedKey, Sample, SamplesAnswer, SlowAnswer, SlowEntry,
-};
-pub use kvd_wire::rest::body::{
+pub use kvd_rest::activity::{PopularAnswer, PopularKey, ReportedKey, Sample, SamplesAnswer, SlowAnswer, SlowEntry};
+pub use kvd_rest::body::{
     BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,
     Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
     ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
     OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
     TtlAnswer, TypedCommit, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
 };
-pub use kvd_wire::rest::collections::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
-pub use kvd_wire::rest::import::{Import, ImportMode};
-pub use kvd_wire::rest::problem::{ItemProblem, LimitHit, Problem};
-pub use kvd_wire::rest::reads::{Reads, UnknownRead};
-pub use kvd_wire::rest::transaction::Mode;
+pub use kvd_rest::collections::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
+pub use kvd_rest::import::{Import, ImportMode};
+pub use kvd_rest::problem::{ItemProblem, LimitHit, Problem};
+pub use kvd_rest::reads::{Reads, UnknownRead};
+pub use kvd_rest::transaction::Mode;
+pub use kvd_types::collections::stream::Id as EntryId;
+pub use kvd_types::{
+    Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues, Modify,
+    Revision, Rule, Set, Ttl, UnknownDatabase,
+};
 pub use request::ListOptions;
 pub use revisions::RevisionLog;
 pub use tokens::TokenList;

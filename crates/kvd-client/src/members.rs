@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::{Method, Response, StatusCode};
 use hyper::body;
-use kvd_wire::rest::problem::Problem;
+use kvd_rest::problem::Problem;
 use tokio::time::Instant;
 
 use crate::address::Address;

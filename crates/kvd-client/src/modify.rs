@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_rest::body::{IncrementAnswer, TtlAnswer};
 use kvd_types::{Key, Rule, Set, Ttl};
-use kvd_wire::rest::body::{IncrementAnswer, TtlAnswer};
 
 use crate::client::named;
 use crate::request::OneKey;

@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Request, Uri};
+use kvd_rest::body::{self, Format};
+use kvd_rest::path::{self, KeyForm};
+use kvd_rest::{condition, query, ttl};
 use kvd_types::{Command, Condition, Delete, Key, ListValues, Set, Ttl};
-use kvd_wire::rest::body::{self, Format};
-use kvd_wire::rest::path::{self, KeyForm};
-use kvd_wire::rest::{condition, query, ttl};
 
 use crate::Error;
 use crate::transport::Outgoing;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use http::HeaderValue;
-use kvd_wire::rest::transaction::TransactionId;
+use kvd_rest::transaction::TransactionId;
 
 use crate::Error;
 

@@ -96,7 +96,7 @@ fn own_certificate() -> Option<CertificateDer<'static>> {
 
     let text = candidates.iter().find_map(|path| match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        read => Some(read.ok().and_then(|bytes| kvd_wire::text::decode_utf8(&bytes).ok()).unwrap_or_default()),
+        read => Some(read.ok().and_then(|bytes| kvd_types::text::decode_utf8(&bytes).ok()).unwrap_or_default()),
     })?;
     let configuration: Configuration = toml::from_str(&text).ok()?;
     read_certificates(&configuration.tls.cert?).ok()?.into_iter().next()

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use http::{Method, Uri};
-use kvd_wire::rest::authorization::UNCONFIRMED;
-use kvd_wire::rest::query::push_key;
+use kvd_rest::authorization::UNCONFIRMED;
+use kvd_rest::query::push_key;
 
 use crate::transport::Outgoing;
 use crate::{Client, Error, answer, request};

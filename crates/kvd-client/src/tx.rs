@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use http::StatusCode;
+use kvd_rest::body::{BeginAnswer, CommitAnswer};
+use kvd_rest::transaction::Mode;
 use kvd_types::Revision;
-use kvd_wire::rest::body::{BeginAnswer, CommitAnswer};
-use kvd_wire::rest::transaction::Mode;
 
 use crate::error::TRANSIENT_CODES;
 use crate::retry::{Attempts, Policy};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_rest::body::TransactionAnswer;
 use kvd_types::{
     Check, Command, Condition, Delete, ExpiryCondition, Key, KeyTooLong, Modify, OnFailure, Rule, Set, Transaction, Ttl,
 };
-use kvd_wire::rest::body::TransactionAnswer;
 
 use crate::{Client, Error};
 

@@ -5,14 +5,14 @@
 
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Uri};
+use kvd_rest::body::{NoBatchForm, encode_begin, encode_rollback};
+use kvd_rest::export::Export;
+use kvd_rest::import::Import;
+use kvd_rest::path::{self, KeyForm};
+use kvd_rest::transaction::{self, Mode, TransactionId};
+use kvd_rest::watch::{Filter, Watch};
+use kvd_rest::{condition, query, ttl};
 use kvd_types::{Command, Condition, ExpiryCondition, Key, Modify, Revision, Rule, Ttl};
-use kvd_wire::rest::body::{NoBatchForm, encode_begin, encode_rollback};
-use kvd_wire::rest::export::Export;
-use kvd_wire::rest::import::Import;
-use kvd_wire::rest::path::{self, KeyForm};
-use kvd_wire::rest::transaction::{self, Mode, TransactionId};
-use kvd_wire::rest::watch::{Filter, Watch};
-use kvd_wire::rest::{condition, query, ttl};
 
 use crate::Error;
 use crate::request::{BATCH_FORMAT, OneKey, asking, bodiless, check_prefix, many, post};

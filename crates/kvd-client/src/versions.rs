@@ -1,7 +1,7 @@
 //! Reads, lists and restores old versions of a key. The server must be configured to retain them (`history.versions`).
 
+use kvd_rest::body::{HistoryAnswer, SetItem};
 use kvd_types::Revision;
-use kvd_wire::rest::body::{HistoryAnswer, SetItem};
 
 use crate::client::named;
 use crate::{Client, Error, Value, answer, verbs};

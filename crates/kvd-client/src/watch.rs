@@ -3,8 +3,8 @@
 use futures_util::StreamExt as _;
 use http::HeaderValue;
 use hyper::body::Incoming;
+use kvd_rest::body::{Format, InvalidMessage, Message, TypedCommit, WatchCommit, WatchLagged};
 use kvd_types::Revision;
-use kvd_wire::rest::body::{Format, InvalidMessage, Message, TypedCommit, WatchCommit, WatchLagged};
 use sse_stream::{Sse, SseStream};
 
 use crate::retry::{Attempts, Policy};

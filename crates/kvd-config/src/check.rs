@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use http::uri::Authority;
+use kvd_rest::origin::HostAllowlist;
 use kvd_types::{KEY_BYTES_CEILING, Partitions};
-use kvd_wire::rest::origin::HostAllowlist;
 
 use super::nodes::member_address_error;
 use super::settings::{Cluster, Fsync, MemoryPolicy, Settings, port};

@@ -33,9 +33,9 @@ use std::{env, fs};
 use kvd_files::expand_in;
 use kvd_resp::events::Events;
 use kvd_resp::parse::KEYS_MAX_DEFAULT;
+use kvd_rest::settings::SettingEntry;
 use kvd_types::Limits;
-use kvd_wire::rest::settings::SettingEntry;
-use kvd_wire::text::decode_utf8;
+use kvd_types::text::decode_utf8;
 use toml::{Table, Value};
 
 pub use address::Address;

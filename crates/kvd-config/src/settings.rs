@@ -401,7 +401,7 @@ impl Cluster {
     }
 }
 
-/// The default read consistency level: [`Reads`](kvd_wire::rest::reads::Reads) without the option of a revision.
+/// The default read consistency level: [`Reads`](kvd_rest::reads::Reads) without the option of a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReadsDefault {

@@ -3,8 +3,8 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
+use kvd_types::output;
 use kvd_types::{Answer, Collection, Item};
-use kvd_wire::output;
 
 use crate::{double, number};
 

@@ -19,7 +19,7 @@ use crate::number;
 use crate::requests::{Argument, KEPT_ARGUMENTS};
 
 pub use crate::requests::{Request, Requests};
-pub use kvd_wire::LARGE_BYTES;
+pub use kvd_types::LARGE_BYTES;
 
 /// The initial allocation for a large argument, in bytes, before any of its data has arrived.
 const FIRST_BYTES: usize = 64 << 10;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_types::Database;
-use kvd_wire::LARGE_BYTES;
+use kvd_types::LARGE_BYTES;
 
 /// The maximum capacity of the argument list that is retained between reads.
 pub(crate) const KEPT_ARGUMENTS: usize = 4 << 10;

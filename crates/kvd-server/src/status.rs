@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 
 use kvd_engine::MemoryPolicy;
+use kvd_rest::body::{InfoAnswer, InfoLimits, StatsAnswer};
+use kvd_rest::metrics::{Buckets, OperationTimings, Timings};
 use kvd_store::heap::Resident;
 use kvd_store::timing::{Distribution, FSYNCS, RAFT_COMMITS, SNAPSHOTS};
 use kvd_store::{Backend, every};
-use kvd_wire::rest::body::{InfoAnswer, InfoLimits, StatsAnswer};
-use kvd_wire::rest::metrics::{Buckets, OperationTimings, Timings};
 
 use crate::activity::{INTERVAL, Protocol};
 use crate::state::ServerState;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use kvd_engine::Position;
+use kvd_rest::partitions::Revisions;
+use kvd_rest::reads::Reads;
+use kvd_rest::transaction::TransactionId;
 use kvd_types::{Command, Epoch, Error, Key, Limits, Now, Partitions, Reply, Revision};
-use kvd_wire::rest::partitions::Revisions;
-use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::transaction::TransactionId;
 
 use crate::auth::authorize::Principal;
 

@@ -3,9 +3,9 @@
 use std::io::{self, Write};
 
 use kvd_engine::{Buffers, Engine, Waiter};
+use kvd_rest::body::Format;
+use kvd_rest::export::{Export, ExportEncoder};
 use kvd_types::Key;
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::export::{Export, ExportEncoder};
 
 use crate::local::export::Exporter;
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use kvd_cluster::Tokens as Agreed;
-use kvd_wire::rest::authorization::UNCONFIRMED;
-use kvd_wire::text::decode_utf8;
+use kvd_rest::authorization::UNCONFIRMED;
+use kvd_types::text::decode_utf8;
 use tokio::time::timeout;
 use tracing::warn;
 

@@ -13,7 +13,7 @@ const BEGIN: &str = "-----BEGIN ";
 /// Reads a PEM file as UTF-8 text without byte order marks. Rejects binary files and unsupported encodings.
 pub fn read_text(path: &Path) -> Result<String, FileError> {
     let bytes = fs::read(path).map_err(|error| FileError::new(path, error))?;
-    let decoded = kvd_wire::text::decode(&bytes).map_err(|error| FileError::new(path, error))?;
+    let decoded = kvd_types::text::decode(&bytes).map_err(|error| FileError::new(path, error))?;
 
     // Decode lossily, because text outside the PEM blocks may be in any encoding. Concatenated PEM files may have a
     // byte order mark in the middle and no line break between them.

@@ -24,10 +24,14 @@ mod key;
 mod limits;
 #[allow(missing_docs, reason = "the names of the accessors say what they do")]
 mod operation;
+#[allow(missing_docs)]
+pub mod output;
 mod partition;
 mod read_only;
 mod reply;
 mod revision;
+#[allow(missing_docs)]
+pub mod text;
 mod time;
 mod value;
 
@@ -54,3 +58,7 @@ pub use reply::{HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
 pub use revision::{ANY_COLLECTION, ANY_STRING, Epoch, Etag, Revision};
 pub use time::{Expiry, Now};
 pub use value::{CONTENT_TYPE_BYTES_MAX, ContentType, InvalidContentType};
+
+/// Request values of at least this many bytes get their own allocation. The store shares large values instead of copying
+/// them, and a shared value must not keep an entire read buffer alive.
+pub const LARGE_BYTES: usize = 16 << 10;

@@ -2,7 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use kvd_client::Reads;
-use kvd_wire::rest::database::Selection;
+use kvd_rest::database::Selection;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Global {

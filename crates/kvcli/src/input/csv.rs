@@ -5,8 +5,8 @@ use std::io::Read;
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
 use kvd_client::{ContentType, Set};
-use kvd_wire::rest::ttl;
-use kvd_wire::text::lines;
+use kvd_rest::ttl;
+use kvd_types::text::lines;
 
 use super::item::{Item, NOT_UTF8, bad, format_by_name, is_comment};
 use super::key;

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use kvd_wire::text::lines;
+use kvd_types::text::lines;
 use serde::de::IgnoredAny;
 
 use super::item::{bad, format_by_name, is_comment};

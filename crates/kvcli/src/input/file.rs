@@ -8,11 +8,11 @@ use std::io::Cursor;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use kvd_client::{ItemProblem, Set};
+use kvd_rest::body::Format;
+use kvd_rest::problem::Problem;
+use kvd_rest::request::{self, Operation};
+use kvd_types::text::{self, lines};
 use kvd_types::{Command, Limits};
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::request::{self, Operation};
-use kvd_wire::text::{self, lines};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 

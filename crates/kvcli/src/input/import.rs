@@ -5,9 +5,9 @@ use std::io::{self, BufRead, Cursor, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_client::Set;
+use kvd_rest::body::{self, Format};
+use kvd_types::text::check_line_ends;
 use kvd_types::{Command, Database};
-use kvd_wire::rest::body::{self, Format};
-use kvd_wire::text::check_line_ends;
 
 use super::dumps::Dump;
 use super::file::{FileOptions, env, line_parser, ndjson};

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::BufRead;
 
 use kvd_client::Set;
-use kvd_wire::rest::collections::Line;
+use kvd_rest::collections::Line;
 
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;

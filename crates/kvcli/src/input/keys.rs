@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use kvd_client::{Key, ListOptions};
 use kvd_types::LIST_ITEMS_MAX;
-use kvd_wire::text::lines;
+use kvd_types::text::lines;
 
 use super::{Files, base64, check_count, key, name};
 use crate::exit::{Exit, Failure};

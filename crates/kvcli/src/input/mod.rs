@@ -31,7 +31,7 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use kvd_client::Key;
 use kvd_types::Limits;
-use kvd_wire::text;
+use kvd_types::text;
 
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use file::FileOptions;

@@ -1,8 +1,8 @@
 //! Parses the arguments of `incr`, `append` and `expire`, which take one key and one operand.
 
 use kvd_client::Key;
+use kvd_rest::ttl;
 use kvd_types::Ttl;
-use kvd_wire::rest::ttl;
 
 use super::{Files, base64, key, name};
 use crate::escape::{EscapeStyle as Escapes, unescape};

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 
-use kvd_wire::text::{Decoder, decode_utf8};
+use kvd_types::text::{Decoder, decode_utf8};
 
 /// Reads a text file, such as a configuration file, and converts it to UTF-8.
 pub(crate) fn read_utf8(path: &Path) -> io::Result<String> {

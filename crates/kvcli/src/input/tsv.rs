@@ -5,7 +5,7 @@
 use std::io::BufRead;
 
 use kvd_client::Set;
-use kvd_wire::text::lines;
+use kvd_types::text::lines;
 
 use super::item::{Item, NOT_UTF8, bad, is_comment};
 use super::key;

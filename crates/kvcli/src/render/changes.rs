@@ -108,7 +108,7 @@ pub(crate) fn change_lines(out: &mut impl Write, database: Database, typed: &Typ
 #[cfg(test)]
 mod tests {
     use kvd_client::{Epoch, Etag, Revision, WatchCommit};
-    use kvd_wire::rest::body::{Format, Message as _};
+    use kvd_rest::body::{Format, Message as _};
 
     use super::*;
     use crate::render::shown;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use kvd_client::{Bytes, Found, GetItem, ItemMeta, Key, Revision};
-use kvd_wire::rest::body::{Format, Message};
+use kvd_rest::body::{Format, Message};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use kvd_client::AccessMode;
-use kvd_wire::rest::access::{AccessBody, AccessKind};
+use kvd_rest::access::{AccessBody, AccessKind};
 
 use super::{Connection, print_document};
 use crate::exit::{Exit, Failure};

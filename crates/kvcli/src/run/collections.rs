@@ -5,8 +5,8 @@ use std::io::Write as _;
 use kvd_client::{
     Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, Revision, ValueType,
 };
+use kvd_rest::body::{Format, Message};
 use kvd_types::LIST_ITEMS_MAX;
-use kvd_wire::rest::body::{Format, Message};
 
 use super::{Connection, ScalarResult, modify};
 use crate::escape::escape;

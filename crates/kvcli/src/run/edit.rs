@@ -181,7 +181,7 @@ fn recovery_hint(global: &Global, set: &Set<'_>, path: &Path) -> String {
         set.content_type
             .as_ref()
             .map(|content_type| format!(" --content-type {}", shell_quote(content_type.as_bytes()))),
-        kvd_wire::rest::ttl::to_text(set.ttl).map(|ttl| format!(" --ttl {ttl}")),
+        kvd_rest::ttl::to_text(set.ttl).map(|ttl| format!(" --ttl {ttl}")),
         global.url.as_deref().map(|url| format!(" --url {}", quoted(url))),
         global.profile.as_deref().map(|profile| format!(" --profile {}", quoted(profile))),
         global.db.and_then(|selection| selection.one()).map(|database| format!(" --db {database}")),

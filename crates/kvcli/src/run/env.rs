@@ -4,10 +4,10 @@
 use std::io::Write as _;
 
 use kvd_client::{ExportOptions, ImportMode};
+use kvd_rest::body::Format;
+use kvd_rest::database::Selection;
+use kvd_rest::import::ImportReader;
 use kvd_types::Ttl;
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::database::Selection;
-use kvd_wire::rest::import::ImportReader;
 
 use super::Connection;
 use super::files::into_file;

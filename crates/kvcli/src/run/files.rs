@@ -12,9 +12,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kvd_client::blocking::Exported;
 use kvd_client::{Error, ExportOptions, StatsAnswer};
 use kvd_files::{AtomicFile, expand};
-use kvd_wire::rest::body::{Format, Message as _};
-use kvd_wire::rest::database::Selection;
-use kvd_wire::rest::import::{END_BYTES, format_of, items_at_end};
+use kvd_rest::body::{Format, Message as _};
+use kvd_rest::database::Selection;
+use kvd_rest::import::{END_BYTES, format_of, items_at_end};
 
 use super::{Connect, Connection};
 use crate::escape::escape;

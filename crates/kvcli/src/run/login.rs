@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use kvd_client::blocking::Client;
 use kvd_files::{AtomicFile, expand, make_dir};
+use kvd_rest::database::Selection;
 use kvd_types::Database;
-use kvd_wire::rest::database::Selection;
 
 use super::server::whoami_line;
 use crate::address;
@@ -121,7 +121,7 @@ fn first_line() -> io::Result<String> {
     let mut bytes = Vec::new();
     io::stdin().lock().read_until(b'\n', &mut bytes)?;
     // Decode the bytes as an incomplete stream, because in UTF-16 the second byte of the newline has not been read yet.
-    let text = kvd_wire::text::Decoder::default().decode(&bytes, false).map_err(io::Error::other)?;
+    let text = kvd_types::text::Decoder::default().decode(&bytes, false).map_err(io::Error::other)?;
     String::from_utf8(text).map_err(io::Error::other)
 }
 

@@ -60,8 +60,8 @@ use clap::CommandFactory as _;
 use kvd_client::blocking::{self, Client};
 use kvd_client::{Key, RevisionLog};
 use kvd_files::{expand, write_manual};
+use kvd_rest::database::Selection;
 use kvd_types::Database;
-use kvd_wire::rest::database::Selection;
 
 use self::copy::Source;
 use self::edit::Editor;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvd_client::Key;
-use kvd_wire::rest::body::{Format, Message};
+use kvd_rest::body::{Format, Message};
 
 use super::{Connection, ScalarResult, report_missing};
 use crate::exit::{Exit, Failure};

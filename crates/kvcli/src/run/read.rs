@@ -5,7 +5,7 @@ use std::io::Write as _;
 use kvd_client::{
     Found, GetItem, Key, ListItem, ListOptions, ListValues, Listing, MultiGetAnswer, Revision, ValueType,
 };
-use kvd_wire::rest::body::{Format, Message};
+use kvd_rest::body::{Format, Message};
 
 use super::{Connection, nothing_to_do, pattern_hint, print_document, report_missing};
 use crate::escape::escape;

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use kvd_client::{StatsAnswer, WhoamiAnswer};
-use kvd_wire::rest::body::{Format, Message};
+use kvd_rest::body::{Format, Message};
 
 use super::{Connection, print_document};
 use crate::exit::{Exit, Failure};

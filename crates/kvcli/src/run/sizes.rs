@@ -7,8 +7,8 @@ use std::collections::{BinaryHeap, HashMap};
 
 use indicatif::ProgressBar;
 use kvd_client::{ListItem, ListOptions, ListValues};
+use kvd_rest::database::Selection;
 use kvd_types::{Database, LIST_ITEMS_MAX};
-use kvd_wire::rest::database::Selection;
 
 use super::{Connection, count_of_keys, files, read, select};
 use crate::escape::escape;

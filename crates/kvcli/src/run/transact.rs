@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use kvd_client::blocking::{Client, Tx};
 use kvd_client::{Error, Mode};
-use kvd_wire::rest::body::{Format, Message};
+use kvd_rest::body::{Format, Message};
 
 use super::Connection;
 use crate::exit::{Exit, Failure};

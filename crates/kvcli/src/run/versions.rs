@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use kvd_client::{Key, Revision};
-use kvd_wire::rest::body::{Format, Message};
+use kvd_rest::body::{Format, Message};
 
 use super::{Connection, report_missing};
 use crate::exit::{Exit, Failure};

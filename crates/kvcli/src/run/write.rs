@@ -3,7 +3,7 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use kvd_client::{Command, Delete, Key, MultiGetAnswer, OpResult, Set, Txn};
-use kvd_wire::rest::body::{self, Format, Message};
+use kvd_rest::body::{self, Format, Message};
 
 use super::{Connection, count_of_keys, nothing_to_do, pattern_hint, read};
 use crate::escape::escape;

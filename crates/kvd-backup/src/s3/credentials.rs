@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvd_wire::text::decode_utf8;
+use kvd_types::text::decode_utf8;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting};
 
 use super::settings::Variables;

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvd_wire::text::decode_utf8;
+use kvd_types::text::decode_utf8;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::{Certificate, ClientOptions};
 use url::Url;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{env, io, thread};
 
-use kvd_wire::rest::body::BackupStats;
+use kvd_rest::body::BackupStats;
 use tracing::{info, warn};
 
 use self::catalog::Catalog;

@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context;
 use kvd_config::Address;
 use kvd_files::{quoted, sync_dir};
+use kvd_rest::console;
 use kvd_server::Started;
-use kvd_wire::rest::console;
 use serde::{Deserialize, Serialize};
 
 use super::{Instance, Launch, Sources};

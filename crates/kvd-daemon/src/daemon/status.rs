@@ -6,8 +6,8 @@ use anyhow::Context;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use kvd_config::Config;
-use kvd_wire::rest::body::{Format, Message};
-use kvd_wire::rest::problem::Problem;
+use kvd_rest::body::{Format, Message};
+use kvd_rest::problem::Problem;
 
 use super::admin_client::send_request;
 use super::{Instance, Ready, ServerSelector, running};

@@ -188,7 +188,7 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
     let context = || format!("cannot read a secret from {}", path.display());
     read.with_context(context)?;
 
-    let text = kvd_wire::text::decode_utf8(&bytes).with_context(context)?;
+    let text = kvd_types::text::decode_utf8(&bytes).with_context(context)?;
     let text = text.trim();
     secret::check(text)?;
     Ok(text.to_owned())

@@ -7,11 +7,11 @@ use anyhow::{Context, ensure};
 use http::Method;
 use kvd_config::{Config, Loaded};
 use kvd_files::make_shared_dir;
+use kvd_rest::authorization::UNCONFIRMED;
 use kvd_store::secret_file;
 use kvd_store::tokens::copy::stale_file_advice;
 use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text, write_tokens};
 use kvd_store::tokens::{ADMIN, Token};
-use kvd_wire::rest::authorization::UNCONFIRMED;
 use rustix::process::geteuid;
 
 use crate::daemon::{Instance, RunningServer, ServerSelector};

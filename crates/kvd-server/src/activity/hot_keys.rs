@@ -8,9 +8,9 @@ use std::mem;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use kvd_rest::activity::{PopularAnswer, PopularKey};
 use kvd_store::{Principal, locked};
 use kvd_types::Database;
-use kvd_wire::rest::activity::{PopularAnswer, PopularKey};
 
 use super::logged_key::LoggedKey;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use kvd_rest::activity::ReportedKey;
 use kvd_store::{Access, Principal};
 use kvd_types::Database;
-use kvd_wire::rest::activity::ReportedKey;
 
 /// The number of bytes that are kept of each key.
 const BYTES_MAX: usize = 256;

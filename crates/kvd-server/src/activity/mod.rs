@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use kvd_config::Config;
-use kvd_wire::rest::body::StatsAnswer;
+use kvd_rest::body::StatsAnswer;
 
 use self::counters::WorkerCounters;
 pub(crate) use self::counters::{Counter, OperationTotals, Totals};

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use http::{Method, Uri};
 use kvd_redis::{COMMANDS, CommandSpec};
-use kvd_wire::rest::request;
+use kvd_rest::request;
 
 /// The name of a request that matches no command or route.
 const UNKNOWN: &str = "unknown";

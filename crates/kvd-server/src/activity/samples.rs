@@ -5,10 +5,10 @@ use std::mem;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kvd_rest::activity::{Sample, SamplesAnswer};
+use kvd_rest::body::StatsAnswer;
 use kvd_store::locked;
 use kvd_store::timing::Distribution;
-use kvd_wire::rest::activity::{Sample, SamplesAnswer};
-use kvd_wire::rest::body::StatsAnswer;
 
 use super::counters::Totals;
 use super::operation::Protocol;

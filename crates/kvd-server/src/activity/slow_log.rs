@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvd_config::SlowLog as Settings;
+use kvd_rest::activity::{SlowAnswer, SlowEntry};
 use kvd_store::timing::micros;
 use kvd_store::{Access, Principal, locked};
 use kvd_types::Database;
-use kvd_wire::rest::activity::{SlowAnswer, SlowEntry};
 
 use super::logged_key::LoggedKey;
 use super::operation::Operation;

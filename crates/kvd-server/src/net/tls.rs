@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use kvd_config::{Address, Config};
+use kvd_rest::problem::Problem;
 use kvd_tls::{Identity, read_roots};
-use kvd_wire::rest::problem::Problem;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, DnsName};

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind, IoSlice};
 
 use bytes::Buf;
-use kvd_wire::output::Output;
+use kvd_types::output::Output;
 
 use super::stream::Stream;
 

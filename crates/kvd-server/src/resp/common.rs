@@ -5,9 +5,9 @@ use std::time::Duration;
 use kvd_redis::{Action, docs};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
+use kvd_rest::body::StatsAnswer;
 use kvd_store::{Access, Backend, Published};
 use kvd_types::Database;
-use kvd_wire::rest::body::StatsAnswer;
 
 use super::access::publishing;
 use super::info;

@@ -9,8 +9,8 @@ use std::{fs, process};
 use bytesize::ByteSize;
 use kvd_redis::Naming;
 use kvd_resp::encode::Output;
+use kvd_rest::body::StatsAnswer;
 use kvd_store::{Backend, SnapshotRequests, SnapshotStatus, StoreInfo, locked};
-use kvd_wire::rest::body::StatsAnswer;
 
 use super::clients::Listening;
 use super::settings::eviction_policy;

@@ -3,9 +3,9 @@
 
 use kvd_redis::{Action, CommandSpec, Flags, Group, Hello, Plan, Tracking};
 use kvd_resp::parse::Request;
+use kvd_rest::reads::Reads;
 use kvd_store::Store;
 use kvd_types::Database;
-use kvd_wire::rest::reads::Reads;
 
 use super::access::access_of;
 use super::chunk::Chunk;

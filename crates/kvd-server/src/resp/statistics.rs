@@ -3,8 +3,8 @@
 
 use std::sync::Mutex;
 
+use kvd_rest::body::StatsAnswer;
 use kvd_store::locked;
-use kvd_wire::rest::body::StatsAnswer;
 
 use super::clients::Clients;
 use crate::activity::{OperationTotals, Totals};

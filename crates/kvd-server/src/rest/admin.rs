@@ -5,12 +5,12 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::Response;
 use hyper::body::Incoming;
+use kvd_rest::access::parse as parse_access;
+use kvd_rest::problem::Problem;
+use kvd_rest::request::Operation;
+use kvd_rest::response::ResponseBuilder;
 use kvd_store::{Access, AuthenticatedUser, Principal, create_tokens, list_tokens, locked, revoke_token};
 use kvd_types::{Grant, Limit};
-use kvd_wire::rest::access::parse as parse_access;
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::request::Operation;
-use kvd_wire::rest::response::ResponseBuilder;
 use tokio::sync::oneshot;
 
 use super::service::Service;

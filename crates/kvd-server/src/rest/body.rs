@@ -10,9 +10,9 @@ use http::Method;
 use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use kvd_engine::Buffers;
+use kvd_rest::problem::Problem;
 use kvd_store::{Allowance, Budget, COUNTED_BYTES_MIN, Reserved, counted_bytes};
 use kvd_types::{Limit, LimitExceeded, Limits};
-use kvd_wire::rest::problem::Problem;
 use tokio::time::timeout;
 
 /// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.

@@ -9,10 +9,10 @@ use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use kvd_cluster::Peer;
+use kvd_rest::authorization;
+use kvd_rest::plain_get::Reader;
+use kvd_rest::problem::Problem;
 use kvd_store::{AuthenticatedUser, Authenticator, Principal, constant_time_eq};
-use kvd_wire::rest::authorization;
-use kvd_wire::rest::plain_get::Reader;
-use kvd_wire::rest::problem::Problem;
 use tokio::time::Instant;
 
 use crate::net::connection_info::ConnectionInfo;

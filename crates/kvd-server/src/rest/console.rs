@@ -7,8 +7,8 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use kvd_config::Config;
-use kvd_wire::rest::console::{ConsoleRequest, PATH};
-use kvd_wire::rest::problem::Problem;
+use kvd_rest::console::{ConsoleRequest, PATH};
+use kvd_rest::problem::Problem;
 
 struct File {
     name: &'static str,

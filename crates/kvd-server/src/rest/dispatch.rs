@@ -10,12 +10,12 @@ use http::request::Parts;
 use http::{HeaderValue, Request, Response, Version};
 use hyper::body::{Body as _, Incoming};
 use kvd_engine::SHARED_BYTES;
+use kvd_rest::caching;
+use kvd_rest::console::ConsoleRequest;
+use kvd_rest::import::ImportReader;
+use kvd_rest::problem::Problem;
+use kvd_rest::request::{self, Operation};
 use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
-use kvd_wire::rest::caching;
-use kvd_wire::rest::console::ConsoleRequest;
-use kvd_wire::rest::import::ImportReader;
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::request::{self, Operation};
 
 use super::body::{self, Outgoing, streamed};
 use super::client::HttpClientState;

@@ -10,11 +10,11 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use http::{HeaderValue, Method};
 use kvd_engine::Found;
+use kvd_rest::plain_get::{HeadWriter, Next, Value};
+use kvd_rest::problem::Problem;
 use kvd_store::{Principal, Store};
+use kvd_types::output::Output;
 use kvd_types::{Collection, Database, Key};
-use kvd_wire::output::Output;
-use kvd_wire::rest::plain_get::{HeadWriter, Next, Value};
-use kvd_wire::rest::problem::Problem;
 use tokio::time::Instant;
 
 use super::client::HttpClientState;

@@ -5,9 +5,9 @@ use std::cell::LazyCell;
 use std::iter;
 use std::time::Instant;
 
+use kvd_rest::plain_get::Next;
 use kvd_store::Store;
 use kvd_types::Key;
-use kvd_wire::rest::plain_get::Next;
 
 use super::client::HttpClientState;
 use crate::activity::{Finished, Operation};

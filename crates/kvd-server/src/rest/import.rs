@@ -1,16 +1,16 @@
 //! Streams an import into the store as it is uploaded, in batches. This module bounds memory use and tracks progress, and
-//! `kvd-wire` parses the records.
+//! `kvd-rest` parses the records.
 
 use bytes::Bytes;
 use http::Response;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use kvd_rest::body::ImportAnswer;
+use kvd_rest::import::{ImportChunk, ImportMode, ImportPart, ImportReader};
+use kvd_rest::problem::Problem;
+use kvd_rest::response::ResponseBuilder;
 use kvd_store::{CommandRef, Context, Importing, Principal, Reserved, Store, StoreRevision, blocking};
 use kvd_types::{Command, Delete, Key};
-use kvd_wire::rest::body::ImportAnswer;
-use kvd_wire::rest::import::{ImportChunk, ImportMode, ImportPart, ImportReader};
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::ResponseBuilder;
 use tokio::time::timeout;
 
 use crate::state::WorkerState;

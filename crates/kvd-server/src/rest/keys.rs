@@ -8,6 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, Version};
+use kvd_rest::body::{BeginAnswer, DeletePrefixAnswer};
+use kvd_rest::partitions::{CrossPartitionContext, ListCursor};
+use kvd_rest::problem::Problem;
+use kvd_rest::request::{Batch, Operation, Request};
+use kvd_rest::response::{ResponseBuilder, StoreContext};
+use kvd_rest::transaction::TransactionId;
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::outbound::{self, LazyAccount, Outbound, encoded_bytes};
 use kvd_store::{
@@ -15,12 +21,6 @@ use kvd_store::{
     StoreRevision,
 };
 use kvd_types::{Command, List, ListSorted, Reply};
-use kvd_wire::rest::body::{BeginAnswer, DeletePrefixAnswer};
-use kvd_wire::rest::partitions::{CrossPartitionContext, ListCursor};
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::request::{Batch, Operation, Request};
-use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
-use kvd_wire::rest::transaction::TransactionId;
 use tracing::error;
 
 use super::socket::Socket;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_engine::Timelines;
+use kvd_rest::body::WatchLagged;
+use kvd_rest::watch::{WatchPosition, write_event, write_lagged_in, write_position};
 use kvd_store::{Guard, MergedWatch, Polled, STOPPING, StoreError};
 use kvd_types::{Epoch, Revision};
-use kvd_wire::rest::body::WatchLagged;
-use kvd_wire::rest::watch::{WatchPosition, write_event, write_lagged_in, write_position};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::error;

@@ -1,4 +1,4 @@
-//! The REST protocol. `kvd-wire` parses requests and formats responses, and this module connects them to the store.
+//! The REST protocol. `kvd-rest` parses requests and formats responses, and this module connects them to the store.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -16,10 +16,10 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use kvd_cluster::{Leader, Outgoing, Peer, Purpose};
+use kvd_rest::problem::Problem;
+use kvd_rest::reads::{self, Reads};
+use kvd_rest::request::{is_about_keys, is_local};
 use kvd_store::{LEADER_TIMEOUT, Member, STOPPING, Store, StoreError};
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::reads::{self, Reads};
-use kvd_wire::rest::request::{is_about_keys, is_local};
 use tokio::time::Instant;
 use tracing::debug;
 

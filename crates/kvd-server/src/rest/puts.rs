@@ -4,12 +4,12 @@ use std::slice;
 use std::time::Instant;
 
 use kvd_engine::Position;
+use kvd_rest::plain_put::{self, PlainPut};
+use kvd_rest::problem::Problem;
+use kvd_rest::response::ResponseBuilder;
 use kvd_store::{Allowance, Receipt, Store};
+use kvd_types::output::Output;
 use kvd_types::{Command, Key, Reply};
-use kvd_wire::output::Output;
-use kvd_wire::rest::plain_put::{self, PlainPut};
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::ResponseBuilder;
 
 use super::client::HttpClientState;
 use super::gets::FastPath;

@@ -12,13 +12,13 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use kvd_cluster::Leader;
+use kvd_rest::console::ConsoleRequest;
+use kvd_rest::origin::Admission;
+use kvd_rest::problem::Problem;
+use kvd_rest::reads::Reads;
+use kvd_rest::request::is_public;
 use kvd_store::{Allowance, Guards, Principal, Reserved};
 use kvd_types::{KEY_HEAD_BYTES_MAX, Limit, Limits};
-use kvd_wire::rest::console::ConsoleRequest;
-use kvd_wire::rest::origin::Admission;
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::request::is_public;
 use tokio::time::Instant;
 
 use super::body::{self, ChunkedBody, Outgoing};

@@ -19,7 +19,7 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
 use kvd_engine::Buffers;
 use kvd_store::Counted;
-use kvd_wire::output::Output;
+use kvd_types::output::Output;
 use tokio::io::AsyncReadExt;
 use tokio::time::interval;
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::Response;
 use http::request::Parts;
+use kvd_rest::export::Export;
+use kvd_rest::partitions::EventId;
+use kvd_rest::problem::Problem;
+use kvd_rest::response::ResponseBuilder;
+use kvd_rest::watch::{self, Watch};
 use kvd_store::{Context, Exporting, Principal, Store, StoreError, StoreRevision, Watching};
-use kvd_wire::rest::export::Export;
-use kvd_wire::rest::partitions::EventId;
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::ResponseBuilder;
-use kvd_wire::rest::watch::{self, Watch};
 
 use super::body::{Outgoing, streamed};
 use super::service::Service;

@@ -1,5 +1,5 @@
 //! Streams commits to watches as server-sent events, only as fast as the client reads. This module handles keep-alives
-//! and termination, and `kvd-wire` formats the events.
+//! and termination, and `kvd-rest` formats the events.
 //!
 //! A watch has no queue or timer of its own. It holds only its position and the unsent part of one frame, and looks up
 //! its commit again for the next frame. A watch that falls too far behind ends with a `lagged` event, or is aborted if
@@ -14,10 +14,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use kvd_engine::{Buffers, Change, EffectCursor};
+use kvd_rest::body::WatchLagged;
+use kvd_rest::watch::{CommitEncoder, Filter, WatchPosition, write_lagged, write_position};
 use kvd_store::{Guard, STOPPING, counted_bytes};
 use kvd_types::{Effect, Epoch, Etag, Kind, Revision};
-use kvd_wire::rest::body::WatchLagged;
-use kvd_wire::rest::watch::{CommitEncoder, Filter, WatchPosition, write_lagged, write_position};
 use tokio::time::Instant;
 
 use crate::net::timeouts::Streaming;

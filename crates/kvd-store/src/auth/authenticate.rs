@@ -10,8 +10,8 @@ use anyhow::Context;
 use arc_swap::{ArcSwap, Cache};
 use kvd_cluster::Tokens as Agreed;
 use kvd_config::Config;
-use kvd_wire::rest::authorization::ClientCredentials;
-use kvd_wire::rest::origin::HostAllowlist;
+use kvd_rest::authorization::ClientCredentials;
+use kvd_rest::origin::HostAllowlist;
 use tokio::time::Instant;
 
 use super::authorize::{AuthenticatedUser, Principal};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use kvd_cluster::Leader;
 use kvd_engine::MemoryPolicy;
+use kvd_rest::body::{ClusterAnswer, HealthAnswer, PartitionsAnswer, StatsAnswer};
+use kvd_rest::partitions::Revisions;
 use kvd_types::{Epoch, Revision};
-use kvd_wire::rest::body::{ClusterAnswer, HealthAnswer, PartitionsAnswer, StatsAnswer};
-use kvd_wire::rest::partitions::Revisions;
 
 use super::Backend;
 use crate::context::StoreRevision;

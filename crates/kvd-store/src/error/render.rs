@@ -5,10 +5,10 @@ use crate::auth::authorize::{Denied, Subject};
 use std::fmt;
 
 use kvd_resp::error::{LOADING, NO_AUTH, NO_CHANNEL_PERMISSION, NO_KEY_PERMISSION, RespError, no_permission, refusal};
+use kvd_rest::body::{Format, Message as _};
+use kvd_rest::problem::Problem;
+use kvd_rest::response::ResponseBuilder;
 use kvd_two_phase::Rejection;
-use kvd_wire::rest::body::{Format, Message as _};
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::response::ResponseBuilder;
 use tracing::error;
 
 use super::StoreError;

@@ -1,16 +1,16 @@
 //! Exports the keys at one revision, in chunks that are built on blocking threads.
-//! This module determines the key order, and `kvd-wire` the format.
+//! This module determines the key order, and `kvd-rest` the format.
 //!
 //! The exported revision is retained for as long as memory allows. If it is discarded, the response ends without its
 //! final record. The export of a cache continues instead, and omits the keys that have changed, as if they had been evicted.
 
 use kvd_engine::{Awaited, Buffers, Engine, MemoryPolicy, SHARED_BYTES, View, Worker};
+use kvd_rest::copies::{MIRROR_KEY, is_mirror_state};
+use kvd_rest::export::{Export, ExportEncoder, KeyRecords};
 use kvd_types::{
     Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListSorted, ListValues, Page, PageItem, Reply,
     Revision,
 };
-use kvd_wire::rest::copies::{MIRROR_KEY, is_mirror_state};
-use kvd_wire::rest::export::{Export, ExportEncoder, KeyRecords};
 
 use crate::budget::counted::Counted;
 
@@ -337,8 +337,8 @@ fn item_bytes(item: &PageItem) -> usize {
 mod tests {
     use kvd_engine::Config;
     use kvd_engine::Waiter;
+    use kvd_rest::body::Format;
     use kvd_types::Set;
-    use kvd_wire::rest::body::Format;
 
     use super::*;
 

@@ -1,9 +1,9 @@
 //! Commits a batch of imported items.
 
 use kvd_engine::{Position, Writer};
+use kvd_rest::body::ImportAnswer;
+use kvd_rest::import::is_change;
 use kvd_types::{Command, Error, Item, Modify, OnFailure, Reply, Rule, Set, Transaction, Ttl};
-use kvd_wire::rest::body::ImportAnswer;
-use kvd_wire::rest::import::is_change;
 
 use super::storage::Storage;
 

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvd_config::{Config, Memory};
 use kvd_engine::{Buffers, DiskBudget, Engine, Pause};
-use kvd_types::{Command, Database, Databases, Limits, Now, Partitions, Revision};
-use kvd_wire::rest::body::{
+use kvd_rest::body::{
     ClockStats, DatabaseStats, DurabilityStats, MemoryStats, OperationStats, StatsAnswer, WatchStats,
 };
+use kvd_types::{Command, Database, Databases, Limits, Now, Partitions, Revision};
 
 use super::access_file::AccessFile;
 use super::clock::{Clock, SKEW_WARNING_MS, STEP_MS, roughly};

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Buffers, Engine, Position, Update, View, Worker};
+use kvd_rest::database;
+use kvd_rest::transaction::{Mode, TransactionId};
 use kvd_types::{Check, Command, Database, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
-use kvd_wire::rest::database;
-use kvd_wire::rest::transaction::{Mode, TransactionId};
 use tokio::sync::Notify;
 
 use super::export::Exporter;

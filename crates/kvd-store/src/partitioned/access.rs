@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use kvd_rest::access::mixed;
 use kvd_types::ReadOnly;
-use kvd_wire::rest::access::mixed;
 use minicbor::{Decode, Encode};
 
 use super::codec::RpcResult;

@@ -5,9 +5,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Mutex;
 
+use kvd_rest::transaction::Mode;
 use kvd_two_phase::PerPartition;
 use kvd_types::{Database, Error, Key, Limits, Revision};
-use kvd_wire::rest::transaction::Mode;
 use tokio::time::Instant;
 
 use super::codec::WireId;
@@ -234,7 +234,7 @@ fn bytes_of(outcome: &Outcome) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use kvd_wire::rest::transaction::TransactionId;
+    use kvd_rest::transaction::TransactionId;
 
     use super::*;
     use crate::auth::authorize::Owner;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvd_engine::{Position, SuppliedKeys, WriteSet, fill_in_revision};
+use kvd_rest::partitions::Revisions;
+use kvd_rest::transaction::TransactionId;
 use kvd_two_phase::{Change, PerPartition, ReadResult};
 use kvd_types::{Command, Database, Error, Now, Reply, Revision};
-use kvd_wire::rest::partitions::Revisions;
-use kvd_wire::rest::transaction::TransactionId;
 
 use super::codec::WireId;
 use super::cross_partition::command::Runnable;

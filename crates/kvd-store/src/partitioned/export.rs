@@ -8,11 +8,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use kvd_rest::body::Format;
+use kvd_rest::export::{Export, ExportEncoder};
+use kvd_rest::partitions::Revisions;
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Database, Databases, Revision};
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::export::{Export, ExportEncoder};
-use kvd_wire::rest::partitions::Revisions;
 use tokio::time::{Instant, interval_at};
 use tracing::debug;
 

@@ -13,8 +13,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kvd_cluster::TermReport;
 use kvd_engine::{Found, Position};
+use kvd_rest::reads::Reads;
 use kvd_types::{Command, Database, Epoch, Key, Now, Reply};
-use kvd_wire::rest::reads::Reads;
 use tokio::sync::oneshot::Receiver;
 
 use super::codec::gets::{ForwardedGets, PartitionGets, Values};

@@ -1,7 +1,7 @@
 //! The health of each partition, from the reports of the partition leaders and the layout.
 
 use kvd_cluster::HealthUnknown;
-use kvd_wire::rest::body::HealthAlarm;
+use kvd_rest::body::HealthAlarm;
 
 use super::node::Node;
 use crate::replicated::health::GroupHealth;

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvd_engine::Writer;
+use kvd_rest::body::ImportAnswer;
+use kvd_rest::import::{pack, unpack};
+use kvd_rest::partitions::Revisions;
 use kvd_two_phase::LockSet;
 use kvd_two_phase::cbor::bytes as as_bytes;
 use kvd_types::Command;
-use kvd_wire::rest::body::ImportAnswer;
-use kvd_wire::rest::import::{pack, unpack};
-use kvd_wire::rest::partitions::Revisions;
 use minicbor::{Decode, Encode};
 
 use super::codec::{RpcResult, Wire};

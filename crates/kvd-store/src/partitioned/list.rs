@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use kvd_rest::body::{ListItem, Listing};
+use kvd_rest::collections::ValueType;
+use kvd_rest::partitions::{ListCursor, Revisions};
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Command, Key, List, ListSorted, ListValues};
-use kvd_wire::rest::body::{ListItem, Listing};
-use kvd_wire::rest::collections::ValueType;
-use kvd_wire::rest::partitions::{ListCursor, Revisions};
 use tokio::time::Instant;
 
 use super::codec::Wire;

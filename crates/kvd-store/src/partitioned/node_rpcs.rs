@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvd_wire::rest::body::{Format, Message as _};
+use kvd_rest::body::{Format, Message as _};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use tokio::time::timeout;

@@ -2,11 +2,11 @@
 //! every replica, while a position in hash order is valid on only one.
 
 use kvd_engine::{Awaited, Engine};
+use kvd_rest::body::Listing;
+use kvd_rest::reads::Reads;
+use kvd_rest::response::StoreContext;
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Command, ListSorted, ListValues, Reply, SortedPage};
-use kvd_wire::rest::body::Listing;
-use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::response::StoreContext;
 use minicbor::{Decode, Encode};
 
 use super::codec::{RpcResult, Wire, text};

@@ -1,13 +1,13 @@
 //! Exports one partition. The export lives in a read-only transaction on the leader, which defers leadership transfers
 //! until the last record is read. The transaction times out if the requesting node disappears.
 
+use kvd_rest::body::Format;
+use kvd_rest::export::Export;
+use kvd_rest::reads::Reads;
+use kvd_rest::transaction::Mode;
 use kvd_two_phase::LockSet;
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::Database;
-use kvd_wire::rest::body::Format;
-use kvd_wire::rest::export::Export;
-use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::transaction::Mode;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use kvd_wire::rest::body::{Format, Message as _, PartitionNode, PartitionPlace, PartitionsAnswer, StatsAnswer};
+use kvd_rest::body::{Format, Message as _, PartitionNode, PartitionPlace, PartitionsAnswer, StatsAnswer};
 use tracing::warn;
 
 use super::node::Node;

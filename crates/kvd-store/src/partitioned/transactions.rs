@@ -6,11 +6,11 @@
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use kvd_rest::body::{BeginAnswer, CommitAnswer};
+use kvd_rest::transaction::{Mode, TransactionId};
 use kvd_two_phase::PerPartition;
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Database, Revision};
-use kvd_wire::rest::body::{BeginAnswer, CommitAnswer};
-use kvd_wire::rest::transaction::{Mode, TransactionId};
 use minicbor::{Decode, Encode};
 use tracing::debug;
 

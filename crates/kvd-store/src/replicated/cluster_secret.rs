@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use kvd_cluster::Links;
 use kvd_config::Config;
-use kvd_wire::text::{NotText, decode_utf8};
+use kvd_types::text::{NotText, decode_utf8};
 use tracing::warn;
 
 use crate::auth::tokens::secret::hash_secret;

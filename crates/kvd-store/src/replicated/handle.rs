@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use kvd_cluster::ClusterError;
 use kvd_engine::Position;
+use kvd_rest::reads::Reads;
 use kvd_types::Revision;
-use kvd_wire::rest::reads::Reads;
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::member::{LEADER_TIMEOUT, Member};

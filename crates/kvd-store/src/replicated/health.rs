@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kvd_cluster::{Alarm, Health, HealthUnknown, store_refusals};
 use kvd_engine::Engine;
-use kvd_wire::rest::body::{HealthAlarm, HealthAnswer};
+use kvd_rest::body::{HealthAlarm, HealthAnswer};
 
 use super::member::Member;
 

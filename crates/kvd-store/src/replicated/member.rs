@@ -14,7 +14,7 @@ use kvd_cluster::{
 };
 use kvd_config::Config;
 use kvd_journal::Disk;
-use kvd_wire::rest::body::{ClusterAnswer, ClusterMember};
+use kvd_rest::body::{ClusterAnswer, ClusterMember};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{RwLock, watch};
 use tokio::time::Instant;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kvd_wire::rest::body::{HealthAlarm, HealthAnswer};
+use kvd_rest::body::{HealthAlarm, HealthAnswer};
 
 /// How long a permit excludes other members. By then, the health shows that its member has stopped.
 const PERMIT: Duration = Duration::from_secs(10);

@@ -4,15 +4,15 @@ use std::slice;
 use std::sync::Arc;
 
 use kvd_engine::Writer;
+use kvd_rest::body::ImportAnswer;
+use kvd_rest::export::Export;
+use kvd_rest::import::is_change;
+use kvd_rest::partitions::{EventId, ListCursor, Revisions};
+use kvd_rest::reads::Reads;
+use kvd_rest::watch::{Filter, Watch};
 use kvd_two_phase::Change;
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Command, Databases, Epoch, Key, List, Partitions, Revision};
-use kvd_wire::rest::body::ImportAnswer;
-use kvd_wire::rest::export::Export;
-use kvd_wire::rest::import::is_change;
-use kvd_wire::rest::partitions::{EventId, ListCursor, Revisions};
-use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::watch::{Filter, Watch};
 
 use super::Store;
 use crate::access::Access;

@@ -24,9 +24,9 @@ use std::slice;
 
 use bytes::Bytes;
 use kvd_engine::{Engine, Found, Position, Worker};
+use kvd_rest::body::StatsAnswer;
+use kvd_rest::reads::Reads;
 use kvd_types::{Command, Database, Epoch, Error, Key, Now, Reply, Revision};
-use kvd_wire::rest::body::StatsAnswer;
-use kvd_wire::rest::reads::Reads;
 
 use crate::access::Access;
 use crate::auth::authenticate::AuthCache;

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kvd_rest::transaction::TransactionId;
 use kvd_types::{Command, Key, List, ListSorted, collections, tag};
-use kvd_wire::rest::transaction::TransactionId;
 use minicbor::Decoder;
 use tracing::warn;
 

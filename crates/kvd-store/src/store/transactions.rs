@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use kvd_engine::{SuppliedKeys, WriteSet};
+use kvd_rest::reads::Reads;
+use kvd_rest::transaction::{Mode, TransactionId};
 use kvd_types::{Database, Revision};
-use kvd_wire::rest::reads::Reads;
-use kvd_wire::rest::transaction::{Mode, TransactionId};
 
 use super::Store;
 use crate::access::Access;

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use kvd_rest::body::WatchLagged;
+use kvd_rest::watch::{write_lagged, write_lagged_in};
 use kvd_testkit::{Block, Faults, Launch, Nodes, Server};
 use kvd_types::Revision;
-use kvd_wire::rest::body::WatchLagged;
-use kvd_wire::rest::watch::{write_lagged, write_lagged_in};
 use serde_json::json;
 
 use self::checker::Checker;

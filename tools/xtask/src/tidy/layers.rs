@@ -20,14 +20,14 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-engine", &["kvd-failpoints", "kvd-journal", "kvd-tree", "kvd-types"]),
     ("kvd-cluster", &["kvd-engine", "kvd-failpoints", "kvd-journal", "kvd-types"]),
     ("kvd-two-phase", &["kvd-failpoints", "kvd-types"]),
-    ("kvd-wire", &["kvd-types"]),
-    ("kvd-resp", &["kvd-wire", "kvd-types"]),
-    ("kvd-tls", &["kvd-wire"]),
-    ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
+    ("kvd-rest", &["kvd-types"]),
+    ("kvd-resp", &["kvd-types"]),
+    ("kvd-tls", &["kvd-types"]),
+    ("kvd-client", &["kvd-tls", "kvd-rest", "kvd-types"]),
     ("kvd-files", &[]),
-    ("kvd-backup", &["kvd-files", "kvd-wire", "kvd-types"]),
+    ("kvd-backup", &["kvd-files", "kvd-rest", "kvd-types"]),
     ("kvd-script", &[]),
-    ("kvd-config", &["kvd-files", "kvd-resp", "kvd-wire", "kvd-types"]),
+    ("kvd-config", &["kvd-files", "kvd-resp", "kvd-rest", "kvd-types"]),
     (
         "kvd-store",
         &[
@@ -40,7 +40,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-journal",
             "kvd-redis",
             "kvd-resp",
-            "kvd-wire",
+            "kvd-rest",
             "kvd-types",
         ],
     ),
@@ -57,7 +57,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-script",
             "kvd-store",
             "kvd-tls",
-            "kvd-wire",
+            "kvd-rest",
             "kvd-types",
         ],
     ),
@@ -72,13 +72,13 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-server",
             "kvd-store",
             "kvd-tls",
-            "kvd-wire",
+            "kvd-rest",
             "kvd-types",
         ],
     ),
     // The binary needs `kvd-cluster` only to enable its features, and the last four crates only in tests.
-    ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-daemon", "kvd-journal", "kvd-tls", "kvd-types", "kvd-wire"]),
-    ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
+    ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-daemon", "kvd-journal", "kvd-tls", "kvd-types", "kvd-rest"]),
+    ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-rest", "kvd-types"]),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
     ("kvd-trials", &["kvd-client", "kvd-testkit", "kvd-types"]),
@@ -119,7 +119,7 @@ const BOUNDARIES: &[Boundary] = &[
         why: "the store returns replies and errors, never HTTP or RESP: add a variant to `StoreError`",
     },
     Boundary {
-        modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/", "crates/kvd-resp/src/", "crates/kvd-redis/src/"],
+        modules: &["crates/kvd-types/src/", "crates/kvd-rest/src/", "crates/kvd-resp/src/", "crates/kvd-redis/src/"],
         names: &[
             "TcpStream",
             "TcpListener",
@@ -131,7 +131,7 @@ const BOUNDARIES: &[Boundary] = &[
             "Instant",
             "SystemTime",
         ],
-        why: "kvd-types, kvd-wire, kvd-resp and kvd-redis must not do I/O, start threads or read clocks",
+        why: "kvd-types, kvd-rest, kvd-resp and kvd-redis must not do I/O, start threads or read clocks",
     },
 ];
 
@@ -253,9 +253,9 @@ mod tests {
             [0; 0]
         );
         assert_eq!(check("kvcli", "[dependencies]\nkvd-engine.workspace = true\n"), [4]);
-        assert_eq!(check("kvd-types", "[target.'cfg(unix)'.build-dependencies]\nkvd-wire.workspace = true\n"), [4]);
-        assert_eq!(check("kvd-wire", "[dependencies]\nkvd-testkit.workspace = true\n"), [4]);
-        assert_eq!(check("kvd-wire", "[dev-dependencies]\nkvd-testkit.workspace = true\n"), [0; 0]);
+        assert_eq!(check("kvd-types", "[target.'cfg(unix)'.build-dependencies]\nkvd-rest.workspace = true\n"), [4]);
+        assert_eq!(check("kvd-rest", "[dependencies]\nkvd-testkit.workspace = true\n"), [4]);
+        assert_eq!(check("kvd-rest", "[dev-dependencies]\nkvd-testkit.workspace = true\n"), [0; 0]);
         assert_eq!(check("kvd-novel", ""), [2]);
     }
 
@@ -285,6 +285,6 @@ mod tests {
             lines("crates/kvd-engine/src/command/read.rs", "#[cfg(test)]\nmod tests { use std::env; }\n"),
             [0; 0]
         );
-        assert_eq!(lines("crates/kvd-wire/src/rest/path.rs", "use std::net::{IpAddr, TcpStream};\n"), [1]);
+        assert_eq!(lines("crates/kvd-rest/src/path.rs", "use std::net::{IpAddr, TcpStream};\n"), [1]);
     }
 }

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::io;
 
 use kvd_client::{Bytes, Key, Member};
+use kvd_rest::collections::{Line, LineBuilder, LinePart};
 use kvd_types::{Kind, Ttl};
-use kvd_wire::rest::collections::{Line, LineBuilder, LinePart};
 
 use super::input::{Input, damaged};
 use super::packed::{self, MALFORMED, number};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use kvd_client::{Bytes, Member};
+use kvd_rest::collections::StreamState;
 use kvd_types::collections::stream::{Consumer, Group, Header, Id};
-use kvd_wire::rest::collections::StreamState;
 
 use super::input::{Input, damaged};
 use super::packed::{MALFORMED, number};

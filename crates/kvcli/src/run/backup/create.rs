@@ -7,7 +7,7 @@ use indicatif::ProgressBar;
 use kvd_backup::{Manifest, Origin, Repository, Writer};
 use kvd_client::blocking::{Client, Exported};
 use kvd_client::{Error, ExportOptions, Format, Reads, StatusCode};
-use kvd_wire::rest::copies::{MIRROR_KEY, RESTORE_KEY, incomplete_copy};
+use kvd_rest::copies::{MIRROR_KEY, RESTORE_KEY, incomplete_copy};
 
 use super::{report, tokens};
 use crate::exit::{Exit, Failure};

@@ -12,7 +12,7 @@ use std::path::Path;
 use kvd_backup::{Error, Manifest, Repository};
 use kvd_client::blocking::Client;
 use kvd_files::expand;
-use kvd_wire::rest::database::Selection;
+use kvd_rest::database::Selection;
 
 use super::Connect;
 use crate::exit::{Exit, Failure};

@@ -10,8 +10,8 @@ use anyhow::anyhow;
 use kvd_backup::{Manifest, MemoryEstimate, Repository};
 use kvd_client::blocking::Client;
 use kvd_client::{AccessMode, Format, Import, ListOptions};
+use kvd_rest::copies::{RESTORE_KEY, RESTORE_WRITER_PREFIX};
 use kvd_types::Databases;
-use kvd_wire::rest::copies::{RESTORE_KEY, RESTORE_WRITER_PREFIX};
 
 use super::catalog::{self, CHOOSE};
 use super::tokens::{Changes, Tokens};

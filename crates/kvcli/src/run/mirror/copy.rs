@@ -9,8 +9,8 @@ use std::sync::{Arc, LazyLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvd_rest::copies::MIRROR_KEY;
 use kvd_types::{SLOTS, slot};
-use kvd_wire::rest::copies::MIRROR_KEY;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::Mutex;
 

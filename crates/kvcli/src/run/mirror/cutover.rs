@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use kvd_client::{AccessMode, Client};
-use kvd_wire::rest::copies::MIRROR_KEY;
+use kvd_rest::copies::MIRROR_KEY;
 
 use super::copy::staging_key;
 use super::records::Lines;

@@ -6,7 +6,7 @@ use std::io;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvd_client::{Bytes, Exported};
-use kvd_wire::rest::copies::MIRROR_KEY;
+use kvd_rest::copies::MIRROR_KEY;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;

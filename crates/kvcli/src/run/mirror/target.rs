@@ -7,8 +7,8 @@ use std::io;
 use anyhow::anyhow;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kvd_client::{AccessMode, Bytes, Client, Condition, Error, Format, Import, ImportAnswer, ListOptions, Txn};
+use kvd_rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX};
 use kvd_types::Databases;
-use kvd_wire::rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::{Arg, Command, CommandFactory as _};
 use kvd_client::blocking::Client;
 use kvd_client::{ListOptions, ListValues};
-use kvd_wire::rest::database::Selection;
+use kvd_rest::database::Selection;
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use anyhow::Context as _;
 use kvd_client::Mode;
 use kvd_client::blocking::{Client, Tx};
-use kvd_wire::rest::database::Selection;
+use kvd_rest::database::Selection;
 
 use crate::endpoint::Endpoint;
 use crate::exit::{Exit, Failure};

@@ -5,9 +5,9 @@ use kvd_redis::{Action, Messages, ReplyMode};
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
+use kvd_rest::reads::Reads;
 use kvd_store::{Access, Backend, StoreError};
 use kvd_types::{Database, Revision};
-use kvd_wire::rest::reads::Reads;
 
 use super::{blocking, configure, lcs, procedure, pubsub, scan, server, transaction, wait};
 use crate::resp::access::access_of_action;

@@ -6,8 +6,8 @@ use futures_util::future::OptionFuture;
 use kvd_redis::{Diagnostics, lookup};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
+use kvd_rest::activity::SlowEntry;
 use kvd_store::{Access, Store};
-use kvd_wire::rest::activity::SlowEntry;
 
 use crate::activity::{OperationTotals, Protocol, Spikes};
 use crate::resp::session::Session;

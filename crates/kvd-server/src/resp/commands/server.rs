@@ -6,9 +6,9 @@ use kvd_redis::docs;
 use kvd_redis::{Action, ClientAttribute, Hello, Kill};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
+use kvd_rest::body::StatsAnswer;
 use kvd_store::{Access, Backend, Published, RequestedSnapshots, ScriptCommand};
 use kvd_types::Database;
-use kvd_wire::rest::body::StatsAnswer;
 
 use super::{configure, diagnostics, pubsub, tracking};
 use crate::resp::common::{self, Caller};

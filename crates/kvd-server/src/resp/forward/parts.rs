@@ -11,9 +11,9 @@ use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_rest::reads::Reads;
 use kvd_store::outbound::{self, FREE_BYTES};
 use kvd_store::{Access, Account, BatchResponse, Group, Published, RespBatch, Route, Store, StoreError};
-use kvd_wire::rest::reads::Reads;
 use tracing::warn;
 
 use crate::resp::access::{access_of, publishing};

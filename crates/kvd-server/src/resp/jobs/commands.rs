@@ -15,10 +15,10 @@ use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::{self, RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
+use kvd_rest::body::StatsAnswer;
 use kvd_script::{Halt, Host};
 use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, StoreError};
 use kvd_types::{Command, Database, Error, Reply};
-use kvd_wire::rest::body::StatsAnswer;
 use tracing::{debug, info, warn};
 
 use super::types::{ClientContext, Job, Stop};

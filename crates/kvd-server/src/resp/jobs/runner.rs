@@ -11,10 +11,10 @@ use kvd_redis::{Action, Credentials, Eval, Plan};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::NO_SCRIPT;
 use kvd_resp::parse::Request;
+use kvd_rest::authorization::ClientCredentials;
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_store::{FREE_BYTES, Optimistic};
 use kvd_types::Error;
-use kvd_wire::rest::authorization::ClientCredentials;
 use tokio::time::Instant;
 
 use super::commands::{Context, plan};

@@ -3,8 +3,8 @@
 use kvd_engine::Position;
 use kvd_redis::{Credentials, ReplyMode};
 use kvd_resp::encode::Protocol;
+use kvd_rest::reads::Reads;
 use kvd_types::Database;
-use kvd_wire::rest::reads::Reads;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use kvd_redis::{CommandSpec, Credentials, Flags};
 use kvd_resp::error;
+use kvd_rest::authorization::ClientCredentials;
 use kvd_store::{AuthenticatedUser, Authentication, Authenticator, Principal};
-use kvd_wire::rest::authorization::ClientCredentials;
 use tokio::time::Instant;
 
 use super::Session;

@@ -26,9 +26,9 @@ use kvd_engine::{Engine, Position, Scope};
 use kvd_redis::CommandSpec;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
+use kvd_rest::reads::Reads;
 use kvd_store::{Access, Account, CommandRef, Context, Executed, LazyAccount, Published, Receipt, Store, StoreError};
 use kvd_types::{Database, Key, Revision};
-use kvd_wire::rest::reads::Reads;
 use tokio::time::Instant;
 
 use self::login::Login;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use kvd_types::Grant;
-use kvd_wire::text::decode_utf8;
+use kvd_types::text::decode_utf8;
 
 use self::secret::hash_secret;
 

@@ -8,9 +8,9 @@ pub(crate) mod resp_batch;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use kvd_wire::rest::body::{Format, Message};
-use kvd_wire::rest::problem::Problem;
-use kvd_wire::rest::transaction::TransactionId;
+use kvd_rest::body::{Format, Message};
+use kvd_rest::problem::Problem;
+use kvd_rest::transaction::TransactionId;
 use minicbor::encode::{self, Write};
 use minicbor::{Decode, Decoder, Encode, Encoder, decode};
 

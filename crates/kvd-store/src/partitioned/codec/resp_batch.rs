@@ -6,10 +6,10 @@ use std::time::Duration;
 use ::bytes::Bytes;
 use kvd_redis::Naming;
 use kvd_resp::parse::{Request, Requests};
+use kvd_rest::reads::Reads;
 use kvd_two_phase::LockSet;
 use kvd_two_phase::cbor::{WireKey, bytes};
 use kvd_types::{Check, Condition, Database, Revision, Wait};
-use kvd_wire::rest::reads::Reads;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 

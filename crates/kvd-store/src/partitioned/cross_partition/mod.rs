@@ -19,9 +19,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kvd_engine::{SuppliedKeys, WriteSet};
+use kvd_rest::partitions::Revisions;
 use kvd_two_phase::{Applied, Change, Failure, KeyRequest, PerPartition, Plan, ReadResult};
 use kvd_types::{Error, Now, ReadOnly, Revision};
-use kvd_wire::rest::partitions::Revisions;
 
 use self::read_set::{ReadSet, RequestedKeys};
 use self::steps::LeaderNetwork;

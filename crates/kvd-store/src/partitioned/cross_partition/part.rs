@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_engine::{EffectCursor, Engine, Position, Worker, Writer};
+use kvd_rest::reads::Reads;
 use kvd_two_phase::cbor::WireKey;
 use kvd_two_phase::{
     Applied, Change, Credit, KeyRequest, NotCommitted, ReadResult, ReadVersions, RecordUpdates, Rejection, Store,
 };
 use kvd_types::{Database, Effect, Error, Key, Reason, Revision};
-use kvd_wire::rest::reads::Reads;
 use tokio::time::timeout;
 
 use super::read_set::{content_type, kind, to_versions};

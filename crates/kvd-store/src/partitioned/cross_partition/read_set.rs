@@ -9,11 +9,11 @@
 use std::sync::Arc;
 
 use kvd_engine::{SuppliedKeys, WriteSet};
+use kvd_rest::partitions::Revisions;
 use kvd_two_phase::cbor::WireKey;
 use kvd_two_phase::{Change, KeyRequest, PerPartition, ReadResult, Value, Version};
 use kvd_types::collections::{Draft, Kind, MemoryAccount};
 use kvd_types::{ContentType, Entry, Error, Expiry, Key, Limits, Now, Partitions, Revision};
-use kvd_wire::rest::partitions::Revisions;
 
 use super::CrossResult;
 use crate::access::Access;

@@ -1,0 +1,102 @@
+//! Serialization of key listings.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use kvd_types::{Key, Revision};
+
+use super::{AnswerWire, ItemWire, key_of};
+use crate::body::codec::{InvalidMessage, decode_response, encode};
+use crate::body::field::{Base64, Plain, pair};
+use crate::body::{Format, ListAnswer, ListItem, Listing, Message};
+use crate::collections::ValueType;
+
+fn typed(item: &ListItem, value_type: Option<ValueType>, format: Format, base64: bool) -> ItemWire<'_> {
+    ItemWire {
+        value_type: value_type.filter(|value_type| *value_type != ValueType::String),
+        ..ItemWire::of_list(item, format, base64)
+    }
+}
+
+impl ListItem {
+    /// Encodes the item and its type as a JSON object.
+    pub fn to_json(&self, value_type: Option<ValueType>) -> Vec<u8> {
+        encode(Format::Json, &typed(self, value_type, Format::Json, false))
+    }
+}
+
+impl Message for ListItem {
+    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
+        encode(format, &typed(self, None, format, base64))
+    }
+
+    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
+        decode_response::<ItemWire<'_>>(format, body)?.into_list()
+    }
+}
+
+fn encode_page(page: &ListAnswer, types: &[Option<ValueType>], format: Format, base64: bool) -> Vec<u8> {
+    let cursor = page.cursor.as_deref().map(Cow::Borrowed);
+    let (prefixes, prefixes_b64) = page.prefixes.as_ref().map(|prefixes| pairs(prefixes, format)).unwrap_or_default();
+    let frame = AnswerWire { revision: page.revision.0, prefixes, prefixes_b64, cursor, ..AnswerWire::default() };
+
+    let items: Vec<_> = page.items.iter().zip(types.iter().copied().chain(std::iter::repeat(None))).collect();
+    let bytes = |(item, _): &(&ListItem, _)| item.key.len() + item.value.as_ref().map_or(0, Bytes::len);
+    frame.encode(format, &items, bytes, |(item, value_type), format| typed(item, *value_type, format, base64))
+}
+
+impl Message for Listing {
+    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
+        encode_page(&self.page, &self.types, format, base64)
+    }
+
+    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
+        let wire: AnswerWire<'_> = decode_response(format, body)?;
+        let convert = |wire: ItemWire<'_>| {
+            let value_type = wire.etag.map(|_| wire.value_type.unwrap_or_default());
+            wire.into_list().map(|item| (item, value_type))
+        };
+        let items = wire.items.into_iter().map(convert).collect::<Result<Vec<_>, _>>()?;
+
+        let prefixes = unpairs(wire.prefixes, wire.prefixes_b64)?;
+        Ok(Listing::from_items(Revision(wire.revision), items, prefixes, wire.cursor.map(Cow::into_owned)))
+    }
+}
+
+impl Message for ListAnswer {
+    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
+        encode_page(self, &[], format, base64)
+    }
+
+    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
+        Listing::decode(format, body).map(|listing| listing.page)
+    }
+}
+
+/// Splits keys into those that `format` can represent directly and those that need base64.
+fn pairs<'a>(keys: &'a [Key<'_>], format: Format) -> (Option<Vec<Plain<'a>>>, Option<Vec<Base64<'a>>>) {
+    let mut plain = Vec::new();
+    let mut base64 = Vec::new();
+    for key in keys {
+        let (unencoded, encoded) = pair(key.as_bytes(), format, false);
+        plain.extend(unencoded);
+        base64.extend(encoded);
+    }
+    (Some(plain), (!base64.is_empty()).then_some(base64))
+}
+
+/// Merges the plain and base64 keys in sorted order. Returns `None` if both arrays are absent.
+fn unpairs(
+    plain: Option<Vec<Plain<'_>>>,
+    base64: Option<Vec<Base64<'_>>>,
+) -> Result<Option<Vec<Key<'static>>>, InvalidMessage> {
+    if plain.is_none() && base64.is_none() {
+        return Ok(None);
+    }
+
+    let plain = plain.into_iter().flatten().map(Plain::into_bytes);
+    let all = plain.chain(base64.into_iter().flatten().map(Base64::into_bytes));
+    let mut keys = all.map(|bytes| key_of(bytes, "#/prefixes")).collect::<Result<Vec<_>, _>>()?;
+    keys.sort();
+    Ok(Some(keys))
+}

@@ -1,0 +1,153 @@
+//! The body of an error response (RFC 9457). Clients always receive it as JSON, regardless of the request's format.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Response, StatusCode};
+use kvd_types::Key;
+use serde::{Deserialize, Serialize};
+
+use super::codec::{InvalidMessage, decode_response, encode};
+use super::field::{Base64, EtagText, Plain, pair, present, unpair};
+use super::{Format, Message};
+use crate::database::shown;
+use crate::problem::{ItemProblem, LimitHit, Parts, Problem};
+
+/// The prefix that turns an error code into a problem type URI.
+const TYPE_PREFIX: &str = "urn:kvd:problem:";
+
+/// The `Retry-After` value of 503 responses, in seconds.
+const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
+
+#[derive(Serialize, Deserialize)]
+struct ProblemWire<'a> {
+    r#type: String,
+    title: Cow<'a, str>,
+    status: u16,
+    code: Cow<'a, str>,
+    retryable: bool,
+    detail: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit_name: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    actual: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    items_done: Option<u64>,
+    #[serde(borrow, default, skip_serializing_if = "Vec::is_empty")]
+    errors: Vec<ItemWire<'a>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ItemWire<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pointer: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u8>,
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    key: Option<Plain<'a>>,
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    key_b64: Option<Base64<'a>>,
+    /// The key's current entity tag, or `null` if the key does not exist.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    have: Option<Option<EtagText>>,
+}
+
+/// Encodes an error body. `request_id` identifies the request in the server's log.
+fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> Vec<u8> {
+    encode(
+        format,
+        &ProblemWire {
+            r#type: format!("{TYPE_PREFIX}{}", problem.code),
+            title: Cow::Borrowed(&problem.title),
+            status: problem.status.as_u16(),
+            code: Cow::Borrowed(&problem.code),
+            retryable: problem.retryable,
+            detail: Cow::Borrowed(&problem.detail),
+            request_id: request_id.map(Cow::Borrowed),
+            limit_name: problem.limit.as_ref().map(|limit| Cow::Borrowed(&*limit.name)),
+            limit: problem.limit.as_ref().map(|limit| limit.max),
+            actual: problem.limit.as_ref().and_then(|limit| limit.actual),
+            items_done: problem.items_done,
+            errors: problem.errors.iter().map(|item| ItemWire::new(item, format)).collect(),
+        },
+    )
+}
+
+impl Problem {
+    /// Builds the HTTP response. It also works for HEAD, because the HTTP server drops the body and keeps its length.
+    pub fn respond(&self, request_id: &str) -> Response<Bytes> {
+        let parts = self.parts();
+        let mut response = Response::new(Bytes::from(encode_problem(parts, Format::Json, Some(request_id))));
+        *response.status_mut() = parts.status;
+
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        if parts.status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert(RETRY_AFTER, RETRY_AFTER_S);
+        }
+        headers.extend(parts.headers.iter().cloned());
+        response
+    }
+}
+
+impl Message for Problem {
+    fn encode(&self, format: Format, _base64: bool) -> Vec<u8> {
+        encode_problem(self.parts(), format, self.request_id())
+    }
+
+    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
+        let wire: ProblemWire<'_> = decode_response(format, body)?;
+        let status =
+            StatusCode::from_u16(wire.status).map_err(|why| InvalidMessage::invalid("#/status", why.to_string()))?;
+        let into_owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
+        let limit = match (wire.limit_name, wire.limit) {
+            (Some(name), Some(max)) => Some(LimitHit { name: into_owned(name), max, actual: wire.actual }),
+            _ => None,
+        };
+
+        Ok(Problem::from_parts(Parts {
+            status,
+            code: into_owned(wire.code),
+            title: into_owned(wire.title),
+            retryable: wire.retryable,
+            detail: into_owned(wire.detail),
+            request_id: wire.request_id.map(Cow::into_owned),
+            limit,
+            items_done: wire.items_done,
+            errors: wire.errors.into_iter().map(ItemWire::into_problem).collect::<Result<_, _>>()?,
+            headers: Vec::new(),
+        }))
+    }
+}
+
+impl<'a> ItemWire<'a> {
+    fn new(item: &'a ItemProblem, format: Format) -> ItemWire<'a> {
+        let (key, key_b64) = item.key.as_ref().map(|key| pair(key.as_bytes(), format, false)).unwrap_or_default();
+        ItemWire {
+            pointer: item.pointer.as_deref().map(Cow::Borrowed),
+            detail: item.detail.as_deref().map(Cow::Borrowed),
+            db: item.key.as_ref().map(Key::database).and_then(shown),
+            key,
+            key_b64,
+            have: item.have.map(|have| have.map(EtagText)),
+        }
+    }
+
+    fn into_problem(self) -> Result<ItemProblem, InvalidMessage> {
+        let key = unpair((self.key, self.key_b64)).map(|bytes| Key::new(bytes.into_owned())).transpose();
+        Ok(ItemProblem {
+            pointer: self.pointer.map(Cow::into_owned),
+            detail: self.detail.map(Cow::into_owned),
+            key: key.map_err(|why| InvalidMessage::invalid("#/errors", why.to_string()))?,
+            have: self.have.map(|have| have.map(|EtagText(tag)| tag)),
+        })
+    }
+}

@@ -1,0 +1,160 @@
+//! The records of an export: a header, one record per key, and a trailer. Key records have the format of mset items and
+//! are encoded one at a time, so a file is never held in memory. `import` splits a file into records.
+
+use kvd_types::{Command, Condition, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl};
+use serde::{Deserialize, Serialize};
+
+use super::Format;
+use super::change::{CHANGE_FIELD, decode_change};
+use super::codec::{InvalidMessage, decode, encode};
+use super::field::{Object, RevisionDef, True, present};
+use super::item::{ItemPosition, SetWire, database_of, is_long_as_text, item_error};
+use super::line::{LINE_FIELDS, decode_line};
+use crate::code::INVALID_ITEM;
+use crate::collections::Line;
+use crate::database::shown;
+use crate::problem::Problem;
+use kvd_types::text;
+
+/// The format version of an export that has only strings.
+const STRINGS_VERSION: u64 = 1;
+
+/// The format version of an export that may have collections, which older servers reject before they import anything.
+const VERSION: u64 = 2;
+
+/// The response to an import.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportAnswer {
+    /// The revision of the import's last commit, or the current revision if nothing was written.
+    #[serde(with = "RevisionDef")]
+    pub revision: Revision,
+    /// The number of items in the file: the sum of `created`, `replaced` and `skipped`.
+    pub items: u64,
+    /// The number of keys that did not exist before.
+    pub created: u64,
+    /// The number of existing keys that were overwritten.
+    pub replaced: u64,
+    /// The number of items that were not written because of `skip`, the import mode, a failed `if` condition or a past
+    /// expiry time.
+    pub skipped: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BeginWire {
+    kvd_export: u64,
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
+    /// Whether items without an expiry get the store's default TTL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    default_ttl: bool,
+    /// Whether the file covers all databases. An import into a single database uses this flag to reject the file before
+    /// writing anything.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    all_databases: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EndWire {
+    end: True,
+    items: u64,
+}
+
+/// Encodes the header record.
+pub(crate) fn encode_begin_record(
+    format: Format,
+    revision: Option<Revision>,
+    all_databases: bool,
+    has_collections: bool,
+) -> Vec<u8> {
+    let revision = revision.map(|revision| revision.0);
+    let kvd_export = if has_collections { VERSION } else { STRINGS_VERSION };
+    encode(format, &BeginWire { kvd_export, revision, default_ttl: false, all_databases })
+}
+
+/// Encodes the record for a key that holds a string.
+pub(crate) fn encode_item(format: Format, key: Key<'_>, entry: Entry, now: Now) -> Vec<u8> {
+    let Entry { value, content_type, expiry, .. } = entry;
+    let ttl = expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
+    let set = Set { key, value, content_type, ttl, condition: Condition::Always };
+
+    let mut wire = SetWire::of(&set, format).expect("an unconditional item is always encodable");
+    wire.db = shown(set.key.database()).map(u64::from);
+    encode(format, &if is_long_as_text(format, &set.value) { wire.with_base64(&set.value) } else { wire })
+}
+
+/// Re-encodes an imported item as CBOR for [`decode_record`].
+pub(crate) fn encode_set(set: &Set<'_>) -> Vec<u8> {
+    let mut wire = SetWire::of(set, Format::Cbor).expect("a decoded item is always encodable");
+    wire.db = shown(set.key.database()).map(u64::from);
+    encode(Format::Cbor, &wire)
+}
+
+/// Encodes the trailer record.
+pub(crate) fn encode_end_record(format: Format, items: u64) -> Vec<u8> {
+    encode(format, &EndWire { end: True, items })
+}
+
+/// A record after the header.
+pub(crate) enum Record<'b> {
+    Item(Set<'b>),
+    Line(Line),
+    Change(Command<'static>),
+    /// The trailer, with the number of items in the file.
+    End(u64),
+}
+
+/// Decodes the header record. Returns the TTL for items without an expiry, and whether the file covers all databases.
+pub(crate) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl, bool), Problem> {
+    match decode::<Object<BeginWire>>(format, record) {
+        Ok(Object(BeginWire { kvd_export: STRINGS_VERSION..=VERSION, default_ttl, all_databases, .. })) => {
+            Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases))
+        }
+        Ok(Object(BeginWire { kvd_export, .. })) => {
+            let detail = format!(
+                "the file has format version {kvd_export}, but this server supports only versions up to \
+                 {VERSION}"
+            );
+            Err(Problem::new(INVALID_ITEM, detail))
+        }
+        Err(_) => {
+            let detail = match text::strip_bom(record) {
+                Err(why) if format == Format::Json => why.to_string(),
+                _ => "not an export file: expected {\"kvd_export\":1} as the first record; to load plain items, use \
+                     /v1/mset or `kvcli set --from`"
+                    .to_owned(),
+            };
+            Err(Problem::new(INVALID_ITEM, detail))
+        }
+    }
+}
+
+/// Decodes the item at `index` in the file, or the trailer. An item without an expiry gets `ttl`.
+pub(crate) fn decode_record(format: Format, record: &[u8], index: u64, ttl: Ttl) -> Result<Record<'_>, Problem> {
+    let position = ItemPosition { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
+    match decode::<Object<SetWire<'_>>>(format, record) {
+        Ok(Object(mut item)) => {
+            let database = database_of(item.db.take(), position)?;
+            let set = item.into_set(position)?;
+            let ttl = if set.ttl == Ttl::Default { ttl } else { set.ttl };
+            Ok(Record::Item(Set { key: set.key.in_database(database), ttl, ..set }))
+        }
+        Err(InvalidMessage::Invalid { pointer, .. }) if pointer == CHANGE_FIELD => {
+            decode_change(format, record, position).map(Record::Change)
+        }
+        Err(InvalidMessage::Invalid { pointer, .. }) if LINE_FIELDS.contains(&&*pointer) => {
+            let line = decode_line(format, record, position)?;
+            Ok(Record::Line(Line { ttl: if line.ttl == Ttl::Default { ttl } else { line.ttl }, ..line }))
+        }
+        Err(why) => match decode::<Object<EndWire>>(format, record) {
+            Ok(Object(EndWire { items, .. })) => Ok(Record::End(items)),
+            Err(_) => Err(item_error(why, position)),
+        },
+    }
+}
+
+/// Returns the file's item count if `record` is the trailer.
+pub(crate) fn items_of_end(format: Format, record: &[u8]) -> Option<u64> {
+    decode::<Object<EndWire>>(format, record).ok().map(|Object(end)| end.items)
+}

@@ -1,0 +1,50 @@
+//! The REST protocol, as specified in docs/rest.md. The server and the client share this crate, so they always agree on the
+//! protocol. It does no I/O and executes no commands.
+//!
+//! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
+//! `collections` defines and reads members, and `member_writes` changes them.
+//! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
+//! cross-site browser requests, and `caching` sets `Cache-Control`. `console` recognizes requests for the web console.
+
+pub mod access;
+#[warn(missing_docs)]
+pub mod activity;
+pub mod authorization;
+#[warn(missing_docs)]
+pub mod body;
+pub mod caching;
+pub mod code;
+pub mod collections;
+pub mod condition;
+mod consistency;
+pub mod console;
+pub mod copies;
+pub mod database;
+mod error_mapping;
+mod etag;
+pub mod export;
+mod head;
+pub mod history;
+pub mod import;
+pub mod member_writes;
+pub mod metrics;
+mod negotiate;
+pub mod openapi;
+pub mod origin;
+pub mod partitions;
+pub mod path;
+pub mod plain_get;
+pub mod plain_put;
+pub mod problem;
+pub mod query;
+mod range;
+pub mod reads;
+pub mod request;
+pub mod response;
+mod route_path;
+pub mod settings;
+mod single_key;
+mod store;
+pub mod transaction;
+pub mod ttl;
+pub mod watch;

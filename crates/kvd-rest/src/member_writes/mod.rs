@@ -1,0 +1,272 @@
+//! The operations that add, remove and pop members. A member is passed to an operation as one argument in CBOR, and the answer
+//! is a [`MembersChanged`] in CBOR.
+
+pub(super) mod restore;
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+
+use kvd_types::collections::stream;
+use kvd_types::collections::{Direction, Draft};
+use kvd_types::{
+    Answer, Call, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn,
+    OperationKey, Properties, Transaction,
+};
+
+use crate::body::{self, Format, Message};
+use crate::code::BAD_QUERY;
+use crate::collections::page::{self, PAGE_BYTES};
+use crate::collections::{End, Member, MembersChanged};
+use crate::problem::Problem;
+
+/// A request to add or remove members, whose body has not been read yet.
+#[derive(Debug)]
+pub struct PendingChange {
+    pub(crate) key: Key<'static>,
+    pub(crate) condition: Condition,
+    pub(crate) format: Format,
+    pub(crate) verb: ChangeVerb,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ChangeVerb {
+    Add(Option<End>),
+    Remove,
+}
+
+impl PendingChange {
+    /// Returns whether the command may visit every member, as a removal from a list does.
+    pub fn may_be_long(&self) -> bool {
+        matches!(self.verb, ChangeVerb::Remove)
+    }
+
+    /// Builds the command from the request body. Fails with 400 if the body is malformed, or 422 if it does not match the schema.
+    pub fn command(self, body: &[u8]) -> Result<Command<'static>, Problem> {
+        let PendingChange { key, condition, format, verb } = self;
+        let command = match verb {
+            ChangeVerb::Add(end) => {
+                let (kind, members) = body::decode_add(format, body)?;
+                if end.is_some() && kind != Kind::List {
+                    return Err(Problem::new(BAD_QUERY, "`end` applies only when members are added to a list"));
+                }
+                let options = vec![kind as u8, u8::from(end == Some(End::Front))];
+                let arguments = [options].into_iter().chain(members.iter().map(body::pack_member));
+                Command::Operation(Operation {
+                    function: add,
+                    keys: vec![OperationKey { key: key.clone(), is_written: true }],
+                    arguments: arguments.map(Cow::Owned).collect(),
+                    adds_data: true,
+                    properties: Properties { has_encoded_arguments: true, ..Properties::default() },
+                })
+            }
+            ChangeVerb::Remove => operation(remove, &key, body::decode_remove(format, body)?, false),
+        };
+        Ok(if_met(key, condition, command))
+    }
+}
+
+/// Builds the command that pops up to `count` members.
+pub(crate) fn pop_command(key: Key<'_>, count: usize, end: End, condition: Condition) -> Command<'static> {
+    let key = key.into_owned();
+    let command = operation(pop, &key, vec![count.to_le_bytes().to_vec(), end.name().into()], false);
+    if_met(key, condition, command)
+}
+
+fn operation(function: OperationFn, key: &Key<'static>, arguments: Vec<Vec<u8>>, adds_data: bool) -> Command<'static> {
+    let keys = vec![OperationKey { key: key.clone(), is_written: true }];
+    Command::Operation(Operation {
+        function,
+        keys,
+        arguments: arguments.into_iter().map(Cow::Owned).collect(),
+        adds_data,
+        properties: Properties::default(),
+    })
+}
+
+/// An operation has no condition of its own, so a conditional one runs in a transaction.
+fn if_met(key: Key<'static>, condition: Condition, command: Command<'static>) -> Command<'static> {
+    if condition == Condition::Always { command } else { transaction(key, condition, vec![command]) }
+}
+
+fn transaction(key: Key<'static>, condition: Condition, commands: Vec<Command<'static>>) -> Command<'static> {
+    let checks = (condition != Condition::Always).then_some(Check { key, condition }).into_iter().collect();
+    Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort })
+}
+
+fn invalid(reason: impl ToString) -> Error {
+    Error::Invalid(reason.to_string().into())
+}
+
+/// The first argument has the kind and whether to push to the front. The others are the members.
+fn add(call: &mut Call) -> Result<(), Error> {
+    let options = &call.arguments[0];
+    let kind = Kind::from_number(options[0]).expect("`command` passes a kind");
+    let is_front = options[1] == 1;
+
+    let now_ms = call.keys.now_ms();
+    let draft = call.keys.edit(0, kind)?;
+
+    let mut changed = MembersChanged::default();
+    for argument in &call.arguments[1..] {
+        let member = body::unpack_member(argument).map_err(invalid)?;
+        call.limits.check_value_bytes(longest_part(&member), 0)?;
+        put(draft, member, is_front, now_ms, &mut changed)?;
+    }
+
+    if !draft.edits().is_empty() {
+        draft.notify(match kind {
+            Kind::Hash => "hset",
+            Kind::Set => "sadd",
+            Kind::List if is_front => "lpush",
+            Kind::List => "rpush",
+            Kind::SortedSet => "zadd",
+            _ => "xadd",
+        });
+    }
+    finish(call.keys, changed, call.reply)
+}
+
+/// Returns the length of a member's longest name or value. `value_bytes_max` applies to each, as in a Redis command.
+fn longest_part(member: &Member) -> usize {
+    match member {
+        Member::Value(value) | Member::Scored { value, .. } => value.len(),
+        Member::Field { field, value, .. } => field.len().max(value.len()),
+        Member::Entry { fields, .. } => {
+            fields.iter().map(|(name, value)| name.len().max(value.len())).max().unwrap_or(0)
+        }
+    }
+}
+
+/// Adds or replaces a member, and records the result in `changed`.
+fn put(
+    draft: &mut Draft,
+    member: Member,
+    is_front: bool,
+    now_ms: u64,
+    changed: &mut MembersChanged,
+) -> Result<(), Error> {
+    let is_new = match member {
+        Member::Value(value) if draft.kind() == Kind::List => {
+            draft.insert(if is_front { 0 } else { draft.len() }, &value);
+            true
+        }
+        Member::Value(value) => draft.put(&value, &[]),
+        Member::Scored { value, score } => draft.set_score(&value, score).is_none(),
+        Member::Field { field, expires_at_ms: Some(at_ms), .. } if at_ms <= now_ms => {
+            draft.remove(&field);
+            false
+        }
+        Member::Field { field, value, expires_at_ms } => {
+            let old_expiry = draft.field_expiry(&field);
+            let is_new = draft.put(&field, &value);
+            if old_expiry != expires_at_ms {
+                draft.set_field_expiry(&field, expires_at_ms);
+            }
+            is_new || old_expiry.is_some_and(|at_ms| at_ms <= now_ms)
+        }
+        Member::Entry { id, fields } => {
+            let last = stream::header(draft)?.last_id;
+            let id = id.or_else(|| last.next_at(now_ms));
+            let id = id.filter(|id| *id > last).ok_or_else(|| {
+                invalid(format!("the ID of a new entry must be greater than the stream's last ID, which is {last}"))
+            })?;
+            stream::put_entry(draft, id, &fields.into_iter().flat_map(<[_; 2]>::from).collect::<Vec<_>>());
+            changed.ids.push(id);
+            true
+        }
+    };
+    changed.count += u64::from(is_new);
+    Ok(())
+}
+
+/// The arguments are the names of the members.
+fn remove(call: &mut Call) -> Result<(), Error> {
+    let Some(contents) = call.keys.any_collection(0)? else {
+        return finish(call.keys, MembersChanged::default(), call.reply);
+    };
+    let kind = contents.kind();
+    let now_ms = call.keys.now_ms();
+    call.keys.charge(if kind == Kind::List { contents.len() } else { 0 })?;
+    let draft = call.keys.edit(0, kind)?;
+
+    let is_live = |draft: &Draft, name: &[u8]| !draft.field_has_expired(name, now_ms);
+    let (count, event) = match kind {
+        Kind::Hash => (call.arguments.iter().filter(|name| is_live(draft, name) && draft.remove(name)).count(), "hdel"),
+        Kind::Set => (call.arguments.iter().filter(|name| draft.remove(name)).count(), "srem"),
+        Kind::SortedSet => (call.arguments.iter().filter(|name| draft.remove(name)).count(), "zrem"),
+        Kind::List => (remove_elements(draft, call.arguments), "lrem"),
+        Kind::Stream => {
+            let ids = call.arguments.iter().filter_map(|name| page::id_of(name));
+            (stream::remove_entries(draft, ids)?, "xdel")
+        }
+        Kind::PagedString => return Err(Error::WrongType),
+    };
+    if count > 0 {
+        draft.notify(event);
+    }
+    finish(call.keys, MembersChanged { count: count as u64, ..MembersChanged::default() }, call.reply)
+}
+
+/// Removes every element that equals one of `values`, and returns their number.
+fn remove_elements(draft: &mut Draft, values: &[Cow<'_, [u8]>]) -> usize {
+    let values: HashSet<&[u8]> = values.iter().map(|value| &**value).collect();
+    let elements = draft.elements(0..draft.len(), Direction::Forward).enumerate();
+    let ranks: Vec<usize> = elements.filter(|(_, value)| values.contains(value)).map(|(rank, _)| rank).collect();
+    for run in ranks.chunk_by(|rank, next| rank + 1 == *next).rev() {
+        draft.cut(run[0]..run[0] + run.len());
+    }
+    ranks.len()
+}
+
+/// The arguments are the maximum number of members and the name of the end.
+fn pop(call: &mut Call) -> Result<(), Error> {
+    let count = usize::from_le_bytes((*call.arguments[0]).try_into().expect("`pop_command` passes a number"));
+    let is_front = *call.arguments[1] == *End::Front.name().as_bytes();
+    let Some(contents) = call.keys.any_collection(0)? else {
+        return finish(call.keys, MembersChanged::default(), call.reply);
+    };
+    let kind = contents.kind();
+    let len = contents.len();
+    let now_ms = call.keys.now_ms();
+
+    let event = match (kind, is_front) {
+        (Kind::List, true) => "lpop",
+        (Kind::List, false) => "rpop",
+        (Kind::SortedSet, true) => "zpopmin",
+        (Kind::SortedSet, false) => "zpopmax",
+        (Kind::Set, _) => "spop",
+        _ => return Err(Error::WrongType),
+    };
+
+    call.keys.charge(count.min(len))?;
+    let mut members = Vec::new();
+    let mut bytes = 0;
+    while members.len() < count.min(len) && bytes < PAGE_BYTES {
+        let remaining = len - members.len();
+        let rank = match kind {
+            Kind::Set => call.keys.random_below(remaining),
+            _ if is_front => 0,
+            _ => remaining - 1,
+        };
+        let draft = call.keys.edit(0, kind)?;
+        let (mut read, _) = page::read(draft, rank..rank + 1, now_ms, usize::MAX)?;
+        let member = read.pop().expect("every rank below the length has a member");
+        match (&member, kind) {
+            (Member::Value(name), Kind::Set) => _ = draft.remove(name),
+            _ => draft.cut(rank..rank + 1),
+        }
+        bytes += member.bytes();
+        members.push(member);
+    }
+
+    call.keys.edit(0, kind)?.notify(event);
+    finish(call.keys, MembersChanged { count: members.len() as u64, members, ..MembersChanged::default() }, call.reply)
+}
+
+/// Writes whether the key still exists, and then the result.
+fn finish(operands: &Operands<'_>, changed: MembersChanged, answer: &mut Answer) -> Result<(), Error> {
+    let length = operands.any_collection(0)?.map(|contents| page::length(contents, operands.now_ms()));
+    answer.count(usize::from(length.is_some()));
+    answer.bytes(&MembersChanged { length: length.unwrap_or(0), ..changed }.encode(Format::Cbor, false));
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! Operations whose request body has not been read yet.
+
+use std::slice;
+
+use bytes::Bytes;
+use kvd_types::{Command, Condition, ContentType, Database, Key, Set, Ttl};
+
+use crate::body::{self, Bounds, Format, Verb};
+use crate::problem::Problem;
+use crate::response::{ResponseBuilder, Returning};
+use crate::single_key;
+use crate::transaction::Mode;
+
+/// A single-key PUT request whose body has not been read yet.
+#[derive(Debug)]
+pub struct Put<'a> {
+    pub(super) key: Key<'a>,
+    pub(super) content_type: Option<ContentType>,
+    pub(super) ttl: Ttl,
+    pub(super) condition: Condition,
+    pub(super) returning: Option<Returning>,
+}
+
+impl<'a> Put<'a> {
+    /// Builds the command from the value in the request body.
+    pub fn command(self, value: Bytes) -> Command<'a> {
+        let Put { key, content_type, ttl, condition, returning } = self;
+        single_key::set_of(Set { key, value, content_type, ttl, condition }, returning)
+    }
+}
+
+/// A request to begin a transaction, whose body has not been read yet.
+#[derive(Debug)]
+pub struct Begin {
+    /// The database to which the transaction is restricted, if any.
+    pub database: Option<Database>,
+    pub(super) format: Format,
+}
+
+impl Begin {
+    /// Decodes the transaction mode. Fails with 400 if the body is malformed, or 422 if it has no valid mode.
+    pub fn mode(&self, body: &[u8]) -> Result<Mode, Problem> {
+        body::decode_begin(self.format, body)
+    }
+}
+
+/// A batch request whose body has not been read yet.
+#[derive(Clone, Debug)]
+pub struct Batch {
+    pub(super) verb: Verb,
+    pub(super) format: Format,
+    /// The TTL of the items of an mset that have none of their own.
+    pub(super) ttl: Option<Ttl>,
+    pub(super) bounds: Bounds,
+    pub(super) database: Database,
+}
+
+impl Batch {
+    /// Decodes the command, borrowing its keys from `body`. Records the name of the item array in `response_builder`
+    /// for error pointers.
+    ///
+    /// Fails with 400 if the body is malformed, 422 if it does not match the schema, and 413 if it has too many items.
+    pub fn command<'b>(&self, body: &'b [u8], response_builder: &mut ResponseBuilder) -> Result<Command<'b>, Problem> {
+        self.command_with(body, None, response_builder)
+    }
+
+    /// Like [`command`](Batch::command), but for a command that is executed immediately. Short values may reference
+    /// `body`, which keeps all of it in memory.
+    pub fn command_in<'b>(
+        &self,
+        body: &'b Bytes,
+        response_builder: &mut ResponseBuilder,
+    ) -> Result<Command<'b>, Problem> {
+        self.command_with(body, Some(body), response_builder)
+    }
+
+    fn command_with<'b>(
+        &self,
+        body: &'b [u8],
+        shared: Option<&Bytes>,
+        response_builder: &mut ResponseBuilder,
+    ) -> Result<Command<'b>, Problem> {
+        let (mut command, array) = body::decode_request(self.verb, self.format, body, shared, self.bounds)?;
+        command.select(self.database);
+
+        if let Some(ttl) = self.ttl {
+            let sets = match &mut command {
+                Command::Set(set) => slice::from_mut(set),
+                Command::MultiSet { sets } => sets,
+                _ => &mut [],
+            };
+            for set in sets.iter_mut().filter(|set| set.ttl == Ttl::Default) {
+                set.ttl = ttl;
+            }
+        }
+
+        response_builder.array = array;
+        Ok(command)
+    }
+}

@@ -1,0 +1,131 @@
+//! Builds the responses that contain one value, and evaluates the conditions and ranges of reads.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use http::header::{ACCEPT_RANGES, CONTENT_RANGE, CONTENT_TYPE, ETAG};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use kvd_types::{ContentType, Entry, Etag, Revision};
+
+use super::{Read, ResponseBuilder, VALUE_HEADERS, bodiless};
+use crate::code::PRECONDITION_FAILED;
+use crate::etag::quoted;
+use crate::problem::{ItemProblem, Problem};
+use crate::range::Part;
+use crate::store::{KVD_REVISION, StoreContext};
+use crate::ttl::{self, KVD_TTL};
+
+impl ResponseBuilder {
+    /// Evaluates the conditions of a read against the version with this revision. Returns a 304 response if one applies.
+    pub(super) fn check_read_conditions(
+        &self,
+        store: StoreContext,
+        revision: Revision,
+    ) -> Result<Option<Response<Bytes>>, Problem> {
+        let etag = store.etag(revision);
+        let Some(read) = &self.read else { return Ok(None) };
+
+        if read.if_match.as_ref().is_some_and(|list| !list.matches(etag)) {
+            let error =
+                ItemProblem { have: Some(Some(Etag { epoch: store.epoch, revision })), ..ItemProblem::default() };
+            return Err(Problem::new(PRECONDITION_FAILED, "If-Match does not match the key's current version")
+                .with_errors(vec![error]));
+        }
+
+        let is_unchanged = read.if_none_match.as_ref().is_some_and(|list| list.matches(etag));
+        Ok(is_unchanged.then(|| bodiless(StatusCode::NOT_MODIFIED, etag, revision)))
+    }
+
+    /// Builds the response to a GET or HEAD of a key. Only HEAD accepts a collection.
+    pub(super) fn value(&self, store: StoreContext, mut entry: Entry) -> Result<Response<Bytes>, Problem> {
+        entry.join_pages();
+        if !self.head
+            && let Some(collection) = &entry.collection
+        {
+            return Err(Problem::not_a_string(collection.kind()));
+        }
+        if let Some(not_modified) = self.check_read_conditions(store, entry.revision)? {
+            return Ok(not_modified);
+        }
+
+        let etag = store.etag(entry.revision);
+        let ttl_ms = store.ttl_ms(&entry);
+        let len = entry.value.len();
+        let part = self.read.as_ref().map_or(Part::Whole, |read| read.part(etag, len));
+        let (status, body) = match &part {
+            Part::Whole => (StatusCode::OK, entry.value),
+            Part::Slice(range) => (StatusCode::PARTIAL_CONTENT, entry.value.slice(range.clone())),
+            Part::Unsatisfiable => return Err(Problem::range_not_satisfiable(len)),
+        };
+
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        *response.headers_mut() = value_headers(etag, entry.revision, ttl_ms, entry.content_type);
+        if let Part::Slice(range) = part {
+            response.headers_mut().insert(CONTENT_RANGE, content_range(range, len));
+        }
+
+        let mut response = self.finish(response);
+        if let Some(collection) = &entry.collection {
+            ResponseBuilder::describe(collection, response.headers_mut());
+        }
+        Ok(response)
+    }
+}
+
+impl Read {
+    fn part(&self, etag: Option<Etag>, len: usize) -> Part {
+        match self.range {
+            Some(range) if self.if_range.is_none_or(|tag| tag.is_some() && tag == etag) => range.of(len),
+            _ => Part::Whole,
+        }
+    }
+}
+
+/// Builds a response that contains a value, with the ETag and revision of the write and without range support.
+pub(super) fn written_value(
+    store: StoreContext,
+    status: StatusCode,
+    etag: Option<Etag>,
+    revision: Revision,
+    mut entry: Entry,
+) -> Result<Response<Bytes>, Problem> {
+    entry.join_pages();
+    if let Some(collection) = &entry.collection {
+        return Err(Problem::not_a_string(collection.kind()));
+    }
+
+    let mut headers = value_headers(etag, revision, store.ttl_ms(&entry), entry.content_type);
+    headers.remove(ACCEPT_RANGES);
+    let mut response = Response::new(entry.value);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    Ok(response)
+}
+
+fn value_headers(
+    etag: Option<Etag>,
+    revision: Revision,
+    ttl_ms: Option<u64>,
+    content_type: Option<ContentType>,
+) -> HeaderMap {
+    let mut headers = VALUE_HEADERS.clone();
+    if let Some(content_type) = content_type {
+        let value = HeaderValue::from_maybe_shared(content_type.as_bytes().clone());
+        headers.insert(CONTENT_TYPE, value.expect("stored content types are valid"));
+    }
+    match etag {
+        Some(etag) => headers.insert(ETAG, quoted(etag)),
+        None => headers.remove(ETAG),
+    };
+    headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
+    if let Some(ttl_ms) = ttl_ms {
+        headers.insert(KVD_TTL, ttl::remaining_header(ttl_ms));
+    }
+    headers
+}
+
+fn content_range(part: Range<usize>, len: usize) -> HeaderValue {
+    let text = format!("bytes {}-{}/{len}", part.start, part.end - 1);
+    HeaderValue::try_from(text).expect("numbers are ASCII")
+}
