@@ -1,4 +1,4 @@
-//! Parses a request head into an [`Operation`] and the options for its response. Operations that need a body are
+//! Parses a request head into an [`RequestKind`] and the options for its response. Operations that need a body are
 //! returned as [`Put`], [`Batch`], [`Rollback`] or [`Begin`], which the server completes after reading the body.
 
 mod admin;
@@ -40,7 +40,7 @@ use super::watch::Watch;
 #[derive(Debug)]
 pub struct Request<'a> {
     /// The operation to execute. Its keys are borrowed from the URL.
-    pub operation: Operation<'a>,
+    pub operation: RequestKind<'a>,
     pub response_builder: ResponseBuilder,
     /// The open transaction in which to execute the operation.
     pub transaction: Option<TransactionId>,
@@ -62,7 +62,7 @@ pub fn check_unused_body(body: &[u8]) -> Result<(), Problem> {
 
 /// The operation that a request asks for.
 #[derive(Debug)]
-pub enum Operation<'a> {
+pub enum RequestKind<'a> {
     /// A command that can be executed without a request body.
     Run(Command<'a>),
     /// A write of one key, whose value is the request body.
@@ -144,10 +144,10 @@ pub enum Operation<'a> {
     Options,
 }
 
-impl Operation<'_> {
+impl RequestKind<'_> {
     /// Returns whether the operation reads or writes keys, as opposed to describing or administering the server.
     pub fn uses_keys(&self) -> bool {
-        use Operation::{Batch, Begin, Commit, DeletePrefix, Export, Import, Put, RollBack, Rollback, Run, Watch};
+        use RequestKind::{Batch, Begin, Commit, DeletePrefix, Export, Import, Put, RollBack, Rollback, Run, Watch};
         let is_command =
             matches!(self, Run(_) | Put(_) | Batch(_) | Rollback(_) | DeletePrefix(_) | Self::ChangeMembers(_));
         is_command || matches!(self, Begin(_) | Commit(_) | RollBack(_) | Watch(_) | Export(_) | Import(..))
@@ -156,13 +156,13 @@ impl Operation<'_> {
     /// Returns the limit on the size of the buffered body, or `None` if the operation buffers no body.
     pub fn body_limit(&self) -> Option<Limit> {
         match self {
-            Operation::Put(_) => Some(Limit::ValueBytes),
-            Operation::Batch(_)
-            | Operation::ChangeMembers(_)
-            | Operation::Rollback(_)
-            | Operation::Begin(_)
-            | Operation::SetAccess
-            | Operation::CreateTokens => Some(Limit::BatchBytes),
+            RequestKind::Put(_) => Some(Limit::ValueBytes),
+            RequestKind::Batch(_)
+            | RequestKind::ChangeMembers(_)
+            | RequestKind::Rollback(_)
+            | RequestKind::Begin(_)
+            | RequestKind::SetAccess
+            | RequestKind::CreateTokens => Some(Limit::BatchBytes),
             _ => None,
         }
     }
@@ -214,7 +214,7 @@ pub fn parse_for<'a>(
         // Some load balancers probe with `OPTIONS /` instead of `OPTIONS *`.
         let response_builder = ResponseBuilder::default();
         return Ok(Request {
-            operation: Operation::Options,
+            operation: RequestKind::Options,
             response_builder,
             transaction: None,
             writer: None,
@@ -283,13 +283,13 @@ pub fn parse_for<'a>(
         RouteInput { method, path_param, head, headers, query, selection, response_builder, limits, is_routed };
     let operation = (endpoint.read)(&mut input)?;
     input.query.finish()?;
-    if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {
+    if transaction.is_some() && matches!(operation, RequestKind::Run(Command::GetAt { .. })) {
         return Err(Problem::new(BAD_QUERY, "`rev` cannot be used in a transaction; omit either `rev` or Kvd-Tx"));
     }
     Ok(Request { operation, response_builder: input.response_builder, transaction, writer, has_unused_body })
 }
 
-type Read<'a> = Result<Operation<'a>, Problem>;
+type Read<'a> = Result<RequestKind<'a>, Problem>;
 
 impl<'a> RouteInput<'a, '_> {
     fn database(&self) -> Database {
@@ -298,7 +298,7 @@ impl<'a> RouteInput<'a, '_> {
 
     fn run(&self, mut command: Command<'a>) -> Read<'a> {
         command.select(self.database());
-        Ok(Operation::Run(command))
+        Ok(RequestKind::Run(command))
     }
 
     fn key(&mut self) -> Result<Key<'a>, Problem> {
@@ -345,14 +345,20 @@ impl<'a> RouteInput<'a, '_> {
 
         let format = self.message_format()?;
         let ttl = if verb == Verb::Set { single_key::ttl(self.head.ttl, &mut self.query)? } else { None };
-        Ok(Operation::Batch(Batch { verb, format, ttl, bounds: Bounds::from(self.limits), database: self.database() }))
+        Ok(RequestKind::Batch(Batch {
+            verb,
+            format,
+            ttl,
+            bounds: Bounds::from(self.limits),
+            database: self.database(),
+        }))
     }
 }
 
 fn get<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let key = input.key()?;
     input.response_builder.read = read(&mut input.head, input.method);
-    Ok(Operation::Run(match input.query.take_revision("rev")? {
+    Ok(RequestKind::Run(match input.query.take_revision("rev")? {
         Some(revision) => Command::GetAt { key, revision },
         None => Command::Get { key },
     }))
@@ -386,7 +392,7 @@ fn put<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.response_builder.returning = returning;
 
     let content_type = content_type.filter(|content_type| content_type.as_str() != ContentType::DEFAULT);
-    Ok(Operation::Put(Put { key, content_type, ttl, condition, returning }))
+    Ok(RequestKind::Put(Put { key, content_type, ttl, condition, returning }))
 }
 
 fn delete<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -395,7 +401,7 @@ fn delete<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     // A deleted key has no new value to return.
     input.response_builder.returning = single_key::returning(false, &mut input.query)?;
     let delete = Command::Delete(Delete { key: key.clone(), condition });
-    Ok(Operation::Run(single_key::with_read(delete, key, input.response_builder.returning)))
+    Ok(RequestKind::Run(single_key::with_read(delete, key, input.response_builder.returning)))
 }
 
 fn get_many<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -432,30 +438,30 @@ fn delete_prefix<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
         return Err(Problem::new(BAD_HEADER, "deleting by prefix does not accept If-Match or If-None-Match"));
     }
     match input.query.take_deletion()? {
-        Some(prefix) => Ok(Operation::DeletePrefix(prefix.in_database(input.database()))),
+        Some(prefix) => Ok(RequestKind::DeletePrefix(prefix.in_database(input.database()))),
         None => input.run(Command::Clear),
     }
 }
 
 fn ttl<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Run(Command::Peek { key: input.key()? }))
+    Ok(RequestKind::Run(Command::Peek { key: input.key()? }))
 }
 
 fn set_ttl<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(input)?;
-    Ok(Operation::Run(single_key::expire(key, input.head.ttl, &mut input.query, condition)?))
+    Ok(RequestKind::Run(single_key::expire(key, input.head.ttl, &mut input.query, condition)?))
 }
 
 fn delete_ttl<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(input)?;
-    Ok(Operation::Run(single_key::with_expiry(key, Ttl::None, condition)))
+    Ok(RequestKind::Run(single_key::with_expiry(key, Ttl::None, condition)))
 }
 
 fn increment<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(input)?;
     input.response_builder.is_increment = true;
-    Ok(Operation::Run(single_key::increment(key, input.head.ttl, &mut input.query, condition)?))
+    Ok(RequestKind::Run(single_key::increment(key, input.head.ttl, &mut input.query, condition)?))
 }
 
 /// Parses the key, condition and response options of a request that modifies one key.
@@ -467,39 +473,42 @@ fn changed<'a>(input: &mut RouteInput<'a, '_>) -> Result<(Key<'a>, Condition), P
 
 fn history<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Run(Command::History { key: input.key()? }))
+    Ok(RequestKind::Run(Command::History { key: input.key()? }))
 }
 
 fn rollback<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let format = input.message_format()?;
     let condition = input.condition()?;
     let key = input.key()?;
-    Ok(Operation::Rollback(Rollback::new(key, condition, format)))
+    Ok(RequestKind::Rollback(Rollback::new(key, condition, format)))
 }
 
 fn begin<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Begin(Begin { database: input.selection.and_then(Selection::one), format: input.message_format()? }))
+    Ok(RequestKind::Begin(Begin {
+        database: input.selection.and_then(Selection::one),
+        format: input.message_format()?,
+    }))
 }
 
 fn commit<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    input.transaction().map(Operation::Commit)
+    input.transaction().map(RequestKind::Commit)
 }
 
 fn abort<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    input.transaction().map(Operation::RollBack)
+    input.transaction().map(RequestKind::RollBack)
 }
 
 fn watch<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let watch = Watch::read(input.database(), &mut input.query, input.headers)?;
-    Ok(Operation::Watch(if input.is_routed { watch } else { watch.resumed(input.headers)? }))
+    Ok(RequestKind::Watch(if input.is_routed { watch } else { watch.resumed(input.headers)? }))
 }
 
 fn export<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Export::read(input.selection, &mut input.query, input.headers).map(Operation::Export)
+    Export::read(input.selection, &mut input.query, input.headers).map(RequestKind::Export)
 }
 
 fn import<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Import(Import::read(&mut input.query, input.headers)?, input.selection.and_then(Selection::one)))
+    Ok(RequestKind::Import(Import::read(&mut input.query, input.headers)?, input.selection.and_then(Selection::one)))
 }

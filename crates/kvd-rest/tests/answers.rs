@@ -8,7 +8,7 @@ use kvd_rest::body::{
     DurabilityStats, Format, Found, GetItem, InfoAnswer, InfoLimits, ItemMeta, MemoryStats, Message, OperationStats,
     StatsAnswer,
 };
-use kvd_rest::request::{Operation, Request};
+use kvd_rest::request::{Request, RequestKind};
 use kvd_rest::response::{ResponseBuilder, StoreContext};
 use kvd_types::{Command, ContentType, Entry, Limits, Reply, Revision};
 
@@ -109,7 +109,7 @@ fn single_key_write_has_no_response_body() {
         let reply = Reply::Set { revision: Revision(57), created };
         with_request("PUT /v1/keys/a", &[], |request| {
             let Request { operation, response_builder, .. } = request.unwrap();
-            let Operation::Put(put) = operation else { panic!() };
+            let RequestKind::Put(put) = operation else { panic!() };
             written(&response_builder.respond(STORE, &put.command(value), reply).unwrap())
         })
     };
@@ -255,9 +255,9 @@ fn report(line: &str, lines: &[(&str, &str)]) -> Response<Bytes> {
     with_request(line, lines, |request| {
         let Request { operation, response_builder, .. } = request.unwrap();
         match operation {
-            Operation::Stats => response_builder.stats(&stats()),
-            Operation::Info => response_builder.info(&info()),
-            Operation::Healthz | Operation::Readyz | Operation::Synced => response_builder.probe(None),
+            RequestKind::Stats => response_builder.stats(&stats()),
+            RequestKind::Info => response_builder.info(&info()),
+            RequestKind::Healthz | RequestKind::Readyz | RequestKind::Synced => response_builder.probe(None),
             other => panic!("{other:?}"),
         }
     })

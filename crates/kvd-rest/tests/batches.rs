@@ -6,7 +6,7 @@ use http::Method;
 use kvd_rest::body::Format::{self, Cbor, Json};
 use kvd_rest::body::encode_request;
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{Operation, parse};
+use kvd_rest::request::{RequestKind, parse};
 use kvd_types::{Command, Condition, ContentType, Delete, Key, Limits, Revision, Set, Ttl};
 
 use crate::support::{batch, etag, expect_problem, headers, key, status_and_code, with_request};
@@ -103,7 +103,7 @@ fn keys_are_borrowed_from_the_body_and_values_are_not() {
     let body = br#"{"items":[{"key":"plain","value":"v"},{"key":"\u0061","value":"v"}]}"#;
     with_request("POST /v1/mset", &[], |request| {
         let mut request = request.unwrap();
-        let Operation::Batch(batch) = request.operation else { panic!() };
+        let RequestKind::Batch(batch) = request.operation else { panic!() };
         let Command::MultiSet { sets } = batch.command(body, &mut request.response_builder).unwrap() else { panic!() };
         let inside = |bytes: &[u8]| body.as_ptr_range().contains(&bytes.as_ptr());
         assert!(inside(sets[0].key.as_bytes()), "a key is borrowed without allocating");
@@ -318,7 +318,7 @@ fn item_limit_is_enforced_while_parsing() {
         let uri = target.parse().unwrap();
         let headers = headers(&[("content-type", format.content_type())]);
         let mut request = parse(&Method::POST, &uri, &headers, &limits).unwrap();
-        let Operation::Batch(batch) = request.operation else { panic!() };
+        let RequestKind::Batch(batch) = request.operation else { panic!() };
         batch.command(body, &mut request.response_builder).map(drop)
     };
 
@@ -369,7 +369,7 @@ fn body_must_have_a_supported_content_type() {
         let lines: Vec<_> = content_type.into_iter().map(|value| ("content-type", value)).collect();
         with_request("POST /v1/mget", &lines, |request| {
             let mut request = request.unwrap();
-            let Operation::Batch(batch) = request.operation else { panic!() };
+            let RequestKind::Batch(batch) = request.operation else { panic!() };
             assert!(batch.command(json, &mut request.response_builder).is_ok(), "{content_type:?}");
         });
     }
@@ -421,7 +421,7 @@ fn only_command_in_borrows_short_values_from_the_body() {
         let body = Bytes::from(encode_request(&Command::MultiSet { sets: sets.clone() }, format).unwrap().body);
         with_request("POST /v1/mset", &[("content-type", format.content_type())], |request| {
             let mut request = request.unwrap();
-            let Operation::Batch(batch) = request.operation else { panic!("expected a batch") };
+            let RequestKind::Batch(batch) = request.operation else { panic!("expected a batch") };
             let lie_in_body = |command| {
                 let Ok(Command::MultiSet { sets: decoded }) = command else { panic!("expected a multi-set") };
                 assert_eq!(decoded, sets);

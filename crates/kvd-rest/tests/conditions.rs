@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kvd_rest::condition::to_header;
-use kvd_rest::request::Operation;
+use kvd_rest::request::RequestKind;
 use kvd_types::{Command, Condition, Entry, Reply, Revision};
 
 use crate::support::{STORE, etag, expect_problem, run, status_and_code, with_request};
@@ -19,7 +19,7 @@ fn condition_of(command: Command<'_>) -> Condition {
 /// Returns the condition that the headers produce for a PUT, and checks that a DELETE gets the same condition.
 fn of_write(lines: &[(&str, &str)]) -> Condition {
     let put = with_request("PUT /v1/keys/a", lines, |request| match request.unwrap().operation {
-        Operation::Put(put) => condition_of(put.command(Bytes::new())),
+        RequestKind::Put(put) => condition_of(put.command(Bytes::new())),
         other => panic!("{other:?}"),
     });
     assert_eq!(put, condition_of(run("DELETE /v1/k64/YQ", lines).0));

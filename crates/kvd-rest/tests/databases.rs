@@ -3,7 +3,7 @@
 
 use kvd_rest::body::Format;
 use kvd_rest::database::{Selection, of_command};
-use kvd_rest::request::Operation;
+use kvd_rest::request::RequestKind;
 use kvd_types::{Database, Databases};
 
 use crate::support::{batch, expect_problem, status_and_code, with_request};
@@ -41,17 +41,17 @@ fn databases(line: &str, body: &'static str) -> Databases {
     with_request(line, &[], |request| {
         let mut request = request.unwrap();
         match request.operation {
-            Operation::Run(command) => of_command(&command),
-            Operation::Put(put) => of_command(&put.command(body.into())),
-            Operation::Batch(batch) => {
+            RequestKind::Run(command) => of_command(&command),
+            RequestKind::Put(put) => of_command(&put.command(body.into())),
+            RequestKind::Batch(batch) => {
                 of_command(&batch.command(body.as_bytes(), &mut request.response_builder).unwrap())
             }
-            Operation::Rollback(rollback) => of_command(&rollback.command(body.as_bytes()).unwrap()),
-            Operation::DeletePrefix(prefix) => prefix.database().into(),
-            Operation::Begin(begin) => begin.database.unwrap().into(),
-            Operation::Watch(watch) => watch.filter.database().into(),
-            Operation::Export(export) => export.databases(),
-            Operation::Import(_, target) => target.unwrap().into(),
+            RequestKind::Rollback(rollback) => of_command(&rollback.command(body.as_bytes()).unwrap()),
+            RequestKind::DeletePrefix(prefix) => prefix.database().into(),
+            RequestKind::Begin(begin) => begin.database.unwrap().into(),
+            RequestKind::Watch(watch) => watch.filter.database().into(),
+            RequestKind::Export(export) => export.databases(),
+            RequestKind::Import(_, target) => target.unwrap().into(),
             other => panic!("{other:?}"),
         }
     })

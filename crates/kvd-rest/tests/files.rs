@@ -5,7 +5,7 @@ use kvd_rest::body::Format;
 use kvd_rest::export::{Export, ExportEncoder, KeyRecords};
 use kvd_rest::import::{Import, ImportChunk, ImportMode, ImportReader, format_of, items_at_end};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::Operation;
+use kvd_rest::request::RequestKind;
 use kvd_types::{Condition, Databases, Entry, Expiry, Key, Now, PageItem, Revision, Set, Ttl};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -239,7 +239,7 @@ fn export_and_import_urls_round_trip() {
             let expected = Export { prefix: prefix.clone(), all_databases: false, sorted, format };
             let accept = [("accept", format.sequence_type())];
             with_request(&format!("GET {}", expected.url()), &accept, |request| {
-                let Operation::Export(export) = request.unwrap().operation else { panic!("expected an export") };
+                let RequestKind::Export(export) = request.unwrap().operation else { panic!("expected an export") };
                 assert_eq!(export, expected);
             });
         }
@@ -248,7 +248,7 @@ fn export_and_import_urls_round_trip() {
     for mode in [ImportMode::Upsert, ImportMode::Insert, ImportMode::Replace] {
         let expected = Import { mode, skip: 7, format: Format::Cbor };
         with_request(&format!("POST {}", expected.url()), &[("content-type", "application/cbor-seq")], |request| {
-            let Operation::Import(import, None) = request.unwrap().operation else { panic!("expected an import") };
+            let RequestKind::Import(import, None) = request.unwrap().operation else { panic!("expected an import") };
             assert_eq!(import, expected);
         });
     }
@@ -266,7 +266,7 @@ fn file_format_is_negotiated_strictly() {
     for (accept, format) in table {
         let accept: &[(&str, &str)] = if accept.is_empty() { &[] } else { &[("accept", accept)] };
         with_request("GET /v1/export", accept, |request| {
-            let Operation::Export(export) = request.unwrap().operation else { panic!("expected an export") };
+            let RequestKind::Export(export) = request.unwrap().operation else { panic!("expected an export") };
             assert_eq!(export.format, format, "{accept:?}");
             let head = export.head(EPOCH, Revision(57), Databases::NONE);
             assert_eq!(head.headers()["content-type"], format.sequence_type());

@@ -3,7 +3,7 @@
 use kvd_rest::body::{Format, HistoryAnswer, Message, SetItem, encode_rollback};
 use kvd_rest::path::{KeyForm, form_below, form_in_header};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{Operation, Request};
+use kvd_rest::request::{Request, RequestKind};
 use kvd_rest::response::ResponseBuilder;
 use kvd_types::{
     Command, Condition, Entry, Error, Expiry, HistoryItem, KEY_HEAD_BYTES_MAX, Reason, Reply, Revision, Rollback,
@@ -16,7 +16,7 @@ fn rollback(line: &str, lines: &[(&str, &str)], body: &[u8]) -> Result<(Command<
     with_request(line, lines, |request| {
         let Request { operation, response_builder, .. } =
             request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
-        let Operation::Rollback(rollback) = operation else { panic!("{line} is not a rollback") };
+        let RequestKind::Rollback(rollback) = operation else { panic!("{line} is not a rollback") };
         Ok((rollback.command(body)?.into_owned(), response_builder))
     })
 }

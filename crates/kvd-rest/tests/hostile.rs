@@ -10,7 +10,7 @@ use kvd_rest::body::{
 use kvd_rest::origin::HostAllowlist;
 use kvd_rest::path::{decode, decode_base64url};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{Operation, parse};
+use kvd_rest::request::{RequestKind, parse};
 use kvd_types::{Command, Entry, Limits, Reply, Revision};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -72,7 +72,7 @@ proptest! {
         let method: Method = method.parse().unwrap();
         let _ = HostAllowlist::new(["db.example"]).unwrap().check(Version::HTTP_11, &method, &uri, &headers);
         if let Ok(request) = parse(&method, &uri, &headers, &Limits::DEFAULT)
-            && let Operation::Run(command @ Command::Get { .. }) = request.operation
+            && let RequestKind::Run(command @ Command::Get { .. }) = request.operation
         {
             let value = Bytes::from_static(b"0123456789");
             let entry = Entry { value, collection: None, content_type: None, expiry: None, revision: Revision(3) };

@@ -2,7 +2,7 @@
 
 use kvd_rest::body::ListAnswer;
 use kvd_rest::query::{for_deletion, for_list, for_sorted_list};
-use kvd_rest::request::Operation;
+use kvd_rest::request::RequestKind;
 use kvd_types::{
     Command, Cursor, Entry, Epoch, Expiry, Key, List, ListSorted, ListValues, Page, PageItem, Reply, Revision,
     SortedPage,
@@ -255,8 +255,8 @@ fn sorted_page_has_items_and_common_prefixes() {
 fn bulk_delete_requires_an_explicit_prefix_or_all() {
     let deleted_prefix = |target: &str| {
         with_request(&format!("DELETE {target}"), &[], |request| match request.unwrap().operation {
-            Operation::DeletePrefix(prefix) => Some(prefix.into_owned()),
-            Operation::Run(Command::Clear) => None,
+            RequestKind::DeletePrefix(prefix) => Some(prefix.into_owned()),
+            RequestKind::Run(Command::Clear) => None,
             other => panic!("{other:?}"),
         })
     };

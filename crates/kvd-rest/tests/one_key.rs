@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvd_rest::body::Format::{Cbor, Json};
 use kvd_rest::body::{IncrementAnswer, Message, TtlAnswer};
 use kvd_rest::path::{KeyForm, form_below};
-use kvd_rest::request::Operation;
+use kvd_rest::request::RequestKind;
 use kvd_rest::response::ResponseBuilder;
 use kvd_rest::ttl;
 use kvd_types::{
@@ -19,7 +19,7 @@ use crate::support::{STORE, etag, expect_problem, key, run, status_and_code, wit
 fn put(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, ResponseBuilder) {
     with_request(line, lines, |request| {
         let request = request.unwrap_or_else(|problem| panic!("{line} {lines:?}: {problem:?}"));
-        let Operation::Put(put) = request.operation else { panic!() };
+        let RequestKind::Put(put) = request.operation else { panic!() };
         (put.command(Bytes::from_static(b"1")).into_owned(), request.response_builder)
     })
 }

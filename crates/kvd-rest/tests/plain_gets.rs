@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 use kvd_rest::caching;
 use kvd_rest::origin::HostAllowlist;
 use kvd_rest::plain_get::{HeadWriter, Next, Reader, Value};
-use kvd_rest::request::{self, Operation};
+use kvd_rest::request::{self, RequestKind};
 use kvd_rest::response::ResponseBuilder;
 use kvd_types::output::Output;
 use kvd_types::{Command, Entry, Key, Limits, Reply, Revision};
@@ -231,7 +231,7 @@ proptest! {
 
         access().check(Version::HTTP_11, &method, &uri, &headers).unwrap();
         let general = request::parse(&method, &uri, &headers, &Limits::DEFAULT).unwrap();
-        let is_same_get = matches!(&general.operation, Operation::Run(Command::Get { key }) if *key == fast_key);
+        let is_same_get = matches!(&general.operation, RequestKind::Run(Command::Get { key }) if *key == fast_key);
         prop_assert!(is_same_get, "{:?}", general);
         prop_assert!(general.transaction.is_none());
         prop_assert_eq!(format!("{:?}", general.response_builder), format!("{:?}", ResponseBuilder::default()));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 use kvd_rest::origin::HostAllowlist;
 use kvd_rest::plain_put;
-use kvd_rest::request::{self, Operation};
+use kvd_rest::request::{self, RequestKind};
 use kvd_rest::response::ResponseBuilder;
 use kvd_types::{Command, Limits, Ttl};
 use proptest::prelude::*;
@@ -67,7 +67,7 @@ proptest! {
         let builder = format!("{:?}", general.response_builder).replace("is_read: false", "is_read: true");
         prop_assert_eq!(builder, format!("{:?}", ResponseBuilder::default()));
         prop_assert!(general.transaction.is_none());
-        let Operation::Put(put) = general.operation else { panic!("{text}") };
+        let RequestKind::Put(put) = general.operation else { panic!("{text}") };
         prop_assert_eq!(put.command(Bytes::from_static(b"hello")), Command::Set(fast.set));
     }
 }

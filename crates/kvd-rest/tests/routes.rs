@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kvd_rest::path::{BadKey, decode};
-use kvd_rest::request::{Operation, check_unused_body};
+use kvd_rest::request::{RequestKind, check_unused_body};
 use kvd_types::{Command, Delete, Limit};
 
 use crate::support::{expect_problem, key, operation_name, run, status_and_code, with_request};
@@ -190,7 +190,7 @@ fn each_route_maps_to_its_operation() {
 fn a_put_stores_the_content_type_it_was_given() {
     let stored = |lines: &[(&str, &str)]| {
         with_request("PUT /v1/keys/a", lines, |request| {
-            let Operation::Put(put) = request.unwrap().operation else { panic!() };
+            let RequestKind::Put(put) = request.unwrap().operation else { panic!() };
             let Command::Set(set) = put.command(Bytes::from_static(b"1")) else { panic!() };
             assert_eq!((set.key, set.value), (key("a"), Bytes::from_static(b"1")));
             set.content_type.map(|content_type| content_type.as_str().to_owned())
@@ -224,7 +224,7 @@ fn unknown_route_is_not_reported_as_a_missing_key() {
 fn options_asterisk_lists_the_supported_methods() {
     with_request("OPTIONS *", &[], |request| {
         let request = request.unwrap();
-        assert!(matches!(request.operation, Operation::Options));
+        assert!(matches!(request.operation, RequestKind::Options));
         let response = request.response_builder.options();
         assert_eq!((response.status().as_u16(), response.body().len()), (200, 0));
         assert_eq!(response.headers()["allow"], "GET, HEAD, PUT, POST, DELETE");

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use kvd_rest::body::{Format, Message};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{Operation, Request, parse};
+use kvd_rest::request::{Request, RequestKind, parse};
 use kvd_rest::response::{ResponseBuilder, StoreContext};
 use kvd_types::{Command, Epoch, Etag, Key, Limits, Now, Revision};
 
@@ -54,56 +54,56 @@ pub(crate) fn status_and_code(problem: &Problem) -> (u16, &str) {
 
 /// Returns a short name for an operation. The match is exhaustive, so a new operation must be added here, and then to
 /// openapi.json.
-pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
+pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
     match operation {
-        Operation::Run(Command::Get { .. }) => "get",
-        Operation::Run(Command::Delete(_)) => "delete",
-        Operation::Run(Command::List(_)) => "list",
-        Operation::Run(Command::Peek { .. }) => "peek",
-        Operation::Run(Command::Modify(_)) => "modify",
-        Operation::Run(Command::Clear) => "clear",
-        Operation::Run(Command::ListSorted(_)) => "sorted list",
-        Operation::Run(Command::GetAt { .. }) => "get at",
-        Operation::Run(Command::History { .. }) => "history",
-        Operation::Rollback(_) => "rollback",
-        Operation::Run(Command::Operation(_)) => "pop",
-        Operation::Run(Command::Transfer(_)) => "transfer",
-        Operation::ChangeMembers(_) => "change members",
-        Operation::Run(_) => "another command",
-        Operation::DeletePrefix(_) => "delete prefix",
-        Operation::Begin(_) => "begin",
-        Operation::Commit(_) => "commit",
-        Operation::RollBack(_) => "roll back",
-        Operation::Put(_) => "put",
-        Operation::Batch(_) => "batch",
-        Operation::Watch(_) => "watch",
-        Operation::Stats => "stats",
-        Operation::Metrics => "metrics",
-        Operation::Samples(_) => "samples",
-        Operation::Popular(_) => "popular",
-        Operation::Slow(_) => "slow",
-        Operation::ClearSlow => "clear slow",
-        Operation::Reload => "reload",
-        Operation::Info => "info",
-        Operation::Cluster => "cluster",
-        Operation::Health => "health",
-        Operation::Partitions => "partitions",
-        Operation::Lead(_) => "lead",
-        Operation::Tokens => "tokens",
-        Operation::CreateTokens => "create tokens",
-        Operation::RevokeToken(_) => "revoke token",
-        Operation::Remove(_) => "remove",
-        Operation::Access => "access",
-        Operation::SetAccess => "set access",
-        Operation::Whoami => "whoami",
-        Operation::Settings => "settings",
-        Operation::Healthz => "healthz",
-        Operation::Readyz | Operation::Synced => "readyz",
-        Operation::Snapshot { .. } => "snapshot",
-        Operation::Export(_) => "export",
-        Operation::Import(..) => "import",
-        Operation::OpenApi => "openapi",
-        Operation::Options => "options",
+        RequestKind::Run(Command::Get { .. }) => "get",
+        RequestKind::Run(Command::Delete(_)) => "delete",
+        RequestKind::Run(Command::List(_)) => "list",
+        RequestKind::Run(Command::Peek { .. }) => "peek",
+        RequestKind::Run(Command::Modify(_)) => "modify",
+        RequestKind::Run(Command::Clear) => "clear",
+        RequestKind::Run(Command::ListSorted(_)) => "sorted list",
+        RequestKind::Run(Command::GetAt { .. }) => "get at",
+        RequestKind::Run(Command::History { .. }) => "history",
+        RequestKind::Rollback(_) => "rollback",
+        RequestKind::Run(Command::Operation(_)) => "pop",
+        RequestKind::Run(Command::Transfer(_)) => "transfer",
+        RequestKind::ChangeMembers(_) => "change members",
+        RequestKind::Run(_) => "another command",
+        RequestKind::DeletePrefix(_) => "delete prefix",
+        RequestKind::Begin(_) => "begin",
+        RequestKind::Commit(_) => "commit",
+        RequestKind::RollBack(_) => "roll back",
+        RequestKind::Put(_) => "put",
+        RequestKind::Batch(_) => "batch",
+        RequestKind::Watch(_) => "watch",
+        RequestKind::Stats => "stats",
+        RequestKind::Metrics => "metrics",
+        RequestKind::Samples(_) => "samples",
+        RequestKind::Popular(_) => "popular",
+        RequestKind::Slow(_) => "slow",
+        RequestKind::ClearSlow => "clear slow",
+        RequestKind::Reload => "reload",
+        RequestKind::Info => "info",
+        RequestKind::Cluster => "cluster",
+        RequestKind::Health => "health",
+        RequestKind::Partitions => "partitions",
+        RequestKind::Lead(_) => "lead",
+        RequestKind::Tokens => "tokens",
+        RequestKind::CreateTokens => "create tokens",
+        RequestKind::RevokeToken(_) => "revoke token",
+        RequestKind::Remove(_) => "remove",
+        RequestKind::Access => "access",
+        RequestKind::SetAccess => "set access",
+        RequestKind::Whoami => "whoami",
+        RequestKind::Settings => "settings",
+        RequestKind::Healthz => "healthz",
+        RequestKind::Readyz | RequestKind::Synced => "readyz",
+        RequestKind::Snapshot { .. } => "snapshot",
+        RequestKind::Export(_) => "export",
+        RequestKind::Import(..) => "import",
+        RequestKind::OpenApi => "openapi",
+        RequestKind::Options => "options",
     }
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn run(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, Resp
         let Request { operation, response_builder, .. } =
             request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
         match operation {
-            Operation::Run(command) => (command.into_owned(), response_builder),
+            RequestKind::Run(command) => (command.into_owned(), response_builder),
             other => panic!("{line} is {other:?}"),
         }
     })
@@ -124,7 +124,7 @@ pub(crate) fn batch(line: &str, format: Format, body: &[u8]) -> Result<(Command<
     with_request(line, &[("content-type", format.content_type())], |request| {
         let Request { operation, mut response_builder, .. } =
             request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
-        let Operation::Batch(batch) = operation else { panic!("{line} is not a batch") };
+        let RequestKind::Batch(batch) = operation else { panic!("{line} is not a batch") };
         Ok((batch.command(body, &mut response_builder)?.into_owned(), response_builder))
     })
 }

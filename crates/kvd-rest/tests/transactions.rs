@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvd_rest::body::Format::{self, Cbor, Json};
 use kvd_rest::body::{BeginAnswer, CommitAnswer, Message, OpResult, TransactionAnswer, encode_begin};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{Operation, parse};
+use kvd_rest::request::{RequestKind, parse};
 use kvd_rest::response::ResponseBuilder;
 use kvd_rest::transaction::{Mode, TransactionId};
 use kvd_types::{
@@ -144,7 +144,7 @@ fn operation_limit_is_enforced_while_parsing() {
         let uri = "/v1/txn".parse().unwrap();
         let headers = headers(&[]);
         let mut request = parse(&http::Method::POST, &uri, &headers, &limits).unwrap();
-        let Operation::Batch(batch) = request.operation else { panic!() };
+        let RequestKind::Batch(batch) = request.operation else { panic!() };
         batch.command(body, &mut request.response_builder).map(drop)
     };
 
@@ -311,7 +311,7 @@ fn interactive_transaction_routes_are_parsed() {
     for format in [Json, Cbor] {
         for mode in [Mode::ReadOnly, Mode::ReadWrite] {
             with_request("POST /v1/tx", &[("content-type", format.content_type())], |request| {
-                let Operation::Begin(begin) = request.unwrap().operation else { panic!() };
+                let RequestKind::Begin(begin) = request.unwrap().operation else { panic!() };
                 assert_eq!(begin.mode(&encode_begin(mode, format)), Ok(mode));
             });
         }
@@ -319,7 +319,7 @@ fn interactive_transaction_routes_are_parsed() {
 
     with_request("POST /v1/tx", &[], |request| {
         let request = request.unwrap();
-        let Operation::Begin(begin) = request.operation else { panic!() };
+        let RequestKind::Begin(begin) = request.operation else { panic!() };
         assert_eq!(begin.mode(br#"{"mode":"read-only"}"#), Ok(Mode::ReadOnly));
         for body in ["{}", "[]", r#"["read-only"]"#, r#"{"mode":"Read-Only"}"#, r#"{"mode":"read-only","x":1}"#, "null"]
         {
@@ -343,7 +343,7 @@ fn interactive_transaction_routes_are_parsed() {
 
     with_request(&format!("POST /v1/tx/{ID}/commit"), &[], |request| {
         let request = request.unwrap();
-        assert!(matches!(request.operation, Operation::Commit(id) if id.to_string() == ID));
+        assert!(matches!(request.operation, RequestKind::Commit(id) if id.to_string() == ID));
         let response = request.response_builder.committed(Revision(60));
         assert_eq!(response.body(), r#"{"revision":60}"#);
         assert_eq!(CommitAnswer::decode(Json, response.body()), Ok(CommitAnswer { revision: Revision(60) }));
@@ -351,7 +351,7 @@ fn interactive_transaction_routes_are_parsed() {
 
     with_request(&format!("DELETE /v1/tx/{ID}"), &[], |request| {
         let request = request.unwrap();
-        assert!(matches!(request.operation, Operation::RollBack(id) if id.to_string() == ID));
+        assert!(matches!(request.operation, RequestKind::RollBack(id) if id.to_string() == ID));
         assert_eq!(request.response_builder.done().status().as_u16(), 204);
     });
 

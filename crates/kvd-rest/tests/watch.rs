@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kvd_rest::body::{Format, Message, WatchCommit, WatchEvent, WatchLagged};
-use kvd_rest::request::Operation;
+use kvd_rest::request::RequestKind;
 use kvd_rest::watch::{CommitEncoder, Filter, Watch, head, write_lagged, write_position};
 use kvd_types::{ContentType, Effect, Key, Reason, Revision};
 use proptest::collection::vec;
@@ -16,7 +16,7 @@ fn watch(line: &str, lines: &[(&str, &str)]) -> Watch<'static> {
     with_request(line, lines, |request| {
         let request = request.unwrap_or_else(|problem| panic!("{line} {lines:?}: {problem:?}"));
         assert_eq!(request.response_builder.is_head(), line.starts_with("HEAD"));
-        let Operation::Watch(watch) = request.operation else { panic!("{line} is not a watch") };
+        let RequestKind::Watch(watch) = request.operation else { panic!("{line} is not a watch") };
         Watch { filter: watch.filter.into_owned(), ..watch }
     })
 }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, Uri};
 use kvd_client::{ItemProblem, Set};
 use kvd_rest::body::Format;
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{self, Operation};
+use kvd_rest::request::{self, RequestKind};
 use kvd_types::text::{self, lines};
 use kvd_types::{Command, Limits};
 use serde::de::IgnoredAny;
@@ -240,7 +240,7 @@ fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(format.content_type()))]);
     let url = Uri::from_static("/v1/mset");
     let mut request = request::parse(&Method::POST, &url, &headers, &Limits::DEFAULT)?;
-    let Operation::Batch(batch) = request.operation else {
+    let RequestKind::Batch(batch) = request.operation else {
         unreachable!("POST /v1/mset is a batch");
     };
     match batch.command(bytes, &mut request.response_builder)?.into_owned() {

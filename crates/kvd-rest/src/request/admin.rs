@@ -1,6 +1,6 @@
 //! Parsers for the status and administration routes.
 
-use super::{Operation, Read, RouteInput};
+use super::{Read, RequestKind, RouteInput};
 use crate::body::Format;
 use crate::code::BAD_QUERY;
 use crate::problem::Problem;
@@ -12,86 +12,86 @@ const ENTRIES_MAX: usize = 10_000;
 
 pub(super) fn stats<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Stats)
+    Ok(RequestKind::Stats)
 }
 
 pub(super) fn info<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Info)
+    Ok(RequestKind::Info)
 }
 
 pub(super) fn cluster<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Cluster)
+    Ok(RequestKind::Cluster)
 }
 
 pub(super) fn health<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Health)
+    Ok(RequestKind::Health)
 }
 
 pub(super) fn partitions<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Partitions)
+    Ok(RequestKind::Partitions)
 }
 
 pub(super) fn lead<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    input.query.take_member().map(Operation::Lead)
+    input.query.take_member().map(RequestKind::Lead)
 }
 
 pub(super) fn remove<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    input.query.take_member().map(Operation::Remove)
+    input.query.take_member().map(RequestKind::Remove)
 }
 
 pub(super) fn tokens<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Tokens)
+    Ok(RequestKind::Tokens)
 }
 
 pub(super) fn create_tokens<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::CreateTokens)
+    Ok(RequestKind::CreateTokens)
 }
 
 pub(super) fn revoke_token<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    input.query.take_name().map(Operation::RevokeToken)
+    input.query.take_name().map(RequestKind::RevokeToken)
 }
 
 pub(super) fn access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Access)
+    Ok(RequestKind::Access)
 }
 
 pub(super) fn set_access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::SetAccess)
+    Ok(RequestKind::SetAccess)
 }
 
 pub(super) fn whoami<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.negotiate_response(Format::Json)?;
-    Ok(Operation::Whoami)
+    Ok(RequestKind::Whoami)
 }
 
 pub(super) fn snapshot<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Snapshot { wait: input.query.take_wait()? })
+    Ok(RequestKind::Snapshot { wait: input.query.take_wait()? })
 }
 
 pub(super) fn metrics<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Metrics)
+    Ok(RequestKind::Metrics)
 }
 
 pub(super) fn samples<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let since_ms = input.query.take("since").map_or(Some(0), |text| digits(&text));
     let expected = "`since` must be a time in Unix milliseconds, such as the `time_ms` of the last sample";
-    since_ms.map(Operation::Samples).ok_or_else(|| Problem::new(BAD_QUERY, expected))
+    since_ms.map(RequestKind::Samples).ok_or_else(|| Problem::new(BAD_QUERY, expected))
 }
 
 pub(super) fn popular<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    take_limit(&mut input.query).map(Operation::Popular)
+    take_limit(&mut input.query).map(RequestKind::Popular)
 }
 
 pub(super) fn slow<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    take_limit(&mut input.query).map(Operation::Slow)
+    take_limit(&mut input.query).map(RequestKind::Slow)
 }
 
 pub(super) fn clear_slow<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::ClearSlow)
+    Ok(RequestKind::ClearSlow)
 }
 
 fn take_limit(query: &mut Query<'_>) -> Result<usize, Problem> {
@@ -102,25 +102,25 @@ fn take_limit(query: &mut Query<'_>) -> Result<usize, Problem> {
 }
 
 pub(super) fn reload<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Reload)
+    Ok(RequestKind::Reload)
 }
 
 pub(super) fn settings<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Settings)
+    Ok(RequestKind::Settings)
 }
 
 pub(super) fn healthz<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Healthz)
+    Ok(RequestKind::Healthz)
 }
 
 pub(super) fn readyz<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     match input.query.take("synced").as_deref() {
-        None => Ok(Operation::Readyz),
-        Some(b"" | b"true") => Ok(Operation::Synced),
+        None => Ok(RequestKind::Readyz),
+        Some(b"" | b"true") => Ok(RequestKind::Synced),
         Some(_) => Err(Problem::new(BAD_QUERY, "`synced` must have no value, or be `true`")),
     }
 }
 
 pub(super) fn openapi<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::OpenApi)
+    Ok(RequestKind::OpenApi)
 }

@@ -2,7 +2,7 @@
 
 use http::Method;
 
-use super::{Operation, RouteInput};
+use super::{RequestKind, RouteInput};
 use crate::database::DbField;
 use crate::problem::Problem;
 
@@ -31,7 +31,7 @@ pub(crate) struct Endpoint {
     /// The error statuses in addition to those that any route can return.
     pub(crate) error_statuses: &'static [u16],
     /// The parser that converts a request to an operation.
-    pub(super) read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
+    pub(super) read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<RequestKind<'a>, Problem>,
 }
 
 /// The kind of request body that a route accepts.
@@ -83,7 +83,7 @@ pub(super) const fn endpoint(
     method: Method,
     name: &'static str,
     summary: &'static str,
-    read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
+    read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<RequestKind<'a>, Problem>,
 ) -> Endpoint {
     Endpoint {
         method,

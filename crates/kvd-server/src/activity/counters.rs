@@ -7,7 +7,7 @@ use std::sync::{Mutex, OnceLock};
 use kvd_store::locked;
 use kvd_store::timing::{Distribution, Histogram};
 
-use super::operation::{Operation, Protocol};
+use super::label::{Protocol, RequestLabel};
 
 /// The number of distinct Redis error codes that a worker counts. Scripts can invent codes, so there must be a limit.
 const CODES_MAX: usize = 128;
@@ -44,7 +44,7 @@ pub(crate) struct Counter(AtomicU64);
 #[derive(Clone, Default)]
 pub(crate) struct Totals {
     /// The operations that have been requested.
-    pub(crate) operations: BTreeMap<Operation, OperationTotals>,
+    pub(crate) operations: BTreeMap<RequestLabel, OperationTotals>,
     /// The number of Redis error replies by code, such as `ERR` or `NOPERM`.
     pub(crate) resp_errors: BTreeMap<String, u64>,
     http_errors: u64,
@@ -84,14 +84,14 @@ impl OperationCounters {
 
 impl Default for WorkerCounters {
     fn default() -> WorkerCounters {
-        let operations = Operation::all().map(|_| OperationCounters::default()).collect();
+        let operations = RequestLabel::all().map(|_| OperationCounters::default()).collect();
         WorkerCounters { operations, http_errors: Counter::default(), resp_errors: Mutex::default() }
     }
 }
 
 impl WorkerCounters {
     #[inline]
-    pub(super) fn of(&self, operation: Operation) -> &OperationCounters {
+    pub(super) fn of(&self, operation: RequestLabel) -> &OperationCounters {
         &self.operations[operation.index()]
     }
 
@@ -115,7 +115,7 @@ impl WorkerCounters {
     }
 
     pub(super) fn add_to(&self, totals: &mut Totals) {
-        for (operation, counters) in Operation::all().zip(&self.operations) {
+        for (operation, counters) in RequestLabel::all().zip(&self.operations) {
             let requests @ 1.. = counters.requests.get() else { continue };
             let total = totals.operations.entry(operation).or_default();
             total.requests += requests;

@@ -14,8 +14,8 @@
 
 mod counters;
 mod hot_keys;
+mod label;
 mod logged_key;
-mod operation;
 mod recorder;
 mod sampler;
 mod samples;
@@ -31,7 +31,7 @@ use kvd_rest::body::StatsAnswer;
 use self::counters::WorkerCounters;
 pub(crate) use self::counters::{Counter, OperationTotals, Totals};
 use self::hot_keys::HotKeys;
-pub(crate) use self::operation::{Operation, Protocol};
+pub(crate) use self::label::{Protocol, RequestLabel};
 pub(crate) use self::recorder::{Finished, Recorder, SeeKey};
 pub(crate) use self::samples::INTERVAL;
 use self::samples::Samples;

@@ -18,7 +18,7 @@ use kvd_types::Database;
 
 use super::Activity;
 use super::counters::WorkerCounters;
-use super::operation::{Operation, Protocol};
+use super::label::{Protocol, RequestLabel};
 use super::sampler::Sampler;
 use super::slow_log::SlowKeys;
 
@@ -33,7 +33,7 @@ type EachKey<'a> = &'a dyn Fn(usize, SeeKey<'_>);
 
 /// A group of requests for one operation that have finished together.
 pub(crate) struct Finished<'a> {
-    pub(crate) operation: Operation,
+    pub(crate) operation: RequestLabel,
     pub(crate) count: usize,
     pub(crate) duration: Duration,
     pub(crate) client: Option<SocketAddr>,
@@ -52,7 +52,7 @@ pub(crate) struct Recorder {
 }
 
 struct FastGets {
-    operation: Operation,
+    operation: RequestLabel,
     sampler: Sampler,
     last_duration_us: Cell<u64>,
 }
@@ -60,7 +60,7 @@ struct FastGets {
 impl Recorder {
     pub(crate) fn new(activity: &Arc<Activity>, worker: usize) -> Recorder {
         let sampler = || Sampler::new(RandomState::new().hash_one(worker));
-        let gets = [Operation::of_command(Some(GET)), Operation::of_key_route(&Method::GET)]
+        let gets = [RequestLabel::of_command(Some(GET)), RequestLabel::of_key_route(&Method::GET)]
             .map(|operation| FastGets { operation, sampler: sampler(), last_duration_us: Cell::new(0) });
         let counters = Arc::clone(&activity.workers[worker]);
         Recorder { activity: Arc::clone(activity), worker, counters, gets, sampler: sampler() }
@@ -131,7 +131,7 @@ impl Recorder {
     /// Like [`Recorder::record`], but adds an operation to the slow log only if it is not in `logged` yet. One slow commit
     /// delays a whole pipeline, whose requests would otherwise displace all other entries.
     #[inline]
-    pub(crate) fn record_once(&self, finished: &Finished<'_>, logged: &mut Vec<Operation>) {
+    pub(crate) fn record_once(&self, finished: &Finished<'_>, logged: &mut Vec<RequestLabel>) {
         let counters = self.counters.of(finished.operation);
         let duration_us = micros(finished.duration);
         counters.requests.add(finished.count);
@@ -153,7 +153,7 @@ impl Recorder {
     }
 
     /// Counts a request whose duration depends on its client.
-    pub(crate) fn count_untimed(&self, operation: Operation) {
+    pub(crate) fn count_untimed(&self, operation: RequestLabel) {
         self.counters.of(operation).requests.add(1);
     }
 
@@ -166,7 +166,7 @@ impl Recorder {
     }
 
     #[cold]
-    fn log_slow(&self, finished: &Finished<'_>, logged: &mut Vec<Operation>) {
+    fn log_slow(&self, finished: &Finished<'_>, logged: &mut Vec<RequestLabel>) {
         let add = |requests: Range<usize>| {
             let mut keys = SlowKeys::default();
             if let Some(each_key) = finished.keys {

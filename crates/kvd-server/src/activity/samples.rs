@@ -11,7 +11,7 @@ use kvd_store::locked;
 use kvd_store::timing::Distribution;
 
 use super::counters::Totals;
-use super::operation::Protocol;
+use super::label::Protocol;
 
 /// The time between two samples.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);

@@ -13,8 +13,8 @@ use kvd_store::timing::micros;
 use kvd_store::{Access, Principal, locked};
 use kvd_types::Database;
 
+use super::label::RequestLabel;
 use super::logged_key::LoggedKey;
-use super::operation::Operation;
 use super::wall_ms;
 
 /// The number of keys that an entry keeps.
@@ -47,7 +47,7 @@ struct Entry {
     id: u64,
     time_ms: u64,
     duration_us: u64,
-    operation: Operation,
+    operation: RequestLabel,
     keys: SlowKeys,
     client: Option<SocketAddr>,
 }
@@ -118,7 +118,7 @@ impl SlowLog {
         self.threshold_us.0.store(threshold_us(settings.threshold), Ordering::Relaxed);
     }
 
-    pub(super) fn add(&self, operation: Operation, duration_us: u64, keys: SlowKeys, client: Option<SocketAddr>) {
+    pub(super) fn add(&self, operation: RequestLabel, duration_us: u64, keys: SlowKeys, client: Option<SocketAddr>) {
         let Log { settings, entries, next_id, spikes } = &mut *locked(&self.log);
         let time_ms = wall_ms();
         spikes.add(time_ms / 1_000, duration_us / 1_000);

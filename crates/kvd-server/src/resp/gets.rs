@@ -9,7 +9,7 @@ use kvd_store::{GETS_MAX, Store};
 
 use super::chunk::{CHUNK, can_read_visible, run_gets};
 use super::session::{OUTPUT_BYTES_MAX, Session};
-use crate::activity::{Finished, Operation, Protocol, SeeKey};
+use crate::activity::{Finished, Protocol, RequestLabel, SeeKey};
 
 /// The request bytes handled on the fast path before switching to the normal path, which yields to other connections.
 const ANSWERED_BYTES_MAX: usize = 16 << 10;
@@ -111,7 +111,7 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
 
         // These GETs can wait for another node, so all of them are timed.
         session.service.worker.recorder.record(&Finished {
-            operation: Operation::of_command(Some(kvd_redis::GET)),
+            operation: RequestLabel::of_command(Some(kvd_redis::GET)),
             count: keys.len(),
             duration: started.elapsed(),
             client: session.client.entry.address,

@@ -13,7 +13,7 @@ use kvd_types::Database;
 
 use super::access::access_of;
 use super::session::Session;
-use crate::activity::{Finished, Operation, SeeKey};
+use crate::activity::{Finished, RequestLabel, SeeKey};
 
 pub(crate) struct Stopwatch {
     /// The start of the current lap. `None` for a forwarded batch, which its sender times.
@@ -110,7 +110,7 @@ impl Stopwatch {
                     }
                 };
                 let finished = Finished {
-                    operation: Operation::of_command(spec),
+                    operation: RequestLabel::of_command(spec),
                     count: group.len(),
                     duration: lap.duration + waited,
                     client: session.client.entry.address,

@@ -7,7 +7,7 @@ use http::Response;
 use hyper::body::Incoming;
 use kvd_rest::access::parse as parse_access;
 use kvd_rest::problem::Problem;
-use kvd_rest::request::Operation;
+use kvd_rest::request::RequestKind;
 use kvd_rest::response::ResponseBuilder;
 use kvd_store::{Access, AuthenticatedUser, Principal, create_tokens, list_tokens, locked, revoke_token};
 use kvd_types::{Grant, Limit};
@@ -21,30 +21,30 @@ use crate::status;
 /// Serves a status or administration request.
 pub(super) async fn serve(
     service: &Service,
-    operation: Operation<'_>,
+    operation: RequestKind<'_>,
     builder: &ResponseBuilder,
     body: &mut Incoming,
     mut principal: Rc<Principal>,
 ) -> Result<Response<Bytes>, Problem> {
     let server = &*service.server;
     let access = match operation {
-        Operation::OpenApi => return Ok(builder.openapi()),
-        Operation::Options => return Ok(builder.options()),
-        Operation::Healthz => return Ok(builder.probe(None)),
-        Operation::Readyz => return readiness(server, &principal, builder, false).await,
-        Operation::Synced => return readiness(server, &principal, builder, true).await,
-        Operation::Lead(_) => Access::Control("lead"),
-        Operation::Remove(_) => Access::Control("remove"),
-        Operation::CreateTokens => Access::Control("create token"),
-        Operation::RevokeToken(_) => Access::Control("revoke token"),
-        Operation::Snapshot { .. } => Access::Control("snapshot"),
-        Operation::Reload => Access::Control("reload"),
-        Operation::Stats | Operation::Metrics | Operation::Info | Operation::Whoami => Access::Stats,
-        Operation::Cluster | Operation::Health | Operation::Partitions => Access::Stats,
-        Operation::Samples(_) | Operation::Popular(_) | Operation::Slow(_) => Access::Stats,
-        Operation::Access => Access::Stats,
-        Operation::SetAccess => Access::Control("set access mode"),
-        Operation::ClearSlow => Access::Control("reset slow log"),
+        RequestKind::OpenApi => return Ok(builder.openapi()),
+        RequestKind::Options => return Ok(builder.options()),
+        RequestKind::Healthz => return Ok(builder.probe(None)),
+        RequestKind::Readyz => return readiness(server, &principal, builder, false).await,
+        RequestKind::Synced => return readiness(server, &principal, builder, true).await,
+        RequestKind::Lead(_) => Access::Control("lead"),
+        RequestKind::Remove(_) => Access::Control("remove"),
+        RequestKind::CreateTokens => Access::Control("create token"),
+        RequestKind::RevokeToken(_) => Access::Control("revoke token"),
+        RequestKind::Snapshot { .. } => Access::Control("snapshot"),
+        RequestKind::Reload => Access::Control("reload"),
+        RequestKind::Stats | RequestKind::Metrics | RequestKind::Info | RequestKind::Whoami => Access::Stats,
+        RequestKind::Cluster | RequestKind::Health | RequestKind::Partitions => Access::Stats,
+        RequestKind::Samples(_) | RequestKind::Popular(_) | RequestKind::Slow(_) => Access::Stats,
+        RequestKind::Access => Access::Stats,
+        RequestKind::SetAccess => Access::Control("set access mode"),
+        RequestKind::ClearSlow => Access::Control("reset slow log"),
         _ => Access::Settings,
     };
     principal.authorize(&access)?;
@@ -55,22 +55,22 @@ pub(super) async fn serve(
     let backup = || server.backups.as_ref().map(|schedule| schedule.stats());
 
     Ok(match operation {
-        Operation::Stats => {
+        RequestKind::Stats => {
             let stats = status::with_process(server, store.stats().await);
             match backup() {
                 Some(backup) => builder.stats_with_backup(stats, backup),
                 None => builder.stats(&stats),
             }
         }
-        Operation::Info => builder.info(&status::info(server, backend)),
-        Operation::Partitions => builder.cluster(revision, &backend.placement().unwrap_or_default()),
-        Operation::Cluster => builder.cluster(revision, &backend.members().unwrap_or_default()),
-        Operation::Health => {
+        RequestKind::Info => builder.info(&status::info(server, backend)),
+        RequestKind::Partitions => builder.cluster(revision, &backend.placement().unwrap_or_default()),
+        RequestKind::Cluster => builder.cluster(revision, &backend.members().unwrap_or_default()),
+        RequestKind::Health => {
             let mut health = backend.health().await;
             health.backup_problem = server.backups.as_ref().and_then(|schedule| schedule.problem());
             builder.cluster(revision, &health)
         }
-        Operation::Metrics => {
+        RequestKind::Metrics => {
             let stats = status::with_process(server, backend.local_stats());
             let health = backend.health().await;
             let members = backend.members();
@@ -84,41 +84,41 @@ pub(super) async fn serve(
                 &health.writes_refused,
             )
         }
-        Operation::Samples(since_ms) => builder.activity(&server.activity.samples.report(since_ms)),
-        Operation::Popular(limit) => builder.activity(&server.activity.hot_keys.report(&principal, limit)),
-        Operation::Slow(limit) => builder.activity(&server.activity.slow_log.report(&principal, limit)),
-        Operation::ClearSlow => {
+        RequestKind::Samples(since_ms) => builder.activity(&server.activity.samples.report(since_ms)),
+        RequestKind::Popular(limit) => builder.activity(&server.activity.hot_keys.report(&principal, limit)),
+        RequestKind::Slow(limit) => builder.activity(&server.activity.slow_log.report(&principal, limit)),
+        RequestKind::ClearSlow => {
             server.activity.slow_log.clear();
             builder.done()
         }
-        Operation::Whoami => match &*principal {
+        RequestKind::Whoami => match &*principal {
             Principal::Authenticated(AuthenticatedUser { token, .. }) => {
                 builder.whoami(revision, Some(&token.name), &token.grant, token.expires_ms)
             }
             _ => builder.whoami(revision, None, &Grant::all(), None),
         },
-        Operation::Lead(member) => backend.transfer_to(member).await.map(|()| builder.done())?,
-        Operation::Remove(member) => backend.remove_member(member).await.map(|()| builder.done())?,
-        Operation::Tokens => builder.tokens(list_tokens(store, &server.auth).await),
-        Operation::Settings => builder.settings(&locked(&server.listed_settings)),
-        Operation::CreateTokens => {
+        RequestKind::Lead(member) => backend.transfer_to(member).await.map(|()| builder.done())?,
+        RequestKind::Remove(member) => backend.remove_member(member).await.map(|()| builder.done())?,
+        RequestKind::Tokens => builder.tokens(list_tokens(store, &server.auth).await),
+        RequestKind::Settings => builder.settings(&locked(&server.listed_settings)),
+        RequestKind::CreateTokens => {
             let (text, _reserved) = service.read_body(body, Limit::BatchBytes, &mut principal).await?;
             // The client may have lost its permission while it sent the body.
             principal.check_permission(&access)?;
             create_tokens(store, &server.auth, &text).await.map(|()| builder.done())?
         }
-        Operation::Access => builder.access(Box::pin(store.read_only(&principal)).await?.as_ref()),
-        Operation::SetAccess => {
+        RequestKind::Access => builder.access(Box::pin(store.read_only(&principal)).await?.as_ref()),
+        RequestKind::SetAccess => {
             let (text, _reserved) = service.read_body(body, Limit::BatchBytes, &mut principal).await?;
             Box::pin(store.set_read_only(&principal, parse_access(&text)?)).await.map(|()| builder.done())?
         }
-        Operation::RevokeToken(name) => revoke_token(store, &server.auth, &name).await.map(|()| builder.done())?,
-        Operation::Snapshot { wait: false } => backend.request_snapshots().map(|_| builder.accepted())?,
-        Operation::Snapshot { wait: true } => {
+        RequestKind::RevokeToken(name) => revoke_token(store, &server.auth, &name).await.map(|()| builder.done())?,
+        RequestKind::Snapshot { wait: false } => backend.request_snapshots().map(|_| builder.accepted())?,
+        RequestKind::Snapshot { wait: true } => {
             let revision = backend.wait_for_snapshots(backend.request_snapshots()?).await?;
             with_revisions(builder.snapshotted(revision.highest()), &revision)
         }
-        Operation::Reload => {
+        RequestKind::Reload => {
             let (responder, result) = oneshot::channel();
             server.reload_requests.send(responder).map_err(|_| Problem::stopping())?;
             builder.reloaded(result.await.map_err(|_| Problem::stopping())?.map_err(Problem::bad_configuration)?)

@@ -14,7 +14,7 @@ use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
 use kvd_rest::import::ImportReader;
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{self, Operation};
+use kvd_rest::request::{self, RequestKind};
 use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
 
 use super::body::{self, Outgoing, streamed};
@@ -143,11 +143,11 @@ async fn answer(
     };
 
     let response = match request.operation {
-        Operation::Watch(watch) => {
+        RequestKind::Watch(watch) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
             return Box::pin(streams::watch(stream, watch, &request.response_builder, is_newest)).await;
         }
-        Operation::Export(export) => {
+        RequestKind::Export(export) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
             let export = Box::pin(streams::export(stream, export, &request.response_builder));
             // A partition's export must be closed explicitly, so only a local one is dropped when the client disconnects.
@@ -158,7 +158,7 @@ async fn answer(
                 export.await
             };
         }
-        Operation::Import(file, database) => {
+        RequestKind::Import(file, database) => {
             connection.timing.count_only();
             let reader = ImportReader::new(file).with_target(database);
             Box::pin(import::import(
@@ -181,7 +181,7 @@ async fn answer(
                 }
                 None => (Bytes::new(), None),
             };
-            if body.len() >= SHARED_BYTES && matches!(request.operation, Operation::Put(_)) && store.has_keys() {
+            if body.len() >= SHARED_BYTES && matches!(request.operation, RequestKind::Put(_)) && store.has_keys() {
                 // A large value is not copied, so from here on it counts as store memory instead.
                 _reserved = None;
             }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::client::HttpClientState;
 use super::held_gets::HeldGets;
 use super::socket::Socket;
-use crate::activity::{Operation, Protocol};
+use crate::activity::{Protocol, RequestLabel};
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::{State, WorkerState};
 
@@ -70,13 +70,13 @@ pub(crate) struct FastPath {
     buffers: Cell<Option<Box<Buffers>>>,
     pub(super) heads: CurrentHeads,
     /// The operations under which plain GETs and PUTs are recorded.
-    get: Operation,
-    pub(super) put: Operation,
+    get: RequestLabel,
+    pub(super) put: RequestLabel,
 }
 
 impl FastPath {
     pub(crate) fn new(worker: &Rc<WorkerState>) -> FastPath {
-        let [get, put] = [Method::GET, Method::PUT].map(|method| Operation::of_key_route(&method));
+        let [get, put] = [Method::GET, Method::PUT].map(|method| RequestLabel::of_key_route(&method));
         FastPath { worker: Rc::clone(worker), buffers: Cell::default(), heads: CurrentHeads::default(), get, put }
     }
 

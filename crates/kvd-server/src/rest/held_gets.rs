@@ -10,7 +10,7 @@ use kvd_store::Store;
 use kvd_types::Key;
 
 use super::client::HttpClientState;
-use crate::activity::{Finished, Operation};
+use crate::activity::{Finished, RequestLabel};
 use crate::state::WorkerState;
 
 /// The plain GETs whose responses have not been sent.
@@ -38,7 +38,7 @@ impl HeldGets {
 
     /// Records the GETs, whose responses may now be sent. `input` holds their requests.
     #[inline]
-    pub(super) fn record(&self, worker: &WorkerState, operation: Operation, client: &HttpClientState, input: &[u8]) {
+    pub(super) fn record(&self, worker: &WorkerState, operation: RequestLabel, client: &HttpClientState, input: &[u8]) {
         let Some(started) = self.started else { return };
         if self.count == 0 {
             return;

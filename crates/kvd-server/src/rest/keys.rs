@@ -11,7 +11,7 @@ use http::{Response, Version};
 use kvd_rest::body::{BeginAnswer, DeletePrefixAnswer};
 use kvd_rest::partitions::{CrossPartitionContext, ListCursor};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{Batch, Operation, Request};
+use kvd_rest::request::{Batch, Request, RequestKind};
 use kvd_rest::response::{ResponseBuilder, StoreContext};
 use kvd_rest::transaction::TransactionId;
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
@@ -67,22 +67,22 @@ pub(super) async fn serve(
 
     // Only a request that may be forwarded needs its body after parsing.
     let forwarded_body = if store.has_keys() { Bytes::new() } else { body.clone() };
-    let may_be_large = !store.has_keys() || matches!(operation, Operation::Batch(_)) || builder.returns_members();
+    let may_be_large = !store.has_keys() || matches!(operation, RequestKind::Batch(_)) || builder.returns_members();
 
     let (brief, long);
     let command = match operation {
-        Operation::Run(Command::List(list)) if transaction.is_none() && store.is_cheaper_sorted(&list) => {
+        RequestKind::Run(Command::List(list)) if transaction.is_none() && store.is_cheaper_sorted(&list) => {
             let List { prefix, limit, values, .. } = list;
             let sorted = ListSorted { prefix, delimiter: None, limit, after: None, rest: None, values };
             long = Arc::new(Command::ListSorted(sorted).into_owned());
             CommandRef::Long(&long)
         }
-        Operation::Run(list @ Command::ListSorted(_)) => {
+        RequestKind::Run(list @ Command::ListSorted(_)) => {
             // A sorted listing may have to scan every key, or to wait for an update of the ordered index.
             long = Arc::new(list.into_owned());
             CommandRef::Long(&long)
         }
-        Operation::Batch(batch) if body.len() >= LONG_WORK_BYTES => {
+        RequestKind::Batch(batch) if body.len() >= LONG_WORK_BYTES => {
             cx.request_bytes = body.len();
             let parsing = blocking::run(move |_| {
                 let command = parse_batch(&batch, &body, &mut builder, transaction)?.into_owned();
@@ -91,18 +91,18 @@ pub(super) async fn serve(
             (long, builder) = Box::pin(parsing).await??;
             CommandRef::Long(&long)
         }
-        Operation::ChangeMembers(change) if change.may_be_long() || body.len() >= LONG_WORK_BYTES => {
+        RequestKind::ChangeMembers(change) if change.may_be_long() || body.len() >= LONG_WORK_BYTES => {
             cx.request_bytes = body.len();
             long = Arc::new(Box::pin(blocking::run_if_long(body.len(), move || change.command(&body))).await??);
             CommandRef::Long(&long)
         }
         operation => {
             brief = match operation {
-                Operation::Run(command) => command,
-                Operation::Put(put) => put.command(body),
-                Operation::Rollback(rollback) => rollback.command(&body)?,
-                Operation::ChangeMembers(change) => change.command(&body)?,
-                Operation::Batch(batch) => parse_batch(&batch, &body, &mut builder, transaction)?,
+                RequestKind::Run(command) => command,
+                RequestKind::Put(put) => put.command(body),
+                RequestKind::Rollback(rollback) => rollback.command(&body)?,
+                RequestKind::ChangeMembers(change) => change.command(&body)?,
+                RequestKind::Batch(batch) => parse_batch(&batch, &body, &mut builder, transaction)?,
                 other => return Box::pin(serve_other(store, &cx, other, body, &builder)).await,
             };
             CommandRef::Brief(&brief)
@@ -319,18 +319,18 @@ async fn list(
 async fn serve_other(
     store: &Store,
     cx: &Context<'_>,
-    operation: Operation<'_>,
+    operation: RequestKind<'_>,
     body: Bytes,
     builder: &ResponseBuilder,
 ) -> Answer {
     Ok(match operation {
-        Operation::DeletePrefix(prefix) => match store.delete_prefix(cx, prefix.into_owned()).await? {
+        RequestKind::DeletePrefix(prefix) => match store.delete_prefix(cx, prefix.into_owned()).await? {
             (deleted, StoreRevision::Whole(revision)) => builder.deleted_all(revision, deleted),
             (deleted, StoreRevision::Partitions(revisions)) => {
                 builder.merged(&revisions, &DeletePrefixAnswer { deleted, revision: revisions.highest() })
             }
         },
-        Operation::Begin(begin) => {
+        RequestKind::Begin(begin) => {
             cx.principal.check_permission(&Access::Transaction)?;
             let database = begin.database;
             let mode = blocking::run_if_long(body.len(), move || begin.mode(&body)).await??;
@@ -338,8 +338,8 @@ async fn serve_other(
             let idle_timeout_ms = cx.limits.transaction_idle_timeout.as_millis() as u64;
             builder.begun(&BeginAnswer { id: id.to_string(), mode, revision, idle_timeout_ms })
         }
-        Operation::Commit(id) => builder.committed(store.commit(cx.principal, id).await?),
-        Operation::RollBack(id) => store.roll_back(cx.principal, id).await.map(|()| builder.done())?,
+        RequestKind::Commit(id) => builder.committed(store.commit(cx.principal, id).await?),
+        RequestKind::RollBack(id) => store.roll_back(cx.principal, id).await.map(|()| builder.done())?,
         other => {
             error!("another node forwarded a request that a partition cannot serve: {other:?}");
             return Err(Problem::internal());

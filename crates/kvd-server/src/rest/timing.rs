@@ -11,12 +11,12 @@ use kvd_store::Access;
 use kvd_types::Command;
 
 use super::client::HttpClientState;
-use crate::activity::{Finished, Operation, Recorder, SeeKey};
+use crate::activity::{Finished, Recorder, RequestLabel, SeeKey};
 
 /// A request that is being timed. Dropping it records the request, unless that has already happened.
 pub(super) struct Timing<'a> {
     recorder: &'a Recorder,
-    operation: Operation,
+    operation: RequestLabel,
     client: Option<SocketAddr>,
     /// `None` once the request has been recorded or discarded.
     started: Cell<Option<Instant>>,
@@ -30,7 +30,7 @@ impl<'a> Timing<'a> {
         let started = Cell::new(Some(client.waiting_since.take().unwrap_or_else(Instant::now)));
         Timing {
             recorder,
-            operation: Operation::of_route(&head.method, &head.uri),
+            operation: RequestLabel::of_route(&head.method, &head.uri),
             client: client.info.address,
             started,
         }

@@ -12,7 +12,7 @@ use crate::member_writes::{ChangeVerb, PendingChange, pop_command};
 use crate::problem::Problem;
 use crate::query::{Query, digits};
 use crate::request::endpoint::{Body, ResponseContent, ResponseSpec, endpoint};
-use crate::request::{Operation, Read, RouteInput};
+use crate::request::{Read, RequestKind, RouteInput};
 use crate::route_path::Path;
 
 /// Cursors are below 2^53, so that JavaScript reads them exactly.
@@ -50,7 +50,7 @@ fn change<'a>(input: &mut RouteInput<'a, '_>, verb: ChangeVerb) -> Read<'a> {
     let key = input.key()?.into_owned();
     let condition = input.condition()?;
     input.response_builder.members = Some(Box::new(MemberRequest::Change));
-    Ok(Operation::ChangeMembers(PendingChange { key, condition, format, verb }))
+    Ok(RequestKind::ChangeMembers(PendingChange { key, condition, format, verb }))
 }
 
 fn pop<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -60,7 +60,7 @@ fn pop<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
 
     let count = take_count(&mut input.query, "count", 1)?;
     let end = take_end(&mut input.query)?;
-    Ok(Operation::Run(pop_command(input.key()?, count, end.unwrap_or(End::Front), input.condition()?)))
+    Ok(RequestKind::Run(pop_command(input.key()?, count, end.unwrap_or(End::Front), input.condition()?)))
 }
 
 fn copy<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -88,7 +88,7 @@ fn transfer<'a>(input: &mut RouteInput<'a, '_>, keep: bool) -> Read<'a> {
         Some(b"true") => true,
         Some(_) => return Err(Problem::new(BAD_QUERY, "`replace` must be `true`")),
     };
-    Ok(Operation::Run(Command::Transfer(Transfer { from, to, replace, keep })))
+    Ok(RequestKind::Run(Command::Transfer(Transfer { from, to, replace, keep })))
 }
 
 fn take_count(query: &mut Query<'_>, name: &str, default: usize) -> Result<usize, Problem> {

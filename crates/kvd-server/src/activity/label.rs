@@ -17,7 +17,7 @@ pub(crate) enum Protocol {
 
 /// A Redis command, or a method of a REST route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Operation(usize);
+pub(crate) struct RequestLabel(usize);
 
 /// The protocol and the name of each operation, and whether it is part of the workload.
 static OPERATIONS: LazyLock<Vec<(Protocol, &str, bool)>> = LazyLock::new(|| {
@@ -37,24 +37,24 @@ impl Protocol {
     }
 }
 
-impl Operation {
+impl RequestLabel {
     /// Returns the operation of a Redis command. `None` stands for an unknown command or a wrong number of arguments.
     #[inline]
-    pub(crate) fn of_command(spec: Option<&CommandSpec>) -> Operation {
-        Operation(spec.map_or(COMMANDS.len(), |spec| spec.index.into()))
+    pub(crate) fn of_command(spec: Option<&CommandSpec>) -> RequestLabel {
+        RequestLabel(spec.map_or(COMMANDS.len(), |spec| spec.index.into()))
     }
 
-    pub(crate) fn of_route(method: &Method, uri: &Uri) -> Operation {
-        Operation(COMMANDS.len() + 1 + request::operation_index(method, uri).map_or(0, |index| index + 1))
+    pub(crate) fn of_route(method: &Method, uri: &Uri) -> RequestLabel {
+        RequestLabel(COMMANDS.len() + 1 + request::operation_index(method, uri).map_or(0, |index| index + 1))
     }
 
     /// Returns the operation of a REST request for a single key.
-    pub(crate) fn of_key_route(method: &Method) -> Operation {
-        Operation::of_route(method, &Uri::from_static("/v1/keys/key"))
+    pub(crate) fn of_key_route(method: &Method) -> RequestLabel {
+        RequestLabel::of_route(method, &Uri::from_static("/v1/keys/key"))
     }
 
-    pub(super) fn all() -> impl Iterator<Item = Operation> {
-        (0..OPERATIONS.len()).map(Operation)
+    pub(super) fn all() -> impl Iterator<Item = RequestLabel> {
+        (0..OPERATIONS.len()).map(RequestLabel)
     }
 
     #[inline]
@@ -88,10 +88,10 @@ mod tests {
 
     #[test]
     fn operations_have_the_names_of_their_commands_and_routes() {
-        let route = |method, path| Operation::of_route(&method, &Uri::from_static(path));
+        let route = |method, path| RequestLabel::of_route(&method, &Uri::from_static(path));
         for (operation, protocol, name) in [
-            (Operation::of_command(Some(kvd_redis::GET)), Protocol::Resp, "get"),
-            (Operation::of_command(None), Protocol::Resp, UNKNOWN),
+            (RequestLabel::of_command(Some(kvd_redis::GET)), Protocol::Resp, "get"),
+            (RequestLabel::of_command(None), Protocol::Resp, UNKNOWN),
             (route(Method::HEAD, "/v1/k64/YQ"), Protocol::Http, "get"),
             (route(Method::DELETE, "/v1/keys"), Protocol::Http, "deletePrefix"),
             (route(Method::GET, "/openapi.json"), Protocol::Http, "openapi"),
