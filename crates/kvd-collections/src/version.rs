@@ -6,7 +6,7 @@
 use std::mem;
 use std::ops::Range;
 
-use kvd_tree::{Block, Buffer, Deque, Disposal, Relocation, Shape, Tree, allocated_bytes, measure};
+use kvd_tree::{Block, Buffer, Deque, Disposal, Format, Relocation, Tree, allocated_bytes, measure};
 
 use crate::account::NODES_PER_DROP;
 use crate::{Kind, MemoryAccount};
@@ -26,7 +26,7 @@ struct Header {
     account: Option<MemoryAccount>,
     /// `None` if the members are packed and no field expires.
     trees: Option<Box<Trees>>,
-    format: Shape,
+    format: Format,
     /// The part of [`Contents::unshared_bytes`] that the account has counted.
     counted_bytes: u16,
     kind: Kind,
@@ -144,7 +144,7 @@ impl Contents {
 /// Editing.
 impl Contents {
     pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Contents {
-        let format = Shape::empty(if kind == Kind::List { 0 } else { PACKED_NAME_BYTES_MAX });
+        let format = Format::empty(if kind == Kind::List { 0 } else { PACKED_NAME_BYTES_MAX });
         let is_packed = !matches!(kind, Kind::Stream | Kind::PagedString);
         let header = Header { account: Some(account.clone()), trees: None, format, counted_bytes: 0, kind, is_packed };
         Contents(Buffer::new(header, &[]))
@@ -239,7 +239,7 @@ impl Contents {
     pub(crate) fn splice_packed(&mut self, range: Range<usize>, member: Option<(&[u8], &[u8])>) -> bool {
         let block = self.packed();
         let Some(splice) = block.splice(range, member) else { return false };
-        let format = splice.shape;
+        let format = splice.format;
         let size = splice.size;
         if format.count() > PACKED_MEMBERS_MAX || format.pair_bytes(size) > PACKED_BYTES_MAX {
             return false;
@@ -260,7 +260,7 @@ impl Contents {
     pub(crate) fn unpack(&mut self, add: fn(&mut Trees, &[u8], &[u8])) {
         let mut header = self.next_header();
         header.is_packed = false;
-        header.format = Shape::default();
+        header.format = Format::default();
         let old = mem::replace(self, Contents(Buffer::new(header, &[])));
 
         let block = old.packed();

@@ -183,11 +183,15 @@ fn a_store_can_be_rebuilt_from_its_commits() {
             loop {
                 let commits = wait(&mut watch, 7).unwrap();
                 if commits.is_empty() {
-                    assert_eq!(watch.place(), engine.revision(), "the watch ends only after it has seen all commits");
+                    assert_eq!(
+                        watch.position(),
+                        engine.revision(),
+                        "the watch ends only after it has seen all commits"
+                    );
                     return replica.state;
                 }
                 for commit in commits {
-                    assert_eq!(commit.revision().0, watch.place().0 + 1);
+                    assert_eq!(commit.revision().0, watch.position().0 + 1);
                     assert!(commit.revision() <= engine.revision(), "the watch is ahead of readers");
                     watch.advance_past(commit.revision());
                     replica.apply(commit.revision(), &commit.effects());
@@ -214,12 +218,12 @@ fn lagging_watch_gets_an_error_instead_of_missing_commits() {
             match wait(&mut watch, 1) {
                 Ok(commits) if commits.is_empty() => return (seen, lagged),
                 Ok(commits) => {
-                    assert_eq!(commits[0].revision().0, watch.place().0 + 1);
+                    assert_eq!(commits[0].revision().0, watch.position().0 + 1);
                     watch.advance_past(commits[0].revision());
                     seen += 1;
                 }
                 Err(NotRetained { wanted, oldest, .. }) => {
-                    assert!(wanted < oldest && wanted.0 == watch.place().0 + 1);
+                    assert!(wanted < oldest && wanted.0 == watch.position().0 + 1);
                     lagged += 1;
                     watch = engine.watch(None).unwrap();
                 }
@@ -278,7 +282,7 @@ fn watch_reports_the_effects_of_each_commit() {
             (6, vec![Effect::Clear(kvd_types::Database::ZERO)]),
         ]
     );
-    assert_eq!(watch.place(), engine.revision());
+    assert_eq!(watch.position(), engine.revision());
 }
 
 #[test]
@@ -475,7 +479,7 @@ fn restart_discards_retained_commits_and_rejects_skipped_revisions() {
     assert_rejected(&engine, &[4, 6, last - 1, last], last + 1);
     assert!(engine.watch(Some(Revision(last + 1))).is_ok());
     // A watch that had seen all surviving commits has missed nothing and can resume.
-    assert_eq!(engine.watch(Some(Revision(5))).unwrap().place(), Revision(last));
+    assert_eq!(engine.watch(Some(Revision(5))).unwrap().position(), Revision(last));
     drop(engine);
 
     // Crash again without any commit in between.

@@ -37,7 +37,7 @@ pub enum Fault {
     /// Only the newest snapshot is kept.
     PurgeToNewest,
     /// Reservations succeed without available space.
-    UnreservedRoom,
+    UnreservedSpace,
     /// A failed fsync is retried.
     SyncRetried,
 
@@ -81,7 +81,7 @@ pub enum Fault {
     /// Keys whose values are read are not locked.
     ComparedNotHeld,
     /// The primary reads its keys without locking them.
-    HomeNotHeld,
+    PrimaryNotLocked,
     /// Read validation ignores prepared locks.
     CheckPassesHolds,
     /// A read without a latch ignores prepared locks.
@@ -115,7 +115,7 @@ pub enum Fault {
     /// A snapshot file is renamed into place before its last commits are durable.
     SnapshotNotSynced,
     /// Recovery replays commits in file order without comparing them with the key's revision.
-    ReplayedByPlace,
+    ReplayedInFileOrder,
     /// A failed sync makes its commits visible.
     FailureShowsAll,
     /// A result that exceeds its reservation is committed anyway.
@@ -213,7 +213,7 @@ pub enum Fault {
     /// A commit is queued for the journal after the sequencer lock is released.
     QueuedOutsideSeq,
     /// A scan cursor is a directory index instead of a hash.
-    CursorIsPlace,
+    CursorIsIndex,
     /// A page may end between keys with the same hash.
     PageEndsBetweenEqual,
     /// Sizes are updated after the sequencer lock is released.

@@ -108,7 +108,7 @@ impl JournalSpace {
     ) -> Result<Reservation, ReserveError> {
         let mut reservation = self.reserve_bytes(needed, purpose, last)?;
         let credit = (self.free_bytes() / CREDIT_SHARE).min(CREDIT_BYTES_MAX);
-        if self.is_open_and_not_full() && !failpoint!(UnreservedRoom) && self.take(credit, 2 * self.headroom()) {
+        if self.is_open_and_not_full() && !failpoint!(UnreservedSpace) && self.take(credit, 2 * self.headroom()) {
             reservation.bytes += credit;
         }
         Ok(reservation)
@@ -128,7 +128,7 @@ impl JournalSpace {
         purpose: Purpose,
         last: Revision,
     ) -> Result<Reservation, ReserveError> {
-        failpoint!(UnreservedRoom, return Ok(Reservation { space: Arc::clone(self), bytes: 0 }));
+        failpoint!(UnreservedSpace, return Ok(Reservation { space: Arc::clone(self), bytes: 0 }));
 
         // Pairs with the atomic stores in `stall`, `resume` and `shut`.
         match self.state.load(Ordering::Acquire) {

@@ -48,7 +48,7 @@ impl<'a> NewSegment<'a> {
 
         let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
         let mut draft = NewSegment { disk, file, header };
-        let allocated = if failpoint!(UnreservedRoom) {
+        let allocated = if failpoint!(UnreservedSpace) {
             draft.file.write_at(size - 1, &mut [IoSlice::new(&[0])])
         } else {
             draft.file.allocate(size)

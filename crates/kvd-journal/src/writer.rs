@@ -162,7 +162,7 @@ impl Writer {
     }
 
     /// Returns the handle through which committing threads reserve space.
-    pub fn room(&self) -> Arc<JournalSpace> {
+    pub fn space(&self) -> Arc<JournalSpace> {
         Arc::clone(&self.space)
     }
 
@@ -220,7 +220,7 @@ impl Writer {
             if found != expected && !failpoint!(AnyOrder) {
                 return Err(self.fail(Error::OutOfOrder { expected, found }));
             }
-            if reservation.bytes() < record::record_bytes(commits.bytes()) && !failpoint!(UnreservedRoom) {
+            if reservation.bytes() < record::record_bytes(commits.bytes()) && !failpoint!(UnreservedSpace) {
                 return Err(self.fail(Error::Unreserved { revision: found }));
             }
             last += commits.count();

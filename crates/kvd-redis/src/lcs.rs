@@ -12,7 +12,7 @@ pub struct Lcs {
     /// LEN: return only the length.
     pub length: bool,
     /// IDX: return the positions of the matches instead of their text.
-    pub places: bool,
+    pub with_indexes: bool,
     /// MINMATCHLEN: the minimum length of a reported match.
     pub piece_bytes_min: usize,
     /// WITHMATCHLEN: also return the length of each match.
@@ -93,7 +93,7 @@ impl Lcs {
         if self.length {
             return output.count(common.text.len());
         }
-        if !self.places {
+        if !self.with_indexes {
             return output.bulk(&common.text);
         }
 

@@ -52,7 +52,7 @@ pub struct CrossPartitionContext<'a> {
     pub revisions: &'a Revisions,
     /// Returns the epoch of a key's partition and the revision of the command's commit there. The revision is 0 if
     /// there was no commit or it is unknown.
-    pub place: &'a dyn Fn(&Key<'_>) -> (Epoch, Revision),
+    pub locate: &'a dyn Fn(&Key<'_>) -> (Epoch, Revision),
 }
 
 impl ResponseBuilder {
@@ -60,7 +60,7 @@ impl ResponseBuilder {
     /// key's partition.
     pub fn respond_cross_partition(
         &self,
-        CrossPartitionContext { now, revisions, place: locate }: &CrossPartitionContext<'_>,
+        CrossPartitionContext { now, revisions, locate }: &CrossPartitionContext<'_>,
         command: &Command<'_>,
         result: Result<Reply, Error>,
     ) -> Result<Response<Bytes>, Problem> {

@@ -13,24 +13,24 @@ const OFFSET_BYTES: usize = 2;
 
 /// The numbers that are needed to read a [`Block`]. The block's owner stores them.
 #[derive(Clone, Copy, Default)]
-pub struct Shape {
+pub struct Format {
     prefix_len: u16,
     count: u8,
     /// The size of each key length: 0 if all stored keys are empty, 1 if they are shorter than 256 bytes, and otherwise 8.
     width: u8,
 }
 
-impl Shape {
+impl Format {
     /// Returns the shape of an empty block that accepts keys of up to `key_len_max` bytes.
-    pub fn empty(key_len_max: usize) -> Shape {
-        Shape { prefix_len: 0, count: 0, width: width_for(key_len_max) }
+    pub fn empty(key_len_max: usize) -> Format {
+        Format { prefix_len: 0, count: 0, width: width_for(key_len_max) }
     }
 
     /// Returns the shape and the encoded size of sorted pairs, of which there must be 1 to 255.
-    pub(crate) fn of(pairs: &[Pair<'_>]) -> (Shape, usize) {
+    pub(crate) fn of(pairs: &[Pair<'_>]) -> (Format, usize) {
         let prefix_len = pairs[0].common_prefix_len(&pairs[pairs.len() - 1]).min(u16::MAX.into());
         let width = width_for(pairs.iter().map(Pair::key_len).max().unwrap_or(0) - prefix_len);
-        let format = Shape { prefix_len: prefix_len as u16, count: pairs.len() as u8, width };
+        let format = Format { prefix_len: prefix_len as u16, count: pairs.len() as u8, width };
         let pair_bytes: usize = pairs.iter().map(|pair| pair.bytes() - prefix_len).sum();
         (format, prefix_len + format.overhead() + pair_bytes)
     }
@@ -133,7 +133,7 @@ impl Pair<'_> {
 /// A view of encoded pairs. The pairs before the last one must be smaller than 64 KiB in total.
 #[derive(Clone, Copy, Default)]
 pub struct Block<'b> {
-    format: Shape,
+    format: Format,
     prefix: &'b [u8],
     offsets: &'b [[u8; OFFSET_BYTES]],
     pairs: &'b [u8],
@@ -141,7 +141,7 @@ pub struct Block<'b> {
 
 impl<'b> Block<'b> {
     #[inline]
-    pub fn new(format: Shape, bytes: &'b [u8]) -> Block<'b> {
+    pub fn new(format: Format, bytes: &'b [u8]) -> Block<'b> {
         let (prefix, rest) = bytes.split_at(format.prefix_len.into());
         let (offsets, pairs) = rest.split_at(format.count() * OFFSET_BYTES);
         Block { format, prefix, offsets: offsets.as_chunks().0, pairs }
@@ -247,8 +247,8 @@ impl<'b> Block<'b> {
         let count = self.count() - range.len() + usize::from(pair.is_some());
         let removed = self.offset(range.start)..self.offset(range.end);
         let size = self.prefix.len() + count * OFFSET_BYTES + self.pairs.len() - removed.len() + added;
-        let format = Shape { count: count.try_into().ok()?, ..self.format };
-        Some(Splice { shape: format, size, block: self, range, removed, added, pair })
+        let format = Format { count: count.try_into().ok()?, ..self.format };
+        Some(Splice { format, size, block: self, range, removed, added, pair })
     }
 }
 
@@ -259,7 +259,7 @@ fn compare(left: &[u8], right: &[u8]) -> Ordering {
 
 /// A changed copy of a block that has not been written yet.
 pub struct Splice<'s> {
-    pub shape: Shape,
+    pub format: Format,
     pub size: usize,
     block: &'s Block<'s>,
     /// The indexes of the removed pairs.
@@ -292,7 +292,7 @@ impl Splice<'_> {
 
         append(to, &block.pairs[..self.removed.start]);
         if let Some((key, value)) = self.pair {
-            self.shape.append_key_len(to, key.len());
+            self.format.append_key_len(to, key.len());
             append(to, key);
             append(to, value);
         }

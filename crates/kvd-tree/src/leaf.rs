@@ -4,7 +4,7 @@ use std::any::Any;
 use std::ops::Range;
 use std::{hint, mem};
 
-use crate::block::{Block, Pair, Shape};
+use crate::block::{Block, Format, Pair};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
 use crate::{Edit, End};
@@ -18,7 +18,7 @@ pub(crate) const PAIRS_MAX: usize = 128;
 #[derive(Clone)]
 struct Header {
     meter: Meter,
-    format: Shape,
+    format: Format,
 }
 
 #[derive(Clone)]
@@ -32,7 +32,7 @@ fn fits(count: usize, size: usize) -> bool {
 impl Leaf {
     /// Encodes at least one sorted pair, or returns `None` if the pairs do not fit in one leaf.
     fn new(pairs: &[Pair<'_>]) -> Option<Leaf> {
-        let (format, size) = (pairs.len() <= PAIRS_MAX).then(|| Shape::of(pairs))?;
+        let (format, size) = (pairs.len() <= PAIRS_MAX).then(|| Format::of(pairs))?;
         fits(pairs.len(), size).then(|| Leaf::filled(format, size, |to| format.encode(pairs, to)))
     }
 
@@ -41,7 +41,7 @@ impl Leaf {
     }
 
     #[inline]
-    fn filled(format: Shape, size: usize, fill: impl FnOnce(&mut [u8])) -> Leaf {
+    fn filled(format: Format, size: usize, fill: impl FnOnce(&mut [u8])) -> Leaf {
         Leaf(Buffer::filled(Header { meter: Meter::new(Buffer::<Header>::allocated_for(size)), format }, size, fill))
     }
 
@@ -125,9 +125,9 @@ impl Leaf {
     #[inline]
     pub(crate) fn splice(&mut self, range: Range<usize>, pair: Option<(&[u8], &[u8])>, end: Option<End>) -> Vec<Leaf> {
         let block = self.block();
-        match block.splice(range.clone(), pair).filter(|splice| fits(splice.shape.count(), splice.size)) {
+        match block.splice(range.clone(), pair).filter(|splice| fits(splice.format.count(), splice.size)) {
             Some(splice) => {
-                *self = Leaf::filled(splice.shape, splice.size, |to| splice.write(to));
+                *self = Leaf::filled(splice.format, splice.size, |to| splice.write(to));
                 Vec::new()
             }
             None => {

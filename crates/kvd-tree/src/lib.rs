@@ -38,7 +38,7 @@ mod tests;
 use std::ops::Range;
 use std::{mem, slice};
 
-pub use block::{Block, Pair, Shape, Splice};
+pub use block::{Block, Format, Pair, Splice};
 pub use buffer::Buffer;
 pub use cursor::{Cursor, Direction};
 pub use deque::Deque;

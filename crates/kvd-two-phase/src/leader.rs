@@ -56,8 +56,8 @@ pub enum NotCommitted {
 /// A single-threaded handle to a partition's leader.
 #[derive(Clone)]
 pub struct Leader<S, N> {
-    pub ledger: Arc<ParticipantState>,
-    /// The partition's store. It must belong to the same leadership period as `ledger`.
+    pub participant: Arc<ParticipantState>,
+    /// The partition's store. It must belong to the same leadership period as `participant`.
     pub store: S,
     /// The transport that reaches the leader of every partition, including this partition.
     pub network: N,
@@ -80,7 +80,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         let task = match message {
             Message::Prepare(id, age, request) => spawn_local(self.prepare(id, age, request)),
             Message::Decide(id, primary_change, others, waits) => {
-                if !self.ledger.begin_deciding(id) {
+                if !self.participant.begin_deciding(id) {
                     return Some(Response::RetryLater);
                 }
                 let task = spawn_local(self.decide(id, primary_change, others, waits));
@@ -92,14 +92,14 @@ impl<S: Store, N: Network> Leader<S, N> {
                 return self.begin(age, &request, lease, lock_timeout).await;
             }
             Message::Renew(id) => {
-                self.ledger.renew(id, false);
+                self.participant.renew(id, false);
                 return Some(Response::Over);
             }
             Message::Drop(id) => {
-                self.ledger.drop_attempt(id);
+                self.participant.drop_attempt(id);
                 return Some(Response::Over);
             }
-            Message::QueryStatus(id, partition) if self.ledger.needs(id, partition) => {
+            Message::QueryStatus(id, partition) if self.participant.needs(id, partition) => {
                 return Some(Response::RetryLater);
             }
             // Confirm leadership first, because a newer leader may have started the attempt.
@@ -118,9 +118,9 @@ impl<S: Store, N: Network> Leader<S, N> {
 
     /// Resumes work left unfinished by a lost message, a failed coordinator or a previous leader.
     pub fn maintain(&self) {
-        let Due { asks, releases, has_erased } = self.ledger.take_due();
+        let Due { asks, releases, has_erased } = self.participant.take_due();
         for id in asks {
-            let Leader { ledger: participant, network, .. } = self.clone();
+            let Leader { participant, network, .. } = self.clone();
             spawn_local(async move {
                 match network.call(id.primary, Message::QueryStatus(id, participant.partition)).await {
                     Ok(Response::Over) => participant.drop_attempt(id),
@@ -148,10 +148,10 @@ impl<S: Store, N: Network> Leader<S, N> {
         lease: Duration,
         lock_timeout: Duration,
     ) -> Option<Response> {
-        let count = self.ledger.ages.observe(age.count);
-        let locks = if failpoint!(HomeNotHeld) { LockSet::NONE } else { lock_set(request) };
-        let (id, granted) = self.ledger.begin(age, locks, lease);
-        let mut abort_guard = AbortGuard(&self.ledger, Some(id));
+        let count = self.participant.ages.observe(age.count);
+        let locks = if failpoint!(PrimaryNotLocked) { LockSet::NONE } else { lock_set(request) };
+        let (id, granted) = self.participant.begin(age, locks, lease);
+        let mut abort_guard = AbortGuard(&self.participant, Some(id));
         match timeout(lock_timeout, granted).await {
             Ok(granted) => granted.ok()?,
             Err(_) => return Some(Response::RetryLater),
@@ -162,7 +162,7 @@ impl<S: Store, N: Network> Leader<S, N> {
             Err(rejection) => return Some(Response::Refused(rejection)),
         };
 
-        self.ledger.renew(id, true);
+        self.participant.renew(id, true);
         abort_guard.1 = None;
         Some(Response::Begun(id, ReadResult { count, ..found }))
     }
@@ -170,10 +170,10 @@ impl<S: Store, N: Network> Leader<S, N> {
     /// Requests the locks before the future is first polled. Otherwise, a `Drop` message could overtake the request and
     /// leave the keys locked until the participant queries the primary.
     fn prepare(self, id: AttemptId, age: Timestamp, request: KeyRequest) -> impl Future<Output = Option<Response>> {
-        let count = self.ledger.ages.observe(age.count);
+        let count = self.participant.ages.observe(age.count);
         let locks = lock_set(&request);
         let updates = Record::PreparedLock(id).put(&(age, &locks));
-        let granted = self.ledger.prepare(id, age, locks);
+        let granted = self.participant.prepare(id, age, locks);
         async move {
             if let Some(granted) = granted
                 && granted.await.is_err()
@@ -192,7 +192,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         count: u64,
     ) -> Option<Response> {
         let response = match self.commit(None, updates).await {
-            Ok(_) if !self.ledger.logged(id) => Response::RetryLater,
+            Ok(_) if !self.participant.logged(id) => Response::RetryLater,
             Ok(_) => match self.store.read(request, true).await {
                 Ok(found) => return Some(Response::Found(ReadResult { count, ..found })),
                 Err(rejection) => Response::Refused(rejection),
@@ -201,7 +201,7 @@ impl<S: Store, N: Network> Leader<S, N> {
             Err(NotCommitted::Deposed | NotCommitted::Unknown) => Response::RetryLater,
         };
 
-        self.ledger.drop_attempt(id);
+        self.participant.drop_attempt(id);
         Some(response)
     }
 
@@ -225,7 +225,7 @@ impl<S: Store, N: Network> Leader<S, N> {
             // Keep the attempt active, because only the next leader can know whether it aborted.
             Err(NotCommitted::Unknown) => return Some(Response::Unknown),
             Err(failed) => {
-                self.ledger.drop_attempt(id);
+                self.participant.drop_attempt(id);
                 return Some(if let NotCommitted::Refused(rejection) = failed {
                     Response::Refused(rejection)
                 } else {
@@ -234,7 +234,7 @@ impl<S: Store, N: Network> Leader<S, N> {
             }
         };
 
-        self.ledger.decided(id, others.clone());
+        self.participant.decided(id, others.clone());
         let mut applied_by_partition = PerPartition::from_iter(primary_change.map(|_| (id.primary, applied)));
         let releasing = spawn_local(async move {
             let release =
@@ -251,12 +251,12 @@ impl<S: Store, N: Network> Leader<S, N> {
     /// Sends one `Release` from the primary to a participant, without retrying.
     async fn send_release(&self, id: AttemptId, partition: u16, change: Change) -> Option<Applied> {
         let response = self.network.call(partition, Message::Release(id, change)).await;
-        self.ledger.release_ended(id, partition, matches!(response, Ok(Response::Applied(_) | Response::Over)));
+        self.participant.release_ended(id, partition, matches!(response, Ok(Response::Applied(_) | Response::Over)));
         if let Ok(Response::Applied(applied)) = response { Some(applied) } else { None }
     }
 
     async fn release(&self, id: AttemptId, change: &Change) -> Option<Response> {
-        match self.ledger.begin_release(id) {
+        match self.participant.begin_release(id) {
             Some(true) => {}
             Some(false) => return Some(Response::RetryLater),
             // Confirm leadership first, because a newer leader may have granted the lock.
@@ -266,7 +266,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         }
 
         let committed = self.commit(Some(change), Record::PreparedLock(id).erase()).await;
-        self.ledger.end_release(id, committed.is_ok());
+        self.participant.end_release(id, committed.is_ok());
         match committed {
             Ok(applied) => Some(Response::Applied(applied)),
             Err(NotCommitted::Refused(rejection)) => Some(Response::Refused(rejection)),
@@ -286,15 +286,15 @@ impl<S: Store, N: Network> Leader<S, N> {
     }
 
     async fn latch(&self, locks: LockSet) -> Option<LatchGuard> {
-        timeout(READ_TIMEOUT, self.ledger.latch(locks)).await.ok()?
+        timeout(READ_TIMEOUT, self.participant.latch(locks)).await.ok()?
     }
 
     /// Commits a change, and deletes obsolete transaction records in the same commit.
     async fn commit(&self, change: Option<&Change>, updates: RecordUpdates) -> Result<Applied, NotCommitted> {
-        let erased = self.ledger.take_erased();
+        let erased = self.participant.take_erased();
         let committed = self.store.commit(change, erased.clone().into_iter().chain(updates).collect()).await;
         if committed.is_err() {
-            self.ledger.erase_later(erased);
+            self.participant.erase_later(erased);
         }
         committed
     }

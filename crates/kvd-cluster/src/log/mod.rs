@@ -137,7 +137,7 @@ impl Log {
             older: DiskReader::new(Arc::clone(&disk)),
             newest_bytes_max,
             snapshots: writer.snapshots(),
-            space: writer.room(),
+            space: writer.space(),
             inbox: Arc::default(),
             id,
             reported_term,

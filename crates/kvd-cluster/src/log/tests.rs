@@ -259,7 +259,7 @@ fn a_replica_that_starts_on_a_full_disk_resumes_without_a_command() {
     simulated.set_capacity(simulated.used());
 
     let writer = crate::offline::bootstrap::log(&disk, options, 1).unwrap();
-    assert!(writer.room().is_full());
+    assert!(writer.space().is_full());
     let thread = SharedThread::start().unwrap();
     let log = Log::start(writer, disk, None, 1 << 20, Box::new(Alone), Some((0, &thread))).unwrap();
 

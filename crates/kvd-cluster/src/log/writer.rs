@@ -133,7 +133,7 @@ impl LogWriter {
         self.bytes as usize + bytes <= SHARED_BYTES_MAX
             && entries.iter_mut().filter(|(_, reservation)| reservation.is_none()).all(|(entry, reservation)| {
                 *reservation =
-                    self.writer.room().reserve(entry.encoded.size(), Purpose::Delete, self.writer.last()).ok();
+                    self.writer.space().reserve(entry.encoded.size(), Purpose::Delete, self.writer.last()).ok();
                 reservation.is_some()
             })
     }
@@ -309,7 +309,7 @@ impl LogWriter {
 /// Reserves space for an entry that no client wrote, such as a leader's first entry or a membership change.
 fn reserve(writer: &mut Writer, encoded: &kvd_journal::Encoded) -> Result<Reservation, Error> {
     loop {
-        match writer.room().reserve(encoded.size(), Purpose::Delete, writer.last()) {
+        match writer.space().reserve(encoded.size(), Purpose::Delete, writer.last()) {
             Ok(reservation) => return Ok(reservation),
             Err(ReserveError::Behind) => writer.sync()?,
             Err(ReserveError::Wait { needed } | ReserveError::DiskFull { needed }) => {

@@ -46,7 +46,7 @@ pub enum FormationStep {
     Create,
     /// Join as the node at position `own`. `is_formed` means that the cluster already serves clients.
     Join {
-        own: usize,
+        index: usize,
         is_formed: bool,
     },
     Wait(Obstacle),
@@ -101,7 +101,7 @@ impl Survey {
         if let Some(position) = position
             && (is_formed || is_forming)
         {
-            return FormationStep::Join { own: position, is_formed };
+            return FormationStep::Join { index: position, is_formed };
         }
 
         let silent: Vec<usize> = (0..answers.len()).filter(|at| answers[*at].is_none()).collect();

@@ -123,7 +123,7 @@ pub fn recover(
     let revision = engine.revision();
     let keys = engine.stats().totals.keys;
     let members_at = Some(LogPosition { term, index });
-    let partitions = metadata.layout.as_ref().and_then(|layout| Partitions::new(layout.places.len() as u16));
+    let partitions = metadata.layout.as_ref().and_then(|layout| Partitions::new(layout.placement.len() as u16));
     let layout = partitions.map(|partitions| Layout::first(partitions, FIRST));
     let metadata = ClusterMetadata { members: Members::first(FIRST, peer), members_at, layout, ..metadata };
 

@@ -121,7 +121,7 @@ pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<CheckedMember
     };
 
     let HardState { id, halt, .. } = from_bytes(state).map_err(unreadable)?;
-    let partitions = checking.replay.metadata.layout.map(|layout| layout.places.len());
+    let partitions = checking.replay.metadata.layout.map(|layout| layout.placement.len());
     Ok(CheckedMember { files, id, revision, partitions, halt })
 }
 

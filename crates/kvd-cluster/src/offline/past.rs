@@ -88,7 +88,7 @@ impl Past {
             if committed.is_none() || revision.is_some() {
                 let time_ms = snapshot.now_ms().max(proposed_ms(metadata.now_ms, metadata.until_ms));
                 starts.push((Some(index), Moment { revision: revision.unwrap_or(snapshot.revision()), time_ms }));
-                partitions = metadata.layout.map(|layout| layout.places.len());
+                partitions = metadata.layout.map(|layout| layout.placement.len());
             }
         }
 

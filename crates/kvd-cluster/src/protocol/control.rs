@@ -43,7 +43,7 @@ pub(crate) enum ControlEntry {
     MadeUp,
     /// Sets a new replica placement. Only written by the nodes of a partitioned cluster.
     #[n(8)]
-    Places(#[n(0)] Vec<Vec<u64>>),
+    Placement(#[n(0)] Vec<Vec<u64>>),
     /// Marks a node as leaving. Only written by the nodes of a partitioned cluster.
     #[n(9)]
     Leaves(#[n(0)] u64),

@@ -15,7 +15,7 @@ const REPLICAS: usize = 3;
 pub struct Layout {
     /// The nodes that should hold each partition. The first node is the preferred leader.
     #[n(0)]
-    pub places: Vec<Vec<u64>>,
+    pub placement: Vec<Vec<u64>>,
     /// Nodes that are being drained and will then be removed.
     #[n(1)]
     pub leaving: BTreeSet<u64>,
@@ -24,15 +24,15 @@ pub struct Layout {
 impl Layout {
     /// Returns a layout that places all partitions on `node`.
     pub(crate) fn first(partitions: Partitions, node: u64) -> Layout {
-        Layout { places: vec![vec![node]; partitions.count().into()], leaving: BTreeSet::new() }
+        Layout { placement: vec![vec![node]; partitions.count().into()], leaving: BTreeSet::new() }
     }
 
     /// Returns a placement over `nodes`, moving few replicas. Each partition first gets as many zones as possible. The replica
     /// counts then differ by at most one, as far as the zones allow. A node without a zone counts as a zone of its own.
     pub fn balanced(&self, nodes: &BTreeSet<u64>, zones: &BTreeMap<u64, String>) -> Vec<Vec<u64>> {
-        let mut places = self.places.clone();
+        let mut placement = self.placement.clone();
         if nodes.is_empty() {
-            return places;
+            return placement;
         }
 
         let zone_count =
@@ -40,7 +40,7 @@ impl Layout {
         let with = |replicas: &[u64], node: u64| [replicas, &[node]].concat();
         let zones_wanted = zone_count(&Vec::from_iter(nodes.iter().copied())).min(REPLICAS);
 
-        for replicas in &mut places {
+        for replicas in &mut placement {
             replicas.retain(|node| nodes.contains(node));
             // Make room for the missing zones, at the cost of replicas that share a zone.
             while replicas.len() - zone_count(replicas) > REPLICAS - zones_wanted {
@@ -51,8 +51,8 @@ impl Layout {
         }
 
         // Fill each partition up, preferring a new zone and then the emptiest node.
-        let mut replica_counts = count(nodes, places.iter().flatten());
-        for replicas in &mut places {
+        let mut replica_counts = count(nodes, placement.iter().flatten());
+        for replicas in &mut placement {
             while replicas.len() < REPLICAS.min(nodes.len()) {
                 let free = replica_counts.iter_mut().filter(|(node, _)| !replicas.contains(node));
                 let best = free.min_by_key(|(node, count)| (Reverse(zone_count(&with(replicas, **node))), **count));
@@ -62,31 +62,31 @@ impl Layout {
             }
         }
 
-        while self.move_replica(&mut places, nodes, |replicas| zone_count(replicas) >= zones_wanted) {}
-        while move_lead(&mut places, nodes) {}
-        places
+        while self.move_replica(&mut placement, nodes, |replicas| zone_count(replicas) >= zones_wanted) {}
+        while move_lead(&mut placement, nodes) {}
+        placement
     }
 
     /// Returns the placement with `successor` substituted for its `predecessors`, or `None` if nothing changes.
     pub(crate) fn inherited(&self, predecessors: &BTreeSet<u64>, successor: u64) -> Option<Vec<Vec<u64>>> {
-        let mut places = self.places.clone();
-        for replicas in places.iter_mut().filter(|replicas| !replicas.contains(&successor)) {
+        let mut placement = self.placement.clone();
+        for replicas in placement.iter_mut().filter(|replicas| !replicas.contains(&successor)) {
             if let Some(node) = replicas.iter_mut().find(|node| predecessors.contains(node)) {
                 *node = successor;
             }
         }
-        (places != self.places).then_some(places)
+        (placement != self.placement).then_some(placement)
     }
 
     /// Moves a replica to a node that has at least two replicas fewer, preferably from the fullest node to the emptiest. Returns
     /// false if there is no such move whose result `is_allowed`.
     fn move_replica(
         &self,
-        places: &mut [Vec<u64>],
+        placement: &mut [Vec<u64>],
         nodes: &BTreeSet<u64>,
         is_allowed: impl Fn(&[u64]) -> bool,
     ) -> bool {
-        let replica_counts = count(nodes, places.iter().flatten());
+        let replica_counts = count(nodes, placement.iter().flatten());
         let mut by_count = Vec::from_iter(nodes.iter().copied());
         by_count.sort_by_key(|node| replica_counts[node]);
 
@@ -102,7 +102,7 @@ impl Layout {
                 (before.contains(&from), replicas.iter().filter(|node| !before.contains(node)).count())
             };
             if let Some((replicas, _)) =
-                places.iter_mut().zip(&self.places).filter(|(replicas, _)| can_move(replicas)).min_by_key(cost)
+                placement.iter_mut().zip(&self.placement).filter(|(replicas, _)| can_move(replicas)).min_by_key(cost)
             {
                 *replicas = moved(replicas);
                 return true;
@@ -114,8 +114,8 @@ impl Layout {
 
 /// Moves one leadership between two nodes whose leader counts differ by at least two, possibly along a chain of nodes
 /// (an augmenting path). Returns false if there is no such move.
-fn move_lead(places: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
-    let leader_counts = count(nodes, places.iter().map(|replicas| &replicas[0]));
+fn move_lead(placement: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
+    let leader_counts = count(nodes, placement.iter().map(|replicas| &replicas[0]));
     for from in nodes {
         // Maps each visited node to the partition through which the search reached it.
         let mut reached = BTreeMap::new();
@@ -124,7 +124,7 @@ fn move_lead(places: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
             if leader_counts[from] > leader_counts[&node] + 1 {
                 let mut node = node;
                 while node != *from {
-                    let replicas: &mut Vec<u64> = &mut places[reached[&node]];
+                    let replicas: &mut Vec<u64> = &mut placement[reached[&node]];
                     let at = replicas.iter().position(|other| *other == node).expect(
                         "the search reached the node \
                          through this partition",
@@ -175,8 +175,8 @@ mod tests {
             );
         }
 
-        assert!(spread(&count(nodes, places.iter().flatten())) <= 1, "{places:?}");
-        assert!(spread(&count(nodes, places.iter().map(|replicas| &replicas[0]))) <= 1, "{places:?}");
+        assert!(spread(&count(nodes, places.iter().flatten())) <= 1, "{placement:?}");
+        assert!(spread(&count(nodes, places.iter().map(|replicas| &replicas[0]))) <= 1, "{placement:?}");
 
         let pairs = places.iter().zip(&layout.places);
         let copied = pairs.map(|(now, before)| now.iter().filter(|node| !before.contains(node)).count()).sum();

@@ -232,8 +232,8 @@ impl LogApplier {
                     self.checksums.start(&self.engine, at.index, state.revision);
                     Outcome::Done
                 }
-                ControlEntry::Places(placement) => {
-                    self.change_layout(&mut state.metadata, |layout| layout.places = placement)
+                ControlEntry::Placement(placement) => {
+                    self.change_layout(&mut state.metadata, |layout| layout.placement = placement)
                 }
                 ControlEntry::Leaves(id) => {
                     self.change_layout(&mut state.metadata, |layout| layout.leaving.extend([id]))

@@ -65,7 +65,7 @@ fn page(store: &EngineState, worker: &mut Worker, list: &List<'_>, pinned: &Pinn
     }
 
     // A cursor holds the whole hash. A directory index would become invalid when the directory is resized.
-    let shift = if failpoint!(CursorIsPlace) { index.directory_shift(&worker.reader.pin()) } else { 0 };
+    let shift = if failpoint!(CursorIsIndex) { index.directory_shift(&worker.reader.pin()) } else { 0 };
     let cursor_at = |hash: u64| Some(Cursor { epoch, next_hash: hash >> shift, is_keyed });
     let mut from = list.cursor.map_or(0, |cursor| cursor.next_hash << shift);
     let mut page = Page { revision: pinned.revision, ..Page::default() };

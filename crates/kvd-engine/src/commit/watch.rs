@@ -18,7 +18,7 @@ pub struct Watch {
 
 impl Watch {
     /// Returns the revision just before the next one that this watch will deliver.
-    pub fn place(&self) -> Revision {
+    pub fn position(&self) -> Revision {
         Revision(self.cursor.next.0 - 1)
     }
 

@@ -82,7 +82,7 @@ impl Journal {
         Journal {
             writer_state: Mutex::new(None),
             log: None,
-            space: writer.room(),
+            space: writer.space(),
             snapshots: writer.snapshots(),
             account: DiskAccount::default(),
             has_snapshot_begun: AtomicBool::new(false),

@@ -327,7 +327,7 @@ fn apply_one(
     let (target, newest) = bucket.find(index, key, guard);
     let stored_revision = target.map_or(Revision(0), |target| target.head_revision(guard));
     let is_newer =
-        stored_revision < stamp.revision || failpoint!(ReplayedByPlace) || is_edit && failpoint!(PatchAppliedTwice);
+        stored_revision < stamp.revision || failpoint!(ReplayedInFileOrder) || is_edit && failpoint!(PatchAppliedTwice);
     if !is_newer || newest.is_none() && matches!(effect, Effect::Delete { .. }) {
         return Ok(false);
     }

@@ -120,7 +120,7 @@ fn most_keys(segment: SegmentWord, guard: &Guard<'_>) -> usize {
 }
 
 /// A key's hash and its slot word.
-type Placed = (u64, Word);
+type HashedRecord = (u64, Word);
 
 impl Table {
     /// Returns whether the segment's key count is outside its bounds.
@@ -242,13 +242,13 @@ impl Table {
             }
         };
 
-        let placed = placed_in(&[old], hash_of, guard);
+        let records = records_in(&[old], hash_of, guard);
         let mut growth = lock(&self.growth);
         if !self.ensure_depth(depth + 1, &mut growth, guard, trash) {
             return false;
         }
 
-        let new = self.halves(old, &placed, spare, guard);
+        let new = self.halves(old, &records, spare, guard);
         for segment in &new {
             // Relaxed: the threshold is published together with the new segment.
             segment.header(guard).shrink_below.store(0, Ordering::Relaxed);
@@ -265,46 +265,47 @@ impl Table {
     }
 
     /// Builds the two segments that replace `old`, each with capacity for `spare` more keys.
-    fn halves(&self, old: SegmentWord, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> [SegmentWord; 2] {
+    fn halves(&self, old: SegmentWord, records: &[HashedRecord], spare: u64, guard: &Guard<'_>) -> [SegmentWord; 2] {
         let depth = old.depth();
         let prefix = old.header(guard).prefix;
-        let (upper, lower): (Vec<Placed>, Vec<Placed>) = placed.iter().partition(|(hash, _)| hash & bit(depth) != 0);
+        let (upper, lower): (Vec<HashedRecord>, Vec<HashedRecord>) =
+            records.iter().partition(|(hash, _)| hash & bit(depth) != 0);
         [(prefix, lower), (prefix | bit(depth), upper)]
-            .map(|(prefix, placed)| self.fill(prefix, depth + 1, &placed, spare, guard))
+            .map(|(prefix, records)| self.fill(prefix, depth + 1, &records, spare, guard))
     }
 
-    /// Builds a segment that holds `placed`, with capacity for `spare` more keys.
-    fn fill(&self, prefix: u64, depth: u32, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> SegmentWord {
+    /// Builds a segment that holds `records`, with capacity for `spare` more keys.
+    fn fill(&self, prefix: u64, depth: u32, records: &[HashedRecord], spare: u64, guard: &Guard<'_>) -> SegmentWord {
         let buckets = if self.limits.spreads_few_keys && depth == 0 {
             self.limits.buckets_max
         } else {
-            self.buckets_for(placed.len() as u64 + spare).min(self.limits.buckets_max)
+            self.buckets_for(records.len() as u64 + spare).min(self.limits.buckets_max)
         };
         let segment = SegmentWord::new(prefix, depth, buckets, bounds(buckets, depth, self.limits));
 
         let mut bytes = segment.bytes();
-        for (hash, word) in placed {
+        for (hash, word) in records {
             bytes += segment.bucket_at(segment.index_of(*hash), guard).fill(*word, guard);
         }
 
         // Relaxed: `keys` is published with the segment, and `bytes` is only a statistic.
-        segment.header(guard).keys.store(placed.len() as u64, Ordering::Relaxed);
+        segment.header(guard).keys.store(records.len() as u64, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         segment
     }
 
     /// Copies the contents of `old` into one or two new segments. All buckets of `old` must be locked.
     fn copy(&self, old: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<SegmentWord> {
-        let placed = placed_in(old, hash_of, guard);
+        let records = records_in(old, hash_of, guard);
         let depth = old[0].depth();
         let prefix = old[0].header(guard).prefix;
 
         if old.len() == 2 {
-            vec![self.fill(prefix & !bit(depth - 1), depth - 1, &placed, 0, guard)]
-        } else if self.buckets_for(placed.len() as u64) <= self.buckets_max(prefix, depth) {
-            vec![self.fill(prefix, depth, &placed, 0, guard)]
+            vec![self.fill(prefix & !bit(depth - 1), depth - 1, &records, 0, guard)]
+        } else if self.buckets_for(records.len() as u64) <= self.buckets_max(prefix, depth) {
+            vec![self.fill(prefix, depth, &records, 0, guard)]
         } else {
-            self.halves(old[0], &placed, 0, guard).into()
+            self.halves(old[0], &records, 0, guard).into()
         }
     }
 
@@ -434,25 +435,25 @@ fn lock_segments<'g>(segments: &[SegmentWord], guard: &'g Guard<'_>) -> Option<V
 }
 
 /// Returns the words in these locked segments, with their hashes.
-fn placed_in(segments: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<Placed> {
-    let mut placed = Vec::new();
+fn records_in(segments: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<HashedRecord> {
+    let mut records = Vec::new();
     for segment in segments {
         for index in 0..segment.buckets() {
-            segment.bucket_at(index, guard).for_each_word(guard, |word| placed.push((0, word)));
+            segment.bucket_at(index, guard).for_each_word(guard, |word| records.push((0, word)));
         }
     }
-    hash_all(&mut placed, hash_of, guard);
-    placed
+    hash_all(&mut records, hash_of, guard);
+    records
 }
 
 /// Computes the hash of each word's key. Prefetches the records first, so that their cache misses overlap.
-fn hash_all(placed: &mut [Placed], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) {
-    for (_, word) in placed.iter() {
+fn hash_all(records: &mut [HashedRecord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) {
+    for (_, word) in records.iter() {
         if word.is_record() {
             word.prefetch();
         }
     }
-    for (hash, word) in placed {
+    for (hash, word) in records {
         *hash = hash_of(version::any_record(*word, guard).expect("an occupied slot has a record"));
     }
 }

@@ -8,8 +8,8 @@
 //!
 //! The caller must therefore not reveal any result, not even an error, before the commit succeeds.
 
-mod given;
 mod keys;
+mod supplied;
 mod whole;
 
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use std::sync::atomic::Ordering;
 use kvd_failpoints::failpoint;
 use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule};
 
-use self::given::{NOT_GIVEN, members_not_given};
-pub use self::given::{SuppliedKeys, WriteSet};
 use self::keys::{Keys, TrackedKey};
+use self::supplied::{NOT_SUPPLIED, members_not_supplied};
+pub use self::supplied::{SuppliedKeys, WriteSet};
 use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
@@ -303,7 +303,7 @@ impl OptimisticTxn {
             return Ok(at);
         }
         if self.is_supplied {
-            return Err(Error::NotInTransaction { what: NOT_GIVEN }.into());
+            return Err(Error::NotInTransaction { what: NOT_SUPPLIED }.into());
         }
 
         let store = self.engine.parts();
@@ -444,7 +444,7 @@ impl Overlay for OptimisticTxn {
     }
 
     fn check_members(&mut self) -> Result<(), Error> {
-        if self.is_supplied { Err(self.give_up(members_not_given().into())) } else { Ok(()) }
+        if self.is_supplied { Err(self.give_up(members_not_supplied().into())) } else { Ok(()) }
     }
 
     fn allowance(&mut self) -> &mut Allowance {

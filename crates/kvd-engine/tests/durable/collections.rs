@@ -257,7 +257,7 @@ fn directory_with(effects: &[Effect<'_>], has_snapshot: bool) -> SimDisk {
 
     for (revision, effect) in (1..).map(Revision).zip(effects) {
         let encoded = Encoded::new([effect]).unwrap();
-        let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
+        let reservation = writer.space().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
         writer.append(vec![Batch { revision, term: 0, encoded, reservation }], 0).unwrap();
     }
     writer.sync().unwrap();

@@ -47,7 +47,7 @@ fn detects_snapshot_without_older_versions() {
 
 #[test]
 fn detects_replay_in_file_order() {
-    found(Fault::ReplayedByPlace, &["the history of"]);
+    found(Fault::ReplayedInFileOrder, &["the history of"]);
 }
 
 #[test]

@@ -424,7 +424,7 @@ impl StoreRun<'_> {
         while let Poll::Ready(commits) = self.watch.poll_commits(&mut Context::from_waker(Waker::noop()), 3) {
             for commit in commits.expect("the change feed retains more than this test writes") {
                 let revision = commit.revision();
-                let position = self.watch.place();
+                let position = self.watch.position();
                 if revision.0 != position.0 + 1 || self.model.at(revision).is_none() {
                     return broken(format!("commit {revision} is shown after {position}"));
                 }

@@ -50,14 +50,14 @@ fn snapshot_twice(engine: &Engine) {
 /// Reads and checks all commits up to the newest one, and returns the most memory that the feed used meanwhile.
 fn catch_up(engine: &Engine, watch: &mut Watch) -> Result<u64, NotRetained> {
     let mut peak_bytes = 0;
-    while watch.place() < engine.revision() {
+    while watch.position() < engine.revision() {
         let Poll::Ready(commits) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 10) else {
             assert!(engine.load_for_watches(Waker::noop()).unwrap(), "a waiting watch must request its commits");
             continue;
         };
 
         for commit in commits? {
-            assert_eq!(commit.revision().0, watch.place().0 + 1);
+            assert_eq!(commit.revision().0, watch.position().0 + 1);
             let put = |set: Set<'static>| Effect::Put {
                 key: set.key,
                 value: set.value,

@@ -196,7 +196,7 @@ fn detects_sizes_derived_from_the_reply() {
 
 #[test]
 fn detects_cursor_that_stores_a_directory_position() {
-    catches(Fault::CursorIsPlace, pages_of_a_directory_that_changes);
+    catches(Fault::CursorIsIndex, pages_of_a_directory_that_changes);
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn consume(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>)
 
     let mut seen = Vec::new();
     for commit in commits {
-        assert_eq!(commit.revision(), Revision(watch.place().0 + 1), "commits must arrive once and in order");
+        assert_eq!(commit.revision(), Revision(watch.position().0 + 1), "commits must arrive once and in order");
         assert!(commit.revision() <= engine.revision(), "a watch is ahead of readers");
         watch.advance_past(commit.revision());
         seen.push(commit.effects().into_iter().map(keys).collect());
@@ -86,7 +86,7 @@ fn the_first_watch() {
     relay.join().unwrap();
     let mut watch = watcher.join().unwrap();
 
-    let start = watch.place().0;
+    let start = watch.position().0;
     engine.flush(0).unwrap();
     let mut seen = Vec::new();
     while let Poll::Ready(commits) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 1) {

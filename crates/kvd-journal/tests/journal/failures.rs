@@ -120,7 +120,7 @@ fn segment_with_an_unsynced_name_is_not_relied_on() {
 
     let by_rotation = |disk: &SimDisk| {
         let mut store = store(disk);
-        while store.writer.room().free_bytes() > 1000 {
+        while store.writer.space().free_bytes() > 1000 {
             store.commit(&[put("fill", vec![7; 100])]);
         }
         disk.fail(Call::SyncDir, 0, ErrorKind::Other);
@@ -155,7 +155,7 @@ fn failed_rotation_is_permanent_unless_the_disk_is_full() {
     ] {
         let disk = SimDisk::new();
         let mut store = store(&disk);
-        while store.writer.room().free_bytes() > 1000 {
+        while store.writer.space().free_bytes() > 1000 {
             store.commit(&[put("fill", vec![7; 100])]);
         }
 
@@ -258,7 +258,7 @@ fn out_of_order_batches_are_rejected_on_append_and_on_recovery() {
     let append = |disk: &SimDisk, order: &[u64]| {
         let mut store = store(disk);
         let last = store.last.0;
-        let space = store.writer.room();
+        let space = store.writer.space();
         let batch = |ahead| {
             let encoded = Encoded::new(&[put("key", format!("{ahead}"))]).unwrap();
             let reservation = space.reserve(encoded.size(), Purpose::Write, store.last).unwrap();
@@ -291,7 +291,7 @@ fn batch_larger_than_its_reservation_is_rejected() {
     let mut store = store(&disk);
     let small = Encoded::new(&[put("key", "")]).unwrap();
     let large = Encoded::new(&[put("key", vec![0; 2000])]).unwrap();
-    let reservation = store.writer.room().reserve(small.size(), Purpose::Write, store.last).unwrap();
+    let reservation = store.writer.space().reserve(small.size(), Purpose::Write, store.last).unwrap();
     let batch = Batch { revision: Revision(store.last.0 + 1), term: 0, encoded: large, reservation };
 
     assert!(matches!(store.writer.append(vec![batch], 0), Err(Error::Unreserved { .. })));

@@ -140,7 +140,7 @@ fn replicated() -> SimDisk {
         let commits = commits.iter().map(|(revision, encoded)| (*revision, encoded));
         let encoded = Encoded::entry(note.as_bytes(), commits).unwrap();
         let revision = Revision(writer.last().0 + 1);
-        let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
+        let reservation = writer.space().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
         writer.append(vec![Batch { revision, term, encoded, reservation }], 1_700_000_000_100).unwrap();
     };
 
@@ -348,7 +348,7 @@ pub(crate) fn append_unsynced(writer: &mut Writer, format: u32, effects: &[Effec
         encoded = Encoded::parse(&Encoded::entry(b"a round", [(revision, &encoded)]).unwrap().to_bytes()).unwrap();
     }
 
-    let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
+    let reservation = writer.space().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
     let term = if format == 3 { 2 } else { 0 };
     writer.append(vec![Batch { revision, term, encoded, reservation }], 1_700_000_003_000).unwrap();
 }

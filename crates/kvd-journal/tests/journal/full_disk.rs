@@ -76,7 +76,7 @@ fn start_without_space_serves_existing_data_and_resumes_when_space_is_freed() {
 
     for _ in 0..3 {
         let mut store = open_without_space(&disk);
-        assert!(!store.writer.has_begun() && store.writer.room().is_full());
+        assert!(!store.writer.has_begun() && store.writer.space().is_full());
         assert!(
             store.replica.state == state && survives_power_cuts(&disk, &state),
             "data that readers have \
@@ -119,7 +119,7 @@ fn new_store_is_not_created_on_a_full_disk() {
 /// Opens a store and nearly fills its segment.
 fn nearly_used_up(disk: &SimDisk) -> Store {
     let mut store = Store::open(disk, options(Policy::Always)).unwrap();
-    while store.writer.room().free_bytes() > 1000 {
+    while store.writer.space().free_bytes() > 1000 {
         store.commit(&[put("fill", vec![7; 100])]);
     }
     store
@@ -136,10 +136,10 @@ fn running_out_of_files_or_memory_is_transient() {
             disk.fail(call, 0, error);
             let reported = store.writer.ensure_space(|| 0).unwrap_err();
             assert!(matches!(reported, Error::Shortage { .. }), "{call:?} {error}: {reported}");
-            assert!(store.writer.room().is_full() && disk.names() == names, "{call:?} {error}");
+            assert!(store.writer.space().is_full() && disk.names() == names, "{call:?} {error}");
 
             store.commit(&[put("small", "there is room for it")]);
-            assert!(store.writer.ensure_space(|| 0).unwrap() && !store.writer.room().is_full());
+            assert!(store.writer.ensure_space(|| 0).unwrap() && !store.writer.space().is_full());
             store.commit(&[put("large", vec![7; 3000])]);
             store.writer.sync().unwrap();
             assert!(survives_power_cuts(&disk, &store.replica.state), "{call:?} {error}");

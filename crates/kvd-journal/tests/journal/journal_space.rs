@@ -37,7 +37,7 @@ fn full_disk_rejects_writes_and_loses_nothing() {
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
 
     assert!(matches!(fill(&mut store), ReserveError::DiskFull { .. }));
-    assert!(store.writer.room().is_full());
+    assert!(store.writer.space().is_full());
     assert!(matches!(store.writer.ensure_space(|| 0), Err(Error::DiskFull { .. })));
 
     let expected = store.replica.state.clone();
@@ -86,7 +86,7 @@ fn writes_resume_without_a_restart_when_space_is_freed() {
 
     disk.set_capacity(80 << 10);
     store.writer.ensure_space(|| 0).unwrap();
-    assert!(!store.writer.room().is_full());
+    assert!(!store.writer.space().is_full());
     store.commit(&[put("again", vec![7; 300])]);
     store.writer.sync().unwrap();
 
@@ -111,7 +111,7 @@ fn purge_frees_disk_space() {
 
 #[test]
 fn detects_reservation_without_allocated_space() {
-    inject(Some(Fault::UnreservedRoom));
+    inject(Some(Fault::UnreservedSpace));
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -177,12 +177,12 @@ fn reservations_stay_valid_across_segment_rotation() {
 fn dropped_reservations_return_their_space() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
-    let free = store.writer.room().free_bytes();
+    let free = store.writer.space().free_bytes();
 
     for _ in 0..100 {
         drop(store.reserve(&[put("key", vec![7; 300])]).unwrap().unwrap());
     }
-    assert_eq!(store.writer.room().free_bytes(), free);
+    assert_eq!(store.writer.space().free_bytes(), free);
 
     // Two commits in one group use less space than their separate reservations.
     let effects = [put("key", "")];
@@ -193,7 +193,7 @@ fn dropped_reservations_return_their_space() {
         })
         .collect();
     store.writer.append(batches, 0).unwrap();
-    assert_eq!(free - store.writer.room().free_bytes(), 48 + 2 * (16 + 12 + 3) + 2);
+    assert_eq!(free - store.writer.space().free_bytes(), 48 + 2 * (16 + 12 + 3) + 2);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn free_space_accounting_is_exact() {
         inspect(&disk, &segment, &mut |part| unused = if part.what == PartContents::Unused { part.bytes } else { 0 })
             .unwrap();
         assert_eq!(
-            store.writer.room().free_bytes(),
+            store.writer.space().free_bytes(),
             unused - 48,
             "round {round}: all unused space is free except that of the final mark"
         );
@@ -228,7 +228,7 @@ fn free_space_accounting_is_exact() {
 fn unsynced_revisions_never_exceed_the_crash_jump() {
     let disk = SimDisk::new();
     let store = Store::open(&disk, options(Policy::Off)).unwrap();
-    let space = store.writer.room();
+    let space = store.writer.space();
     let encoded = Encoded::new(&[put("key", "")]).unwrap();
 
     let reserve_at = |last| space.reserve(encoded.size(), Purpose::Write, Revision(last)).map(drop);
@@ -240,7 +240,7 @@ fn unsynced_revisions_never_exceed_the_crash_jump() {
 fn concurrent_reservations_never_exceed_the_free_space() {
     let disk = SimDisk::new();
     let store = Store::open(&disk, options(Policy::Always)).unwrap();
-    let space = store.writer.room();
+    let space = store.writer.space();
     let free = space.free_bytes();
 
     let reserved_count: u64 = std::thread::scope(|scope| {

@@ -236,7 +236,7 @@ impl Member {
             let encoded = Encoded::entry(b"a note", [(index, &Encoded::new(&effects).unwrap())]).unwrap();
 
             let reserved = loop {
-                match writer.room().reserve(encoded.size(), Purpose::Write, writer.last()) {
+                match writer.space().reserve(encoded.size(), Purpose::Write, writer.last()) {
                     Err(ReserveError::Wait { .. }) => drop(writer.ensure_space(|| 0)),
                     reserved => break reserved,
                 }

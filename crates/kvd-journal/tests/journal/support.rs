@@ -111,7 +111,7 @@ impl Store {
         let encoded = Encoded::at(self.keeps_history.then_some(self.now_ms), effects).unwrap();
         let only_deletes = effects.iter().all(|effect| matches!(effect, Effect::Delete { .. } | Effect::Clear(_)));
         let purpose = if only_deletes { Purpose::Delete } else { Purpose::Write };
-        let space = self.writer.room();
+        let space = self.writer.space();
 
         // An earlier oversized request can use up one attempt.
         for _ in 0..3 {

@@ -107,9 +107,9 @@ async fn follow(feed: Weak<Feed>, mut watch: Watch, mut dropped: oneshot::Receiv
         } else {
             // Restart the watch before flushing, because a client may refill its cache immediately.
             watch = feed.watch();
-            feed.missed(watch.place());
+            feed.missed(watch.position());
         }
-        feed.keys.set_notified_revision(watch.place());
+        feed.keys.set_notified_revision(watch.position());
     }
 }
 

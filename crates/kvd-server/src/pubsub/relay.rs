@@ -40,7 +40,7 @@ impl Relay {
         let starts = try_join_all(partitions.clone().map(|partition| store.changes(partition, None))).await?;
         let mut tasks = JoinSet::new();
         for (partition, start) in partitions.zip(starts) {
-            tasks.spawn_local(follow(Arc::clone(channels), store.clone(), Rc::clone(auth), partition, start.place));
+            tasks.spawn_local(follow(Arc::clone(channels), store.clone(), Rc::clone(auth), partition, start.revision));
         }
 
         let relay = Arc::new(Relay { _tasks: tasks });
@@ -54,7 +54,7 @@ async fn follow(channels: Arc<Channels>, store: Store, auth: Rc<AuthCache>, part
     loop {
         // Just retry. A partition without a leader makes no commits, so nothing is missed.
         let Ok(next) = store.changes(partition, Some(revision)).await else { continue };
-        revision = next.place;
+        revision = next.revision;
         if next.changes.is_none() {
             channels.notifications_missed(MISSED);
         }

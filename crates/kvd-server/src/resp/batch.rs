@@ -40,7 +40,7 @@ pub(crate) async fn run(
         return Some(batch.refused(batch.requests.len(), &error));
     }
 
-    let login = Login::of(batch.who.resolve(auth), auth.version(), now);
+    let login = Login::of(batch.principal.resolve(auth), auth.version(), now);
     let mut session = Session::new(service, None, login, service.shared.clients.unlisted(now));
     session.store = Some(store);
     session.database = batch.database;

@@ -206,7 +206,8 @@ pub(crate) async fn serve_forwarded(
 
     let serving = async {
         forwarded.sender.iter().try_for_each(|sender| sender.check(&worker.auth))?;
-        let principal = forwarded.who.as_ref().map_or(Principal::Anyone, |principal| principal.resolve(&worker.auth));
+        let principal =
+            forwarded.principal.as_ref().map_or(Principal::Anyone, |principal| principal.resolve(&worker.auth));
         let request = request::parse(&head.method, &head.uri, &head.headers, &service.server.config.limits)?;
         let origin = Origin { worker, head: &head, connection: None };
         keys::serve(origin, store, &principal, request, forwarded.body.clone()).await

@@ -264,7 +264,7 @@ fn encode(
             let context = CrossPartitionContext {
                 now: versions.now,
                 revisions: &versions.revisions,
-                place: &|key| versions.of(key),
+                locate: &|key| versions.of(key),
             };
             builder.respond_cross_partition(&context, command, result)
         }

@@ -38,7 +38,7 @@ pub(super) async fn run(
 ) {
     let comment = async |watch: &MergedWatch, text: &str| {
         let mut frame = Vec::new();
-        write_position(text, &watch.place, &mut frame);
+        write_position(text, &watch.event_id, &mut frame);
         writer.write(frame).await;
     };
     comment(&watch, &format!("store {epoch}")).await;
@@ -82,17 +82,17 @@ pub(super) async fn run(
                 let position = |revision| WatchPosition { revision, timeline: timelines.id_at(revision) };
 
                 for (revision, event) in events {
-                    watch.place.0[index] = position(Revision(revision));
-                    write_event(&watch.place, &event, &mut frame);
+                    watch.event_id.0[index] = position(Revision(revision));
+                    write_event(&watch.event_id, &event, &mut frame);
                 }
-                has_passed = has_passed && frame.is_empty() || watch.place.0[index].revision.0 < reached;
-                watch.place.0[index] = position(Revision(reached));
+                has_passed = has_passed && frame.is_empty() || watch.event_id.0[index].revision.0 < reached;
+                watch.event_id.0[index] = position(Revision(reached));
                 poll(&watch, index, &mut polls);
             }
             Ok(Some(Ok((index, (Ok(Polled::Gone(oldest)), _))))) => {
-                let revision = std::mem::replace(&mut watch.place.0[index], Revision(oldest - 1).into()).revision;
+                let revision = std::mem::replace(&mut watch.event_id.0[index], Revision(oldest - 1).into()).revision;
                 let lagged = WatchLagged { revision, oldest: Revision(oldest) };
-                write_lagged_in(watch.partitions.start + index as u16, lagged, &watch.place, &mut frame);
+                write_lagged_in(watch.partitions.start + index as u16, lagged, &watch.event_id, &mut frame);
                 return writer.write(frame).await;
             }
             Ok(Some(Ok((_, (Err(StoreError::OlderNode), _))))) => return comment(&watch, OLDER_NODE).await,
@@ -106,7 +106,7 @@ pub(super) async fn run(
         }
 
         if frame.is_empty() && Instant::now() >= due {
-            write_position(if has_passed { "nothing for this watch" } else { "quiet" }, &watch.place, &mut frame);
+            write_position(if has_passed { "nothing for this watch" } else { "quiet" }, &watch.event_id, &mut frame);
             has_passed = false;
         }
         if !frame.is_empty() {

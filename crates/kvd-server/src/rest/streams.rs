@@ -45,7 +45,7 @@ pub(super) async fn watch(
     };
 
     let revision = match &watching {
-        Watching::Local(watch) => StoreRevision::Whole(watch.place()),
+        Watching::Local(watch) => StoreRevision::Whole(watch.position()),
         Watching::Merged(watch) => StoreRevision::Partitions(watch.revisions()),
     };
     let epoch = store.epoch_of(&revision);

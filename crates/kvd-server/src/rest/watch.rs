@@ -275,7 +275,7 @@ impl Events {
         match std::mem::replace(&mut self.state, State::Over) {
             State::Writing(writing) if writing.text.has_begun() => Err(Lagged),
             _ => {
-                write_lagged(WatchLagged { revision: self.watch.place(), oldest }, frame);
+                write_lagged(WatchLagged { revision: self.watch.position(), oldest }, frame);
                 Ok(())
             }
         }
@@ -286,7 +286,7 @@ impl Events {
     }
 
     fn write_current_position(&mut self, comment: &str, frame: &mut Vec<u8>) {
-        let revision = self.watch.place();
+        let revision = self.watch.position();
         write_position(comment, WatchPosition { revision, timeline: self.timeline_at(revision) }, frame);
         self.passed_bytes = 0;
     }

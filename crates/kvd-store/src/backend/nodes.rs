@@ -233,7 +233,7 @@ impl Backend {
         let mut groups = vec![Some(Arc::clone(member.cluster()))];
         if let Some(node) = &self.node {
             let assigned =
-                (0..).zip(node.planned_places()).filter(|(_, node_ids)| node_ids.contains(&member.cluster().id()));
+                (0..).zip(node.planned_placement()).filter(|(_, node_ids)| node_ids.contains(&member.cluster().id()));
             groups.extend(assigned.map(|(partition, _)| self.raft_group(Some(partition))));
         }
 

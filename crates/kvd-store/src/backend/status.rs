@@ -89,8 +89,8 @@ impl Backend {
         let zones = member.cluster().zones();
         let members = member.cluster().members();
         let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
-        let places = self.node.iter().flat_map(|node| node.layout().places.clone());
-        groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(places)));
+        let placement = self.node.iter().flat_map(|node| node.layout().placement.clone());
+        groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(placement)));
 
         let mut health = combine_health(groups);
         for (member, zone) in zones {
@@ -106,7 +106,7 @@ impl Backend {
 
     /// Returns the placement of the replicas, or `None` without partitions.
     pub fn placement(&self) -> Option<PartitionsAnswer> {
-        self.node.as_ref().map(|node| node.places())
+        self.node.as_ref().map(|node| node.placement())
     }
 
     /// Returns how many followers have every acknowledged write. A partitioned store reports 0, because its Raft groups may

@@ -28,7 +28,7 @@ impl Optimistic {
         self.uses_ttl = false;
         self.storage.tick();
         match supplied {
-            Some(supplied) => self.transaction.begin_given(scope, supplied),
+            Some(supplied) => self.transaction.begin_supplied(scope, supplied),
             None => self.transaction.begin(scope),
         }
     }

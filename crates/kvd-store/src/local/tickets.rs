@@ -14,16 +14,16 @@ use crate::util::locked;
 const LEASE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub struct Tickets(Mutex<Places>);
+pub struct Tickets(Mutex<TicketTable>);
 
 #[derive(Default)]
-struct Places {
-    by_ticket: HashMap<u64, Place>,
+struct TicketTable {
+    by_ticket: HashMap<u64, TicketEntry>,
     /// When expired places were last removed.
     swept: Option<Instant>,
 }
 
-struct Place {
+struct TicketEntry {
     queued: Arc<BlockedClient>,
     /// The leadership in which the client was queued. The commits of other leaders have not woken it.
     leadership: u64,
@@ -38,21 +38,20 @@ impl Tickets {
         leadership: u64,
         block: impl FnOnce() -> BlockedClient,
     ) -> Arc<BlockedClient> {
-        let mut places = locked(&self.0);
+        let mut table = locked(&self.0);
         let now = Instant::now();
 
         // An expired place can only hold up clients that poll, so they remove it.
-        let is_stale = |entry: &Place| entry.leadership != leadership || now - entry.renewed > LEASE;
-        if places.swept.is_none_or(|swept| now - swept > LEASE / 4)
-            || places.by_ticket.get(&ticket).is_some_and(is_stale)
+        let is_stale = |entry: &TicketEntry| entry.leadership != leadership || now - entry.renewed > LEASE;
+        if table.swept.is_none_or(|swept| now - swept > LEASE / 4) || table.by_ticket.get(&ticket).is_some_and(is_stale)
         {
-            places.swept = Some(now);
-            for (_, entry) in places.by_ticket.extract_if(|_, entry| is_stale(entry)) {
+            table.swept = Some(now);
+            for (_, entry) in table.by_ticket.extract_if(|_, entry| is_stale(entry)) {
                 entry.queued.leave(false);
             }
         }
 
-        let entry = places.by_ticket.entry(ticket).or_insert_with(|| Place {
+        let entry = table.by_ticket.entry(ticket).or_insert_with(|| TicketEntry {
             queued: Arc::new(block()),
             leadership,
             renewed: now,

@@ -22,7 +22,7 @@ const OUTCOME_BYTES_MAX: usize = 16 << 20;
 const OVERHEAD_BYTES: usize = 256;
 
 /// A key, or a prefix with a hash tag, together with its partition.
-pub(crate) type Placed = (Key<'static>, u16);
+pub(crate) type PartitionedKey = (Key<'static>, u16);
 
 /// The result of a commit.
 pub(crate) type Outcome = Result<Revision, StoreError>;
@@ -47,7 +47,7 @@ pub(crate) struct Binding {
     /// The only database that the transaction may use, or `None` if it may use any.
     pub database: Option<Database>,
     /// The first key used and its partition. `None` until a key is used.
-    pub first: Option<Placed>,
+    pub first: Option<PartitionedKey>,
     /// The subtransaction ID on each partition's leader. Clients never see these IDs.
     pub parts: PerPartition<WireId>,
     /// Whether a cross-partition commit is collecting the subtransactions.
@@ -100,16 +100,16 @@ impl Bindings {
     pub(crate) fn used(
         &self,
         name: TransactionKey,
-        new_part: Option<(Placed, WireId)>,
+        new_part: Option<(PartitionedKey, WireId)>,
         limits: &Limits,
     ) -> Result<Binding, StoreError> {
         let mut table = locked(&self.0);
         let binding = table.used(name, limits)?;
-        if let Some((placed, id)) = new_part
+        if let Some((located_key, id)) = new_part
             && binding.may_grow()
         {
-            binding.parts.entry(placed.1).or_insert(id);
-            binding.first.get_or_insert(placed);
+            binding.parts.entry(located_key.1).or_insert(id);
+            binding.first.get_or_insert(located_key);
         }
         Ok(binding.clone())
     }

@@ -30,14 +30,14 @@ pub(crate) fn check_removal(node: &Node, removed: &BTreeSet<u64>) -> Result<(), 
 
     let layout = node.layout();
     let remaining = &staying - removed;
-    let planned_places = layout.balanced(&remaining, &node.cluster.zones());
+    let planned_placement = layout.balanced(&remaining, &node.cluster.zones());
     let sizes = partition_sizes(node);
 
     let shortage = |id: &u64| {
         let limit_bytes = report_of(id)?.memory_bytes_max?;
-        let data_bytes = placed_bytes(*id, &planned_places, &sizes);
+        let data_bytes = placed_bytes(*id, &planned_placement, &sizes);
         let needed_bytes = data_bytes + data_bytes / HEADROOM_SHARE;
-        let grows = data_bytes > placed_bytes(*id, &layout.places, &sizes);
+        let grows = data_bytes > placed_bytes(*id, &layout.placement, &sizes);
         (grows && needed_bytes > limit_bytes).then_some((needed_bytes, limit_bytes, &addresses[id]))
     };
     let Some((needed_bytes, limit_bytes, address)) = remaining.iter().filter_map(shortage).max() else { return Ok(()) };
@@ -50,7 +50,7 @@ pub(crate) fn check_removal(node: &Node, removed: &BTreeSet<u64>) -> Result<(), 
     ))
 }
 
-/// Returns the total size of the partitions that `places` assigns to node `id`.
-fn placed_bytes(id: u64, places: &[Vec<u64>], sizes: &[u64]) -> u64 {
-    places.iter().zip(sizes).filter(|(node_ids, _)| node_ids.contains(&id)).map(|(_, bytes)| bytes).sum()
+/// Returns the total size of the partitions that `placement` assigns to node `id`.
+fn placed_bytes(id: u64, placement: &[Vec<u64>], sizes: &[u64]) -> u64 {
+    placement.iter().zip(sizes).filter(|(node_ids, _)| node_ids.contains(&id)).map(|(_, bytes)| bytes).sum()
 }

@@ -30,7 +30,7 @@ pub(crate) struct NextChanges(#[n(0)] pub Option<u64>);
 pub struct Changes {
     /// The revision to pass in the next request.
     #[n(0)]
-    pub place: u64,
+    pub revision: u64,
     /// `None` if commits were missed because they are no longer retained.
     #[n(1)]
     pub changes: Option<Vec<KeyChange>>,
@@ -121,13 +121,13 @@ impl Handler for NextChanges {
         let engine = replica.engine();
         let mut changes = Vec::new();
         let Some(mut revision) = self.0 else {
-            return Some(Changes { place: engine.revision().0, changes: Some(changes) });
+            return Some(Changes { revision: engine.revision().0, changes: Some(changes) });
         };
 
         let commits = match next_commits(replica, Revision(revision), Instant::now() + POLL_TIMEOUT).await {
             NextCommits::Commits(commits) => commits,
             NextCommits::Behind => Vec::new(),
-            NextCommits::Gone(_) => return Some(Changes { place: engine.revision().0, changes: None }),
+            NextCommits::Gone(_) => return Some(Changes { revision: engine.revision().0, changes: None }),
             NextCommits::Closed => return None,
         };
 
@@ -142,6 +142,6 @@ impl Handler for NextChanges {
                 break;
             }
         }
-        Some(Changes { place: revision, changes: Some(changes) })
+        Some(Changes { revision, changes: Some(changes) })
     }
 }

@@ -280,7 +280,7 @@ pub struct MergedWatch {
     request: Commits,
     pub partitions: Range<u16>,
     /// The last revision that the watch has passed in each of `partitions`.
-    pub place: EventId,
+    pub event_id: EventId,
 }
 
 impl MergedWatch {
@@ -316,8 +316,8 @@ impl MergedWatch {
         let start = |(index, partition)| {
             start_of(store, Commits { partition, ..request.clone() }, seen.as_ref().map(|seen: &EventId| seen.0[index]))
         };
-        let place = EventId(try_join_all(partitions.clone().enumerate().map(start)).await?);
-        Ok(MergedWatch { store: Rc::clone(store), request: Commits { waits: true, ..request }, partitions, place })
+        let event_id = EventId(try_join_all(partitions.clone().enumerate().map(start)).await?);
+        Ok(MergedWatch { store: Rc::clone(store), request: Commits { waits: true, ..request }, partitions, event_id })
     }
 
     /// Returns whether the watch sends records for an import.
@@ -327,7 +327,7 @@ impl MergedWatch {
 
     /// Returns the current position in each partition.
     pub fn revisions(&self) -> Revisions {
-        Revisions(self.partitions.clone().zip(self.place.0.iter().map(|position| position.revision)).collect())
+        Revisions(self.partitions.clone().zip(self.event_id.0.iter().map(|position| position.revision)).collect())
     }
 
     /// Returns a future that waits for the next commits of the partition with this index in `partitions`, within the response
@@ -340,7 +340,7 @@ impl MergedWatch {
     ) -> impl Future<Output = (Result<Polled, StoreError>, Arc<Claims>)> + use<> {
         let request = Commits {
             partition: self.partitions.start + index as u16,
-            after: self.place.0[index].revision.0,
+            after: self.event_id.0[index].revision.0,
             ..self.request.clone()
         };
         let store = Rc::clone(&self.store);

@@ -56,7 +56,7 @@ impl MergedExport {
             sorted: export.sorted,
             is_cbor: export.format == Format::Cbor,
             reads: store.node.reads_of(cx.reads, partitions.len())?,
-            who: Some(principal.clone()),
+            principal: Some(principal.clone()),
             is_held: partitions.len() > 1 && store.node.supports_prepared_locks() && !cx.reads.is_local(),
         };
 

@@ -214,7 +214,7 @@ impl Gets<'_> {
             map.report(&self.0.node.address).is_some_and(|report| report.replicas.contains_key(&partition));
         let served = has_replica.then(|| self.0.served(partition)).flatten();
         Some(self.0.forwarded_gets.to(map.leader(partition)?).submit(PartitionGets {
-            who: WirePrincipal::of(principal),
+            principal: WirePrincipal::of(principal),
             partition,
             database: database.number(),
             keys: keys.iter().map(|key| key.to_vec().into()).collect(),
@@ -230,7 +230,7 @@ impl Gets<'_> {
         let keys = Vec::from_iter(gets.keys.iter().map(|key| &key[..]));
 
         // The sender may have missed the revocation of the client's token.
-        gets.who.resolve(&self.0.auth).check_permission(&Access::Get(database, &keys)).ok()?;
+        gets.principal.resolve(&self.0.auth).check_permission(&Access::Get(database, &keys)).ok()?;
 
         let mut values = vec![None; keys.len()];
         let take = |at: usize, found: Found<'_>| values[at] = Some(found.value().to_vec().into());

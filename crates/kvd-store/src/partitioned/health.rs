@@ -48,6 +48,6 @@ impl Node {
             }
             group
         };
-        (0..self.partitions.count()).zip(places).map(of_partition).collect()
+        (0..self.partitions.count()).zip(placement).map(of_partition).collect()
     }
 }

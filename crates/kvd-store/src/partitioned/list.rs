@@ -82,7 +82,7 @@ pub(crate) async fn list_partitions(
     let request = Page {
         prefix: WireKey(prefix),
         delimiter: delimiter.map(WireKey),
-        who: Some(WirePrincipal::of(cx.principal)),
+        principal: Some(WirePrincipal::of(cx.principal)),
         after: None,
         rest: None,
         limit,

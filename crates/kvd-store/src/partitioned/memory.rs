@@ -106,7 +106,7 @@ fn partitions_by_node(node: &Node) -> BTreeMap<String, BTreeSet<u16>> {
 
     let mut nodes = BTreeMap::new();
     for (id, address) in node.addresses() {
-        let placed = (0..node.partitions.count()).filter(|number| layout.places[usize::from(*number)].contains(&id));
+        let placed = (0..node.partitions.count()).filter(|number| layout.placement[usize::from(*number)].contains(&id));
         let held = map.report(&address).into_iter().flat_map(|report| report.replicas.keys().copied());
         nodes.insert(address, placed.chain(held).collect());
     }

@@ -96,7 +96,7 @@ impl Node {
     pub fn new(config: &Config, storage: &Arc<Storage>, member: &Member) -> anyhow::Result<Option<Arc<Node>>> {
         let cluster = Arc::clone(member.cluster());
         let Some(layout) = cluster.layout() else { return Ok(None) };
-        let partitions = u16::try_from(layout.places.len()).ok().and_then(Partitions::new);
+        let partitions = u16::try_from(layout.placement.len()).ok().and_then(Partitions::new);
         let partitions = partitions.context("the store has more partitions than this version of kvd supports")?;
 
         Ok(Some(Arc::new(Node {
@@ -321,7 +321,7 @@ impl Node {
     /// Returns a replica's equal share of `memory.max`, sized so that the replicas fit on the fullest node, even during moves.
     pub(crate) fn memory_share(&self) -> u64 {
         let mut placed = BTreeMap::<u64, usize>::new();
-        for id in self.layout().places.iter().flatten() {
+        for id in self.layout().placement.iter().flatten() {
             *placed.entry(*id).or_default() += 1;
         }
         let map = self.map.load_full();

@@ -39,7 +39,7 @@ pub(crate) struct Page {
     #[cbor(n(8), with = "text")]
     pub reads: Reads,
     #[n(9)]
-    pub who: Option<WirePrincipal>,
+    pub principal: Option<WirePrincipal>,
 }
 
 /// One partition's share of a page.
@@ -70,7 +70,7 @@ impl Rpc for Page {
 impl Handler for Page {
     async fn run(&self, at: &Target<'_>) -> Option<RpcResult<Part>> {
         let reading = async {
-            at.check(self.who.as_ref())?;
+            at.check(self.principal.as_ref())?;
             at.group.wait_for_revision(self.reads).await?;
             let receipt = at.group.receipt();
             let request = self.clone();

@@ -120,10 +120,10 @@ async fn plan(node: &Node) -> Result<(), ClusterError> {
 
     let layout = node.layout();
     let staying = staying(node);
-    let places = layout.balanced(&staying, &node.cluster.zones());
-    if places != layout.places {
+    let placement = layout.balanced(&staying, &node.cluster.zones());
+    if placement != layout.placement {
         info!(nodes = staying.len(), "rebalancing replicas");
-        return node.cluster.set_placement(places).await;
+        return node.cluster.set_placement(placement).await;
     }
 
     let map = node.map.load_full();
@@ -138,8 +138,9 @@ async fn plan(node: &Node) -> Result<(), ClusterError> {
             && map.report(address).is_none_or(|report| report.replicas.is_empty())
     };
 
-    let may_go =
-        |id: &u64| !places.iter().flatten().any(|placed| placed == id) && addresses.get(id).is_none_or(holds_nothing);
+    let may_go = |id: &u64| {
+        !placement.iter().flatten().any(|placed| placed == id) && addresses.get(id).is_none_or(holds_nothing)
+    };
     match layout.leaving.iter().copied().find(may_go) {
         Some(id) if id == node.cluster.id() => _ = node.cluster.transfer_leadership().await,
         Some(id) => node.cluster.remove(id).await?,
@@ -150,7 +151,7 @@ async fn plan(node: &Node) -> Result<(), ClusterError> {
 
 impl Node {
     /// Returns the placement that the layout will have once the leader has rebalanced it.
-    pub(crate) fn planned_places(&self) -> Vec<Vec<u64>> {
+    pub(crate) fn planned_placement(&self) -> Vec<Vec<u64>> {
         self.layout().balanced(&staying(self), &self.cluster.zones())
     }
 

@@ -141,11 +141,11 @@ impl ReplicaReconciler {
         let addresses = node.addresses();
         let layout = node.layout();
         let wanted: Vec<&str> =
-            layout.places[usize::from(partition)].iter().filter_map(|id| Some(&**addresses.get(id)?)).collect();
-        let is_wanted = layout.places[usize::from(partition)].contains(&node.cluster.id());
+            layout.placement[usize::from(partition)].iter().filter_map(|id| Some(&**addresses.get(id)?)).collect();
+        let is_wanted = layout.placement[usize::from(partition)].contains(&node.cluster.id());
         if let Some(replica) = replica.as_ref().filter(|replica| replica.member.cluster().is_leader()) {
             // If an assigned node is no longer a member, wait for the layout to change.
-            let is_whole = wanted.len() == layout.places[usize::from(partition)].len();
+            let is_whole = wanted.len() == layout.placement[usize::from(partition)].len();
             return if is_whole { self.lead(replica, &wanted, &map).await } else { Ok(()) };
         }
 

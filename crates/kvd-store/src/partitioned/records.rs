@@ -36,7 +36,7 @@ pub(crate) struct OpenExport {
     #[cbor(n(4), with = "text")]
     pub reads: Reads,
     #[n(5)]
-    pub who: Option<WirePrincipal>,
+    pub principal: Option<WirePrincipal>,
     /// Whether the sender has locked the whole partition.
     #[n(6)]
     #[cbor(default)]
@@ -102,7 +102,7 @@ impl Handler for OpenExport {
 
 impl OpenExport {
     async fn open(&self, at: &Target<'_>) -> Result<OpenedExport, StoreError> {
-        at.check(self.who.as_ref())?;
+        at.check(self.principal.as_ref())?;
         at.group.wait_for_revision(self.reads).await?;
         let receipt = at.group.receipt();
         let Storage { engine, transactions, buffers, .. } = &**at.storage();

@@ -81,13 +81,13 @@ impl Node {
     }
 
     /// Returns the reported and the desired placement of all replicas.
-    pub fn places(&self) -> PartitionsAnswer {
+    pub fn placement(&self) -> PartitionsAnswer {
         let map = self.map.load_full();
         let layout = self.layout();
         let addresses = self.addresses();
         let id_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
 
-        let partitions = (0..self.partitions.count()).zip(&layout.places).map(|(number, wanted)| {
+        let partitions = (0..self.partitions.count()).zip(&layout.placement).map(|(number, wanted)| {
             let holders =
                 map.reachable().filter_map(|(address, report)| Some((address, report.replicas.get(&number)?)));
             let newest =

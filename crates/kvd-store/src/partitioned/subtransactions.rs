@@ -28,7 +28,7 @@ pub(crate) struct SubtransactionRequest {
     #[n(0)]
     pub id: WireId,
     #[n(1)]
-    pub who: WirePrincipal,
+    pub principal: WirePrincipal,
     #[n(2)]
     pub order: SubtransactionOp,
 }
@@ -131,7 +131,7 @@ pub(crate) async fn commit_parts(
 ) -> Result<Revision, StoreError> {
     let take = async |(partition, id)| {
         store
-            .call(partition, &SubtransactionRequest { id, who: principal.clone(), order: SubtransactionOp::Take })
+            .call(partition, &SubtransactionRequest { id, principal: principal.clone(), order: SubtransactionOp::Take })
             .await
     };
     // Do not return a retryable error, because a repeated commit would find no subtransactions.
@@ -190,7 +190,7 @@ impl Handler for SubtransactionRequest {
 
 impl SubtransactionRequest {
     async fn execute(&self, at: &Target<'_>) -> Result<SubtransactionResponse, StoreError> {
-        at.check(Some(&self.who))?;
+        at.check(Some(&self.principal))?;
         let storage = at.storage();
         let commands: Vec<Command<'static>> = match self.order.clone() {
             SubtransactionOp::Read(want) => want.keys.into_keys().map(|WireKey(key)| Command::Peek { key }).collect(),

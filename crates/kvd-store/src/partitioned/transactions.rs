@@ -14,7 +14,7 @@ use kvd_types::{Database, Revision};
 use minicbor::{Decode, Encode};
 use tracing::debug;
 
-use super::bindings::{Binding, Ending, Placed};
+use super::bindings::{Binding, Ending, PartitionedKey};
 use super::codec::forwarded::{Forwarded, ForwardedResponse};
 use super::codec::{RpcResult, WireError, WireId};
 use super::node::Node;
@@ -35,12 +35,12 @@ const RANDOM_BITS: u32 = 96;
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct Bind {
     #[n(0)]
-    who: WirePrincipal,
+    principal: WirePrincipal,
     #[n(1)]
     id: WireId,
     /// `None` for a request without a key, which starts no subtransaction.
     #[n(2)]
-    placed: Option<(WireKey, u16)>,
+    located_key: Option<(WireKey, u16)>,
     /// A batch ID, and whether that batch is writing to the subtransactions.
     #[n(3)]
     batch: Option<(u64, bool)>,
@@ -50,7 +50,7 @@ pub(crate) struct Bind {
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct EndTransaction {
     #[n(0)]
-    who: WirePrincipal,
+    principal: WirePrincipal,
     #[n(1)]
     id: WireId,
     #[n(2)]
@@ -76,10 +76,15 @@ pub(crate) async fn bind(
     store: &Rc<Partitioned>,
     principal: &Principal,
     id: TransactionId,
-    placed: Option<Placed>,
+    located_key: Option<PartitionedKey>,
 ) -> Result<Option<(u16, WireId)>, StoreError> {
-    let placed = placed.map(|(key, partition)| (WireKey(key), partition));
-    call_coordinator(store, id, &Bind { who: WirePrincipal::of(principal), id: WireId(id), placed, batch: None }).await
+    let located_key = located_key.map(|(key, partition)| (WireKey(key), partition));
+    call_coordinator(
+        store,
+        id,
+        &Bind { principal: WirePrincipal::of(principal), id: WireId(id), located_key, batch: None },
+    )
+    .await
 }
 
 /// Blocks commits while a batch writes to several subtransactions, or unblocks them afterwards.
@@ -89,7 +94,7 @@ pub(crate) async fn set_writing(
     id: TransactionId,
     batch: (u64, bool),
 ) -> Result<(), StoreError> {
-    let bind = Bind { who: WirePrincipal::of(principal), id: WireId(id), placed: None, batch: Some(batch) };
+    let bind = Bind { principal: WirePrincipal::of(principal), id: WireId(id), located_key: None, batch: Some(batch) };
     call_coordinator(store, id, &bind).await.map(drop)
 }
 
@@ -100,7 +105,7 @@ pub(crate) async fn end(
     id: TransactionId,
     commits: bool,
 ) -> Result<Revision, StoreError> {
-    call_coordinator(store, id, &EndTransaction { who: WirePrincipal::of(principal), id: WireId(id), commits })
+    call_coordinator(store, id, &EndTransaction { principal: WirePrincipal::of(principal), id: WireId(id), commits })
         .await
         .map(Revision)
 }
@@ -246,14 +251,14 @@ impl EndTransaction {
         parts: PerPartition<WireId>,
     ) -> Result<Revision, StoreError> {
         if self.commits {
-            let outcome = Box::pin(commit_parts(at.store, &self.who, parts)).await;
+            let outcome = Box::pin(commit_parts(at.store, &self.principal, parts)).await;
             at.store.node.bindings.ended(name, Some(outcome.clone()));
             return outcome;
         }
 
         at.store.node.bindings.ended(name, None);
         // Ignore failures. An unreachable subtransaction times out, and can no longer be committed.
-        join_all(parts.into_iter().map(|part| end_at(at.store, &self.who, part, false))).await;
+        join_all(parts.into_iter().map(|part| end_at(at.store, &self.principal, part, false))).await;
         Ok(Revision(0))
     }
 }

@@ -63,7 +63,7 @@ pub(crate) fn form(
                                       cluster.bootstrap = true to create an empty store"
                     .to_owned())
             }
-            FormationStep::Join { own: index, is_formed } => Ok((index, is_formed, false)),
+            FormationStep::Join { index, is_formed } => Ok((index, is_formed, false)),
             FormationStep::Wait(obstacle) => Err(describe(&obstacle, nodes, &round.errors, &settings)),
         })?;
 

@@ -198,7 +198,7 @@ async fn single_partition(
     change: Option<&Change>,
 ) -> Result<ReadResult, Failure> {
     world.delay().await;
-    let Leader { ledger: participant, store, .. } = world.leader(partition);
+    let Leader { participant, store, .. } = world.leader(partition);
     let refused = Failure::NoLeader(partition);
 
     let unlocked = || participant.unlocked(key_request.keys.keys().map(|key| key.0.as_bytes()));

@@ -73,7 +73,7 @@ fn every_injected_bug_is_detected() {
         (Fault::DeposedSaysReleased, Workload::WithFaults, &["in part", "is lost"]),
         (Fault::ForgottenEarly, Workload::WithFaults, &["in part", "is lost"]),
         (Fault::ComparedNotHeld, Workload::WithFaults, &[wrong]),
-        (Fault::HomeNotHeld, Workload::WithFaults, &[wrong]),
+        (Fault::PrimaryNotLocked, Workload::WithFaults, &[wrong]),
         (Fault::CheckPassesHolds, Workload::WithFaults, &[wrong]),
         (Fault::UnlatchedPassesHolds, Workload::WithFaults, &[wrong]),
         (Fault::NewAge, Workload::Queues, &[waits]),

@@ -104,7 +104,7 @@ impl World {
 
     fn leader_in(&self, leadership: &Rc<Leadership>) -> Leader<Replica, World> {
         Leader {
-            ledger: Arc::clone(&leadership.participant),
+            participant: Arc::clone(&leadership.participant),
             store: Replica(self.clone(), Rc::clone(leadership)),
             network: self.clone(),
         }
@@ -129,7 +129,7 @@ impl World {
                 leader.maintain();
                 pass(MAINTENANCE_PERIOD.as_millis() as u64).await;
             }
-            leader.ledger.end();
+            leader.participant.end();
         });
     }
 

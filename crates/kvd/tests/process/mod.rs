@@ -11,7 +11,7 @@ use rustix::process::{Signal, getsid, kill_process};
 use serde_json::Value;
 
 mod discovery;
-mod place;
+mod sandbox;
 mod side_by_side;
 mod tilde;
 

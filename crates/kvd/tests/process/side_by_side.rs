@@ -7,7 +7,7 @@ use std::{fs, process};
 use rustix::process::Pid;
 use serde_json::Value;
 
-use crate::process::place::{self, Outcome, Sandbox};
+use crate::process::sandbox::{self, Outcome, Sandbox};
 
 /// Runs `kvd` without `--data-dir`.
 fn kvd(sandbox: &Sandbox, args: &[&str]) -> Outcome {
@@ -31,7 +31,7 @@ fn start(sandbox: &Sandbox) -> (String, Value) {
 
 /// Kills the server that printed the startup line `ready`.
 fn kill(ready: &Value) {
-    place::kill(Pid::from_raw(ready["pid"].as_i64().unwrap().try_into().unwrap()).unwrap());
+    sandbox::kill(Pid::from_raw(ready["pid"].as_i64().unwrap().try_into().unwrap()).unwrap());
 }
 
 /// A guard that stops all servers of a test when dropped.

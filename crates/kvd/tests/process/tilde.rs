@@ -6,7 +6,7 @@ use std::fs;
 use kvd_testkit::binary;
 use serde_json::Value;
 
-use crate::process::place::{Outcome, Sandbox};
+use crate::process::sandbox::{Outcome, Sandbox};
 
 /// Runs `kvd` in a working directory other than the home directory.
 fn kvd(sandbox: &Sandbox, args: &[&str]) -> Outcome {

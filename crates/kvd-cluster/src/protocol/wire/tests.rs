@@ -118,7 +118,7 @@ fn log_entries_and_the_stored_vote_keep_their_bytes() {
         (ControlEntry::AllocateId, "8204 80"),
         (ControlEntry::Tokens([("t".to_owned(), None)].into()), "8205 81 a1 6174 f6"),
         (ControlEntry::Level(4), "8206 81 04"),
-        (ControlEntry::Places(vec![vec![1]]), "8208 81 818101"),
+        (ControlEntry::Placement(vec![vec![1]]), "8208 81 818101"),
         (ControlEntry::Leaves(1), "8209 81 01"),
         (ControlEntry::Checkpoint, "820b 80"),
     ]);

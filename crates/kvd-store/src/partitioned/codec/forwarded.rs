@@ -27,7 +27,7 @@ const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
 pub struct Forwarded {
     /// The client's identity. `None` inside a transaction, where the sending node has already checked permissions.
     #[n(0)]
-    pub who: Option<WirePrincipal>,
+    pub principal: Option<WirePrincipal>,
     #[cbor(n(1), with = "text")]
     pub method: Method,
     #[cbor(n(2), with = "text")]
@@ -118,34 +118,34 @@ impl Forwarded {
 
         let method = head.method.clone();
         let uri = head.uri.clone();
-        Forwarded { who: principal, method, uri, headers: Headers(headers), body, kind, locks: Some(locks), sender }
+        Forwarded { principal, method, uri, headers: Headers(headers), body, kind, locks: Some(locks), sender }
     }
 
     /// Creates the request that begins a subtransaction.
     pub fn begin(mode: Mode, database: Option<Database>) -> Forwarded {
         let url = database.map_or(PATH.to_owned(), |database| format!("{PATH}?db={database}"));
-        Forwarded::own(Method::POST, url, encode_begin(mode, Format::Cbor), AccessKind::Begin)
+        Forwarded::internal(Method::POST, url, encode_begin(mode, Format::Cbor), AccessKind::Begin)
     }
 
     /// Creates the request that commits a subtransaction.
     pub fn commit(id: TransactionId, client: &WirePrincipal) -> Forwarded {
-        let request = Forwarded::own(Method::POST, format!("{PATH}/{id}/commit"), Vec::new(), AccessKind::Write);
+        let request = Forwarded::internal(Method::POST, format!("{PATH}/{id}/commit"), Vec::new(), AccessKind::Write);
         Forwarded { sender: Some(client.clone()), ..request }
     }
 
     /// Creates the request that rolls a subtransaction back. It needs no latch.
     pub fn roll_back(id: TransactionId) -> Forwarded {
-        let request = Forwarded::own(Method::DELETE, format!("{PATH}/{id}"), Vec::new(), AccessKind::Write);
+        let request = Forwarded::internal(Method::DELETE, format!("{PATH}/{id}"), Vec::new(), AccessKind::Write);
         Forwarded { locks: Some(LockSet::NONE), ..request }
     }
 
-    fn own(method: Method, url: String, body: Vec<u8>, kind: AccessKind) -> Forwarded {
+    fn internal(method: Method, url: String, body: Vec<u8>, kind: AccessKind) -> Forwarded {
         let uri = url.try_into().expect("this node built a valid URL");
         let headers = Headers(HeaderMap::from_iter([(CONTENT_TYPE, CBOR), (ACCEPT, CBOR)]));
         // Latch the whole partition to begin a transaction, which pins all keys, and to commit it, because only the leader
         // knows its keys.
         Forwarded {
-            who: None,
+            principal: None,
             method,
             uri,
             headers,

@@ -14,7 +14,7 @@ pub(crate) struct ForwardedGets(#[n(0)] pub Vec<PartitionGets>);
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct PartitionGets {
     #[n(0)]
-    pub who: WirePrincipal,
+    pub principal: WirePrincipal,
     #[n(1)]
     pub partition: u16,
     #[n(2)]

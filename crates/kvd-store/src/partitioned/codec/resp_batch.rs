@@ -21,7 +21,7 @@ use crate::partitioned::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 #[derive(Debug, Encode, Decode)]
 pub struct RespBatch {
     #[n(0)]
-    pub who: WirePrincipal,
+    pub principal: WirePrincipal,
     #[cbor(n(1), with = "database")]
     pub database: Database,
     #[n(2)]
@@ -159,7 +159,7 @@ impl RespBatch {
         };
 
         RespBatch {
-            who: WirePrincipal::of(principal),
+            principal: WirePrincipal::of(principal),
             database,
             is_resp3,
             freshness,

@@ -98,7 +98,7 @@ impl Runnable {
         let command = Arc::clone(&self.command);
         let run = move |scope| {
             let mut attempt = engine.attempt();
-            attempt.begin_given(scope, &supplied)?;
+            attempt.begin_supplied(scope, &supplied)?;
             let reply = attempt.execute_whole(&engine, &command)?.map_err(Abort::Rejected)?;
             Ok((reply, attempt.take_write_set()?))
         };

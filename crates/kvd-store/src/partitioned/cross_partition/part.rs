@@ -67,7 +67,7 @@ impl ReplicaStore {
     async fn are_untouched(&self, keys: &[&[u8]], from: Revision, to: Revision) -> Option<bool> {
         let mut watch = self.engine().watch(Some(Revision(from.0 + 1))).ok()?;
         let mut bytes = 0;
-        while watch.place() < to {
+        while watch.position() < to {
             let commits = timeout(FEED_TIMEOUT, poll_fn(|context| watch.poll_commits(context, 64))).await.ok()?.ok()?;
             watch.advance_past(commits.last()?.revision());
             for commit in commits {

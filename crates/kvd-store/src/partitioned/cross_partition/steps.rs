@@ -23,7 +23,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) struct Step {
     /// The client's identity. `None` for messages between partition leaders.
     #[n(0)]
-    who: Option<WirePrincipal>,
+    principal: Option<WirePrincipal>,
     #[n(1)]
     is_local: bool,
     #[n(2)]
@@ -34,13 +34,13 @@ pub(crate) struct Step {
 #[derive(Clone)]
 pub(crate) struct LeaderNetwork {
     store: Rc<Partitioned>,
-    who: Option<WirePrincipal>,
+    principal: Option<WirePrincipal>,
     is_local: bool,
 }
 
 impl LeaderNetwork {
     pub(crate) fn new(store: &Rc<Partitioned>, principal: Option<WirePrincipal>, is_local: bool) -> LeaderNetwork {
-        LeaderNetwork { store: Rc::clone(store), who: principal, is_local }
+        LeaderNetwork { store: Rc::clone(store), principal, is_local }
     }
 }
 
@@ -49,8 +49,8 @@ impl Network for LeaderNetwork {
         // Authenticate only the first message to a partition. A started transaction must finish even if its token is
         // revoked.
         let is_first = matches!(message, Message::Begin(..) | Message::Prepare(..) | Message::Read(_));
-        let principal = if is_first { self.who.clone() } else { None };
-        let step = Step { who: principal, is_local: self.is_local, message };
+        let principal = if is_first { self.principal.clone() } else { None };
+        let step = Step { principal, is_local: self.is_local, message };
         Box::pin(self.store.try_call(partition, &step)).await.map_err(|error| match error {
             StoreError::Engine(Error::OutcomeUnknown) => CallError::Unknown,
             _ => CallError::NotDone,
@@ -77,7 +77,7 @@ impl Rpc for Step {
 
 impl Handler for Step {
     async fn run(&self, at: &Target<'_>) -> Option<Response> {
-        if let Err(error) = at.check(self.who.as_ref()) {
+        if let Err(error) = at.check(self.principal.as_ref()) {
             return Some(Response::Refused(error.into()));
         }
 
@@ -102,7 +102,7 @@ impl Partitioned {
         let participant_state = served.replica.participant_state()?;
         Some(Leader {
             store: ReplicaStore::new(served, Some(participant_state.leadership())),
-            ledger: participant_state,
+            participant: participant_state,
             network: LeaderNetwork::new(self, None, false),
         })
     }

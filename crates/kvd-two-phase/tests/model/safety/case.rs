@@ -15,7 +15,7 @@ pub(super) enum Bug {
     DeposedSaysReleased,
     ForgottenEarly,
     ComparedNotHeld,
-    HomeNotHeld,
+    PrimaryNotLocked,
     CheckPassesHolds,
     UnlatchedPassesHolds,
     /// A `Decide` may arrive twice.

@@ -26,7 +26,7 @@ impl State {
 
         let response = match message {
             Message::Begin(Caller(operation, _)) => {
-                let has_key = !matches!(case.bug, Bug::HomeNotHeld | Bug::ComparedNotHeld);
+                let has_key = !matches!(case.bug, Bug::PrimaryNotLocked | Bug::ComparedNotHeld);
                 if has_key && !participant.is_free() {
                     return false;
                 }

@@ -170,7 +170,7 @@ impl Steps<'_> {
                 continue;
             }
             if !now.partitions[name.primary as usize].participant.needs(name, partition, case) {
-                self.owed(Step::HomeSaysDrop(partition, name), |state| state.send(partition, drop));
+                self.owed(Step::PrimarySaysDrop(partition, name), |state| state.send(partition, drop));
             }
             let mut deposed_primaries = now.deposed.iter().filter(|(of, _)| *of == name.primary);
             if case.bug == Bug::DeposedSaysDrop

@@ -21,7 +21,7 @@ pub(super) enum Step {
     LeaderErases(usize, Record),
     LeaderSends(usize, Message),
     LeaseEnds(AttemptId),
-    HomeSaysDrop(usize, AttemptId),
+    PrimarySaysDrop(usize, AttemptId),
     LeaderChanges { partition: usize, surviving: u8 },
     DeposedTakes(usize, Message),
     DeposedSends(usize, Message),
@@ -44,7 +44,7 @@ impl Display for Step {
             Step::LeaderErases(at, record) => write!(out, "leader {at} erases {record:?}"),
             Step::LeaderSends(to, message) => write!(out, "the primary sends {message:?} to {to}"),
             Step::LeaseEnds(name) => write!(out, "the lease of {name:?} expires"),
-            Step::HomeSaysDrop(to, name) => write!(out, "the primary asks leader {to} to drop {name:?}"),
+            Step::PrimarySaysDrop(to, name) => write!(out, "the primary asks leader {to} to drop {name:?}"),
             Step::LeaderChanges { partition, surviving } => {
                 write!(out, "partition {partition} gets a new leader, which finds the commits {surviving:#b}")
             }

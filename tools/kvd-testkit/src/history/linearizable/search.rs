@@ -123,10 +123,10 @@ pub(super) fn prepare(records: &[Record<KeyOperation>]) -> Vec<Step> {
                 if responded.is_none() && writers[&value] == 1 {
                     responded = found_by.get(&value).map(|&seen| seen.max(record.invoked));
                 }
-                Action::Write { content: content(value), condition, answer: known(record, answer) }
+                Action::Write { content: content(value), condition, answer: observed_result(record, answer) }
             }
             Operation::Delete { condition, answer } => {
-                Action::Write { content: Content::Absent, condition, answer: known(record, answer) }
+                Action::Write { content: Content::Absent, condition, answer: observed_result(record, answer) }
             }
         };
         steps.push(Step { record: index, invoked: record.invoked, responded, action });
@@ -135,7 +135,7 @@ pub(super) fn prepare(records: &[Record<KeyOperation>]) -> Vec<Step> {
 }
 
 /// Returns the result of a write, assuming success at an unknown revision if it has no response.
-fn known(record: &Record<KeyOperation>, answer: WriteResult) -> WriteResult {
+fn observed_result(record: &Record<KeyOperation>, answer: WriteResult) -> WriteResult {
     if record.responded.is_some() { answer } else { WriteResult::Done { revision: None } }
 }
 

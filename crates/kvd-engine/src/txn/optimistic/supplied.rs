@@ -10,7 +10,7 @@ use crate::store::{Engine, Worker};
 use crate::txn::batch_transaction;
 use crate::txn::overlay::{Overlay, PENDING};
 
-pub(super) const NOT_GIVEN: &str = "a script with keys in several partitions may use only its declared keys, in the \
+pub(super) const NOT_SUPPLIED: &str = "a script with keys in several partitions may use only its declared keys, in the \
      database where it starts; nothing was changed: pass each key in KEYS";
 
 /// Returns the error for a use of members, which never leave their partition.
@@ -40,7 +40,7 @@ pub struct WriteSet {
 impl OptimisticTxn {
     /// Starts a new transaction that may use only the supplied keys. Fails if the store is closed or the keys are too
     /// large for `scope`.
-    pub fn begin_given(&mut self, scope: Scope, supplied: &SuppliedKeys) -> Result<(), Abort> {
+    pub fn begin_supplied(&mut self, scope: Scope, supplied: &SuppliedKeys) -> Result<(), Abort> {
         self.begin(scope)?;
         self.now = supplied.now;
         self.is_supplied = true;
