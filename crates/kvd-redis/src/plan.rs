@@ -1,4 +1,4 @@
-//! What a request becomes once its arguments are parsed.
+//! The plan of a request, which is built from its parsed arguments.
 
 use kvd_resp::error::RespError;
 use kvd_types::{Command, Key};

@@ -55,7 +55,7 @@ pub struct Watch<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchPosition {
     pub revision: Revision,
-    /// Tells this revision from the one with the same number that a restored copy of the store assigns.
+    /// Distinguishes this revision from the one with the same number that a restored copy of the store assigns.
     pub timeline: Option<u32>,
 }
 

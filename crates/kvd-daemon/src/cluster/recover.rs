@@ -78,8 +78,9 @@ fn report_node(config: &Config, recovered: &RecoveredNode) -> anyhow::Result<()>
         print_line(&format!("missing    partitions {}", numbers.join(" ")))?;
         note(
             "warning: this node had no replica of the missing partitions, so THEIR KEYS ARE LOST in the new store.
-If another survivor has them, copy those directories from its `partitions` to the old directory, remove the new directory, and
-repeat this command. Otherwise restore a backup.",
+If another survivor has them, start it and stop it with `kvd stop`, so that its replicas hold all of its writes. Then copy those
+directories from its `partitions` to the old directory, remove the new directory, and repeat this command. Otherwise restore a
+backup.",
         );
     }
 

@@ -27,7 +27,7 @@ pub struct Call<'c, 'v> {
     pub limits: &'c Limits,
 }
 
-/// What the engine and the server must know about an operation, apart from its keys.
+/// The properties of an operation that the engine and the server need, apart from its keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Properties {
     /// Whether the result depends on the current time even if the operation only reads.

@@ -129,7 +129,7 @@ fn workers_keep_their_connections_and_jobs_through_transfers() {
     });
 }
 
-/// Stops the node that leads the queue, while the clients use the other two.
+/// Stops the leader of the queue's partition, while the clients use the other two.
 fn check_stop(mut nodes: Nodes, leader: usize) {
     wait_for_collections(&nodes[0]);
     let addresses = [1, 2].map(|distance| nodes[(leader + distance) % 3].resp_address());

@@ -31,7 +31,7 @@ enum Origin {
     Coordinates,
 }
 
-/// What the destination's scores are.
+/// The meaning of the destination's scores.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stored {
     Positions,

@@ -40,8 +40,7 @@ pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>)
         Diagnostics::SlowLogLen => output.count(slow_log.len()),
         Diagnostics::SlowLogReset => {
             let principal = &session.login.principal;
-            let access = Access::Control("reset slow log");
-            if principal.check_permission(&access).is_ok() && principal.authorize(&access).is_ok() {
+            if principal.authorize(&Access::Control("reset slow log")).is_ok() {
                 slow_log.clear();
             } else {
                 slow_log.clear_readable(principal);

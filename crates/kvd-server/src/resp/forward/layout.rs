@@ -43,7 +43,7 @@ fn is_isolated(node: &Node, map: &Map) -> bool {
 /// Returns the node that clients should use for each partition, and its report. If clients cannot reach a leader, that is this
 /// node, which can route any key.
 ///
-/// An isolated node names the last known leaders instead. A client that was told only of this node would never leave it.
+/// An isolated node names the last known leaders instead. A client that knew only this node would never leave it.
 fn servers<'a>(node: &'a Node, map: &'a Map, client: &Viewpoint<'_>) -> Vec<(&'a str, Option<&'a Report>)> {
     let is_isolated = is_isolated(node, map);
     let server = |partition| {

@@ -11,7 +11,7 @@ use minicbor::{Decode, Encode};
 use super::encode_request;
 use crate::resp::session::Session;
 
-/// What a client has set on its connection. Transactions, subscriptions and tracked keys cannot move.
+/// The settings of a client's connection. Transactions, subscriptions and tracked keys cannot move.
 #[derive(Encode, Decode)]
 pub(super) struct ConnectionState {
     #[n(0)]
