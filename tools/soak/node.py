@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import subprocess
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -18,6 +19,9 @@ Settings = dict[str, str | int | list[str]]
 
 # A request to a node that is stopped, paused or starting raises one of these errors.
 UNAVAILABLE = (OSError, HTTPException)
+
+# kvcli exits with this status if a store is unreachable or has no leader.
+EXIT_UNREACHABLE = 3
 
 # The user's own settings must not affect the servers or kvcli.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("KVD_")}
@@ -135,3 +139,18 @@ def run(*command: str | Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         command, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=ENVIRONMENT, timeout=TIMEOUT_S
     )
+
+
+def expect_success(name: str, attempt: Callable[[], subprocess.CompletedProcess[str]]) -> None:
+    """Repeats a kvcli command while the store is unavailable, because a slow machine can cause an election at any time."""
+
+    def find_problem() -> str | None:
+        result = attempt()
+        if result.returncode == 0:
+            return None
+
+        problem = f"`kvcli {name}` exited with status {result.returncode}: {result.stdout.strip()}"
+        expect(result.returncode == EXIT_UNREACHABLE, problem)
+        return problem
+
+    wait_until(find_problem)

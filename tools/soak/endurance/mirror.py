@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from ..checks import TIMEOUT_S, expect, wait_until
-from ..node import ENVIRONMENT, run
+from ..node import ENVIRONMENT, EXIT_UNREACHABLE, expect_success, run
 from ..store import Store
 from .client import Client
 from .workload import Workload
@@ -23,16 +23,34 @@ class Mirror:
         self._from = ["--from", ",".join(node.url for node in source.nodes)]
         self._to = ["--to", standby.nodes[0].url]
 
-        command = [str(kvcli), "mirror", "run", *self._from, *self._to]
-        with self._log.open("wb") as log:
-            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=ENVIRONMENT)
+        self._process = self._spawn()
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        command = [str(self._kvcli), "mirror", "run", *self._from, *self._to]
+        with self._log.open("ab") as log:
+            return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=ENVIRONMENT)
+
+    def wait_until_started(self) -> None:
+        """Waits for the first copy to begin. Until then, the mirror exits if the source has no leader, and must be restarted."""
+
+        def find_problem() -> str | None:
+            if self._count_copies() > 0:
+                return None
+
+            if self._process.poll() == EXIT_UNREACHABLE:
+                self._process = self._spawn()
+            return f"the mirror has not started; see {self._log}"
+
+        wait_until(find_problem)
+
+    def _count_copies(self) -> int:
+        return self._log.read_text().count("copying all keys")
 
     def close(self) -> None:
         self._process.kill()
         self._process.wait(TIMEOUT_S)
 
-        copies = self._log.read_text().count("copying all keys")
-        self._source.report.note(f"the mirror started {copies} copies of all keys")
+        self._source.report.note(f"the mirror started {self._count_copies()} copies of all keys")
 
     def check(self, workload: Workload) -> None:
         """Waits for the mirror, and compares the standby with the source and with the model. The load must be paused."""
@@ -40,8 +58,7 @@ class Mirror:
         paused_at = time.monotonic()
         wait_until(lambda: self._find_lag(paused_at), 3 * TIMEOUT_S)
 
-        result = run(self._kvcli, "mirror", "verify", *self._from, *self._to)
-        expect(result.returncode == 0, f"`kvcli mirror verify` exited with status {result.returncode}: {result.stdout.strip()}")
+        expect_success("mirror verify", lambda: run(self._kvcli, "mirror", "verify", *self._from, *self._to))
 
         with closing(Client(self._standby, workload, eviction=self._source.setup.evict)) as client:
             client.verify_all()

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
-from subprocess import CompletedProcess
 
 from ..checks import expect
+from ..node import expect_success
 from ..store import Store
 from .client import Client
 from .model import State
@@ -20,13 +20,13 @@ def check_restore(source: Store, target: Store, workload: Workload, load: Callab
     """Calls `load` during the backup. Each restored key must be in a state that it had in that time."""
     with tempfile.TemporaryDirectory(dir=source.report.directory) as location:
         with workload.recording() as histories, ThreadPoolExecutor(1) as pool:
-            creating = pool.submit(source.nodes[-1].kvcli, "backup", "create", location)
+            creating = pool.submit(expect_success, "backup create", lambda: source.nodes[-1].kvcli("backup", "create", location))
             load()
-            expect_success("backup create", creating.result())
+            creating.result()
 
         [manifest] = Path(location).glob("*/manifest.json")
         backup_keys = json.loads(manifest.read_text())["backup"]["keys"]
-        expect_success("backup restore", target.nodes[0].kvcli("backup", "restore", location, "--replace", "--yes"))
+        expect_success("backup restore", lambda: target.nodes[0].kvcli("backup", "restore", location, "--replace", "--yes"))
 
     check_key_count(target, backup_keys, list(histories.values()))
     with closing(Client(target, workload, eviction=source.setup.evict)) as client:
@@ -34,10 +34,6 @@ def check_restore(source: Store, target: Store, workload: Workload, load: Callab
 
     expect(existing > 0, "the restored store has none of the load's keys")
     source.report.note(f"restored a backup of {backup_keys} keys")
-
-
-def expect_success(command: str, result: CompletedProcess[str]) -> None:
-    expect(result.returncode == 0, f"`kvcli {command}` exited with status {result.returncode}: {result.stdout.strip()}")
 
 
 def check_key_count(target: Store, backup_keys: int, histories: list[list[State]]) -> None:

@@ -92,6 +92,7 @@ class Run:
             standby = self._start_server("standby", cleanup)
             self._mirror = Mirror(self._options.bin_dir / "kvcli", self._store, standby)
             cleanup.callback(self._mirror.close)
+            self._mirror.wait_until_started()
 
     def _start_server(self, name: str, cleanup: ExitStack) -> Store:
         """Starts a server for a copy of the data, and applies the checks of memory and disk to it."""
