@@ -70,7 +70,7 @@ impl Cluster {
 
     /// Commits a new replica placement.
     pub async fn set_placement(&self, placement: Vec<Vec<u64>>) -> Result<(), ClusterError> {
-        self.commit_control_entry(ControlEntry::Places(placement)).await
+        self.commit_control_entry(ControlEntry::Placement(placement)).await
     }
 
     /// Marks node `id` as leaving, so that its replicas move to other nodes.

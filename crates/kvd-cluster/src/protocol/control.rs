@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn layout_encoding_is_stable_and_rejected_by_older_versions() {
         let metadata = ClusterMetadata {
-            layout: Some(Layout { places: vec![vec![1, 2], vec![2]], leaving: [1].into() }),
+            layout: Some(Layout { placement: vec![vec![1, 2], vec![2]], leaving: [1].into() }),
             ..ClusterMetadata::default()
         };
         let bytes = b"\xdakvdp\x89\0\0\0\0\x82\x80\xa0\xf6\xa0\0\x82\x82\x82\x01\x02\x81\x02\x81\x01";

@@ -135,7 +135,7 @@ fn move_lead(placement: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
                 return true;
             }
 
-            for (partition, replicas) in places.iter().enumerate().filter(|(_, replicas)| replicas[0] == node) {
+            for (partition, replicas) in placement.iter().enumerate().filter(|(_, replicas)| replicas[0] == node) {
                 for other in replicas.iter().filter(|other| *other != from) {
                     reached.entry(*other).or_insert_with(|| {
                         next.push(*other);
@@ -167,21 +167,21 @@ mod tests {
 
     /// Rebalances the layout and returns the number of replicas that must be copied.
     fn change(layout: &mut Layout, nodes: &BTreeSet<u64>) -> usize {
-        let places = layout.balanced(nodes, &BTreeMap::new());
-        for replicas in &places {
+        let placement = layout.balanced(nodes, &BTreeMap::new());
+        for replicas in &placement {
             assert_eq!(
                 replicas.iter().filter(|node| nodes.contains(node)).collect::<BTreeSet<_>>().len(),
                 nodes.len().min(3)
             );
         }
 
-        assert!(spread(&count(nodes, places.iter().flatten())) <= 1, "{placement:?}");
-        assert!(spread(&count(nodes, places.iter().map(|replicas| &replicas[0]))) <= 1, "{placement:?}");
+        assert!(spread(&count(nodes, placement.iter().flatten())) <= 1, "{placement:?}");
+        assert!(spread(&count(nodes, placement.iter().map(|replicas| &replicas[0]))) <= 1, "{placement:?}");
 
-        let pairs = places.iter().zip(&layout.places);
+        let pairs = placement.iter().zip(&layout.placement);
         let copied = pairs.map(|(now, before)| now.iter().filter(|node| !before.contains(node)).count()).sum();
-        layout.places = places;
-        assert_eq!(layout.balanced(nodes, &BTreeMap::new()), layout.places, "rebalancing again changes nothing");
+        layout.placement = placement;
+        assert_eq!(layout.balanced(nodes, &BTreeMap::new()), layout.placement, "rebalancing again changes nothing");
         copied
     }
 
@@ -193,10 +193,10 @@ mod tests {
             let mut layout = Layout::first(Partitions::new(64).unwrap(), 1);
             // The nodes report their zones after they have joined.
             change(&mut layout, &nodes);
-            layout.places = layout.balanced(&nodes, &zones);
+            layout.placement = layout.balanced(&nodes, &zones);
 
             let wanted = BTreeSet::from_iter(names.chars()).len().min(3);
-            for replicas in &layout.places {
+            for replicas in &layout.placement {
                 assert_eq!(BTreeSet::from_iter(replicas).len(), 3, "{names}: {replicas:?}");
                 assert_eq!(
                     BTreeSet::from_iter(replicas.iter().map(|node| &zones[node])).len(),
@@ -205,7 +205,7 @@ mod tests {
                 );
             }
 
-            let replica_counts = count(&nodes, layout.places.iter().flatten());
+            let replica_counts = count(&nodes, layout.placement.iter().flatten());
             for (node, other) in nodes.iter().flat_map(|node| nodes.iter().map(move |other| (node, other))) {
                 assert!(
                     zones[node] != zones[other] || replica_counts[node] <= replica_counts[other] + 1,
@@ -213,7 +213,7 @@ mod tests {
                 );
             }
 
-            assert_eq!(layout.balanced(&nodes, &zones), layout.places, "rebalancing again changes nothing");
+            assert_eq!(layout.balanced(&nodes, &zones), layout.placement, "rebalancing again changes nothing");
         }
     }
 
@@ -222,8 +222,9 @@ mod tests {
         for partitions in [2, 5, 12, 64] {
             let mut layout = Layout::first(Partitions::new(partitions).unwrap(), 1);
             let mut nodes = BTreeSet::from([1]);
-            let replicas_on =
-                |layout: &Layout, node: u64| layout.places.iter().filter(|replicas| replicas.contains(&node)).count();
+            let replicas_on = |layout: &Layout, node: u64| {
+                layout.placement.iter().filter(|replicas| replicas.contains(&node)).count()
+            };
 
             for node in 2..=30 {
                 nodes.insert(node);

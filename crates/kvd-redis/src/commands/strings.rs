@@ -288,7 +288,7 @@ fn lcs<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
         if is(word, "len") {
             options.length = true;
         } else if is(word, "idx") {
-            options.places = true;
+            options.with_indexes = true;
         } else if is(word, "withmatchlen") {
             options.piece_lengths = true;
         } else if is(word, "minmatchlen") && at + 1 < request.len() {
@@ -300,7 +300,7 @@ fn lcs<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
         at += 1;
     }
 
-    if options.length && options.places {
+    if options.length && options.with_indexes {
         return Err("ERR If you want both the length and indexes, please just use IDX.".into());
     }
     action(Action::Lcs([key(request, 1)?, key(request, 2)?], options))

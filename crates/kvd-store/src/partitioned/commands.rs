@@ -130,7 +130,7 @@ impl Partitioned {
         let principal = cx.principal;
         let (runnable, keys) = Runnable::new(&self.node, command.clone().into_owned(), &|_| true);
         let call = async |partition: u16, id, order| {
-            self.call(partition, &SubtransactionRequest { id, who: WirePrincipal::of(principal), order }).await
+            self.call(partition, &SubtransactionRequest { id, principal: WirePrincipal::of(principal), order }).await
         };
         let reading = keys.parts.iter().map(async |(partition, request)| {
             let placed = request.keys.keys().next().map(|key| (key.0.clone(), *partition));

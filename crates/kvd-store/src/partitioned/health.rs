@@ -19,7 +19,7 @@ impl Node {
 
         // Use the balanced layout, because the stored layout is updated shortly after a node joins. Until then, the
         // store must not be reported as fully replicated.
-        let places = self.planned_places();
+        let placement = self.planned_placement();
         let of_partition = |(partition, wanted): (u16, Vec<u64>)| {
             let lead = map.leader_report(partition).map(|(_, lead)| lead);
             let reported = lead

@@ -225,7 +225,7 @@ impl ReplicaReconciler {
         let cluster = &self.node.cluster;
         let newest =
             if cluster.is_leader() { cluster.reads().confirm().await } else { cluster.reads().catch_up().await };
-        newest.is_ok() && self.node.layout().places[usize::from(self.partition)].contains(&cluster.id())
+        newest.is_ok() && self.node.layout().placement[usize::from(self.partition)].contains(&cluster.id())
     }
 
     async fn copy(&self) -> anyhow::Result<()> {

@@ -163,7 +163,7 @@ impl Bind {
         let bindings = &at.store.node.bindings;
         let limits = &at.storage().limits;
         let store = at.store;
-        let name = name_of(at, &self.who, self.id)?;
+        let name = name_of(at, &self.principal, self.id)?;
 
         self.batch.into_iter().try_for_each(|batch| bindings.set_writing(name, batch, limits))?;
         let mut binding = bindings.used(name, None, limits)?;
@@ -173,7 +173,7 @@ impl Bind {
             join_all(binding.parts.clone().into_iter().map(touch)).await;
         }
 
-        let Some((WireKey(key), partition)) = self.placed.clone() else { return Ok(binding.parts.pop_first()) };
+        let Some((WireKey(key), partition)) = self.located_key.clone() else { return Ok(binding.parts.pop_first()) };
         if !binding.parts.contains_key(&partition) && binding.may_grow() {
             if !binding.parts.is_empty() && !store.node.supports_prepared_locks() {
                 return Err(StoreError::OlderNode);
@@ -183,7 +183,7 @@ impl Bind {
             // Roll back the new subtransaction if a concurrent request has started another one or ended the
             // transaction.
             if !updated.as_ref().is_ok_and(|updated| updated.parts.get(&partition) == Some(&part_id))
-                && let Err(error) = end_at(store, &self.who, (partition, part_id), false).await
+                && let Err(error) = end_at(store, &self.principal, (partition, part_id), false).await
             {
                 debug!("cannot roll back an unused subtransaction, which will time out instead: {}", error);
             }
@@ -218,13 +218,13 @@ impl Handler for EndTransaction {
         let bindings = &at.store.node.bindings;
         let limits = &at.storage().limits;
         let ending = async {
-            let name = name_of(at, &self.who, self.id)?;
+            let name = name_of(at, &self.principal, self.id)?;
             let outcome = match bindings.end(name, self.commits, limits)? {
                 Ending::Ended(outcome) => return outcome,
                 Ending::At(parts) if parts.len() > 1 => return self.end_all(at, name, parts).await,
                 Ending::At(mut parts) => {
                     let part = parts.pop_first().ok_or(StoreError::Internal)?;
-                    end_at(at.store, &self.who, part, self.commits).await
+                    end_at(at.store, &self.principal, part, self.commits).await
                 }
             };
 

@@ -14,7 +14,7 @@ pub(super) const NOT_SUPPLIED: &str = "a script with keys in several partitions 
      database where it starts; nothing was changed: pass each key in KEYS";
 
 /// Returns the error for a use of members, which never leave their partition.
-pub(super) fn members_not_given() -> Error {
+pub(super) fn members_not_supplied() -> Error {
     let text = "CROSSSLOT a request that uses the members of a collection must have all its keys in one partition; nothing was \
         changed. Give the keys the same hash tag, as in {user1}:a and {user1}:b";
     Error::Invalid(text.into())

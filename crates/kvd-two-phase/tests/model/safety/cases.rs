@@ -96,7 +96,7 @@ pub(crate) fn injected_bugs() -> Vec<(Case, Flaw)> {
         with_bug(Bug::DeposedSaysReleased, "DeposedSaysReleased", &[FORTH], &[Leader, Deposed], Flaw::NotAtomic),
         with_bug(Bug::ForgottenEarly, "ForgottenEarly", &[Rotate], &[], Flaw::NotAtomic),
         with_bug(Bug::ComparedNotHeld, "ComparedNotHeld", &[Sum(0, 1), Sum(1, 0)], &[], Flaw::NotSerialisable),
-        with_bug(Bug::PrimaryNotLocked, "HomeNotHeld", &[FORTH, Add(0)], &[], Flaw::NotSerialisable),
+        with_bug(Bug::PrimaryNotLocked, "PrimaryNotLocked", &[FORTH, Add(0)], &[], Flaw::NotSerialisable),
         with_bug(Bug::CheckPassesHolds, "CheckPassesHolds", &[FORTH, ReadTwice(0, 1)], &[], Flaw::NotSerialisable),
         with_bug(
             Bug::UnlatchedPassesHolds,
