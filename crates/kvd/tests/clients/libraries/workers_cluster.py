@@ -20,6 +20,7 @@ QUEUE_SLOT = binascii.crc_hqx(HASH_TAG.strip("{}").encode(), 0) % 16_384
 
 # Only a test that fails waits this long.
 TIMEOUT_SECONDS = 120
+POLL_SECONDS = 0.25
 
 # Like the Helm chart's service, the balancer uses the readiness probe and never closes an established connection.
 BALANCER_CONFIG = f"""\
@@ -50,7 +51,7 @@ def wait_until(condition: Callable[[], bool], seconds: float = TIMEOUT_SECONDS) 
     while not condition():
         if time.monotonic() > deadline:
             return False
-        time.sleep(0.1)
+        time.sleep(POLL_SECONDS)
     return True
 
 
@@ -139,7 +140,7 @@ class Cluster:
             for node in running:
                 if views == {node}:
                     return node
-            time.sleep(0.1)
+            time.sleep(POLL_SECONDS)
         raise SystemExit(f"error: the nodes did not agree on a leader within {TIMEOUT_SECONDS} s")
 
     def transfer_leadership(self, target: Node) -> None:

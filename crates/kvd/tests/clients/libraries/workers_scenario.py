@@ -14,6 +14,9 @@ from workers_libraries import LIBRARIES, Library
 
 WORKERS_PER_LIBRARY = 2
 
+# A worker holds at most 10 jobs at a time, so it can run this many only if it still takes jobs from the store.
+PROGRESS_JOBS = 12
+
 
 class Client:
     """A producer or a worker. It is never restarted."""
@@ -37,13 +40,16 @@ class Client:
         if self.process.poll() is not None:
             raise SystemExit(f"error: {self.name} exited with status {self.process.returncode}; see {self.name}.log")
 
-    def wait_for_job_after(self, number: int) -> None:
-        def has_newer_job() -> bool:
-            self.check_is_running()
-            return self.newest_job() > number
+    def wait_for_jobs(self, count: int) -> None:
+        """Waits until this process has handled `count` jobs in total. The timeout applies to each job."""
 
-        if not wait_until(has_newer_job):
-            raise SystemExit(f"error: {self.name} handled no new job within {TIMEOUT_SECONDS} s; see {self.name}.log")
+        def has_more_jobs() -> bool:
+            self.check_is_running()
+            return len(self.jobs()) > handled
+
+        while (handled := len(self.jobs())) < count:
+            if not wait_until(has_more_jobs):
+                raise SystemExit(f"error: {self.name} handled no job for {TIMEOUT_SECONDS} s; see {self.name}.log")
 
 
 class Application:
@@ -90,13 +96,12 @@ class Application:
 
 
 def wait_for_progress(applications: list[Application]) -> None:
-    """Waits until every worker has run a job that was pushed after this call. This also detects a worker that hangs."""
-    newest_jobs = [application.producer.newest_job() for application in applications]
+    """Waits until every producer and worker has handled further jobs. This also detects a worker that hangs."""
+    clients = [client for application in applications for client in [application.producer, *application.workers]]
+    targets = {client: len(client.jobs()) + PROGRESS_JOBS for client in clients}
 
-    for application, newest_job in zip(applications, newest_jobs, strict=True):
-        # The next job may already be in flight.
-        for client in [application.producer, *application.workers]:
-            client.wait_for_job_after(newest_job + 1)
+    for client, count in targets.items():
+        client.wait_for_jobs(count)
 
 
 class Scenario:
