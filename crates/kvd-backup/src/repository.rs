@@ -70,7 +70,14 @@ impl Repository {
 
     /// Returns all backups, oldest first.
     pub fn list(&self) -> Result<Vec<Entry>, Error> {
-        self.ids()?.into_iter().map(|id| Ok(Entry { state: self.state(&id)?, id })).collect()
+        let mut entries = Vec::new();
+        for id in self.ids()? {
+            match self.state(&id)? {
+                State::Incomplete if self.storage.is_deleted(&id)? => {}
+                state => entries.push(Entry { id, state }),
+            }
+        }
+        Ok(entries)
     }
 
     /// Reads a backup's manifest. A backup that does not exist counts as incomplete.

@@ -14,6 +14,11 @@ pub(crate) trait Storage: Send + Sync {
     /// Returns the IDs of all backups, including incomplete ones, in any order and possibly repeated.
     fn ids(&self) -> Result<Vec<Id>, Error>;
 
+    /// Returns whether an ID from [`ids`](Storage::ids) is only the trace of a deleted backup.
+    fn is_deleted(&self, _id: &Id) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Returns a file's contents, or `None` if it does not exist.
     fn read(&self, id: &Id, file: &str) -> Result<Option<Bytes>, Error>;
 

@@ -178,6 +178,13 @@ mod tests {
     }
 
     #[test]
+    fn role_of_an_ecs_task_precedes_that_of_the_instance() {
+        let found = with_variables("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/task", Credentials::find).unwrap();
+        let builder = found.configure(AmazonS3Builder::new());
+        assert_eq!(builder.get_config_value(&Setting::ContainerCredentialsRelativeUri).as_deref(), Some("/task"));
+    }
+
+    #[test]
     fn credentials_file_is_read_as_people_save_it() {
         let text = "[default]\naws_access_key_id=other\n\n[ ops ] # backups\n# aws_session_token = old\n\
                     AWS_ACCESS_KEY_ID = key\naws_secret_access_key = a/b=\n";

@@ -6,7 +6,8 @@ use std::time::Duration;
 use std::{fmt, iter};
 
 use async_trait::async_trait;
-use http::StatusCode;
+use http::header::{CONTENT_LENGTH, ETAG};
+use http::{HeaderValue, StatusCode};
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -67,7 +68,7 @@ impl Service {
         let upload_time = Duration::from_millis(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
         let response =
             timeout(SILENCE_MAX + upload_time, self.0.execute(request)).await.map_err(|_| Failure::Timeout)?;
-        let (head, mut frames) = response.map_err(Failure::connection)?.into_parts();
+        let (mut head, mut frames) = response.map_err(Failure::connection)?.into_parts();
 
         let mut body = Vec::new();
         while let Some(frame) = timeout(SILENCE_MAX, frames.frame()).await.map_err(|_| Failure::Timeout)? {
@@ -77,6 +78,9 @@ impl Service {
             }
         }
         if head.status.is_success() {
+            // `object_store` requires these headers, which a gateway can remove. kvd does not use the ETag.
+            head.headers.insert(CONTENT_LENGTH, body.len().into());
+            head.headers.entry(ETAG).or_insert(HeaderValue::from_static("\"\""));
             return Ok(HttpResponse::from_parts(head, body.into()));
         }
 

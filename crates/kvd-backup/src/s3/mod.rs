@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use object_store::aws::AmazonS3;
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{BackoffConfig, ObjectStore as _, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::Runtime;
@@ -79,6 +80,28 @@ impl S3 {
         })
     }
 
+    /// Lists the backups whose IDs begin with `start`.
+    async fn list_ids(&self, start: &str) -> object_store::Result<Vec<Id>> {
+        let prefix = match self.settings.prefix.as_ref() {
+            "" => start.to_owned(),
+            directory => format!("{directory}/{start}"),
+        };
+
+        let mut ids = Vec::new();
+        let mut page_token = None;
+        loop {
+            let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
+            let page = self.bucket.list_paginated(Some(&prefix), options).await?;
+            let directories = page.result.common_prefixes;
+            ids.extend(directories.iter().filter_map(|directory| directory.filename()?.parse::<Id>().ok()));
+
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(ids);
+            }
+        }
+    }
+
     fn delete(&self, path: &Path) -> Result<(), Error> {
         match self.run(self.bucket.delete(path))? {
             Err(failure) if !failure.has_code(NO_SUCH_KEY) => Err(self.explain("delete", path, &failure)),
@@ -124,11 +147,19 @@ impl S3 {
 impl Storage for S3 {
     /// Lists only the directories, so the size of the listing does not depend on the size of the backups.
     fn ids(&self) -> Result<Vec<Id>, Error> {
-        let prefix = &self.settings.prefix;
-        let listing = self.run(self.bucket.list_with_delimiter(Some(prefix)))?;
-        let listing = listing.map_err(|failure| self.explain("list", prefix, &failure))?;
+        let listed = match self.run(self.list_ids(""))? {
+            // `object_store` rejects a whole listing because of one foreign name such as `a//b`. An ID begins with its year.
+            Err(Failure::NotS3) => self.run(self.list_ids("2"))?,
+            listed => listed,
+        };
+        listed.map_err(|failure| self.explain("list", &self.settings.prefix, &failure))
+    }
 
-        Ok(listing.common_prefixes.iter().filter_map(|directory| directory.filename()?.parse().ok()).collect())
+    /// Some servers, such as SeaweedFS, still list a directory after its last object has been deleted.
+    fn is_deleted(&self, id: &Id) -> Result<bool, Error> {
+        let directory = self.directory(id);
+        let first_file = self.run(async { self.bucket.list(Some(&directory)).try_next().await })?;
+        Ok(first_file.map_err(|failure| self.explain("list", &directory, &failure))?.is_none())
     }
 
     fn read(&self, id: &Id, file: &str) -> Result<Option<Bytes>, Error> {

@@ -89,9 +89,13 @@ impl Settings {
         // The module `http` has its own time limits, which depend on the size of the request.
         let options = ClientOptions::new().with_timeout_disabled().with_allow_http(true);
         let options = match variables.path("AWS_CA_BUNDLE") {
-            Some(file) => trust_file(options, &file).map_err(|why| format!("cannot use AWS_CA_BUNDLE: {why}"))?,
-            None if needs_tls || self.endpoint.scheme() == "https" => trust_system(options)?,
-            None => options.with_no_system_certificates(true),
+            _ if !needs_tls && self.endpoint.scheme() == "http" => options.with_no_system_certificates(true),
+            Some(file) => {
+                // The bundle replaces the system's certificate authorities, but not those that `SSL_CERT_FILE` names.
+                let options = options.with_no_system_certificates(variables.path("SSL_CERT_FILE").is_none());
+                trust_file(options, &file).map_err(|why| format!("cannot use AWS_CA_BUNDLE: {why}"))?
+            }
+            None => trust_system(options)?,
         };
 
         let builder = AmazonS3Builder::new()
@@ -108,14 +112,14 @@ impl Settings {
     }
 }
 
-/// Trusts only the certificate authorities in a PEM file.
+/// Trusts the certificate authorities in a PEM file.
 fn trust_file(options: ClientOptions, file: &Path) -> Result<ClientOptions, String> {
     let bytes = fs::read(file).map_err(|error| error.to_string())?;
     let text = decode_utf8(&bytes).map_err(|error| error.to_string())?;
 
     let certificates = Certificate::from_pem_bundle(text.as_bytes()).ok().filter(|found| !found.is_empty());
     let certificates = certificates.ok_or("expected a file with certificates in the PEM format")?;
-    Ok(certificates.into_iter().fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate))
+    Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
 /// Checks that the system, or `SSL_CERT_FILE`, has certificate authorities. The client trusts those by default.
@@ -135,6 +139,8 @@ pub(super) fn with_variables<T>(text: &str, work: impl FnOnce(&Variables<'_>) ->
 
 #[cfg(test)]
 mod tests {
+    use object_store::aws::AmazonS3ConfigKey;
+
     use super::*;
 
     fn load(path: &str, variables: &str) -> Result<Settings, String> {
@@ -151,6 +157,16 @@ mod tests {
         ] {
             let settings = load(path, variables).unwrap();
             assert_eq!((settings.endpoint.as_str(), settings.prefix.as_ref()), (endpoint, prefix));
+        }
+    }
+
+    #[test]
+    fn only_amazon_is_asked_to_store_a_checksum() {
+        for (variables, expected) in [("", Some("sha256")), ("AWS_ENDPOINT_URL=http://localhost:8333", None)] {
+            let settings =
+                Settings { endpoint: "http://localhost".parse().unwrap(), ..load("logs", variables).unwrap() };
+            let builder = with_variables(variables, |variables| settings.builder(variables, false)).unwrap();
+            assert_eq!(builder.get_config_value(&AmazonS3ConfigKey::Checksum).as_deref(), expected);
         }
     }
 
