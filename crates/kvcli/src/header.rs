@@ -19,20 +19,34 @@ pub(crate) fn is_tsv_header(line: &[u8]) -> bool {
     line == b"sep=\t" || has_column("key") && has_column("value")
 }
 
+fn is_capitalized(cell: &[u8]) -> bool {
+    cell.first().is_some_and(u8::is_ascii_uppercase)
+}
+
+fn looks_like_header(row: &[u8], delimiter: u8) -> bool {
+    let mut cells = row.split(|byte| *byte == delimiter);
+    let has_key_name = cells.next().is_some_and(|cell| is_capitalized(cell) || is_one_of(&KEY_NAMES, cell));
+    has_key_name && cells.next().is_some_and(|cell| is_one_of(&VALUE_NAMES, cell))
+}
+
+/// A title has an empty second cell. It consists of several words, or precedes a header.
+fn looks_like_title(row: &[u8], next_row: &[u8], delimiter: u8) -> bool {
+    let mut cells = row.split(|byte| *byte == delimiter);
+    let (Some(text), Some(b"")) = (cells.next(), cells.next().map(<[u8]>::trim_ascii)) else { return false };
+    is_capitalized(text) && text.contains(&b' ') || looks_like_header(next_row, delimiter)
+}
+
 /// Returns a warning if the first row, which is read as data, looks like a header or a title.
 pub(crate) fn warning(file: &str, head: &[u8], delimiter: u8) -> Option<String> {
-    let mut rows = lines(head).filter(|line| !line.trim_ascii().is_empty());
-    let mut cells = rows.next()?.split(|byte| *byte == delimiter);
-    let (first, second) = (cells.next()?, cells.next()?);
+    let mut rows = lines(head).filter(|line| !line.trim_ascii().is_empty() && !line.starts_with(b"sep="));
+    let (first_row, second_row) = (rows.next()?, rows.next()?);
 
-    let is_capitalized = first.first().is_some_and(u8::is_ascii_uppercase);
-    let is_header = is_one_of(&VALUE_NAMES, second) && (is_capitalized || is_one_of(&KEY_NAMES, first));
-    let is_title = second.trim_ascii().is_empty() && is_capitalized && first.contains(&b' ');
-
-    let (kind, advice) = match rows.next() {
-        Some(_) if is_header => ("header", "name its columns `key` and `value`"),
-        Some(_) if is_title => ("title", "remove it"),
-        _ => return None,
+    let (kind, advice) = if looks_like_header(first_row, delimiter) {
+        ("header", "name its columns `key` and `value`")
+    } else if looks_like_title(first_row, second_row, delimiter) {
+        ("title", "remove it")
+    } else {
+        return None;
     };
     Some(format!("{file}: the first line looks like a {kind}, but is stored as a key; if it is a {kind}, {advice}"))
 }

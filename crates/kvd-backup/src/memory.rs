@@ -7,7 +7,7 @@ use kvd_types::{Command, Key, Partitions, SLOTS, Set, Ttl, slot};
 use kvd_wire::rest::import::collection_bytes;
 
 /// The index's memory for each key, at its usual load.
-const INDEX_BYTES: usize = 13;
+const INDEX_BYTES: usize = 15;
 
 /// The header of a key's record, and its optional expiry.
 const HEADER_BYTES: usize = 10;

@@ -123,8 +123,9 @@ pub(super) fn line_parser(
     format: FileFormat,
     files: &mut Files,
 ) -> Result<impl FnOnce(Text) -> Items + use<>, Failure> {
-    // `kvcli get` writes no header, so a file with one comes from a spreadsheet.
-    let may_have_header = form.format.is_none() && !form.no_header;
+    // A `.tsv` file with a header comes from a spreadsheet. In a pipe from `kvcli get`, any later line can look like a header.
+    let is_tsv_file = form.format.is_none() && format_by_name(file.as_bytes()) == Some(FileFormat::Tsv);
+    let may_have_header = is_tsv_file && !form.no_header;
     let format = if may_have_header && lines(head).any(header::is_tsv_header) { FileFormat::Csv } else { format };
 
     let layout = match format {

@@ -81,12 +81,14 @@ enum Trigger {
 
 impl Trigger {
     /// Returns whether the event has happened. A failed check is repeated, and the next round reports a lasting failure.
-    fn has_fired(&mut self, source: &dyn Source) -> bool {
+    fn has_fired(&mut self, source: &dyn Source, omitted_keys: u64) -> bool {
         match self {
             Trigger::Nothing => false,
             Trigger::WholeStore => source.require_whole().is_ok(),
             Trigger::FirstData { keys, since } => {
-                let Ok(current_keys @ 1..) = source.keys() else { return false };
+                let Ok(current_keys @ 1..) = source.keys().map(|keys| keys.saturating_sub(omitted_keys)) else {
+                    return false;
+                };
                 let is_growing = current_keys > std::mem::replace(keys, current_keys);
                 let waited = since.get_or_insert_with(Instant::now).elapsed();
                 (!is_growing || waited >= FIRST_DATA_DELAY_MAX) && source.require_whole().is_ok()
@@ -101,6 +103,8 @@ struct Scheduler<'s> {
     source: &'s dyn Source,
     catalog: Catalog,
     trigger: Trigger,
+    /// The number of keys that the store counts but does not export. On a standby, that is the mirror's state.
+    omitted_keys: u64,
     retry_pause: Duration,
 }
 
@@ -161,6 +165,7 @@ impl Schedule {
                 source: &*source,
                 catalog: Catalog::default(),
                 trigger: Trigger::Nothing,
+                omitted_keys: 0,
                 retry_pause: RETRY_PAUSE_MIN,
             };
             scheduler.run();
@@ -196,7 +201,7 @@ impl Scheduler<'_> {
         while let Some(state) = self.source.state() {
             let mut is_triggered = false;
             if Instant::now() >= next_check {
-                is_triggered = self.trigger.has_fired(self.source);
+                is_triggered = self.trigger.has_fired(self.source, self.omitted_keys);
                 next_check = Instant::now() + CHECK_PERIOD;
             }
 
@@ -269,7 +274,9 @@ impl Scheduler<'_> {
         }
 
         self.trigger = Trigger::Nothing;
+        let had_keys = self.source.keys()? > 0;
         let manifest = self.create(&repository)?;
+        self.omitted_keys = u64::from(manifest.keys == 0 && had_keys && self.source.keys()? > 0);
         schedule.set_last_success(Some(manifest.id.time()));
         info!("created and verified backup {} with {} keys", manifest.id, manifest.keys);
 

@@ -9,7 +9,7 @@ use kvd_types::{
     Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListSorted, ListValues, Page, PageItem, Reply,
     Revision,
 };
-use kvd_wire::rest::copies::{MIRROR_KEY, is_mirror_state};
+use kvd_wire::rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX, is_mirror_state};
 use kvd_wire::rest::export::{Export, ExportEncoder, KeyRecords};
 
 use crate::budget::counted::Counted;
@@ -184,10 +184,19 @@ impl Exporter {
         }
     }
 
-    /// Returns whether an item is newer than the export, or is the state of a mirror, which is valid only in its own target.
+    /// Returns whether an item is newer than the export, or belongs to the mirror that writes to this store.
     fn is_omitted(&self, PageItem { key, entry }: &PageItem) -> bool {
         let is_mirror_key = key.database() == Database::ZERO && key.as_bytes() == MIRROR_KEY.as_bytes();
-        entry.revision > self.revision || is_mirror_key && is_mirror_state(&entry.value)
+        entry.revision > self.revision || is_mirror_key && is_mirror_state(&entry.value) || self.is_staging_key(key)
+    }
+
+    /// Returns whether a mirror is assembling a collection under this name.
+    fn is_staging_key(&self, key: &Key<'_>) -> bool {
+        let has_mirror = || {
+            let mode = self.engine.read_only();
+            mode.is_some_and(|mode| mode.writer().is_some_and(|writer| writer.starts_with(MIRROR_WRITER_PREFIX)))
+        };
+        key.as_bytes().strip_prefix(MIRROR_KEY.as_bytes()).is_some_and(|tag| tag.starts_with(b"{")) && has_mirror()
     }
 
     /// Returns the next item of the current database. After an error, the next call repeats the step that has failed.

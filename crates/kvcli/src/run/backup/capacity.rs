@@ -8,6 +8,10 @@ use kvd_types::Partitions;
 use crate::exit::{Exit, Failure};
 use crate::render;
 
+/// The least memory that a long import needs for its buffers, without and with partitions.
+const IMPORT_BYTES: u64 = 512 << 10;
+const PARTITIONED_IMPORT_BYTES: u64 = 2 << 20;
+
 /// Fails if the server that gets the most data would need more than `limit_bytes`.
 pub(super) fn require_fit(client: &Client, estimate: &MemoryEstimate, limit_bytes: u64) -> Result<(), Failure> {
     let needed_bytes = largest_share(client, estimate)?;
@@ -24,11 +28,19 @@ pub(super) fn require_fit(client: &Client, estimate: &MemoryEstimate, limit_byte
 /// Returns the memory that the backup needs on the fullest server.
 fn largest_share(client: &Client, estimate: &MemoryEstimate) -> Result<u64, Failure> {
     let layout = client.partitions()?;
-    let Some(partitions) = Partitions::new(layout.partitions.len() as u16) else { return Ok(estimate.bytes()) };
+    let Some(partitions) = Partitions::new(layout.partitions.len() as u16) else {
+        return Ok(with_buffers(estimate.bytes(), IMPORT_BYTES));
+    };
 
     let node_bytes = |node: u64| {
         let placed = layout.partitions.iter().filter(|place| place.wanted.contains(&node));
         placed.map(|place| estimate.partition_bytes(partitions, place.number)).sum()
     };
-    Ok(layout.nodes.iter().map(|node| node_bytes(node.id)).max().unwrap_or(0))
+    let key_bytes = layout.nodes.iter().map(|node| node_bytes(node.id)).max().unwrap_or(0);
+    Ok(with_buffers(key_bytes, PARTITIONED_IMPORT_BYTES))
+}
+
+/// Adds the buffers of the import, which a small backup does not fill.
+fn with_buffers(key_bytes: u64, buffer_bytes: u64) -> u64 {
+    key_bytes + buffer_bytes.min(key_bytes / 4)
 }

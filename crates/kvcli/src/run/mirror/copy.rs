@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, LazyLock};
 
+use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvd_types::{SLOTS, slot};
@@ -17,6 +18,7 @@ use tokio::sync::Mutex;
 use super::Stopped;
 use super::records::{Head, Lines, Name, RecordReader};
 use super::target::Claim;
+use crate::exit::{Exit, Failure};
 
 /// The size of a piece of an import's body.
 const PIECE_BYTES: usize = 64 << 10;
@@ -51,6 +53,8 @@ pub(super) enum Selection {
 pub(super) struct Copier {
     records: RecordReader,
     selection: Selection,
+    /// Whether staging keys are used.
+    can_rename: bool,
     /// Whether the current key is copied.
     is_selected: bool,
     /// The key whose staging key is complete. No more lines are returned until it has been renamed.
@@ -86,7 +90,7 @@ impl Copier {
         }
 
         let replaces = !matches!(self.selection, Selection::All { replaces: false });
-        if replaces && (head.more || head.part > 0) {
+        if replaces && self.can_rename && (head.more || head.part > 0) {
             let staging = staging_key(&name);
             if head.part == 0 {
                 lines.delete(&staging);
@@ -95,7 +99,7 @@ impl Copier {
             self.staged = (!head.more).then_some(name);
         } else {
             // The import skips an item that has expired, and the key would then keep an older value.
-            if replaces && head.expires_at_ms.is_some() {
+            if replaces && head.part == 0 && head.expires_at_ms.is_some() {
                 lines.delete(&name);
             }
             lines.push(record);
@@ -115,6 +119,28 @@ fn with_key(record: &[u8], key: &[u8]) -> io::Result<Vec<u8>> {
     Ok(serde_json::to_vec(&fields)?)
 }
 
+/// Renames a key's staging key to the key.
+async fn replace_with_staged(target: &Claim, name: &Name) -> Result<(), Stopped> {
+    let database = target.client.database(name.db).expect("the database number is valid");
+    let staging = staging_key(name);
+
+    match database.rename(&staging.key, &name.key, true).await {
+        Ok(Some(_)) => Ok(()),
+        // The collection has expired.
+        Ok(None) => Ok(database.delete(&name.key).await.map(drop)?),
+        Err(error) if error.code() == Some("read-only") => {
+            // This fails too if another writer has taken over.
+            database.delete(&staging.key).await?;
+            target.can_rename.set(false);
+
+            let error =
+                anyhow!("the target is too old to replace a large collection at once, so its readers can see a part");
+            Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Copies the selected keys, and reports the written bytes to `progress`. Returns the keys of [`Selection::Only`] that the export
 /// lacks.
 pub(super) async fn copy(
@@ -123,7 +149,8 @@ pub(super) async fn copy(
     target: &mut Claim,
     progress: impl Fn(usize) + Clone + Send + 'static,
 ) -> Result<BTreeSet<Name>, Stopped> {
-    let copier = Arc::new(Mutex::new(Copier { records, selection, is_selected: false, staged: None }));
+    let can_rename = target.can_rename.get();
+    let copier = Arc::new(Mutex::new(Copier { records, selection, can_rename, is_selected: false, staged: None }));
 
     loop {
         let lines = futures_util::stream::try_unfold(Arc::clone(&copier), |copier| async move {
@@ -133,11 +160,7 @@ pub(super) async fn copy(
         target.write_all(lines, progress.clone()).await?;
 
         let Some(name) = copier.lock().await.staged.take() else { break };
-        let database = target.client.database(name.db).expect("the database number is valid");
-        // The staging key is missing if the collection has expired.
-        if database.rename(staging_key(&name).key, &name.key, true).await?.is_none() {
-            database.delete(&name.key).await?;
-        }
+        replace_with_staged(target, &name).await?;
     }
 
     Ok(match &mut copier.lock().await.selection {

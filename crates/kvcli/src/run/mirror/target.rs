@@ -1,8 +1,10 @@
 //! The target of a mirror: its access mode, the state in its reserved key, and the imports that change it.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
+use std::rc::Rc;
 
 use anyhow::anyhow;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -55,6 +57,7 @@ pub(super) struct Target {
     claims: u64,
     /// Whether a claim has succeeded.
     has_claimed: bool,
+    can_rename: Rc<Cell<bool>>,
 }
 
 /// The exclusive right to write to the target.
@@ -64,6 +67,8 @@ pub(super) struct Claim {
     pub(super) state: State,
     /// The text of the stored state.
     stored: Option<String>,
+    /// Whether the target lets a named writer rename a large collection, which older servers refuse. All claims share it.
+    pub(super) can_rename: Rc<Cell<bool>>,
 }
 
 /// Returns the stored state and its text.
@@ -113,7 +118,7 @@ pub(super) async fn absent(client: &Client, db: u8, keys: Vec<Vec<u8>>) -> Resul
 impl Target {
     pub(super) fn new(client: Client) -> Target {
         let identity = format!("{MIRROR_WRITER_PREFIX}{:016x}-", RandomState::new().hash_one(std::process::id()));
-        Target { client, identity, claims: 0, has_claimed: false }
+        Target { client, identity, claims: 0, has_claimed: false, can_rename: Rc::new(Cell::new(true)) }
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -155,7 +160,12 @@ impl Target {
             commits_behind: 0,
             sequence: 0,
         });
-        let mut claim = Claim { client: self.client.as_writer(writer), state: State { phase, ..state }, stored };
+        let mut claim = Claim {
+            client: self.client.as_writer(writer),
+            state: State { phase, ..state },
+            stored,
+            can_rename: Rc::clone(&self.can_rename),
+        };
         claim.save().await?;
         self.has_claimed = true;
         Ok(claim)
