@@ -14,6 +14,7 @@ mod pipes;
 mod readme;
 mod shell;
 mod sizes;
+mod tables;
 mod text;
 mod top;
 mod transactions;

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use kvd_testkit::{RawConnection, Server, binary};
 
 /// Runs a shell line with `kvcli` in `directory`; returns its exit code, standard output and standard error.
-fn shell(server: &Server, directory: &Path, line: &str) -> (i32, String, String) {
+pub(crate) fn shell(server: &Server, directory: &Path, line: &str) -> (i32, String, String) {
     let mut command = Command::new("sh");
     command.arg("-c").arg(line.replace("kvcli", binary("kvcli").to_str().unwrap())).current_dir(directory);
     let output = command.env("KVD_URL", server.url()).env_remove("KVD_TX").stdin(Stdio::null()).output().unwrap();
@@ -17,7 +17,7 @@ fn shell(server: &Server, directory: &Path, line: &str) -> (i32, String, String)
 }
 
 /// Runs a shell command that must succeed, and returns its standard output.
-fn printed(server: &Server, directory: &Path, line: &str) -> String {
+pub(crate) fn printed(server: &Server, directory: &Path, line: &str) -> String {
     let (code, stdout, stderr) = shell(server, directory, line);
     assert_eq!(code, 0, "{line}: {stderr}");
     stdout
@@ -144,7 +144,7 @@ fn json_body_may_have_a_bom_but_must_be_utf8() {
 }
 
 /// Returns the output of `kvcli get` for all keys.
-fn stored(server: &Server, path: &Path) -> String {
+pub(crate) fn stored(server: &Server, path: &Path) -> String {
     printed(server, path, "kvcli list --sort -0 | kvcli get --keys-from - -0 -o tsv")
 }
 
@@ -166,12 +166,7 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
         ),
         ("plain.csv", b"a,1\nb,x\\ny".to_vec(), "a\t1\nb\tx\\\\ny\n", String::new()),
         ("pairs.tsv", b"a\t\"1\"\nb\tx\\ny\n".to_vec(), "a\t\"1\"\nb\tx\\ny\n", String::new()),
-        (
-            "own.tsv",
-            b"key\tvalue\n".to_vec(),
-            "key\tvalue\n",
-            "own.tsv: the first line is read as data; use --format csv to read it as a header\n".to_owned(),
-        ),
+        ("header.tsv", b"key\tvalue\na\t1\n".to_vec(), "a\t1\n", header("header.tsv")),
         (
             "lines.json",
             b"{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"found\":false}\n".to_vec(),
@@ -267,15 +262,16 @@ fn comments_blank_lines_and_trailing_separators_are_ignored() {
 fn an_ambiguous_file_is_rejected_with_an_option_for_each_reading() {
     let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
     let path = directory.path();
+    // `kvcli get` never writes CRLF, so these TSV files cannot be its output.
     for (name, text, cause, readings) in [
         (
             "a.tsv",
-            "dir\tC:\\temp\\new\n",
+            "dir\tC:\\temp\\new\r\n",
             "Windows path",
             [("csv", "dir\tC:\\\\temp\\\\new\n"), ("tsv", "dir\tC:\\temp\\new\n")],
         ),
-        ("a.tsv", "\"name\"\t\"Ada\"\n", "in quotes", [("csv", "name\tAda\n"), ("tsv", "\"name\"\t\"Ada\"\n")]),
-        ("a.tsv", "a\t\"\"\"x\"\"\"\n", "quoting", [("csv", "a\t\"x\"\n"), ("tsv", "a\t\"\"\"x\"\"\"\n")]),
+        ("a.tsv", "\"name\"\t\"Ada\"\r\n", "in quotes", [("csv", "name\tAda\n"), ("tsv", "\"name\"\t\"Ada\"\n")]),
+        ("a.tsv", "a\t\"\"\"x\"\"\"\r\n", "quoting", [("csv", "a\t\"x\"\n"), ("tsv", "a\t\"\"\"x\"\"\"\n")]),
         ("a.txt", "HOSTS=a,b\n", ".env file or CSV", [("csv", "HOSTS=a\tb\n"), ("env", "HOSTS\ta,b\n")]),
     ] {
         fs::write(path.join(name), text).unwrap();
@@ -324,7 +320,7 @@ fn relative_paths_quoted_rows_and_comments_are_not_stored_by_mistake() {
         ("a.tsv", "a\t.\\temp\n", "Windows path"),
         ("a.tsv", "a\t..\\new\n", "Windows path"),
         ("a.tsv", "a\t%APP_DATA%\\temp\n", "Windows path"),
-        ("a.tsv", "key\tvalue\n\"a\"\t\"1\"\n\"b\"\t\"2\"\n", "in quotes"),
+        ("a.tsv", "name\tcount\n\"a\"\t\"1\"\n\"b\"\t\"2\"\n", "in quotes"),
         ("a.csv", "#exported, by hand\na,1\n", "looks like a comment"),
         ("a.txt", "#exported,today\na,1\n", "looks like a comment"),
     ] {

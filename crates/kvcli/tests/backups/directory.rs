@@ -117,7 +117,7 @@ fn restore_into_too_little_memory_is_reported_and_can_be_repeated() {
     operator.ok(&source.url(), "backup create saved");
     for policy in ["memory.policy=reject", "memory.policy=evict"] {
         let mut small = Server::start_with(&["--max-memory", "32MiB", "--set", policy]);
-        operator.fails(&small.url(), "backup restore saved", 7, "only partly restored");
+        operator.fails(&small.url(), "backup restore saved --no-memory-check", 7, "only partly restored");
         small.stop();
         small.launch_mut().args.clear();
         small.restart();

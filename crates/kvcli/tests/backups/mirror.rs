@@ -87,7 +87,7 @@ fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 /// A running `kvcli mirror run`.
-struct Running(Child);
+pub(super) struct Running(pub(super) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -96,19 +96,19 @@ impl Drop for Running {
 }
 
 impl Operator {
-    fn mirror_command(&self, line: &str) -> Command {
+    pub(super) fn mirror_command(&self, line: &str) -> Command {
         let mut command = self.command();
         command.arg("mirror").args(line.split(' ')).stdin(Stdio::null());
         command
     }
 
-    fn start_mirror(&self, from: &str, to: &str) -> Running {
+    pub(super) fn start_mirror(&self, from: &str, to: &str) -> Running {
         Running(self.mirror_command(&format!("run --from {from} --to {to}")).spawn().unwrap())
     }
 
     /// Runs a subcommand of `kvcli mirror`, and checks its exit code and its output.
     #[track_caller]
-    fn mirror(&self, line: &str, code: i32, text: &str) {
+    pub(super) fn mirror(&self, line: &str, code: i32, text: &str) {
         let output = self.mirror_command(line).output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(output.status.code() == Some(code) && printed.contains(text), "{line}: {}: {printed}", output.status);
@@ -116,7 +116,7 @@ impl Operator {
 
     /// Waits until the mirror reports that the target has all writes that were acknowledged before the call.
     #[track_caller]
-    fn wait_for_mirror(&self, to: &str) {
+    pub(super) fn wait_for_mirror(&self, to: &str) {
         let called = Instant::now();
         wait_until("the mirror has caught up", || {
             let elapsed_ms = called.elapsed().as_millis() as u64;
@@ -126,11 +126,11 @@ impl Operator {
         });
     }
 
-    /// Returns the records of a store without the mirror's state, and with the members of hashes and sets in order.
+    /// Returns the records of a store, with the members of hashes and sets in order.
     fn records(&self, url: &str) -> Vec<Value> {
         let mut records: Vec<Value> =
             self.contents(url).iter().map(|line| serde_json::from_str(line).unwrap()).collect();
-        records.retain(|record| record["key"].as_str().is_some_and(|key| key != "__kvd_mirror__"));
+        records.retain(|record| record["key"].is_string());
         for record in records.iter_mut().filter(|record| record["type"] == "hash" || record["type"] == "set") {
             record["members"].as_array_mut().unwrap().sort_by_key(Value::to_string);
         }
@@ -139,7 +139,7 @@ impl Operator {
 
     /// Compares two stores, once the short expiry times have passed.
     #[track_caller]
-    fn assert_equal(&self, source: &str, target: &str) {
+    pub(super) fn assert_equal(&self, source: &str, target: &str) {
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
             let (source, target) = (self.records(source), self.records(target));
@@ -163,7 +163,7 @@ impl Operator {
     }
 
     /// Runs a subcommand of `kvcli mirror` that dies at its `nth` write. Returns whether it has succeeded before that.
-    fn mirror_until(&self, victim: &Victim, nth: usize, line: &str) -> bool {
+    pub(super) fn mirror_until(&self, victim: &Victim, nth: usize, line: &str) -> bool {
         let mut slot = victim.lock().unwrap();
         *slot = Some((self.mirror_command(line).spawn().unwrap(), nth));
         drop(slot);

@@ -1,13 +1,21 @@
-//! Tests `kvcli backup` with real servers. `directory` and `tokens` use a directory, and `s3` uses SeaweedFS.
+//! Tests `kvcli backup` with real servers. `s3` uses SeaweedFS, and the other tests of S3 use `mock`.
 //! `rewind` tests the other way to get data back, `kvd rewind`.
 
+mod bucket;
+mod cache;
+mod capacity;
+mod credentials;
 mod directory;
+mod forks;
+mod incomplete;
 mod mirror;
+mod mock;
 mod relay;
 mod rewind;
 mod s3;
 mod schedule;
 mod seaweed;
+mod standby;
 mod tokens;
 
 use std::fs;
@@ -16,6 +24,9 @@ use std::process::Command;
 
 use kvd_testkit::{Launch, RespConnection, Server};
 use tempfile::TempDir;
+
+/// The URL for commands that contact no kvd server.
+const NO_SERVER: &str = "http://127.0.0.1:0";
 
 /// Runs kvcli in a temporary directory.
 struct Operator {
@@ -32,13 +43,21 @@ impl Operator {
         self.launch.env.push((name.to_owned(), value.to_owned()));
     }
 
+    /// Sets the variables in `text`, which has the form `NAME=VALUE NAME=VALUE`.
+    fn set_all(&mut self, text: &str) {
+        for (name, value) in text.split(' ').map(|variable| variable.split_once('=').unwrap()) {
+            self.set(name, value);
+        }
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
     fn command(&self) -> Command {
         let mut command = self.launch.command("kvcli");
-        command.env_clear().envs(self.launch.env.clone()).env("KVD_CONFIG", "/dev/null").env("HOME", self.home.path());
+        command.env_clear().env("AWS_EC2_METADATA_DISABLED", "true");
+        command.envs(self.launch.env.clone()).env("KVD_CONFIG", "/dev/null").env("HOME", self.home.path());
         command.current_dir(&self.home);
         command
     }
@@ -85,9 +104,18 @@ impl Operator {
     }
 }
 
+/// Runs Redis commands that must succeed.
+#[track_caller]
+fn run_all(server: &Server, commands: &[&str]) {
+    let mut connection = RespConnection::open(server.resp_address());
+    for command in commands {
+        let reply = connection.run_line(command);
+        assert!(!reply.starts_with("(error)"), "{reply}");
+    }
+}
+
 /// Stores keys of every type in two databases.
 fn add_every_type(server: &Server) {
-    let mut connection = RespConnection::open(server.resp_address());
     let long_list = format!("RPUSH long{}", " element".repeat(2_500));
     for database in [0, 15] {
         let commands = [
@@ -102,9 +130,6 @@ fn add_every_type(server: &Server) {
             "XGROUP CREATE stream workers 0",
             &long_list,
         ];
-        for command in commands {
-            let reply = connection.run_line(command);
-            assert!(!reply.starts_with("(error)"), "{reply}");
-        }
+        run_all(server, &commands);
     }
 }

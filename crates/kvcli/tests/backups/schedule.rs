@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kvd_testkit::{Launch, Nodes, Server};
 use serde_json::Value;
 
-use super::{Operator, add_every_type};
+use super::{NO_SERVER, Operator, add_every_type};
 
 #[track_caller]
 pub(super) fn wait_until(mut is_met: impl FnMut() -> bool) {
@@ -37,7 +37,7 @@ pub(super) fn wait_for_new_backup(server: &Server) {
 }
 
 /// Returns the IDs of the complete backups in the directory `saved`, oldest first.
-fn ids(operator: &Operator) -> Vec<String> {
+pub(super) fn ids(operator: &Operator) -> Vec<String> {
     let entries = fs::read_dir(operator.path("saved")).unwrap().map(Result::unwrap);
     let complete = entries.filter(|entry| entry.path().join("manifest.json").exists());
     let mut ids: Vec<_> = complete.map(|entry| entry.file_name().into_string().unwrap()).collect();
@@ -45,7 +45,19 @@ fn ids(operator: &Operator) -> Vec<String> {
     ids
 }
 
-fn location(operator: &Operator) -> String {
+/// Returns the number of keys in each complete backup, oldest first.
+pub(super) fn key_counts(operator: &Operator, location: &str) -> Vec<u64> {
+    let (code, listing, error) = operator.run(NO_SERVER, &format!("backup list {location} --json"));
+    if error.contains("No such file") {
+        return Vec::new();
+    }
+    assert_eq!(code, 0, "{error}");
+
+    let backups: Vec<Value> = serde_json::from_str(&listing).unwrap();
+    backups.iter().filter_map(|backup| backup["keys"].as_u64()).collect()
+}
+
+pub(super) fn location(operator: &Operator) -> String {
     format!("--set=backup.to={}", operator.path("saved").display())
 }
 
@@ -72,6 +84,19 @@ fn server_keeps_its_newest_backups_and_a_new_store_leaves_them_alone() {
     let new = Server::start_with(&args);
     wait_until(|| new.log().contains("deleted backup"));
     assert!(ids(&operator).starts_with(&kept));
+}
+
+#[test]
+fn first_data_is_backed_up_without_waiting_for_the_interval() {
+    let operator = Operator::new();
+    let mut server = Server::start_with(&[&location(&operator)]);
+    wait_until(|| key_counts(&operator, "saved") == [0]);
+
+    // The schedule has no state of its own, so it must still be waiting for data after a restart.
+    server.stop();
+    server.restart();
+    operator.ok(&server.url(), "set a=1 b=2 --db 3");
+    wait_until(|| key_counts(&operator, "saved") == [0, 2]);
 }
 
 #[test]

@@ -6,25 +6,35 @@ use kvd_testkit::{Launch, Nodes, Server};
 
 use super::Operator;
 
-/// A token file, and an operator for each of its tokens. The first token is an administrator, and the others may only read.
-struct Team<const N: usize> {
-    setting: String,
-    members: [Operator; N],
+/// A token file, and an operator for each of its tokens.
+pub(super) struct Team<const N: usize> {
+    pub(super) setting: String,
+    pub(super) members: [Operator; N],
+}
+
+impl<const N: usize> Team<N> {
+    /// The first token is an administrator. The others have `permissions`, which are flags of `kvd token create`.
+    pub(super) fn new(names: [&str; N], permissions: &[&str]) -> Team<N> {
+        let mut members = names.map(|_| Operator::new());
+        let (config, file) = (members[0].path("kvd.toml"), members[0].path("tokens.toml"));
+        let settings = format!("[security]\ntokens = {file:?}\n[storage]\ndir = {:?}", members[0].path("data"));
+        fs::write(&config, settings).unwrap();
+
+        for (member, name) in members.iter_mut().zip(names) {
+            let permissions = if name == names[0] { &["--admin"] } else { permissions };
+            let mut create = Launch::default().command("kvd");
+            create.env("KVD_CONFIG", &config).args(["token", "create", name]).args(permissions);
+
+            let output = create.output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            member.set("KVD_TOKEN", str::from_utf8(&output.stdout).unwrap().trim());
+        }
+        Team { setting: format!("--set=security.tokens={}", file.display()), members }
+    }
 }
 
 fn team<const N: usize>(names: [&str; N]) -> Team<N> {
-    let mut members = names.map(|_| Operator::new());
-    let (config, file) = (members[0].path("kvd.toml"), members[0].path("tokens.toml"));
-    fs::write(&config, format!("[security]\ntokens = {file:?}\n[storage]\ndir = {:?}", members[0].path("data")))
-        .unwrap();
-    for (member, name) in members.iter_mut().zip(names) {
-        let permission = if name == names[0] { "--admin" } else { "--read" };
-        let mut create = Launch::default().command("kvd");
-        let output = create.env("KVD_CONFIG", &config).args(["token", "create", name, permission]).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        member.set("KVD_TOKEN", str::from_utf8(&output.stdout).unwrap().trim());
-    }
-    Team { setting: format!("--set=security.tokens={}", file.display()), members }
+    Team::new(names, &["--read"])
 }
 
 #[test]

@@ -1,0 +1,122 @@
+//! Tests that mirrors and watches notice when their source's directory is replaced by an older copy.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use kvd_client::blocking::Client;
+use kvd_client::{StatusCode, WatchOptions, Watched};
+use kvd_testkit::{Nodes, RespConnection, Server};
+
+use super::Operator;
+use super::relay::{Relay, Victim};
+
+/// Writes each key in a commit of its own.
+fn write_keys(server: &Server, prefix: &str, count: usize) {
+    let mut connection = RespConnection::open(server.resp_address());
+    for number in 0..count {
+        assert_eq!(connection.run_line(&format!("SET {prefix}{number} value")), "OK");
+    }
+}
+
+fn save_directory(server: &mut Server, copy: &Path) {
+    server.stop();
+    assert!(Command::new("cp").arg("-a").arg(server.data_dir()).arg(copy).status().unwrap().success());
+    server.restart();
+}
+
+/// Puts the copy back, and writes enough keys to reuse all lost revisions.
+fn fork(server: &mut Server, copy: &Path) {
+    server.kill();
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    fs::rename(copy, server.data_dir()).unwrap();
+    server.restart();
+    write_keys(server, "new", 50);
+}
+
+/// The 20 lost keys reach the target as changes if `follows` is set, and otherwise in the first copy.
+fn cutover_repairs_the_fork(source: &mut Server, follows: bool) {
+    let operator = Operator::new();
+    let target = Server::start();
+    let to = target.url();
+    write_keys(source, "old", 5);
+    save_directory(source, &operator.path("copy"));
+
+    write_keys(source, "lost", if follows { 0 } else { 20 });
+    let mirror = operator.start_mirror(&source.url(), &to);
+    operator.wait_for_mirror(&to);
+    if follows {
+        write_keys(source, "lost", 20);
+        operator.wait_for_mirror(&to);
+    }
+    drop(mirror);
+    fork(source, &operator.path("copy"));
+
+    let stores = format!("--from {} --to {to}", source.url());
+    operator.mirror(&format!("verify {stores}"), 5, "the stores differ in 70 keys");
+    operator.mirror(&format!("cutover {stores}"), 0, "another history");
+    operator.assert_equal(&source.url(), &to);
+    operator.mirror(&format!("verify {stores}"), 0, "keys 55\ndifferences 0");
+}
+
+#[test]
+fn mirror_detects_the_fork_of_a_standalone_server() {
+    cutover_repairs_the_fork(&mut Server::start(), true);
+}
+
+#[test]
+fn mirror_detects_a_fork_from_before_its_first_copy() {
+    cutover_repairs_the_fork(&mut Server::start(), false);
+    cutover_repairs_the_fork(&mut Nodes::start(2, 1)[0], false);
+}
+
+#[test]
+fn mirror_detects_the_fork_of_a_cluster() {
+    cutover_repairs_the_fork(&mut Nodes::unpartitioned(1)[0], true);
+}
+
+#[test]
+fn mirror_detects_the_fork_of_a_partitioned_store() {
+    cutover_repairs_the_fork(&mut Nodes::start(2, 1)[0], true);
+}
+
+fn watch_resumes_after_a_restart_but_not_after_a_fork(server: &mut Server) {
+    let operator = Operator::new();
+    let relay = Relay::to(server.address(), &Victim::default());
+    let client = Client::new(kvd_client::Client::builder(&relay.url).build().unwrap()).unwrap();
+    let first = client.set("{tag}old", "value").unwrap().etag.unwrap().revision;
+
+    // The hash tag limits the watch to one partition.
+    let mut watch = client.watch(WatchOptions { prefix: b"{tag}".to_vec(), from: Some(first) });
+    assert!(matches!(watch.next(), Some(Ok(Watched::Commit(_)))));
+
+    save_directory(server, &operator.path("copy"));
+    relay.redirect(server.address());
+    write_keys(server, "{tag}lost", 5);
+    for _ in 0..5 {
+        let event = watch.next();
+        assert!(matches!(event, Some(Ok(Watched::Commit(_)))), "{event:?}");
+    }
+
+    fork(server, &operator.path("copy"));
+    write_keys(server, "{tag}new", 10);
+    relay.redirect(server.address());
+    let error = watch.next().unwrap().unwrap_err();
+    assert_eq!(error.status(), Some(StatusCode::GONE));
+    assert!(error.to_string().contains("another history"), "{error}");
+}
+
+#[test]
+fn watch_detects_the_fork_of_a_standalone_server() {
+    watch_resumes_after_a_restart_but_not_after_a_fork(&mut Server::start());
+}
+
+#[test]
+fn watch_detects_the_fork_of_a_cluster() {
+    watch_resumes_after_a_restart_but_not_after_a_fork(&mut Nodes::unpartitioned(1)[0]);
+}
+
+#[test]
+fn watch_detects_the_fork_of_a_partitioned_store() {
+    watch_resumes_after_a_restart_but_not_after_a_fork(&mut Nodes::start(2, 1)[0]);
+}
