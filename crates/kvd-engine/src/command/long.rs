@@ -40,7 +40,9 @@ pub(super) fn execute(
 
 fn optimistically(engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
     let mut transaction = engine.attempt();
+    transaction.write_as(worker);
     transaction.begin(Scope::Long)?;
+
     worker.position = engine.newest_position();
     let mut result = transaction.execute_whole(engine, command)?;
     if result.is_ok() {

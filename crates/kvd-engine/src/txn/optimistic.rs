@@ -130,6 +130,11 @@ impl Engine {
 }
 
 impl OptimisticTxn {
+    /// Commits as the same writer as `worker`, which a read-only store may admit.
+    pub(crate) fn write_as(&mut self, worker: &Worker) {
+        self.worker.writer = worker.writer.clone();
+    }
+
     /// Discards any previous state and starts a new transaction. Fails if the store is closed.
     pub fn begin(&mut self, scope: Scope) -> Result<(), Abort> {
         self.discard();
