@@ -39,9 +39,11 @@ impl Storage for Directory {
 
     fn read(&self, id: &Id, file: &str) -> Result<Option<Bytes>, Error> {
         let path = self.0.join(id.to_string()).join(file);
-        let read = || match fs::metadata(&path)?.len() > FILE_BYTES_MAX as u64 {
-            true => Err(ErrorKind::FileTooLarge.into()),
-            false => fs::read(&path).map(Bytes::from),
+        let read = || {
+            if fs::metadata(&path)?.len() > FILE_BYTES_MAX as u64 {
+                return Err(ErrorKind::FileTooLarge.into());
+            }
+            fs::read(&path).map(Bytes::from)
         };
         if_found(read()).map_err(|error| failed("read", &path, &error))
     }

@@ -76,15 +76,18 @@ impl Manifest {
         let invalid = |error: serde_json::Error| {
             Error::damaged(id, format!("{MANIFEST} is invalid at line {}, column {}", error.line(), error.column()))
         };
+
         match serde_json::from_slice::<Version>(bytes).map_err(invalid)?.kvd_backup {
             VERSION => {}
             0 => return Err(Error::damaged(id, format!("{MANIFEST} has an invalid format version"))),
             version => return Err(Error::NewerFormat { id: id.clone(), version }),
         }
+
         let file: File<'_> = serde_json::from_slice(bytes).map_err(invalid)?;
         if sha256(file.backup.get().as_bytes()) != file.sha256 {
             return Err(Error::damaged(id, format!("{MANIFEST} does not match its checksum")));
         }
+
         let manifest: Manifest = serde_json::from_str(file.backup.get()).map_err(invalid)?;
         if manifest.id != *id {
             return Err(Error::damaged(id, format!("it was renamed; its original name is {}", manifest.id)));
@@ -113,6 +116,7 @@ mod tests {
         let parts = vec![Part { bytes: 3, sha256: sha256(b"abc") }];
         let manifest = Manifest { id: Id::new(SystemTime::UNIX_EPOCH), origin, keys: 2, parts };
         let file = manifest.encode();
+
         assert_eq!(Manifest::decode(&manifest.id, &file).unwrap(), manifest);
         for bit in 0..8 * file.len() {
             let mut damaged = file.clone();

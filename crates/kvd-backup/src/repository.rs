@@ -95,6 +95,7 @@ impl Repository {
         manifest.parts.iter().enumerate().map(|(number, part)| {
             let name = part_name(number);
             let damaged = |what: &str| Error::damaged(&manifest.id, format!("{name} {what}"));
+
             let file = self.storage.read(&manifest.id, &name)?.ok_or_else(|| damaged("is missing"))?;
             if file.len() as u64 != part.bytes {
                 return Err(damaged(&format!("has {} bytes instead of {}", file.len(), part.bytes)));
@@ -102,6 +103,7 @@ impl Repository {
             if sha256(&file) != part.sha256 {
                 return Err(damaged("does not match its checksum"));
             }
+
             zstd::bulk::decompress(&file, PART_BYTES)
                 .map_err(|error| damaged(&format!("cannot be decompressed: {error}")))
         })
@@ -117,31 +119,36 @@ impl Repository {
     ) -> Result<(), Error> {
         let mut reader = ImportReader::new(Import { format: Format::Cbor, ..Import::default() });
         let mut pending = Vec::new();
+
         let mut decode = |part: &[u8], is_end: bool| {
             pending.extend_from_slice(part);
-            let mut done = 0;
+            let mut decoded_bytes = 0;
             loop {
-                let chunk = reader.read(&pending[done..], is_end, DECODED_KEYS_MAX);
+                let chunk = reader.read(&pending[decoded_bytes..], is_end, DECODED_KEYS_MAX);
                 if let Some(problem) = chunk.decode_error {
                     return Err(Error::damaged(&manifest.id, problem.detail()));
                 }
                 if let Some(estimate) = &mut estimate {
                     let commands = chunk.commands.iter().chain(chunk.part.as_ref().map(|part| &part.command));
-                    commands.for_each(|command| estimate.add(command));
+                    for command in commands {
+                        estimate.add(command);
+                    }
                 }
                 match chunk.bytes {
                     0 => break,
-                    bytes => done += bytes,
+                    bytes => decoded_bytes += bytes,
                 }
             }
-            pending.drain(..done);
+            pending.drain(..decoded_bytes);
             Ok(())
         };
+
         for (contents, part) in self.parts(manifest).zip(&manifest.parts) {
             decode(&contents?, false)?;
             progress(part.bytes);
         }
         decode(&[], true)?;
+
         match reader.items() {
             keys if keys == manifest.keys => Ok(()),
             keys => Err(Error::damaged(&manifest.id, format!("it has {keys} keys instead of {}", manifest.keys))),

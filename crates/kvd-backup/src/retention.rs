@@ -30,7 +30,8 @@ impl Retention<'_> {
     /// A backup with an unreadable manifest is kept, because its store is unknown. A backup that is dated in the future is kept
     /// but not counted, because a wrong clock would otherwise make it displace every later backup.
     pub fn plan<'e>(&self, entries: &'e [Entry], now: SystemTime) -> Prune<'e> {
-        let (mut plan, mut by_store) = (Prune::default(), BTreeMap::<_, Vec<_>>::new());
+        let mut plan = Prune::default();
+        let mut by_store = BTreeMap::<_, Vec<_>>::new();
         for Entry { id, state } in entries.iter().filter(|entry| !entry.id.is_in_future(now)) {
             match (state, now.duration_since(id.time())) {
                 (State::Complete(manifest), _) if self.store.is_none_or(|store| store == manifest.origin.store) => {
@@ -42,6 +43,7 @@ impl Retention<'_> {
                 _ => {}
             }
         }
+
         for backups in by_store.values().filter(|backups| backups.len() > self.keep) {
             let (old, kept) = backups.split_at(backups.len() - self.keep);
             plan.verify.extend(kept.last().copied());
@@ -66,7 +68,8 @@ mod tests {
     /// Each letter is one day's backup: a store's name, `-` if incomplete, or `?` if unreadable.
     fn entries(letters: &str) -> Vec<Entry> {
         let entry = |(letter, number): (char, u64)| {
-            let (id, origin) = (Id::new(day(number)), Origin { store: letter.into(), revision: number, tokens: None });
+            let id = Id::new(day(number));
+            let origin = Origin { store: letter.into(), revision: number, tokens: None };
             let state = match letter {
                 '-' => State::Incomplete,
                 '?' => State::Unreadable(Error::damaged(&id, "a test")),
@@ -90,10 +93,15 @@ mod tests {
         ] {
             let entries = entries(letters);
             let plan = Retention { keep, store }.plan(&entries, day(today));
-            let mark = |entry: &Entry| match plan.verify.iter().any(|manifest| manifest.id == entry.id) {
-                true => 'v',
-                false if plan.delete.contains(&&entry.id) => 'x',
-                false => '.',
+
+            let mark = |entry: &Entry| {
+                if plan.verify.iter().any(|manifest| manifest.id == entry.id) {
+                    'v'
+                } else if plan.delete.contains(&&entry.id) {
+                    'x'
+                } else {
+                    '.'
+                }
             };
             assert_eq!(entries.iter().map(mark).collect::<String>(), expected, "{letters}");
         }

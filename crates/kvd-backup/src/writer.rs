@@ -41,6 +41,7 @@ impl Writer {
     pub fn write(&mut self, mut chunk: &[u8]) -> Result<(), Error> {
         self.tail.extend_from_slice(&chunk[chunk.len().saturating_sub(END_BYTES)..]);
         self.tail.drain(..self.tail.len().saturating_sub(END_BYTES));
+
         while !chunk.is_empty() {
             if self.pending.len() == PART_BYTES {
                 self.write_part()?;
@@ -57,6 +58,7 @@ impl Writer {
         let keys = items_at_end(Format::Cbor, &self.tail);
         self.manifest.keys = keys.ok_or(Error::Unfinished("the export ended before its last record"))?;
         self.write_part()?;
+
         if self.id().time().elapsed().is_ok_and(|elapsed| elapsed > DURATION_MAX) {
             return Err(Error::Unfinished("the backup took more than a day; use a faster location"));
         }
@@ -71,6 +73,7 @@ impl Writer {
             compressor.compress(&self.pending)
         });
         let file = file.map_err(|error| Error::Storage(format!("cannot compress the export: {error}")))?;
+
         let part = Part { bytes: file.len() as u64, sha256: sha256(&file) };
         self.storage.write(self.id(), &part_name(self.manifest.parts.len()), file.into())?;
         self.manifest.parts.push(part);

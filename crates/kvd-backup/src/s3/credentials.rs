@@ -51,11 +51,11 @@ impl Credentials {
         }
 
         let named_file = variables.text("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
-        let usual_file = variables.path("HOME").map(|home| home.join(".aws/credentials"));
-        if let Some(file) = named_file.or(usual_file.filter(|file| file.exists())) {
+        let default_file = variables.path("HOME").map(|home| home.join(".aws/credentials"));
+        if let Some(file) = named_file.or(default_file.filter(|file| file.exists())) {
             let profile = variables.text("AWS_PROFILE").unwrap_or("default".to_owned());
             return read_file(&file, &profile)
-                .map_err(|why| format!("cannot use the credentials in {}: {why}", file.display()));
+                .map_err(|reason| format!("cannot use the credentials in {}: {reason}", file.display()));
         }
 
         if let Some((token_file, role)) = variables.pair("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN")? {
@@ -141,7 +141,9 @@ fn parse_file(text: &str, profile: &str) -> Result<Credentials, String> {
     for line in text.split(['\r', '\n']).map(str::trim) {
         if let Some((name, _comment)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             section = Some(name.trim());
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| section == Some(profile)) {
+        } else if section == Some(profile)
+            && let Some((name, value)) = line.split_once('=')
+        {
             values.insert(name.trim().to_ascii_lowercase(), value.trim().to_owned());
         }
     }

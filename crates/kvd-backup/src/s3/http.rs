@@ -77,6 +77,7 @@ impl Service {
                 return Err(Failure::NotS3);
             }
         }
+
         if head.status.is_success() {
             // `object_store` requires these headers, which a gateway can remove. kvd does not use the ETag.
             head.headers.insert(CONTENT_LENGTH, body.len().into());
@@ -129,16 +130,19 @@ impl Failure {
 }
 
 impl fmt::Display for Failure {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Connection(cause) if cause.contains("UnknownIssuer") => {
-                write!(to, "{cause}; set AWS_CA_BUNDLE to a readable file with the server's certificate authority")
+                write!(
+                    formatter,
+                    "{cause}; set AWS_CA_BUNDLE to a readable file with the server's certificate authority"
+                )
             }
-            Failure::Connection(cause) => to.write_str(cause),
-            Failure::Timeout => to.write_str("the request timed out"),
-            Failure::Status { status, code, .. } if code.is_empty() => write!(to, "{status}"),
-            Failure::Status { status, code, .. } => write!(to, "{status} ({code})"),
-            Failure::NotS3 => to.write_str("expected an S3 response"),
+            Failure::Connection(cause) => formatter.write_str(cause),
+            Failure::Timeout => formatter.write_str("the request timed out"),
+            Failure::Status { status, code, .. } if code.is_empty() => write!(formatter, "{status}"),
+            Failure::Status { status, code, .. } => write!(formatter, "{status} ({code})"),
+            Failure::NotS3 => formatter.write_str("expected an S3 response"),
         }
     }
 }

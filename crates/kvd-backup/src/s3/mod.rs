@@ -125,21 +125,21 @@ impl S3 {
 
     fn explain(&self, verb: &str, path: &Path, failure: &Failure) -> Error {
         let Settings { bucket, endpoint, .. } = &self.settings;
-        let what =
+        let message =
             format!("cannot {verb} s3://{bucket}/{path} at {}: {failure}", endpoint.origin().ascii_serialization());
 
         match failure {
-            _ if failure.is_temporary() => Error::Unavailable(what),
+            _ if failure.is_temporary() => Error::Unavailable(message),
             Failure::Status { region: Some(region), .. } if *region != self.settings.region => {
-                Error::Settings(format!("{what}; set AWS_REGION={region}"))
+                Error::Settings(format!("{message}; set AWS_REGION={region}"))
             }
             _ if failure.has_code("NoSuchBucket") => {
-                Error::Settings(format!("{what}; check the bucket's name, or create the bucket"))
+                Error::Settings(format!("{message}; check the bucket's name, or create the bucket"))
             }
             Failure::Status { status, .. } if matches!(status.as_u16(), 401 | 403) => {
-                Error::Denied(format!("{what}; check the credentials, their permissions and this machine's clock"))
+                Error::Denied(format!("{message}; check the credentials, their permissions and this machine's clock"))
             }
-            _ => Error::Storage(format!("{what}; check AWS_ENDPOINT_URL and AWS_REGION")),
+            _ => Error::Storage(format!("{message}; check AWS_ENDPOINT_URL and AWS_REGION")),
         }
     }
 }

@@ -58,6 +58,7 @@ impl Settings {
         if !is_name(bucket) {
             return Err("expected s3://BUCKET/PREFIX, without a port or credentials".to_owned());
         }
+
         let segments: Vec<_> = prefix.split('/').filter(|segment| !segment.is_empty()).collect();
         let prefix = object_store::path::Path::parse(segments.join("/"))
             .map_err(|_| "the prefix of an S3 location cannot contain `.`, `..` or control characters")?;
@@ -68,13 +69,16 @@ impl Settings {
             return Err("AWS_REGION must be the name of a region, such as eu-west-1".to_owned());
         }
 
-        let own_endpoint = variables.text("AWS_ENDPOINT_URL_S3").or(variables.text("AWS_ENDPOINT_URL"));
-        let is_amazon = own_endpoint.is_none();
+        let custom_endpoint = variables.text("AWS_ENDPOINT_URL_S3").or(variables.text("AWS_ENDPOINT_URL"));
+        let is_amazon = custom_endpoint.is_none();
         // Amazon's certificates do not cover a host name with additional dots.
         let is_virtual_host = is_amazon && !bucket.contains('.');
-        let endpoint = own_endpoint.unwrap_or_else(|| match is_virtual_host {
-            true => format!("https://{bucket}.s3.{region}.amazonaws.com"),
-            false => format!("https://s3.{region}.amazonaws.com"),
+        let endpoint = custom_endpoint.unwrap_or_else(|| {
+            if is_virtual_host {
+                format!("https://{bucket}.s3.{region}.amazonaws.com")
+            } else {
+                format!("https://s3.{region}.amazonaws.com")
+            }
         });
         let endpoint = Url::parse(&endpoint)
             .ok()
@@ -93,7 +97,7 @@ impl Settings {
             Some(file) => {
                 // The bundle replaces the system's certificate authorities, but not those that `SSL_CERT_FILE` names.
                 let options = options.with_no_system_certificates(variables.path("SSL_CERT_FILE").is_none());
-                trust_file(options, &file).map_err(|why| format!("cannot use AWS_CA_BUNDLE: {why}"))?
+                trust_file(options, &file).map_err(|reason| format!("cannot use AWS_CA_BUNDLE: {reason}"))?
             }
             None => trust_system(options)?,
         };

@@ -36,8 +36,8 @@ impl Catalog {
     }
 
     fn summary(&mut self, repository: &Repository, id: &Id) -> Result<Option<Summary>, Error> {
-        if let Some(known) = self.0.get(id) {
-            return Ok(known.clone());
+        if let Some(cached) = self.0.get(id) {
+            return Ok(cached.clone());
         }
 
         let summary = match repository.state(id)? {

@@ -237,8 +237,8 @@ impl Scheduler<'_> {
                 self.trigger = Trigger::Nothing;
                 self.schedule.locked_stats().failures += u64::from(state.is_leader);
 
-                let what = if state.is_leader { "a scheduled backup failed" } else { "cannot list the backups" };
-                warn!("{what}: {error}. Retrying in {} s", pause.as_secs());
+                let message = if state.is_leader { "a scheduled backup failed" } else { "cannot list the backups" };
+                warn!("{message}: {error}. Retrying in {} s", pause.as_secs());
                 pause
             }
         }
@@ -290,7 +290,7 @@ impl Scheduler<'_> {
         }
 
         // After an empty backup, the next round sets the trigger.
-        let pause = schedule.time_until_due(manifest.id.time()).filter(|_| manifest.keys > 0);
+        let pause = if manifest.keys > 0 { schedule.time_until_due(manifest.id.time()) } else { None };
         Ok(pause.unwrap_or_default())
     }
 
