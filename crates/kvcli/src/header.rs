@@ -32,14 +32,16 @@ fn looks_like_header(row: &[u8], delimiter: u8) -> bool {
 /// A title has an empty second cell. It consists of several words, or precedes a header.
 fn looks_like_title(row: &[u8], next_row: &[u8], delimiter: u8) -> bool {
     let mut cells = row.split(|byte| *byte == delimiter);
-    let (Some(text), Some(b"")) = (cells.next(), cells.next().map(<[u8]>::trim_ascii)) else { return false };
+    let Some(text) = cells.next() else { return false };
+    let Some(b"") = cells.next().map(<[u8]>::trim_ascii) else { return false };
     is_capitalized(text) && text.contains(&b' ') || looks_like_header(next_row, delimiter)
 }
 
 /// Returns a warning if the first row, which is read as data, looks like a header or a title.
 pub(crate) fn warning(file: &str, head: &[u8], delimiter: u8) -> Option<String> {
     let mut rows = lines(head).filter(|line| !line.trim_ascii().is_empty() && !line.starts_with(b"sep="));
-    let (first_row, second_row) = (rows.next()?, rows.next()?);
+    let first_row = rows.next()?;
+    let second_row = rows.next()?;
 
     let (kind, advice) = if looks_like_header(first_row, delimiter) {
         ("header", "name its columns `key` and `value`")

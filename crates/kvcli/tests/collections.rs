@@ -6,9 +6,9 @@ use crate::foreign::{kvcli, sample};
 
 /// Runs a command that must succeed, and returns its output.
 fn run(server: &Server, line: &str) -> String {
-    let (printed, said, code) = kvcli(server, &line.split(' ').collect::<Vec<_>>());
-    assert_eq!(code, 0, "{line}: {said}");
-    printed
+    let (stdout, stderr, code) = kvcli(server, &line.split(' ').collect::<Vec<_>>());
+    assert_eq!(code, 0, "{line}: {stderr}");
+    stdout
 }
 
 #[test]
@@ -36,9 +36,11 @@ fn members_are_added_printed_and_removed() {
     ] {
         assert_eq!(run(&server, line), expected, "{line}");
     }
+
     assert!(run(&server, "list user -o tsv").ends_with("\thash\n"));
     let id = run(&server, "add -t stream log kind login");
     assert_eq!(run(&server, "members log"), format!("{}\tkind\tlogin\n", id.trim()));
+
     for (words, code, message) in [
         (&["get", "user"][..], 5, "kvcli members KEY"),
         (&["copy", "user", "copy"], 5, "--force"),
@@ -49,8 +51,8 @@ fn members_are_added_printed_and_removed() {
         (&["add", "-t", "zset", "scores", "ada", "-inf"], 2, "put `--` before the key"),
         (&["remove", "user"], 2, "kvcli delete KEY"),
     ] {
-        let (_, said, actual) = kvcli(&server, words);
-        assert!(actual == code && said.contains(message) && !said.contains("/v1/"), "{words:?}: {actual} {said}");
+        let (_, stderr, actual) = kvcli(&server, words);
+        assert!(actual == code && stderr.contains(message) && !stderr.contains("/v1/"), "{words:?}: {actual} {stderr}");
     }
 }
 
@@ -72,10 +74,12 @@ fn every_encoding_of_redis_and_valkey_is_imported() {
         ("stream", "1-5\ta\t1\tb\t2 2-0\ta\t3\tb\t4 3-1\tc\t5 5-1\td\t8".to_owned()),
         ("stream:empty", String::new()),
     ];
+
     let server = Server::start();
     for source in ["redis-7.0", "redis-7.4", "redis-8.8", "valkey-9.1"] {
         run(&server, "delete --all --yes");
         run(&server, &format!("import {}", sample(&format!("collections-{source}.rdb"))));
+
         for (key, expected) in &collections {
             let printed = run(&server, &format!("members {key}"));
             let mut lines: Vec<&str> = printed.lines().collect();
@@ -84,6 +88,7 @@ fn every_encoding_of_redis_and_valkey_is_imported() {
             }
             assert_eq!(lines.join(" "), *expected, "{key} of {source}");
         }
+
         let export = run(&server, "export");
         let records = [
             r#"{"key":"hash","type":"hash","expires_at_ms":4102444800000,"#,
@@ -98,7 +103,8 @@ fn every_encoding_of_redis_and_valkey_is_imported() {
             r#"{"field":"a","value":"1","expires_at_ms":4102444800000}"#,
             r#"{"field":"c","value":"3","expires_at_ms":4102444800007}"#,
         ];
-        for record in records.iter().chain(expiring.iter().filter(|_| source != "redis-7.0")) {
+        let expiring = if source == "redis-7.0" { &[][..] } else { &expiring[..] };
+        for record in records.iter().chain(expiring) {
             assert!(export.contains(record), "{source}: {record} is not in {export}");
         }
     }

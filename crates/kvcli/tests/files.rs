@@ -42,14 +42,18 @@ fn export_and_import_round_trip_byte_for_byte() {
     let path = directory.path();
     let original = file(100_000);
     fs::write(path.join("original"), &original).unwrap();
-    let (first, second) = (Server::start(), Server::start());
+    let first = Server::start();
+    let second = Server::start();
+
     assert_eq!(shell(&first, path, "kvcli import original"), ok());
     assert_eq!(shell(&first, path, "kvcli export -f copy && cmp original copy"), ok());
     assert_eq!(shell(&first, path, "kvcli export --format cbor > copy.cbor"), ok());
     assert_eq!(shell(&second, path, "cat copy.cbor | kvcli import - && kvcli export | cmp - original"), ok());
     assert_eq!(shell(&second, path, "kvcli export --unsorted | sort > unsorted; grep -c user/ unsorted").1, "100000\n");
-    let (_, answer) = shell(&second, path, "kvcli import copy --mode insert --json");
-    assert!(answer.contains("\"created\":0") && answer.contains("\"skipped\":100000"), "{answer}");
+
+    let (_, response) = shell(&second, path, "kvcli import copy --mode insert --json");
+    assert!(response.contains("\"created\":0") && response.contains("\"skipped\":100000"), "{response}");
+
     assert_eq!(shell(&second, path, "kvcli export user/0999 | wc -l").1.trim(), "102");
     let (code, text) = shell(&second, path, "kvcli export copy > /dev/null");
     assert!(code == 1 && text.contains("no key starts with `copy`") && text.contains("-f"), "{text}");
@@ -62,9 +66,11 @@ fn truncated_import_is_rejected_and_failed_export_leaves_no_file() {
     let server = Server::start();
     let original = file(5);
     fs::write(path.join("cut"), &original[..original.len() - 4]).unwrap();
+
     let (code, text) = shell(&server, path, "kvcli import cut");
     assert!(code == 8 && text.contains("cut lacks the final record") && text.contains("nothing was sent"), "{text}");
     assert_eq!(shell(&server, path, "kvcli list"), ok());
+
     // When the input is a pipe, truncation is detected only after the earlier items were imported.
     let (code, text) = shell(&server, path, "kvcli import - < /dev/null; cat cut | kvcli import -");
     assert!(code == 8 && text.contains("the file is empty") && text.contains("--skip 5"), "{text}");
@@ -80,21 +86,24 @@ fn truncated_import_is_rejected_and_failed_export_leaves_no_file() {
     );
     let through = "mkfifo pipe && (wc -l < pipe & kvcli export -f pipe; wait) && test -p pipe";
     assert_eq!(shell(&server, path, through).1.trim(), "7");
-    let mut left: Vec<_> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    left.sort();
-    assert_eq!(left, ["cut", "link", "old", "pipe"]);
+
+    let mut remaining: Vec<_> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    remaining.sort();
+    assert_eq!(remaining, ["cut", "link", "old", "pipe"]);
 }
 
 #[test]
 fn database_is_selected_by_flag_variable_or_profile_and_export_warns_of_others() {
-    let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let home = tempfile::tempdir().unwrap();
     fs::create_dir(home.path().join("kvd")).unwrap();
     let profiles = format!("[profile.cache]\nurl = '{}'\ndb = 2", server.url());
     fs::write(home.path().join("kvd/cli.toml"), profiles).unwrap();
     let script = home.path().join("script");
     fs::write(&script, "begin\nget a\ncommit\nget a --db 2\nget a\n").unwrap();
+
     let warning = "only database 0, but there are also keys in database 1, 2: use --db all";
-    for (variable, line, code, printed, said) in [
+    for (variable, line, code, expected_stdout, expected_stderr) in [
         (None, "set a=zero", 0, "", ""),
         (None, "export -q -f backup", 0, "", ""),
         (Some("1"), "set a=one", 0, "", ""),
@@ -123,8 +132,15 @@ fn database_is_selected_by_flag_variable_or_profile_and_export_warns_of_others()
         command.env("KVD_URL", server.url()).env("XDG_CONFIG_HOME", home.path()).current_dir(home.path());
         command.envs(variable.map(|number| ("KVD_DB", number))).stdin(fs::File::open(&script).unwrap());
         let output = command.args(line.split(' ')).output().unwrap();
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert_eq!(output.status.code(), Some(code), "{line}: {err}");
-        assert!(out.contains(printed) && err.contains(said) && err.is_empty() == said.is_empty(), "{line}: {out}{err}");
+
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{line}: {stderr}");
+        assert!(
+            stdout.contains(expected_stdout)
+                && stderr.contains(expected_stderr)
+                && stderr.is_empty() == expected_stderr.is_empty(),
+            "{line}: {stdout}{stderr}"
+        );
     }
 }

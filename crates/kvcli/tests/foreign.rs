@@ -16,12 +16,14 @@ pub(crate) fn sample(name: &str) -> String {
 #[test]
 fn redis_snapshot_is_imported_and_skipped_types_are_reported() {
     let server = Server::start();
-    let (_, said, code) = kvcli(&server, &["import", &sample("redis-7.0.rdb")]);
-    assert_eq!(code, 8, "{said}");
+    let (_, stderr, code) = kvcli(&server, &["import", &sample("redis-7.0.rdb")]);
+    assert_eq!(code, 8, "{stderr}");
     let others = "skipped: 1 function library\n";
-    assert!(said.contains(others) && !said.contains("--database N"), "{said}");
-    let (_, said, code) = kvcli(&server, &["import", "--database", "9", &sample("redis-7.0.rdb")]);
-    assert!(code == 8 && said.contains("nothing was imported from database 9"), "{said}");
+    assert!(stderr.contains(others) && !stderr.contains("--database N"), "{stderr}");
+
+    let (_, stderr, code) = kvcli(&server, &["import", "--database", "9", &sample("redis-7.0.rdb")]);
+    assert!(code == 8 && stderr.contains("nothing was imported from database 9"), "{stderr}");
+
     let (values, ..) = kvcli(&server, &["get", "greeting,larger,packed"]);
     assert_eq!(values, format!("greeting\thello\nlarger\t9000000000\npacked\t{}\n", "abcabcabd".repeat(10)));
     let (ttl, ..) = kvcli(&server, &["ttl", "session"]);
@@ -59,9 +61,10 @@ fn etcd_consul_and_wrangler_dumps_are_imported() {
         ),
     ] {
         let server = Server::start();
-        let (_, said, code) = kvcli(&server, &["import", &sample(name)]);
-        assert_eq!(code, 0, "{said}");
-        assert!(notes.iter().all(|note| said.contains(note)), "{said}");
+        let (_, stderr, code) = kvcli(&server, &["import", &sample(name)]);
+        assert_eq!(code, 0, "{stderr}");
+        assert!(notes.iter().all(|note| stderr.contains(note)), "{stderr}");
+
         let keys: Vec<&str> = pairs.lines().map(|line| line.split_once('\t').unwrap().0).collect();
         let (values, ..) = kvcli(&server, &["get", &keys.join(",")]);
         assert_eq!(values, pairs, "{name}");
@@ -72,8 +75,8 @@ fn etcd_consul_and_wrangler_dumps_are_imported() {
 fn only_the_arrays_of_redis_8_are_skipped() {
     for (name, exit, skipped) in [("redis-8.8-piped.rdb", 8, "skipped: 2 array\n"), ("valkey-9.1.rdb", 0, "")] {
         let server = Server::start();
-        let (_, said, code) = kvcli(&server, &["import", &sample(name)]);
-        assert!(code == exit && said.contains(skipped), "{said}");
+        let (_, stderr, code) = kvcli(&server, &["import", &sample(name)]);
+        assert!(code == exit && stderr.contains(skipped), "{stderr}");
         assert!(kvcli(&server, &["list", "-o", "tsv"]).0.contains("\tstream\n"));
         assert_eq!(kvcli(&server, &["get", "before,after"]).0, "before\t1\nafter\t2\n");
     }
@@ -81,14 +84,16 @@ fn only_the_arrays_of_redis_8_are_skipped() {
 
 #[test]
 fn an_unknown_type_is_reported_with_its_key() {
-    let (server, file) = (Server::start(), tempfile::NamedTempFile::new().unwrap());
+    let server = Server::start();
+    let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), b"REDIS0099\xfe\x02\x00\x01a\x011\x63\x03new\x00").unwrap();
-    let (_, said, code) = kvcli(&server, &["import", file.path().to_str().unwrap()]);
-    assert!(code == 8 && said.contains("the key `new` in database 2 has the unknown type 99"), "{said}");
+
+    let (_, stderr, code) = kvcli(&server, &["import", file.path().to_str().unwrap()]);
+    assert!(code == 8 && stderr.contains("the key `new` in database 2 has the unknown type 99"), "{stderr}");
     // A new snapshot has another key order, so skipping a number of keys would lose some.
     assert!(
-        said.contains("delete this key") && said.contains("before the error: 1") && !said.contains("--skip"),
-        "{said}"
+        stderr.contains("delete this key") && stderr.contains("before the error: 1") && !stderr.contains("--skip"),
+        "{stderr}"
     );
 }
 
@@ -101,11 +106,12 @@ fn partial_data_is_imported_only_on_request() {
         ("valkey-9.1-cluster.rdb", "one Redis Cluster node", "b\n"),
         ("etcd-3.4-limit.json", "only 1 of the 3 keys", "app/empty\n"),
     ] {
-        let (_, said, code) = kvcli(&server, &["import", &sample(name)]);
-        assert!(code == 8 && said.contains(missing) && said.contains("--allow-partial"), "{said}");
+        let (_, stderr, code) = kvcli(&server, &["import", &sample(name)]);
+        assert!(code == 8 && stderr.contains(missing) && stderr.contains("--allow-partial"), "{stderr}");
         assert_eq!(kvcli(&server, &["list"]).0, "");
-        let (_, said, code) = kvcli(&server, &["import", &sample(name), "--allow-partial"]);
-        assert!(code == 0 && said.starts_with("warning: ") && said.contains(missing), "{said}");
+
+        let (_, stderr, code) = kvcli(&server, &["import", &sample(name), "--allow-partial"]);
+        assert!(code == 0 && stderr.starts_with("warning: ") && stderr.contains(missing), "{stderr}");
         assert_eq!(kvcli(&server, &["list"]).0, key);
         assert_eq!(kvcli(&server, &["delete", "--all", "--yes"]).2, 0);
     }
@@ -113,23 +119,26 @@ fn partial_data_is_imported_only_on_request() {
 
 #[test]
 fn options_without_the_expected_effect_are_explained() {
-    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
-    let (file, dump) = (directory.path().join("out.env"), sample("consul.json"));
+    let server = Server::start();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("out.env");
+    let dump = sample("consul.json");
     for (args, note) in [
         (&["import", dump.as_str(), "--database", "1"][..], "--database is ignored"),
         (&["export", "-f", file.to_str().unwrap()][..], "written as NDJSON; to write a .env file, add --format env"),
         (&["export", "-o", "tsv"][..], "written as NDJSON; for a tab-separated table"),
         (&["delete", "--prefix", "app/*", "--yes"][..], "* is not a wildcard"),
     ] {
-        let (_, said, code) = kvcli(&server, args);
-        assert!(code == 0 && said.contains(note), "{args:?}: {said}");
+        let (_, stderr, code) = kvcli(&server, args);
+        assert!(code == 0 && stderr.contains(note), "{args:?}: {stderr}");
     }
 }
 
 #[test]
 fn well_known_files_are_named_in_the_error() {
     let server = Server::start();
-    let (import, set) = (&["import"][..], &["set", "--from"][..]);
+    let import = &["import"][..];
+    let set = &["set", "--from"][..];
     for (command, name, kind) in [
         (import, "redis-8.8.incr.aof", "a Redis append-only file"),
         (import, "redis-8.8.aof.manifest", "the manifest of a Redis append-only directory"),
@@ -139,8 +148,8 @@ fn well_known_files_are_named_in_the_error() {
         (set, "valkey-9.1.rdb", "a Redis snapshot"),
         (set, "consul-1.7-http.json", "another store"),
     ] {
-        let (_, said, code) = kvcli(&server, &[command, &[sample(name).as_str()]].concat());
-        assert!(code == 8 && said.contains(kind) && said.contains("kvcli import"), "{name}: {said}");
+        let (_, stderr, code) = kvcli(&server, &[command, &[sample(name).as_str()]].concat());
+        assert!(code == 8 && stderr.contains(kind) && stderr.contains("kvcli import"), "{name}: {stderr}");
     }
     assert_eq!(kvcli(&server, &["list"]).0, "");
 }

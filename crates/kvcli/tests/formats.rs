@@ -46,9 +46,9 @@ impl Golden {
 
     /// Records a command in every format in a pipe, and then on a terminal.
     fn in_all_formats(&mut self, line: &str) {
-        for form in FORMATS {
-            let output = self.kvcli(&[words(line), form.iter().map(|word| (*word).to_owned()).collect()].concat());
-            self.piped(&[&[line], form].concat().join(" "), output);
+        for format in FORMATS {
+            let output = self.kvcli(&[words(line), format.iter().map(|word| (*word).to_owned()).collect()].concat());
+            self.piped(&[&[line], format].concat().join(" "), output);
         }
         self.terminal(line);
     }
@@ -77,8 +77,8 @@ impl Golden {
 
     /// Records the first `lines` lines of a streaming command in every format.
     fn streaming(&mut self, line: &str, lines: usize) {
-        for form in FORMATS {
-            let all = [words(line), form.iter().map(|word| (*word).to_owned()).collect()].concat();
+        for format in FORMATS {
+            let all = [words(line), format.iter().map(|word| (*word).to_owned()).collect()].concat();
             let mut child = self.kvcli(&all).stdout(Stdio::piped()).spawn().unwrap();
             let mut shown = String::new();
             let mut stdout = BufReader::new(child.stdout.take().unwrap());
@@ -87,7 +87,8 @@ impl Golden {
             }
             child.kill().unwrap();
             child.wait().unwrap();
-            let line = [&[line], form].concat().join(" ");
+
+            let line = [&[line], format].concat().join(" ");
             self.text += &format!("$ kvcli {line} | head -{lines}\n{}", prefixed("  ", shown.as_bytes()));
         }
     }
@@ -100,9 +101,10 @@ impl Golden {
             fs::write(path, text).unwrap();
             return;
         }
+
         let expected = fs::read_to_string(&path).unwrap_or_default();
-        let wrong = expected.lines().zip(text.lines()).position(|(expected, shown)| expected != shown);
-        let line = wrong.unwrap_or(expected.lines().count().min(text.lines().count())) + 1;
+        let mismatch = expected.lines().zip(text.lines()).position(|(expected, shown)| expected != shown);
+        let line = mismatch.unwrap_or(expected.lines().count().min(text.lines().count())) + 1;
         assert!(expected == text, "the output differs from {}:{line}:\n{text}", path.display());
     }
 }
@@ -121,10 +123,8 @@ fn prefixed(mark: &str, bytes: &[u8]) -> String {
     let shown = |line: &str| line.trim_end_matches(['\r', ' ']).replace('\t', "→");
     let lines: String =
         text.lines().map(|line| format!("{mark}{}", shown(line)).trim_end().to_owned() + "\n").collect();
-    match text.ends_with('\n') || text.is_empty() {
-        true => lines,
-        false => format!("{}¬\n", lines.trim_end_matches('\n')),
-    }
+
+    if text.ends_with('\n') || text.is_empty() { lines } else { format!("{}¬\n", lines.trim_end_matches('\n')) }
 }
 
 /// Replaces the parts that differ between runs (epochs, IDs and times) with placeholders.
@@ -137,13 +137,15 @@ fn normalize(text: &str, masks_numbers: bool) -> String {
             rest = &rest[20..];
             continue;
         }
-        let run = rest.len() - rest.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric()).len();
-        if run == 0 {
+
+        let word_length = rest.len() - rest.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric()).len();
+        if word_length == 0 {
             normal.push(letter);
             rest = &rest[letter.len_utf8()..];
             continue;
         }
-        let (word, after) = rest.split_at(run);
+
+        let (word, after) = rest.split_at(word_length);
         let is_hex = word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
         normal.push_str(match word.len() {
@@ -246,6 +248,7 @@ fn transacting() {
     let refused = script(directory.path(), "refused", "check b absent\nset b=mine\n");
     let failing = script(directory.path(), "failing", "set c=1\nincr b\n");
     let broken = script(directory.path(), "broken", "set c=1\n\nsett d=2\n");
+
     let mut golden = Golden::new(&["set b=before"]);
     for path in [&all, &instead, &refused] {
         golden.in_all_formats(&format!("txn {path}"));
@@ -254,6 +257,7 @@ fn transacting() {
     golden.in_default_format(&format!("txn {broken}"));
     golden.in_all_formats("tx begin");
     golden.in_default_format("tx commit");
+
     golden.text = golden.text.replace(&format!("{}/", directory.path().display()), "");
     golden.assert_matches("transacting");
 }
@@ -273,6 +277,7 @@ fn usage_errors() {
     let keys = script(directory.path(), "keys", "a\r\nb\r\n");
     let five = script(directory.path(), "five", "5\n");
     let mut golden = Golden::on(Server::start(), &["set a=1", &format!("set -F five={five}")]);
+
     for line in [
         // Syntax of other stores.
         "set a 1",
@@ -318,6 +323,7 @@ fn usage_errors() {
     ] {
         golden.in_default_format(line);
     }
+
     let resp = format!("http://{}", golden.server.resp_address());
     golden.in_default_format(&format!("get a --url {resp}"));
     golden.text = golden.text.replace(&resp, "RESP").replace(&format!("{}/", directory.path().display()), "");
@@ -342,7 +348,11 @@ fn names(name: &str, value: &Value, into: &mut Vec<String>) {
                 names(&format!("{name}{dot}{field}"), value, into);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| names(name, item, into)),
+        Value::Array(items) => {
+            for item in items {
+                names(name, item, into);
+            }
+        }
         _ => into.push(name.to_owned()),
     }
 }
@@ -356,13 +366,14 @@ fn stats_and_info_have_the_same_fields_in_every_format() {
         ("stats", &["keys", "value_bytes", "ops.get", "memory.used", "durability.policy", "watch.watches"][..]),
         ("info", &["version", "api", "limits.key_bytes_max", "features"]),
     ] {
-        let told = FORMATS.map(|form| {
-            let words = [&[command], form].concat().iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+        let outputs = FORMATS.map(|format| {
+            let words = [&[command], format].concat().iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
             let output = golden.kvcli(&words).output().unwrap();
             assert!(output.status.success() && output.stderr.is_empty(), "{words:?}");
             String::from_utf8(output.stdout).unwrap()
         });
-        let [piped, raw, table, tsv, json, ndjson] = &told;
+        let [piped, raw, table, tsv, json, ndjson] = &outputs;
+
         let mut expected = Vec::new();
         names("", &serde_json::from_str(json).unwrap(), &mut expected);
         let first = |text: &str, mark| -> Vec<String> {
@@ -374,9 +385,11 @@ fn stats_and_info_have_the_same_fields_in_every_format() {
         assert_eq!(first(raw, ' '), expected);
         assert_eq!(first(tsv, '\t'), expected);
         assert_eq!((json.lines().count(), ndjson.lines().count()), (1, 1));
+
         for field in fields {
             assert!(expected.iter().any(|name| name == field), "{command} lacks {field}");
         }
+
         let shown = on_terminal(golden.kvcli(&[command.to_owned()]));
         let labels = |text: &str| -> Vec<String> {
             text.lines().map(|line| line.trim_start().split("  ").next().unwrap_or(line).to_owned()).collect()

@@ -21,9 +21,11 @@ fn terminal_output_is_redrawn_in_place() {
     let mut stats = TerminalSession::start(watch(&server));
     let first = stats.wait_for("uptime");
     assert!(first.starts_with("Data\n") && first.contains("\nKey operations per second\n"), "{first}");
+
     let second = stats.wait_for("uptime");
     let lines = first.lines().count();
     assert!(second.contains(&format!("\u{1b}[{lines}F\u{1b}[JData\n")), "{second:?}");
+
     stats.interrupt();
     assert_eq!(stats.finish().0.signal(), Some(2));
 }

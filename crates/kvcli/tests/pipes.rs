@@ -17,16 +17,19 @@ fn shell(server: &Server, line: &str) -> (i32, String) {
 #[test]
 fn get_output_can_be_piped_into_another_store() {
     for format in ["ndjson", "tsv"] {
-        let (from, to) = (Server::start(), Server::start());
+        let from = Server::start();
+        let to = Server::start();
         let sets = "kvcli set --content-type text/plain 'a=tab\\there' && printf 'a\\377\\0\\n' | kvcli set bin - &&
             kvcli set temp=x --ttl 1h && kvcli set -k '' --value empty-key && kvcli set none=";
         assert_eq!(shell(&from, sets), (0, String::new()));
+
         let copy = format!(
             "kvcli get a,bin,temp,missing,none -k '' -o {format} 2>/dev/null |
              kvcli --url {} set --from - --format {format}",
             to.url()
         );
         assert_eq!(shell(&from, &copy), (0, String::new()), "{format}");
+
         let all = "kvcli get a,bin,temp,missing,none -k '' -o tsv";
         assert_eq!(shell(&to, all), shell(&from, all), "{format}");
         if format == "ndjson" {
@@ -40,12 +43,16 @@ fn get_output_can_be_piped_into_another_store() {
 fn a_list_of_keys_feeds_other_commands() {
     let server = Server::start();
     assert_eq!(shell(&server, "kvcli set -f 'a b=1' -f 'c=2'").0, 0);
+
     let (code, text) = shell(&server, "kvcli list -0 --sort | kvcli get --keys-from - -0 -o tsv");
     assert_eq!((code, text.as_str()), (0, "a b\t1\nc\t2\n"));
+
     let (code, text) = shell(&server, "printf 'incr n 2\\nappend l -- -x\\nget n,l\\n' | kvcli txn");
     assert_eq!((code, text.as_str()), (0, "incr\tn\t2\nappend\tl\t2\nget\tn\t2\nget\tl\t-x\n"));
+
     let (code, text) = shell(&server, "printf 'set a=1 --if-absent\\nset a=2 --if-absent\\n' | kvcli txn");
     assert!(code == 5 && text.contains("`a`: the key was set by this transaction"), "{code}: {text}");
+
     let (code, text) = shell(&server, "kvcli incr n -- -5; kvcli incr n -5");
     assert_eq!((code, text.as_str()), (0, "-3\n-8\n"));
 }

@@ -19,11 +19,12 @@ struct Example {
 
 fn examples(page: &str) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
-    let mut inside = false;
+    let mut is_in_block = false;
+
     for (number, text) in (1..).zip(page.lines()) {
-        match (inside, text) {
-            (false, "```console") => inside = true,
-            (true, "```") => inside = false,
+        match (is_in_block, text) {
+            (false, "```console") => is_in_block = true,
+            (true, "```") => is_in_block = false,
             (true, text) => match text.strip_prefix("$ ") {
                 Some(command) => {
                     examples.push(Example { line: number, command: command.to_owned(), expected: String::new() });
@@ -44,6 +45,7 @@ fn run(Example { command, expected, .. }: &Example, server: &Server, directory: 
     let programs = binary("kvcli").parent().expect("a program is in a directory").to_owned();
     let path = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths(std::iter::once(programs).chain(env::split_paths(&path))).expect("no colon in PATH");
+
     let mut shell = Command::new("sh");
     let command = command.replace("127.0.0.1:7480", &server.address().to_string());
     let command = command.replace("redis-cli -p 6679", &format!("redis-cli -p {}", server.resp_address().port()));
@@ -55,10 +57,12 @@ fn run(Example { command, expected, .. }: &Example, server: &Server, directory: 
         .env("NO_COLOR", "1")
         .env("TERM", "dumb")
         .env("HOME", directory);
+
     let mut typed = expected.lines().filter_map(|line| line.split_once("> ")).peekable();
     if typed.peek().is_none() {
         return on_terminal(shell);
     }
+
     // The text after each prompt is typed as input.
     let mut program = TerminalSession::start(shell);
     let mut shown = String::new();
@@ -84,8 +88,8 @@ fn matches(expected: &str, shown: &str) -> bool {
 }
 
 fn line_matches(expected: &str, shown: &str) -> bool {
-    let Some((begin, rest)) = expected.split_once("[..]") else { return expected == shown };
-    let Some(shown) = shown.strip_prefix(begin) else { return false };
+    let Some((prefix, rest)) = expected.split_once("[..]") else { return expected == shown };
+    let Some(shown) = shown.strip_prefix(prefix) else { return false };
     (0..=shown.len()).filter(|at| shown.is_char_boundary(*at)).any(|at| line_matches(rest, &shown[at..]))
 }
 
@@ -110,25 +114,31 @@ fn check(page: &str, commands_min: usize) -> String {
     let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join(page);
     let examples = examples(&fs::read_to_string(path).unwrap());
     assert!(examples.len() >= commands_min, "{page} has too few examples: {} commands", examples.len());
+
     let server = Server::start();
     let directory = tempfile::tempdir().unwrap();
     // Create the link that `make run` leaves in the repository root.
     symlink(binary("kvcli"), directory.path().join("kvcli")).unwrap();
-    let (mut wrong, mut untried) = (String::new(), String::new());
+
+    let mut mismatches = String::new();
+    let mut skipped = String::new();
     for example in &examples {
         let Example { line, command, expected } = example;
-        let needs = ["curl", "redis-cli"].into_iter().find(|program| command.starts_with(&format!("{program} ")));
-        if let Some(program) = needs.filter(|program| !is_installed(program)) {
-            untried += &format!("{page}:{line}: skipped because {program} is not installed: {command}\n");
+        let required_program =
+            ["curl", "redis-cli"].into_iter().find(|program| command.starts_with(&format!("{program} ")));
+        if let Some(program) = required_program.filter(|program| !is_installed(program)) {
+            skipped += &format!("{page}:{line}: skipped because {program} is not installed: {command}\n");
             continue;
         }
+
         let shown = run(example, &server, directory.path());
         if !matches(expected, &shown) {
-            wrong += &format!("{page}:{line}: $ {command}\n--- expected\n{expected}--- found\n{shown}\n");
+            mismatches += &format!("{page}:{line}: $ {command}\n--- expected\n{expected}--- found\n{shown}\n");
         }
     }
-    assert!(wrong.is_empty(), "\n{wrong}");
-    untried
+
+    assert!(mismatches.is_empty(), "\n{mismatches}");
+    skipped
 }
 
 #[test]

@@ -23,6 +23,7 @@ fn script(server: &Server, words: &[&str], text: &str) -> (i32, String, String) 
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+
     let output = child.wait_with_output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
@@ -33,6 +34,7 @@ fn script_lines_run_as_kvcli_commands() {
     let server = Server::start();
     let lines = "# a comment\n\nset 'a=two words' b=2\nget a\nincr b -5\nget a,b -o tsv\nexit\nget c\n";
     assert_eq!(script(&server, &[], lines), (0, "two words-3\na\ttwo words\nb\t-3\n".into(), String::new()));
+
     let (_, stdout, _) = script(&server, &["--json"], "get b\nget b -o raw");
     assert!(stdout.starts_with('{') && stdout.ends_with("}\n-3"), "{stdout}");
 }
@@ -40,7 +42,7 @@ fn script_lines_run_as_kvcli_commands() {
 #[test]
 fn a_script_stops_at_the_first_line_that_fails_and_names_it() {
     let server = Server::start();
-    for (line, code, says) in [
+    for (line, code, message) in [
         ("get missing", 1, "missing: missing"),
         ("sett a=1", 2, "unrecognized subcommand 'sett'"),
         ("set a", 2, "expected KEY=VALUE, found `a`"),
@@ -55,7 +57,7 @@ fn a_script_stops_at_the_first_line_that_fails_and_names_it() {
         let (found, _, stderr) = script(&server, &[], &format!("{line}\nset after=1\n"));
         let number = line.lines().count();
         assert_eq!(found, code, "{line}: {stderr}");
-        assert!(stderr.contains(says) && stderr.contains(&format!("standard input:{number}: ")), "{line}: {stderr}");
+        assert!(stderr.contains(message) && stderr.contains(&format!("standard input:{number}: ")), "{line}: {stderr}");
     }
     assert_eq!(script(&server, &[], "get after").0, 1, "no line after the failure may run");
 }
@@ -66,21 +68,26 @@ fn from_begin_to_commit_all_lines_are_one_transaction() {
     let lines = "set a=1\nbegin\nset a=2\nget a --tx\n";
     assert_eq!(script(&server, &[], lines).0, 2, "--tx needs an id");
     assert_eq!(script(&server, &[], "get a").1, "1", "uncommitted writes are rolled back");
+
     let (code, stdout, stderr) = script(&server, &[], "begin\nset a=2\nincr a\ncommit\nget a\n");
     assert_eq!((code, stdout.as_str()), (0, "3\n3"), "{stderr}");
+
     let (code, _, stderr) = script(&server, &[], "begin\nset a=9\n");
-    let forgotten = "rolled back the open transaction\nerror: the script ended with an open transaction\n";
-    assert!(code == 2 && stderr.starts_with(forgotten), "{code}: {stderr}");
+    let expected = "rolled back the open transaction\nerror: the script ended with an open transaction\n";
+    assert!(code == 2 && stderr.starts_with(expected), "{code}: {stderr}");
+
     let (code, stdout, _) = script(&server, &[], "begin --read-only\nlist\nrollback\nget a");
     assert_eq!((code, stdout.as_str()), (0, "a\n3"));
 }
 
 #[test]
 fn the_prompt_shows_the_transaction_and_how_the_last_command_ended() {
-    let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let home = tempfile::tempdir().unwrap();
     let mut command = kvcli(&server, home.path(), &["shell"]);
     command.env("TERM", "dumb");
     let mut shell = TerminalSession::start(command);
+
     let mut shown = String::new();
     for line in [
         "set a=1",
@@ -100,6 +107,7 @@ fn the_prompt_shows_the_transaction_and_how_the_last_command_ended() {
         shell.type_in(&format!("{line}\n"));
     }
     shown += &shell.wait_for("tx> ");
+
     // Another client writes the key first, which makes the commit fail.
     let other = kvcli(&server, home.path(), &["set", "a=3"]).status().unwrap();
     assert!(other.success());
@@ -107,10 +115,12 @@ fn the_prompt_shows_the_transaction_and_how_the_last_command_ended() {
         shell.type_in(&format!("{line}\n"));
         shown += &shell.wait_for("> ");
     }
+
     shell.type_in("exit\n");
     let (status, rest) = shell.finish();
     assert!(status.success());
     shown += &rest;
+
     let prompts: Vec<_> = shown.lines().filter(|line| line.starts_with("kvd") && line.contains("> ")).collect();
     let expected = [
         "kvd> set a=1",
@@ -141,37 +151,44 @@ fn transaction_stays_open_while_the_shell_is_idle() {
     let mut command = kvcli(&server, home.path(), &["shell"]);
     command.env("TERM", "dumb");
     let mut shell = TerminalSession::start(command);
+
     for line in ["begin", "set a=1"] {
         shell.wait_for("> ");
         shell.type_in(&format!("{line}\n"));
     }
     shell.wait_for("tx> ");
+
     // A second, unused transaction expires and thereby shows that the idle timeout has passed.
     assert!(kvcli(&server, home.path(), &["tx", "begin"]).stdout(Stdio::null()).status().unwrap().success());
     let mut command = kvcli(&server, home.path(), &["stats", "--watch=100ms", "--json"]);
     let mut stats = command.stdout(Stdio::piped()).spawn().unwrap();
-    let mut looks = BufReader::new(stats.stdout.take().unwrap()).lines().map(Result::unwrap);
-    assert!(looks.any(|look| look.contains(r#""transactions":2,"#)));
-    assert!(looks.any(|look| look.contains(r#""transactions":1,"#)));
+    let mut samples = BufReader::new(stats.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(samples.any(|sample| sample.contains(r#""transactions":2,"#)));
+    assert!(samples.any(|sample| sample.contains(r#""transactions":1,"#)));
     stats.kill().unwrap();
     stats.wait().unwrap();
+
     shell.type_in("commit\n");
     shell.wait_for("committed at revision");
 }
 
 #[test]
 fn ctrl_c_ends_a_command_and_not_the_shell() {
-    let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let home = tempfile::tempdir().unwrap();
     let mut command = kvcli(&server, home.path(), &["shell"]);
     command.env("TERM", "dumb");
     let mut shell = TerminalSession::start(command);
+
     shell.wait_for("> ");
     shell.type_in("set a=1\n");
     shell.wait_for("kvd> ");
+
     shell.type_in("watch --from 1\n");
     shell.wait_for("a = 1");
     shell.interrupt();
     shell.wait_for("kvd [130]> ");
+
     shell.type_in("get a\n");
     assert!(shell.wait_for("kvd> ").ends_with("\n1\nkvd> "));
     // Ctrl-D
@@ -181,9 +198,11 @@ fn ctrl_c_ends_a_command_and_not_the_shell() {
 
 #[test]
 fn tab_completes_commands_and_keys_and_history_is_private() {
-    let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let home = tempfile::tempdir().unwrap();
     let set = kvcli(&server, home.path(), &["set", "-f", "user 1, Ann=here"]).status().unwrap();
     assert!(set.success());
+
     let start = || {
         let mut command = kvcli(&server, home.path(), &["shell"]);
         command.env("TERM", "xterm");
@@ -191,6 +210,7 @@ fn tab_completes_commands_and_keys_and_history_is_private() {
         shell.wait_for("kvd> ");
         shell
     };
+
     let mut shell = start();
     shell.type_in("hea\t us\t\n");
     shell.wait_for("content type");

@@ -23,6 +23,7 @@ fn sizes_are_reported_in_every_format() {
     let user = User::at(server.url());
     assert_eq!(user.ok("kvcli top --largest -o table"), "database 0: there are no keys\n");
     check_reports(&user);
+
     let table = "\
 size  share  keys  db  prefix
 41 B  40.6%     3   0  user:
@@ -31,6 +32,7 @@ size  share  keys  db  prefix
 ";
     assert_eq!(user.ok("kvcli top --prefixes --db all -n 2 -o table"), table);
     assert!(user.ok("kvcli top --largest -o table").contains(" 3 B   4.6%  \\xff\\x1b\n"));
+
     let item = json!({ "key_b64": "/xs=", "db": 0, "bytes": 3, "value_bytes": 1 });
     let total = json!({ "keys": 1, "key_bytes": 2, "value_bytes": 1 });
     assert_eq!(user.json(r"kvcli top --largest '\xff'"), json!({ "items": [item], "total": total }));

@@ -31,6 +31,7 @@ fn utf16(text: &str) -> Vec<u8> {
 fn encoding_and_line_endings_do_not_change_the_result() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
+
     for (name, text, line) in [
         ("keys", "a\nb\n\n", "kvcli set a=5,b=6 && kvcli get --keys-from keys"),
         ("pairs", "a\t5\nb\t6\n\n", "kvcli set --from pairs --format tsv && kvcli get a,b"),
@@ -69,6 +70,7 @@ fn unsupported_encoding_is_reported_and_nothing_is_stored() {
     let server = Server::start();
     fs::write(path.join("utf32"), b"\xff\xfe\0\0a\0\0\0\t\0\0\0").unwrap();
     fs::write(path.join("latin"), b"{\"key\":\"a\",\"value\":\"5\"}\n{\"key\":\"b\xe4\",\"value\":\"6\"}\n").unwrap();
+
     for (line, error) in [
         ("kvcli set --from utf32 --format tsv", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
         ("kvcli get --keys-from utf32", "error: utf32: encoded in UTF-32: save it as UTF-8\n"),
@@ -96,14 +98,17 @@ fn binary_input_is_stored_unchanged() {
     let server = Server::start();
     let value = b"\xef\xbb\xbfx\r\n\r\n";
     fs::write(path.join("value"), value).unwrap();
+
     for line in ["kvcli set -k a --value-file value", "kvcli set a - < value", "kvcli set -F a=value"] {
         printed(&server, path, &format!("kvcli delete a; {line}; kvcli get a | cmp - value"));
     }
+
     // A key that starts with a byte order mark is distinct from the same key without one.
     printed(&server, path, r"kvcli set a=plain; kvcli set '\xef\xbb\xbfa=marked'; kvcli list '\xef' > keys");
     assert_eq!(fs::read_to_string(path.join("keys")).unwrap(), "\\xef\\xbb\\xbfa\n");
-    let (_, _, said) = shell(&server, path, "kvcli delete --keys-from keys");
-    assert_eq!(said, "deleted 0, missing 1\n");
+    let (_, _, stderr) = shell(&server, path, "kvcli delete --keys-from keys");
+    assert_eq!(stderr, "deleted 0, missing 1\n");
+
     let exact = r"kvcli list -0 '\xef' | kvcli get --keys-from - -0; kvcli get '\xef\xbb\xbfa,a' > pairs; cat pairs";
     assert_eq!(printed(&server, path, exact), "marked\\xef\\xbb\\xbfa\tmarked\na\tplain\n");
     assert_eq!(
@@ -121,8 +126,9 @@ fn scripts_allow_multiline_values_and_reject_curly_quotes() {
         let line =
             format!(r#"printf 'set "a=one\ntwo"\n' | kvcli {command} > /dev/null && kvcli get a && kvcli delete a"#);
         assert_eq!(printed(&server, path, &line), "one\ntwo", "{command}");
-        let (code, _, said) = shell(&server, path, &format!("printf 'set “a=x”\n' | kvcli {command}"));
-        assert!(code == 8 && said.contains("hint: write: set \"a=x\"\n"), "{said}");
+
+        let (code, _, stderr) = shell(&server, path, &format!("printf 'set “a=x”\n' | kvcli {command}"));
+        assert!(code == 8 && stderr.contains("hint: write: set \"a=x\"\n"), "{stderr}");
         assert_eq!(printed(&server, path, "kvcli list"), "");
     }
 }
@@ -134,13 +140,14 @@ fn json_body_may_have_a_bom_but_must_be_utf8() {
     let mut post = |body: &[u8]| {
         let head = "POST /v1/mset HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length:";
         connection.send(&[format!("{head} {}\r\n\r\n", body.len()).as_bytes(), body].concat());
-        let answer = connection.read_response();
-        (answer.status, String::from_utf8(answer.body).unwrap())
+        let response = connection.read_response();
+        (response.status, String::from_utf8(response.body).unwrap())
     };
+
     let body = "{\"items\":[{\"key\":\"a\",\"value\":\"1\"}]}";
     assert_eq!(post(format!("\u{feff}{body}").as_bytes()).0, 200);
-    let (status, refusal) = post(&utf16(body));
-    assert!(status == 400 && refusal.contains("encoded in UTF-16: save it as UTF-8"), "{status}: {refusal}");
+    let (status, error) = post(&utf16(body));
+    assert!(status == 400 && error.contains("encoded in UTF-16: save it as UTF-8"), "{status}: {error}");
 }
 
 /// Returns the output of `kvcli get` for all keys.
@@ -155,6 +162,7 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
     let german = "Key;Value\r\n\"M\u{fc}ller, Ann\";1,5\r\nb;\"say \"\"hi\"\"\"\r\n;\r\n";
     let header = |file| format!("{file}: the first line is read as a header; use --no-header to read it as data\n");
     let umlaut = "M\u{fc}ller, Ann\t1,5\nb\tsay \"hi\"\n";
+
     for (name, bytes, expected, note) in [
         ("people.csv", german.as_bytes().to_vec(), umlaut, header("people.csv")),
         ("unicode.txt", utf16(&german.replace(';', "\t")), umlaut, header("unicode.txt")),
@@ -177,11 +185,12 @@ fn a_table_from_a_spreadsheet_is_set_and_imported_with_the_same_result() {
         fs::write(path.join(name), bytes).unwrap();
         for command in ["set --from", "import"] {
             let server = Server::start();
-            let (code, _, said) = shell(&server, path, &format!("kvcli {command} {name}"));
-            assert_eq!((code, said), (0, note.clone()), "{command} {name}");
+            let (code, _, stderr) = shell(&server, path, &format!("kvcli {command} {name}"));
+            assert_eq!((code, stderr), (0, note.clone()), "{command} {name}");
             assert_eq!(stored(&server, path), expected, "{command} {name}");
         }
     }
+
     let server = Server::start();
     printed(&server, path, "printf 'key,value\n' | kvcli set --from - --no-header; kvcli get key | kvcli set copy -");
     assert_eq!(stored(&server, path), "copy\tvalue\nkey\tvalue\n");
@@ -193,6 +202,7 @@ fn ambiguous_tables_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let server = Server::start();
+
     for (text, error, hint) in [
         (
             "key,value,note\na,1,x\n",
@@ -221,8 +231,9 @@ fn long_file_is_imported_in_batches_and_can_resume_after_an_error() {
     let server = Server::start();
     let mut lines: Vec<String> = (0..12_000).map(|number| format!("k{number:05},{number}")).collect();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
-    let (code, _, said) = shell(&server, path, "kvcli set --from long.csv");
-    assert!(code == 7 && said.ends_with("hint: use `kvcli import long.csv`, which writes in batches\n"), "{said}");
+
+    let (code, _, stderr) = shell(&server, path, "kvcli set --from long.csv");
+    assert!(code == 7 && stderr.ends_with("hint: use `kvcli import long.csv`, which writes in batches\n"), "{stderr}");
     assert_eq!(printed(&server, path, "kvcli list"), "", "a rejected set must store nothing");
 
     lines[11_000] = "k11000,\"1\",2".to_owned();
@@ -231,17 +242,20 @@ fn long_file_is_imported_in_batches_and_can_resume_after_an_error() {
          that contains the separator; after fixing the error, continue with --skip 11000\n";
     assert_eq!(shell(&server, path, "kvcli import long.csv"), (8, String::new(), expected.to_owned()));
     assert_eq!(printed(&server, path, "kvcli list | wc -l").trim(), "11000");
+
     lines[11_000] = "k11000,11000".to_owned();
     fs::write(path.join("long.csv"), lines.join("\n")).unwrap();
-    let answer = printed(&server, path, "kvcli import long.csv --skip 11000 --json");
-    assert!(answer.contains("\"created\":1000,"), "{answer}");
+    let response = printed(&server, path, "kvcli import long.csv --skip 11000 --json");
+    assert!(response.contains("\"created\":1000,"), "{response}");
     assert_eq!(printed(&server, path, "kvcli get k11999"), "11999");
 }
 
 #[test]
 fn comments_blank_lines_and_trailing_separators_are_ignored() {
-    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
+
     let jsonl = "# exported, by hand\n{\"key\":\"A\",\"value\":\"a,b\"}\n{\"key\":\"B\",\"value\":\"2\"}\n";
     for (name, text) in [
         (".env", "A=a,b\nB=2"),
@@ -260,8 +274,10 @@ fn comments_blank_lines_and_trailing_separators_are_ignored() {
 
 #[test]
 fn an_ambiguous_file_is_rejected_with_an_option_for_each_reading() {
-    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
+
     // `kvcli get` never writes CRLF, so these TSV files cannot be its output.
     for (name, text, cause, readings) in [
         (
@@ -276,8 +292,9 @@ fn an_ambiguous_file_is_rejected_with_an_option_for_each_reading() {
     ] {
         fs::write(path.join(name), text).unwrap();
         for (command, (format, expected)) in ["set --from", "import"].into_iter().zip(readings) {
-            let (code, _, said) = shell(&server, path, &format!("kvcli {command} {name}"));
-            assert!(code == 8 && said.contains(cause) && said.contains(&format!("--format {format}")), "{said}");
+            let (code, _, stderr) = shell(&server, path, &format!("kvcli {command} {name}"));
+            assert!(code == 8 && stderr.contains(cause) && stderr.contains(&format!("--format {format}")), "{stderr}");
+
             assert_eq!(printed(&server, path, "kvcli list"), "");
             printed(&server, path, &format!("kvcli {command} {name} --format {format}"));
             assert_eq!(
@@ -290,15 +307,21 @@ fn an_ambiguous_file_is_rejected_with_an_option_for_each_reading() {
 
 #[test]
 fn env_output_is_read_back_by_kvcli_and_by_a_shell() {
-    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
+
     let values = ["a,b", "", " two\n\tlines\n", "it's \"$HOME\" `id` \\n\\\n\\", "~ # $(id) é", r"C:\temp\new"];
     for (number, value) in values.iter().enumerate() {
         fs::write(path.join("value"), value).unwrap();
         printed(&server, path, &format!("kvcli set -F app/V{number}=value"));
     }
-    let (code, output, said) = shell(&server, path, "kvcli export app/ --format env -f out");
-    assert!(code == 8 && output.is_empty() && said.contains("`app/V0`") && said.contains("--strip-prefix"), "{said}");
+
+    let (code, output, stderr) = shell(&server, path, "kvcli export app/ --format env -f out");
+    assert!(
+        code == 8 && output.is_empty() && stderr.contains("`app/V0`") && stderr.contains("--strip-prefix"),
+        "{stderr}"
+    );
     assert!(!path.join("out").exists());
 
     let exported = printed(&server, path, "kvcli export app/ --format env --strip-prefix -f out && cat out");
@@ -307,15 +330,17 @@ fn env_output_is_read_back_by_kvcli_and_by_a_shell() {
     assert_eq!(printed(&server, path, "kvcli import - < out && kvcli get V0,V1,V2,V3,V4,V5 -o raw"), values.concat());
     assert_eq!(printed(&server, path, "kvcli get V0,V1,V2,V3,V4,V5 -o env"), exported);
 
-    let (code, output, said) = shell(&server, path, "kvcli set -k V9 --value-b64 AA== && kvcli get V0,V9 -o env");
-    assert!(code == 8 && output.is_empty() && said.contains("the value of `V9`"), "{said}");
+    let (code, output, stderr) = shell(&server, path, "kvcli set -k V9 --value-b64 AA== && kvcli get V0,V9 -o env");
+    assert!(code == 8 && output.is_empty() && stderr.contains("the value of `V9`"), "{stderr}");
     assert_eq!(shell(&server, path, "kvcli list -o env").0, 2);
 }
 
 #[test]
 fn relative_paths_quoted_rows_and_comments_are_not_stored_by_mistake() {
-    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start();
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
+
     for (name, text, cause) in [
         ("a.tsv", "a\t.\\temp\n", "Windows path"),
         ("a.tsv", "a\t..\\new\n", "Windows path"),
@@ -325,10 +350,11 @@ fn relative_paths_quoted_rows_and_comments_are_not_stored_by_mistake() {
         ("a.txt", "#exported,today\na,1\n", "looks like a comment"),
     ] {
         fs::write(path.join(name), text).unwrap();
-        let (code, _, said) = shell(&server, path, &format!("kvcli import {name}"));
-        assert!(code == 8 && said.contains(cause), "{text:?}: {said}");
+        let (code, _, stderr) = shell(&server, path, &format!("kvcli import {name}"));
+        assert!(code == 8 && stderr.contains(cause), "{text:?}: {stderr}");
     }
     assert_eq!(printed(&server, path, "kvcli list"), "");
+
     fs::write(path.join("a.csv"), "#f00,red\n#00f,blue\n").unwrap();
     fs::write(path.join("a.tsv"), "a\t.\\\\temp\n").unwrap();
     assert_eq!(

@@ -43,25 +43,28 @@ fn a_tree_of_files_comes_back_byte_for_byte() {
         files_below(root, &mut files).unwrap();
     }
     files.sort();
-    let all = files.len();
+
+    let file_count = files.len();
     if env::var_os("KVD_TREE").is_none_or(|which| which != "all") {
-        files = files.into_iter().step_by(all.div_ceil(SAMPLE).max(1)).collect();
+        files = files.into_iter().step_by(file_count.div_ceil(SAMPLE).max(1)).collect();
     }
     // Some programs are readable only by root.
     files.retain(|file| fs::File::open(file).is_ok() && fs::metadata(file).unwrap().len() <= VALUE_BYTES_MAX);
-    assert!(files.len() >= SAMPLE / 2, "only {} of {all} files can be tried", files.len());
+    assert!(files.len() >= SAMPLE / 2, "only {} of {file_count} files can be tried", files.len());
 
     let server = Server::start();
     let mut bytes = 0;
     for file in &files {
         kvcli(&server, &["set".as_ref(), "-k".as_ref(), file.as_ref(), "--value-file".as_ref(), file.as_ref()]);
     }
+
     for file in &files {
-        let back = kvcli(&server, &["get".as_ref(), "-k".as_ref(), file.as_ref()]).stdout;
-        assert!(back == fs::read(file).unwrap(), "{} came back changed", file.display());
-        bytes += back.len();
+        let value = kvcli(&server, &["get".as_ref(), "-k".as_ref(), file.as_ref()]).stdout;
+        assert!(value == fs::read(file).unwrap(), "{} came back changed", file.display());
+        bytes += value.len();
     }
+
     let stats = String::from_utf8(kvcli(&server, &["stats".as_ref()]).stdout).unwrap();
     assert!(stats.contains(&format!("keys {}\nvalue_bytes {bytes}\n", files.len())), "{stats}");
-    println!("{} of {all} files, {bytes} bytes", files.len());
+    println!("{} of {file_count} files, {bytes} bytes", files.len());
 }

@@ -25,6 +25,7 @@ impl User {
         std::fs::write(&config, format!("security.tokens = '{}/tokens.toml'", user.home.path().display())).unwrap();
         let create = "KVD_CONFIG=$HOME/server.toml kvd token create";
         user.ok(&format!("{create} ops --admin > admin && {create} app {permissions} > app"));
+
         let server = Server::start_with(&["--config", config.to_str().unwrap()]);
         user.url = server.url();
         user.ok("kvcli login $KVD_URL < app");

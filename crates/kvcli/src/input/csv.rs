@@ -296,7 +296,7 @@ fn item(location: String, row: &ByteRecord, columns: &[Field]) -> Result<Item, F
     if let Some(text) = Some(cell(Field::ContentType).trim_ascii()).filter(|text| !text.is_empty()) {
         set.content_type = Some(ContentType::new(text).map_err(|error| bad(&location, error.to_string()))?);
     }
-    Ok(Item { set, place: Some(location) })
+    Ok(Item { set, location: Some(location) })
 }
 
 #[cfg(test)]
@@ -344,7 +344,7 @@ mod tests {
         let text = "key,ttl,content_type,value\na,5m,text/plain,1\n".as_bytes();
         let layout = layout("f", text, true, false).unwrap();
         let item = items("f".into(), text, layout).next().unwrap().unwrap();
-        assert_eq!((item.set.ttl, item.place.as_deref()), (Ttl::Ms(300_000), Some("f:2")));
+        assert_eq!((item.set.ttl, item.location.as_deref()), (Ttl::Ms(300_000), Some("f:2")));
         assert_eq!(item.set.content_type, Some(ContentType::new(b"text/plain").unwrap()));
     }
 

@@ -60,7 +60,7 @@ impl Dump {
             Dump::List if is_consul_response(text) => parse_consul_response(file, text, &mut note)?,
             Dump::List => parse_list(file, text, &mut note)?,
         };
-        Ok(Box::new(sets.into_iter().map(|set| Ok(Item { set, place: None }))))
+        Ok(Box::new(sets.into_iter().map(|set| Ok(Item { set, location: None }))))
     }
 }
 

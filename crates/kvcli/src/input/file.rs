@@ -36,24 +36,30 @@ pub(crate) struct FileOptions {
 }
 
 /// Reads all pairs of a file. Fails if they exceed the size of one batch.
-pub(super) fn read(path: &[u8], files: &mut Files, form: FileOptions) -> Result<Vec<Item>, Failure> {
+pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Result<Vec<Item>, Failure> {
     let file = name(path);
     let bytes = files.read(path)?;
-    if form.format.is_none() && format_by_name(path) == Some(FileFormat::Tsv) && tsv::is_written_by_get(&bytes) {
+
+    if options.format.is_none() && format_by_name(path) == Some(FileFormat::Tsv) && tsv::is_written_by_get(&bytes) {
         files.notes.extend(tsv::is_ambiguous(&bytes).then(|| format!("{file}: {READ_AS_PRINTED}")));
-        files.notes.extend(header::warning(&file, &bytes, b'\t').filter(|_| !form.no_header));
+        if !options.no_header {
+            files.notes.extend(header::warning(&file, &bytes, b'\t'));
+        }
         return within_limits(path, FileFormat::Tsv, tsv::items(file, &bytes[..], true).collect());
     }
-    if form
-        .format
-        .map_or_else(|| matches!(detect::format(path, &bytes), Ok(FileFormat::Cbor)), |given| given == FileFormat::Cbor)
-    {
+
+    let is_cbor = match options.format {
+        Some(format) => format == FileFormat::Cbor,
+        None => matches!(detect::format(path, &bytes), Ok(FileFormat::Cbor)),
+    };
+    if is_cbor {
         return body(&file, &bytes, Format::Cbor);
     }
+
     let text = text::decode(&bytes).map_err(|error| bad(&file, error))?;
     let import_only =
         |kind| bad(&file, format!("this is {kind}")).hint(format!("use `kvcli import {}` instead", shell_quote(path)));
-    if form.format.is_none() {
+    if options.format.is_none() {
         detect::reject_unsupported(&file, &text)?;
         if rdb::is_rdb(&text) {
             return Err(import_only("a Redis snapshot"));
@@ -62,12 +68,14 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: FileOptions) -> Result<
             return Err(import_only("JSON in the format of another store"));
         }
     }
-    let format = form.format.map_or_else(|| detect::format(path, &text), Ok)?;
+
+    let format = options.format.map_or_else(|| detect::format(path, &text), Ok)?;
     if lines(&text).next().is_some_and(|first| first.starts_with(b"{\"kvd_export\"")) {
         return Err(
             bad(&file, "this is a kvd export file").hint(format!("use `kvcli import {}` instead", shell_quote(path)))
         );
     }
+
     let items: Result<Vec<Item>, Failure> = match format {
         FileFormat::Json | FileFormat::Ndjson => {
             text::decode_utf8(&text).map_err(|error| bad(&file, error))?;
@@ -78,7 +86,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: FileOptions) -> Result<
             }
         }
         FileFormat::Env => env(&file, &text, files),
-        _ => line_parser(&file, &text, true, form, format, files)?(Box::new(Cursor::new(text))).collect(),
+        _ => line_parser(&file, &text, true, options, format, files)?(Box::new(Cursor::new(text))).collect(),
     };
     within_limits(path, format, items)
 }
@@ -105,10 +113,11 @@ pub(super) fn env(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Ite
             .notes
             .push(format!("{file}:{}: $ and ` are stored as written; kvcli does not expand variables", entry.line));
     }
+
     let item = |entry: dotenv::Assignment| {
-        let place = format!("{file}:{}", entry.line);
-        let name = key(entry.name.into_bytes()).map_err(|failure| failure.at(&place))?;
-        Ok(Item { set: Set::new(name, entry.value.into_bytes()), place: Some(place) })
+        let location = format!("{file}:{}", entry.line);
+        let name = key(entry.name.into_bytes()).map_err(|failure| failure.at(&location))?;
+        Ok(Item { set: Set::new(name, entry.value.into_bytes()), location: Some(location) })
     };
     entries.into_iter().map(item).collect()
 }
@@ -119,41 +128,42 @@ pub(super) fn line_parser(
     file: &str,
     head: &[u8],
     is_whole: bool,
-    form: FileOptions,
+    options: FileOptions,
     format: FileFormat,
     files: &mut Files,
 ) -> Result<impl FnOnce(Text) -> Items + use<>, Failure> {
     // A `.tsv` file with a header comes from a spreadsheet. In a pipe from `kvcli get`, any later line can look like a header.
-    let is_tsv_file = form.format.is_none() && format_by_name(file.as_bytes()) == Some(FileFormat::Tsv);
-    let may_have_header = is_tsv_file && !form.no_header;
+    let is_tsv_file = options.format.is_none() && format_by_name(file.as_bytes()) == Some(FileFormat::Tsv);
+    let may_have_header = is_tsv_file && !options.no_header;
     let format = if may_have_header && lines(head).any(header::is_tsv_header) { FileFormat::Csv } else { format };
 
     let layout = match format {
         FileFormat::Csv => {
-            if form.format.is_none() {
+            if options.format.is_none() {
                 csv::reject_comment(file, head)?;
             }
-            Some(csv::layout(file, head, is_whole, form.no_header)?)
+            Some(csv::layout(file, head, is_whole, options.no_header)?)
         }
         _ => None,
     };
     if layout.is_none() {
         text::check_line_ends(head).map_err(|error| bad(file, error))?;
-        if form.format.is_none() {
+        if options.format.is_none() {
             tsv::reject_quoted(file, head)?;
         }
-        let is_named = form.format.is_some() || format_by_name(file.as_bytes()).is_some();
+        let is_named = options.format.is_some() || format_by_name(file.as_bytes()).is_some();
         if !is_named && tsv::has_quoted_cell(head) {
             files.notes.push(format!("{file}: {READ_AS_PRINTED}"));
         }
     }
+
     if layout.as_ref().is_some_and(|layout| layout.has_header) {
         files.notes.push(format!("{file}: the first line is read as a header; use --no-header to read it as data"));
     }
     if layout.as_ref().is_some_and(|layout| layout.has_padding(head)) {
         files.notes.push(format!("{file}: the space after each separator is stored as part of the data"));
     }
-    if !form.no_header && !layout.as_ref().is_some_and(|layout| layout.has_header) {
+    if !options.no_header && !layout.as_ref().is_some_and(|layout| layout.has_header) {
         files.notes.extend(header::warning(file, head, layout.as_ref().map_or(b'\t', |layout| layout.delimiter)));
     }
 
@@ -161,14 +171,14 @@ pub(super) fn line_parser(
     Ok(move |text: Text| -> Items {
         match layout {
             Some(layout) => Box::new(csv::items(file, text, layout)),
-            None => Box::new(tsv::items(file, text, form.format.is_some())),
+            None => Box::new(tsv::items(file, text, options.format.is_some())),
         }
     })
 }
 
 fn body(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Item>, Failure> {
     let sets = mset(bytes, format).map_err(|problem| refused(file, &problem, problem.detail()))?;
-    Ok(sets.into_iter().map(|set| Item { set, place: Some(file.to_owned()) }).collect())
+    Ok(sets.into_iter().map(|set| Item { set, location: Some(file.to_owned()) }).collect())
 }
 
 /// Parses NDJSON by joining the lines into one mset body. `first` is the number of the first line.
@@ -176,29 +186,33 @@ fn body(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Item>, Failure> 
 /// The output of `get` is also accepted: its read-only fields and its missing keys are skipped.
 pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, Failure> {
     let mut body = b"{\"items\":[".to_vec();
-    let mut places = Vec::new();
+    let mut locations = Vec::new();
+
     for (number, line) in (first..).zip(bytes.split(|byte| *byte == b'\n')) {
         if line.trim_ascii().is_empty() || is_comment(line) {
             continue;
         }
-        let place = format!("{file}:{number}");
-        one_value(line).map_err(|error| Failure::new(Exit::BadFile, anyhow::anyhow!("{place}:{error}")))?;
+
+        let location = format!("{file}:{number}");
+        one_value(line).map_err(|error| Failure::new(Exit::BadFile, anyhow::anyhow!("{location}:{error}")))?;
         let Some(item) = item_to_set(line) else { continue };
-        body.extend_from_slice(if places.is_empty() { b"" } else { b"," });
+        body.extend_from_slice(if locations.is_empty() { b"" } else { b"," });
         body.extend_from_slice(&item);
-        places.push(place);
+        locations.push(location);
     }
     body.extend_from_slice(b"]}");
-    if places.len() > KEYS_MAX {
-        return Err(too_many(places.len()));
+
+    if locations.len() > KEYS_MAX {
+        return Err(too_many(locations.len()));
     }
+
     let sets = mset(&body, Format::Json).map_err(|problem| {
         // Strip the position from the detail, because it refers to the joined body and not to the file.
         let detail = problem.detail().rsplit_once(" at line ").map_or(problem.detail(), |(detail, _)| detail);
-        let place = problem.errors().first().and_then(|error| places.get(index(error)?));
-        refused(place.map_or(file, String::as_str), &problem, detail)
+        let location = problem.errors().first().and_then(|error| locations.get(index(error)?));
+        refused(location.map_or(file, String::as_str), &problem, detail)
     })?;
-    Ok(sets.into_iter().zip(places).map(|(set, place)| Item { set, place: Some(place) }).collect())
+    Ok(sets.into_iter().zip(locations).map(|(set, location)| Item { set, location: Some(location) }).collect())
 }
 
 /// Converts a JSON line printed by `kvcli get` to an mset item, using the key's remaining TTL as the new TTL. Returns
@@ -212,8 +226,9 @@ fn item_to_set(line: &[u8]) -> Option<Cow<'_, [u8]>> {
     if found.get() == "false" {
         return None;
     }
-    for told in ["revision", "etag", "size"] {
-        fields.remove(told);
+
+    for metadata_field in ["revision", "etag", "size"] {
+        fields.remove(metadata_field);
     }
     let ttl = fields.remove("ttl_ms").and_then(|ms| RawValue::from_string(format!("\"{}ms\"", ms.get())).ok());
     if let Some(ttl) = &ttl {
@@ -231,8 +246,8 @@ fn index(error: &ItemProblem) -> Option<usize> {
 fn one_value(line: &[u8]) -> Result<(), String> {
     serde_json::from_slice::<IgnoredAny>(line).map(drop).map_err(|error| {
         let position = format!(" at line {} column {}", error.line(), error.column());
-        let why = error.to_string();
-        format!("{}: invalid JSON: {}", error.column(), why.strip_suffix(&position).unwrap_or(&why))
+        let message = error.to_string();
+        format!("{}: invalid JSON: {}", error.column(), message.strip_suffix(&position).unwrap_or(&message))
     })
 }
 
@@ -244,16 +259,17 @@ fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
     let RequestKind::Batch(batch) = request.operation else {
         unreachable!("POST /v1/mset is a batch");
     };
+
     match batch.command(bytes, &mut request.response_builder)?.into_owned() {
         Command::MultiSet { sets } => Ok(sets),
         _ => unreachable!("the batch of /v1/mset is a multi-set"),
     }
 }
 
-fn refused(place: &str, problem: &Problem, detail: &str) -> Failure {
+fn refused(location: &str, problem: &Problem, detail: &str) -> Failure {
     let failure = Failure::from_problem(problem, detail);
     let exit = if failure.exit == Exit::Limit { Exit::Limit } else { Exit::BadFile };
-    let error = failure.error.map(|error| anyhow::anyhow!("{place}: {error}"));
+    let error = failure.error.map(|error| anyhow::anyhow!("{location}: {error}"));
     Failure { exit, error, hint: None }
 }
 
@@ -286,8 +302,9 @@ mod tests {
         let ndjson = read(FileFormat::Ndjson, &format!("{}\n\n{}\n", lines[0], lines[1])).unwrap();
         let body = format!("{{\"items\":[{}]}}", lines.join(","));
         let json = read(FileFormat::Json, &body).unwrap();
+
         let sets = |items: Vec<Item>| items.into_iter().map(|item| item.set).collect::<Vec<_>>();
-        assert_eq!(ndjson[1].place.as_deref(), Some("f:3"));
+        assert_eq!(ndjson[1].location.as_deref(), Some("f:3"));
         let ndjson = sets(ndjson);
         assert_eq!(ndjson[0].content_type, Some(ContentType::new(b"text/plain").unwrap()));
         assert_eq!((ndjson[1].key.as_bytes(), &ndjson[1].value[..]), (&[0, 1][..], &[0xff, 0xff][..]));
@@ -306,12 +323,14 @@ mod tests {
             r#"{"key_b64":"AAE=","found":true,"value_b64":"//8=","revision":1,"etag":"e1b2c3d4-1","size":2}"#,
         );
         let items = read(FileFormat::Ndjson, lines).unwrap();
+
         let text = Some(ContentType::new(b"text/plain").unwrap());
         let key = |bytes: &'static [u8]| kvd_client::Key::new(bytes).unwrap();
         let first = Set { content_type: text, ttl: kvd_types::Ttl::Ms(29_000), ..Set::new(key(b"a"), "1") };
         let second = Set::new(key(&[0, 1]), vec![0xff, 0xff]);
-        let read: Vec<_> = items.into_iter().map(|item| (item.set, item.place.unwrap())).collect();
+        let read: Vec<_> = items.into_iter().map(|item| (item.set, item.location.unwrap())).collect();
         assert_eq!(read, [(first, "f:1".to_owned()), (second, "f:3".to_owned())]);
+
         let message = message(FileFormat::Ndjson, r#"{"key":"a","found":true,"value":"1","colour":"red"}"#);
         assert!(message.starts_with("f:1: ") && message.contains("`colour`"), "{message}");
     }
@@ -327,10 +346,12 @@ mod tests {
         ] {
             assert_eq!(message(FileFormat::Ndjson, &format!("{good}\n\n{bad}\n")), expected);
         }
+
         for (bad, part) in [("3", "3"), (r#"{"key":"b"}"#, "`value`"), (r#"{"key":"b","colour":"red"}"#, "`colour`")] {
             let message = message(FileFormat::Ndjson, &format!("{good}\n\n{bad}\n"));
             assert!(message.starts_with("f:3: ") && message.contains(part), "{bad}: {message}");
         }
+
         let message = message(FileFormat::Json, "{\"items\":[\n  {\"key\":\"a\",\n \"value\" 1}]}");
         assert!(message.starts_with("f: ") && message.contains("line 3"), "{message}");
     }

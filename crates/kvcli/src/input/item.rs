@@ -13,7 +13,7 @@ use crate::flags::FileFormat;
 #[derive(Debug)]
 pub(super) struct Item {
     pub(super) set: Set<'static>,
-    pub(super) place: Option<String>,
+    pub(super) location: Option<String>,
 }
 
 /// A stream of parsed pairs.

@@ -163,7 +163,7 @@ fn is_file(path: &[u8]) -> bool {
 }
 
 fn item(bytes: Vec<u8>, value: Vec<u8>) -> Result<Item, Failure> {
-    Ok(Item { set: Set::new(key(bytes)?, value), place: None })
+    Ok(Item { set: Set::new(key(bytes)?, value), location: None })
 }
 
 fn split<'w>(text: &'w [u8], usage: &str) -> Result<(&'w [u8], &'w [u8]), Failure> {
@@ -188,7 +188,7 @@ fn check_unique(items: &[Item]) -> Result<(), Failure> {
     for item in items {
         if seen.insert(&item.set.key, ()).is_some() {
             let message = format!("duplicate key `{}`", escape(item.set.key.as_bytes()));
-            return Err(match &item.place {
+            return Err(match &item.location {
                 Some(location) => Failure::new(Exit::BadFile, anyhow::anyhow!("{location}: {message}")),
                 None => Failure::usage(message).hint("specify each key only once; nothing was set"),
             });
@@ -280,7 +280,7 @@ mod tests {
         };
         let item = |key, condition, ttl, content_type| Item {
             set: Set { condition, ttl, content_type, ..Set::new(Key::new(key).unwrap(), "v") },
-            place: None,
+            location: None,
         };
         let text = ContentType::new(b"text/plain").unwrap();
         let html = ContentType::new(b"text/html").unwrap();

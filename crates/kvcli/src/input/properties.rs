@@ -23,7 +23,7 @@ pub(super) fn items(file: &str, text: &[u8], files: &mut Files) -> Option<Result
     let item = |(name, json): (String, &RawValue)| {
         let name = key(name.into_bytes()).map_err(|failure| failure.at(file))?;
         let value = serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned());
-        Ok(Item { set: Set::new(name, value.into_bytes()), place: Some(file.to_owned()) })
+        Ok(Item { set: Set::new(name, value.into_bytes()), location: Some(file.to_owned()) })
     };
     Some(properties.into_iter().map(item).collect())
 }

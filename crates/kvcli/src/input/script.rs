@@ -90,7 +90,7 @@ fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> 
 
 impl Script {
     /// Maps a JSON pointer into the request body to a `FILE:LINE: ` prefix for an error message.
-    pub(crate) fn place(&self, pointer: &str) -> Option<String> {
+    pub(crate) fn location(&self, pointer: &str) -> Option<String> {
         let mut parts = pointer.strip_prefix("#/")?.split('/');
         let array = parts.next()?;
         let lines = &self.lines[ARRAYS.iter().position(|name| *name == array)?];
@@ -275,7 +275,7 @@ mod tests {
         let script = read(script).unwrap();
         assert_eq!(script.txn, expected);
 
-        let location = |pointer| script.place(pointer).unwrap_or_default();
+        let location = |pointer| script.location(pointer).unwrap_or_default();
         assert_eq!((location("#/checks/1"), location("#/ops/1/ttl")), ("f:3: ".to_owned(), "f:7: ".to_owned()));
         assert_eq!(
             (location("#/else/0"), location("#/ops/99"), location("#")),

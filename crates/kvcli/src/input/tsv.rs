@@ -103,7 +103,7 @@ fn item(location: String, line: &[u8], is_explicit: bool) -> Result<Item, Failur
             .map_err(|error| bad(&location, error).hint("use --format csv to keep backslashes"))
     };
     let set = Set::new(key(decode(name)?).map_err(|failure| failure.at(&location))?, decode(value)?);
-    Ok(Item { set, place: Some(location) })
+    Ok(Item { set, location: Some(location) })
 }
 
 /// Returns the error for a line that does not have exactly one tab between its key and its value.

@@ -30,7 +30,7 @@ pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> 
     }
 
     for index in &answer.failed_checks {
-        let location = script.place(&format!("#/checks/{index}")).unwrap_or_default();
+        let location = script.location(&format!("#/checks/{index}")).unwrap_or_default();
         output.note(format_args!("{location}check failed; the `else` operations were run"))?;
     }
     Ok(Exit::Conflict)
@@ -49,7 +49,7 @@ fn commit_failure(error: Error) -> Failure {
 /// Prefixes a server error with the script line that caused it.
 fn refused(script: &Script, error: Error) -> Failure {
     let at_fault = error.problem().and_then(|problem| problem.errors().first()?.pointer.clone());
-    let location = at_fault.and_then(|pointer| script.place(&pointer)).unwrap_or_default();
+    let location = at_fault.and_then(|pointer| script.location(&pointer)).unwrap_or_default();
     let failure = Failure::from(error);
     Failure { error: failure.error.map(|error| anyhow::anyhow!("{location}{error:#}")), ..failure }
 }

@@ -58,6 +58,7 @@ fn archived_backup_is_kept_and_does_not_stop_the_schedule() {
 
     let mut server = s3.scheduled_server(&["--set=backup.every=1s", "--set=backup.keep=1"]);
     let operator = s3.operator();
+
     operator.ok(&server.url(), "set a=1");
     wait_for_new_backup(&server);
     wait_until(|| server.log().contains("deleted backup"));

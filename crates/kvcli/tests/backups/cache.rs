@@ -80,8 +80,10 @@ fn backup_of_a_full_partitioned_cache_finishes() {
 #[test]
 fn mirror_of_a_full_cache_finishes_its_first_copy() {
     let operator = Operator::new();
-    let (cache, standby) = (Server::start_with(&CACHE), Server::start());
-    let (from, to) = (cache.url(), standby.url());
+    let cache = Server::start_with(&CACHE);
+    let standby = Server::start();
+    let from = cache.url();
+    let to = standby.url();
     write(cache.resp_address(), FIRST_KEYS);
 
     let mut command = operator.mirror_command(&format!("run --from {from} --to {to}"));

@@ -43,7 +43,7 @@ fn fill(server: &Server, commands: usize, command: &str, repeats: usize, argumen
 #[test]
 fn estimate_is_close_to_the_memory_of_the_restored_keys() {
     let long_value = "v".repeat(10_000);
-    let shapes = [
+    let workloads = [
         (50, "MSET", 100, "key? 1"),
         (2_000, "SET key#", 1, "a-value-with-an-expiry-time EX 100000"),
         (50, "SET key#", 1, &long_value),
@@ -56,9 +56,10 @@ fn estimate_is_close_to_the_memory_of_the_restored_keys() {
     ];
 
     let mut ratios = Vec::new();
-    for (commands, command, repeats, arguments) in shapes {
+    for (commands, command, repeats, arguments) in workloads {
         let operator = Operator::new();
-        let (source, target) = (Server::start(), Server::start());
+        let source = Server::start();
+        let target = Server::start();
         fill(&source, commands, command, repeats, arguments);
         operator.ok(&source.url(), "backup create saved");
         operator.ok(&target.url(), "backup restore saved");

@@ -137,6 +137,7 @@ fn missing_or_refused_credentials_are_explained_without_a_secret() {
         let error = cloud.operator(variables).fails(NO_SERVER, LIST, code, expected);
         assert!(!error.contains(POD_TOKEN), "{error}");
     }
+
     assert_eq!(cloud.agent.requests().len(), 1, "the disabled metadata service must not be contacted");
     assert!(cloud.s3.requests().is_empty());
 }

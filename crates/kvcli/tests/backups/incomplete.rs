@@ -114,7 +114,8 @@ fn failed_restore_keeps_the_schedule_paused_after_a_restart() {
 #[test]
 fn mirrors_state_does_not_count_as_the_first_data() {
     let operator = Operator::new();
-    let (source, standby) = (Server::start(), Server::start_with(&[&location(&operator)]));
+    let source = Server::start();
+    let standby = Server::start_with(&[&location(&operator)]);
     wait_until(|| key_counts(&operator, "saved") == [0]);
 
     let _mirror = operator.start_mirror(&source.url(), &standby.url());
@@ -128,7 +129,8 @@ fn standby_is_backed_up_only_after_its_first_copy_and_without_the_mirrors_state(
     let operator = Operator::new();
     let source = Server::start();
     let standby = Server::start_with(&["--set=memory.max=8MiB", &location(&operator), SCHEDULE[0]]);
-    let (from, to) = (source.url(), standby.url());
+    let from = source.url();
+    let to = standby.url();
     operator.add_megabytes(&from, 10);
 
     operator.mirror(&format!("run --from {from} --to {to}"), 7, "raise memory.max");

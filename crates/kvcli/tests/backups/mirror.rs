@@ -50,12 +50,14 @@ const COMMANDS: &[&str] = &[
 /// Writes until the store becomes read-only, and returns the number of acknowledged elements in the list `log` of database 1.
 fn start_writer(address: SocketAddr) -> JoinHandle<usize> {
     thread::spawn(move || {
-        let (mut connection, mut log) = (RespConnection::open(address), RespConnection::open(address));
+        let mut connection = RespConnection::open(address);
+        let mut log = RespConnection::open(address);
         let mut state = 1_u64;
         let mut random = |bound: usize| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) as usize % bound
         };
+
         log.run_line("SELECT 1");
         let mut acknowledged = 0;
         loop {
@@ -66,10 +68,12 @@ fn start_writer(address: SocketAddr) -> JoinHandle<usize> {
                 // Many of the commands fail, for example on a missing key.
                 connection.run_line(line);
             }
+
             match log.run_line(&format!("RPUSH log {acknowledged}")) {
                 reply if reply.contains("READONLY") => return acknowledged,
                 reply => assert_eq!(reply, format!("(integer) {}", acknowledged + 1)),
             }
+
             acknowledged += 1;
             // The pause grows, so that the mirror catches up even on a slow machine.
             thread::sleep(Duration::from_millis(2 + acknowledged as u64 / 200));
@@ -78,10 +82,10 @@ fn start_writer(address: SocketAddr) -> JoinHandle<usize> {
 }
 
 #[track_caller]
-fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
+fn wait_until(description: &str, mut is_true: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !is_true() {
-        assert!(Instant::now() < deadline, "timed out while waiting until {what}");
+        assert!(Instant::now() < deadline, "timed out while waiting until {description}");
         thread::sleep(Duration::from_millis(20));
     }
 }
@@ -117,9 +121,9 @@ impl Operator {
     /// Waits until the mirror reports that the target has all writes that were acknowledged before the call.
     #[track_caller]
     pub(super) fn wait_for_mirror(&self, to: &str) {
-        let called = Instant::now();
+        let started_at = Instant::now();
         wait_until("the mirror has caught up", || {
-            let elapsed_ms = called.elapsed().as_millis() as u64;
+            let elapsed_ms = started_at.elapsed().as_millis() as u64;
             let status = self.mirror_command(&format!("status --json --to {to}")).output().unwrap().stdout;
             serde_json::from_slice(&status)
                 .is_ok_and(|status: Value| status["lag_ms"].as_u64().is_some_and(|ms| ms < elapsed_ms))
@@ -142,13 +146,16 @@ impl Operator {
     pub(super) fn assert_equal(&self, source: &str, target: &str) {
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
-            let (source, target) = (self.records(source), self.records(target));
-            let only_in = |one: &[Value], other: &[Value]| -> Vec<String> {
-                one.iter()
-                    .filter(|record| !other.contains(record))
+            let source = self.records(source);
+            let target = self.records(target);
+            let only_in = |records: &[Value], others: &[Value]| -> Vec<String> {
+                records
+                    .iter()
+                    .filter(|record| !others.contains(record))
                     .map(|record| format!("{:.600}", record.to_string()))
                     .collect()
             };
+
             let differences = (only_in(&source, &target), only_in(&target, &source));
             if differences == Default::default() && !source.is_empty() {
                 return;
@@ -167,6 +174,7 @@ impl Operator {
         let mut slot = victim.lock().unwrap();
         *slot = Some((self.mirror_command(line).spawn().unwrap(), nth));
         drop(slot);
+
         wait_until("kvcli has ended", || victim.lock().unwrap().as_mut().unwrap().0.try_wait().unwrap().is_some());
         let status = victim.lock().unwrap().take().unwrap().0.wait().unwrap();
         assert!(matches!(status.code(), None | Some(0)), "{line}: {status}");
@@ -176,11 +184,14 @@ impl Operator {
 
 /// Kills the mirror, and then the cut-over, at each of their writes.
 fn move_with_kills(source: &Server, target: &Server) {
-    let (operator, victim) = (Operator::new(), Victim::default());
-    let (from, to) = (Relay::to(source.address(), &victim), Relay::to(target.address(), &victim));
+    let operator = Operator::new();
+    let victim = Victim::default();
+    let from = Relay::to(source.address(), &victim);
+    let to = Relay::to(target.address(), &victim);
     let stores = format!("--from {} --to {}", from.url, to.url);
     add_every_type(source);
     let writer = start_writer(source.resp_address());
+
     for nth in (1..=16).chain([60]) {
         assert!(!operator.mirror_until(&victim, nth, &format!("run {stores}")));
     }
@@ -194,23 +205,28 @@ fn move_with_kills(source: &Server, target: &Server) {
         assert!(!operator.mirror_until(&victim, 1, &format!("cutover --from {} --to {}", from.url, target.url())));
         assert!(!operator.is_open(&target.url()));
     }
-    let (mut nth, mut was_final) = (1, false);
+    let mut nth = 1;
+    let mut was_final = false;
     while !operator.mirror_until(&victim, nth, &format!("cutover {stores}")) {
         assert!(!(operator.is_open(&target.url()) && operator.is_open(&source.url())), "both stores are writable");
         // The last phase needs fewer writes, so the count restarts.
         let is_final = operator.run(&target.url(), "get __kvd_mirror__").1.contains("\"final\"");
         nth = if is_final && !std::mem::replace(&mut was_final, true) { 1 } else { nth + 1 };
     }
+
     let acknowledged = writer.join().unwrap();
     let mut connection = RespConnection::open(target.resp_address());
     connection.run_line("SELECT 1");
     assert_eq!(connection.run_line("LLEN log"), format!("(integer) {acknowledged}"));
     operator.assert_equal(&source.url(), &target.url());
+
     operator.fails(&target.url(), "get __kvd_mirror__", 1, "");
     operator.ok(&target.url(), "set other=1");
+
     operator.mirror(&format!("cutover {stores}"), 0, "already complete");
     operator.mirror(&format!("cutover --abort {stores}"), 5, "cut-over is complete");
     operator.mirror(&format!("run {stores}"), 0, "nothing to mirror");
+
     let other = Server::start();
     operator.mirror(&format!("cutover --from {} --to {}", from.url, other.url()), 5, "has moved its data");
     assert!(operator.is_open(&other.url()));
@@ -235,29 +251,37 @@ fn cluster_moves_to_a_server_although_the_mirror_is_killed_at_each_step() {
 #[test]
 fn manual_moves_a_store_and_opens_a_standby() {
     let manual = include_str!("../../../../docs/migration.md");
-    let (operator, nodes, mut standby_source, standby) =
-        (Operator::new(), Nodes::start(2, 1), Server::start(), Server::start());
+    let operator = Operator::new();
+    let nodes = Nodes::start(2, 1);
+    let mut standby_source = Server::start();
+    let standby = Server::start();
     let old = Server::start();
     let line = |text: &str, from: &str, to: &str| {
         assert!(manual.contains(&format!("\nkvcli mirror {text}\n")), "{text}");
         text.replace("old:7480", from).replace("new:7480", to)
     };
-    let (run, status) = ("run --from old:7480 --to new:7480", "status --to new:7480");
-    let (from, to) = (old.url(), nodes[0].url());
+    let run = "run --from old:7480 --to new:7480";
+    let status = "status --to new:7480";
+
+    let from = old.url();
+    let to = nodes[0].url();
     let writer = start_writer(old.resp_address());
     let mut mirror = Running(operator.mirror_command(&line(run, &from, &to)).spawn().unwrap());
     operator.wait_for_mirror(&to);
     operator.mirror(&line(status, &from, &to), 0, "state following");
+
     operator.mirror(&line("cutover --from old:7480 --to new:7480", &from, &to), 0, "the target accepts writes");
     assert!(writer.join().unwrap() > 0);
     assert!(wait_for_exit(&mut mirror.0).success());
     operator.assert_equal(&from, &to);
 
-    let (from, to) = (standby_source.url(), standby.url());
+    let from = standby_source.url();
+    let to = standby.url();
     add_every_type(&standby_source);
     let _mirror = Running(operator.mirror_command(&line(run, &from, &to)).spawn().unwrap());
     operator.wait_for_mirror(&to);
     let expected = operator.records(&from);
+
     standby_source.kill();
     operator.mirror(&line("cutover --force --to new:7480", &from, &to), 0, "keep clients away");
     assert_eq!(operator.records(&to), expected);
@@ -266,9 +290,12 @@ fn manual_moves_a_store_and_opens_a_standby() {
 
 #[test]
 fn mirror_recovers_from_crashes_of_both_stores() {
-    let (operator, victim, mut source, mut target) =
-        (Operator::new(), Victim::default(), Server::start(), Server::start());
-    let (from, to) = (Relay::to(source.address(), &victim), Relay::to(target.address(), &victim));
+    let operator = Operator::new();
+    let victim = Victim::default();
+    let mut source = Server::start();
+    let mut target = Server::start();
+    let from = Relay::to(source.address(), &victim);
+    let to = Relay::to(target.address(), &victim);
     add_every_type(&source);
     let mut mirror = operator.start_mirror(&from.url, &to.url);
     operator.wait_for_mirror(&to.url);
@@ -291,7 +318,8 @@ fn mirror_recovers_from_crashes_of_both_stores() {
     operator.wait_for_mirror(&to.url);
     operator.assert_equal(&from.url, &to.url);
 
-    let (expected, empty) = (operator.records(&to.url), Server::start());
+    let expected = operator.records(&to.url);
+    let empty = Server::start();
     from.redirect(empty.address());
     source.kill();
     assert_eq!(wait_for_exit(&mut mirror.0).code(), Some(5));
@@ -302,33 +330,47 @@ fn mirror_recovers_from_crashes_of_both_stores() {
 #[test]
 #[ignore = "waits 30 s for the source"]
 fn mirror_copies_again_after_missed_changes_to_a_large_string() {
-    let (operator, source, target) = (Operator::new(), Server::start(), Server::start());
-    let (from, to, mut connection) = (source.url(), target.url(), RespConnection::open(source.resp_address()));
+    let operator = Operator::new();
+    let source = Server::start();
+    let target = Server::start();
+    let from = source.url();
+    let to = target.url();
+    let mut connection = RespConnection::open(source.resp_address());
+
     connection.run_line("SETRANGE large 100000 x");
     let mirror = operator.start_mirror(&from, &to);
     operator.wait_for_mirror(&to);
     drop(mirror);
+
     let client = kvd_client::blocking::Client::new(kvd_client::Client::builder(&from).build().unwrap()).unwrap();
     let first = client.info().unwrap().revision + 1;
     wait_until("the source has dropped a string", || {
-        (0..2).for_each(|_| drop(connection.run_line("APPEND large y")));
+        for _ in 0..2 {
+            connection.run_line("APPEND large y");
+        }
         // An open watch would make the source keep the strings for longer.
         thread::sleep(Duration::from_secs(2));
         let mut watch = client.watch(WatchOptions { prefix: Vec::new(), from: Some(Revision(first)) });
         matches!(watch.next().unwrap().unwrap(), Watched::Lagged(_))
     });
+
     operator.mirror(&format!("cutover --from {from} --to {to}"), 0, "all keys are copied again");
     operator.assert_equal(&from, &to);
 }
 
 #[test]
 fn mirror_stops_at_a_full_target_and_continues_with_more_memory() {
-    let (operator, source, target) = (Operator::new(), Server::start(), Server::start_with(&["--set=memory.max=8MiB"]));
-    let (from, to) = (source.url(), target.url());
+    let operator = Operator::new();
+    let source = Server::start();
+    let target = Server::start_with(&["--set=memory.max=8MiB"]);
+    let from = source.url();
+    let to = target.url();
     operator.add_megabytes(&from, 10);
+
     operator.mirror(&format!("run --from {from} --to {to}"), 7, "raise memory.max");
     operator.mirror(&format!("cutover --force --to {to}"), 5, "has not completed a copy");
     operator.mirror(&format!("cutover --abort --from {from} --to {to}"), 0, "no cut-over is in progress");
+
     assert_eq!(RespConnection::open(target.resp_address()).run_line("CONFIG SET maxmemory 1gb"), "OK");
     operator.mirror(&format!("cutover --from {from} --to {to}"), 0, "the target accepts writes");
     operator.assert_equal(&from, &to);
@@ -336,19 +378,26 @@ fn mirror_stops_at_a_full_target_and_continues_with_more_memory() {
 
 #[test]
 fn interrupted_cutover_can_be_aborted() {
-    let (operator, victim, source, target) = (Operator::new(), Victim::default(), Server::start(), Server::start());
-    let (from, to) = (Relay::to(source.address(), &victim), Relay::to(target.address(), &victim));
+    let operator = Operator::new();
+    let victim = Victim::default();
+    let source = Server::start();
+    let target = Server::start();
+    let from = Relay::to(source.address(), &victim);
+    let to = Relay::to(target.address(), &victim);
     let stores = format!("--from {} --to {}", from.url, to.url);
     operator.ok(&from.url, "set a=1");
+
     for nth in 1.. {
         assert!(!operator.mirror_until(&victim, nth, &format!("cutover {stores}")));
         if !operator.is_open(&from.url) {
             break;
         }
     }
+
     operator.mirror(&format!("run {stores}"), 0, "a cut-over has begun");
     operator.mirror(&format!("cutover --abort {stores}"), 0, "cancelled");
     operator.ok(&from.url, "set b=2");
+
     let _mirror = operator.start_mirror(&from.url, &to.url);
     operator.wait_for_mirror(&to.url);
     operator.assert_equal(&from.url, &to.url);
@@ -356,12 +405,15 @@ fn interrupted_cutover_can_be_aborted() {
 
 #[test]
 fn mirror_refuses_unsuitable_targets() {
-    let (operator, servers) = (Operator::new(), [(); 3].map(|()| Server::start()));
+    let operator = Operator::new();
+    let servers = [(); 3].map(|()| Server::start());
     let [from, to, other] = servers.each_ref().map(Server::url);
+
     operator.ok(&other, "set own=1 --db 7");
     operator.mirror(&format!("run --from {from} --to {from}"), 2, "the same store");
     operator.mirror(&format!("run --from {from} --to {other}"), 5, "database 7 has keys");
     assert!(operator.is_open(&other));
+
     let cache = Server::start_with(&["--set=memory.max=1GB", "--set=memory.policy=evict"]);
     operator.mirror(&format!("run --from {from} --to {}", cache.url()), 5, "memory.policy");
     operator.mirror(&format!("status --to {to}"), 1, "not the target of a mirror");
@@ -369,9 +421,11 @@ fn mirror_refuses_unsuitable_targets() {
     let mut first = operator.start_mirror(&from, &to);
     operator.wait_for_mirror(&to);
     operator.mirror(&format!("run --from {other} --to {to}"), 5, "mirrors another store");
+
     let mut second = operator.start_mirror(&from, &to);
     assert_eq!(wait_for_exit(&mut first.0).code(), Some(5));
     operator.wait_for_mirror(&to);
+
     operator.ok(&to, "access read-write");
     assert_eq!(wait_for_exit(&mut second.0).code(), Some(5));
     operator.mirror(&format!("cutover --from {from} --to {to}"), 5, "other clients may have written");

@@ -71,17 +71,17 @@ impl Operator {
 
     #[track_caller]
     fn ok(&self, url: &str, line: &str) -> String {
-        let (code, out, err) = self.run(url, line);
-        assert_eq!(code, 0, "{line}: {err}");
-        out
+        let (code, stdout, stderr) = self.run(url, line);
+        assert_eq!(code, 0, "{line}: {stderr}");
+        stdout
     }
 
     /// Returns standard error.
     #[track_caller]
     fn fails(&self, url: &str, line: &str, expected_code: i32, expected_text: &str) -> String {
-        let (code, _, err) = self.run(url, line);
-        assert!(code == expected_code && err.contains(expected_text), "{line}: exit code {code}: {err}");
-        err
+        let (code, _, stderr) = self.run(url, line);
+        assert!(code == expected_code && stderr.contains(expected_text), "{line}: exit code {code}: {stderr}");
+        stderr
     }
 
     /// Returns the sorted records of all databases. An export can round an expiry time by a millisecond.
@@ -99,8 +99,11 @@ impl Operator {
             state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             state.to_be_bytes()[0]
         };
+
         fs::write(self.path("value"), (0..1_000_000).map(next).collect::<Vec<_>>()).unwrap();
-        (0..megabytes).for_each(|number| drop(self.ok(url, &format!("set large{number} --value-file value"))));
+        for number in 0..megabytes {
+            self.ok(url, &format!("set large{number} --value-file value"));
+        }
     }
 }
 

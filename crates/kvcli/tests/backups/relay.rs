@@ -19,12 +19,13 @@ impl Relay {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let relay =
             Relay { url: format!("http://{}", listener.local_addr().unwrap()), server: Arc::new(server.into()) };
-        let (server, victim) = (Arc::clone(&relay.server), Arc::clone(victim));
+
+        let server = Arc::clone(&relay.server);
+        let victim = Arc::clone(victim);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (Ok(server), victim) = (TcpStream::connect(*server.lock().unwrap()), Arc::clone(&victim)) else {
-                    continue;
-                };
+                let Ok(server) = TcpStream::connect(*server.lock().unwrap()) else { continue };
+                let victim = Arc::clone(&victim);
                 thread::spawn(move || forward(&client, &server, &victim));
             }
         });
@@ -38,12 +39,15 @@ impl Relay {
 
 /// Either side may disappear at any time, so errors only end the connection.
 fn forward(mut client: &TcpStream, mut server: &TcpStream, victim: &Victim) {
-    let _ = (client.set_nodelay(true), server.set_nodelay(true));
+    let _ = client.set_nodelay(true);
+    let _ = server.set_nodelay(true);
+
     thread::scope(|scope| {
         scope.spawn(move || {
             let _ = copy(&mut server, &mut client);
             let _ = client.shutdown(Shutdown::Both);
         });
+
         let mut buffer = vec![0; 1 << 16];
         while let Ok(length @ 1..) = client.read(&mut buffer) {
             let is_write = [&b"PUT /"[..], b"POST /v1/import", b"DELETE /"]

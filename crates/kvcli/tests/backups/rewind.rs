@@ -57,6 +57,7 @@ fn matches_earlier_exports(server: &Server) {
     run(server, &["HSET hash other value", "LPOP long", "DEL set", "SAVE", "XADD stream 2-1 a b", "ZADD sorted 3 a"]);
     let second = (operator.contents(&server.url()), mark());
     run(server, &["FLUSHALL"]);
+
     let is_done = AtomicBool::new(false);
     scope(|scope| {
         scope.spawn(|| {
@@ -66,6 +67,7 @@ fn matches_earlier_exports(server: &Server) {
                 run(server, &["SAVE"]);
             }
         });
+
         for (expected, time) in [first, second] {
             rewind_until(&operator, server, &format!("--to-time {time} -f past.ndjson"), "wrote");
             let copy = Server::start();
@@ -75,6 +77,7 @@ fn matches_earlier_exports(server: &Server) {
         }
         is_done.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
     });
+
     rewind_until(&operator, server, "--list", "all keys in");
     // The last write of an idle store is included, although no later log entry shows that it is committed.
     run(server, &["SET last value"]);
@@ -98,12 +101,15 @@ fn partitioned_node_is_rewound() {
 
 #[test]
 fn uncommitted_write_is_not_replayed() {
-    let (operator, nodes) = (Operator::new(), Nodes::unpartitioned(2));
+    let operator = Operator::new();
+    let nodes = Nodes::unpartitioned(2);
     run(&nodes[0], &["SET committed value"]);
     rewind_until(&operator, &nodes[1], "--to-time 0s -f follower.ndjson", "wrote 1 key ");
+
     nodes[1].signal(rustix::process::Signal::STOP);
     let (code, _, error) = operator.run(&nodes[0].url(), "set uncommitted=value");
     assert_ne!(code, 0, "{error}");
+
     let (is_ok, output) = rewind(&operator, &nodes[0], "--to-time 0s -f leader.ndjson");
     // On a slow machine, the leader can step down before it logs the write.
     assert!(output.contains(if is_ok { "wrote 1 key " } else { "not yet known to be committed" }), "{output}");
@@ -112,11 +118,14 @@ fn uncommitted_write_is_not_replayed() {
 
 #[test]
 fn missing_partitions_are_named() {
-    let (operator, nodes) = (Operator::new(), Nodes::start(4, 1));
+    let operator = Operator::new();
+    let nodes = Nodes::start(4, 1);
     nodes[0].signal(rustix::process::Signal::KILL);
     fs::rename(nodes[0].data_dir().join("partitions/2"), nodes[0].data_dir().join("moved")).unwrap();
+
     let (is_ok, output) = rewind(&operator, &nodes[0], "--list");
     assert!(is_ok && output.contains("only 3 of 4 partitions") && output.contains("partitions: 2\n"), "{output}");
+
     let (is_ok, output) = rewind(&operator, &nodes[0], "--to-revision 1 -f out");
     assert!(!is_ok && output.contains("use --to-time"), "{output}");
 }
@@ -124,7 +133,10 @@ fn missing_partitions_are_named() {
 #[test]
 fn retained_snapshots_are_removed_when_they_are_too_old() {
     let server = Server::start_with(&["--set", "storage.keep_for=2s"]);
-    (0..5).for_each(|_| run(&server, &["INCR a", "SAVE"]));
+    for _ in 0..5 {
+        run(&server, &["INCR a", "SAVE"]);
+    }
+
     let is_snapshot = |file: &fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "snapshot");
     let deadline = Instant::now() + Duration::from_secs(20);
     while fs::read_dir(server.data_dir()).unwrap().map(Result::unwrap).filter(is_snapshot).count() != 2 {
@@ -136,16 +148,19 @@ fn retained_snapshots_are_removed_when_they_are_too_old() {
 #[test]
 fn keep_for_extends_the_range_and_targets_outside_it_fail() {
     for (args, is_kept) in [(&KEEP[..], true), (&[][..], false)] {
-        let (operator, mut server) = (Operator::new(), Server::start_with(args));
+        let operator = Operator::new();
+        let mut server = Server::start_with(args);
         for _ in 0..4 {
             run(&server, &["INCR a", "SAVE"]);
             // Each start begins a new segment, which lets the earlier ones be purged.
             server.stop();
             server.restart();
         }
+
         let (is_ok, output) = rewind(&operator, &server, "--to-revision 1 -f first");
         assert!(output.contains(if is_kept { "1 key as of revision 1" } else { "storage.keep_for" }), "{output}");
         assert_eq!((is_ok, operator.path("first").exists()), (is_kept, is_kept));
+
         for (line, error) in [
             ("--to-revision 999 -f out", "the files end at"),
             ("--to-time 2001-01-01T00:00:00Z -f out", "cannot go back that far"),

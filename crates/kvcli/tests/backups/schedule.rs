@@ -20,7 +20,8 @@ pub(super) fn wait_until(mut is_met: impl FnMut() -> bool) {
 }
 
 fn get(server: &Server, path: &str) -> String {
-    let (mut socket, mut response) = (TcpStream::connect(server.address()).unwrap(), String::new());
+    let mut socket = TcpStream::connect(server.address()).unwrap();
+    let mut response = String::new();
     write!(socket, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     socket.read_to_string(&mut response).unwrap();
     response.split_once("\r\n\r\n").unwrap().1.to_owned()
@@ -74,6 +75,7 @@ fn server_keeps_its_newest_backups_and_a_new_store_leaves_them_alone() {
     let mut old = Server::start_with(&args);
     add_every_type(&old);
     operator.add_megabytes(&old.url(), 5);
+
     wait_for_new_backup(&old);
     wait_until(|| old.log().contains("deleted backup") && ids(&operator).len() == 2);
     let contents = operator.contents(&old.url());
@@ -109,7 +111,9 @@ fn failures_are_counted_and_retried_and_a_restart_continues_the_schedule() {
 
     fs::remove_file(operator.path("saved")).unwrap();
     wait_until(|| stat(&server, "last_success_s").is_some());
-    let (time, created) = (stat(&server, "last_success_s").unwrap(), ids(&operator));
+    let time = stat(&server, "last_success_s").unwrap();
+    let created = ids(&operator);
+
     server.stop();
     server.restart();
     wait_until(|| stat(&server, "last_success_s") == Some(time));
@@ -125,19 +129,24 @@ fn survives_the_loss_of_the_leader(start: impl FnOnce(&[&str]) -> Nodes) {
     let operator = Operator::new();
     let mut nodes = start(&[&location(&operator), "--set=backup.every=1s", "--set=backup.keep=2"]);
     operator.ok(&nodes[0].url(), "set a=1 b=2 c=3 d=4");
-    nodes.iter().for_each(wait_for_new_backup);
+    for node in nodes.iter() {
+        wait_for_new_backup(node);
+    }
+
     let leader = nodes.iter().position(|node| get(node, "/metrics").contains("\nkvd_cluster_leads 1")).unwrap();
-    let before = ids(&operator);
+    let earlier_ids = ids(&operator);
     nodes[leader].kill();
     let survivor = &nodes[(leader + 1) % 3];
     wait_until(|| operator.run(&survivor.url(), "set e=5").0 == 0);
     wait_for_new_backup(survivor);
-    wait_until(|| ids(&operator).len() == 2 && ids(&operator).iter().all(|id| !before.contains(id)));
+    wait_until(|| ids(&operator).len() == 2 && ids(&operator).iter().all(|id| !earlier_ids.contains(id)));
+
     let contents = operator.contents(&survivor.url());
     // A restore without `--id` succeeds only if kvcli's backup has the same store identity as the scheduled ones.
     operator.ok(&survivor.url(), "backup create manual");
     drop(nodes);
     assert_restores(&operator, "saved", &contents);
+
     let manual = fs::read_dir(operator.path("manual")).unwrap().next().unwrap().unwrap();
     fs::rename(manual.path(), operator.path("saved").join(manual.file_name())).unwrap();
     assert_restores(&operator, "saved", &contents);
@@ -168,6 +177,7 @@ fn invalid_settings_prevent_the_start() {
     server.stop();
     let args = server.launch().args.clone();
     server.launch_mut().env.push(("AWS_REGION".to_owned(), "not a region".to_owned()));
+
     for (setting, expected) in [
         ("keep=0", "expected at least 1"),
         ("every=10ms", "from 1s to 365d"),
@@ -182,10 +192,12 @@ fn invalid_settings_prevent_the_start() {
 
 #[test]
 fn stalled_s3_does_not_delay_the_shutdown() {
-    let (s3, mut launch) = (TcpListener::bind("127.0.0.1:0").unwrap(), Launch::with(&["--set=backup.to=s3://backups"]));
+    let s3 = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut launch = Launch::with(&["--set=backup.to=s3://backups"]);
     let endpoint = format!("http://{}", s3.local_addr().unwrap());
     let env = [("AWS_ENDPOINT_URL_S3", &*endpoint), ("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret")];
     launch.env.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+
     let mut server = Server::launched(launch);
     let _unanswered = s3.accept().unwrap();
     assert!(server.stop().success());

@@ -42,11 +42,14 @@ impl Seaweed {
         // SeaweedFS names its Unix sockets after its ports, so servers need different ports even on different addresses.
         let port = 10_000 + 12 * (std::process::id() % 800) as u16 + 4 * count;
         // A process ID has 22 bits, so this loopback address is unique among the running tests.
-        let (ip, directory) = (Ipv4Addr::from_bits(0x7f80_0000 + std::process::id()), tempfile::tempdir().unwrap());
+        let ip = Ipv4Addr::from_bits(0x7f80_0000 + std::process::id());
+        let directory = tempfile::tempdir().unwrap();
+
         let credentials = [serde_json::json!({ "accessKey": ACCESS_KEY, "secretKey": SECRET_KEY })];
         let identity = serde_json::json!({ "name": "kvd", "credentials": credentials, "actions": ["Admin"] });
         fs::write(directory.path().join("s3.json"), serde_json::json!({ "identities": [identity] }).to_string())
             .unwrap();
+
         let mut command = Command::new(env::var_os("WEED").expect("WEED names the program: run make test-backups"));
         command.args([
             "server",
@@ -59,13 +62,15 @@ impl Seaweed {
         command.args([&format!("-ip={ip}"), "-master.volumeSizeLimitMB=256", "-volume.max=30"]);
         let services = ["s3", "filer", "master", "volume"].iter().zip(port..);
         command.args(services.map(|(service, port)| format!("-{service}.port={port}")));
+
         let log = File::create(directory.path().join("log")).unwrap();
         let child = command.current_dir(&directory).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         let server = Seaweed { child, s3: (ip, port).into(), filer: (ip, port + 1).into(), directory };
-        let begun = Instant::now();
+
+        let started_at = Instant::now();
         while TcpStream::connect(server.s3).is_err() || server.put("unrelated", b"1").is_err() {
             let log = || fs::read_to_string(server.directory.path().join("log")).unwrap();
-            assert!(begun.elapsed() < Duration::from_secs(120), "{}", log());
+            assert!(started_at.elapsed() < Duration::from_secs(120), "{}", log());
             thread::sleep(Duration::from_millis(100));
         }
         server
@@ -87,11 +92,14 @@ impl Seaweed {
 
     /// Returns an operator whose requests pass a proxy. `choose` gets the first line of each request.
     pub(super) fn operator_with(&self, mut choose: impl FnMut(&str) -> Fault + Send + 'static) -> Operator {
-        let (listener, s3) = (TcpListener::bind("127.0.0.1:0").unwrap(), self.s3);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let s3 = self.s3;
         let operator = operator(listener.local_addr().unwrap());
+
         thread::spawn(move || {
             for client in listener.incoming() {
-                let (mut client, mut line) = (BufReader::new(client.unwrap()), String::new());
+                let mut client = BufReader::new(client.unwrap());
+                let mut line = String::new();
                 if client.read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
                     let fault = choose(&line);
                     // An error closes the connection, which the client under test must handle.
@@ -128,6 +136,7 @@ fn relay(mut client: BufReader<TcpStream>, line: &str, s3: SocketAddr, fault: &F
             return io::copy(&mut client, &mut io::sink()).map(drop);
         }
     };
+
     let mut server = TcpStream::connect(s3)?;
     write!(server, "{line}Connection: close\r\n")?;
     let mut to_server = server.try_clone()?;

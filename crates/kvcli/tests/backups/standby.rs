@@ -29,7 +29,8 @@ fn list_stays_whole_while_it_is_copied_again(standby: &Server) {
     let source = Server::start();
     let victim = Victim::default();
     let relay = Relay::to(standby.address(), &victim);
-    let (from, to) = (source.url(), standby.url());
+    let from = source.url();
+    let to = standby.url();
 
     run_all(&source, &[&format!("RPUSH queue{}", " element".repeat(ELEMENTS as usize)), "EXPIRE queue 1000000"]);
     let mirror = operator.start_mirror(&from, &to);
@@ -111,15 +112,21 @@ fn verify_reports_each_kind_of_difference() {
 #[test]
 fn verify_accepts_the_changes_that_the_mirror_has_yet_to_apply() {
     let operator = Operator::new();
-    let (source, standby) = (Server::start(), Server::start());
-    let (from, to) = (source.url(), standby.url());
+    let source = Server::start();
+    let standby = Server::start();
+    let from = source.url();
+    let to = standby.url();
     let verify = format!("verify --from {from} --to {to}");
     add_every_type(&source);
     let mirror = operator.start_mirror(&from, &to);
     operator.wait_for_mirror(&to);
 
     thread::scope(|scope| {
-        let verifications = scope.spawn(|| (0..3).for_each(|_| operator.mirror(&verify, 0, "differences 0")));
+        let verifications = scope.spawn(|| {
+            for _ in 0..3 {
+                operator.mirror(&verify, 0, "differences 0");
+            }
+        });
         while !verifications.is_finished() {
             run_all(&source, &["INCR counter", "RPUSH long element", "LPOP long"]);
         }

@@ -16,7 +16,8 @@ impl<const N: usize> Team<N> {
     /// The first token is an administrator. The others have `permissions`, which are flags of `kvd token create`.
     pub(super) fn new(names: [&str; N], permissions: &[&str]) -> Team<N> {
         let mut members = names.map(|_| Operator::new());
-        let (config, file) = (members[0].path("kvd.toml"), members[0].path("tokens.toml"));
+        let config = members[0].path("kvd.toml");
+        let file = members[0].path("tokens.toml");
         let settings = format!("[security]\ntokens = {file:?}\n[storage]\ndir = {:?}", members[0].path("data"));
         fs::write(&config, settings).unwrap();
 
@@ -42,6 +43,7 @@ fn cluster_gets_the_tokens_of_the_backup_and_keeps_the_callers() {
     let Team { setting, members: [old_ops, old_app] } = team(["ops", "app"]);
     let source = Server::start_with(&[&setting]);
     old_ops.ok(&source.url(), "set a=1");
+
     old_app.fails(&source.url(), "backup create saved", 6, "--no-tokens");
     old_app.ok(&source.url(), "backup create saved --no-tokens");
     old_app.fails(&source.url(), "backup restore saved --replace --yes", 6, "may write all keys");
@@ -53,25 +55,33 @@ fn cluster_gets_the_tokens_of_the_backup_and_keeps_the_callers() {
         let url = nodes[0].url();
         rescue.fails(&url, &restore, 2, "the current tokens app, extra");
         rescue.fails(&url, &format!("{restore} --yes"), 0, "even if they were revoked: app, ops");
-        [&rescue, &old_ops, &old_app].iter().for_each(|valid| assert_eq!(valid.ok(&url, "get a"), "1"));
-        [&new_app, &extra].iter().for_each(|revoked| drop(revoked.fails(&url, "get a", 6, "token")));
+
+        for valid in [&rescue, &old_ops, &old_app] {
+            assert_eq!(valid.ok(&url, "get a"), "1");
+        }
+        for revoked in [&new_app, &extra] {
+            revoked.fails(&url, "get a", 6, "token");
+        }
     }
 }
 
 #[test]
 fn standalone_server_gets_the_tokens_through_a_file() {
     let Team { setting, members: [ops] } = team(["ops"]);
-    let (source, mut target) = (Server::start_with(&[&setting]), Server::start());
+    let source = Server::start_with(&[&setting]);
+    let mut target = Server::start();
     ops.ok(&source.url(), "set a=1");
     ops.ok(&source.url(), "backup create saved");
     ops.ok(&source.url(), "backup restore saved --replace --yes");
 
-    let (anonymous, url) = (Operator::new(), target.url());
+    let anonymous = Operator::new();
+    let url = target.url();
     let restore = format!("backup restore {}", ops.path("saved").display());
     anonymous.fails(&url, &restore, 2, "--tokens-file");
     fs::write(anonymous.path("taken"), "other tokens").unwrap();
     anonymous.fails(&url, &format!("{restore} --tokens-file taken"), 8, "cannot create taken");
     anonymous.ok(&url, &format!("{restore} --tokens-file tokens.toml"));
+
     target.stop();
     target.launch_mut().args.push(format!("--set=security.tokens={}", anonymous.path("tokens.toml").display()));
     target.restart();
@@ -84,6 +94,7 @@ fn scheduled_backup_has_the_tokens() {
     let Team { setting, members: [ops, app] } = team(["ops", "app"]);
     let source = Server::start_with(&[&setting, &format!("--set=backup.to={}", ops.path("saved").display())]);
     super::schedule::wait_until(|| source.log().contains("created and verified"));
+
     let empty = Server::start();
     ops.ok(&empty.url(), "backup restore saved --tokens-file restored.toml");
     let target = Server::start_with(&[&format!("--set=security.tokens={}", ops.path("restored.toml").display())]);
@@ -96,6 +107,7 @@ fn cutover_copies_the_tokens() {
     let Team { setting, members: [ops, app] } = team(["ops", "app"]);
     let source = Server::start_with(&[&setting]);
     ops.ok(&source.url(), "set a=1");
+
     // The target's token file has only the first token.
     let file = fs::read_to_string(ops.path("tokens.toml")).unwrap();
     let mut tokens: toml::Table = file.parse().unwrap();
@@ -106,14 +118,17 @@ fn cutover_copies_the_tokens() {
 
     let cutover = ["mirror", "cutover", "--from", &source.url(), "--to", &nodes[0].url()].map(str::to_owned);
     assert_eq!(app.command().args(&cutover).output().unwrap().status.code(), Some(6));
+
     // A refused cut-over must not change the target's tokens.
     ops.ok(&nodes[0].url(), "set own=1");
     assert_eq!(ops.command().args(&cutover).output().unwrap().status.code(), Some(5));
     app.fails(&nodes[0].url(), "get a", 6, "token");
     ops.ok(&nodes[0].url(), "delete own");
+
     let change = "{\"kvd_export\":2}\n{\"change\":\"delete\",\"key\":\"a\"}\n{\"end\":true,\"items\":1}\n";
     fs::write(app.path("change.ndjson"), change).unwrap();
     app.fails(&source.url(), "import change.ndjson", 6, "");
+
     assert!(ops.command().args(&cutover).status().unwrap().success());
     assert_eq!(app.ok(&nodes[0].url(), "get a"), "1");
 }

@@ -19,7 +19,8 @@ pub(super) fn require_fit(client: &Client, estimate: &MemoryEstimate, limit_byte
         return Ok(());
     }
 
-    let (needed, limit) = (render::bytes(needed_bytes), render::bytes(limit_bytes));
+    let needed = render::bytes(needed_bytes);
+    let limit = render::bytes(limit_bytes);
     let error = anyhow!("the backup needs about {needed} of memory on one server, but memory.max is {limit}");
     Err(Failure::new(Exit::Limit, error)
         .hint("raise memory.max on all servers, or add --no-memory-check to try anyway"))
@@ -33,8 +34,8 @@ fn largest_share(client: &Client, estimate: &MemoryEstimate) -> Result<u64, Fail
     };
 
     let node_bytes = |node: u64| {
-        let placed = layout.partitions.iter().filter(|place| place.wanted.contains(&node));
-        placed.map(|place| estimate.partition_bytes(partitions, place.number)).sum()
+        let assigned = layout.partitions.iter().filter(|partition| partition.wanted.contains(&node));
+        assigned.map(|partition| estimate.partition_bytes(partitions, partition.number)).sum()
     };
     let key_bytes = layout.nodes.iter().map(|node| node_bytes(node.id)).max().unwrap_or(0);
     Ok(with_buffers(key_bytes, PARTITIONED_IMPORT_BYTES))

@@ -18,7 +18,9 @@ pub(super) const CHOOSE: &str = "`kvcli backup list` shows the backups, and --id
 
 pub(super) fn list(repository: &Repository, output: &mut Output) -> Result<(), Failure> {
     let entries = repository.list()?;
-    let (rows, out): (Vec<_>, _) = (entries.iter().map(BackupRow::of).collect(), &mut output.out);
+    let rows: Vec<_> = entries.iter().map(BackupRow::of).collect();
+
+    let out = &mut output.out;
     match output.view {
         View::Json => render::serialized(out, &rows)?,
         View::Ndjson => rows.iter().try_for_each(|row| render::serialized(out, row))?,
@@ -77,6 +79,7 @@ pub(super) fn newest(entries: Vec<Entry>, output: &mut Output) -> Result<Manifes
             State::Unreadable(error) => return Err(advised(error, CHOOSE)),
         }
     }
+
     Err(Failure::new(Exit::Missing, anyhow!("there is no complete backup in this location"))
         .hint("name the location that contains the backups' directories; --id selects one of them"))
 }
@@ -96,9 +99,10 @@ pub(super) fn check(
 
 /// Returns a progress bar for reading a backup's files.
 pub(super) fn progress(output: &Output, verb: &str, manifest: &Manifest) -> ProgressBar {
-    match output.shows_progress() {
-        true => bar(manifest.bytes(), &format!("{verb} {{bytes}}/{{total_bytes}}")),
-        false => ProgressBar::hidden(),
+    if output.shows_progress() {
+        bar(manifest.bytes(), &format!("{verb} {{bytes}}/{{total_bytes}}"))
+    } else {
+        ProgressBar::hidden()
     }
 }
 
@@ -107,22 +111,25 @@ pub(super) fn prune(repository: &Repository, output: &mut Output, arguments: &Pr
     if retention.keep == 0 && retention.store.is_none() {
         return Err(Failure::usage("--keep 0 would delete every backup").hint("select one store with --store"));
     }
+
     let entries = repository.list()?;
     warn_of_anomalies(&entries, output)?;
     if let Some(store) = retention.store.filter(|store| !entries.iter().any(|entry| store_of(entry) == Some(store))) {
         let error = anyhow!("there is no backup of the store `{}`", escape(store.as_bytes()));
         return Err(Failure::new(Exit::Missing, error).hint("`kvcli backup list` shows the store of each backup"));
     }
+
     let plan = retention.plan(&entries, SystemTime::now());
-    for manifest in plan.verify.iter().filter(|_| !arguments.dry_run) {
-        let advice = "nothing was deleted; if the backup is damaged, delete its files and create a new backup";
-        check(repository, output, manifest, None).map_err(|failure| advised(failure, advice))?;
-    }
-    for id in &plan.delete {
-        if !arguments.dry_run {
+    if !arguments.dry_run {
+        for manifest in &plan.verify {
+            let advice = "nothing was deleted; if the backup is damaged, delete its files and create a new backup";
+            check(repository, output, manifest, None).map_err(|failure| advised(failure, advice))?;
+        }
+        for id in &plan.delete {
             repository.remove(id)?;
         }
     }
+
     match output.view {
         View::Json => render::serialized(&mut output.out, &plan.delete)?,
         View::Ndjson => plan.delete.iter().try_for_each(|id| render::serialized(&mut output.out, id))?,

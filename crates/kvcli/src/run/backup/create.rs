@@ -33,14 +33,18 @@ pub(super) fn create(
 ) -> Result<(), Failure> {
     // A wrong address or token is reported at once, without retries.
     client.whoami()?;
-    let (backup, mut pauses) = (Backup { repository, client, reads, with_tokens }, PAUSES_S.into_iter());
+
+    let backup = Backup { repository, client, reads, with_tokens };
+    let mut pauses = PAUSES_S.into_iter();
     loop {
         let failure = match backup.attempt(output) {
             Ok(manifest) => return report(output, "created", &manifest),
             Err(Stopped::Permanently(failure)) => return Err(failure),
             Err(Stopped::Temporarily(failure)) => failure,
         };
-        let (Some(pause), Some(error)) = (pauses.next(), &failure.error) else { return Err(failure) };
+
+        let Some(pause) = pauses.next() else { return Err(failure) };
+        let Some(error) = &failure.error else { return Err(failure) };
         output.note(format_args!("{error:#}; starting again in {pause} s"))?;
         std::thread::sleep(Duration::from_secs(pause));
     }
@@ -55,9 +59,10 @@ enum Stopped {
 impl From<Error> for Stopped {
     fn from(error: Error) -> Stopped {
         // The server aborts an export with 410 if its memory runs low.
-        match error.is_retryable() || error.status() == Some(StatusCode::GONE) {
-            true => Stopped::Temporarily(error.into()),
-            false => Stopped::Permanently(error.into()),
+        if error.is_retryable() || error.status() == Some(StatusCode::GONE) {
+            Stopped::Temporarily(error.into())
+        } else {
+            Stopped::Permanently(error.into())
         }
     }
 }
@@ -84,13 +89,17 @@ impl Backup<'_> {
             let error = anyhow!("the export lacks the header Kvd-Store; connect to the server without a proxy");
             return Err(Stopped::Permanently(Failure::new(Exit::Server, error)));
         };
+
         let writer = self.repository.writer(Origin { store, revision: export.revision().0, tokens });
-        let progress = match output.shows_progress() {
-            true => styled(ProgressBar::no_length(), "{spinner} backed up {bytes}, {bytes_per_sec}, {elapsed}"),
-            false => ProgressBar::hidden(),
+        let progress = if output.shows_progress() {
+            styled(ProgressBar::no_length(), "{spinner} backed up {bytes}, {bytes_per_sec}, {elapsed}")
+        } else {
+            ProgressBar::hidden()
         };
-        let (id, written) = (writer.id().clone(), copy(export, writer, &progress));
+        let id = writer.id().clone();
+        let written = copy(export, writer, &progress);
         progress.finish_and_clear();
+
         // If the location rejects writes, it probably rejects this too, and the first error is the one to report.
         if written.is_err() && self.repository.remove(&id).is_err() {
             let note = output
@@ -106,7 +115,7 @@ impl Backup<'_> {
             Exit::NotReachable => Stopped::Temporarily(failure),
             _ => Stopped::Permanently(failure),
         })?;
-        Ok(Some(list.toml).filter(|_| !list.by_name.is_empty()))
+        Ok(if list.by_name.is_empty() { None } else { Some(list.toml) })
     }
 }
 

@@ -29,6 +29,7 @@ pub(super) fn run(
         return Err(Failure::usage("a backup always covers all databases")
             .hint("omit --db, or use `kvcli export` and `kvcli import` for a single database"));
     }
+
     match command {
         BackupCommand::Create { location, no_tokens } => {
             create::create(&open(location)?, &client(connect)?, output, global.read, !no_tokens)
@@ -59,7 +60,8 @@ fn report(output: &mut Output, verb: &str, manifest: &Manifest) -> Result<(), Fa
     match output.view {
         view if view.is_json() => render::serialized(&mut output.out, &BackupRow::complete(manifest))?,
         view if view.is_human_readable() => {
-            let (keys, size) = (super::count_of_keys(manifest.keys as usize), render::bytes(manifest.bytes()));
+            let keys = super::count_of_keys(manifest.keys as usize);
+            let size = render::bytes(manifest.bytes());
             let tokens = if manifest.origin.tokens.is_some() { "with" } else { "without" };
             writeln!(output.out, "{verb} backup {}: {keys}, {size}, {tokens} tokens", manifest.id)?;
         }

@@ -36,6 +36,7 @@ pub(super) fn restore(
     let Some(tokens) = prepared.map_err(|failure| advised(failure, "the store was not changed"))? else {
         return Ok(output.note("nothing was restored")?);
     };
+
     let writer = close(repository, client, output, &manifest, arguments.replace)?;
     let mut advice = format!(
         "the store is only partly restored: fix the cause, and repeat the command with --replace --id {}",
@@ -90,19 +91,23 @@ fn close(
         if replace { Ok(()) } else { require_empty(client) }
     };
 
-    let (before, is_admin) = (access_mode(client).map_err(unchanged)?, client.whoami()?.admin);
-    let Some(before) = before.filter(|_| is_admin) else {
+    let current_mode = access_mode(client).map_err(unchanged)?;
+    let is_admin = client.whoami()?.admin;
+    let replaceable_mode = if is_admin { current_mode } else { None };
+    let Some(previous_mode) = replaceable_mode else {
         let cause =
             if is_admin { "the server has no access modes" } else { "only an admin token can make it read-only" };
         output.warn(format_args!("other clients can write to the store during the restore, because {cause}"))?;
         return check_again().map(|()| None).map_err(unchanged);
     };
+
     // The name is unique, so that a delayed request of an earlier restore is refused.
     let name = format!("{RESTORE_WRITER_PREFIX}{:016x}", RandomState::new().hash_one(std::process::id()));
     let mode = AccessMode::read_only(format!("restoring backup {}", manifest.id)).with_writer(&name);
     client.set_access(&mode).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
+
     if let Err(failure) = check_again() {
-        client.set_access(&before).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
+        client.set_access(&previous_mode).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
         return Err(unchanged(failure));
     }
     Ok(Some(client.as_writer(name)))
@@ -132,7 +137,8 @@ fn prepare(
     if !caller.admin && (caller.databases.is_some() || !caller.write.contains(&String::new())) {
         return Err(Failure::new(Exit::NotAuthorised, anyhow!("a restore needs a token that may write all keys")));
     }
-    let tokens = manifest.origin.tokens.clone().filter(|_| !arguments.no_tokens).map(Tokens::parse);
+
+    let tokens = if arguments.no_tokens { None } else { manifest.origin.tokens.clone().map(Tokens::parse) };
     let invalid = || Failure::new(Exit::BadFile, anyhow!("the tokens in backup {} are invalid", manifest.id));
     let tokens = tokens.map(|tokens| tokens.ok_or_else(invalid)).transpose()?;
     let changes = match (&tokens, &arguments.tokens_file) {
@@ -140,10 +146,12 @@ fn prepare(
         (None, Some(_)) => return Err(Failure::usage("the backup has no tokens").hint("omit --tokens-file")),
         _ => Changes::default(),
     };
+
     access_mode(client)?;
     if !arguments.replace {
         require_empty(client)?;
     }
+
     let limits = client.info()?.limits;
     if limits.memory_policy.as_deref() == Some("evict") {
         output.warn("memory.policy is evict, so the store loses keys if the backup does not fit into memory.max")?;
@@ -153,7 +161,7 @@ fn prepare(
         output.warn(format_args!("these tokens become valid, even if they were revoked: {}", names.join(", ")))?;
     }
 
-    let limit_bytes = limits.memory_bytes_max.filter(|_| !arguments.no_memory_check);
+    let limit_bytes = if arguments.no_memory_check { None } else { limits.memory_bytes_max };
     let mut estimate = MemoryEstimate::default();
     catalog::check(repository, output, manifest, limit_bytes.and(Some(&mut estimate)))?;
     if let Some(limit_bytes) = limit_bytes {
@@ -213,7 +221,8 @@ fn clear(client: &Client, replace: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Like [`clear`], for a store that stays writable. A key then tells the store's schedule that a restore is incomplete.
+/// Like [`clear`], for a store that stays writable. Sets [`RESTORE_KEY`], which pauses the store's scheduled backups
+/// while the restore is incomplete.
 fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result<(), Failure> {
     // Database 0 is cleared first, because that deletes the mark.
     if replace {
@@ -221,8 +230,10 @@ fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result
     }
     client.set(RESTORE_KEY, manifest.id.to_string())?;
 
-    for (_, database) in databases(client).skip(1).filter(|_| replace) {
-        database.delete_all()?;
+    if replace {
+        for (_, database) in databases(client).skip(1) {
+            database.delete_all()?;
+        }
     }
     Ok(())
 }
@@ -230,20 +241,26 @@ fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result
 /// Imports the backup's keys.
 fn load(repository: &Repository, client: &Client, output: &Output, manifest: &Manifest) -> Result<(), Failure> {
     let evicted_before = client.stats()?.evicted;
-    let (progress, (sender, parts)) = (catalog::progress(output, "restoring", manifest), sync_channel(1));
-    let (fetched, (repository, manifest)) = (progress.clone(), (repository.clone(), manifest.clone()));
+    let progress = catalog::progress(output, "restoring", manifest);
+
+    let (sender, receiver) = sync_channel(1);
+    let fetch_progress = progress.clone();
+    let repository = repository.clone();
+    let manifest = manifest.clone();
     // The thread is not joined, because after an error the connection can keep the receiver alive.
     std::thread::spawn(move || {
         for (contents, part) in repository.parts(&manifest).zip(&manifest.parts) {
             let Ok(()) = sender.send(contents) else { break };
-            fetched.inc(part.bytes);
+            fetch_progress.inc(part.bytes);
         }
     });
-    let (import, parts) =
-        (Import { format: Format::Cbor, ..Import::default() }, Parts { parts, current: Cursor::default() });
+
+    let import = Import { format: Format::Cbor, ..Import::default() };
+    let parts = Parts { parts: receiver, current: Cursor::default() };
     let imported = client.all_databases().import(import, parts);
     progress.finish_and_clear();
     imported.map_err(|error| super::memory_full(&error).unwrap_or_else(|| error.into()))?;
+
     match client.stats()?.evicted.saturating_sub(evicted_before) {
         0 => Ok(()),
         keys => {

@@ -43,6 +43,7 @@ impl Tokens {
                 written => written,
             }
         };
+
         write().map_err(|error: io::Error| {
             Failure::new(Exit::BadFile, anyhow!("cannot create {}: {error}", path.display()))
         })
@@ -59,6 +60,7 @@ pub(crate) fn current(client: &Client) -> Result<Tokens, Failure> {
         let error = anyhow!("the server cannot reach a quorum, so its tokens may be out of date");
         return Err(Failure::new(Exit::NotReachable, error));
     }
+
     Tokens::parse(list.toml)
         .ok_or_else(|| Failure::new(Exit::Server, anyhow!("the server's list of tokens is invalid")))
 }
@@ -77,6 +79,7 @@ impl Changes {
         if current.by_name == wanted.by_name {
             return Ok(Changes::default());
         }
+
         let changes = Changes::between(&current.by_name, &wanted.by_name, caller);
         let obstacle = match client.cluster()?.member {
             _ if current.by_name.is_empty() => "this store does not require tokens",
@@ -96,8 +99,11 @@ impl Changes {
         let is_kept = |name: &str| name == ADMIN || Some(name) == caller;
         // Two tokens cannot have the same secret, so a kept token also excludes a renamed copy of itself.
         let collides = |name: &str, token: &Value| {
-            current.iter().any(|(own, kept)| is_kept(own) && (own == name || kept.get("sha256") == token.get("sha256")))
+            current.iter().any(|(kept_name, kept)| {
+                is_kept(kept_name) && (kept_name == name || kept.get("sha256") == token.get("sha256"))
+            })
         };
+
         let revoke = current.iter().filter(|(name, token)| !is_kept(name) && wanted.get(*name) != Some(token));
         let create = wanted.iter().filter(|(name, token)| !collides(name, token) && current.get(*name) != Some(token));
         Changes {

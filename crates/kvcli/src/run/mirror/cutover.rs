@@ -47,12 +47,14 @@ pub(super) fn cutover(
     let to = connect(global, "--to", &arguments.to)?;
     let mut target = Target::new(async_client(&to)?);
     let Some(from) = &arguments.from else { return executor.run(force(&mut target, output)) };
+
     let from = connect(global, "--from", from)?;
     let source = async_client(&from)?;
     let reason = executor.run(reason(target.client()))?;
     if arguments.abort {
         return executor.run(abort(&source, &mut target, &reason, output));
     }
+
     if executor.run(is_complete(&source, target.client()))? {
         return Ok(output.note("the cut-over is already complete")?);
     }
@@ -83,13 +85,15 @@ pub(super) fn cutover(
             )?;
         }
     }
+
     let copied = token_changes(&from, &to, arguments).and_then(|changes| changes.apply(&to));
     copied.and_then(|()| executor.run(open(target.client()))).map_err(|failure| {
         advised(failure, "the source is read-only, and the target has all its keys: repeat the command")
     })?;
+
     let pause = closed_at.map(|at| format!("; writes were paused for {:.2} s", at.elapsed().as_secs_f64()));
-    Ok(output
-        .note(format_args!("the target accepts writes, and the source is read-only{}", pause.unwrap_or_default()))?)
+    let pause = pause.unwrap_or_default();
+    Ok(output.note(format_args!("the target accepts writes, and the source is read-only{pause}"))?)
 }
 
 /// Returns the reason for closing a source. It names the target, so that a cut-over recognises its own change.
@@ -107,10 +111,10 @@ pub(super) async fn is_complete(source: &Client, target: &Client) -> Result<bool
 
 /// Fails if the source's access mode belongs to a restore, a mirror or another cut-over. Replacing that mode could leave two
 /// stores writable.
-async fn require_closable(source: &Client, own_reason: &str) -> Result<(), Stopped> {
+async fn require_closable(source: &Client, expected_reason: &str) -> Result<(), Stopped> {
     let is_foreign = |mode: &AccessMode| {
         mode.writer.is_some()
-            || mode.reason.as_ref().is_some_and(|reason| reason.starts_with(REASON_PREFIX) && reason != own_reason)
+            || mode.reason.as_ref().is_some_and(|reason| reason.starts_with(REASON_PREFIX) && reason != expected_reason)
     };
     let Some(mode) = access_mode(source).await?.filter(is_foreign) else { return Ok(()) };
     let advice = "check --from, which must name the store that clients write to";
@@ -125,24 +129,29 @@ async fn finish(
     closed_at: &mut Option<Instant>,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (mut backoff, mut attempts) = (Backoff::new(), 0);
+    let mut backoff = Backoff::new();
+    let mut attempts = 0;
     loop {
         let attempt = async {
             let mut session = Session::start(source, target, Phase::Cutover, output).await?;
             while closed_at.is_none() {
-                let (position, begun) = (source.recent_position().await?, Instant::now());
+                let position = source.recent_position().await?;
+                let started_at = Instant::now();
                 session.reach(&position).await?;
-                *closed_at = (begun.elapsed() <= CATCH_UP_MAX).then(Instant::now);
+                *closed_at = (started_at.elapsed() <= CATCH_UP_MAX).then(Instant::now);
             }
+
             require_closable(source, reason).await?;
             // Only a completed change of the mode proves that no write is in flight, so each attempt repeats it.
             source.set_access(&AccessMode::read_only(reason)).await?;
             session.reach(&source.exact_position().await?).await?;
+
             // Storing the position first proves that the target has not lost earlier writes.
             session.save([].iter()).await?;
             session.target.state.phase = Phase::Final;
             session.target.save().await
         };
+
         attempts += 1;
         match attempt.await {
             Err(Stopped::Temporarily(failure)) if attempts < ATTEMPTS_MAX => backoff.wait(&failure, output).await?,
@@ -186,6 +195,7 @@ async fn abort(source: &Client, target: &mut Target, reason: &str, output: &mut 
     if require_mirror(target.client()).await?.phase == Phase::Running {
         return Ok(output.note("no cut-over is in progress")?);
     }
+
     let mut claim = match target.claim(Some(&source.info().await?.epoch), Phase::Cutover).await {
         Err(Stopped::CutOver) => {
             return Err(Failure::new(Exit::Conflict, anyhow!("the target may already have accepted writes"))
@@ -193,6 +203,7 @@ async fn abort(source: &Client, target: &mut Target, reason: &str, output: &mut 
         }
         claim => claim?,
     };
+
     if access_mode(source).await?.is_none_or(|mode| mode.reason.as_deref() == Some(reason)) {
         source.set_access(&AccessMode::read_write()).await?;
     }
@@ -210,10 +221,13 @@ async fn force(target: &mut Target, output: &mut Output) -> Result<(), Failure> 
         )
         .hint("restore a backup instead; to use the incomplete copy anyway, run `kvcli access read-write` on it"));
     }
+
     if state.phase != Phase::Final {
         let mut claim = target.claim(None, Phase::Final).await?;
         let mut deletes = Lines::default();
-        claim.state.uncertain.iter().for_each(|name| deletes.delete(&staging_key(name)));
+        for name in &claim.state.uncertain {
+            deletes.delete(&staging_key(name));
+        }
         claim.write(deletes).await?;
 
         if claim.state.position.is_none() {
@@ -222,6 +236,7 @@ async fn force(target: &mut Target, output: &mut Output) -> Result<(), Failure> 
             output.warn("the mirror was editing or copying collections, which may be missing or out of date")?;
         }
     }
+
     open(target.client()).await?;
     Ok(output.warn("the target accepts writes; keep clients away from the source, which may accept writes too")?)
 }

@@ -43,10 +43,12 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
         return Err(Failure::usage("a mirror covers all databases of the stores in --from and --to")
             .hint("omit --url, --profile, --db and --read"));
     }
+
     let executor = Executor::new()?;
     match command {
         MirrorCommand::Run { from, to } => {
-            let (source, target) = (connect(global, "--from", from)?, connect(global, "--to", to)?);
+            let source = connect(global, "--from", from)?;
+            let target = connect(global, "--to", to)?;
             executor.run(follow(&async_client(&source)?, Target::new(async_client(&target)?), output))
         }
         MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
@@ -116,6 +118,7 @@ impl From<Error> for Stopped {
         if let Some(failure) = memory_full(&error) {
             return Stopped::Permanently(failure);
         }
+
         let is_temporary = error.is_retryable()
             || error.outcome_is_unknown()
             || error.status() == Some(StatusCode::GONE)
@@ -171,6 +174,7 @@ async fn check_pair(source: &Client, target: &Client) -> Result<(), Failure> {
             .hint("start the target with an empty data directory"));
     }
     target::require_no_eviction(target).await?;
+
     match source.recent_position().await {
         Err(error) if error.status() == Some(StatusCode::BAD_REQUEST) => {
             Err(Failure::usage("the source is too old for a mirror").hint("upgrade the source first"))
@@ -185,6 +189,7 @@ async fn follow(source: &Client, mut target: Target, output: &mut Output) -> Res
         return Ok(output.note("there is nothing to mirror, because the cut-over to this target is complete")?);
     }
     check_pair(source, target.client()).await?;
+
     let mut backoff = Backoff::new();
     loop {
         let following = async {
@@ -194,6 +199,7 @@ async fn follow(source: &Client, mut target: Target, output: &mut Output) -> Res
                 backoff = Backoff::new();
             }
         };
+
         let Err::<std::convert::Infallible, _>(stopped) = following.await;
         match stopped {
             // The failure is only a symptom, and the next session reports who has taken over.
@@ -213,6 +219,7 @@ async fn status(target: &Client, output: &mut Output) -> Result<(), Failure> {
         let error = anyhow!("this store is not the target of a mirror, or its cut-over is complete");
         return Err(Failure::new(Exit::Missing, error));
     };
+
     let phase = match state.phase {
         Phase::Running if state.position.is_none() => "copying",
         Phase::Running => "following",
@@ -220,10 +227,12 @@ async fn status(target: &Client, output: &mut Output) -> Result<(), Failure> {
     };
     let lag_ms = state.synced_at_ms.map(|at_ms| now_ms().saturating_sub(at_ms));
     let lag_commits = lag_ms.map(|_| state.commits_behind);
+
     if output.view.is_json() {
         let document = json!({"state": phase, "source": state.source, "lag_ms": lag_ms, "lag_commits": lag_commits});
         return Ok(render::serialized(&mut output.out, &document)?);
     }
+
     writeln!(output.out, "state {phase}\nsource {}", state.source)?;
     if let Some((ms, commits)) = lag_ms.zip(lag_commits) {
         writeln!(output.out, "lag_ms {ms}\nlag_commits {commits}")?;

@@ -57,9 +57,10 @@ struct Plan {
 }
 
 fn progress(output: &Output, template: &str) -> ProgressBar {
-    match output.shows_progress() {
-        true => styled(ProgressBar::no_length().with_finish(ProgressFinish::AndClear), template),
-        false => ProgressBar::hidden(),
+    if output.shows_progress() {
+        styled(ProgressBar::no_length().with_finish(ProgressFinish::AndClear), template)
+    } else {
+        ProgressBar::hidden()
     }
 }
 
@@ -73,6 +74,7 @@ impl<'a> Session<'a> {
     ) -> Result<Session<'a>, Stopped> {
         let info = source.info().await?;
         let mut target = target.claim(Some(&info.epoch), phase).await?;
+
         let resumed = match target.state.position.as_deref().and_then(Position::parse) {
             None => None,
             Some(position) => match source.changes(&position).await {
@@ -132,6 +134,7 @@ impl<'a> Session<'a> {
             self.target.save().await?;
             return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, anyhow!(CHANGES_LOST))));
         };
+
         let plan = self.plan(&batch.text)?;
         self.apply(plan).await?;
         if let Some(position) = batch.position {
@@ -139,6 +142,7 @@ impl<'a> Session<'a> {
             self.stale_until.take_if(|end| position.behind(end) == 0);
             self.position = position;
         }
+
         // An export scans the source, so one export serves all keys that went missing while the mirror was behind.
         if batch.is_last && !self.missing.is_empty() {
             self.copy_missing().await?;
@@ -153,13 +157,15 @@ impl<'a> Session<'a> {
         let mut plan = Plan::default();
         for line in commits.lines() {
             let commit = Commit::parse(line)?;
-            let (partition, revision) = (commit.partition, commit.revision);
+            let partition = commit.partition;
+            let revision = commit.revision;
             for record in commit.records() {
                 let head = Head::parse(record)?;
                 let Some(name) = head.name()? else {
                     plan.cleared.insert(head.db);
                     continue;
                 };
+
                 let is_copied = self.ahead.get(&name).is_some_and(|at| at.includes(partition, revision));
                 if is_copied || self.missing.contains(&name) || name.is_state_key() {
                     continue;
@@ -169,6 +175,7 @@ impl<'a> Session<'a> {
                     self.missing.insert(name);
                     continue;
                 }
+
                 plan.lines.push(record);
                 let is_delete = head.change == Some(Change::Delete);
                 plan.deletes += u64::from(is_delete);
@@ -183,17 +190,21 @@ impl<'a> Session<'a> {
     async fn apply(&mut self, Plan { lines, deletes, edited, cleared }: Plan) -> Result<(), Stopped> {
         if lines.items > 0 {
             self.save(edited.keys()).await?;
+
             // Deletes count as skipped, and so do edits that did not fit, which delete their collection.
             if self.target.write(lines).await?.skipped > deletes {
                 let now_ms = now_ms();
                 let alive = edited.into_iter().filter(|(_, expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms));
                 let mut by_database = BTreeMap::<u8, Vec<_>>::new();
-                alive.for_each(|(name, _)| by_database.entry(name.db).or_default().push(name.key));
+                for (name, _) in alive {
+                    by_database.entry(name.db).or_default().push(name.key);
+                }
                 for (db, keys) in by_database {
                     self.missing.extend(absent(&self.target.client, db, keys).await?);
                 }
             }
         }
+
         for db in cleared {
             delete_surplus(self.source, &mut self.target, db).await?;
         }
@@ -203,7 +214,7 @@ impl<'a> Session<'a> {
     /// Stores the position. `editing` names the collections that are about to be edited.
     pub(super) async fn save(&mut self, editing: impl Iterator<Item = &Name>) -> Result<(), Stopped> {
         let state = &mut self.target.state;
-        // Another session could not tell which collections are stale, so it must copy all keys.
+        // Another session cannot determine which collections are stale, so it must copy all keys.
         state.position = self.stale_until.is_none().then(|| self.position.to_string());
         state.uncertain = editing.cloned().chain(self.missing.iter().chain(self.ahead.keys()).cloned()).collect();
         self.target.save().await
@@ -212,12 +223,14 @@ impl<'a> Session<'a> {
     async fn copy_missing(&mut self) -> Result<(), Stopped> {
         self.save([].iter()).await?;
         let names: Vec<Name> = self.missing.iter().cloned().collect();
+
         for names in names.chunks(names.len().div_ceil(EXPORTS_MAX)) {
             let first = &names[0].key;
             // A prefix with a hash tag would select one partition, and the export's position would lack the others.
             let is_shared =
                 |at: &usize| first[*at] != b'{' && names.iter().all(|name| name.key.get(*at) == Some(&first[*at]));
             let prefix = first[..(0..first.len().min(1_024)).take_while(is_shared).count()].to_vec();
+
             let options = ExportOptions { prefix, format: Format::Json, ..ExportOptions::default() };
             let export = self.source.all_databases().export(options).await?;
             require_same(self.source, &self.target).await?;
@@ -228,11 +241,16 @@ impl<'a> Session<'a> {
 
             // An interrupted copy may have left staging keys.
             let mut deletes = Lines::default();
-            absent.iter().for_each(|name| deletes.delete(name));
-            names.iter().for_each(|name| deletes.delete(&staging_key(name)));
+            for name in &absent {
+                deletes.delete(name);
+            }
+            for name in names {
+                deletes.delete(&staging_key(name));
+            }
             self.target.write(deletes).await?;
             self.ahead.extend(names.iter().map(|name| (name.clone(), copied_at.clone())));
         }
+
         self.missing.clear();
         self.ahead.retain(|_, copied_at| self.position.behind(copied_at) > 0);
         Ok(())
@@ -240,21 +258,25 @@ impl<'a> Session<'a> {
 
     /// Measures the lag, and stores it with the position.
     async fn probe(&mut self) -> Result<(), Stopped> {
-        let (asked_at_ms, newest) = (now_ms(), self.source.recent_position().await?);
+        let probed_at_ms = now_ms();
+        let newest = self.source.recent_position().await?;
         self.check_evictions().await?;
         require_same(self.source, &self.target).await?;
+
         let behind = self.position.behind(&newest);
-        self.probes.push_back((asked_at_ms, newest));
+        self.probes.push_back((probed_at_ms, newest));
         while self.probes.front().is_some_and(|(_, position)| self.has_reached(position)) {
             self.target.state.synced_at_ms = self.probes.pop_front().map(|(at_ms, _)| at_ms);
         }
         self.target.state.commits_behind = behind;
+
         self.progress.set_message(match self.target.state.synced_at_ms {
             Some(at_ms) => {
-                format!("{behind} commits and {:.1} s behind", asked_at_ms.saturating_sub(at_ms) as f64 / 1e3)
+                format!("{behind} commits and {:.1} s behind", probed_at_ms.saturating_sub(at_ms) as f64 / 1e3)
             }
             None => format!("{behind} commits behind"),
         });
+
         self.save([].iter()).await?;
         self.probed_at = Some(Instant::now());
         Ok(())
@@ -264,7 +286,8 @@ impl<'a> Session<'a> {
     async fn check_evictions(&mut self) -> Result<(), Stopped> {
         let checked = require_no_eviction(&self.target.client).await;
         if let Err(Stopped::Permanently(_)) = checked {
-            (self.target.state.position, self.target.state.synced_at_ms) = (None, None);
+            self.target.state.position = None;
+            self.target.state.synced_at_ms = None;
             self.target.save().await?;
         }
         checked
@@ -293,19 +316,24 @@ async fn copy_all(
     target.state.position = None;
     target.state.uncertain.clear();
     target.save().await?;
+
     let export =
         source.all_databases().export(ExportOptions { format: Format::Json, ..ExportOptions::default() }).await?;
     let position = export.position().clone();
     let spool = Spool::start(source.changes(&position).await?)?;
     require_same(source, target).await?;
+
     let progress = progress(output, "{spinner} copied {bytes}, {bytes_per_sec}, {elapsed}");
     let counter = progress.clone();
     let count = move |bytes| counter.inc(bytes as u64);
     let written = copy(RecordReader::new(export), Selection::All { replaces }, target, count).await;
     progress.finish_and_clear();
     written?;
-    for (db, _) in databases(source).filter(|_| replaces) {
-        delete_surplus(source, target, db).await?;
+
+    if replaces {
+        for (db, _) in databases(source) {
+            delete_surplus(source, target, db).await?;
+        }
     }
     Ok((spool, position))
 }
@@ -318,11 +346,12 @@ async fn delete_surplus(source: &Client, target: &mut Claim, db: u8) -> Result<(
     while let Some(page) = pages.next_page().await? {
         let keys = page.items.iter().map(|item| item.key.as_bytes().to_vec()).collect();
         let mut deletes = Lines::default();
-        absent(source, db, keys)
-            .await?
-            .iter()
-            .filter(|name| !name.is_state_key())
-            .for_each(|name| deletes.delete(name));
+        for name in absent(source, db, keys).await? {
+            if !name.is_state_key() {
+                deletes.delete(&name);
+            }
+        }
+
         if deletes.items > 0 {
             require_same(source, target).await?;
             target.write(deletes).await?;

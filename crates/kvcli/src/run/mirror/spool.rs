@@ -54,9 +54,10 @@ impl Spool {
         let file = tempfile::tempfile().map_err(file_error)?;
         let queue = Queue { file, taken: 0, written: 0, closed: VecDeque::new(), open: None, end: None };
         let shared = Rc::new((RefCell::new(queue), Notify::new()));
-        let own = Rc::clone(&shared);
+
+        let task_shared = Rc::clone(&shared);
         let task = tokio::task::spawn_local(async move {
-            let (queue, has_changed) = &*own;
+            let (queue, has_changed) = &*task_shared;
             while queue.borrow().end.is_none() {
                 let next = changes.next().await;
                 let mut queue = queue.borrow_mut();
@@ -104,6 +105,7 @@ impl Queue {
             self.file.write_all_at(line.as_bytes(), self.written)?;
             self.written += line.len() as u64;
         }
+
         self.open = Some(position);
         if self.written - self.closed.back().map_or(self.taken, |(end, _)| *end) >= BATCH_BYTES {
             self.closed.extend(self.open.take().map(|position| (self.written, position)));
@@ -116,13 +118,16 @@ impl Queue {
             Some((end, position)) => (end, Some(position)),
             None => (self.written, self.open.take()),
         };
+
         let mut bytes = vec![0; (end - self.taken) as usize];
         self.file.read_exact_at(&mut bytes, self.taken)?;
         self.taken = end;
+
         let is_last = self.taken == self.written;
         if is_last && self.written >= BATCH_BYTES {
             self.file.set_len(0)?;
-            (self.taken, self.written) = (0, 0);
+            self.taken = 0;
+            self.written = 0;
         }
         Ok(Batch { text: String::from_utf8(bytes).map_err(io::Error::other)?, position, is_last })
     }

@@ -106,7 +106,8 @@ pub(super) fn databases(client: &Client) -> impl Iterator<Item = (u8, Client)> {
 
 /// Returns the keys that do not exist in a database. The check works for values of every type.
 pub(super) async fn absent(client: &Client, db: u8, keys: Vec<Vec<u8>>) -> Result<Vec<Name>, Error> {
-    let (client, mut names) = (client.database(db).expect("the database number is valid"), Vec::new());
+    let client = client.database(db).expect("the database number is valid");
+    let mut names = Vec::new();
     for keys in keys.chunks(500) {
         let checks = keys.iter().fold(Txn::new(), |txn, key| txn.check(key, Condition::Exists));
         let failed = client.transaction(&checks.otherwise()).await?.failed_checks;
@@ -127,13 +128,14 @@ impl Target {
 
     /// Returns whether the target is known to have been taken from this process.
     pub(super) async fn is_displaced(&self) -> bool {
-        let is_own = |mode: AccessMode| mode.writer.is_some_and(|writer| writer.starts_with(&self.identity));
-        self.has_claimed && self.client.access().await.is_ok_and(|mode| !is_own(mode))
+        let is_writer = |mode: AccessMode| mode.writer.is_some_and(|writer| writer.starts_with(&self.identity));
+        self.has_claimed && self.client.access().await.is_ok_and(|mode| !is_writer(mode))
     }
 
     /// Makes this process the only writer of the target. `source` is the epoch that the state must name, if it is known.
     pub(super) async fn claim(&mut self, source: Option<&str>, phase: Phase) -> Result<Claim, Stopped> {
-        let (access, found) = (access_mode(&self.client).await?, read_state(&self.client).await?);
+        let access = access_mode(&self.client).await?;
+        let found = read_state(&self.client).await?;
         self.check_state(found.as_ref().map(|(state, _)| state), source, phase).await?;
         self.check_access(access.as_ref(), found.is_some(), phase)?;
 
@@ -141,6 +143,7 @@ impl Target {
         let suffix = if phase == Phase::Running { "" } else { CUTOVER_SUFFIX };
         let writer = format!("{}{}{suffix}", self.identity, self.claims);
         self.client.set_access(&AccessMode::read_only(REASON).with_writer(&writer)).await?;
+
         // Other writers were active until now, so the first check has proved nothing.
         let stored = read_state(&self.client).await?;
         if let Err(stopped) = self.check_state(stored.as_ref().map(|(state, _)| state), source, phase).await {
@@ -150,6 +153,7 @@ impl Target {
             }
             return Err(stopped);
         }
+
         let (state, stored) = stored.unzip();
         let state = state.unwrap_or_else(|| State {
             source: source.unwrap_or_default().to_owned(),
@@ -166,6 +170,7 @@ impl Target {
             stored,
             can_rename: Rc::clone(&self.can_rename),
         };
+
         claim.save().await?;
         self.has_claimed = true;
         Ok(claim)
@@ -190,14 +195,16 @@ impl Target {
 
     fn check_access(&self, access: Option<&AccessMode>, has_state: bool, phase: Phase) -> Result<(), Stopped> {
         let Some(access) = access else { return Ok(()) };
+
         match access.writer.as_deref() {
             Some(writer) if writer.starts_with(&self.identity) => Ok(()),
             // A displaced mirror stops. A displaced cut-over takes the target back, which makes the mirror stop.
             Some(writer) if writer.starts_with(MIRROR_WRITER_PREFIX) && self.has_claimed && phase == Phase::Running => {
-                Err(match writer.ends_with(CUTOVER_SUFFIX) {
-                    true => Stopped::CutOver,
-                    false => Stopped::conflict("another mirror has taken over the target", "see `kvcli mirror status`"),
-                })
+                if writer.ends_with(CUTOVER_SUFFIX) {
+                    Err(Stopped::CutOver)
+                } else {
+                    Err(Stopped::conflict("another mirror has taken over the target", "see `kvcli mirror status`"))
+                }
             }
             Some(writer) if writer.starts_with(MIRROR_WRITER_PREFIX) => Ok(()),
             _ if has_state => Err(Stopped::conflict(
@@ -269,6 +276,7 @@ impl Claim {
             }))
         });
         let body = stream::iter([Ok(start)]).chain(rest);
+
         let import = Import { format: Format::Json, ..Import::default() };
         Ok(self.client.all_databases().import(import, body.inspect_ok(move |bytes| progress(bytes.len()))).await?)
     }

@@ -54,8 +54,9 @@ pub(super) async fn verify(source: &Client, target: &Client, output: &mut Output
 
     let mut comparison = compare(source, target).await?;
     if let Some((spool, position)) = changes {
-        let uncertain = state.iter().flat_map(|state| &state.uncertain);
-        uncertain.for_each(|name| comparison.excuse(name));
+        for name in state.iter().flat_map(|state| &state.uncertain) {
+            comparison.excuse(name);
+        }
         comparison.excuse_changes(&spool, position, &source.exact_position().await?).await?;
     }
 
@@ -136,8 +137,10 @@ impl Digest {
         let fields: Map<String, Value> = serde_json::from_slice(record)?;
         let is_unordered = matches!(fields.get("type").and_then(Value::as_str), Some("hash" | "set"));
 
-        for name in ["type", "value", "value_b64", "content_type"].into_iter().filter(|_| part == 0) {
-            fields.get(name).hash(&mut self.fields);
+        if part == 0 {
+            for name in ["type", "value", "value_b64", "content_type"] {
+                fields.get(name).hash(&mut self.fields);
+            }
         }
 
         let arrays = ["members", "state"].into_iter().filter_map(|name| fields.get(name)?.as_array());
@@ -166,8 +169,8 @@ impl Item {
 
     fn equals(&self, other: &Item) -> bool {
         let expire_together = match (self.expires_at_ms, other.expires_at_ms) {
-            (Some(own), Some(other)) => own.abs_diff(other) <= EXPIRY_SLACK_MS,
-            (own, other) => own == other,
+            (Some(expiry), Some(other_expiry)) => expiry.abs_diff(other_expiry) <= EXPIRY_SLACK_MS,
+            (expiry, other_expiry) => expiry == other_expiry,
         };
         self.digest == other.digest && expire_together
     }
