@@ -75,6 +75,16 @@ pipeline_resp() {
 value=$(printf 'v%.0s' {1..64})
 get_resp() { pipeline_resp "$1" $'*2\r\n$3\r\nGET\r\n$8\r\nkey:0000\r\n' $'$64\r\n'"$value"$'\r\n'; }
 set_resp() { pipeline_resp "$1" $'*3\r\n$3\r\nSET\r\n$8\r\nkey:0000\r\n$64\r\n'"$value"$'\r\n' $'+OK\r\n'; }
+# Sends the command $2, $3.. in pipelines of 16, and expects the reply $1 once the command has run once.
+repeat_command() {
+    local request="*$(($# - 1))"$'\r\n' word
+    for word in "${@:2}"; do request+="\$${#word}"$'\r\n'"$word"$'\r\n'; done
+    connect_resp
+    printf %s "$request" >&3
+    read -r <&3
+    exec 3>&-
+    pipeline_resp 16 "$request" "$1"$'\r\n'
+}
 put() { ask --request PUT --data "$value" "$url/v1/keys/key:[0000-0999]"; }
 mget() { ask --json "{\"keys\":[$(printf '"key:%04d",' {0..98})\"key:0099\"]}" "$url/v1/mget#[1-1000]"; }
 mset() {
@@ -104,3 +114,6 @@ count "RESP GET" get_resp 1
 count "RESP GET, 16 in one write" get_resp 16
 count "RESP SET" set_resp 1
 count "RESP SET, 16 in one write" set_resp 16
+count "HSET, 16 in one write" repeat_command :0 HSET hash field "$value"
+count "SETBIT, 16 in one write" repeat_command :1 SETBIT bits 100 1
+count "EVAL, 16 in one write" repeat_command +OK EVAL "return redis.call('SET', KEYS[1], ARGV[1])" 1 key:0000 "$value"
