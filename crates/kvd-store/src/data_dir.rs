@@ -17,6 +17,9 @@ pub(crate) const FORMING_FILE: &str = "cluster.forming";
 /// The file that holds the access mode of a read-only standalone server.
 pub(crate) const READ_ONLY_FILE: &str = "read-only";
 
+/// The file that holds the newest timelines of a standalone server.
+pub(crate) const TIMELINES_FILE: &str = "timelines";
+
 /// The directory to which a rejoining member moves its old data. Only the data from the most recent rejoin is kept.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 

@@ -120,3 +120,24 @@ fn watch_detects_the_fork_of_a_cluster() {
 fn watch_detects_the_fork_of_a_partitioned_store() {
     watch_resumes_after_a_restart_but_not_after_a_fork(&mut Nodes::start(2, 1)[0]);
 }
+
+#[test]
+fn mirror_detects_a_fork_that_has_restarted_at_the_mirrors_revision() {
+    let operator = Operator::new();
+    let mut source = Server::start();
+    let target = Server::start();
+    let copy = operator.path("copy");
+    save_directory(&mut source, &copy);
+
+    write_keys(&source, "lost", 50);
+    let mirror = operator.start_mirror(&source.url(), &target.url());
+    operator.wait_for_mirror(&target.url());
+    drop(mirror);
+
+    fork(&mut source, &copy);
+    source.stop();
+    source.restart();
+
+    operator.mirror(&format!("cutover --from {} --to {}", source.url(), target.url()), 0, "another history");
+    operator.assert_equal(&source.url(), &target.url());
+}

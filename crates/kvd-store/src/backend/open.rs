@@ -15,12 +15,13 @@ use tracing::{info, warn};
 
 use super::Backend;
 use crate::damage::explain_damage;
-use crate::data_dir::{PARTITIONS_DIR, has_file};
+use crate::data_dir::{PARTITIONS_DIR, TIMELINES_FILE, has_file};
 use crate::local::access_file::AccessFile;
 use crate::local::clock::Clock;
 use crate::local::recovery::{Progress, log_recovery, recover_engine};
 use crate::local::settings::{engine_config, options};
 use crate::local::storage::Storage;
+use crate::local::timeline_file;
 use crate::partitioned::directory::init_first_node;
 use crate::partitioned::node::Node;
 use crate::replicated::bootstrap::{MemberOpener, NODES_SEGMENT_BYTES, init_cluster, refuse_wiped_member};
@@ -159,8 +160,14 @@ impl Backend {
         }
 
         let access_file = AccessFile::load(&config.data_dir, &engine)?;
+        let loaded_timelines = timeline_file::load(&config.data_dir, &engine);
         let storage =
             Storage { written_ms: report.now_ms, access_file, ..Storage::new(config, engine, clock, buffers.clone()) };
+        // The server must also start on a full disk.
+        if let Err(error) = loaded_timelines.and(timeline_file::save(&config.data_dir, &storage.engine)) {
+            warn!("cannot update {TIMELINES_FILE} in {dir}, so watches may not resume after the next restart: {error}");
+        }
+
         let warnings = log_recovery(&report, &storage, started.elapsed());
         Ok(Backend::standalone(config, storage, warnings))
     }

@@ -7,7 +7,7 @@
 //! | `settings`, `recovery` | Configuring the engine, and loading it from disk |
 //! | `transactions`, `optimistic` | Open transactions, and the transactions of scripts |
 //! | `export`, `import`, `delete_prefix` | Bulk operations |
-//! | `access_file` | The stored access mode of a standalone server |
+//! | `access_file`, `timeline_file` | The stored access mode and timelines of a standalone server |
 //! | `tickets` | The blocked clients of a partition's replica |
 //! | `visibility_wait` | Waiting until a commit is visible |
 //! | `threads`, `helper` | Starting and stopping `background`, `flusher` and `snapshots` |
@@ -34,6 +34,7 @@ pub(crate) mod snapshots;
 pub(crate) mod storage;
 pub(crate) mod threads;
 pub(crate) mod tickets;
+pub(crate) mod timeline_file;
 pub(crate) mod transactions;
 pub(crate) mod visibility_wait;
 mod watch_loader;
