@@ -91,7 +91,7 @@ fn server_keeps_its_newest_backups_and_a_new_store_leaves_them_alone() {
 #[test]
 fn first_data_is_backed_up_without_waiting_for_the_interval() {
     let operator = Operator::new();
-    let mut server = Server::start_with(&[&location(&operator)]);
+    let mut server = Server::start_with(&[&location(&operator), "--set=backup.keep=1"]);
     wait_until(|| key_counts(&operator, "saved") == [0]);
 
     // The schedule has no state of its own, so it must still be waiting for data after a restart.
@@ -99,6 +99,10 @@ fn first_data_is_backed_up_without_waiting_for_the_interval() {
     server.restart();
     operator.ok(&server.url(), "set a=1 b=2 --db 3");
     wait_until(|| key_counts(&operator, "saved") == [0, 2]);
+
+    // The early backup has pruned nothing, although `keep` is 1.
+    server.stop();
+    assert_eq!(key_counts(&operator, "saved"), [0, 2]);
 }
 
 #[test]

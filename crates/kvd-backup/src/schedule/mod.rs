@@ -259,7 +259,8 @@ impl Scheduler<'_> {
             return Ok(schedule.interval / 2);
         }
 
-        if let Some(pause) = newest.and_then(|backup| schedule.time_until_due(backup.start)) {
+        let time_until_due = newest.and_then(|backup| schedule.time_until_due(backup.start));
+        if let Some(pause) = time_until_due {
             let recent = backups.iter().filter(|backup| schedule.time_until_due(backup.start).is_some());
             let awaits_data = newest.is_some_and(|backup| backup.keys == 0) && recent.count() < RECENT_BACKUPS_MAX;
 
@@ -280,8 +281,12 @@ impl Scheduler<'_> {
         schedule.set_last_success(Some(manifest.id.time()));
         info!("created and verified backup {} with {} keys", manifest.id, manifest.keys);
 
+        // An early backup must not displace the last backup from before an accidental flush any sooner.
+        let is_early = time_until_due.is_some();
+        let pruned = if is_early { Ok(()) } else { self.prune(&repository, &manifest) };
+
         // The backup has succeeded, so pruning is not repeated before the next one.
-        match self.prune(&repository, &manifest) {
+        match pruned {
             Ok(()) | Err(Error::IncompleteStore(_)) => {}
             Err(error) => {
                 schedule.locked_stats().failures += 1;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use kvd_backup::{Manifest, MemoryEstimate, Repository};
 use kvd_client::blocking::Client;
-use kvd_client::{AccessMode, Format, Import, ListOptions};
+use kvd_client::{AccessMode, Format, Import, Key, ListOptions, Set, Ttl};
 use kvd_rest::copies::{RESTORE_KEY, RESTORE_WRITER_PREFIX};
 use kvd_types::Databases;
 
@@ -228,7 +228,8 @@ fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result
     if replace {
         client.delete_all()?;
     }
-    client.set(RESTORE_KEY, manifest.id.to_string())?;
+    let key = Key::new(RESTORE_KEY.as_bytes()).expect("the key is short");
+    client.set_with(Set { ttl: Ttl::None, ..Set::new(key, manifest.id.to_string()) })?;
 
     if replace {
         for (_, database) in databases(client).skip(1) {
