@@ -110,7 +110,7 @@ fn verify_reports_each_kind_of_difference() {
 }
 
 #[test]
-fn verify_accepts_the_changes_that_the_mirror_has_yet_to_apply() {
+fn verify_accepts_the_changes_that_a_running_mirror_has_yet_to_apply() {
     let operator = Operator::new();
     let source = Server::start();
     let standby = Server::start();
@@ -135,5 +135,5 @@ fn verify_accepts_the_changes_that_the_mirror_has_yet_to_apply() {
     operator.wait_for_mirror(&to);
     drop(mirror);
     run_all(&source, &["SET added 1", "DEL hash", "SELECT 15", "FLUSHDB"]);
-    operator.mirror(&verify, 0, "differences 0\nchanging 10\n");
+    operator.mirror(&verify, 5, "lacks the changes to 10 keys, and no mirror is running");
 }

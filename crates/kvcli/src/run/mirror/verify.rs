@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, Write as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use kvd_client::{Client, ExportOptions, Format, Position, StatusCode};
@@ -29,6 +29,9 @@ const SHOWN_MAX: usize = 100;
 
 /// The tolerance for expiry times, which the stores round and measure with their own clocks.
 const EXPIRY_SLACK_MS: u64 = 2_000;
+
+/// The time after which a mirror that has not updated its state counts as stopped. A running one does so twice a second.
+const MIRROR_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// A key, and a digest of its value.
 struct Item {
@@ -61,11 +64,34 @@ pub(super) async fn verify(source: &Client, target: &Client, output: &mut Output
     }
 
     comparison.print(output)?;
-    match comparison.differences.len() as u64 + comparison.unlisted {
-        0 => Ok(()),
-        count => Err(Failure::new(Exit::Conflict, anyhow!("the stores differ in {count} keys"))
-            .hint("if the target is a standby, mirror the source into an empty target")),
+
+    let count = comparison.differences.len() as u64 + comparison.unlisted;
+    if count > 0 {
+        let error = anyhow!("the stores differ in {count} keys");
+        let advice = "if the target is a standby, mirror the source into an empty target";
+        return Err(Failure::new(Exit::Conflict, error).hint(advice));
     }
+    if comparison.changing > 0 && !is_mirror_running(target).await? {
+        let error = anyhow!("the target lacks the changes to {} keys, and no mirror is running", comparison.changing);
+        return Err(Failure::new(Exit::Conflict, error).hint("start `kvcli mirror run` again"));
+    }
+    Ok(())
+}
+
+/// Returns whether a mirror updates its state in the target within [`MIRROR_SILENCE_MAX`].
+async fn is_mirror_running(target: &Client) -> Result<bool, Failure> {
+    let sequence = async || Ok::<_, Failure>(read_state(target).await?.map(|(state, _)| state.sequence));
+    let first = sequence().await?;
+
+    let started = Instant::now();
+    let mut ticks = tokio::time::interval(Duration::from_millis(100));
+    while started.elapsed() < MIRROR_SILENCE_MAX {
+        ticks.tick().await;
+        if sequence().await? != first {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Starts to queue the changes that the target may lack. Returns `None` if the target does not follow this source.
