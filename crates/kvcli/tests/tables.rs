@@ -90,6 +90,8 @@ fn json_object_becomes_one_key_for_each_property() {
     }
     assert_loads(&server, ("t.json", r#"{"key":"a","value":"1"}"#), 0, "", "a\t1\n");
     assert_loads(&server, ("t.json", r#"{"key":"a","vlaue":"1"}"#), 8, "t.json", "");
+    assert_loads(&server, ("t.ndjson", r#"{"Key":"a","Value":"1"}"#), 8, "t.ndjson", "");
+    assert_loads(&server, ("t.json", r#"{"itmes":[{"key":"a","value":"1"}]}"#), 8, "t.json", "");
 }
 
 #[test]

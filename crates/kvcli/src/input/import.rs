@@ -20,6 +20,9 @@ use crate::flags::FileFormat;
 /// The number of bytes at the start of a file that are used to detect its format.
 const HEAD_BYTES: u64 = 64 << 10;
 
+/// The size of the largest JSON object whose properties are imported as keys.
+const OBJECT_BYTES_MAX: u64 = 64 << 20;
+
 /// The field that marks an export of all databases, and the number of leading bytes to search for it.
 const ALL_DATABASES: (&[u8], usize) = (b"all_databases", 64);
 
@@ -95,7 +98,8 @@ pub(crate) fn open_import(
     let whole_lines = last_newline.unwrap_or(head.len());
     let format = form.format.map_or_else(|| detect::format(path, &head[..whole_lines]), Ok)?;
     if format == FileFormat::Json || format == FileFormat::Ndjson && is_whole {
-        text.read_to_end(&mut head).map_err(read_error)?;
+        // A longer document is truncated, so it is not a valid object.
+        text.by_ref().take(OBJECT_BYTES_MAX).read_to_end(&mut head).map_err(read_error)?;
         if let Some(items) = properties::items(file, &head, files) {
             return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items?.into_iter().map(Ok)))));
         }

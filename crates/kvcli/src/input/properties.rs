@@ -15,7 +15,8 @@ const RESERVED: [&str; 6] = ["items", "key", "key_b64", "value", "value_b64", "k
 /// Returns the pairs of an object, or `None` if the text is anything else. A value other than a string is stored as JSON.
 pub(super) fn items(file: &str, text: &[u8], files: &mut Files) -> Option<Result<Vec<Item>, Failure>> {
     let properties: BTreeMap<String, &RawValue> = serde_json::from_slice(text).ok()?;
-    if properties.is_empty() || RESERVED.iter().any(|name| properties.contains_key(*name)) {
+    let is_reserved = |name: &String| RESERVED.iter().any(|reserved| name.eq_ignore_ascii_case(reserved));
+    if properties.is_empty() || properties.keys().any(is_reserved) || properties.values().any(|json| has_items(json)) {
         return None;
     }
     files.notes.push(format!("{file}: each property of the object is stored as a key"));
@@ -26,4 +27,10 @@ pub(super) fn items(file: &str, text: &[u8], files: &mut Files) -> Option<Result
         Ok(Item { set: Set::new(name, value.into_bytes()), location: Some(file.to_owned()) })
     };
     Some(properties.into_iter().map(item).collect())
+}
+
+/// Returns whether a value looks like the items of an mset body, whose property may be misspelled.
+fn has_items(json: &RawValue) -> bool {
+    let objects = serde_json::from_str::<Vec<BTreeMap<String, &RawValue>>>(json.get()).unwrap_or_default();
+    objects.first().is_some_and(|object| object.contains_key("key") && object.contains_key("value"))
 }
