@@ -344,7 +344,8 @@ impl<'a> RouteInput<'a, '_> {
         }
 
         let format = self.message_format()?;
-        let ttl = if verb == Verb::Set { single_key::ttl(self.head.ttl, &mut self.query)? } else { None };
+        let has_sets = matches!(verb, Verb::Set | Verb::Transact);
+        let ttl = if has_sets { single_key::ttl(self.head.ttl, &mut self.query)? } else { None };
         Ok(RequestKind::Batch(Batch {
             verb,
             format,

@@ -3,7 +3,7 @@
 use std::slice;
 
 use bytes::Bytes;
-use kvd_types::{Command, Condition, ContentType, Database, Key, Set, Ttl};
+use kvd_types::{Command, Condition, ContentType, Database, Key, Set, Transaction, Ttl};
 
 use crate::body::{self, Bounds, Format, Verb};
 use crate::problem::Problem;
@@ -49,7 +49,7 @@ impl Begin {
 pub struct Batch {
     pub(super) verb: Verb,
     pub(super) format: Format,
-    /// The TTL of the items of an mset that have none of their own.
+    /// The TTL of the sets in an mset or a transaction that have none of their own.
     pub(super) ttl: Option<Ttl>,
     pub(super) bounds: Bounds,
     pub(super) database: Database,
@@ -84,17 +84,29 @@ impl Batch {
         command.select(self.database);
 
         if let Some(ttl) = self.ttl {
-            let sets = match &mut command {
-                Command::Set(set) => slice::from_mut(set),
-                Command::MultiSet { sets } => sets,
-                _ => &mut [],
-            };
-            for set in sets.iter_mut().filter(|set| set.ttl == Ttl::Default) {
-                set.ttl = ttl;
-            }
+            apply_ttl(&mut command, ttl);
         }
 
         response_builder.array = array;
         Ok(command)
+    }
+}
+
+/// Gives `ttl` to each set in a command that has no TTL of its own.
+fn apply_ttl(command: &mut Command<'_>, ttl: Ttl) {
+    let sets = match command {
+        Command::Set(set) => slice::from_mut(set),
+        Command::MultiSet { sets } => sets,
+        Command::Transaction(Transaction { commands, otherwise, .. }) => {
+            for command in commands.iter_mut().chain(otherwise.iter_mut().flatten()) {
+                apply_ttl(command, ttl);
+            }
+            return;
+        }
+        _ => return,
+    };
+
+    for set in sets.iter_mut().filter(|set| set.ttl == Ttl::Default) {
+        set.ttl = ttl;
     }
 }

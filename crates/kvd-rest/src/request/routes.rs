@@ -121,10 +121,9 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/txn"),
         endpoints: &[endpoint(Method::POST, "txn", "run a transaction in one request", request::transact)
-            .without_ttl()
             .db(DbField::Keys)
             .with(Body::Message("Transaction"))
-            .fields(&["Enc"])
+            .fields(&["Enc", "Ttl"])
             .success_responses(&[done("TransactionResult")], &[409, 412, 422, 507])],
     },
     Route {
@@ -178,7 +177,6 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/rollback/", "/v1/rollback64/"),
         endpoints: &[endpoint(Method::POST, "rollback", "restore an old version of a key", request::rollback)
-            .without_ttl()
             .db(DbField::Keys)
             .with(Body::Message("RollbackTo"))
             .fields(&["IfMatch", "IfNoneMatch"])
@@ -231,7 +229,6 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/import"),
         endpoints: &[endpoint(Method::POST, "import", "import keys from an export", request::import)
-            .without_ttl()
             .db(DbField::Import)
             .with(Body::File)
             .fields(&["Mode", "Skip"])

@@ -1,5 +1,5 @@
-//! Tests every route with each of kvd's request headers. A route must apply the header or reject it, but never store data that
-//! contradicts it.
+//! Tests every route with each of kvd's request headers. A route applies the header, rejects it, or is documented not to
+//! use it.
 
 use kvd_testkit::{Nodes, RawResponse, Server};
 
@@ -37,7 +37,7 @@ const WRITES: &[Write] = &[
     Write { id: "putTtl", head: "PUT /v1/ttl/%7Bk%7Dl?ttl=1h", body: "", stores: false },
     Write { id: "deleteTtl", head: "DELETE /v1/ttl/%7Bk%7Da", body: "", stores: false },
     Write { id: "removeMembers", head: "POST /v1/remove/%7Bk%7Dl", body: r#"{"names":["1"]}"#, stores: false },
-    Write { id: "pop", head: "POST /v1/pop/%7Bk%7Dl", body: "", stores: false },
+    Write { id: "popMembers", head: "POST /v1/pop/%7Bk%7Dl", body: "", stores: false },
 ];
 
 struct Write {
@@ -96,7 +96,7 @@ fn every_operation_that_writes_keys_has_a_request() {
 }
 
 #[test]
-fn a_request_that_stores_a_value_applies_or_rejects_kvd_ttl() {
+fn kvd_ttl_has_its_documented_effect_on_each_request_that_stores_a_value() {
     let server = start();
 
     for write in WRITES.iter().filter(|write| write.stores) {
@@ -104,11 +104,17 @@ fn a_request_that_stores_a_value_applies_or_rejects_kvd_ttl() {
         let before = revision(&server);
         let response = write.send(&server, "Kvd-TTL: 1h", &body);
 
-        if ["put", "incr", "mset"].contains(&write.id) {
-            assert!(ttl_ms(&server, "%7Bk%7Dnew").is_some_and(|ttl| ttl <= 3_600_000), "{}", write.id);
-        } else {
-            assert_eq!(code(&response), "bad-header", "{}", write.id);
-            assert_eq!(revision(&server), before, "{}", write.id);
+        match write.id {
+            "put" | "incr" | "mset" | "txn" => {
+                assert!(ttl_ms(&server, "%7Bk%7Dnew").is_some_and(|ttl| ttl <= 3_600_000), "{}", write.id);
+            }
+            "copy" | "rename" => assert!(ttl_ms(&server, "%7Bk%7Dnew") > Some(3_600_000), "{}", write.id),
+            "import" => assert_eq!(ttl_ms(&server, "%7Bk%7Dnew"), None),
+            "rollback" => assert_eq!((response.status, ttl_ms(&server, "%7Bk%7Da")), (200, None)),
+            _ => {
+                assert_eq!(code(&response), "bad-header", "{}", write.id);
+                assert_eq!(revision(&server), before, "{}", write.id);
+            }
         }
     }
 }

@@ -151,7 +151,6 @@ pub(super) const POP: Route = Route {
 pub(super) const COPY: Route = Route {
     path: Path::Key("/v1/copy/", "/v1/copy64/"),
     endpoints: &[endpoint(Method::POST, "copy", "copy a key of any type", copy)
-        .without_ttl()
         .in_transaction()
         .fields(&["To", "Replace"])
         .success_responses(TRANSFERRED, &[404, 409, 410, 412, 422, 507])],
@@ -160,7 +159,6 @@ pub(super) const COPY: Route = Route {
 pub(super) const RENAME: Route = Route {
     path: Path::Key("/v1/rename/", "/v1/rename64/"),
     endpoints: &[endpoint(Method::POST, "rename", "rename a key of any type", rename)
-        .without_ttl()
         .in_transaction()
         .fields(&["To", "Replace"])
         .success_responses(TRANSFERRED, &[404, 409, 410, 412, 422, 507])],
