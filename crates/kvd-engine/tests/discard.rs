@@ -84,7 +84,14 @@ fn check_discard(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let history = [0, 0, 2, 1_000][seed as usize % 4];
     let open = |visibility| {
-        Engine::open(Config { visibility, history, segment_buckets_max: 1, journal: true, ..Config::default() })
+        Engine::open(Config {
+            visibility,
+            history,
+            segment_buckets_max: 1,
+            journal: true,
+            watch_bytes: 0,
+            ..Config::default()
+        })
     };
     let engine = open(Visibility::WhenDurable);
     let reference = open(Visibility::WhenDurable);

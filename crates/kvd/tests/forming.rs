@@ -271,6 +271,7 @@ fn the_last_node_with_data_recovers_the_cluster() {
         nodes.wipe(node);
     }
     nodes.start(&[0, 2]);
+    nodes.until(|| nodes.client(0).get("k").is_err_and(|error| error.to_string().contains("waiting for the cluster")));
 
     assert!(nodes.kvd(1, "stop").status().unwrap().success());
     nodes.kill(&[1]);

@@ -1,4 +1,4 @@
-//! Tests collections and paged strings in the engine. `kvd-operations` tests the commands themselves.
+//! Tests collections and paged strings in the engine. `kvd-redis` tests the commands themselves.
 
 mod memory;
 mod paged;
@@ -17,7 +17,8 @@ fn key(name: &str) -> Key<'static> {
 /// Parses a Redis command on collections, whose words are separated by spaces.
 fn command(line: &str) -> Command<'static> {
     let words: Vec<Cow<'static, [u8]>> = line.split(' ').map(|word| word.as_bytes().to_vec().into()).collect();
-    let spec = kvd_redis::lookup(&words[0], None).expect("a known command");
+    let subcommand = words.get(1).and_then(|word| kvd_redis::lookup(&words[0], Some(word)));
+    let spec = subcommand.or_else(|| kvd_redis::lookup(&words[0], None)).expect("a known command");
     Command::Operation(spec.operation(spec.function().unwrap(), words, Database::ZERO).unwrap())
 }
 

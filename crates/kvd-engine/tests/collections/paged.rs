@@ -79,7 +79,7 @@ fn strings_stay_plain_with_a_content_type_or_an_older_member() {
 
 #[test]
 fn a_watch_gets_whole_values_until_their_versions_are_dropped() {
-    let mut client = Client::new(Config::default());
+    let mut client = Client::new(Config { watch_bytes: 50_000, ..Config::default() });
     client.execute(&Command::Set(Set::new(key("s"), vec![0; 100_000]))).unwrap();
     let mut watch = client.engine.watch(None).unwrap();
     for _ in 0..3 {
@@ -101,7 +101,7 @@ fn a_watch_gets_whole_values_until_their_versions_are_dropped() {
 
 #[test]
 fn versions_that_are_kept_for_watches_are_bounded_in_bytes() {
-    let mut client = Client::new(Config::default());
+    let mut client = Client::new(Config { watch_bytes: 4 << 20, ..Config::default() });
     client.execute(&Command::Set(Set::new(key("s"), vec![0; 1 << 20]))).unwrap();
     for byte in 1..100 {
         client.execute(&modify("s", Rule::SetRange { offset: 0, bytes: vec![byte; 1 << 20].into() })).unwrap();

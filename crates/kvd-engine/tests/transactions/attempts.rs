@@ -4,7 +4,7 @@
 
 use kvd_engine::{Abort, Config, Engine, Scope};
 use kvd_testkit::scaled;
-use kvd_types::{Command, Entry, Limits, OnFailure, Revision, Transaction};
+use kvd_types::{Command, Entry, Error, Limits, OnFailure, Revision, Transaction};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -43,8 +43,12 @@ proptest! {
 
         let mut attempt = engine.attempt();
         attempt.begin(scope).unwrap();
+        // A command that exceeds a limit has no effect here, but would stop the twin's whole transaction.
+        let mut within_limits = Vec::new();
         for (at, command) in kept.iter().enumerate() {
-            prop_assert!(attempt.execute(&engine, command).is_ok());
+            if !matches!(attempt.execute(&engine, command).unwrap(), Err(Error::LimitExceeded(_))) {
+                within_limits.push(command.clone());
+            }
             if at == kept.len() / 2 {
                 attempt.savepoint();
                 prop_assert!(rolled_back.iter().all(|command| attempt.execute(&engine, command).is_ok()));
@@ -62,7 +66,7 @@ proptest! {
             Ok(position) if scope == Scope::Long && position.revision() == start => {}
             Ok(_) => {
                 let on_failure = OnFailure::Continue;
-                let transaction = Transaction { checks: Vec::new(), commands: kept, otherwise: None, on_failure };
+                let transaction = Transaction { checks: Vec::new(), commands: within_limits, otherwise: None, on_failure };
                 twin.execute(&mut twin.worker(), &Command::Transaction(transaction)).unwrap();
             }
             Err(abort) => prop_assert!(matches!(abort, Abort::Conflict(_)) && engine.revision() > start, "{abort:?}"),

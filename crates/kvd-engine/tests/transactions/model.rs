@@ -107,6 +107,9 @@ impl Model {
                     if *on_failure == OnFailure::Abort {
                         return Err(Error::OperationFailed { index, error: Box::new(error.clone()) });
                     }
+                    if matches!(error, Error::LimitExceeded(_)) {
+                        return Err(error.clone());
+                    }
                     run.counted.rejected += keys_written(command);
                 }
                 replies.push(reply);
