@@ -148,7 +148,7 @@ fn key_specification(output: &mut Output, spec: &CommandSpec) {
     let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
     simple_set(output, flags);
 
-    if spec.flags.has(Flags::MOVABLE_KEYS) && !is_script && !is_counted {
+    if spec.flags.has(Flags::MOVABLE_KEYS) && matches!(spec.keys.search, Search::Function(_)) {
         // With this type, clients call COMMAND GETKEYS.
         for step in ["begin_search", "find_keys"] {
             output.bulk(step.as_bytes());

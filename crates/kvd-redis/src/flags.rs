@@ -52,15 +52,22 @@ impl Flags {
     /// The command moves members from its first key to its second. It waits only for the first, and works on a full store.
     pub(crate) const MOVES: Flags = Flags(1 << 23);
 
+    /// The command is allowed on a RESP2 connection that has subscriptions, although it does not change them.
+    pub const WHILE_SUBSCRIBED: Flags = Flags(1 << 24);
+    /// The command reports on the whole store, so a script in one partition cannot call it.
+    pub const WHOLE_STORE: Flags = Flags(1 << 25);
+    /// The command waits for followers, for as long as the client has asked.
+    pub const AWAITS_FOLLOWERS: Flags = Flags(1 << 26);
+
     // These properties override a flag where kvd differs from Valkey.
     /// The command needs memory, although it lacks `DENYOOM`.
-    pub(crate) const ADDS_DATA: Flags = Flags(1 << 24);
+    pub(crate) const ADDS_DATA: Flags = Flags(1 << 27);
     /// The command cannot be queued, although it lacks `NO_MULTI`.
-    pub(crate) const NOT_QUEUED: Flags = Flags(1 << 25);
+    pub(crate) const NOT_QUEUED: Flags = Flags(1 << 28);
     /// The command fails while the store is loading, although it has `LOADING`.
-    pub(crate) const NEEDS_STORE: Flags = Flags(1 << 26);
+    pub(crate) const NEEDS_STORE: Flags = Flags(1 << 29);
     /// The command works while the store is loading, although it lacks `LOADING`.
-    pub(crate) const NEEDS_NO_STORE: Flags = Flags(1 << 27);
+    pub(crate) const NEEDS_NO_STORE: Flags = Flags(1 << 30);
 
     /// The flags of COMMAND INFO, in Valkey's order.
     const NAMES: [(Flags, &'static str); 18] = [

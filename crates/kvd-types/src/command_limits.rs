@@ -64,9 +64,7 @@ impl Limits {
     }
 
     fn check_operation(&self, operation: &Operation<'_>) -> Result<(), LimitExceeded> {
-        if !operation.properties.is_on_strings {
-            self.check_batch_items(operation.keys.len())?;
-        }
+        self.check_batch_items(operation.keys.len())?;
         if operation.properties.moves_members {
             self.check_key(&operation.keys[1].key, None)?;
         }
@@ -77,7 +75,9 @@ impl Limits {
         for written in operation.keys.iter().filter(|key| key.is_written) {
             self.check_key(&written.key, None)?;
         }
-        if operation.properties.has_encoded_arguments || !operation.writes() {
+
+        // The engine checks the length of a string when it stores the string.
+        if operation.properties.has_encoded_arguments || operation.properties.is_on_strings || !operation.writes() {
             return Ok(());
         }
         operation.arguments.iter().try_for_each(|argument| self.check_value(argument.len(), None))

@@ -53,15 +53,15 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "[protover [AUTH username password] [SETNAME clientname]]" "Handshakes with the server." Plan(hello);
     "multi" 1 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW] NONE Transactions "1.2.0" "O(1)"
         "" "Starts a transaction." Plan(|_, _| action(Action::Multi));
-    "ping" -1 [FAST] NONE Connection "1.0.0" "O(1)"
+    "ping" -1 [FAST WHILE_SUBSCRIBED] NONE Connection "1.0.0" "O(1)"
         "[message]" "Returns the server's liveliness response." Plan(ping);
-    "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW] NONE Connection "1.0.0" "O(1)"
+    "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED] NONE Connection "1.0.0" "O(1)"
         "" "Closes the connection." Plan(|_, _| action(Action::Quit));
     "readonly" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
         "" "Allows stale reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadOnly));
     "readwrite" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
         "" "Restores up-to-date reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadWrite));
-    "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW] NONE Connection "6.2.0" "O(1)"
+    "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED] NONE Connection "6.2.0" "O(1)"
         "" "Resets the connection." Plan(|_, _| action(Action::Reset));
     "select" 2 [LOADING STALE FAST ALLOW_BUSY] NONE Connection "1.0.0" "O(1)"
         "index" "Selects a database by its number, from 0 to 15." Plan(select);

@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "parameter value [parameter value...]" "Sets configuration parameters in-flight." Plan(config_set);
     "dbsize" 1 [READ FAST] NONE Server "1.0.0" "O(1)"
         "" "Returns the number of keys in the database." Plan(|_, _| action(Action::DbSize));
-    "info" -1 [LOADING STALE] NONE Server "1.0.0" "O(1)"
+    "info" -1 [LOADING STALE WHOLE_STORE] NONE Server "1.0.0" "O(1)"
         "[section...]" "Returns information and statistics about the server." Plan(info);
     "keys" 2 [READ] NONE Generic "1.0.0" "O(N) with N being the number of keys in the database"
         "pattern" "Returns all key names that match a pattern." Plan(keys);
@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "index1 index2" "Swaps the contents of two databases." Plan(swapdb);
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
         "" "Returns the server time." Plan(|_, _| action(Action::Time));
-    "wait" 3 [BLOCKING] NONE Generic "3.0.0" "O(1)"
+    "wait" 3 [BLOCKING AWAITS_FOLLOWERS] NONE Generic "3.0.0" "O(1)"
         "numreplicas timeout" "Waits until followers have stored the connection's earlier writes." Plan(wait);
 };
 

@@ -75,6 +75,9 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
 };
 
 /// Returns a plan that atomically reads `key` and then executes `then`. The reply is the key's previous value.
+///
+/// These commands are not operations, because an operation copies values into its arguments and its answer. Typed commands share
+/// a large value instead, which keeps the server within its memory bound.
 fn with_previous<'r>(key: &Key<'r>, mut then: Command<'r>) -> Built<'r> {
     // The reply for a collection is an error, so the write must leave the collection alone.
     if let Command::Set(Set { condition, .. })

@@ -85,3 +85,11 @@ fn key_positions_match_the_syntax() {
         assert_eq!(has_keys, spec.has_keys(), "{}", spec.name);
     }
 }
+
+#[test]
+fn fast_flag_does_not_depend_on_the_complexity() {
+    for (name, is_fast) in [("hset", true), ("sadd", true), ("lpush", true), ("lindex", false)] {
+        let info = encode(Protocol::Resp3, |output| docs::info(output, Some(&[name.as_bytes()])));
+        assert_eq!(info.contains("+fast\r\n"), is_fast, "{name}");
+    }
+}

@@ -3,7 +3,7 @@
 use std::slice;
 
 use kvd_redis::glob;
-use kvd_redis::{Action, CommandSpec, Commands, Naming, Plan};
+use kvd_redis::{Action, CommandSpec, Commands, Flags, Naming, Plan};
 use kvd_resp::error::{RespError, shown};
 use kvd_resp::events;
 use kvd_store::{Access, Partition};
@@ -73,8 +73,9 @@ pub(crate) fn check_call(
     access: &Access<'_>,
 ) -> Result<(), RespError> {
     check_inside(spec, access, "a script")?;
-    if spec.name == "info" {
-        return Err("ERR a script cannot call INFO in a partitioned store; nothing was done".into());
+    if spec.flags.has(Flags::WHOLE_STORE) {
+        let name = spec.name.to_ascii_uppercase();
+        return Err(format!("ERR a script cannot call {name} in a partitioned store; nothing was done").into());
     }
 
     let mut foreign_key = None;

@@ -13,19 +13,26 @@ use super::deployments::{eventually, expect, open};
 struct Example {
     words: Vec<String>,
     depends_on_time: bool,
-    /// Whether a transaction or a script refuses the command, in some mode.
+    /// Whether the command is refused or differs inside a transaction or a script.
     must_run_alone: bool,
+    /// Whether the command must run alone in a partitioned store.
+    spans_keyspace: bool,
 }
 
 fn examples() -> Vec<Example> {
-    let lines = include_str!("scripts/every_command.txt").lines();
+    let lines = include_str!("every_command.txt").lines();
     let requests = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
 
     let parse = |line: &str| {
-        let request = line.trim_start_matches(['~', '!', ' ']);
+        let request = line.trim_start_matches(['~', '!', '?', ' ']);
         let marks = &line[..line.len() - request.len()];
         let words = request.split(' ').map(|word| word.replace('@', "{t}")).collect();
-        Example { words, depends_on_time: marks.contains('~'), must_run_alone: marks.contains('!') }
+        Example {
+            words,
+            depends_on_time: marks.contains('~'),
+            must_run_alone: marks.contains('!'),
+            spans_keyspace: marks.contains('?'),
+        }
     };
     requests.map(parse).collect()
 }
@@ -42,11 +49,11 @@ enum Way {
 }
 
 /// Returns the requests that send `example` in this way. The last one gets the reply.
-fn requests(example: &Example, way: Way) -> Vec<Vec<&str>> {
+fn requests(example: &Example, way: Way, is_partitioned: bool) -> Vec<Vec<&str>> {
     let words: Vec<&str> = example.words.iter().map(String::as_str).collect();
 
     match way {
-        _ if example.must_run_alone => vec![words],
+        _ if example.must_run_alone || example.spans_keyspace && is_partitioned => vec![words],
         Way::Direct | Way::Pipelined => vec![words],
         Way::Transaction => vec![vec!["MULTI"], words, vec!["EXEC"]],
         Way::Job => vec![vec!["MULTI"], words, vec!["EVAL", "return 1", "1", "{t}s"], vec!["EXEC"]],
@@ -54,17 +61,28 @@ fn requests(example: &Example, way: Way) -> Vec<Vec<&str>> {
     }
 }
 
-/// The replies to all examples, and the keyspace notifications that they have caused.
+/// The replies to all examples, and the keyspace notifications, hits and misses that they have caused.
 struct Results {
     replies: Vec<String>,
     notifications: Vec<String>,
+    lookups: [u64; 2],
 }
 
-fn run_examples(server: &Server, way: Way) -> Results {
+/// Returns the server's counts of hits and misses.
+fn lookups(client: &mut RespConnection) -> [u64; 2] {
+    let RespReply::Bulk(info) = client.command(&["INFO", "stats"]) else { panic!("expected a string") };
+    let info = String::from_utf8(info.to_vec()).unwrap();
+
+    let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
+    ["keyspace_hits:", "keyspace_misses:"].map(field)
+}
+
+fn run_examples(server: &Server, way: Way, is_partitioned: bool) -> Results {
     let examples = examples();
     let mut client = open(server);
     let mut subscriber = open(server);
     subscriber.run_line("PSUBSCRIBE __keyspace@0__:{t}*");
+    let [hits_before, misses_before] = lookups(&mut client);
 
     if way == Way::Pipelined {
         client.send(&examples.iter().flat_map(|example| resp_request(&example.words)).collect::<Vec<_>>());
@@ -72,7 +90,7 @@ fn run_examples(server: &Server, way: Way) -> Results {
 
     let mut replies = Vec::new();
     for example in &examples {
-        let requests = requests(example, way);
+        let requests = requests(example, way, is_partitioned);
         if way != Way::Pipelined {
             client.send(&requests.iter().flat_map(|request| resp_request(request)).collect::<Vec<_>>());
         }
@@ -90,7 +108,8 @@ fn run_examples(server: &Server, way: Way) -> Results {
     expect(&mut client, "SET {t}end 1; DEL {t}end", &["OK", "(integer) 1"]);
     let messages = std::iter::repeat_with(|| subscriber.read().to_string());
     let notifications = messages.take_while(|message| !message.contains("{t}end")).collect();
-    Results { replies, notifications }
+    let [hits, misses] = lookups(&mut client);
+    Results { replies, notifications, lookups: [hits - hits_before, misses - misses_before] }
 }
 
 fn enable_notifications(server: &Server) {
@@ -124,10 +143,10 @@ fn every_data_command_has_the_same_result_in_every_way_and_mode() {
         enable_notifications(server);
     }
 
-    let expected = run_examples(&standalone, Way::Direct);
+    let expected = run_examples(&standalone, Way::Direct, false);
     for (mode, server) in modes {
         for way in [Way::Direct, Way::Pipelined, Way::Transaction, Way::Job, Way::Script] {
-            let results = run_examples(server, way);
+            let results = run_examples(server, way, mode == "partitions");
 
             for (reply, expected) in results.replies.iter().zip(&expected.replies) {
                 assert_eq!(reply, expected, "{mode}, {way:?}");
@@ -136,6 +155,7 @@ fn every_data_command_has_the_same_result_in_every_way_and_mode() {
                 assert_eq!(results.notifications.get(index), Some(expected), "{mode}, {way:?}, notification {index}");
             }
             assert_eq!(results.notifications.len(), expected.notifications.len(), "{mode}, {way:?}");
+            assert_eq!(results.lookups, expected.lookups, "{mode}, {way:?}");
         }
     }
 }
@@ -190,7 +210,16 @@ fn flags_and_keys_agree_with_valkey() {
     }
     assert_eq!(Vec::from_iter(&only_in_kvd), ["DELEX", "DIGEST"]);
 
-    let others = ["EVAL s 2 a b c", "EVALSHA_RO s 1 a", "EVAL s 0", "WATCH a b", "SPUBLISH c m", "SSUBSCRIBE c", "GET"];
+    let others = [
+        "EVAL s 2 a b c",
+        "EVALSHA_RO s 1 a",
+        "EVAL s 0",
+        "WATCH a b",
+        "SPUBLISH c m",
+        "SSUBSCRIBE c",
+        "GET",
+        "GEORADIUS a 1 1 1 m STORE b STOREDIST c",
+    ];
     let requests = examples().into_iter().map(|example| example.words.join(" ")).chain(others.map(str::to_owned));
     for request in requests.filter(|request| !only_in_kvd.contains(request.split(' ').next().unwrap())) {
         let line = format!("COMMAND GETKEYS {request}");

@@ -246,6 +246,17 @@ fn check_exceeded_limit_aborts_transaction(server: &Server) {
     expect(client, &format!("MULTI; DEL l; SET {long_key} 1"), &["OK", "QUEUED", "QUEUED"]);
     let reply = client.run_line("EXEC");
     assert!(reply.starts_with("(error) ERR key_bytes_max"), "{reply}");
+
+    let impossible_key = format!("{{l}}{}", "k".repeat(70_000));
+    expect(client, "MULTI; DEL l", &["OK", "QUEUED"]);
+    assert!(client.command(&["SET", &impossible_key, "1"]).to_string().contains("a key may have at most"));
+    assert!(client.run_line("EXEC").starts_with("(error) EXECABORT"));
+
+    expect(client, "MULTI; DEL {l}other", &["OK", "QUEUED"]);
+    client.command(&["EVAL", "return redis.pcall('LRANGE', KEYS[1], 0, -1)", "1", "l"]);
+    expect(client, "DEL l", &["QUEUED"]);
+    let reply = client.run_line("EXEC");
+    assert!(reply.starts_with("(error) ERR batch_bytes_max"), "{reply:.200}");
     expect(client, "LLEN l", &["(integer) 40"]);
 }
 
@@ -260,4 +271,15 @@ fn a_transaction_that_exceeds_a_limit_changes_nothing_in_any_mode() {
         check_exceeded_limit_aborts_transaction(node);
         expect(&mut open(node), "DEL l", &["(integer) 1"]);
     }
+}
+
+#[test]
+fn operations_on_strings_have_the_limits_of_other_string_commands() {
+    let server = Server::start_with(&["--set=limits.value_bytes_max=10", "--set=limits.batch_items_max=3"]);
+    let client = &mut open(&server);
+
+    // Only the stored value counts towards `value_bytes_max`.
+    expect(client, "SETBIT a-key-of-17-bytes 1 1; SET k v IFNE a-long-operand", &["(integer) 0", "OK"]);
+    assert!(client.run_line("SET k a-value-of-19-bytes IFNE x").starts_with("(error) ERR"));
+    assert!(client.run_line("BITOP OR d a b c").contains("batch_items_max"));
 }

@@ -56,19 +56,19 @@ pub(super) struct Query {
     pub(super) stored: Option<Stored>,
 }
 
-/// Finds the index of GEORADIUS or GEORADIUSBYMEMBER, and the key of its last STORE or STOREDIST.
+/// Finds the index of GEORADIUS or GEORADIUSBYMEMBER, and the keys of its STORE and STOREDIST options.
 pub(super) fn keys_with_store(arguments: Arguments) -> Result<Vec<(usize, bool)>, Error> {
-    let mut destination = None;
+    let mut keys = vec![(1, false)];
     let mut position = 5;
 
     while position + 1 < arguments.len() {
         if is(&arguments[position], "store") || is(&arguments[position], "storedist") {
             position += 1;
-            destination = Some((position, true));
+            keys.push((position, true));
         }
         position += 1;
     }
-    Ok([(1, false)].into_iter().chain(destination).collect())
+    Ok(keys)
 }
 
 impl Query {

@@ -58,7 +58,9 @@ pub(super) fn search(call: &mut Call, form: Form) -> Result<(), Error> {
         Stored::Distances => (found.name, found.meters / query.unit_meters),
     };
     let event = if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" };
-    store(call, 1 - source, matches.into_iter().map(scored).collect(), event);
+    // Of several STORE options, the last one counts.
+    let destination = if form == Form::SearchStore { 0 } else { call.keys.count() - 1 };
+    store(call, destination, matches.into_iter().map(scored).collect(), event);
     Ok(())
 }
 

@@ -9,7 +9,9 @@ use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_store::blocking::LONG_WORK_BYTES;
 use kvd_store::outbound::FREE_BYTES;
 use kvd_store::{Access, Principal, Reserved, Store, StoreError};
-use kvd_types::{Check, Command, Condition, Database, Error, Key, LimitExceeded, OnFailure, Reply, Transaction};
+use kvd_types::{
+    Check, Command, Condition, Database, Error, KEY_BYTES_CEILING, Key, LimitExceeded, OnFailure, Reply, Transaction,
+};
 use std::slice;
 
 use super::sizes::Sizes;
@@ -92,6 +94,19 @@ pub(crate) fn enqueue(session: &mut Session<'_>, spec: &'static CommandSpec, req
     session.output.simple("QUEUED");
 }
 
+/// Fails if a key is too long to exist. Unlike an error in the other arguments, a limit must stop the whole transaction.
+fn check_key_lengths(spec: &CommandSpec, request: &Request<'_>) -> Result<(), RespError> {
+    let mut result = Ok(());
+    if request.bytes() > KEY_BYTES_CEILING {
+        spec.each_key(request, |key| {
+            if let Err(error) = Key::new(key) {
+                result = Err(format!("ERR {error}").into());
+            }
+        });
+    }
+    result
+}
+
 fn add(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<'_>) -> Result<(), RespError> {
     let limits = &session.server.config.resp_limits;
     let over = |error: LimitExceeded| refusal(&Error::LimitExceeded(error));
@@ -102,6 +117,7 @@ fn add(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<
     }
 
     check_ops(limits, queue.specs.len() + 1).map_err(over)?;
+    check_key_lengths(spec, request)?;
     check_queued(&session.login.principal, session.store, spec, request, &mut queue.database)?;
     let bytes = queue.bytes + request.bytes();
     limits.check_batch_bytes(bytes).map_err(over)?;

@@ -7,6 +7,8 @@ use std::time::Instant;
 
 use futures_util::future::LocalBoxFuture;
 
+use kvd_redis::Flags;
+
 use super::Connection;
 use crate::net::stopping::stop_requested;
 use crate::resp::session::blocked::{Blocked, MovableRequest, Resume};
@@ -25,7 +27,7 @@ impl<'s> Connection<'s> {
         can_move: bool,
     ) -> io::Result<Option<Box<MovableRequest>>> {
         // The client has asked for the delay of WAIT, whereas commands such as KEYS and SAVE wait for real work.
-        let is_deliberate = self.session.last_command.is_some_and(|spec| spec.name == "wait");
+        let is_deliberate = self.session.last_command.is_some_and(|spec| spec.flags.has(Flags::AWAITS_FOLLOWERS));
         let mut movable = blocked.movable.take();
         if !can_move {
             movable = None;

@@ -212,8 +212,7 @@ impl Runner {
         };
 
         match result {
-            // The script has handled any error of its commands.
-            Ok(()) => self.context.borrow_mut().exceeded_limit = None,
+            Ok(()) => {}
             Err(Failure::Error(text)) => output.error(&text),
             Err(Failure::Memory) => {
                 let error = self.context.borrow().out_of_memory()?;
@@ -327,10 +326,15 @@ impl Runner {
         if reply.contains(&b'-') {
             output.note_foreign_replies();
         }
+        let returned_error = reply.starts_with(b"-");
         reply.clear();
         self.reply = reply;
 
         let mut context = self.context.borrow_mut();
+        if result.is_ok() && !returned_error {
+            // The script has handled any error of its commands.
+            context.exceeded_limit = None;
+        }
         // A SELECT inside a script does not affect the client.
         context.client.database = database;
         if result.is_err() {

@@ -134,8 +134,7 @@ impl<'s> Session<'s> {
 
         match spec.name {
             "ping" if request.len() <= 2 => Screened::Pong(request.from(1).next().unwrap_or_default()),
-            "ping" | "quit" | "reset" => Screened::Run,
-            _ if spec.flags.has(Flags::SUBSCRIBES) => Screened::Run,
+            _ if spec.flags.has(Flags::SUBSCRIBES) || spec.flags.has(Flags::WHILE_SUBSCRIBED) => Screened::Run,
             name => Screened::NotNow(name),
         }
     }
