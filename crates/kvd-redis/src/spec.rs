@@ -60,7 +60,12 @@ macro_rules! commands {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:tt $group:ident $since:literal $complexity:literal
         $syntax:literal $summary:literal $handler:expr;)*) => {{
         #[allow(unused_imports)]
-        use $crate::{Handler::*, Timeout::*, key_positions::*};
+        use $crate::key_positions::{
+            ALL, ALL_BUT_LAST, COUNTED_PAIRS, DESTINATION_AND_SOURCE, DESTINATION_FIRST, DESTINATION_SECOND, NONE, ONE, PAIRS,
+            SCRIPT, SECOND, TWO,
+        };
+        #[allow(unused_imports)]
+        use $crate::{Handler::*, Timeout::*};
 
         #[allow(unused_parens)]
         const ROWS: &[$crate::CommandSpec] = &[$($crate::CommandSpec {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Operation, Revision};
+use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Operation, Revision, Ttl};
 
 /// A request to the store. Keys are borrowed from a buffer with lifetime `'a`.
 #[derive(Clone, Debug, PartialEq)]
@@ -92,22 +92,6 @@ impl<'a> Set<'a> {
     pub fn new(key: Key<'a>, value: impl Into<Bytes>) -> Self {
         Set { key, value: value.into(), content_type: None, ttl: Ttl::Default, condition: Condition::Always }
     }
-}
-
-/// When a value expires. Times are in milliseconds and use the store's clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ttl {
-    /// Uses the store's default TTL. If none is configured, the value never expires.
-    #[default]
-    Default,
-    /// The value never expires.
-    None,
-    /// Keeps the expiry of the replaced value. A new key gets the default TTL.
-    Keep,
-    /// Expires this many milliseconds after the commit.
-    Ms(u64),
-    /// Expires at this Unix time in milliseconds. A time in the past expires the key immediately.
-    At(u64),
 }
 
 /// A deletion of one key.

@@ -38,7 +38,7 @@ mod value;
 pub use answer::{Answer, Item, OpenItem, Wait};
 pub use command::{
     Check, Command, Condition, Cursor, Delete, ExpiryCondition, List, ListSorted, ListValues, Modify, OnFailure,
-    Rollback, Rule, Set, Transaction, Transfer, Ttl,
+    Rollback, Rule, Set, Transaction, Transfer,
 };
 pub use database::{Database, Databases, UnknownDatabase};
 pub use effect::{Effect, Reason};
@@ -56,7 +56,7 @@ pub use partition::{Partitions, SLOTS, slot, tag};
 pub use read_only::ReadOnly;
 pub use reply::{HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
 pub use revision::{ANY_COLLECTION, ANY_STRING, Epoch, Etag, Revision};
-pub use time::{Expiry, Now};
+pub use time::{Expiry, Now, Ttl};
 pub use value::{CONTENT_TYPE_BYTES_MAX, ContentType, InvalidContentType};
 
 /// Request values of at least this many bytes get their own allocation. The store shares large values instead of copying

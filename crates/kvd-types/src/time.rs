@@ -7,6 +7,22 @@
 //!
 //! Expiries are converted to the current system clock when they are written to disk or returned to clients.
 
+/// When a value expires. Times are in milliseconds and use the store's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ttl {
+    /// Uses the store's default TTL. If none is configured, the value never expires.
+    #[default]
+    Default,
+    /// The value never expires.
+    None,
+    /// Keeps the expiry of the replaced value. A new key gets the default TTL.
+    Keep,
+    /// Expires this many milliseconds after the commit.
+    Ms(u64),
+    /// Expires at this Unix time in milliseconds. A time in the past expires the key immediately.
+    At(u64),
+}
+
 /// A simultaneous reading of the monotonic clock and the system clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {

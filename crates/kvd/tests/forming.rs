@@ -28,7 +28,7 @@ impl Nodes {
         static PORT: AtomicU16 = AtomicU16::new(19_000);
         // A process ID has 22 bits, so it fits into a loopback address.
         let host = Ipv4Addr::from_bits(0x7f40_0000 + std::process::id());
-        let port = PORT.fetch_add(20, Ordering::SeqCst);
+        let port = PORT.fetch_add(20, Ordering::Relaxed); // Relaxed: the ports only need to be distinct
 
         let nodes = Nodes { dir: TempDir::new().unwrap(), host, port, settings, running: Default::default() };
         nodes.write("admin.token", &format!("\u{feff}{TOKEN}\r\n"));

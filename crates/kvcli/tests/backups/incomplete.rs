@@ -24,7 +24,8 @@ fn fail_to_restore(operator: &mut Operator, target: &Server, while_running: impl
     // The first read of the last part belongs to the verification, and the second to the import.
     let s3 = Bucket::default().serve_with(move |request| {
         let is_last_part = request.method == "GET" && request.target.ends_with("000001.zst");
-        (is_last_part && reads.fetch_add(1, Ordering::SeqCst) > 0).then(|| {
+        // Relaxed: the count guards no other data.
+        (is_last_part && reads.fetch_add(1, Ordering::Relaxed) > 0).then(|| {
             stalled.send(()).unwrap();
             wait_for_resume.lock().unwrap().recv().unwrap_err();
             s3_error(403, "AccessDenied")

@@ -4,12 +4,7 @@
 //! random ID, which begins when a standalone server starts or a member becomes the leader. A revision together with its
 //! timeline therefore names one commit.
 
-// This is a standard mutex even in model checker builds, because it synchronizes no other data.
-use std::sync::{MutexGuard, PoisonError};
-
 use kvd_types::Revision;
-
-use crate::store::Engine;
 
 /// The number of timelines that are remembered.
 const TIMELINES_MAX: usize = 1_024;
@@ -19,6 +14,19 @@ const TIMELINES_MAX: usize = 1_024;
 pub struct Timelines(pub Vec<(u64, u32)>);
 
 impl Timelines {
+    /// Starts a timeline for the commits that follow `after`.
+    pub(crate) fn begin(&mut self, after: Revision, id: u32) {
+        if self.0.len() == TIMELINES_MAX {
+            self.0.remove(0);
+        }
+        self.0.push((after.0, id));
+    }
+
+    /// Returns the timelines of `revision` and of all later revisions.
+    pub(crate) fn since(&self, revision: Revision) -> Timelines {
+        Timelines(self.0[self.index_of(revision)..].to_vec())
+    }
+
     /// Returns the index of the timeline that made `revision`, or of the oldest one if that is not known.
     fn index_of(&self, revision: Revision) -> usize {
         self.0.partition_point(|(after, _)| *after < revision.0).saturating_sub(1)
@@ -34,32 +42,6 @@ impl Timelines {
     pub fn has_forked(&self, revision: Revision, id: u32) -> bool {
         let is_known = self.0.first().is_some_and(|(after, _)| *after < revision.0);
         is_known && self.id_at(revision) != Some(id) && !self.0.contains(&(revision.0, id))
-    }
-}
-
-impl Engine {
-    fn locked_timelines(&self) -> MutexGuard<'_, Timelines> {
-        self.parts().timelines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Starts a timeline for the commits that follow `after`.
-    pub fn begin_timeline(&self, after: Revision, id: u32) {
-        let mut timelines = self.locked_timelines();
-        if timelines.0.len() == TIMELINES_MAX {
-            timelines.0.remove(0);
-        }
-        timelines.0.push((after.0, id));
-    }
-
-    /// See [`Timelines::id_at`].
-    pub fn timeline_at(&self, revision: Revision) -> Option<u32> {
-        self.locked_timelines().id_at(revision)
-    }
-
-    /// Returns the timelines of `revision` and of all later revisions.
-    pub fn timelines_from(&self, revision: Revision) -> Timelines {
-        let timelines = self.locked_timelines();
-        Timelines(timelines.0[timelines.index_of(revision)..].to_vec())
     }
 }
 

@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 use kvd_types::{Collection, Effect, Revision, ValueRef};
 
 use crate::commit::change_feed::{Change, FeedCursor, NotRetained};
+use crate::commit::timelines::Timelines;
 use crate::index::At;
 use crate::store::Engine;
 
@@ -64,6 +65,26 @@ impl Drop for Watch {
 }
 
 impl Engine {
+    // This is a standard mutex even in model checker builds, because it synchronizes no other data.
+    fn locked_timelines(&self) -> std::sync::MutexGuard<'_, Timelines> {
+        self.parts().timelines.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Starts a timeline for the commits that follow `after`.
+    pub fn begin_timeline(&self, after: Revision, id: u32) {
+        self.locked_timelines().begin(after, id);
+    }
+
+    /// See [`Timelines::id_at`].
+    pub fn timeline_at(&self, revision: Revision) -> Option<u32> {
+        self.locked_timelines().id_at(revision)
+    }
+
+    /// Returns the timelines of `revision` and of all later revisions.
+    pub fn timelines_from(&self, revision: Revision) -> Timelines {
+        self.locked_timelines().since(revision)
+    }
+
     /// Starts a watch at revision `from`, or at the next commit. Returns [`NotRetained`] if `from` is no longer retained or
     /// is in the future.
     ///

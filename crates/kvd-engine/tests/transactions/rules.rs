@@ -35,7 +35,8 @@ fn increment(value: Option<&str>, by: i64) -> Result<String, Error> {
 
 #[test]
 fn increment_is_exact_at_the_i64_limits() {
-    let (max, min) = (i64::MAX, i64::MIN);
+    let max = i64::MAX;
+    let min = i64::MIN;
     let cases = [
         (None, 5, Ok("5")),
         (None, min, Ok("-9223372036854775808")),

@@ -167,7 +167,8 @@ impl Scripts {
 impl Cache {
     /// Empties this cache if scripts were removed from the shared cache.
     fn refresh(&mut self, all: &Scripts) {
-        let generation = all.generation.load(Ordering::Acquire); // Acquire: pairs with the Release increments in `add` and `flush`
+        // Acquire: pairs with the Release increments in `insert` and `flush`.
+        let generation = all.generation.load(Ordering::Acquire);
         if generation != self.generation {
             *self = Cache { generation, ..Cache::default() };
         }

@@ -47,11 +47,13 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
     "xrange" -4 [READ USES_CLOCK] ONE Stream "5.0.0" "O(log N + M) for M returned entries"
         "key start end [COUNT count]" "Returns the entries in an interval of IDs."
         Operation(|call| ranges::read(call, Forward));
-    "xread" -4 [READ BLOCKING MOVABLE_KEYS USES_CLOCK] (NONE.found_by(|arguments| reads::key_positions(arguments, false))) Stream "5.0.0"
+    "xread" -4 [READ BLOCKING MOVABLE_KEYS USES_CLOCK] (NONE.found_by(|arguments| reads::key_positions(arguments, false)))
+        Stream "5.0.0"
         "O(log N + M) for M returned entries"
         "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"
         "Returns the entries that follow an ID in each stream, and can wait for them." Blocking(reads::xread, BlockOption);
-    "xreadgroup" -7 [WRITE BLOCKING MOVABLE_KEYS] (NONE.found_by(|arguments| reads::key_positions(arguments, true))) Stream "5.0.0"
+    "xreadgroup" -7 [WRITE BLOCKING MOVABLE_KEYS] (NONE.found_by(|arguments| reads::key_positions(arguments, true)))
+        Stream "5.0.0"
         "O(M log N) for M entries"
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]"
         "Delivers new or pending entries to a consumer, and can wait for new entries." Blocking(reads::xreadgroup, BlockOption);
