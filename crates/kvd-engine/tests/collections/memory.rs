@@ -102,7 +102,7 @@ fn eviction_prefers_a_large_collection_to_small_strings() {
 #[test]
 fn pending_entries_cannot_grow_a_full_store_without_bound() {
     let mut client = Client::new(Config { memory_bytes_max: LIMIT, ..Config::default() });
-    client.run("xgroup|create create s group 0 mkstream");
+    client.run("xgroup create s group 0 mkstream");
     while client.execute(&command("xadd s * f v")).is_ok() {}
 
     let read = command("xreadgroup group group worker count 10 streams s >");
