@@ -49,11 +49,14 @@ impl CommandSpec {
             Ok(OperationKey { key: key.in_database(database), is_written: is_written && writes })
         };
 
-        let keys: Result<_, Error> = if let Search::Function(find) = self.keys.search {
-            find(&arguments)?.into_iter().map(key_at).collect()
-        } else {
-            let positions = self.keys.fixed_in(arguments.len()).enumerate();
-            positions.map(|(index, position)| key_at((position, index < self.keys.written))).collect()
+        let keys: Result<_, Error> = match self.keys.search {
+            Search::Function(find) => find(&arguments)?.into_iter().map(key_at).collect(),
+            // Most commands have one key, which needs no iteration.
+            _ if self.keys.first == 1 && self.keys.last == 1 => key_at((1, true)).map(|key| vec![key]),
+            _ => {
+                let positions = self.keys.fixed_in(arguments.len()).enumerate();
+                positions.map(|(index, position)| key_at((position, index < self.keys.written))).collect()
+            }
         };
 
         let properties = Properties {

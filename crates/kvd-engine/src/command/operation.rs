@@ -37,6 +37,7 @@ pub(crate) fn execute(
             worker.counters.sets(committed.changed);
             Ok(Reply::Answered { revision: committed.revision, answer, changed: committed.changed > 0 })
         }
+        ([operand], true) => batch_transaction::single_key(store, worker, &operand.key, command),
         (_, true) => batch_transaction::single_command(store, worker, command.clone()),
     }
 }

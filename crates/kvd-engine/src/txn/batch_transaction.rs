@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 
 use kvd_failpoints::failpoint;
 use kvd_types::{
@@ -46,6 +47,47 @@ pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: 
     let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
     let (_, mut outcome) = run(store, worker, &transaction)?;
     outcome.replies.pop().expect("a transaction returns one reply per command")
+}
+
+/// Executes a command whose only key is `key`. Unlike [`single_command`], it copies nothing and takes the cheaper path for one lock.
+pub(crate) fn single_key(
+    store: &EngineState,
+    worker: &mut Worker,
+    key: &Key<'_>,
+    command: &Command<'_>,
+) -> Result<Reply, Error> {
+    let named = Named { keys: vec![key], positions: BTreeMap::new(), recent: Cell::new(0) };
+    let demand = demand(store, worker, slice::from_ref(command));
+
+    let mut outcome = None;
+    let mut allowance = worker.allowance;
+    let committed = admit::one(store, worker, key, demand, |current, moment, demand| {
+        let mut keys = Locked {
+            named: &named,
+            current: slice::from_ref(current),
+            moment,
+            writes: vec![None],
+            tally: Tally::default(),
+            allowance: &mut allowance,
+        };
+        let reply = overlay::execute(&mut keys, store, command)?;
+
+        let mutation = keys.writes[0].as_ref().and_then(|write| write.mutation(current.alive, moment));
+        if let Some(mutation) = &mutation {
+            let needed = CapacityDemand::NONE.mutation(key, mutation, current.freed_version(store));
+            protocol::check_capacity(demand, needed)?;
+        }
+
+        outcome = Some((reply, keys.tally));
+        Ok(mutation)
+    })?;
+    worker.allowance = allowance;
+
+    let (reply, tally) = outcome.expect("a successful commit has run the command");
+    worker.counters.tally(&tally);
+    let mut result = Ok(reply);
+    fill_in_revision(&mut result, committed.revision);
+    result
 }
 
 fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
