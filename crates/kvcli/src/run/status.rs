@@ -88,7 +88,7 @@ impl Status {
             let summary = if refusals.is_empty() {
                 "the server is ready and runs standalone"
             } else {
-                "WRITES ARE REFUSED: the server runs standalone"
+                "WRITES ARE REFUSED by this standalone server"
             };
             return [vec![summary.to_owned()], refusals, health::other_lines(self.health.as_ref())].concat();
         }

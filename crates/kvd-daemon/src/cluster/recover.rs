@@ -49,7 +49,7 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
 
     if old.join(PARTITIONS_DIR).exists() {
         let recovered = recover_node(config, old, address);
-        report_node(config, &recovered.context("the recovery is incomplete, so do not start the nodes yet")?)?;
+        report_node(config, address, &recovered.context("the recovery is incomplete, so do not start the nodes yet")?)?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -61,14 +61,14 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     print_line(&format!("log ends   entry {entry} of term {term}"))?;
     note(&format!(
         "If several members survive, recover each one and pick the result with the highest term, then the highest entry.
-Start only that member, and join all other machines to it with empty data directories:
-  kvd start --data-dir {}",
+Start only that member with its usual command and settings, on the data directory {}.
+Then start the other machines with empty data directories. Unless they have a list of nodes, add `--join {address}`.",
         quoted(&config.data_dir)
     ));
     Ok(ExitCode::SUCCESS)
 }
 
-fn report_node(config: &Config, recovered: &RecoveredNode) -> anyhow::Result<()> {
+fn report_node(config: &Config, address: &str, recovered: &RecoveredNode) -> anyhow::Result<()> {
     let RecoveredNode { partitions, keys, missing } = recovered;
     let saved = usize::from(partitions.count()) - missing.len();
     print_line(&format!("saved      {keys} keys in {saved} of {} partitions", partitions.count()))?;
@@ -85,8 +85,8 @@ backup.",
     }
 
     note(&format!(
-        "Start this node, and join all other machines to it with empty data directories:
-  kvd start --data-dir {}",
+        "Start this node with its usual command and settings, on the data directory {}.
+Then start the other machines with empty data directories. Unless they have a list of nodes, add `--join {address}`.",
         quoted(&config.data_dir)
     ));
     Ok(())

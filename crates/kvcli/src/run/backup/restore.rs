@@ -103,7 +103,8 @@ fn close(
 
     // The name is unique, so that a delayed request of an earlier restore is refused.
     let name = format!("{RESTORE_WRITER_PREFIX}{:016x}", RandomState::new().hash_one(std::process::id()));
-    let mode = AccessMode::read_only(format!("restoring backup {}", manifest.id)).with_writer(&name);
+    let mode = AccessMode::read_only(format!("the restore of backup {} is running or has failed", manifest.id))
+        .with_writer(&name);
     client.set_access(&mode).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
 
     if let Err(failure) = check_again() {

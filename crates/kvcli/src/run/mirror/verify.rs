@@ -20,6 +20,7 @@ use super::target::{State, read_state};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
+use crate::run::count_of_keys;
 
 /// The number of differences that are kept in memory. Further differences are only counted.
 const DIFFERENCES_MAX: usize = 100_000;
@@ -67,12 +68,13 @@ pub(super) async fn verify(source: &Client, target: &Client, output: &mut Output
 
     let count = comparison.differences.len() as u64 + comparison.unlisted;
     if count > 0 {
-        let error = anyhow!("the stores differ in {count} keys");
+        let error = anyhow!("the stores differ in {}", count_of_keys(count as usize));
         let advice = "if the target is a standby, mirror the source into an empty target";
         return Err(Failure::new(Exit::Conflict, error).hint(advice));
     }
     if comparison.changing > 0 && !is_mirror_running(target).await? {
-        let error = anyhow!("the target lacks the changes to {} keys, and no mirror is running", comparison.changing);
+        let keys = count_of_keys(comparison.changing as usize);
+        let error = anyhow!("the target lacks the changes to {keys}, and no mirror is running");
         return Err(Failure::new(Exit::Conflict, error).hint("start `kvcli mirror run` again"));
     }
     Ok(())
