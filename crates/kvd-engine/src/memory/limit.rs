@@ -41,6 +41,9 @@ const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long the first write that does not fit waits for the other stores of its pool to drop history.
 const SHED_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The free memory below which the stores of a small pool drop their caches. It must last for the writes until they have done so.
+const SHED_MARGIN_BYTES: u64 = 8 << 20;
+
 /// The maximum memory of an empty database in bytes: a one-bucket index and one line of the frequency sketch.
 const EMPTY_DATABASE_BYTES: u64 = 1 << 10;
 
@@ -266,7 +269,11 @@ pub(super) fn is_refusing(store: &EngineState, memory: &Memory) -> bool {
 }
 
 pub(super) fn is_pool_nearly_full(store: &EngineState) -> bool {
-    store.pool.as_ref().is_some_and(|pool| pool.used_bytes() > pool.bytes_max() - pool.bytes_max() / IN_FLIGHT_SHARE)
+    let Some(pool) = &store.pool else { return false };
+
+    let max = pool.bytes_max();
+    let margin = (max / IN_FLIGHT_SHARE).max(SHED_MARGIN_BYTES.min(max / 8));
+    pool.used_bytes() > max - margin
 }
 
 /// Returns whether the caches of a pool have grown to their shares faster than the larger ones have shrunk.
