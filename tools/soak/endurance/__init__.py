@@ -1,5 +1,6 @@
 """Runs a mixed load with faults against all modes side by side."""
 
+import os
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ from pathlib import Path
 from ..monitor import Sample
 from ..options import Options
 from ..report import Report
-from ..store import Mode, running_store
+from ..store import PARTITIONS, Mode, running_store
 from .plan import Length, pick_features, setup_for
 from .results import save_plot, save_table
 from .run import Run
@@ -33,7 +34,10 @@ def run_side_by_side(options: Options, length: Length, selected: set[str]) -> li
     modes = [mode for mode in Mode if length.name_of(mode) in selected]
     cancelled = threading.Event()
 
-    with ThreadPoolExecutor(len(Mode)) as pool:
+    # The partitioned store of a long run needs two cores, so on a small machine it starts after another mode has ended.
+    is_crowded = length.partitions == PARTITIONS and len(os.sched_getaffinity(0)) < 4
+
+    with ThreadPoolExecutor(len(Mode) - is_crowded) as pool:
         try:
             results = list(pool.map(lambda mode: run_mode(options, length, mode, cancelled), modes))
         finally:

@@ -20,7 +20,7 @@ GROWTH_MAX = 1.1
 RESOURCES = [("disk", " MiB", MIB, 16), ("resident", " MiB", MIB, 4), ("descriptors", "", 1, 4), ("threads", "", 1, 2)]
 
 
-def check_levels(node: str, samples: list[Sample], cycle_ends: list[float], report: Report) -> None:
+def check_levels(node: str, samples: list[Sample], cycle_ends: list[float], report: Report, checks_disk: bool) -> None:
     start, middle, end = cycle_ends[-1 - 2 * WINDOW_CYCLES :: WINDOW_CYCLES]
     earlier = [sample for sample in samples if sample.node == node and start <= sample.seconds < middle]
     later = [sample for sample in samples if sample.node == node and middle <= sample.seconds < end]
@@ -33,7 +33,7 @@ def check_levels(node: str, samples: list[Sample], cycle_ends: list[float], repo
 
         change = f"{resource} {before:.0f} to {after:.0f}{unit}"
         changes.append(change)
-        if after > before * GROWTH_MAX + slack:
+        if after > before * GROWTH_MAX + slack and (checks_disk or resource != "disk"):
             report.fail(f"{node} does not level off: {change}")
 
     report.note(f"{node}: the means went from {', '.join(changes)}")

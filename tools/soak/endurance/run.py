@@ -74,8 +74,10 @@ class Run:
 
         if self._length.cycles > 2 * WINDOW_CYCLES:
             for store, cycle_ends in self._cycle_ends.items():
+                # The target of restores writes too little to reach its steady use of the disk within one run.
+                checks_disk = store is not self._restore_target
                 for node in store.nodes:
-                    check_levels(node.name, store.monitor.samples, cycle_ends, store.report)
+                    check_levels(node.name, store.monitor.samples, cycle_ends, store.report, checks_disk)
 
     def _start_features(self, cleanup: ExitStack) -> None:
         if Feature.WATCHES in self._features:
