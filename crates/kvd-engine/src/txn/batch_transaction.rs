@@ -49,7 +49,8 @@ pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: 
     outcome.replies.pop().expect("a transaction returns one reply per command")
 }
 
-/// Executes a command whose only key is `key`. Unlike [`single_command`], it copies nothing and takes the cheaper path for one lock.
+/// Executes a command whose only key is `key`. Unlike [`single_command`], it copies nothing and takes the cheaper path for
+/// one lock.
 pub(crate) fn single_key(
     store: &EngineState,
     worker: &mut Worker,
