@@ -206,7 +206,8 @@ fn each_operation_has_its_own_result_fields() {
         Reply::Deleted { revision, found: true },
         modified(Some(entry("-42", None, 59))),
         modified(Some(entry("abcx", None, 59))),
-        modified(Some(entry("-42", Some(STORE.now.wall_ms() + 1_000), 59))),
+        // The clock has advanced by a millisecond since the commit.
+        modified(Some(entry("-42", Some(STORE.now.wall_ms() + 999), 59))),
         modified(Some(entry("-42", None, 59))),
         modified(None),
     ];

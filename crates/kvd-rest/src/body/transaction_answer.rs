@@ -1,7 +1,7 @@
 //! Response types for transactions, prefix deletes, TTL queries and increments. Their serialization is in
 //! `answer_wire`.
 
-use kvd_types::{Command, Entry, Etag, Key, Modify, Reply, Revision, Rule};
+use kvd_types::{Command, Entry, Etag, ExpiryCondition, Key, Modify, Reply, Revision, Rule, Ttl};
 use serde::{Deserialize, Serialize};
 
 use super::answer::{GetItem, SetItem};
@@ -152,6 +152,10 @@ impl<'a> OpResult<'a> {
                 }
                 (Rule::Append { .. }, Some(entry)) => {
                     Some(OpResult::Appended { key: key.borrow(), size: entry.size() as u64 })
+                }
+                // The store's clock may have advanced since the commit, so report a new TTL as it was given.
+                (Rule::Expire { ttl: Ttl::Ms(ttl_ms), only: ExpiryCondition::Always }, Some(_)) => {
+                    Some(OpResult::Expired { key: key.borrow(), found: true, ttl_ms: Some(*ttl_ms) })
                 }
                 (Rule::Expire { .. }, entry) => {
                     let ttl_ms = entry.as_ref().and_then(|entry| store.ttl_ms(entry));
