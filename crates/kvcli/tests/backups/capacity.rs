@@ -85,7 +85,7 @@ fn only_a_backup_that_fits_replaces_the_keys(server: &Server) {
     let url = server.url();
     operator.ok(&url, "set precious=1");
 
-    // The second limit has room for the keys, but not for the buffers of the import.
+    // The second limit is enough for the keys, but not for the buffers of the import.
     for limit_bytes in [10_000_000, estimated_bytes(&operator) + 100_000] {
         run_all(server, &[&format!("CONFIG SET maxmemory {limit_bytes}")]);
         let error = operator.fails(&url, REPLACE, 7, "the store was not changed");

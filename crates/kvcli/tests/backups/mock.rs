@@ -1,4 +1,4 @@
-//! HTTP servers on loopback that stand in for S3 and for the services that issue its credentials.
+//! HTTP servers on loopback that imitate S3 and the services that issue its credentials.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
