@@ -11,7 +11,7 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use crate::age::Timestamp;
-use crate::footprint::LockSet;
+use crate::lock_set::LockSet;
 use crate::message::{
     Applied, AttemptId, Change, KeyRequest, Message, Network, PerPartition, ReadResult, ReadVersions, Rejection,
     Response,
@@ -148,7 +148,7 @@ impl<S: Store, N: Network> Leader<S, N> {
         lease: Duration,
         lock_timeout: Duration,
     ) -> Option<Response> {
-        let count = self.participant.ages.observe(age.count);
+        let count = self.participant.clock.observe(age.count);
         let locks = if failpoint!(PrimaryNotLocked) { LockSet::NONE } else { lock_set(request) };
         let (id, granted) = self.participant.begin(age, locks, lease);
         let mut abort_guard = AbortGuard(&self.participant, Some(id));
@@ -170,7 +170,7 @@ impl<S: Store, N: Network> Leader<S, N> {
     /// Requests the locks before the future is first polled. Otherwise, a `Drop` message could overtake the request and
     /// leave the keys locked until the participant queries the primary.
     fn prepare(self, id: AttemptId, age: Timestamp, request: KeyRequest) -> impl Future<Output = Option<Response>> {
-        let count = self.participant.ages.observe(age.count);
+        let count = self.participant.clock.observe(age.count);
         let locks = lock_set(&request);
         let updates = Record::PreparedLock(id).put(&(age, &locks));
         let granted = self.participant.prepare(id, age, locks);

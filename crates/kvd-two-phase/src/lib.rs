@@ -26,8 +26,8 @@ mod admission;
 mod age;
 pub mod cbor;
 mod coordinator;
-mod footprint;
 mod leader;
+mod lock_set;
 mod lock_summary;
 mod locks;
 mod message;
@@ -38,8 +38,8 @@ mod simulation;
 
 pub use age::LamportClock;
 pub use coordinator::{Failure, Plan, read, write};
-pub use footprint::LockSet;
 pub use leader::{Leader, MAINTENANCE_PERIOD, NotCommitted, Store};
+pub use lock_set::LockSet;
 pub use lock_summary::Unlocked;
 pub use message::{
     Applied, CallError, Change, Credit, KeyRequest, Message, Network, PerPartition, ReadResult, ReadVersions,

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use kvd_failpoints::failpoint;
 
-use crate::footprint::{LockSet, hash};
+use crate::lock_set::{LockSet, hash};
 
 /// The number of words for keys. A collision only sends a read to the slower path.
 const WORDS: usize = 256;

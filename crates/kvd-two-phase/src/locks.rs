@@ -16,7 +16,7 @@ use kvd_failpoints::failpoint;
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
 use crate::age::{LamportClock, Timestamp};
-use crate::footprint::LockSet;
+use crate::lock_set::LockSet;
 use crate::lock_summary::LockSummary;
 use crate::message::AttemptId;
 

@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 
 use crate::age::Timestamp;
 use crate::cbor::{WireKey, bytes};
-use crate::footprint::LockSet;
+use crate::lock_set::LockSet;
 
 /// A map keyed by partition number.
 pub type PerPartition<T> = BTreeMap<u16, T>;

@@ -12,7 +12,7 @@ use tokio::sync::oneshot::Receiver;
 use tokio::time::Instant;
 
 use crate::age::{LamportClock, Timestamp};
-use crate::footprint::LockSet;
+use crate::lock_set::LockSet;
 use crate::lock_summary::{LockSummary, Unlocked};
 use crate::locks::LockTable;
 use crate::message::{AttemptId, Change, PerPartition};
@@ -28,7 +28,7 @@ const ERASE_AFTER: Duration = Duration::from_millis(500);
 pub struct ParticipantState {
     pub(crate) partition: u16,
     leadership: u64,
-    pub(crate) ages: Arc<LamportClock>,
+    pub(crate) clock: Arc<LamportClock>,
     summary: Arc<LockSummary>,
     state: Mutex<State>,
 }
@@ -84,7 +84,7 @@ impl ParticipantState {
     pub fn new(
         partition: u16,
         leadership: u64,
-        ages: &Arc<LamportClock>,
+        clock: &Arc<LamportClock>,
         records: &BTreeMap<ByteVec, ByteVec>,
     ) -> Result<Arc<ParticipantState>, decode::Error> {
         let mut state = State::default();
@@ -92,7 +92,7 @@ impl ParticipantState {
             match minicbor::decode(key)? {
                 Record::PreparedLock(id) => {
                     let (age, lock_set): (Timestamp, LockSet) = minicbor::decode(value)?;
-                    ages.observe(age.count);
+                    clock.observe(age.count);
                     state.locks.inherit(id, age, lock_set);
                     state.holds.insert(id, PreparedLock { asks_at: Some(Instant::now()), is_releasing: false });
                 }
@@ -104,7 +104,7 @@ impl ParticipantState {
         Ok(Arc::new(ParticipantState {
             partition,
             leadership,
-            ages: Arc::clone(ages),
+            clock: Arc::clone(clock),
             summary,
             state: Mutex::new(state),
         }))
@@ -129,7 +129,7 @@ impl ParticipantState {
     /// Waits until a single-partition request may use these keys. Returns `None` if leadership is lost.
     pub async fn latch(self: &Arc<Self>, lock_set: LockSet) -> Option<LatchGuard> {
         let lock_set = lock_set.sorted();
-        let (number, granted) = self.state().locks.enter(lock_set, &self.ages);
+        let (number, granted) = self.state().locks.enter(lock_set, &self.clock);
         let latch = LatchGuard { participant: Arc::clone(self), number };
         if let Some(granted) = granted {
             granted.await.ok()?;

@@ -63,7 +63,7 @@ pub struct Node {
     batches_reads: AtomicBool,
     pub links: Links,
     /// The Lamport clock that orders competing cross-partition transactions.
-    pub(crate) ages: Arc<LamportClock>,
+    pub(crate) lamport_clock: Arc<LamportClock>,
     /// Notified when a partition handles a message of a cross-partition transaction.
     pub(crate) has_stepped: Notify,
     /// The runtime shared by all Raft groups on this node.
@@ -108,7 +108,7 @@ impl Node {
                 .context("cannot start a thread")?,
             maintenance: SharedMaintenance::start(storage)?,
             memory: MemoryPool::new(config.memory.bytes_max(), storage.buffers.clone()),
-            ages: Arc::new(LamportClock::new(cluster.id())),
+            lamport_clock: Arc::new(LamportClock::new(cluster.id())),
             cluster,
             storage: Arc::clone(storage),
             bindings: Bindings::default(),
@@ -208,7 +208,7 @@ impl Node {
         };
         storage.transactions.set_memory_bytes_max(config.memory.max.map(|max| max / usize::from(partitions.count())));
         let member = Member::new(cluster, self.links.clone(), self.runtime.clone());
-        Ok(Replica::start(number, storage, member, durability, &self.ages, &self.maintenance))
+        Ok(Replica::start(number, storage, member, durability, &self.lamport_clock, &self.maintenance))
     }
 
     pub(crate) fn close_replica(&self, partition: u16) -> anyhow::Result<()> {

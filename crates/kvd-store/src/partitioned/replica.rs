@@ -35,7 +35,7 @@ pub struct Replica {
     opening: RwLock<()>,
     /// The cross-partition transaction state of this replica's most recent leadership.
     participant_state: Mutex<Option<Arc<ParticipantState>>>,
-    ages: Arc<LamportClock>,
+    lamport_clock: Arc<LamportClock>,
     maintenance: Registered,
     is_closed: AtomicBool,
     closing: Notify,
@@ -53,7 +53,7 @@ impl Replica {
         storage: Storage,
         member: Member,
         durability: Durability,
-        ages: &Arc<LamportClock>,
+        lamport_clock: &Arc<LamportClock>,
         maintenance: &SharedMaintenance,
     ) -> Replica {
         let storage = Arc::new(storage);
@@ -64,7 +64,7 @@ impl Replica {
             member: Arc::new(member),
             opening: RwLock::new(()),
             participant_state: Mutex::default(),
-            ages: Arc::clone(ages),
+            lamport_clock: Arc::clone(lamport_clock),
             is_closed: AtomicBool::new(false),
             closing: Notify::new(),
         }
@@ -107,7 +107,9 @@ impl Replica {
                      kvd: upgrade this node ({why})"
                 )
             };
-            *state = ParticipantState::new(self.number, leadership, &self.ages, &records).inspect_err(unreadable).ok();
+            *state = ParticipantState::new(self.number, leadership, &self.lamport_clock, &records)
+                .inspect_err(unreadable)
+                .ok();
         }
         state.clone()
     }

@@ -132,14 +132,14 @@ async fn send_request(world: &World, node: u16, keys: u64, requests: &RefCell<Ve
     let primary = if parts.contains_key(&node) { node } else { *parts.keys().next().unwrap() };
     let plan =
         Plan { parts: parts.clone(), primary, bytes_max: usize::MAX, waits: world.below(2) == 0, is_local: false };
-    let ages = &world.0.ages[usize::from(node)];
+    let clock = &world.0.clocks[usize::from(node)];
     let requesting = async {
         match kind {
             1..=6 => single_partition(world, primary, &parts[&primary], changes.get(&primary))
                 .await
                 .map(|found| PerPartition::from([(primary, found)])),
-            7..=10 => read(world, ages, plan).await,
-            _ => write(world, ages, plan, async |found| (found, changes.clone())).await.map(|(found, _)| found),
+            7..=10 => read(world, clock, plan).await,
+            _ => write(world, clock, plan, async |found| (found, changes.clone())).await.map(|(found, _)| found),
         }
     };
 
@@ -171,7 +171,7 @@ async fn between_queues(world: &World) -> Result<(), String> {
         };
         let plan =
             Plan { parts: keys.iter().map(key_request).collect(), primary: partition(keys[0]), ..Plan::default() };
-        write(world, &world.0.ages[0], plan, async |_| (pass(ms).await, PerPartition::new())).await
+        write(world, &world.0.clocks[0], plan, async |_| (pass(ms).await, PerPartition::new())).await
     };
 
     let slow = [0, 0, 1, 1].map(async |number| {

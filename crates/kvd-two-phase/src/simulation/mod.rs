@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, LocalOptions};
 
 use self::clients::Workload;
 use self::world::World;
-use crate::footprint::LockSet;
+use crate::lock_set::LockSet;
 use crate::message::{AttemptId, KeyRequest, Message};
 
 fn simulate<T>(future: impl Future<Output = T>) -> T {
@@ -53,7 +53,8 @@ fn abort_right_after_prepare_unlocks_immediately() {
     simulate(async {
         let world = World::start(0, false);
         let id = AttemptId { primary: 0, leadership: 0, number: 1 };
-        let hold = Message::Prepare(id, world.0.ages[0].next(), KeyRequest { is_whole: true, ..KeyRequest::default() });
+        let hold =
+            Message::Prepare(id, world.0.clocks[0].next(), KeyRequest { is_whole: true, ..KeyRequest::default() });
 
         tokio::join!(biased; world.leader(1).handle(hold), world.leader(1).handle(Message::Drop(id)));
         assert!(world.leadership(1).participant.latch(LockSet::Whole).now_or_never().is_some());

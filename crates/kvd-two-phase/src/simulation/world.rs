@@ -43,7 +43,7 @@ pub(super) struct WorldState {
     /// The leaderships of each partition, oldest first.
     leaderships: RefCell<Vec<Vec<Rc<Leadership>>>>,
     /// Each node's Lamport clock. Node `n` leads partition `n`.
-    pub(super) ages: Vec<Arc<LamportClock>>,
+    pub(super) clocks: Vec<Arc<LamportClock>>,
     pub(super) has_faults: Cell<bool>,
 }
 
@@ -65,10 +65,10 @@ impl Data {
 
 impl World {
     pub(super) fn start(seed: u64, has_faults: bool) -> World {
-        let ages = (0..PARTITIONS).map(|node| Arc::new(LamportClock::new(node.into()))).collect();
+        let clocks = (0..PARTITIONS).map(|node| Arc::new(LamportClock::new(node.into()))).collect();
         let random = RefCell::new(SmallRng::seed_from_u64(seed));
         let leaderships = vec![Vec::new(); PARTITIONS.into()].into();
-        let world = World(Rc::new(WorldState { random, leaderships, ages, has_faults: Cell::new(has_faults) }));
+        let world = World(Rc::new(WorldState { random, leaderships, clocks, has_faults: Cell::new(has_faults) }));
         for partition in 0..PARTITIONS {
             world.elect(partition, Data::default());
         }
@@ -115,7 +115,7 @@ impl World {
         let participant = ParticipantState::new(
             partition,
             leaderships.len() as u64,
-            &self.0.ages[usize::from(partition)],
+            &self.0.clocks[usize::from(partition)],
             &data.records,
         )
         .unwrap();

@@ -87,11 +87,11 @@ impl Partitioned {
             ((read_set.into_result(outcome), write_set), changes)
         };
 
-        let ages = &self.node.ages;
+        let lamport_clock = &self.node.lamport_clock;
         let weight = Weight::of(&self.node.map.load(), plan.parts.keys().copied());
         let ((mut result, write_set), applied) = match intent {
             Intent::LocalRead | Intent::Read => {
-                let found = self.admission.run(weight, pin!(kvd_two_phase::read(&network, ages, plan))).await;
+                let found = self.admission.run(weight, pin!(kvd_two_phase::read(&network, lamport_clock, plan))).await;
                 let found = found.map_err(|failure| self.error_of(failure))?;
                 if !outbound::claim(outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
                     return Err(StoreError::NoResponseMemory);
@@ -114,8 +114,10 @@ impl Partitioned {
                         (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),
                     }
                 };
-                let written =
-                    self.admission.run(weight, pin!(kvd_two_phase::write(&network, ages, plan, admitted))).await;
+                let written = self
+                    .admission
+                    .run(weight, pin!(kvd_two_phase::write(&network, lamport_clock, plan, admitted)))
+                    .await;
                 match written.map_err(|failure| self.error_of(failure))? {
                     (Ok(done), applied) => (done?, applied),
                     (Err(needed), _) => {
@@ -159,7 +161,7 @@ impl Partitioned {
             Err(refusal) => (Err(refusal), PerPartition::new()),
         };
 
-        let written = kvd_two_phase::write(&network, &self.node.ages, plan, work).await;
+        let written = kvd_two_phase::write(&network, &self.node.lamport_clock, plan, work).await;
         let (outcome, applied) = written.map_err(|failure| self.error_of(failure))?;
         Ok((outcome?, applied))
     }
