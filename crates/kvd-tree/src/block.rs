@@ -52,7 +52,7 @@ impl Format {
         size - prefix_len - self.overhead() + self.count() * prefix_len
     }
 
-    /// Encodes the pairs that [`Shape::of`] has measured.
+    /// Encodes the pairs that [`Format::of`] has measured.
     pub(crate) fn encode(self, pairs: &[Pair<'_>], mut to: &mut [u8]) {
         let prefix_len = usize::from(self.prefix_len);
         let head = pairs[0].head;

@@ -29,7 +29,7 @@ struct Part {
     is_shared: bool,
 }
 
-/// One of the [slices](kvd_types::collections::Contents::slices) of a paged string.
+/// One of the [slices](crate::collections::Contents::slices) of a paged string.
 struct Page {
     string: Collection,
     offset: usize,

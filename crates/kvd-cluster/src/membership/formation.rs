@@ -44,7 +44,7 @@ pub enum NodeState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormationStep {
     Create,
-    /// Join as the node at position `own`. `is_formed` means that the cluster already serves clients.
+    /// Join as the node at position `index`. `is_formed` means that the cluster already serves clients.
     Join {
         index: usize,
         is_formed: bool,
