@@ -168,3 +168,27 @@ test("an export can be imported, and an export that is too large becomes a comma
     await sees(page, `kvcli --url ${server.url} export --db all -f kvd-export.ndjson`);
   });
 });
+
+test("banners report a read-only store and failing backups", async (t) => {
+  const server = new Server(t);
+  const location = join(server.dir, "not-a-directory");
+  writeFileSync(location, "");
+  server.args.push("--set", `backup.to=${location}`);
+  await server.start();
+  const setMode = (/** @type {string} */ mode) =>
+    server.request("admin/access", {
+      method: "PUT",
+      body: JSON.stringify({ mode }),
+      headers: { "Content-Type": "application/json" },
+    });
+
+  await inTab(server, { hash: "#overview" }, async (page) => {
+    await sees(page, "Backups are failing");
+
+    await setMode("read-only");
+    await sees(page, "Writes are refused (read-only)");
+
+    await setMode("read-write");
+    await page.getByText("Writes are refused").waitFor({ state: "detached" });
+  });
+});
