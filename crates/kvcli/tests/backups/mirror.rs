@@ -326,18 +326,18 @@ fn mirror_recovers_from_crashes_of_both_stores() {
     assert_eq!(operator.records(&to.url), expected, "an empty store in place of the source has changed the standby");
 }
 
-/// The source retains these commits, but soon drops the string that each of them has produced.
+/// The source retains these commits, but two of the strings that they produce exceed `watch.retain_bytes`.
 #[test]
 #[ignore = "waits 30 s for the source"]
 fn mirror_copies_again_after_missed_changes_to_a_large_string() {
     let operator = Operator::new();
-    let source = Server::start();
+    let source = Server::start_with(&["--set=watch.retain_bytes=1MiB"]);
     let target = Server::start();
     let from = source.url();
     let to = target.url();
     let mut connection = RespConnection::open(source.resp_address());
 
-    connection.run_line("SETRANGE large 100000 x");
+    connection.run_line("SETRANGE large 600000 x");
     let mirror = operator.start_mirror(&from, &to);
     operator.wait_for_mirror(&to);
     drop(mirror);
