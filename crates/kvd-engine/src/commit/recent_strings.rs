@@ -26,6 +26,19 @@ const WATCHED: Limits = Limits { count: 8_192, bytes: 128 << 20, age_ms: 30_000 
 /// The limits while there is no watch. A watch that starts now can get commits that have already been made.
 const UNWATCHED: Limits = Limits { count: 128, bytes: 8 << 20, age_ms: 1_000 };
 
+/// What the change feed requires. It is read before the standard mutex is locked, because a model checker can switch threads
+/// at each atomic load.
+struct Retention {
+    is_watched: bool,
+    bytes: u64,
+}
+
+impl Retention {
+    fn of(feed: &ChangeFeed) -> Retention {
+        Retention { is_watched: feed.watching().watches > 0, bytes: feed.bytes_min() }
+    }
+}
+
 /// Identifies a write by the revision that it changed and by its key.
 type WriteId = (Revision, Key<'static>);
 
@@ -65,6 +78,8 @@ impl RecentStrings {
     /// next write with the same base replaces its result.
     pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, feed: &ChangeFeed) {
         let id = (base, key.borrow().into_owned());
+        let retention = Retention::of(feed);
+
         let mut state = self.lock();
         if state.versions.insert(id.clone(), result.clone()).is_none() {
             let bytes = result.node_bytes() - result.inherited_bytes();
@@ -74,7 +89,7 @@ impl RecentStrings {
             let time_ms = state.now_ms;
             state.order.push_back(Write { id, time_ms, bytes, whole_bytes });
         }
-        state.trim(feed);
+        state.trim(retention);
     }
 
     /// Returns the result of the committed write that changed revision `base` of `key`.
@@ -88,7 +103,8 @@ impl RecentStrings {
 
     /// Drops the versions that are too old.
     pub(crate) fn trim(&self, feed: &ChangeFeed) {
-        self.lock().trim(feed);
+        let retention = Retention::of(feed);
+        self.lock().trim(retention);
     }
 
     /// Drops the older half of the versions to free memory. Returns whether there were any.
@@ -101,18 +117,17 @@ impl RecentStrings {
 }
 
 impl State {
-    fn trim(&mut self, feed: &ChangeFeed) {
+    fn trim(&mut self, retention: Retention) {
         let now_ms = self.now_ms;
-        if feed.watching().watches > 0 {
+        if retention.is_watched {
             self.watched_until_ms = now_ms + WATCHED.age_ms;
         }
         let limits = if now_ms < self.watched_until_ms { WATCHED } else { UNWATCHED };
-        let retained_bytes = feed.bytes_min();
 
         self.drop_while(|State { order, bytes, whole_bytes, .. }, oldest| {
             let is_too_many = order.len() > limits.count || order.len() > 1 && *bytes > limits.bytes;
             let is_too_old = oldest.time_ms + limits.age_ms < now_ms;
-            *whole_bytes > retained_bytes && (is_too_many || is_too_old)
+            *whole_bytes > retention.bytes && (is_too_many || is_too_old)
         });
     }
 
