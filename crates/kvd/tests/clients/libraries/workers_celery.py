@@ -39,7 +39,8 @@ def produce() -> None:
     for number in itertools.count():
         try:
             job.delay(number)
-        except (OperationalError, RedisError) as error:
+        # After a lost connection, kombu occasionally retries on a channel that it has closed, which raises AttributeError.
+        except (OperationalError, RedisError, AttributeError) as error:
             print(f"job {number} was not acknowledged: {error!r}", file=sys.stderr)
         else:
             record(number)
