@@ -181,6 +181,8 @@ fn in_path(byte: u8) -> bool {
 }
 
 /// Returns the optional `Authorization` value, or `None` if the headers require the slow path.
+// Inlining makes `slow_path_headers` constant, so that most names are ruled out by their length.
+#[inline(always)]
 pub(super) fn credentials<'b>(
     headers: &[httparse::Header<'b>],
     slow_path_headers: &[&str],

@@ -2,7 +2,9 @@
 //! derive from this one description.
 
 use kvd_two_phase::LockSet;
-use kvd_types::{Check, Command, Condition, Database, Databases, Key, Modify, Partitions, Rule, Ttl, slot};
+use kvd_types::{
+    Check, Command, Condition, Database, Databases, Key, Modify, Partitions, Rule, Transaction, Ttl, slot,
+};
 
 /// The data or control that a request needs, independent of the protocol.
 #[derive(Clone, Copy, Debug)]
@@ -241,6 +243,7 @@ pub(crate) fn is_read(command: &Command<'_>) -> bool {
 ///
 /// The store's time advances in steps, so it must be updated before such a command. Otherwise a TTL would be shortened,
 /// and a time that has just passed would appear to be in the future.
+#[inline]
 pub(crate) fn uses_ttl(command: &Command<'_>, has_default: bool) -> bool {
     let counts = |ttl: &Ttl| matches!(ttl, Ttl::Ms(_) | Ttl::At(_)) || has_default && *ttl == Ttl::Default;
     match command {
@@ -249,10 +252,14 @@ pub(crate) fn uses_ttl(command: &Command<'_>, has_default: bool) -> bool {
         Command::Modify(Modify { rule: Rule::Expire { ttl, .. }, .. }) => counts(ttl),
         Command::Modify(_) => has_default,
         Command::Operation(operation) => operation.writes() || operation.properties.uses_clock,
-        Command::Transaction(transaction) => {
-            let mut all = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
-            all.any(|command| uses_ttl(command, has_default))
-        }
+        Command::Transaction(transaction) => transaction_uses_ttl(transaction, has_default),
         _ => false,
     }
+}
+
+// The recursion stays here, so that `uses_ttl` can be inlined.
+#[inline(never)]
+fn transaction_uses_ttl(transaction: &Transaction<'_>, has_default: bool) -> bool {
+    let mut commands = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
+    commands.any(|command| uses_ttl(command, has_default))
 }

@@ -31,7 +31,8 @@ impl ContentType {
     /// # Errors
     /// Returns [`InvalidContentType`] if `text` is empty, too long, or not valid in an HTTP header.
     pub fn new(text: &[u8]) -> Result<Self, InvalidContentType> {
-        let sendable = text.iter().all(|byte| (b' '..=b'~').contains(byte));
+        // Unlike `all`, a fold has no early exit, so the compiler checks many bytes at once.
+        let sendable = text.iter().fold(true, |sendable, byte| sendable & (b' '..=b'~').contains(byte));
         let trimmed = text.first() != Some(&b' ') && text.last() != Some(&b' ');
         if text.is_empty() || text.len() > CONTENT_TYPE_BYTES_MAX || !sendable || !trimmed {
             return Err(InvalidContentType);
