@@ -22,7 +22,8 @@ QUEUE_SLOT = binascii.crc_hqx(HASH_TAG.strip("{}").encode(), 0) % 16_384
 TIMEOUT_SECONDS = 120
 POLL_SECONDS = 0.25
 
-# Like the Helm chart's service, the balancer uses the readiness probe and never closes an established connection.
+# Like the Helm chart's service, the balancer uses the readiness probe and never closes an established connection. It also
+# stops using a node that refuses a connection, as docs/queues.md advises.
 BALANCER_CONFIG = f"""\
 global
     maxconn 400
@@ -35,7 +36,7 @@ listen kvd
     timeout server 1d
     option redispatch 1
     option httpchk GET /readyz?synced
-    default-server check inter 1s fall 3 rise 1
+    default-server check inter 1s fall 3 rise 1 observe layer4 error-limit 1 on-error mark-down
 """
 
 
