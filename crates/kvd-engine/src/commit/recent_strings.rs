@@ -26,7 +26,7 @@ const WATCHED: Limits = Limits { count: 8_192, bytes: 128 << 20, age_ms: 30_000 
 /// The limits while there is no watch. A watch that starts now can get commits that have already been made.
 const UNWATCHED: Limits = Limits { count: 128, bytes: 8 << 20, age_ms: 1_000 };
 
-/// What the change feed requires. It is read before the standard mutex is locked, because a model checker can switch threads
+/// The change feed's retention. It is read before the standard mutex is locked, because a model checker can switch threads
 /// at each atomic load.
 struct Retention {
     is_watched: bool,
