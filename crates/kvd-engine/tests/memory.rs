@@ -15,6 +15,20 @@ fn set(number: usize, size: usize) -> Command<'static> {
 }
 
 #[test]
+fn a_batch_is_rejected_if_it_fits_only_before_rounding() {
+    let engine = Engine::open(Config { memory_bytes_max: 1 << 20, ..Config::default() });
+    let mut worker = engine.worker();
+    // Each of these values takes a block of 10 KiB.
+    let batch = |count| Command::MultiSet { sets: (0..count).map(|at| Set::new(key(at), vec![0; 8_200])).collect() };
+
+    let refused = engine.execute(&mut worker, &batch(120));
+    assert!(matches!(refused, Err(Error::NeverFits { .. })), "{refused:?}");
+
+    engine.execute(&mut worker, &batch(100)).unwrap();
+    assert!(engine.stats().totals.memory_bytes() <= 1 << 20);
+}
+
+#[test]
 fn full_store_rejects_writes_accepts_deletes_and_recovers() {
     let engine = Engine::open(Config { memory_bytes_max: 1 << 20, ..Config::default() });
     let mut worker = engine.worker();

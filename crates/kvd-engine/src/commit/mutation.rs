@@ -1,9 +1,11 @@
 //! The change that a commit makes to one key, its forms in the index and the journal, and the capacity that it needs.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_journal::{BatchSize, Purpose};
+use kvd_tree::allocated_bytes;
 use kvd_types::{
     CONTENT_TYPE_BYTES_MAX, Collection, ContentType, Effect, Entry, Expiry, Key, Kind, Limits, Modify, Now, Operation,
     OperationKey, RECORD_OVERHEAD_BYTES, Reason, Revision, Rule, Set,
@@ -20,6 +22,13 @@ const EDITS_SLACK_BYTES: usize = 128;
 
 /// The memory that an edit may add beyond its member, by splitting nodes.
 const GROWTH_SLACK_BYTES: usize = 1 << 10;
+
+/// The lengths of the values whose demand includes the allocator's rounding. The overhead of a record covers the rounding of a
+/// shorter value, and a longer value is rounded by less than a page.
+const ROUNDED_VALUE_BYTES: Range<usize> = 256..SHARED_BYTES;
+
+/// The smallest header of a record with such a value.
+const ROUNDED_HEADER_BYTES: usize = 11;
 
 /// The new state of a key.
 pub(crate) enum Mutation<'c> {
@@ -198,7 +207,12 @@ impl CapacityDemand {
     }
 
     fn put_of(self, key_len: usize, value_len: usize, content_type_len: usize) -> CapacityDemand {
-        let record_bytes = (key_len as u64 + RECORD_OVERHEAD_BYTES).saturating_add(value_len as u64);
+        let mut record_bytes = (key_len as u64 + RECORD_OVERHEAD_BYTES).saturating_add(value_len as u64);
+        if ROUNDED_VALUE_BYTES.contains(&value_len) {
+            let block_bytes = allocated_bytes(ROUNDED_HEADER_BYTES + key_len + value_len);
+            record_bytes = record_bytes.max(block_bytes as u64);
+        }
+
         CapacityDemand {
             memory_bytes: self.memory_bytes.saturating_add(record_bytes),
             journal: self.journal.put(key_len, value_len, content_type_len),
@@ -267,8 +281,8 @@ impl CapacityDemand {
 
 /// Returns the nominal size of a key and its value in bytes, for comparing the memory that a commit frees with the
 /// memory that it uses.
-pub(crate) fn nominal_bytes(key: &Key<'_>, value_len: usize, content_type: Option<&ContentType>) -> i64 {
-    CapacityDemand::NONE.put(key, value_len, content_type).memory_bytes as i64
+pub(crate) fn nominal_bytes(key: &Key<'_>, value_len: usize) -> i64 {
+    (key.len() + value_len) as i64 + RECORD_OVERHEAD_BYTES as i64
 }
 
 impl DatabaseDelta {

@@ -156,7 +156,7 @@ impl Overdraft {
 /// Returns the change in the size of a key and its members. A move to a new key grows the store by that key.
 fn growth(key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
     let bytes = |value_bytes, is_collection: bool| {
-        nominal_bytes(key, value_bytes + if is_collection { EMPTY_COLLECTION_BYTES } else { 0 }, None)
+        nominal_bytes(key, value_bytes + if is_collection { EMPTY_COLLECTION_BYTES } else { 0 })
     };
     let after = if let Mutation::Patch(patch) = mutation { bytes(patch.collection.member_bytes(), true) } else { 0 };
     after - current.newest.map_or(0, |Version { record, .. }| bytes(record.value_size(), record.collection().is_some()))
@@ -171,19 +171,17 @@ fn check_frees(net_freed: i64, memory_error: &Error) -> Result<(), CommitAbort> 
 /// With history enabled, an overwritten value is retained and frees nothing. A delete still counts, because a deleted
 /// key's history is dropped when memory runs low.
 fn net_freed(store: &EngineState, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
-    let stored = current
-        .newest
-        .map_or(0, |version| nominal_bytes(key, version.record.value_size(), version.record.content_type().as_ref()));
+    let stored = current.newest.map_or(0, |version| nominal_bytes(key, version.record.value_size()));
 
     match mutation {
         Mutation::Delete(_) => stored,
         Mutation::Patch(patch) => {
-            let change = stored - nominal_bytes(key, patch.collection.member_bytes(), None);
+            let change = stored - nominal_bytes(key, patch.collection.member_bytes());
             if store.keeps_history() && patch.adds_data { change.min(-1) } else { change }
         }
-        Mutation::Put { value, content_type, .. } => {
+        Mutation::Put { value, .. } => {
             let freed = if store.keeps_history() { 0 } else { stored };
-            freed - nominal_bytes(key, value.len(), content_type.as_deref())
+            freed - nominal_bytes(key, value.len())
         }
     }
 }

@@ -282,10 +282,10 @@ impl Update {
             None => 0,
             Some(Write::Delete) => *stored_bytes,
             Some(Write::Collection { pending, .. }) => {
-                *stored_bytes - nominal_bytes(key, pending.collection.member_bytes(), None)
+                *stored_bytes - nominal_bytes(key, pending.collection.member_bytes())
             }
-            Some(Write::Put { value, content_type, .. }) => {
-                (if keeps_history { 0 } else { *stored_bytes }) - nominal_bytes(key, value.len(), content_type.as_ref())
+            Some(Write::Put { value, .. }) => {
+                (if keeps_history { 0 } else { *stored_bytes }) - nominal_bytes(key, value.len())
             }
         };
 
@@ -431,8 +431,7 @@ impl Overlay for Session<'_> {
 
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::Revision(entry.revision));
         if !(entry.is_none() && failpoint!(AbsentNotRead)) {
-            let stored_bytes =
-                entry.as_ref().map_or(0, |entry| nominal_bytes(key, entry.size(), entry.content_type.as_ref()));
+            let stored_bytes = entry.as_ref().map_or(0, |entry| nominal_bytes(key, entry.size()));
             update.update_tracked(key, |tracked| {
                 tracked.read = Some(condition);
                 tracked.stored_bytes = stored_bytes;
