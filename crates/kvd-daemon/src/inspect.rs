@@ -118,7 +118,7 @@ impl Load for CountingLoader {
     fn group(&mut self, group: Group, _: ReplayProgress) -> Result<(), Error> {
         group.effects(|_, effect| {
             match effect {
-                Effect::Put { .. } | Effect::Patch { .. } => self.puts += 1,
+                Effect::Put { .. } | Effect::Patch { .. } | Effect::Delta { .. } => self.puts += 1,
                 Effect::Delete { .. } | Effect::Clear(_) => self.deletes += 1,
             }
             check_edits(&effect).map_err(|damage| group.damaged(damage.0))
@@ -127,7 +127,7 @@ impl Load for CountingLoader {
 }
 
 fn check_edits(effect: &Effect<'_>) -> Result<(), Damaged> {
-    let Effect::Patch { edits, .. } = effect else { return Ok(()) };
+    let (Effect::Patch { edits, .. } | Effect::Delta { edits, .. }) = effect else { return Ok(()) };
     decode(edits).try_for_each(|edit| edit.map(drop))
 }
 
@@ -333,6 +333,11 @@ fn print_effect(out: &mut impl Write, effect: &Effect<'_>) -> io::Result<()> {
             let base = base.map_or("from nothing".to_owned(), |base| format!("after revision {base}"));
             let expiry = expires_at_ms.map_or(String::new(), |at| format!(", expires at {at}"));
             writeln!(out, "patch {} {} {base}, {} bytes{expiry}", kind.name(), key_shown(key), edits.len())?;
+            print_edits(out, edits)
+        }
+        Effect::Delta { key, base, edits, expires_at_ms } => {
+            let expiry = expires_at_ms.map_or(String::new(), |at| format!(", expires at {at}"));
+            writeln!(out, "delta {} after revision {base}, {} bytes{expiry}", key_shown(key), edits.len())?;
             print_edits(out, edits)
         }
         Effect::Delete { key, reason } => writeln!(out, "delete {}{}", key_shown(key), why(*reason)),

@@ -1,4 +1,4 @@
-//! Tracks which databases are in use, and whether databases other than 0 and collections may be written.
+//! Tracks which databases are in use, and whether databases other than 0, collections and deltas may be written.
 //! Maintenance, statistics and clears skip a database that was never written, so it costs nothing and does not appear on disk.
 
 // These are standard atomics even in model checker builds. The sequencer lock orders their accesses, so modeling them
@@ -16,6 +16,8 @@ pub(crate) struct InUse {
     are_others_refused: AtomicBool,
     /// Whether some cluster member supports only strings.
     are_collections_refused: AtomicBool,
+    /// Whether some cluster member cannot apply deltas.
+    are_deltas_refused: AtomicBool,
 }
 
 impl InUse {
@@ -53,6 +55,14 @@ impl InUse {
 
     pub(crate) fn allow_collections(&self, is_allowed: bool) {
         self.are_collections_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
+    }
+
+    pub(crate) fn allow_deltas(&self, is_allowed: bool) {
+        self.are_deltas_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
+    }
+
+    pub(crate) fn are_deltas_allowed(&self) -> bool {
+        !self.are_deltas_refused.load(Ordering::Relaxed) // Relaxed: the flag synchronizes no other data
     }
 
     /// Checks that a local commit may create a collection.

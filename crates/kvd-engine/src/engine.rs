@@ -181,7 +181,7 @@ impl Engine {
         totals.queue_bytes = self.0.sequencer.queue_bytes();
         totals.frequency_bytes = self.0.eviction.bytes();
         totals.buffer_bytes = self.0.buffers.bytes();
-        totals.watch_bytes = self.0.changes.bytes();
+        totals.watch_bytes = self.0.changes.bytes() + self.0.recent_strings.plain_bytes();
         totals.transactions_bytes = self.0.transactions_bytes();
 
         Stats {
@@ -198,6 +198,11 @@ impl Engine {
     /// Allows or refuses the creation of collections. A cluster refuses them until all of its members support them.
     pub fn allow_collections(&self, is_allowed: bool) {
         self.0.in_use.allow_collections(is_allowed);
+    }
+
+    /// Allows or prevents the journaling of strings as deltas. A cluster prevents it until all of its members support deltas.
+    pub fn allow_deltas(&self, is_allowed: bool) {
+        self.0.in_use.allow_deltas(is_allowed);
     }
 
     /// Returns the ID of this store.

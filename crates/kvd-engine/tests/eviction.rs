@@ -59,7 +59,7 @@ impl Replayed {
                         self.evicted += u64::from(reason == Reason::Evicted);
                     }
                     Effect::Clear(_) => self.entries.clear(),
-                    Effect::Patch { .. } => unreachable!("these tests use only strings"),
+                    Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
                 }
             }
         }

@@ -344,7 +344,7 @@ fn apply(state: &mut State, effect: &Effect<'_>, revision: u64) {
              deleted"
         ),
         Effect::Clear(_) => state.clear(),
-        Effect::Patch { .. } => unreachable!("these tests use only strings"),
+        Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
     }
 }
 

@@ -25,6 +25,9 @@ pub(crate) const NOTE: u8 = 6;
 /// The tag of a patch, which creates or edits a collection.
 const PATCH: u8 = 7;
 
+/// The type of a patch that is a delta. The other types are the numbers of the kinds of collection.
+const PLAIN_STRING: u8 = 0;
+
 /// Values of at least this size are shared instead of copied into a batch, and get their own allocation when read.
 pub const COPIED_BYTES_MIN: usize = 16 << 10;
 
@@ -243,20 +246,10 @@ pub(crate) fn encode_effect(to: &mut impl BufMut, effect: &Effect<'_>) -> Option
             to.put_slice(value);
         }
         Effect::Patch { key, kind, base, edits, expires_at_ms } => {
-            let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
-            to.put_slice(&[PATCH, flags, *kind as u8, key.database().number()]);
-            to.put_u32_le(u32_len(key.len()));
-            to.put_u32_le(u32_len(edits.len()));
-            to.put_u64_le(base.map_or(0, |base| base.0));
-            if let Some(expires_at_ms) = expires_at_ms {
-                to.put_u64_le(*expires_at_ms);
-            }
-            to.put_slice(key.as_bytes());
-
-            if edits.len() >= COPIED_BYTES_MIN {
-                return Some(Bytes::clone(edits));
-            }
-            to.put_slice(edits);
+            return encode_patch(to, key, *kind as u8, *base, edits, *expires_at_ms);
+        }
+        Effect::Delta { key, base, edits, expires_at_ms } => {
+            return encode_patch(to, key, PLAIN_STRING, Some(*base), edits, *expires_at_ms);
         }
         Effect::Delete { key, reason } => {
             let reason = match reason {
@@ -270,6 +263,32 @@ pub(crate) fn encode_effect(to: &mut impl BufMut, effect: &Effect<'_>) -> Option
         }
         Effect::Clear(database) => to.put_slice(&[CLEAR, 0, 0, database.number()]),
     }
+    None
+}
+
+/// Encodes a patch or a delta. Large edits are not copied, but returned so that the caller can share them.
+fn encode_patch(
+    to: &mut impl BufMut,
+    key: &Key<'_>,
+    value_type: u8,
+    base: Option<Revision>,
+    edits: &Bytes,
+    expires_at_ms: Option<u64>,
+) -> Option<Bytes> {
+    let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
+    to.put_slice(&[PATCH, flags, value_type, key.database().number()]);
+    to.put_u32_le(u32_len(key.len()));
+    to.put_u32_le(u32_len(edits.len()));
+    to.put_u64_le(base.map_or(0, |base| base.0));
+    if let Some(expires_at_ms) = expires_at_ms {
+        to.put_u64_le(expires_at_ms);
+    }
+    to.put_slice(key.as_bytes());
+
+    if edits.len() >= COPIED_BYTES_MIN {
+        return Some(Bytes::clone(edits));
+    }
+    to.put_slice(edits);
     None
 }
 

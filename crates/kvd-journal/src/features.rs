@@ -8,6 +8,16 @@ use kvd_types::{Database, Effect};
 /// The difference between a format version and the version that adds the next feature to it.
 const VERSION_STEP: u32 = 3;
 
+/// The features that each step of the version allows.
+const ALLOWED: [Features; (crate::FORMAT / VERSION_STEP) as usize] = [
+    Features::NONE,
+    Features::DATABASES,
+    Features::DATABASES_AND_COLLECTIONS,
+    Features::SHARED,
+    Features::ALL,
+    Features::ALL.with(Features::SHARED),
+];
+
 /// A set of features.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Features(u8);
@@ -18,10 +28,14 @@ impl Features {
     pub(crate) const DATABASES: Features = Features(1);
     /// Patches and pieces of collections, from format 7 on.
     pub(crate) const COLLECTIONS: Features = Features(2);
-    /// Everything that effects can use.
-    pub(crate) const ALL: Features = Features(3);
-    /// The segment's last records may be only in the node's shared journal, from format 12 on. It includes `ALL`.
+    /// Everything that formats 7 to 9 allow.
+    pub(crate) const DATABASES_AND_COLLECTIONS: Features = Features(3);
+    /// The segment's last records may be only in the node's shared journal, from format 12 on. It includes the above.
     pub(crate) const SHARED: Features = Features(7);
+    /// Deltas of strings, from format 13 on. A delta is a kind of patch, so it includes `COLLECTIONS`.
+    const DELTAS: Features = Features(10);
+    /// Everything that effects can use.
+    pub(crate) const ALL: Features = Features(11);
 
     #[inline]
     pub(crate) fn of_database(database: Database) -> Features {
@@ -33,33 +47,25 @@ impl Features {
         match effect {
             Effect::Put { key, .. } | Effect::Delete { key, .. } => Features::of_database(key.database()),
             Effect::Patch { key, .. } => Features::of_database(key.database()).with(Features::COLLECTIONS),
+            Effect::Delta { key, .. } => Features::of_database(key.database()).with(Features::DELTAS),
             Effect::Clear(database) => Features::of_database(*database),
         }
     }
 
-    /// Splits a file's version into its base format, from 1 to 3, and the features that the file may use.
+    /// Splits a known version into its base format, from 1 to 3, and the features that the file may use.
     pub(crate) fn of_version(version: u32) -> (u32, Features) {
-        match version.saturating_sub(1) / VERSION_STEP {
-            0 => (version, Features::NONE),
-            1 => (version - VERSION_STEP, Features::DATABASES),
-            2 => (version - 2 * VERSION_STEP, Features::ALL),
-            _ => (version - 3 * VERSION_STEP, Features::SHARED),
-        }
+        let steps = version.saturating_sub(1) / VERSION_STEP;
+        (version - steps * VERSION_STEP, ALLOWED[steps as usize])
     }
 
     /// Returns the lowest version that adds these features to the base format `format`.
     pub(crate) fn version(self, format: u32) -> u8 {
-        let steps = match self {
-            Features::NONE => 0,
-            Features::DATABASES => 1,
-            Features::SHARED => 3,
-            _ => 2,
-        };
-        (format + steps * VERSION_STEP) as u8
+        let steps = ALLOWED.iter().position(|allowed| allowed.contains(self)).expect("the last step allows everything");
+        (format + steps as u32 * VERSION_STEP) as u8
     }
 
     #[inline]
-    pub(crate) fn with(self, other: Features) -> Features {
+    pub(crate) const fn with(self, other: Features) -> Features {
         Features(self.0 | other.0)
     }
 

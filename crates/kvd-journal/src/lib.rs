@@ -150,7 +150,7 @@ pub use snapshot::{
 pub use writer::{Options, Policy, SHARED_BYTES_MAX, Writer};
 
 /// The newest file format version that this crate can read.
-pub const FORMAT: u32 = 12;
+pub const FORMAT: u32 = 18;
 
 /// The format without history, which every version of kvd can read.
 const FORMAT_PLAIN: u32 = 1;

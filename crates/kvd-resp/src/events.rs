@@ -51,7 +51,9 @@ impl Events {
         };
 
         match effect {
-            Effect::Put { key, .. } | Effect::Patch { key, kind: Kind::PagedString, .. } => notify(key, '$', "set"),
+            Effect::Put { key, .. }
+            | Effect::Delta { key, .. }
+            | Effect::Patch { key, kind: Kind::PagedString, .. } => notify(key, '$', "set"),
             Effect::Patch { key, kind, .. } if self.is_on() => {
                 of_patch(effect, |event| notify(key, class(*kind, event), event));
             }

@@ -202,7 +202,10 @@ impl<'a> Watch<'a> {
 
 fn database_of(effect: &Effect<'_>) -> Database {
     match effect {
-        Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => key.database(),
+        Effect::Put { key, .. }
+        | Effect::Patch { key, .. }
+        | Effect::Delta { key, .. }
+        | Effect::Delete { key, .. } => key.database(),
         Effect::Clear(database) => *database,
     }
 }

@@ -160,7 +160,7 @@ fn commit_of(revision: u64, effects: &[Effect<'_>]) -> WatchCommit {
         }
         Effect::Delete { key, reason } => WatchEvent::Removed { key, reason },
         Effect::Clear(_) => WatchEvent::Cleared,
-        Effect::Patch { .. } => unreachable!("these tests use only strings"),
+        Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
     };
     WatchCommit { revision: Revision(revision), events: effects.iter().map(event).collect() }
 }

@@ -35,6 +35,17 @@ pub enum Effect<'a> {
         /// The expiry as a Unix time in milliseconds, or `None` if the key never expires.
         expires_at_ms: Option<u64>,
     },
+    /// Changes a part of a plain string, or only its expiry. The string keeps its content type.
+    Delta {
+        /// The key.
+        key: Key<'a>,
+        /// The revision of the version that the edits change.
+        base: Revision,
+        /// The [encoded edits](crate::delta). They are empty if only the expiry changes.
+        edits: Bytes,
+        /// The expiry as a Unix time in milliseconds, or `None` if the key never expires.
+        expires_at_ms: Option<u64>,
+    },
     /// Removes a key.
     Delete {
         /// The key.
@@ -62,9 +73,26 @@ impl<'a> Effect<'a> {
     /// Returns the key that the effect changes, or `None` for a clear.
     pub fn key(&self) -> Option<&Key<'a>> {
         match self {
-            Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => Some(key),
+            Effect::Put { key, .. }
+            | Effect::Patch { key, .. }
+            | Effect::Delta { key, .. }
+            | Effect::Delete { key, .. } => Some(key),
             Effect::Clear(_) => None,
         }
+    }
+
+    /// Returns the revision of the version that the effect changes, or `None` if the effect does not depend on one.
+    pub fn base(&self) -> Option<Revision> {
+        match self {
+            Effect::Patch { base, .. } => *base,
+            Effect::Delta { base, .. } => Some(*base),
+            Effect::Put { .. } | Effect::Delete { .. } | Effect::Clear(_) => None,
+        }
+    }
+
+    /// Returns whether the effect writes a string without containing its whole value.
+    pub fn is_partial_string(&self) -> bool {
+        matches!(self, Effect::Delta { .. } | Effect::Patch { kind: Kind::PagedString, .. })
     }
 
     /// Copies the key if it is borrowed.
@@ -75,6 +103,9 @@ impl<'a> Effect<'a> {
             }
             Effect::Patch { key, kind, base, edits, expires_at_ms } => {
                 Effect::Patch { key: key.into_owned(), kind, base, edits, expires_at_ms }
+            }
+            Effect::Delta { key, base, edits, expires_at_ms } => {
+                Effect::Delta { key: key.into_owned(), base, edits, expires_at_ms }
             }
             Effect::Delete { key, reason } => Effect::Delete { key: key.into_owned(), reason },
             Effect::Clear(database) => Effect::Clear(database),

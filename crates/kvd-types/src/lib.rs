@@ -15,6 +15,7 @@ mod answer;
 mod command;
 mod command_limits;
 mod database;
+pub mod delta;
 mod effect;
 mod entry;
 mod error;

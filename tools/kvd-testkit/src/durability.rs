@@ -56,7 +56,7 @@ impl Replica {
                         apply(&mut self.state, revision, effect);
                     }
                 }
-                Effect::Patch { .. } => unreachable!("these tests use only strings"),
+                Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
             }
         }
     }
@@ -164,7 +164,7 @@ fn apply(state: &mut State, revision: Revision, effect: &Effect<'_>) {
             state.remove(key.as_bytes());
         }
         Effect::Clear(_) => state.clear(),
-        Effect::Patch { .. } => unreachable!("these tests use only strings"),
+        Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
     }
 }
 

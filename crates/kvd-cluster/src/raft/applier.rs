@@ -33,8 +33,8 @@ use crate::clock::peer_clocks::Clocks;
 use crate::clock::timekeeper::Timekeeper;
 use crate::protocol::access;
 use crate::protocol::control::{
-    COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members,
-    RaftBatch, Tokens, apply_mark,
+    COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, DELTAS_LEVEL, LeadershipStart, LogPosition,
+    Members, RaftBatch, Tokens, apply_mark,
 };
 use crate::protocol::divergence::check_opening;
 use crate::protocol::halt::Halt;
@@ -113,6 +113,7 @@ struct LeaderState {
 fn allow_features(engine: &Engine, level: u32) {
     engine.allow_databases(level >= DATABASES_LEVEL);
     engine.allow_collections(level >= COLLECTIONS_LEVEL);
+    engine.allow_deltas(level >= DELTAS_LEVEL);
 }
 
 impl LogApplier {

@@ -8,10 +8,10 @@ use kvd_types::{Answer, Command, Error, Key, Operands, Operation, OperationKey, 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::read;
-use crate::commit::cleanup;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, Committed};
+use crate::commit::{cleanup, string_delta};
 use crate::memory::admit;
 use crate::store::{EngineState, Worker};
 use crate::txn::batch_transaction;
@@ -112,7 +112,8 @@ fn mutation(
         Outcome::Deleted => return Ok(Mutation::Delete(Reason::Asked)),
         Outcome::String(value) => {
             let content_type = current.alive.and_then(|version| version.record.content_type()).map(Cow::Owned);
-            return Ok(Mutation::Put { value: Cow::Owned(value), content_type, expiry: kept_expiry() });
+            let value = Cow::Owned(string_delta::shrunk(value));
+            return Ok(Mutation::Put { value, content_type, expiry: kept_expiry() }.derived_from(store, current.alive));
         }
         Outcome::Overwritten(..) | Outcome::Range(..) => unreachable!("a write to strings runs as a transaction"),
         Outcome::Edited { collection, edits } => (collection, edits, current.alive, kept_expiry()),

@@ -148,7 +148,7 @@ fn apply_rule(
         Some(Entry { collection: Some(collection), expiry, .. }) => {
             Mutation::Patch(Patch::new(current.alive, collection.clone(), Cow::Borrowed(&[]), *expiry))
         }
-        entry => Mutation::to(entry.as_ref()),
+        entry => Mutation::to(entry.as_ref()).derived_from(store, current.alive),
     });
     Ok((entry, mutation))
 }

@@ -15,6 +15,7 @@ use crate::command::current::Current;
 use crate::command::{clear, paged};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Outcome};
+use crate::commit::string_delta::StringDelta;
 use crate::index::Version;
 use crate::memory::usage;
 use crate::store::{Engine, EngineState, Worker};
@@ -117,7 +118,9 @@ fn apply(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Re
 pub(crate) fn demand(effects: &[Effect<'_>]) -> CapacityDemand {
     effects.iter().fold(CapacityDemand::NONE, |demand, effect| match effect {
         Effect::Put { key, value, content_type, .. } => demand.put(key, value.len(), content_type.as_ref()),
-        Effect::Patch { key, edits, .. } => demand.patch(key, edits.len(), edits.len(), true),
+        Effect::Patch { key, edits, .. } | Effect::Delta { key, edits, .. } => {
+            demand.patch(key, edits.len(), edits.len(), true)
+        }
         Effect::Delete { key, .. } => demand.delete(key),
         Effect::Clear(_) => demand,
     })
@@ -156,6 +159,10 @@ pub(crate) fn mutation<'e>(
             };
             let collection = patched(store, base.map(|version| version.record.value_ref()), *kind, edits).ok()?;
             Mutation::Patch(Patch::new(base, collection, Cow::Borrowed(edits), expires_at_ms.map(Expiry::Wall)))
+        }
+        Effect::Delta { base, edits, expires_at_ms, .. } => {
+            let base = stored.filter(|version| version.revision == *base)?;
+            Mutation::Delta(Box::new(StringDelta::replayed(base, edits, *expires_at_ms).ok()?))
         }
         Effect::Delete { reason, .. } => stored.map(|_| Mutation::Delete(*reason))?,
         Effect::Clear(_) => unreachable!("a clear is never mixed with key changes"),

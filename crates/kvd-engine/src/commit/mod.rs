@@ -16,6 +16,7 @@ pub(crate) mod protocol;
 pub(crate) mod queue;
 pub(crate) mod recent_strings;
 pub(crate) mod sequencer;
+pub(crate) mod string_delta;
 pub(crate) mod timelines;
 pub(crate) mod visibility;
 pub(crate) mod waiting;

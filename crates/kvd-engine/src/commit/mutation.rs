@@ -13,7 +13,9 @@ use kvd_types::{
 
 use crate::command::modify;
 use crate::command::moment::Moment;
-use crate::index::{self, Change, OwnedRecord, Record, Removal, SHARED_BYTES, Version};
+use crate::commit::recent_strings::WholeString;
+use crate::commit::string_delta::StringDelta;
+use crate::index::{self, Change, OwnedRecord, Record, Removal, SHAREABLE_BYTES_MIN, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
 use crate::store::EngineState;
 
@@ -34,6 +36,7 @@ const ROUNDED_HEADER_BYTES: usize = 11;
 pub(crate) enum Mutation<'c> {
     Put { value: Cow<'c, Bytes>, content_type: Option<Cow<'c, ContentType>>, expiry: Option<Expiry> },
     Patch(Patch<'c>),
+    Delta(Box<StringDelta>),
     Delete(Reason),
 }
 
@@ -72,6 +75,19 @@ impl<'c> Mutation<'c> {
         }
     }
 
+    /// Turns a put whose value was computed from `base` into a delta, if that is much smaller.
+    #[inline]
+    pub(crate) fn derived_from(self, store: &EngineState, base: Option<Version<'_>>) -> Mutation<'c> {
+        if let Mutation::Put { value, content_type, expiry } = &self
+            && value.len() >= SHAREABLE_BYTES_MIN
+            && let Some(base) = base
+            && let Some(delta) = StringDelta::between(store, base, value, content_type.as_deref(), *expiry)
+        {
+            return Mutation::Delta(Box::new(delta));
+        }
+        self
+    }
+
     /// Converts the mutation to an index change. `time_ms` is the commit time, if history records it.
     pub(crate) fn change(&self, key: &[u8], time_ms: Option<u64>) -> Change {
         match self {
@@ -81,6 +97,7 @@ impl<'c> Mutation<'c> {
             Mutation::Put { value, content_type, expiry } => {
                 Change::Put(OwnedRecord::new(key, value, content_type.as_deref(), *expiry, time_ms))
             }
+            Mutation::Delta(delta) => Change::Put(delta.record(key, time_ms)),
             Mutation::Delete(reason) => Change::Delete(Removal { reason: *reason, time_ms }),
         }
     }
@@ -102,6 +119,7 @@ impl<'c> Mutation<'c> {
                 edits: edits.into_owned().into(),
                 expires_at_ms: expiry.map(|expiry| now.wall_ms_at(expiry)),
             },
+            Mutation::Delta(delta) => delta.effect(key, now),
             Mutation::Delete(reason) => Effect::Delete { key, reason },
         }
     }
@@ -109,8 +127,16 @@ impl<'c> Mutation<'c> {
     pub(crate) fn expiry(&self) -> Option<Expiry> {
         match self {
             Mutation::Put { expiry, .. } | Mutation::Patch(Patch { expiry, .. }) => *expiry,
+            Mutation::Delta(delta) => delta.expiry,
             Mutation::Delete(_) => None,
         }
+    }
+
+    /// Returns whether the mutation is a delta whose record will share the value of `version`.
+    #[inline]
+    pub(crate) fn shares_value_with(&self, version: Option<Version<'_>>) -> bool {
+        let (Mutation::Delta(delta), Some(version)) = (self, version) else { return false };
+        std::ptr::eq(version.record.value(), &delta.value[..])
     }
 
     /// Returns the kinds of collection whose waiting clients must be woken. `was_stream` says whether the key held a stream.
@@ -118,20 +144,23 @@ impl<'c> Mutation<'c> {
     pub(crate) fn awaited_kinds(&self, was_stream: bool) -> [Option<Kind>; 2] {
         let written = match self {
             Mutation::Patch(patch) => Some(patch.collection.kind()),
-            Mutation::Put { .. } | Mutation::Delete(_) => None,
+            Mutation::Put { .. } | Mutation::Delta(_) | Mutation::Delete(_) => None,
         };
         let replaced = (was_stream && written != Some(Kind::Stream)).then_some(Kind::Stream);
         [written, replaced]
     }
 
-    /// Keeps the new version of a paged string for watches.
+    /// Keeps the new version of a string for watches, if the journal gets only a part of it.
     #[inline]
     pub(crate) fn keep_for_watches(&self, store: &EngineState, key: &Key<'_>) {
-        if let Mutation::Patch(Patch { collection, base: Some(base), .. }) = self
-            && collection.kind() == Kind::PagedString
-        {
-            store.recent_strings.add(key, *base, collection, &store.changes);
-        }
+        let (base, result) = match self {
+            Mutation::Patch(Patch { collection, base: Some(base), .. }) if collection.kind() == Kind::PagedString => {
+                (*base, WholeString::Paged(collection.clone()))
+            }
+            Mutation::Delta(delta) => (delta.base, WholeString::Plain(delta.value.clone(), delta.content_type.clone())),
+            _ => return,
+        };
+        store.recent_strings.add(key, base, result, &store.changes);
     }
 
     /// Returns when the expiry sweep must visit the key.
@@ -187,7 +216,7 @@ impl CapacityDemand {
         self.put_of(key.len(), value_len, CONTENT_TYPE_BYTES_MAX)
     }
 
-    /// Adds the largest possible result of `modify`. Calls `value_len` only if the result depends on the current
+    /// Adds an estimate for the result of `modify`. Calls `value_len` only if the result depends on the current
     /// length.
     pub(crate) fn modify(
         self,
@@ -198,7 +227,17 @@ impl CapacityDemand {
         let len = modify::result_bytes_max(&modify.rule, value_len, limits);
         // Changing the expiry of a large value does not copy the value.
         let is_shared = matches!(modify.rule, Rule::Expire { .. }) && len >= SHARED_BYTES;
-        self.put_at_most(&modify.key, len).without(if is_shared { len } else { 0 })
+        let whole = self.put_at_most(&modify.key, len).without(if is_shared { len } else { 0 });
+
+        // The journal usually gets a delta instead of a long value.
+        let journal_len = match &modify.rule {
+            Rule::Expire { .. } => SHAREABLE_BYTES_MIN,
+            Rule::Append { bytes } | Rule::SetRange { bytes, .. } if len < SHARED_BYTES => {
+                SHAREABLE_BYTES_MIN + bytes.len()
+            }
+            _ => len,
+        };
+        CapacityDemand { journal: self.put_at_most(&modify.key, len.min(journal_len)).journal, ..whole }
     }
 
     /// Subtracts the size of a value that is already in memory from the memory demand.
@@ -260,6 +299,10 @@ impl CapacityDemand {
                 // A version that is retained keeps what the edits replace.
                 let kept_bytes = if replaced.is_some() { 0 } else { patch.edits.len() };
                 self.patch(key, patch.edits.len(), grown_bytes.max(kept_bytes), patch.adds_data)
+            }
+            Mutation::Delta(delta) => {
+                let is_shared = mutation.shares_value_with(replaced);
+                self.patch(key, delta.edits.len(), if is_shared { 0 } else { delta.value.len() }, true)
             }
             Mutation::Delete(_) => self.delete(key),
         }

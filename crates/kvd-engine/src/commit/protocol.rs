@@ -210,7 +210,10 @@ fn try_one<'c>(
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let change = mutation.change(key.as_bytes(), time_ms);
     let expiry = mutation.sweep_time(now);
-    mutation.keep_for_watches(store, key);
+    let keeps_value = mutation.shares_value_with(current.newest);
+    if preconditions.is_queued {
+        mutation.keep_for_watches(store, key);
+    }
     preconditions.has_durations = matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
     current.record_access(&change, hashed, &mut worker.access_log);
     let buffers = (&mut worker.lane, &mut worker.encode_buffer);
@@ -245,8 +248,10 @@ fn try_one<'c>(
 
             let counted = target.account(index, hashed, expiry, &guard);
             drop(bucket);
-            if let Some(record) = replaced {
-                record.retire(&mut worker.trash);
+            match replaced {
+                Some(record) if keeps_value => record.retire_without_value(&mut worker.trash),
+                Some(record) => record.retire(&mut worker.trash),
+                None => {}
             }
             return Ok(Committed { revision, changed: 1, counted });
         }
@@ -320,10 +325,10 @@ fn try_many<'c>(
     for (at, mutation) in mutations {
         let change = mutation.change(keys[at].as_bytes(), time_ms);
         let expiry = mutation.sweep_time(now);
-        mutation.keep_for_watches(store, keys[at]);
         preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
         current[at].record_access(&change, hashed[at], &mut worker.access_log);
         if is_queued && !faulty_steps::is_forgotten(&mutation) {
+            mutation.keep_for_watches(store, keys[at]);
             effects.push(mutation.effect(keys[at], now));
         }
         current[at].count(&change, delta.of(keys[at].database()));

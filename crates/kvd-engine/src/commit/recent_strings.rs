@@ -1,20 +1,24 @@
-//! Keeps recent versions of paged strings for watches.
+//! Keeps the results of recent changes to strings for watches.
 //!
-//! The journal has only the bytes that a commit wrote to a paged string, but a watch delivers the whole value. Each write
-//! therefore leaves its result here. Versions share their pages, so a version costs only the pages that its write touched.
+//! The journal has only the edits of a patch or a delta, but a watch delivers the whole value. Each such write therefore leaves
+//! its result here. A result shares its pages or its bytes with the stored version.
 //!
-//! A version is kept while the whole lengths of it and all later versions fit into the retention of watches, and otherwise for
-//! a short time.
+//! A result is kept while the whole lengths of it and all later results fit into the retention of watches, and otherwise for a
+//! short time. Results are dropped when memory is short. If a watch could therefore miss them, deltas are *suspended*: plain
+//! strings are journaled whole.
 
 use std::collections::{BTreeMap, VecDeque};
-// This is a standard mutex even in model checker builds, because it synchronizes no other data.
+// These are standard types even in model checker builds, because they synchronize no other data.
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kvd_types::{Collection, Key, Revision};
+use bytes::Bytes;
+use kvd_tree::allocated_bytes;
+use kvd_types::{Collection, ContentType, Key, Revision};
 
 use crate::commit::change_feed::ChangeFeed;
 
-/// The limits on the versions that are kept beyond the retention of watches. The newest version is kept whatever its size.
+/// The limits on the results that are kept beyond the retention of watches. The newest result is kept whatever its size.
 struct Limits {
     count: usize,
     bytes: usize,
@@ -25,6 +29,15 @@ const WATCHED: Limits = Limits { count: 8_192, bytes: 128 << 20, age_ms: 30_000 
 
 /// The limits while there is no watch. A watch that starts now can get commits that have already been made.
 const UNWATCHED: Limits = Limits { count: 128, bytes: 8 << 20, age_ms: 1_000 };
+
+/// While there is a watch, deltas may fill half of the retention in this time. A watch thus has this long to read a result.
+const PERIOD_MS: u64 = 250;
+
+/// The result of a delta may take the retention divided by this number.
+const RESULT_SHARE: u64 = 8;
+
+/// The memory of a result, apart from its key and its string: its place in a queue that may be half empty, and in the index.
+const WRITE_BYTES: usize = 2 * size_of::<Write>() + size_of::<(WriteId, u64)>();
 
 /// The change feed's retention. It is read before the standard mutex is locked, because a model checker can switch threads
 /// at each atomic load.
@@ -39,105 +52,203 @@ impl Retention {
     }
 }
 
+/// The string that a write has produced.
+#[derive(Clone)]
+pub(crate) enum WholeString {
+    Plain(Bytes, Option<ContentType>),
+    Paged(Collection),
+}
+
+impl WholeString {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            WholeString::Plain(value, _) => value.len(),
+            WholeString::Paged(pages) => pages.len(),
+        }
+    }
+}
+
 /// Identifies a write by the revision that it changed and by its key.
 type WriteId = (Revision, Key<'static>);
 
 #[derive(Default)]
-pub(crate) struct RecentStrings(Mutex<State>);
+pub(crate) struct RecentStrings {
+    state: Mutex<State>,
+    /// Copies of the state that can be read without the lock.
+    plain_bytes: AtomicU64,
+    are_deltas_suspended: AtomicBool,
+}
 
 #[derive(Default)]
 struct State {
-    versions: BTreeMap<WriteId, Collection>,
-    /// The writes, oldest first.
-    order: VecDeque<Write>,
-    /// The total size of the writes.
+    /// The writes, oldest first. Their serial numbers start at `first_serial`.
+    writes: VecDeque<Write>,
+    first_serial: u64,
+    /// The serial numbers of the writes below `indexed_serial`. Lookups extend this index, so that writers need not.
+    serials: BTreeMap<WriteId, u64>,
+    indexed_serial: u64,
+    /// The total size of the writes, and of those that have a plain string.
     bytes: usize,
-    /// The total length of the versions.
+    plain_bytes: usize,
+    /// The total length of the results.
     whole_bytes: u64,
+    /// The total length of the plain results since the start of the current [`PERIOD_MS`].
+    period_bytes: u64,
     /// The time until which the store counts as watched. A partition's watch exists only during each of its polls.
     watched_until_ms: u64,
+    /// The time until which memory counts as short.
+    short_until_ms: u64,
     /// The sum of the times reported to `age`. An idle cluster does not advance the store's own clock.
     now_ms: u64,
 }
 
 struct Write {
     id: WriteId,
+    result: WholeString,
     time_ms: u64,
-    /// The size of the nodes that the write allocated.
+    /// The most memory that the result can keep allocated.
     bytes: usize,
-    /// The length of the result.
-    whole_bytes: u64,
 }
 
 impl RecentStrings {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the state, drops the results that are no longer needed, and publishes the state.
+    fn update<T>(&self, feed: &ChangeFeed, change: impl FnOnce(&mut State, &Retention) -> T) -> T {
+        let retention = Retention::of(feed);
+        let mut state = self.lock();
+        let result = change(&mut state, &retention);
+        state.trim(&retention);
+
+        let is_at_risk = state.now_ms < state.short_until_ms || state.period_bytes > retention.bytes / 2;
+        // Relaxed: the flag synchronizes no other data.
+        self.are_deltas_suspended.store(state.is_watched() && is_at_risk, Ordering::Relaxed);
+        self.plain_bytes.store(state.plain_bytes as u64, Ordering::Relaxed); // Relaxed: the value is only a size
+        result
+    }
+
+    /// Returns an upper bound on the memory of the plain results. The store's memory account counts the pages of the others.
+    pub(crate) fn plain_bytes(&self) -> u64 {
+        self.plain_bytes.load(Ordering::Relaxed) // Relaxed: the value is only a size
+    }
+
+    /// Returns whether a write that produces a plain string of `len` bytes may be journaled as a delta.
+    pub(crate) fn accepts(&self, len: usize, feed: &ChangeFeed) -> bool {
+        // Relaxed: the flag synchronizes no other data.
+        !self.are_deltas_suspended.load(Ordering::Relaxed) && len as u64 <= feed.bytes_min() / RESULT_SHARE
     }
 
     /// Keeps the result of a write that is about to commit. The key's bucket must be locked. If the write does not commit, the
-    /// next write with the same base replaces its result.
-    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, feed: &ChangeFeed) {
+    /// next write with the same base supersedes its result.
+    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: WholeString, feed: &ChangeFeed) {
         let id = (base, key.borrow().into_owned());
-        let retention = Retention::of(feed);
-
-        let mut state = self.lock();
-        if state.versions.insert(id.clone(), result.clone()).is_none() {
-            let bytes = result.node_bytes() - result.inherited_bytes();
-            let whole_bytes = result.len() as u64;
-            state.bytes += bytes;
-            state.whole_bytes += whole_bytes;
-            let time_ms = state.now_ms;
-            state.order.push_back(Write { id, time_ms, bytes, whole_bytes });
-        }
-        state.trim(retention);
+        let bytes = match &result {
+            WholeString::Plain(value, _) => WRITE_BYTES + 2 * key.len() + allocated_bytes(value.len()),
+            WholeString::Paged(pages) => pages.node_bytes() - pages.inherited_bytes(),
+        };
+        self.update(feed, |state, _| state.push(Write { id, result, time_ms: state.now_ms, bytes }));
     }
 
     /// Returns the result of the committed write that changed revision `base` of `key`.
-    pub(crate) fn get(&self, key: &Key<'_>, base: Revision) -> Option<Collection> {
-        self.lock().versions.get(&(base, key.borrow().into_owned())).cloned()
+    pub(crate) fn get(&self, key: &Key<'_>, base: Revision) -> Option<WholeString> {
+        let mut state = self.lock();
+        state.extend_index();
+
+        let serial = state.serials.get(&(base, key.borrow().into_owned()))?;
+        Some(state.writes[(serial - state.first_serial) as usize].result.clone())
     }
 
     pub(crate) fn age(&self, elapsed_ms: u64) {
-        self.lock().now_ms += elapsed_ms;
-    }
-
-    /// Drops the versions that are too old.
-    pub(crate) fn trim(&self, feed: &ChangeFeed) {
-        let retention = Retention::of(feed);
-        self.lock().trim(retention);
-    }
-
-    /// Drops the older half of the versions to free memory. Returns whether there were any.
-    pub(crate) fn shrink(&self) -> bool {
         let mut state = self.lock();
-        let count = state.order.len();
-        state.drop_while(|state, _| state.order.len() > count / 2);
-        count > 0
+        let period = state.now_ms / PERIOD_MS;
+        state.now_ms += elapsed_ms;
+        if state.now_ms / PERIOD_MS > period {
+            state.period_bytes = 0;
+        }
+    }
+
+    /// Drops the results that are too old.
+    pub(crate) fn trim(&self, feed: &ChangeFeed) {
+        self.update(feed, |state, _| {
+            if state.writes.capacity() > 2 * state.writes.len() + UNWATCHED.count {
+                state.writes.shrink_to_fit();
+            }
+        });
+    }
+
+    /// Drops the older half of the results to free memory. Returns whether there were any.
+    pub(crate) fn shrink(&self, feed: &ChangeFeed) -> bool {
+        self.update(feed, |state, _| state.halve())
+    }
+
+    /// Like `shrink`, for memory that no write is waiting for. It leaves the results that a current watch may still need.
+    pub(crate) fn shed(&self, feed: &ChangeFeed) -> bool {
+        self.update(feed, |state, retention| state.plain_bytes as u64 > retention.bytes / RESULT_SHARE && state.halve())
     }
 }
 
 impl State {
-    fn trim(&mut self, retention: Retention) {
-        let now_ms = self.now_ms;
-        if retention.is_watched {
-            self.watched_until_ms = now_ms + WATCHED.age_ms;
-        }
-        let limits = if now_ms < self.watched_until_ms { WATCHED } else { UNWATCHED };
-
-        self.drop_while(|State { order, bytes, whole_bytes, .. }, oldest| {
-            let is_too_many = order.len() > limits.count || order.len() > 1 && *bytes > limits.bytes;
-            let is_too_old = oldest.time_ms + limits.age_ms < now_ms;
-            *whole_bytes > retention.bytes && (is_too_many || is_too_old)
-        });
+    fn is_watched(&self) -> bool {
+        self.now_ms < self.watched_until_ms
     }
 
-    /// Drops the oldest version while `is_excess` holds for it.
-    fn drop_while(&mut self, is_excess: impl Fn(&State, &Write) -> bool) {
-        while let Some(oldest) = self.order.front().filter(|oldest| is_excess(self, oldest)) {
-            self.versions.remove(&oldest.id);
-            self.bytes -= oldest.bytes;
-            self.whole_bytes -= oldest.whole_bytes;
-            self.order.pop_front();
+    fn push(&mut self, write: Write) {
+        self.bytes += write.bytes;
+        self.whole_bytes += write.result.len() as u64;
+        if let WholeString::Plain(value, _) = &write.result {
+            self.plain_bytes += write.bytes;
+            self.period_bytes += value.len() as u64;
+        }
+        self.writes.push_back(write);
+    }
+
+    fn extend_index(&mut self) {
+        self.indexed_serial = self.indexed_serial.max(self.first_serial);
+        for write in self.writes.range((self.indexed_serial - self.first_serial) as usize..) {
+            self.serials.insert(write.id.clone(), self.indexed_serial);
+            self.indexed_serial += 1;
+        }
+    }
+
+    fn halve(&mut self) -> bool {
+        self.short_until_ms = self.now_ms + WATCHED.age_ms;
+
+        let count = self.writes.len();
+        while self.writes.len() > count / 2 {
+            self.drop_oldest();
+        }
+        count > 0
+    }
+
+    fn trim(&mut self, retention: &Retention) {
+        if retention.is_watched {
+            self.watched_until_ms = self.now_ms + WATCHED.age_ms;
+        }
+        let limits = if self.is_watched() { WATCHED } else { UNWATCHED };
+
+        while let Some(oldest) = self.writes.front() {
+            let is_too_many = self.writes.len() > limits.count || self.writes.len() > 1 && self.bytes > limits.bytes;
+            let is_too_old = oldest.time_ms + limits.age_ms < self.now_ms;
+            if self.whole_bytes <= retention.bytes || !(is_too_many || is_too_old) {
+                break;
+            }
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        let Some(oldest) = self.writes.pop_front() else { return };
+        if self.serials.get(&oldest.id) == Some(&self.first_serial) {
+            self.serials.remove(&oldest.id);
+        }
+        self.first_serial += 1;
+
+        self.bytes -= oldest.bytes;
+        self.whole_bytes -= oldest.result.len() as u64;
+        if matches!(oldest.result, WholeString::Plain(..)) {
+            self.plain_bytes -= oldest.bytes;
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use std::task::{Context, Poll};
 
-use kvd_types::{Collection, Effect, Revision, ValueRef};
+use kvd_types::{Effect, Revision, ValueRef};
 
 use crate::commit::change_feed::{Change, FeedCursor, NotRetained};
+use crate::commit::recent_strings::WholeString;
 use crate::commit::timelines::Timelines;
 use crate::index::At;
 use crate::store::Engine;
@@ -34,8 +35,8 @@ impl Watch {
     }
 
     /// See [`Engine::whole_string`].
-    pub fn whole_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
-        self.engine.whole_string(patch, revision)
+    pub fn whole_string(&self, partial: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
+        self.engine.whole_string(partial, revision)
     }
 
     /// Advances the watch past `revision`.
@@ -98,24 +99,41 @@ impl Engine {
         Ok(Watch { engine: self.clone(), cursor })
     }
 
-    /// Returns the paged string that `patch` produced at `revision`, or `None` if that version is no longer available.
-    pub fn patched_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Collection> {
-        let Effect::Patch { key, base, .. } = patch else { return None };
+    /// Returns the string that a patch or a delta produced at `revision`, or `None` if that version is no longer available.
+    fn result_of(&self, partial: &Effect<'_>, revision: Revision) -> Option<WholeString> {
         let store = self.parts();
-        base.and_then(|base| store.recent_strings.get(key, base)).or_else(|| {
-            let (mut reader, _trash) = store.collector.join();
-            let guard = reader.pin();
-            let version = store.index_of(key.database()).get(store.hash(key), At(revision), &guard)?;
-            let collection = version.record.collection()?;
-            (version.revision == revision).then(|| collection.clone())
+        let key = partial.key()?;
+        if let Some(result) = partial.base().and_then(|base| store.recent_strings.get(key, base)) {
+            return Some(result);
+        }
+
+        let (mut reader, _trash) = store.collector.join();
+        let guard = reader.pin();
+        let version = store.index_of(key.database()).get(store.hash(key), At(revision), &guard);
+        let entry = version.filter(|version| version.revision == revision)?.record.entry(revision);
+        Some(match entry.collection {
+            Some(pages) => WholeString::Paged(pages),
+            None => WholeString::Plain(entry.value, entry.content_type),
         })
     }
 
-    /// Converts a write to a paged string into a put of the whole [result](Engine::patched_string), as a watch delivers it.
-    pub fn whole_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
-        let Effect::Patch { key, expires_at_ms, .. } = patch else { return None };
-        let value = ValueRef::Collection(&self.patched_string(patch, revision)?).string()?.into_owned().into();
-        Some(Effect::Put { key: key.clone().into_owned(), value, content_type: None, expires_at_ms: *expires_at_ms })
+    /// Returns the length of the value in [`whole_string`](Engine::whole_string), without copying the value.
+    pub fn whole_string_len(&self, partial: &Effect<'_>, revision: Revision) -> Option<usize> {
+        self.result_of(partial, revision).map(|result| result.len())
+    }
+
+    /// Converts a [partial write](Effect::is_partial_string) of `revision` into a put of its whole result, as a watch delivers
+    /// it. Returns `None` if the result is no longer available.
+    pub fn whole_string(&self, partial: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
+        let (Effect::Patch { key, expires_at_ms, .. } | Effect::Delta { key, expires_at_ms, .. }) = partial else {
+            return None;
+        };
+
+        let (value, content_type) = match self.result_of(partial, revision)? {
+            WholeString::Plain(value, content_type) => (value, content_type),
+            WholeString::Paged(pages) => (ValueRef::Collection(&pages).string()?.into_owned().into(), None),
+        };
+        Some(Effect::Put { key: key.clone().into_owned(), value, content_type, expires_at_ms: *expires_at_ms })
     }
 
     /// Ends all watches once they have read the remaining commits.

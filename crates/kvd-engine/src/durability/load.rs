@@ -294,7 +294,9 @@ fn change_of(effect: &Effect<'_>, time_ms: Option<u64>) -> Change {
             time_ms,
         )),
         Effect::Delete { reason, .. } => Change::Delete(Removal { reason: *reason, time_ms }),
-        Effect::Patch { .. } | Effect::Clear(_) => unreachable!("the effect is a put or a delete"),
+        Effect::Patch { .. } | Effect::Delta { .. } | Effect::Clear(_) => {
+            unreachable!("the effect is a put or a delete")
+        }
     }
 }
 
@@ -317,7 +319,7 @@ fn apply_one(
     Loaded { stamp, effect, source }: &Loaded<'_>,
     delta: &mut Delta,
 ) -> Result<bool, Error> {
-    let is_edit = matches!(effect, Effect::Patch { base: Some(_), .. });
+    let is_edit = effect.base().is_some();
     if !is_edit && let Some(tail) = source.and_then(|source| source.tail) {
         tail.note_replaced(key_of(effect));
     }
@@ -334,7 +336,7 @@ fn apply_one(
 
     let time_ms = if store.history.is_loaded() { stamp.time_ms } else { None };
     let change = match (effect, source) {
-        (Effect::Patch { .. }, Some(source)) => {
+        (Effect::Patch { .. } | Effect::Delta { .. }, Some(source)) => {
             match patch::replay(store, *source, (stamp.revision, time_ms), effect, newest)? {
                 Some(record) => Change::Put(record),
                 None => return Ok(false),

@@ -42,7 +42,7 @@ use hash::Hashing;
 pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
 pub(crate) use ordered::{KeyLog, OrderedIndex};
 use presize::ResizeSwitch;
-pub(crate) use record::{EXPIRES_AT_MS_MAX, OwnedRecord, Record, SHARED_BYTES};
+pub(crate) use record::{EXPIRES_AT_MS_MAX, OwnedRecord, Record, SHAREABLE_BYTES_MIN, SHARED_BYTES};
 pub(crate) use resize::KEY_BYTES;
 use resize::Step;
 use root::Location;

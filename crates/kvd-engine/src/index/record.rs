@@ -9,7 +9,8 @@
 //!
 //! With a key and value of up to 255 bytes each, the overhead is 10 bytes, or 16 with an expiry. A value of
 //! [`SHARED_BYTES`] or more is not copied: the record ends with an aligned `Bytes` that shares it with the writer and
-//! readers. A collection's record has an empty value, and ends with an aligned [`CollectionTail`] instead.
+//! readers. The result of a delta is shared from [`SHAREABLE_BYTES_MIN`] on. A collection's record has an empty value, and ends
+//! with an aligned [`CollectionTail`] instead.
 
 mod owned;
 
@@ -28,6 +29,12 @@ use crate::sync::{AtomicU64, Ordering};
 
 /// The length in bytes from which a value is reference-counted instead of copied.
 pub(crate) const SHARED_BYTES: usize = 16 << 10;
+
+/// The length in bytes from which a value can be shared on request. The flags of a shorter one would be those of a collection.
+pub(crate) const SHAREABLE_BYTES_MIN: usize = 0x100;
+
+/// The block that holds the reference count of a shared value. It is negligible for a value of [`SHARED_BYTES`] or more.
+const COUNTER_BYTES: usize = 32;
 
 /// The largest expiry time that fits in 48 bits (the year 10889). Later times are clamped to it.
 pub(crate) const EXPIRES_AT_MS_MAX: u64 = (1 << 48) - 1;
@@ -192,7 +199,10 @@ impl<'g> Record<'g> {
         let record_bytes = if self.flags() & SHARED == 0 {
             allocated_bytes(parts.value + parts.value_len)
         } else {
-            allocated_bytes(parts.value + reference_bytes(self.flags())) + allocated_bytes(parts.value_len)
+            let counter_bytes = if (1..SHARED_BYTES).contains(&parts.value_len) { COUNTER_BYTES } else { 0 };
+            allocated_bytes(parts.value + reference_bytes(self.flags()))
+                + allocated_bytes(parts.value_len)
+                + counter_bytes
         };
         (parts.key_len as u64, parts.value_len as u64, record_bytes as u64)
     }
@@ -349,6 +359,15 @@ impl<'g> Record<'g> {
         }
         // SAFETY: the caller has unlinked the record, and `free` matches the allocation in `OwnedRecord::new`.
         trash.retire(unsafe { Garbage::new(self.0.as_ptr().cast(), free, self.bytes()) });
+    }
+
+    /// Retires a record whose successor shares its value, so that freeing it will not free the value.
+    pub(crate) fn retire_without_value(self, trash: &mut Trash) {
+        // An idle worker must not keep the record, because the successor can be deleted.
+        trash.note_nodes(0);
+        let bytes = allocated_bytes(self.layout().size()) as u64;
+        // SAFETY: the caller has unlinked the record, and `free` matches the allocation in `OwnedRecord::new`.
+        trash.retire(unsafe { Garbage::new(self.0.as_ptr().cast(), free, bytes) });
     }
 }
 

@@ -172,6 +172,7 @@ fn check_frees(net_freed: i64, memory_error: &Error) -> Result<(), CommitAbort> 
 /// key's history is dropped when memory runs low.
 fn net_freed(store: &EngineState, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
     let stored = current.newest.map_or(0, |version| nominal_bytes(key, version.record.value_size()));
+    let overwritten = if store.keeps_history() { 0 } else { stored };
 
     match mutation {
         Mutation::Delete(_) => stored,
@@ -179,9 +180,7 @@ fn net_freed(store: &EngineState, key: &Key<'_>, current: &Current<'_>, mutation
             let change = stored - nominal_bytes(key, patch.collection.member_bytes());
             if store.keeps_history() && patch.adds_data { change.min(-1) } else { change }
         }
-        Mutation::Put { value, .. } => {
-            let freed = if store.keeps_history() { 0 } else { stored };
-            freed - nominal_bytes(key, value.len())
-        }
+        Mutation::Put { value, .. } => overwritten - nominal_bytes(key, value.len()),
+        Mutation::Delta(delta) => overwritten - nominal_bytes(key, delta.value.len()),
     }
 }

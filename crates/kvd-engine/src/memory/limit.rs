@@ -244,7 +244,7 @@ pub(super) fn drop_caches(store: &EngineState, worker: &mut Worker) -> bool {
     store.changes.shrink()
         || store.list_cache.forget()
         || version_gc::forget_some(store, worker)
-        || store.recent_strings.shrink()
+        || store.recent_strings.shrink(&store.changes)
 }
 
 /// Revokes the oldest transaction if old versions exceed their share of the memory. Returns whether it did.

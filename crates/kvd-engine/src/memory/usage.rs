@@ -80,7 +80,7 @@ pub(crate) struct Memory {
     pub(crate) max: u64,
     /// The total, which includes all later fields.
     pub(crate) used: u64,
-    /// Old versions that are retained for readers.
+    /// Old versions that are retained for readers and watches.
     pub(crate) held: u64,
     /// Unlinked objects that are waiting to be reclaimed.
     pub(crate) retired: u64,
@@ -94,7 +94,8 @@ impl Memory {
     /// Measures the store, and publishes its size to its pool.
     pub(crate) fn of(store: &EngineState, reader: &mut Reader) -> Memory {
         let guard = reader.pin();
-        let held = store.held_bytes(&guard);
+        let old_versions = store.held_bytes(&guard);
+        let held = old_versions + store.recent_strings.plain_bytes();
         let retired = store.collector.retired_bytes();
         let watched = store.changes.bytes();
         let keys = store.sequencer.used_bytes() + store.sequencer.node_bytes() + store.index_bytes(&guard);
@@ -108,7 +109,7 @@ impl Memory {
             // Other stores must not evict keys or refuse writes because of memory that replication is about to free.
             let keeps_versions =
                 store.keeps_history() || store.sequencer.oldest_read_point() < store.sequencer.visible().0;
-            pool.publish(used - retired - queue - if keeps_versions { 0 } else { held });
+            pool.publish(used - retired - queue - if keeps_versions { 0 } else { old_versions });
             max = if store.eviction.evicts() { pool.cache_limit(max) } else { pool.limit() };
         }
         Memory { max, used, held, retired, queue, fixed }

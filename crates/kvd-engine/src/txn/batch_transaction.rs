@@ -73,7 +73,7 @@ pub(crate) fn single_key(
         };
         let reply = overlay::execute(&mut keys, store, command)?;
 
-        let mutation = keys.writes[0].as_ref().and_then(|write| write.mutation(current.alive, moment));
+        let mutation = keys.writes[0].as_ref().and_then(|write| write.mutation(store, current.alive, moment));
         if let Some(mutation) = &mutation {
             let needed = CapacityDemand::NONE.mutation(key, mutation, current.freed_version(store));
             protocol::check_capacity(demand, needed)?;
@@ -113,7 +113,7 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
             Locked { named: &named, current, moment, writes, tally: Tally::default(), allowance: &mut allowance };
         let replies = execute_branch(&mut keys, store, transaction, &failed_checks)?;
 
-        let mutations = keys.mutations();
+        let mutations = keys.mutations(store);
         let needed = mutations.iter().fold(CapacityDemand::NONE, |needed, (at, mutation)| {
             needed.mutation(named.keys[*at], mutation, current[*at].freed_version(store))
         });
@@ -260,9 +260,10 @@ struct Locked<'a, 'c, 'g> {
 
 impl Locked<'_, '_, '_> {
     /// Returns the net changes to commit.
-    fn mutations(&self) -> Mutations<'static> {
-        let mutation =
-            |(write, current): (&Option<Write>, &Current<'_>)| write.as_ref()?.mutation(current.alive, self.moment);
+    fn mutations(&self, store: &EngineState) -> Mutations<'static> {
+        let mutation = |(write, current): (&Option<Write>, &Current<'_>)| {
+            write.as_ref()?.mutation(store, current.alive, self.moment)
+        };
         let mutations = self.writes.iter().zip(self.current).map(mutation).enumerate();
         mutations.filter_map(|(at, mutation)| Some((at, mutation?))).collect()
     }

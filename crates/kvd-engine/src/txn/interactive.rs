@@ -396,8 +396,9 @@ fn commit(
 
         let pairs = || tracked.iter().zip(current);
         missed = pairs().filter(|(tracked, current)| tracked.is_deleted_unseen && current.alive.is_none()).count();
-        let mutation =
-            |(tracked, current): (&&TrackedKey, &Current<'_>)| tracked.write.as_ref()?.mutation(current.alive, moment);
+        let mutation = |(tracked, current): (&&TrackedKey, &Current<'_>)| {
+            tracked.write.as_ref()?.mutation(store, current.alive, moment)
+        };
         Ok(pairs().map(mutation).enumerate().filter_map(|(at, mutation)| Some((at, mutation?))).collect())
     })?;
 

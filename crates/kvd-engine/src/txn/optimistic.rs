@@ -416,7 +416,7 @@ fn decide(
     {
         return Err(Error::Conflict { keys: vec![tracked.key.clone()] }.into());
     }
-    Ok(tracked.write.as_ref().and_then(|write| write.mutation(current.alive, moment)))
+    Ok(tracked.write.as_ref().and_then(|write| write.mutation(store, current.alive, moment)))
 }
 
 impl Overlay for OptimisticTxn {

@@ -19,9 +19,10 @@ use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::{Moment, PendingExpiry};
 use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide};
+use crate::commit::string_delta;
 use crate::stats::Tally;
 use crate::store::EngineState;
-use crate::txn::write::{PendingCollection, Write};
+use crate::txn::write::{Origin, PendingCollection, Write};
 
 /// The placeholder revision of an uncommitted write. It never matches a revision or ETag in a condition.
 pub(crate) const PENDING: Revision = Revision(0);
@@ -237,7 +238,7 @@ fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> 
         }
         Outcome::Value(value) => {
             let content_type = before.and_then(|entry| entry.content_type);
-            Write::Put { value, content_type, end: PendingExpiry::Requested(Ttl::Keep), is_stored: false }
+            Write::Put { value, content_type, end: PendingExpiry::Requested(Ttl::Keep), origin: Origin::Derived }
         }
         Outcome::Expiry(_) => {
             let entry = before.expect("only an existing key can get an expiry");
@@ -245,13 +246,16 @@ fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> 
             // The write keeps the requested TTL, not the computed expiry, because a TTL counts from the commit, which
             // may be much later.
             let end = PendingExpiry::Requested(ttl);
-            let is_stored = !matches!(keys.pending_write(&modify.key), Some(Write::Put { is_stored: false, .. }));
+            let origin = match keys.pending_write(&modify.key) {
+                Some(Write::Put { origin, .. }) => *origin,
+                _ => Origin::Stored,
+            };
             match entry.collection {
                 Some(collection) => Write::Collection {
                     pending: pending_collection(keys, &modify.key, collection, entry.revision),
                     end,
                 },
-                None => Write::Put { value: entry.value, content_type: entry.content_type, end, is_stored },
+                None => Write::Put { value: entry.value, content_type: entry.content_type, end, origin },
             }
         }
         Outcome::Delete => Write::Delete,
@@ -298,7 +302,9 @@ pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &EngineState) -
 
     let Entry { value, collection, content_type, expiry, .. } = paged::joined(entry);
     let end = PendingExpiry::Copied(expiry);
-    let Some(collection) = collection else { return Ok(Write::Put { value, content_type, end, is_stored: false }) };
+    let Some(collection) = collection else {
+        return Ok(Write::Put { value, content_type, end, origin: Origin::Supplied });
+    };
 
     // An effect cannot refer to another key, because a snapshot's scan can miss both keys.
     let mut edits = allowance.encode_whole(&collection, &store.limits)?;
@@ -357,7 +363,10 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
             }
             Changed::String(value) => {
                 let content_type = before.and_then(|entry| entry.content_type.clone());
-                set(keys, &Set { content_type, ttl: Ttl::Keep, ..Set::new(key.borrow(), value) })?;
+                let value = string_delta::shrunk(value);
+                let end = PendingExpiry::Requested(Ttl::Keep);
+                keys.write(key, Write::Put { value, content_type, end, origin: Origin::Derived })?;
+                keys.tally().sets += 1;
                 continue;
             }
             Changed::Overwritten(value, ttl) => {

@@ -13,6 +13,7 @@ use kvd_types::{
 use crate::command::moment::{Moment, PendingExpiry};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::index::{SHARED_BYTES, Version};
+use crate::store::EngineState;
 
 const CROSS_PARTITION: &str = "CROSSSLOT a transaction with keys in several partitions cannot change the members of a \
     collection; nothing was changed. Give the keys the same hash tag, as in {user1}:a and {user1}:b";
@@ -28,8 +29,7 @@ pub(crate) enum Write {
         content_type: Option<ContentType>,
         /// The expiry. `Keep` preserves the stored key's expiry.
         end: PendingExpiry,
-        /// Whether the value is unchanged from the stored version, so that the write only changes the expiry.
-        is_stored: bool,
+        origin: Origin,
     },
     Collection {
         pending: PendingCollection,
@@ -38,17 +38,28 @@ pub(crate) enum Write {
     Delete,
 }
 
+/// Where the value of a pending put comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It is the stored value, so the write changes only the expiry.
+    Stored,
+    /// A command has computed it from the key's previous value.
+    Derived,
+    /// It comes from the client or from another key.
+    Supplied,
+}
+
 impl Write {
     pub(crate) fn set(set: &Set<'_>) -> Write {
         let value = set.value.clone();
         let content_type = set.content_type.clone();
-        Write::Put { value, content_type, end: PendingExpiry::Requested(set.ttl), is_stored: false }
+        Write::Put { value, content_type, end: PendingExpiry::Requested(set.ttl), origin: Origin::Supplied }
     }
 
     /// Returns the bytes that the buffered value uses. A large value shared with the store counts as 0.
     pub(crate) fn value_len(&self) -> usize {
         match self {
-            Write::Put { value, is_stored: true, .. } if value.len() >= SHARED_BYTES => 0,
+            Write::Put { value, origin: Origin::Stored, .. } if value.len() >= SHARED_BYTES => 0,
             Write::Put { value, .. } => value.len(),
             Write::Collection { pending, .. } => pending.edits_len(),
             Write::Delete => 0,
@@ -77,13 +88,21 @@ impl Write {
     }
 
     /// Returns the mutation to commit, given the key's live version. Returns `None` for a delete of a missing key.
-    pub(crate) fn mutation(&self, alive: Option<Version<'_>>, moment: Moment) -> Option<Mutation<'static>> {
+    pub(crate) fn mutation(
+        &self,
+        store: &EngineState,
+        alive: Option<Version<'_>>,
+        moment: Moment,
+    ) -> Option<Mutation<'static>> {
         match self.clone() {
-            Write::Put { value, content_type, end, .. } => Some(Mutation::Put {
-                value: Cow::Owned(value),
-                content_type: content_type.map(Cow::Owned),
-                expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
-            }),
+            Write::Put { value, content_type, end, origin } => {
+                let put = Mutation::Put {
+                    value: Cow::Owned(value),
+                    content_type: content_type.map(Cow::Owned),
+                    expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
+                };
+                Some(if origin == Origin::Supplied { put } else { put.derived_from(store, alive) })
+            }
             Write::Collection { pending, end } => Some(Mutation::Patch(Patch {
                 edits: pending.joined_edits(end).into(),
                 collection: pending.collection,

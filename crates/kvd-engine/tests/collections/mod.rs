@@ -1,5 +1,6 @@
-//! Tests collections and paged strings in the engine. `kvd-redis` tests the commands themselves.
+//! Tests collections, paged strings and deltas in the engine. `kvd-redis` tests the commands themselves.
 
+mod deltas;
 mod memory;
 mod paged;
 mod relocation;

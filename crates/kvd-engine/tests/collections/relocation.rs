@@ -6,7 +6,7 @@ use kvd_engine::Heap;
 
 use super::*;
 
-const KEYS: [&str; 8] = ["list", "set", "packed", "sorted", "stream", "short", "shared", "deleted"];
+const KEYS: [&str; 9] = ["list", "set", "packed", "sorted", "stream", "short", "delta", "shared", "deleted"];
 
 fn filled(heap: &Heap, history: usize) -> Client {
     let mut client = Client::new(Config { heap: heap.clone(), history, ..Config::default() });
@@ -16,7 +16,7 @@ fn filled(heap: &Heap, history: usize) -> Client {
     client.run("hset packed field value");
     client.run("xadd stream 1-1 field value");
 
-    for (name, len) in [("short", 10), ("shared", 20_000), ("deleted", 300)] {
+    for (name, len) in [("short", 10), ("delta", 300), ("shared", 20_000), ("deleted", 300)] {
         client.execute(&Command::Set(Set::new(key(name), vec![7; len]))).unwrap();
         client.execute(&expire_at(name, 1 << 40)).unwrap();
     }

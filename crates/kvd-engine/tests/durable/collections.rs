@@ -1,4 +1,4 @@
-//! Tests that collections of every type, and their older versions, are the same after a restart. `databases` adds crashes.
+//! Tests that collections, edited strings and their older versions are the same after a restart. `databases` adds crashes.
 
 use kvd_engine::{Config, Engine, SnapshotRun, Worker};
 use kvd_failpoints::{Fault, inject};
@@ -104,8 +104,27 @@ fn random_write(random: &mut SmallRng) -> Command<'static> {
     }
 }
 
+/// Returns a write to a string, which is usually journaled as a delta.
+fn random_string_write(random: &mut SmallRng) -> Command<'static> {
+    let key = key(random.random_range(0..KEYS));
+    let bytes = vec![random.random::<u8>(); 3].into();
+    let content_type = random.random_bool(0.5).then(|| ContentType::new(b"text/plain").unwrap());
+
+    let rule = match random.random_range(0..40) {
+        0 => return Command::Clear,
+        1..5 => return Command::Delete(Delete::new(key)),
+        5..12 => return Command::Set(Set { content_type, ..Set::new(key, vec![b'-'; 400]) }),
+        12..20 => {
+            Rule::Expire { ttl: Ttl::At(random.random_range(1_000_000..2_000_000)), only: ExpiryCondition::Always }
+        }
+        20..30 => Rule::Append { bytes },
+        _ => Rule::SetRange { offset: random.random_range(0..500), bytes },
+    };
+    Command::Modify(Modify { key, rule, condition: Condition::Always })
+}
+
 /// Makes random writes during snapshots, and compares the store before and after each of several restarts.
-fn restart_repeatedly(seed: u64, threads: usize) -> Result<(), String> {
+fn restart_repeatedly(seed: u64, threads: usize, write: fn(&mut SmallRng) -> Command<'static>) -> Result<(), String> {
     let config = Config { history: [0, 3][seed as usize % 2], ..Config::default() };
     let mut random = SmallRng::seed_from_u64(seed);
     let mut store = Store::open(SimDisk::new(), config.clone(), threads)?;
@@ -115,7 +134,7 @@ fn restart_repeatedly(seed: u64, threads: usize) -> Result<(), String> {
             if random.random_ratio(1, 4) {
                 store.step_snapshot();
             } else {
-                store.execute(&random_write(&mut random));
+                store.execute(&write(&mut random));
             }
         }
 
@@ -131,13 +150,22 @@ fn restart_repeatedly(seed: u64, threads: usize) -> Result<(), String> {
 #[test]
 fn every_type_and_its_history_survive_restarts() {
     for seed in 0..scaled(400) {
-        restart_repeatedly(seed, [1, 1, 3][seed as usize % 3]).unwrap();
+        restart_repeatedly(seed, [1, 1, 3][seed as usize % 3], random_write).unwrap();
+    }
+}
+
+#[test]
+fn deltas_of_strings_and_their_history_survive_restarts() {
+    for seed in 0..scaled(200) {
+        restart_repeatedly(seed, [1, 1, 3][seed as usize % 3], random_string_write).unwrap();
     }
 }
 
 fn first_failure(bug: Fault) -> String {
     inject(Some(bug));
-    (0..400).find_map(|seed| restart_repeatedly(seed, 1).err()).expect("the injected bug must be detected")
+    (0..400)
+        .find_map(|seed| restart_repeatedly(seed, 1, random_write).err())
+        .expect("the injected bug must be detected")
 }
 
 #[test]

@@ -67,6 +67,7 @@ fn unmarked_file(disk: &SimDisk) -> Option<String> {
     let of_effect = |effect: &Effect<'_>| match effect {
         Effect::Put { key, .. } | Effect::Delete { key, .. } => of_database(key.database()),
         Effect::Patch { .. } => 7,
+        Effect::Delta { .. } => 13,
         Effect::Clear(database) => of_database(*database),
     };
 

@@ -144,7 +144,7 @@ impl Model {
                     state.clear();
                     self.all_changed = revision;
                 }
-                Effect::Patch { .. } => unreachable!("these tests use only strings"),
+                Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
             }
         }
 

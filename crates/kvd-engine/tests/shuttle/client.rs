@@ -343,7 +343,7 @@ impl Journal {
                         state.remove(&number(key)).expect("only an existing key can be deleted");
                     }
                     Effect::Clear(_) => state.clear(),
-                    Effect::Patch { .. } => unreachable!("these tests use only strings"),
+                    Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
                 }
             }
             states.push(state);

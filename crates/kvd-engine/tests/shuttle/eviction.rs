@@ -77,7 +77,7 @@ fn writers_at_the_limit() {
                      deleted"
                 ),
                 Effect::Clear(_) => panic!("unexpected clear"),
-                Effect::Patch { .. } => unreachable!("these tests use only strings"),
+                Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
             }
         }
     }

@@ -27,7 +27,7 @@ fn consume(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>)
             }
         }
         Effect::Clear(_) => 0,
-        Effect::Patch { .. } => unreachable!("these tests use only strings"),
+        Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
     };
 
     let mut seen = Vec::new();

@@ -105,7 +105,7 @@ impl World {
                         assert!(self.replayed.remove(key.as_bytes()).is_some(), "only an existing key can be deleted");
                     }
                     Effect::Clear(_) => self.replayed.clear(),
-                    Effect::Patch { .. } => unreachable!("these tests use only strings"),
+                    Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
                 }
             }
         }

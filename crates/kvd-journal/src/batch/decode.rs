@@ -3,7 +3,9 @@
 use bytes::{Buf, Bytes};
 use kvd_types::{ContentType, Database, Effect, Key, Kind, Reason, Revision};
 
-use super::{CLEAR, DELETE, HAS_EXPIRY, PATCH, PUT, TYPE, Values, take};
+use super::{CLEAR, DELETE, HAS_EXPIRY, PATCH, PLAIN_STRING, PUT, TYPE, Values, take};
+
+const UNKNOWN_KIND: &str = "a collection has an unknown type, which requires a newer kvd";
 
 /// Decodes the next effect. Fails with a description if it is malformed.
 pub(crate) fn decode_effect<'a>(values: Values<'_>, from: &mut &'a [u8]) -> Result<Effect<'a>, &'static str> {
@@ -27,6 +29,13 @@ pub(crate) enum EffectHead<'a> {
         expires_at_ms: Option<u64>,
         edits_len: usize,
     },
+    Delta {
+        database: Database,
+        key: &'a [u8],
+        base: Revision,
+        expires_at_ms: Option<u64>,
+        edits_len: usize,
+    },
     Delete {
         database: Database,
         key: &'a [u8],
@@ -39,7 +48,10 @@ impl<'a> EffectHead<'a> {
     /// Returns the key, or `None` for a clear.
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match self {
-            EffectHead::Put { key, .. } | EffectHead::Patch { key, .. } | EffectHead::Delete { key, .. } => Some(key),
+            EffectHead::Put { key, .. }
+            | EffectHead::Patch { key, .. }
+            | EffectHead::Delta { key, .. }
+            | EffectHead::Delete { key, .. } => Some(key),
             EffectHead::Clear(_) => None,
         }
     }
@@ -47,7 +59,9 @@ impl<'a> EffectHead<'a> {
     /// Returns the length of the value or edits that follow, or `None` if the effect has neither.
     pub(crate) fn value_len(&self) -> Option<usize> {
         match *self {
-            EffectHead::Put { value_len: len, .. } | EffectHead::Patch { edits_len: len, .. } => Some(len),
+            EffectHead::Put { value_len: len, .. }
+            | EffectHead::Patch { edits_len: len, .. }
+            | EffectHead::Delta { edits_len: len, .. } => Some(len),
             EffectHead::Delete { .. } | EffectHead::Clear(_) => None,
         }
     }
@@ -77,6 +91,9 @@ impl<'a> EffectHead<'a> {
                 edits: value(edits_len)?,
                 expires_at_ms,
             }),
+            EffectHead::Delta { database, key, base, expires_at_ms, edits_len } => {
+                Ok(Effect::Delta { key: decode_key(database, key)?, base, edits: value(edits_len)?, expires_at_ms })
+            }
             EffectHead::Delete { database, key, reason } => {
                 Ok(Effect::Delete { key: decode_key(database, key)?, reason })
             }
@@ -110,8 +127,10 @@ pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'
             Ok(EffectHead::Put { database, key, content_type, expires_at_ms, value_len })
         }
         PATCH => {
-            let kind = Kind::from_number(content_type_len as u8)
-                .ok_or("a collection has an unknown type, which requires a newer kvd")?;
+            let kind = match content_type_len as u8 {
+                PLAIN_STRING => None,
+                number => Some(Kind::from_number(number).ok_or(UNKNOWN_KIND)?),
+            };
             let mut fields = take(from, 16)?;
             let key_len = fields.get_u32_le() as usize;
             let edits_len = fields.get_u32_le() as usize;
@@ -122,7 +141,12 @@ pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'
                 _ => return Err("a patch has an unknown flag"),
             };
 
-            Ok(EffectHead::Patch { database, key: take(from, key_len)?, kind, base, expires_at_ms, edits_len })
+            let key = take(from, key_len)?;
+            match (kind, base) {
+                (Some(kind), _) => Ok(EffectHead::Patch { database, key, kind, base, expires_at_ms, edits_len }),
+                (None, Some(base)) => Ok(EffectHead::Delta { database, key, base, expires_at_ms, edits_len }),
+                (None, None) => Err("a delta has no base"),
+            }
         }
         DELETE if content_type_len == 0 => {
             let reason = match flags {

@@ -112,7 +112,7 @@ proptest! {
             }
             Effect::Delete { key, .. } => size.delete(key.len()),
             Effect::Clear(_) => size.clear(),
-            Effect::Patch { .. } => unreachable!("these tests use only strings"),
+            Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
         });
 
         let encoded = Encoded::at(time_ms, &effects).unwrap();
@@ -132,7 +132,7 @@ proptest! {
         let expected = effects.into_iter().filter(|effect| match effect {
             Effect::Put { key, .. } | Effect::Delete { key, .. } => is_wanted(key.as_bytes()),
             Effect::Clear(_) => true,
-            Effect::Patch { .. } => unreachable!("these tests use only strings"),
+            Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
         });
 
         let mut cursor = EffectCursor::default();

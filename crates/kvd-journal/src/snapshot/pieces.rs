@@ -70,6 +70,7 @@ impl<'a> Piece<'a> {
         let is_truncated = flags & IS_TRUNCATED != 0;
         match decode_effect(Values::Shared(whole), from)? {
             Effect::Clear(_) => Err("a piece is a clear"),
+            Effect::Delta { .. } => Err("a piece is a delta"),
             effect => Ok(Piece { stamp: Stamp { revision, time_ms }, is_first, is_truncated, effect }),
         }
     }

@@ -379,8 +379,8 @@ impl SnapshotWriter {
         }
 
         let totals = self.totals.to_bytes();
-        // Formats 7 to 9 allow other databases, so their trailer says whether the snapshot uses any.
-        let count = u32::from(self.header.features == Features::ALL);
+        // Formats from 7 on allow other databases, so their trailer says whether the snapshot uses any.
+        let count = u32::from(self.header.features.contains(Features::DATABASES_AND_COLLECTIONS));
         let trailer =
             RecordHeader { body_len: totals.len() as u32, count, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
         self.record(trailer, &totals.to_vec().into())?;

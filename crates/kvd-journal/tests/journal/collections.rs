@@ -82,7 +82,7 @@ fn pieces(format: u32) -> Vec<Piece<'static>> {
 }
 
 /// Writes a snapshot of `pieces` whose tail has the commits after the fourth, and opens it.
-fn snapshot(writer: &Writer, format: u32, pieces: &[Piece<'_>]) -> Snapshot {
+pub(crate) fn snapshot(writer: &Writer, format: u32, pieces: &[Piece<'_>]) -> Snapshot {
     let snapshots = writer.snapshots();
     let started = match format {
         1 => snapshots.begin(Revision(4)),

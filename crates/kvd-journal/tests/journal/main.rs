@@ -4,6 +4,7 @@
 mod collections;
 mod crash;
 mod damage;
+mod deltas;
 mod failures;
 mod formats;
 mod full_disk;

@@ -259,6 +259,11 @@ fn logs_that_share_a_journal_survive_every_crash() {
 
 /// Returns a disk after a power cut. Three entries of partition 5 were acknowledged, and only the shared journal has them.
 fn crashed() -> SimDisk {
+    crashed_after(&["one", "two", "three"].map(|value| vec![put("key", value)]))
+}
+
+/// Like `crashed`, with one entry for each commit.
+pub(crate) fn crashed_after(commits: &[Vec<kvd_types::Effect<'static>>]) -> SimDisk {
     let disk = SimDisk::new();
     let mut journal = SharedJournal::create(&disk, 1 << 10, 7).unwrap();
     let recovery = Recovery::open(Arc::new(disk.clone()), support::options(Policy::Off)).unwrap().replicate();
@@ -268,15 +273,17 @@ fn crashed() -> SimDisk {
     let synced: Vec<_> = disk.names().into_iter().filter(|name| name.ends_with(".journal")).collect();
     let synced: Vec<_> = synced.into_iter().map(|name| (disk.bytes(&name), name)).collect();
 
-    for value in ["one", "two", "three"] {
-        formats::append_unsynced(&mut writer, 3, &[put("key", value)]);
+    for effects in commits {
+        formats::append_unsynced(&mut writer, 3, effects);
         assert!(journal.add(5, &writer));
         journal.sync().unwrap();
         writer.note_shared();
     }
 
     let disk = disk.copy();
-    for (bytes, name) in synced {
+    for (mut bytes, name) in synced {
+        // A raised version is synced in the segment itself.
+        bytes[8] = disk.bytes(&name)[8];
         disk.put(&name, bytes);
     }
     disk

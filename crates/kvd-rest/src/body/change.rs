@@ -81,6 +81,7 @@ pub(crate) fn encode_change_head(effect: &Effect<'_>) -> Vec<u8> {
             expires_at_ms: *expires_at_ms,
             ..of_key(if base.is_some() { Change::Edit } else { Change::Create }, key)
         },
+        Effect::Delta { .. } => unreachable!("a watch replaces a delta with the whole value"),
         Effect::Delete { key, .. } => of_key(Change::Delete, key),
         Effect::Clear(database) => {
             ChangeWire { change: Some(Change::Clear), db: shown(*database).map(u64::from), ..ChangeWire::default() }

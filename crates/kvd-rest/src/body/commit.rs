@@ -111,6 +111,7 @@ impl<'a> WatchEvent<'a> {
             Effect::Delete { key, reason } => WatchEvent::Removed { key: key.borrow(), reason: *reason },
             // To a watch of strings, a new collection is the removal of any string that it replaces.
             Effect::Patch { key, .. } => WatchEvent::Removed { key: key.borrow(), reason: Reason::Asked },
+            Effect::Delta { .. } => unreachable!("a watch replaces a delta with the whole value"),
             Effect::Clear(_) => WatchEvent::Cleared,
         }
     }

@@ -64,7 +64,10 @@ impl Feed {
             let mut cursor = EffectCursor::default();
             while let Some(effect) = commit.next_effect(&mut cursor, |_| true) {
                 match &effect {
-                    Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => {
+                    Effect::Put { key, .. }
+                    | Effect::Patch { key, .. }
+                    | Effect::Delta { key, .. }
+                    | Effect::Delete { key, .. } => {
                         self.keys.changed(&mut sender, key, revision);
                         for broadcast in &broadcasts {
                             broadcast.changed(&mut sender, key, revision);

@@ -334,8 +334,8 @@ fn write_head(store: &Store, found: Found<'_>, len: usize, heads: &HeadWriter, o
 fn answer_value(store: &Store, found: Found<'_>, heads: &HeadWriter, output: &mut Output) {
     write_head(store, found, found.value().len(), heads, output);
     match found.shared_value() {
-        Some(shared) => output.share(shared.clone()),
-        None => output.extend(found.value()),
+        Some(shared) if shared.len() >= kvd_types::LARGE_BYTES => output.share(shared.clone()),
+        _ => output.extend(found.value()),
     }
 }
 

@@ -17,7 +17,7 @@ use kvd_engine::{Buffers, Change, EffectCursor};
 use kvd_rest::body::WatchLagged;
 use kvd_rest::watch::{CommitEncoder, Filter, WatchPosition, write_lagged, write_position};
 use kvd_store::{Guard, STOPPING, counted_bytes};
-use kvd_types::{Effect, Epoch, Etag, Kind, Revision};
+use kvd_types::{Effect, Epoch, Etag, Revision};
 use tokio::time::Instant;
 
 use crate::net::timeouts::Streaming;
@@ -137,7 +137,7 @@ struct Writing {
     text: CommitEncoder,
     /// The position just before the change that is being written.
     cursor: EffectCursor,
-    /// That change with the whole value, if it is a write to a paged string.
+    /// That change with the whole value, if the journal has only a part of it.
     whole: Option<Effect<'static>>,
 }
 
@@ -215,7 +215,7 @@ impl Events {
                 continue;
             }
 
-            if writing.whole.is_none() && matches!(effect, Effect::Patch { kind: Kind::PagedString, .. }) {
+            if writing.whole.is_none() && effect.is_partial_string() {
                 writing.whole = self.watch.whole_string(&effect, commit.revision());
                 if writing.whole.is_none() {
                     frame.truncate(begin);

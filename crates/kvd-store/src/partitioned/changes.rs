@@ -71,7 +71,7 @@ impl KeyChange {
         }
 
         let (key, event) = match effect {
-            Effect::Put { key, .. } | Effect::Patch { key, .. } => (key, Event::Set),
+            Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delta { key, .. } => (key, Event::Set),
             Effect::Delete { key, reason: Reason::Asked } => (key, Event::Deleted),
             Effect::Delete { key, reason: Reason::Expired } => (key, Event::Expired),
             Effect::Delete { key, reason: Reason::Evicted } => (key, Event::Evicted),

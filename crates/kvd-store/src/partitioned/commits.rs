@@ -135,7 +135,7 @@ impl Handler for Commits {
             for commit in commits {
                 let revision = commit.revision();
                 let engine = replica.engine();
-                let size = commit.bytes() as usize + self.paged_bytes(engine, &commit);
+                let size = commit.bytes() as usize + self.whole_string_bytes(engine, &commit);
                 let event = if size < LONG_WORK_BYTES {
                     self.event(engine, &commit)
                 } else {
@@ -228,20 +228,19 @@ impl Commits {
         if self.is_prefix { Filter::Prefix(self.key.0.borrow()) } else { Filter::Key(self.key.0.borrow()) }
     }
 
-    /// Returns the total length of the paged strings in a commit's event.
-    fn paged_bytes(&self, engine: &Engine, commit: &Change) -> usize {
+    /// Returns the total length of the strings that a commit's event has whole, but the commit itself does not.
+    fn whole_string_bytes(&self, engine: &Engine, commit: &Change) -> usize {
         let filter = self.filter();
         let mut cursor = EffectCursor::default();
         let effects = std::iter::from_fn(|| commit.next_effect(&mut cursor, |key| filter.matches(key)));
         effects
-            .filter(is_paged)
-            .filter_map(|patch| engine.patched_string(&patch, commit.revision()))
-            .map(|pages| pages.len())
+            .filter(Effect::is_partial_string)
+            .filter_map(|partial| engine.whole_string_len(&partial, commit.revision()))
             .sum()
     }
 
     /// Formats a commit as a watch event, which is empty if no change matches the filter. Returns `None` if the event needs a
-    /// version of a paged string that is no longer available.
+    /// version of a string that is no longer available.
     fn event(&self, engine: &Engine, commit: &Change) -> Option<Vec<u8>> {
         let filter = self.filter();
         let etag = Etag { epoch: engine.epoch(), revision: commit.revision() };
@@ -256,7 +255,7 @@ impl Commits {
             if self.as_import.is_none() && !filter.has_database_of(&effect) {
                 continue;
             }
-            if is_paged(&effect) {
+            if effect.is_partial_string() {
                 effect = engine.whole_string(&effect, commit.revision())?;
             }
             while !text.write(&effect, &mut event) {}
@@ -264,10 +263,6 @@ impl Commits {
         text.end(&mut event);
         Some(event)
     }
-}
-
-fn is_paged(effect: &Effect<'_>) -> bool {
-    matches!(effect, Effect::Patch { kind: kvd_types::Kind::PagedString, .. })
 }
 
 /// The revision of a partition's initial commit, which changes no key and is not retained for watches.

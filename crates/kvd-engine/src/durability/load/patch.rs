@@ -1,4 +1,4 @@
-//! The replay rule for patches. Unlike a put, a patch depends on its base, which is the key's previous version.
+//! The replay rule for patches and deltas. Unlike a put, they depend on their base, which is the key's previous version.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use kvd_journal::{Error, Group};
 use kvd_types::{Database, Effect, Expiry, Key, Revision};
 
 use crate::commit::apply;
-use crate::index::{OwnedRecord, Record, Version};
+use crate::commit::string_delta::StringDelta;
+use crate::index::{OwnedRecord, Version};
 use crate::store::EngineState;
 use crate::sync::{AtomicBool, Mutex, Ordering, lock};
 
@@ -63,7 +64,7 @@ pub(super) fn replay(
     patch: &Effect<'_>,
     newest: Option<Version<'_>>,
 ) -> Result<Option<OwnedRecord>, Error> {
-    let Effect::Patch { key, kind, base, edits, expires_at_ms } = patch else { unreachable!("the effect is a patch") };
+    let key = apply::key(patch);
     let damaged = |what: &str| {
         group.damaged(format!(
             "cannot apply revision {revision} to the key \"{}\": {what}",
@@ -71,9 +72,9 @@ pub(super) fn replay(
         ))
     };
 
-    let before = match (*base, newest) {
+    let before = match (patch.base(), newest) {
         (None, _) => None,
-        (Some(base), Some(newest)) if newest.revision == base || failpoint!(PatchAppliedTwice) => Some(newest.record),
+        (Some(base), Some(newest)) if newest.revision == base || failpoint!(PatchAppliedTwice) => Some(newest),
         (Some(base), Some(newest)) => {
             return Err(damaged(&format!("expected the key at revision {base}, found revision {}", newest.revision)));
         }
@@ -87,7 +88,16 @@ pub(super) fn replay(
         }
     };
 
-    let collection =
-        apply::patched(store, before.map(Record::value_ref), *kind, edits).map_err(|damage| damaged(damage.0))?;
-    Ok(Some(OwnedRecord::of_collection(key.as_bytes(), collection, None, expires_at_ms.map(Expiry::Wall), time_ms)))
+    let record = match (patch, before) {
+        (Effect::Patch { kind, edits, expires_at_ms, .. }, _) => {
+            let expiry = expires_at_ms.map(Expiry::Wall);
+            apply::patched(store, before.map(|version| version.record.value_ref()), *kind, edits)
+                .map(|collection| OwnedRecord::of_collection(key.as_bytes(), collection, None, expiry, time_ms))
+        }
+        (Effect::Delta { edits, expires_at_ms, .. }, Some(before)) => {
+            StringDelta::replayed(before, edits, *expires_at_ms).map(|delta| delta.record(key.as_bytes(), time_ms))
+        }
+        _ => unreachable!("the effect is a patch, or a delta with a base"),
+    };
+    record.map(Some).map_err(|damage| damaged(damage.0))
 }

@@ -9,8 +9,8 @@ use kvd_tree::Relocation;
 use kvd_types::{Collection, ContentType, Expiry};
 
 use super::{
-    CollectionTail, ELAPSED, EXPIRES, EXPIRES_AT_MS_MAX, HEAD, LONG_KEY, Record, SHARED, SHARED_BYTES, TIME_BYTES,
-    TIMED, TYPED, VALUE_WIDTH_SHIFT, free, layout, reference_bytes, value_width,
+    CollectionTail, ELAPSED, EXPIRES, EXPIRES_AT_MS_MAX, HEAD, LONG_KEY, Record, SHAREABLE_BYTES_MIN, SHARED,
+    SHARED_BYTES, TIME_BYTES, TIMED, TYPED, VALUE_WIDTH_SHIFT, free, layout, reference_bytes, value_width,
 };
 use crate::sync::AtomicU64;
 
@@ -22,7 +22,8 @@ unsafe impl Send for OwnedRecord {}
 
 /// The value of a new record.
 enum Tail<'v> {
-    String(&'v Bytes),
+    /// A string, and the length from which it is shared.
+    String(&'v Bytes, usize),
     Collection(Collection),
 }
 
@@ -36,7 +37,18 @@ impl OwnedRecord {
         expiry: Option<Expiry>,
         written_at_ms: Option<u64>,
     ) -> OwnedRecord {
-        OwnedRecord::with_tail(key, Tail::String(value), content_type, expiry, written_at_ms)
+        OwnedRecord::with_tail(key, Tail::String(value, SHARED_BYTES), content_type, expiry, written_at_ms)
+    }
+
+    /// Like `new`, but shares the value from [`SHAREABLE_BYTES_MIN`] on.
+    pub(crate) fn sharing(
+        key: &[u8],
+        value: &Bytes,
+        content_type: Option<&ContentType>,
+        expiry: Option<Expiry>,
+        written_at_ms: Option<u64>,
+    ) -> OwnedRecord {
+        OwnedRecord::with_tail(key, Tail::String(value, SHAREABLE_BYTES_MIN), content_type, expiry, written_at_ms)
     }
 
     pub(crate) fn of_collection(
@@ -59,9 +71,9 @@ impl OwnedRecord {
     ) -> OwnedRecord {
         let (value, is_shared, value_width_log2): (&[u8], _, _) = match tail {
             Tail::Collection(_) => (&[], true, 0),
-            Tail::String(value) => match value.len() {
+            Tail::String(value, shared_bytes_min) => match value.len() {
                 0..=0xff => (value, false, 0),
-                0x100..=0xffff => (value, value.len() >= SHARED_BYTES, 1),
+                0x100..=0xffff => (value, value.len() >= shared_bytes_min, 1),
                 0x1_0000..=0xffff_ffff => (value, true, 2),
                 _ => (value, true, 3),
             },
@@ -122,9 +134,9 @@ impl OwnedRecord {
 
         write(key_at, key);
         match tail {
-            Tail::String(_) if !is_shared => write(value_at, value),
+            Tail::String(..) if !is_shared => write(value_at, value),
             // SAFETY: `value_at` is aligned for `Bytes`, and the layout has space for one there.
-            Tail::String(value) => unsafe { pointer.add(value_at).cast().write(Bytes::clone(value)) },
+            Tail::String(value, _) => unsafe { pointer.add(value_at).cast().write(Bytes::clone(value)) },
             // SAFETY: a tail has the alignment of `Bytes`, and the layout has space for one.
             Tail::Collection(collection) => unsafe {
                 pointer.add(value_at).cast().write(CollectionTail::new(collection))
@@ -134,10 +146,14 @@ impl OwnedRecord {
         OwnedRecord(Record(pointer, PhantomData))
     }
 
-    /// Returns a copy of `record` with the same revision, if the record or a part of its collection should move.
+    /// Returns a copy of `record` with the same revision, if the record or a part of its value should move.
     pub(in crate::index) fn relocated(record: Record<'_>, relocation: &mut Relocation<'_>) -> Option<OwnedRecord> {
         let moved_collection = record.collection().and_then(|collection| collection.relocated(relocation));
-        if !relocation.should_move(record.head()) && moved_collection.is_none() {
+        let moved_value = record
+            .shared_value()
+            .filter(|value| value.len() < SHARED_BYTES && relocation.should_move(&value[0]))
+            .map(|value| Bytes::copy_from_slice(value));
+        if !relocation.should_move(record.head()) && moved_collection.is_none() && moved_value.is_none() {
             return None;
         }
 
@@ -153,8 +169,8 @@ impl OwnedRecord {
             let value = pointer.add(value_at);
             if let Some(collection) = moved_collection.or_else(|| record.collection().cloned()) {
                 value.cast().write(CollectionTail::new(collection));
-            } else if let Some(shared) = record.shared_value() {
-                value.cast().write(Bytes::clone(shared));
+            } else if let Some(shared) = moved_value.or_else(|| record.shared_value().cloned()) {
+                value.cast().write(shared);
             } else {
                 value.copy_from_nonoverlapping(record.0.add(value_at), layout.size() - value_at);
             }

@@ -1,0 +1,95 @@
+//! Journals a small change to a plain string as a delta, instead of the whole value.
+//!
+//! The record of such a string shares its value, so a later change of the expiry copies nothing. Watches deliver whole values,
+//! which they take from `recent_strings`.
+
+use bytes::Bytes;
+use kvd_types::collections::Damaged;
+use kvd_types::{ContentType, Effect, Expiry, Key, Now, Revision, delta};
+
+use crate::index::{OwnedRecord, SHAREABLE_BYTES_MIN, SHARED_BYTES, Version};
+use crate::store::EngineState;
+
+/// A new version of a plain string, and the edits that lead to it.
+pub(crate) struct StringDelta {
+    /// The new value. It must fill its allocation, because the record shares it and counts only its length.
+    pub(crate) value: Bytes,
+    pub(crate) content_type: Option<ContentType>,
+    pub(crate) expiry: Option<Expiry>,
+    /// The revision of the version that the edits change.
+    pub(crate) base: Revision,
+    pub(crate) edits: Bytes,
+}
+
+impl StringDelta {
+    /// Returns the delta that gives `base` a new value and expiry, or `None` if the whole value must be journaled.
+    pub(crate) fn between(
+        store: &EngineState,
+        base: Version<'_>,
+        value: &Bytes,
+        content_type: Option<&ContentType>,
+        expiry: Option<Expiry>,
+    ) -> Option<StringDelta> {
+        let old = base.record.value();
+        if old.len() < SHAREABLE_BYTES_MIN
+            || base.record.content_type_text() != content_type.map(ContentType::as_bytes)
+            || !store.in_use.are_deltas_allowed()
+            || !store.recent_strings.accepts(value.len(), &store.changes)
+        {
+            return None;
+        }
+
+        let edits = if std::ptr::eq(old, &value[..]) {
+            Bytes::new()
+        } else if value.len() < SHARED_BYTES {
+            delta::between(old, value, value.len() / 2)?.into()
+        } else {
+            // Replaying edits copies the string, so a short journal of them could take arbitrarily long to recover.
+            return None;
+        };
+        Some(StringDelta {
+            value: value.clone(),
+            content_type: content_type.cloned(),
+            expiry,
+            base: base.revision,
+            edits,
+        })
+    }
+
+    /// Applies journaled edits to their base.
+    pub(crate) fn replayed(
+        base: Version<'_>,
+        edits: &Bytes,
+        expires_at_ms: Option<u64>,
+    ) -> Result<StringDelta, Damaged> {
+        if base.record.collection().is_some() {
+            return Err(Damaged("a delta changes a value that is not a plain string"));
+        }
+
+        let value = match base.record.shared_value() {
+            Some(shared) if edits.is_empty() => shared.clone(),
+            _ => delta::apply(base.record.value(), edits)?,
+        };
+        Ok(StringDelta {
+            value,
+            content_type: base.record.content_type(),
+            expiry: expires_at_ms.map(Expiry::Wall),
+            base: base.revision,
+            edits: edits.clone(),
+        })
+    }
+
+    pub(crate) fn record(&self, key: &[u8], time_ms: Option<u64>) -> OwnedRecord {
+        OwnedRecord::sharing(key, &self.value, self.content_type.as_ref(), self.expiry, time_ms)
+    }
+
+    pub(crate) fn effect<'k>(self, key: Key<'k>, now: Now) -> Effect<'k> {
+        let expires_at_ms = self.expiry.map(|expiry| now.wall_ms_at(expiry));
+        Effect::Delta { key, base: self.base, edits: self.edits, expires_at_ms }
+    }
+}
+
+/// Drops the spare capacity of a string that an operation has built, so that a delta can share it.
+pub(crate) fn shrunk(value: Bytes) -> Bytes {
+    Vec::from(value).into_boxed_slice().into()
+}

@@ -1,0 +1,141 @@
+//! Tests changes to plain strings that are journaled as deltas.
+
+use kvd_engine::MemoryPolicy;
+use kvd_testkit::scaled;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+
+fn set(name: &str, len: usize) -> Command<'static> {
+    let content_type = Some(ContentType::new(b"text/plain").unwrap());
+    Command::Set(Set { content_type, ..Set::new(key(name), vec![b'-'; len]) })
+}
+
+/// Returns a string of few distinct bytes, so that prefixes and suffixes often overlap.
+fn random_string(random: &mut StdRng, len_max: usize) -> Vec<u8> {
+    (0..random.random_range(0..len_max)).map(|_| random.random_range(0..2)).collect()
+}
+
+#[test]
+fn a_delta_rebuilds_the_new_string_and_damage_is_an_error() {
+    let mut random = StdRng::seed_from_u64(1);
+    let mut errors = 0;
+
+    for _ in 0..scaled(10_000) {
+        let old = random_string(&mut random, 700);
+        let mut new = old.clone();
+        for _ in 0..random.random_range(0..3) {
+            let start = random.random_range(0..=new.len());
+            let end = new.len().min(start + random.random_range(0..4));
+            new.splice(start..end, random_string(&mut random, 4));
+        }
+
+        let mut edits = delta::between(&old, &new, usize::MAX).unwrap();
+        assert_eq!(delta::apply(&old, &edits).unwrap(), new);
+        assert_eq!(edits.is_empty(), old == new);
+        if edits.is_empty() {
+            continue;
+        }
+        assert_eq!(delta::between(&old, &new, edits.len() - 1), None);
+
+        let damaged_at = random.random_range(0..edits.len());
+        edits[damaged_at] = random.random();
+        match delta::apply(&old, &edits) {
+            Ok(string) => assert!(string.len() <= old.len() + edits.len()),
+            Err(_) => errors += 1,
+        }
+    }
+    assert!(errors > 0);
+}
+
+#[test]
+fn a_write_journals_its_change_and_followers_and_watches_get_the_whole_value() {
+    let mut leader = Client::new(journaled());
+    let mut follower = Client::new(journaled());
+    leader.execute(&set("small", 8_000)).unwrap();
+    leader.execute(&set("large", 100_000)).unwrap();
+    leader.fill("pfadd sparse", 300);
+    leader.fill("pfadd dense", 3_000);
+    for batch in leader.engine.seal().1 {
+        follower.engine.apply(&mut follower.worker, batch.revision, &batch.effects()).unwrap();
+    }
+
+    let append = || modify("small", Rule::Append { bytes: "end".into() });
+    let writes = [
+        ("small", expire_at("small", 5_000)),
+        ("large", expire_at("large", 5_000)),
+        ("small", append()),
+        ("small", modify("small", Rule::SetRange { offset: 7, bytes: "range".into() })),
+        ("small", command("bitfield small incrby u8 0 1 incrby u8 60000 1")),
+        ("small", transaction(vec![append(), expire_at("small", 6_000)], OnFailure::Abort)),
+        ("sparse", command("pfadd sparse new")),
+        ("dense", transaction(vec![command("pfadd dense a b c")], OnFailure::Abort)),
+    ];
+    let mut expected = Vec::new();
+    for (name, write) in writes {
+        leader.execute(&write).unwrap();
+        let batch = leader.engine.seal().1.remove(0);
+        assert!(batch.encoded().size().bytes() < 100, "{write:?}");
+
+        follower.engine.apply(&mut follower.worker, batch.revision, &batch.effects()).unwrap();
+        assert_eq!(follower.get(name), leader.get(name));
+        expected.push((batch.effects().remove(0), leader.get(name).unwrap()));
+    }
+    assert!(leader.get("small").unwrap().content_type.is_some());
+
+    leader.execute(&Command::Clear).unwrap();
+    for client in [&mut leader, &mut follower] {
+        client.engine.age(3_600_000);
+        client.settled();
+        for (delta, entry) in &expected {
+            let Some(Effect::Put { value, content_type, .. }) = client.engine.whole_string(delta, entry.revision)
+            else {
+                panic!("{delta:?}")
+            };
+            assert_eq!((&value, &content_type), (&entry.value, &entry.content_type));
+        }
+    }
+}
+
+#[test]
+fn results_for_watches_are_bounded_and_displace_no_keys() {
+    for memory_policy in [MemoryPolicy::Reject, MemoryPolicy::Evict] {
+        let mut client = Client::new(Config { memory_bytes_max: 1 << 20, memory_policy, ..journaled() });
+        for number in 0..235 {
+            client.execute(&set(&number.to_string(), 4_000)).unwrap();
+            client.execute(&expire_at(&number.to_string(), 5_000)).unwrap();
+            assert!(client.journal_bytes() < 4_200);
+            assert!(client.settled().memory_bytes() < (1 << 20) + 8_000);
+        }
+        assert_eq!(client.settled().keys, 235);
+    }
+}
+
+#[test]
+fn strings_are_journaled_whole_while_deltas_would_outrun_a_watch() {
+    let mut client = Client::new(Config { watch_bytes: 100_000, ..journaled() });
+    let _watch = client.engine.watch(None).unwrap();
+    client.execute(&set("s", 10_000)).unwrap();
+    client.journal_bytes();
+
+    for _ in 0..2 {
+        for count in 0..8 {
+            client.execute(&expire_at("s", 5_000)).unwrap();
+            assert_eq!(client.journal_bytes() < 100, count <= 5, "write {count}");
+        }
+        client.engine.age(1_000);
+        client.settled();
+    }
+}
+
+#[test]
+fn a_follower_rejects_a_delta_of_another_version() {
+    let mut follower = Client::new(Config::default());
+    follower.execute(&set("s", 1_000)).unwrap();
+    follower.execute(&set("s", 1_000)).unwrap();
+
+    let stale = Effect::Delta { key: key("s"), base: Revision(1), edits: Default::default(), expires_at_ms: None };
+    let applied = follower.engine.apply(&mut follower.worker, Revision(3), &[stale]);
+    assert_eq!(applied, Err(kvd_engine::NotApplied::Diverged));
+}
