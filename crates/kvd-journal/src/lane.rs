@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use kvd_types::{ContentType, Effect, Key, Revision};
 
 use crate::batch::{Batch, COPIED_BYTES_MIN, encode_effect, encode_put, encode_time};
-use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize};
+use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TIME_BYTES};
 use crate::error::ReserveError;
 use crate::features::Features;
 use crate::journal_space::{JournalSpace, Purpose, Reservation};
@@ -104,6 +104,13 @@ impl Staging {
             self.credit = Some(space.reserve_ahead(needed, purpose, last())?);
         }
         Ok(())
+    }
+
+    /// Returns the largest size of a commit without its time, if nothing is staged and the space for that size is secured.
+    #[inline]
+    pub fn size_max(&self) -> Option<BatchSize> {
+        let is_secured = self.credit.as_ref()?.bytes() >= record_bytes(STAGED_BYTES_MAX as u64);
+        (is_secured && self.bytes.is_empty()).then(|| BatchSize::of(STAGED_BYTES_MAX - TIME_BYTES))
     }
 
     /// Stages a commit, with its time if given. [`fits`](Staging::fits) and [`reserve`](Staging::reserve) must have accepted it.

@@ -69,8 +69,9 @@ pub(crate) fn commit_one<'c>(
     let hashed = store.hash(key);
     let mut awaited = [None; 2];
     let outcome = attempt(store, worker, demand, |worker, space| {
+        let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
         try_one(store, worker, key, hashed, space, |current, moment| {
-            let mutation = decide(current, moment, demand)?;
+            let mutation = decide(current, moment, &granted)?;
             awaited = mutation.as_ref().map_or([None; 2], |mutation| mutation.awaited_kinds(current.is_stream()));
             Ok(mutation)
         })
@@ -112,8 +113,9 @@ pub(crate) fn commit_many<'c>(
     let outcome = attempt(store, worker, demand, |worker, space| {
         tries += 1;
         large_commit::check_tries(worker, keys.len(), tries)?;
+        let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
         try_many(store, worker, keys, &hashed, space, |current, moment| {
-            let mutations = decide(current, moment, demand)?;
+            let mutations = decide(current, moment, &granted)?;
             let kinds = mutations.iter().flat_map(|(at, mutation)| {
                 mutation.awaited_kinds(current[*at].is_stream()).into_iter().flatten().map(|kind| (*at, kind))
             });

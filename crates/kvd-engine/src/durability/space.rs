@@ -44,6 +44,15 @@ impl Space {
         Ok(Space::InBatch(reservation))
     }
 
+    /// Returns the size that the commit may have, if it has reserved `size`. A lane usually has space for more.
+    #[inline]
+    pub(crate) fn granted(&self, worker: &Worker, size: BatchSize) -> BatchSize {
+        match self {
+            Space::InLane => worker.lane.staging.size_max().unwrap_or(size),
+            Space::InBatch(_) => size,
+        }
+    }
+
     /// Encodes a commit for the journal and watches, before its revision is assigned.
     #[inline]
     pub(crate) fn encode<'w>(

@@ -96,18 +96,23 @@ fn admit(
 ) -> Result<Committed, Error> {
     let mut has_retried = false;
     loop {
+        let mut granted = demand;
         let memory_error = match limit::ensure_capacity(store, worker, demand.memory_bytes) {
+            Ok(memory_bytes) => {
+                granted.memory_bytes = memory_bytes;
+                None
+            }
             Err(memory_error @ Error::MemoryFull { max, .. }) => {
                 if store.sequencer.queue_bytes() > max / QUEUE_SHARE && !flusher::catch_up(store)? {
                     return Err(memory_error);
                 }
                 Some(memory_error)
             }
-            result => result.map(|()| None)?,
+            Err(error) => return Err(error),
         };
 
         let overdraft = if demand.memory_bytes == 0 { Overdraft::of(store, worker) } else { None };
-        match commit(worker, &demand, memory_error.as_ref(), overdraft)? {
+        match commit(worker, &granted, memory_error.as_ref(), overdraft)? {
             Outcome::Done(committed) => return Ok(committed),
             // A result that depends on growing data would always exceed the size of the previous attempt's result.
             Outcome::NeedsCapacity(needed) if std::mem::replace(&mut has_retried, true) => {

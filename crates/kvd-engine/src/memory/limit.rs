@@ -34,6 +34,9 @@ const HELD_SHARE: u64 = 8;
 /// A cluster member may exceed the memory limit by the limit divided by this number, while evictions are being replicated.
 const IN_FLIGHT_SHARE: u64 = 32;
 
+/// A write may exceed its estimate up to the free memory divided by this number, which leaves room for concurrent writes.
+const GRANT_SHARE: u64 = 16;
+
 /// How long a write waits for the other stores of its pool to evict, and how often it checks. Their leaders can be remote.
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -101,8 +104,16 @@ pub(crate) fn available_bytes(store: &EngineState, worker: &mut Worker) -> u64 {
 }
 
 /// Ensures that `needed` bytes fit within the memory limit. May block or evict, so the caller must hold no lock.
-pub(crate) fn ensure_capacity(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<(), Error> {
-    ensure_capacity_for_txn(store, worker, needed, 0)
+///
+/// Returns the bytes that the write may use. They exceed `needed` if more is free, so that a low estimate causes no retry.
+pub(crate) fn ensure_capacity(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<u64, Error> {
+    if needed > 0 && !is_pool_overdrawn(store) {
+        let available = available_bytes(store, worker);
+        if needed <= available {
+            return Ok(needed.max(available / GRANT_SHARE));
+        }
+    }
+    ensure_capacity_for_txn(store, worker, needed, 0).map(|()| needed)
 }
 
 /// Ensures that `needed` bytes fit within the memory limit, for a transaction that already holds `held_bytes` of the
