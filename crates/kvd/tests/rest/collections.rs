@@ -1,6 +1,7 @@
 //! Tests collections over REST. The checks that take a server also run on a cluster's follower and with partitions.
 
 use std::io::Cursor;
+use std::time::Duration;
 
 use kvd_client::{
     Bytes, ChangeOptions, Condition, End, ExportOptions, Format, Import, ImportMode, ListOptions, ListValues, Member,
@@ -11,11 +12,12 @@ use serde_json::{Value, json};
 
 use super::support::{ask, begin, client, code, json};
 
-const CHECKS: [fn(&Server); 6] = [
+const CHECKS: [fn(&Server); 7] = [
     string_operations_fail_and_change_nothing,
     members_of_every_type_are_changed,
     pages_cover_large_collections,
     watches_show_patches_only_on_request,
+    resumed_watches_get_whole_values_for_deltas,
     exports_round_trip,
     import_modes_apply_to_whole_keys,
 ];
@@ -207,6 +209,25 @@ fn watches_show_patches_only_on_request(server: &Server) {
     assert_eq!(first.edits[4_999], MemberEdit::Insert { rank: 4_999, value: "value 4999".into() });
     assert_eq!((second.base, second.value_type), (Some(created.revision), ValueType::List));
     assert_eq!(second.edits, [MemberEdit::Cut { rank: 0, count: 1 }, MemberEdit::Event("lpop".into())]);
+}
+
+fn resumed_watches_get_whole_values_for_deltas(server: &Server) {
+    let client = client(server);
+    let text = "x".repeat(4_000);
+    client.set("{d}s", text.clone()).unwrap();
+    let created = client.get("{d}s").unwrap().unwrap().meta.etag.unwrap();
+    client.append("{d}s", "1").unwrap();
+    client.expire("{d}s", Duration::from_secs(3_600)).unwrap();
+    client.append("{d}s", "2").unwrap();
+    client.delete("{d}s").unwrap();
+
+    let mut watch = client.watch(WatchOptions { prefix: b"{d}".to_vec(), from: Some(created.revision) });
+    for (end, expires) in [("", false), ("1", false), ("1", true), ("12", true)] {
+        let Some(Ok(Watched::Commit(commit))) = watch.next() else { panic!("no value ends with {end:?}") };
+        let [WatchEvent::Set { value, expires_at_ms, .. }] = &commit.events[..] else { panic!("{commit:?}") };
+        assert_eq!(*value, format!("{text}{end}"));
+        assert_eq!(expires_at_ms.is_some(), expires);
+    }
 }
 
 fn export(server: &Server, format: Format) -> Vec<u8> {

@@ -20,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A response that takes longer than this indicates that the cluster was temporarily unavailable.
 const PROMPT: Duration = Duration::from_millis(400);
 
+/// A value of this length is replicated as a delta when its TTL changes.
+const VALUE_BYTES: usize = 300;
+
 /// Sets keys with a TTL and checks when they expire, until the run is over. Returns the number of keys.
 pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> Result<u64, String> {
     let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | context.clock.tick());
@@ -33,7 +36,12 @@ pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> Result<u
         let key = Key::new(name.as_bytes()).expect("it is short");
 
         let requested_at = Instant::now();
-        let set = context.timed(|| client.set_with(Set { ttl: Ttl::Ms(ttl.as_millis() as u64), ..Set::new(key, "1") }));
+        let value = vec![b'v'; VALUE_BYTES];
+        let set =
+            context.timed(|| client.set_with(Set { ttl: Ttl::Ms(ttl.as_millis() as u64), ..Set::new(key, value) }));
+        // Every second key has its TTL renewed, as a session does.
+        let set = set
+            .and_then(|_| if keys % 2 == 1 { context.timed(|| client.expire(&name, ttl)).map(drop) } else { Ok(()) });
         if let Err(error) = set {
             context.note_failure(&error);
             client = context.rest(&[context.any(&mut random)]);
