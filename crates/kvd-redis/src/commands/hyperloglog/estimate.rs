@@ -37,13 +37,32 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     fold(multiply(fold(hash)))
 }
 
-/// Estimates the number of distinct elements from the number of registers that have each value. This is the improved raw
-/// estimator of Otmar Ertl's "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
+/// Estimates the number of distinct elements from the number of registers that have each value.
 pub(super) fn cardinality(histogram: &[u32; REGISTER_VALUES]) -> i64 {
     let registers = REGISTERS as f64;
     let saturated = registers * tau((registers - f64::from(histogram[RANK_BITS + 1])) / registers);
     let nonzero = histogram[1..=RANK_BITS].iter().rev().fold(saturated, |sum, count| (sum + f64::from(*count)) * 0.5);
-    let denominator = nonzero + registers * sigma(f64::from(histogram[0]) / registers);
+    estimate(nonzero, histogram[0])
+}
+
+/// The highest register value that has a [`weight`].
+pub(super) const WEIGHED_VALUE_MAX: u8 = 32;
+
+/// Returns `2^-value` in fixed point. The value must not be zero.
+pub(super) const fn weight(value: u8) -> u64 {
+    1 << (WEIGHED_VALUE_MAX - value)
+}
+
+/// Returns the same estimate as [`cardinality`], from the sum of the registers' weights and the number of zero registers. The
+/// sum has at most 46 bits, so neither function rounds it.
+pub(super) fn cardinality_of_weights(weights: u64, zeros: u32) -> i64 {
+    estimate(weights as f64 / (1_u64 << WEIGHED_VALUE_MAX) as f64, zeros)
+}
+
+/// Computes the improved raw estimator of Otmar Ertl's "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
+fn estimate(nonzero: f64, zeros: u32) -> i64 {
+    let registers = REGISTERS as f64;
+    let denominator = nonzero + registers * sigma(f64::from(zeros) / registers);
     let alpha = 0.5 / std::f64::consts::LN_2;
     (alpha * registers * registers / denominator).round() as i64
 }

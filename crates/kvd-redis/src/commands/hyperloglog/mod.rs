@@ -1,9 +1,13 @@
 //! The commands on HyperLogLogs, which estimate the number of distinct elements. A HyperLogLog is stored as a string.
 
+mod dense;
 mod estimate;
 mod sketch;
+mod sparse;
 
-use kvd_types::{Call, Error, Item, Operands};
+use std::borrow::Cow;
+
+use kvd_types::{Call, Error, Item, Operands, ValueRef};
 
 use self::estimate::register_of;
 use self::sketch::{Sketch, check_header};
@@ -20,41 +24,58 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
 };
 
 /// The factor by which decoding a string's registers is slower than copying it.
-const DECODING_COST: usize = 8;
+const DECODING_COST: usize = 4;
 
-fn string(operands: &Operands, at: usize) -> Result<Option<Vec<u8>>, Error> {
-    let string = operands.string(at)?;
-    charge_member(operands, string.as_ref().map_or(0, Vec::len) * DECODING_COST)?;
-    Ok(string)
+/// The number of elements up to which searching a sparse string for each of them is cheaper than decoding it.
+const SEARCHED_ELEMENTS_MAX: usize = 8;
+
+fn string<'v>(operands: &Operands<'v>, at: usize) -> Result<Option<Cow<'v, [u8]>>, Error> {
+    // A hash whose fields have all expired counts as missing.
+    if let Ok(None) = operands.any_collection(at) {
+        return Ok(None);
+    }
+
+    let string = operands.stored_string(at)?;
+    charge_member(operands, string.and_then(ValueRef::string_len).unwrap_or(0) * DECODING_COST)?;
+    Ok(string.and_then(ValueRef::string))
 }
 
-fn load(operands: &Operands, at: usize) -> Result<Option<Sketch>, Error> {
+fn load<'v>(operands: &Operands<'v>, at: usize) -> Result<Option<Sketch<'v>>, Error> {
     string(operands, at)?.map(Sketch::decode).transpose()
 }
 
 /// Merges all keys but the first into `sketch`. Returns whether it has changed.
 fn merge_others(operands: &Operands, sketch: &mut Sketch) -> Result<bool, Error> {
-    (1..operands.count()).try_fold(false, |has_changed, at| {
-        Ok(load(operands, at)?.is_some_and(|other| sketch.merge(&other)) | has_changed)
-    })
+    let mut has_changed = false;
+    for at in 1..operands.count() {
+        if let Some(other) = load(operands, at)? {
+            has_changed |= sketch.merge(other)?;
+        }
+    }
+    Ok(has_changed)
 }
 
 fn pfadd(call: &mut Call) -> Result<(), Error> {
     let stored = load(call.keys, 0)?;
     let mut has_changed = stored.is_none();
     let mut sketch = stored.unwrap_or(Sketch::EMPTY);
-    for (index, value) in call.arguments[2..].iter().map(|element| register_of(element)) {
-        has_changed |= sketch.raise(index, value);
+
+    let elements = &call.arguments[2..];
+    if elements.len() > SEARCHED_ELEMENTS_MAX {
+        sketch.make_listed()?;
+    }
+    for (index, value) in elements.iter().map(|element| register_of(element)) {
+        has_changed |= sketch.raise(index, value)?;
     }
 
     if has_changed {
-        call.keys.set_string(0, sketch.encode().into());
+        call.keys.set_string(0, sketch.encode()?.into());
     }
     call.reply.count(has_changed.into());
     Ok(())
 }
 
-/// Unlike in Redis, the command is a pure read: it uses a cached count, but does not store one.
+/// Unlike in Redis, the command is a pure read. The commands that change a HyperLogLog store its count.
 fn pfcount(call: &mut Call) -> Result<(), Error> {
     let mut sketch = Sketch::EMPTY;
     if let Some(string) = string(call.keys, 0)? {
@@ -68,7 +89,7 @@ fn pfcount(call: &mut Call) -> Result<(), Error> {
     }
 
     merge_others(call.keys, &mut sketch)?;
-    call.reply.push(Item::Integer(sketch.count()));
+    call.reply.push(Item::Integer(sketch.count()?));
     Ok(())
 }
 
@@ -78,7 +99,7 @@ fn pfmerge(call: &mut Call) -> Result<(), Error> {
     let mut sketch = stored.unwrap_or(Sketch::EMPTY);
 
     if merge_others(call.keys, &mut sketch)? || is_new {
-        call.keys.set_string(0, sketch.encode().into());
+        call.keys.set_string(0, sketch.encode()?.into());
     }
     call.reply.ok();
     Ok(())

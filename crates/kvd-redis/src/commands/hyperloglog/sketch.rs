@@ -1,35 +1,30 @@
 //! The registers of a HyperLogLog, and their encoding as a string in Redis's format.
 //!
 //! The string starts with `HYLL`, a byte for the encoding, three unused bytes, and a cached count of 8 little-endian bytes whose
-//! top bit marks it as stale. The dense encoding then has 6 bits for each register, lowest bit first. The sparse encoding has
-//! runs of equal registers:
-//!
-//! | Bits | Meaning |
-//! |---|---|
-//! | `00nnnnnn` | n + 1 zeros |
-//! | `01nnnnnn nnnnnnnn` | n + 1 zeros |
-//! | `1vvvvvnn` | n + 1 registers with the value v + 1 |
+//! top bit marks it as stale. The registers follow in the [`dense`] or the [`sparse`] encoding.
+
+use std::borrow::Cow;
 
 use kvd_types::Error;
 
-use super::estimate::{REGISTER_VALUES, REGISTERS, cardinality};
+use super::estimate::{REGISTERS, cardinality_of_weights, weight};
+use super::{dense, sparse};
 use crate::arguments::invalid;
 
 const HEADER_BYTES: usize = 16;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
+const DENSE_BYTES: usize = HEADER_BYTES + dense::BYTES;
 const SPARSE_BYTES_MAX: usize = 3_000;
-const SPARSE_VALUE_MAX: u8 = 32;
-const SPARSE_RUN_MAX: usize = 4;
 
-const CORRUPTED: Error = invalid("INVALIDOBJ Corrupted HLL object detected");
-
-pub(super) enum Sketch {
-    /// The index and value of each register that is not zero, in the order of indexes.
-    Sparse(Vec<(u16, u8)>),
-    /// The whole string.
-    Dense(Vec<u8>),
+/// A HyperLogLog, which borrows its string until a register changes.
+pub(super) enum Sketch<'s> {
+    /// A whole string in the sparse encoding.
+    Sparse(Cow<'s, [u8]>),
+    /// The index and value of each register that is not zero, in the order of indexes. It suits many changes to a sparse sketch.
+    Listed(Vec<(u16, u8)>),
+    /// A whole string in the dense encoding.
+    Dense(Cow<'s, [u8]>),
 }
 
 /// Checks that a string has the header and the length of a HyperLogLog. Returns its cached count, unless that is stale.
@@ -44,162 +39,146 @@ pub(super) fn check_header(string: &[u8]) -> Result<Option<i64>, Error> {
     }
 }
 
-/// Returns a header with a stale count.
-fn header(encoding: u8) -> Vec<u8> {
-    [&b"HYLL"[..], &[encoding, 0, 0, 0], &i64::MIN.to_le_bytes()].concat()
-}
+impl<'s> Sketch<'s> {
+    pub(super) const EMPTY: Sketch<'static> = Sketch::Listed(Vec::new());
 
-/// Returns the position in a dense string of the three bytes that hold a register, and the register's offset in bits.
-fn dense_position(index: usize) -> (usize, usize) {
-    (HEADER_BYTES + index / 4 * 3, index % 4 * 6)
-}
-
-fn word_of(bytes: &[u8]) -> u32 {
-    u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0])
-}
-
-impl Sketch {
-    pub(super) const EMPTY: Sketch = Sketch::Sparse(Vec::new());
-
-    pub(super) fn decode(string: Vec<u8>) -> Result<Sketch, Error> {
-        check_header(&string)?;
+    pub(super) fn decode(string: Cow<'s, [u8]>) -> Result<Sketch<'s>, Error> {
+        let cached_count = check_header(&string)?;
         if string[4] == DENSE {
             return Ok(Sketch::Dense(string));
         }
 
-        let mut registers = Vec::new();
-        let mut index = 0;
-        let mut runs = string[HEADER_BYTES..].iter();
-        while let Some(&code) = runs.next() {
-            let low_bits = usize::from(code & 0x3f);
-            let (value, len) = match code {
-                0x00..0x40 => (0, low_bits + 1),
-                0x40..0x80 => (0, (low_bits << 8 | usize::from(*runs.next().ok_or(CORRUPTED)?)) + 1),
-                _ => ((code >> 2 & 0x1f) + 1, low_bits % SPARSE_RUN_MAX + 1),
-            };
-            if index + len > REGISTERS {
-                return Err(CORRUPTED);
-            }
-
-            if value > 0 {
-                registers.extend((index..index + len).map(|index| (index as u16, value)));
-            }
-            index += len;
+        // The runs of a string with a cached count were checked when they were counted.
+        if cached_count.is_none() {
+            sparse::count(&string[HEADER_BYTES..])?;
         }
-
-        if index == REGISTERS { Ok(Sketch::Sparse(registers)) } else { Err(CORRUPTED) }
+        Ok(Sketch::Sparse(string))
     }
 
-    /// Returns the string, which is sparse if the sketch was sparse so far and is still small.
-    pub(super) fn encode(mut self) -> Vec<u8> {
-        if let Sketch::Sparse(registers) = &self
-            && let Some(string) = encode_sparse(registers)
-        {
-            return string;
+    /// Returns the string with its count. It is sparse if the sketch was sparse so far and is still small.
+    pub(super) fn encode(mut self) -> Result<Vec<u8>, Error> {
+        let count = self.count()?;
+        if let Sketch::Listed(registers) = &self {
+            self = Sketch::Sparse(sparse::encode(&[0; HEADER_BYTES], registers).into());
+        }
+        if matches!(&self, Sketch::Sparse(string) if string.len() > SPARSE_BYTES_MAX) {
+            self.make_dense()?;
         }
 
-        self.make_dense();
-        let Sketch::Dense(mut string) = self else { unreachable!("the sketch was just made dense") };
-        string[..HEADER_BYTES].copy_from_slice(&header(DENSE));
-        string
+        let (encoding, mut string) = match self {
+            Sketch::Sparse(string) => (SPARSE, string.into_owned()),
+            Sketch::Dense(string) => (DENSE, string.into_owned()),
+            Sketch::Listed(_) => unreachable!("the list was just encoded"),
+        };
+        string[..8].copy_from_slice(&[b'H', b'Y', b'L', b'L', encoding, 0, 0, 0]);
+        string[8..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
+        Ok(string)
     }
 
-    fn make_dense(&mut self) {
-        if let Sketch::Sparse(_) = self {
-            let sparse = std::mem::replace(self, Sketch::Dense(vec![0; DENSE_BYTES]));
-            self.merge(&sparse);
+    /// Prepares a sparse sketch for many changes.
+    pub(super) fn make_listed(&mut self) -> Result<(), Error> {
+        if let Sketch::Sparse(string) = self {
+            *self = Sketch::Listed(sparse::decode(&string[HEADER_BYTES..])?);
         }
+        Ok(())
+    }
+
+    fn make_dense(&mut self) -> Result<(), Error> {
+        self.make_listed()?;
+        if let Sketch::Listed(registers) = self {
+            let mut string = vec![0; DENSE_BYTES];
+            for (index, value) in registers {
+                dense::set(&mut string[HEADER_BYTES..], usize::from(*index), *value);
+            }
+            *self = Sketch::Dense(string.into());
+        }
+        Ok(())
     }
 
     /// Raises a register to `value`. Returns whether it was lower.
-    pub(super) fn raise(&mut self, index: usize, value: u8) -> bool {
+    #[inline(always)]
+    pub(super) fn raise(&mut self, index: usize, value: u8) -> Result<bool, Error> {
+        if value > sparse::VALUE_MAX {
+            self.make_dense()?;
+        }
+
         match self {
-            Sketch::Sparse(registers) => {
+            Sketch::Sparse(string) => {
+                let (header, runs) = string.split_at(HEADER_BYTES);
+                let Some(raised) = sparse::raised(header, runs, index, value)? else { return Ok(false) };
+                *string = raised.into();
+            }
+            Sketch::Listed(registers) => {
                 match registers.binary_search_by_key(&(index as u16), |(index, _)| *index) {
-                    Ok(at) if registers[at].1 >= value => return false,
+                    Ok(at) if registers[at].1 >= value => return Ok(false),
                     Ok(at) => registers[at].1 = value,
                     Err(at) => registers.insert(at, (index as u16, value)),
                 }
 
                 // This bounds the cost of an insertion.
                 if registers.len() > SPARSE_BYTES_MAX {
-                    self.make_dense();
+                    self.make_dense()?;
                 }
             }
-            Sketch::Dense(string) => {
-                let (at, shift) = dense_position(index);
-                let word = word_of(&string[at..]);
-                if word >> shift & 0x3f >= u32::from(value) {
-                    return false;
-                }
-
-                let raised = word & !(0x3f << shift) | u32::from(value) << shift;
-                string[at..at + 3].copy_from_slice(&raised.to_le_bytes()[..3]);
-            }
+            Sketch::Dense(string) if dense::get(&string[HEADER_BYTES..], index) >= value => return Ok(false),
+            Sketch::Dense(string) => dense::set(&mut string.to_mut()[HEADER_BYTES..], index, value),
         }
-        true
+        Ok(true)
     }
 
     /// Adds the elements of another sketch. Returns whether any register has changed.
-    pub(super) fn merge(&mut self, other: &Sketch) -> bool {
-        if let Sketch::Dense(_) = other {
-            self.make_dense();
+    pub(super) fn merge(&mut self, mut other: Sketch<'_>) -> Result<bool, Error> {
+        self.make_listed()?;
+        other.make_listed()?;
+        if matches!(other, Sketch::Dense(_))
+            || matches!(self, Sketch::Listed(registers) if registers.len() > SPARSE_BYTES_MAX)
+        {
+            self.make_dense()?;
         }
 
-        let mut has_changed = false;
-        other.visit(|index, value| has_changed |= self.raise(index, value));
-        has_changed
+        match (&mut *self, other) {
+            (Sketch::Dense(string), Sketch::Dense(other)) => {
+                Ok(dense::merge(&mut string.to_mut()[HEADER_BYTES..], &other[HEADER_BYTES..]))
+            }
+            (Sketch::Listed(registers), Sketch::Listed(others)) => {
+                let merged = merge_lists(registers, &others);
+                let has_changed = merged != *registers;
+                *registers = merged;
+                Ok(has_changed)
+            }
+            (_, Sketch::Listed(others)) => {
+                let mut has_changed = false;
+                for (index, value) in others {
+                    has_changed |= self.raise(index.into(), value)?;
+                }
+                Ok(has_changed)
+            }
+            _ => unreachable!("the sketches were just converted"),
+        }
     }
 
-    /// Visits the index and value of each register, except that a sparse sketch omits zeros.
-    fn visit(&self, mut visit: impl FnMut(usize, u8)) {
+    pub(super) fn count(&self) -> Result<i64, Error> {
         match self {
-            Sketch::Sparse(registers) => {
-                for (index, value) in registers {
-                    visit(usize::from(*index), *value);
-                }
-            }
-            Sketch::Dense(string) => {
-                for (group, word) in string[HEADER_BYTES..].chunks_exact(3).map(word_of).enumerate() {
-                    for at in 0..4 {
-                        visit(group * 4 + at, (word >> (at * 6) & 0x3f) as u8);
-                    }
-                }
+            Sketch::Sparse(string) => sparse::count(&string[HEADER_BYTES..]),
+            Sketch::Dense(string) => Ok(dense::count(&string[HEADER_BYTES..])),
+            Sketch::Listed(registers) => {
+                let weights = registers.iter().map(|(_, value)| weight(*value)).sum();
+                Ok(cardinality_of_weights(weights, (REGISTERS - registers.len()) as u32))
             }
         }
-    }
-
-    pub(super) fn count(&self) -> i64 {
-        let mut histogram = [0; REGISTER_VALUES];
-        self.visit(|_, value| histogram[usize::from(value)] += 1);
-        histogram[0] = REGISTERS as u32 - histogram[1..].iter().sum::<u32>();
-        cardinality(&histogram)
     }
 }
 
-/// Returns the sparse string, or `None` if it would be too long or a value is too high for it.
-fn encode_sparse(registers: &[(u16, u8)]) -> Option<Vec<u8>> {
-    let push_zeros = |string: &mut Vec<u8>, len: usize| match len {
-        0 => {}
-        1..=64 => string.push(len as u8 - 1),
-        _ => string.extend((0x4000 | (len as u16 - 1)).to_be_bytes()),
-    };
-
-    let mut string = header(SPARSE);
-    let mut next = 0;
-    let runs = registers.chunk_by(|a, b| a.0 + 1 == b.0 && a.1 == b.1);
-    for run in runs.flat_map(|run| run.chunks(SPARSE_RUN_MAX)) {
-        let index = usize::from(run[0].0);
-        let value = run[0].1;
-        if value > SPARSE_VALUE_MAX {
-            return None;
-        }
-
-        push_zeros(&mut string, index - next);
-        string.push(0x80 | (value - 1) << 2 | (run.len() as u8 - 1));
-        next = index + run.len();
+/// Merges two lists of registers, and keeps the higher value of a register that is in both.
+fn merge_lists(mut left: &[(u16, u8)], mut right: &[(u16, u8)]) -> Vec<(u16, u8)> {
+    let mut merged = Vec::with_capacity(left.len() + right.len());
+    while let (Some(&one), Some(&other)) = (left.first(), right.first()) {
+        merged.push(if one.0 == other.0 { one.max(other) } else { one.min(other) });
+        left = &left[usize::from(one.0 <= other.0)..];
+        right = &right[usize::from(other.0 <= one.0)..];
     }
 
-    push_zeros(&mut string, REGISTERS - next);
-    (string.len() <= SPARSE_BYTES_MAX).then_some(string)
+    merged.extend_from_slice(left);
+    merged.extend_from_slice(right);
+    merged
 }
