@@ -67,11 +67,14 @@ impl Node {
         let Node::Branch(branch) = self else { unreachable!("only a branch has children") };
         let branch = Branch::make_mut(branch);
 
-        // A queue of large values adds or removes a leaf at an end in every edit, so these cases do not take the branch apart.
-        if end.is_some() && following.len() == 1 && branch.count() < CHILDREN_MAX {
+        // Most splits need not take the branch apart.
+        if following.len() == 1 && branch.count() < CHILDREN_MAX {
             branch.insert(at + 1, following.remove(0));
-            return Vec::new();
+            if end.is_some() || !(branch.should_merge(at) || branch.should_merge(at + 1)) {
+                return following;
+            }
         }
+        // A queue of large values removes a leaf at an end in every edit.
         if branch.count() > 1 && (at == 0 || at + 1 == branch.count()) && branch.is_child_empty(at) {
             branch.remove_empty(at);
             return following;
@@ -156,7 +159,7 @@ impl Node {
 }
 
 /// Gives bounds to the leaves that follow `first`.
-fn siblings_after(first: &Leaf, following: Vec<Leaf>) -> Vec<Sibling> {
+pub(crate) fn siblings_after(first: &Leaf, following: Vec<Leaf>) -> Vec<Sibling> {
     let mut siblings: Vec<Sibling> = Vec::with_capacity(following.len());
     for leaf in following {
         let previous = siblings.last().and_then(|previous| previous.node.as_leaf()).unwrap_or(first);

@@ -64,14 +64,18 @@ impl Separators {
     #[inline]
     pub(crate) fn search(&self, count: usize, key: &[u8], head: u64) -> usize {
         let heads = &self.0.bytes().as_chunks::<WORD>().0[..count];
-        let at = heads.partition_point(|stored| u64::from_ne_bytes(*stored) < head);
-        if heads.get(at) == Some(&head.to_ne_bytes()) { self.count_up_to(count, at, key) } else { at }
+        let at = self.search_heads(count, head);
+        if heads.get(at.wrapping_sub(1)) == Some(&head.to_ne_bytes()) {
+            self.count_up_to(count, at, key, head)
+        } else {
+            at
+        }
     }
 
-    /// Returns how many of `count` separators are not greater than `key`, given that the first `low` are less.
+    /// Returns how many of `count` separators are not greater than `key`, given that those from `high` on are greater.
     #[inline(never)]
-    fn count_up_to(&self, count: usize, mut low: usize, key: &[u8]) -> usize {
-        let mut high = count;
+    fn count_up_to(&self, count: usize, mut high: usize, key: &[u8], head: u64) -> usize {
+        let mut low = head.checked_sub(1).map_or(0, |lower| self.search_heads(high, lower));
         while low < high {
             let middle = low.midpoint(high);
             if self.get(count, middle) <= key { low = middle + 1 } else { high = middle }
@@ -80,6 +84,7 @@ impl Separators {
     }
 
     /// Returns one of `count` separators.
+    #[inline(always)]
     pub(crate) fn get(&self, count: usize, index: usize) -> &[u8] {
         let (ends, bytes) = self.0.bytes()[WORD * count..].split_at(WORD * count);
         let end = |index: usize| u64::from_ne_bytes(ends.as_chunks().0[index]) as usize;
