@@ -6,6 +6,7 @@
 //!
 //! The stored keys lack the common prefix, and offsets count from the first pair. The encoding exists only in memory.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -42,7 +43,12 @@ impl Format {
 
     #[inline]
     fn overhead(self) -> usize {
-        self.count() * (OFFSET_BYTES + usize::from(self.width))
+        self.count() * self.overhead_per_pair()
+    }
+
+    #[inline]
+    pub(crate) fn overhead_per_pair(self) -> usize {
+        OFFSET_BYTES + usize::from(self.width)
     }
 
     /// Returns the total length of the keys and values in a block of `size` bytes.
@@ -52,8 +58,14 @@ impl Format {
         size - prefix_len - self.overhead() + self.count() * prefix_len
     }
 
-    /// Encodes the pairs that [`Format::of`] has measured.
-    pub(crate) fn encode(self, pairs: &[Pair<'_>], mut to: &mut [u8]) {
+    /// Returns the shape and the encoded size of this empty block once it has 1 to 255 pairs in any order.
+    pub fn filled_with(self, pairs: &[Pair<'_>]) -> (Format, usize) {
+        let format = Format { count: pairs.len() as u8, ..self };
+        (format, format.overhead() + pairs.iter().map(Pair::bytes).sum::<usize>())
+    }
+
+    /// Encodes the pairs that this shape was computed for.
+    pub fn encode(self, pairs: &[Pair<'_>], mut to: &mut [u8]) {
         let prefix_len = usize::from(self.prefix_len);
         let head = pairs[0].head;
         let tail = pairs[0].tail;
@@ -106,8 +118,18 @@ pub struct Pair<'a> {
     pub value: &'a [u8],
 }
 
-impl Pair<'_> {
-    fn key_len(&self) -> usize {
+impl<'a> Pair<'a> {
+    /// Returns the key without its first `skip` bytes. It is copied only if the rest is stored in two parts.
+    #[inline(always)]
+    pub fn key_from(&self, skip: usize) -> Cow<'a, [u8]> {
+        if self.head.len() <= skip {
+            return Cow::Borrowed(&self.tail[skip - self.head.len()..]);
+        }
+        let head = &self.head[skip..];
+        if self.tail.is_empty() { Cow::Borrowed(head) } else { Cow::Owned([head, self.tail].concat()) }
+    }
+
+    pub(crate) fn key_len(&self) -> usize {
         self.head.len() + self.tail.len()
     }
 
@@ -303,8 +325,15 @@ impl Splice<'_> {
 /// Returns the first 8 bytes of a key, padded with zeros. Keys with different heads compare as their heads do.
 #[inline]
 pub(crate) fn head_of(key: &[u8]) -> u64 {
-    match key.first_chunk() {
-        Some(head) => u64::from_be_bytes(*head),
-        None => key.iter().rev().fold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
+    if let Some(head) = key.first_chunk() {
+        return u64::from_be_bytes(*head);
     }
+
+    // A shorter key is read in parts that may overlap.
+    let len = key.len();
+    if let (Some(first), Some(last)) = (key.first_chunk(), key.last_chunk()) {
+        return u64::from(u32::from_be_bytes(*first)) << 32 | u64::from(u32::from_be_bytes(*last)) << (64 - 8 * len);
+    }
+    let byte_at = |index: usize| u64::from(key[index]) << (56 - 8 * index);
+    if len == 0 { 0 } else { byte_at(0) | byte_at(len / 2) | byte_at(len - 1) }
 }

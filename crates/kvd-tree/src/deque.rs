@@ -17,6 +17,12 @@ pub struct Deque {
     parts: [Tree; 3],
 }
 
+impl From<Tree> for Deque {
+    fn from(body: Tree) -> Deque {
+        Deque { parts: [Tree::new(), body, Tree::new()] }
+    }
+}
+
 impl Deque {
     pub const fn new() -> Deque {
         Deque { parts: [const { Tree::new() }; _] }
@@ -121,6 +127,21 @@ impl Deque {
 
         let position = self.parts[part].position_at(rank - start);
         assert!(position.index <= position.leaf_len, "the rank is past the end");
+        self.put_at(part, &position, &[], value);
+    }
+
+    /// Replaces a value in a sequence without keys.
+    ///
+    /// # Panics
+    /// Panics unless `rank` is less than the length.
+    pub fn replace(&mut self, mut rank: usize, value: &[u8]) {
+        let mut part = FRONT;
+        while rank >= self.parts[part].len() {
+            rank -= self.parts[part].len();
+            part += 1;
+        }
+
+        let position = Position { is_occupied: true, ..self.parts[part].position_at(rank) };
         self.put_at(part, &position, &[], value);
     }
 

@@ -36,6 +36,30 @@ impl Leaf {
         fits(pairs.len(), size).then(|| Leaf::filled(format, size, |to| format.encode(pairs, to)))
     }
 
+    /// Removes as many of the sorted pairs as fill a leaf, and encodes them. Returns `None` if there are no pairs.
+    pub(crate) fn take_from(pairs: &mut &[Pair<'_>]) -> Option<Leaf> {
+        let candidates = &pairs[..pairs.len().min(PAIRS_MAX)];
+        let first = candidates.first()?;
+
+        // The size is an upper bound, because the chosen pairs can have a longer common prefix than all candidates.
+        let prefix_len = first.common_prefix_len(candidates.last()?);
+        let mut pair_bytes = 0;
+        let mut key_len_max = 0;
+        let mut count = 0;
+        for pair in candidates {
+            pair_bytes += pair.bytes() - prefix_len;
+            key_len_max = key_len_max.max(pair.key_len() - prefix_len);
+            if !fits(count + 1, prefix_len + pair_bytes + (count + 1) * Format::empty(key_len_max).overhead_per_pair())
+            {
+                break;
+            }
+            count += 1;
+        }
+
+        *pairs = &pairs[count..];
+        Some(Leaf::new(&candidates[..count]).expect("the pairs were measured"))
+    }
+
     pub(crate) fn single(key: &[u8], value: &[u8]) -> Leaf {
         Leaf::new(&[Pair { head: &[], tail: key, value }]).expect("a single pair always fits")
     }
@@ -115,7 +139,10 @@ impl Leaf {
 
     fn pairs(&self, range: Range<usize>) -> impl Iterator<Item = Pair<'_>> {
         let block = self.block();
-        range.map(move |index| block.pair(index))
+        range.map(
+            #[inline(always)]
+            move |index| block.pair(index),
+        )
     }
 
     /// Replaces the pairs in `range` with at most one pair, so that at least one pair remains. Returns the leaves that follow

@@ -36,7 +36,7 @@ mod separators;
 mod tests;
 
 use std::ops::Range;
-use std::{mem, slice};
+use std::{iter, mem, slice};
 
 pub use block::{Block, Format, Pair, Splice};
 pub use buffer::Buffer;
@@ -116,6 +116,17 @@ pub struct Tree {
 impl Tree {
     pub const fn new() -> Tree {
         Tree { root: Node::Empty }
+    }
+
+    /// Builds a tree with full nodes in linear time. The keys must be strictly ascending, or all empty.
+    pub fn from_sorted(mut pairs: &[Pair<'_>]) -> Tree {
+        let mut leaves = iter::from_fn(|| Leaf::take_from(&mut pairs));
+        let Some(first) = leaves.next() else { return Tree::new() };
+        let following = change::siblings_after(&first, leaves.collect());
+
+        let mut tree = Tree { root: Node::Leaf(first) };
+        tree.fix_root(following, None);
+        tree
     }
 
     /// Returns the number of pairs.

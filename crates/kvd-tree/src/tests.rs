@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use crate::leaf::{BLOCK_BYTES_MAX, PAIRS_MAX};
 use crate::node::{Branch, CHILDREN_MAX, Node};
-use crate::{Cursor, Deque, Direction, Disposal, Edit, Tree, measure, prefix_end};
+use crate::{Cursor, Deque, Direction, Disposal, Edit, Pair, Tree, measure, prefix_end};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -106,6 +106,11 @@ fn random_edits_match_a_btree_map_and_leave_clones_unchanged() {
                 model.retain(|_, _| rank.next().is_some_and(|rank| !ranks.contains(&rank)));
             }
 
+            if round % 20 == 10 {
+                let pairs: Vec<_> = model.iter().map(|(key, value)| Pair { head: &[], tail: key, value }).collect();
+                tree = Tree::from_sorted(&pairs);
+            }
+
             checked_height(&tree.root);
             assert_eq!(tree.pair_bytes(), model.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>());
             assert_eq!((tree.len(), tree.is_empty()), (model.len(), model.is_empty()), "seed {seed}");
@@ -187,6 +192,12 @@ fn a_deque_matches_a_vector_and_its_memory_is_measured_exactly() {
                     let rank = [0, model.len(), rng.usize(..=model.len())][side];
                     model.insert(rank, vec![rng.u8(..); rng.usize(..=value_len_max)]);
                     deque.insert(rank, &model[rank]);
+
+                    if rng.u8(..8) == 0 {
+                        let rank = rng.usize(..model.len());
+                        model[rank] = vec![rng.u8(..); rng.usize(..=value_len_max)];
+                        deque.replace(rank, &model[rank]);
+                    }
                 }
 
                 let ranks = random_ranks(&mut rng, model.len());
