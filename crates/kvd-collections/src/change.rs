@@ -19,6 +19,7 @@ pub(crate) enum Put {
 
 impl Contents {
     /// Checks and applies an edit. Returns whether it changed anything.
+    #[inline(always)]
     pub(crate) fn apply(&mut self, edit: Edit<'_>) -> Result<bool, Damaged> {
         use {Kind::*, Section::*};
         let number = |value: &[u8]| {
@@ -77,7 +78,10 @@ impl Contents {
             let index = block.find(name);
             let effect = effect(index.map(|index| block.pair(index).value));
             let range = index.map_or(block.count()..block.count(), |index| index..index + 1);
-            if effect == Put::Unchanged || self.splice_packed(range, Some((name, value))) {
+            if effect == Put::Unchanged
+                || index.is_some_and(|index| self.overwrite_packed(index, value))
+                || self.splice_packed(range, Some((name, value)))
+            {
                 return effect;
             }
             self.unpack(|trees, name, value| _ = with_member_key(name, |key| trees.members.put(key, value)));
@@ -127,7 +131,9 @@ impl Contents {
         let rank = self.rank_by_score(score, name);
         let range = match index {
             None => rank..rank,
-            Some(index) if rank == index || rank == index + 1 => index..index + 1,
+            Some(index) if rank == index || rank == index + 1 => {
+                return self.overwrite_packed(index, &score.to_le_bytes());
+            }
             Some(index) => {
                 self.splice_packed(index..index + 1, None);
                 let rank = rank - usize::from(rank > index);
@@ -153,13 +159,16 @@ impl Contents {
             });
         }
 
-        self.set_field_expiry(name, None);
+        if !self.trees().expiries.is_empty() {
+            self.set_field_expiry(name, None);
+        }
         true
     }
 
     /// Sets or removes a field's expiry time. Returns whether that changed anything.
     fn set_field_expiry(&mut self, name: &[u8], time_ms: Option<u64>) -> bool {
-        let old = self.trees().expiries.get(name).map(number_of);
+        let (position, old) = self.trees().expiries.locate(name);
+        let old = old.map(number_of);
         if old == time_ms {
             return false;
         }
@@ -167,10 +176,11 @@ impl Contents {
         self.change_trees(|trees| {
             trees.reorder(name, old, time_ms);
             match time_ms {
-                Some(time_ms) => trees.expiries.put(name, &time_ms.to_le_bytes()),
-                None => trees.expiries.remove(name),
+                Some(time_ms) => trees.expiries.put_at(&position, name, &time_ms.to_le_bytes()),
+                None => trees.expiries.remove_at(&position),
             }
-        })
+        });
+        true
     }
 
     fn insert(&mut self, rank: usize, value: &[u8]) -> Result<(), Damaged> {
@@ -182,10 +192,26 @@ impl Contents {
             if self.splice_packed(rank..rank, Some((&[], value))) {
                 return Ok(());
             }
-            self.unpack(|trees, _, value| trees.sequence.insert(trees.sequence.len(), value));
+            self.unpack_list();
         }
         self.change_trees(|trees| trees.sequence.insert(rank, value));
         Ok(())
+    }
+
+    /// Replaces an existing element of a list.
+    pub(crate) fn replace(&mut self, rank: usize, value: &[u8]) {
+        if self.is_packed() {
+            if self.overwrite_packed(rank, value) || self.splice_packed(rank..rank + 1, Some((&[], value))) {
+                return;
+            }
+            self.unpack_list();
+        }
+        self.change_trees(|trees| trees.sequence.replace(rank, value));
+    }
+
+    #[cold]
+    fn unpack_list(&mut self) {
+        self.unpack(|trees, _, value| trees.sequence.insert(trees.sequence.len(), value));
     }
 
     fn cut(&mut self, rank: usize, count: usize) -> Result<(), Damaged> {

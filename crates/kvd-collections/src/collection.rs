@@ -1,5 +1,6 @@
 //! One version of a collection, and the ways to read it. Every method that takes a range ignores ranks past the end.
 
+use std::borrow::Cow;
 use std::ops::{Deref, Range};
 use std::{fmt, iter};
 
@@ -26,7 +27,18 @@ impl<'c> Pairs<'c, &'c [u8]> {
     }
 }
 
-impl<V> Pairs<'_, V> {
+impl<'c, V> Pairs<'c, V> {
+    /// Returns an iterator whose names outlive it. It copies the names that are stored in two parts, which is rare for
+    /// [`members`](Contents::members).
+    #[inline]
+    pub fn detached(mut self) -> impl Iterator<Item = (Cow<'c, [u8]>, V)> {
+        iter::from_fn(move || {
+            let pair = self.cursor.next_parts()?;
+            Some((pair.key_from(self.skip), (self.decode)(&pair)))
+        })
+    }
+
+    #[inline(always)]
     pub fn next_pair(&mut self) -> Option<(&[u8], V)> {
         let pair = self.cursor.next_parts()?;
         Some((self.cursor.key_from(&pair, self.skip), (self.decode)(&pair)))
@@ -78,12 +90,7 @@ impl Contents {
     /// Returns the number of members, elements or entries, or the length of a paged string. Expired fields count.
     #[inline]
     pub fn len(&self) -> usize {
-        match self.kind() {
-            _ if self.is_packed() => self.packed_len(),
-            Kind::Hash | Kind::Set | Kind::SortedSet => self.trees().members.len(),
-            Kind::List | Kind::Stream => self.trees().sequence.len(),
-            Kind::PagedString => self.trees().string_len,
-        }
+        if self.is_packed() { self.packed_len() } else { self.trees().len }
     }
 
     #[inline]
@@ -101,7 +108,7 @@ impl Contents {
                 trees.members.pair_bytes() - HASH_BYTES * trees.members.len() + trees.expiries.pair_bytes()
             }
             Kind::List | Kind::Stream => trees.sequence.pair_bytes() + trees.members.pair_bytes(),
-            Kind::PagedString => trees.string_len,
+            Kind::PagedString => trees.len,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::{Deref, Range};
 
 use crate::change::Put;
+use crate::keys::score_of;
 use crate::{Collection, Contents, Damaged, Edit, Kind, MemoryAccount, Section, decode};
 
 /// A collection that is being changed. Its read methods show the changes so far. A method that changes nothing records no edit.
@@ -95,6 +96,53 @@ impl Draft {
         self.record(Edit::Insert { rank, value });
     }
 
+    /// Replaces an element of a list.
+    pub fn replace(&mut self, rank: usize, value: &[u8]) {
+        assert!(self.kind() == Kind::List && rank < self.len(), "expected a rank in a list");
+        self.contents.replace(rank, value);
+
+        Edit::Cut { rank, count: 1 }.encode(&mut self.edits);
+        Edit::Insert { rank, value }.encode(&mut self.edits);
+    }
+
+    /// Gives elements to an empty list.
+    pub fn fill_list(&mut self, elements: &[&[u8]]) {
+        assert!(self.kind() == Kind::List, "expected a list");
+        self.contents.fill_list(elements);
+
+        for (rank, value) in elements.iter().enumerate() {
+            Edit::Insert { rank, value }.encode(&mut self.edits);
+        }
+    }
+
+    /// Gives members to an empty set. Their names must be distinct.
+    pub fn fill_set<'m>(&mut self, names: impl Iterator<Item = &'m [u8]>) {
+        assert!(self.kind() == Kind::Set, "expected a set");
+        let members: Vec<_> = names.map(|name| (name, [])).collect();
+
+        self.contents.fill_set(&members);
+        self.record_members(&members);
+    }
+
+    /// Gives members to an empty sorted set, in any order. Their names must be distinct.
+    pub fn fill_sorted_set<'m>(&mut self, members: impl Iterator<Item = (&'m [u8], f64)>) {
+        assert!(self.kind() == Kind::SortedSet, "expected a sorted set");
+        let mut members: Vec<_> = members.map(|(name, score)| (name, (score + 0.0).to_le_bytes())).collect();
+        assert!(members.iter().all(|(_, score)| !score_of(score).is_nan()), "expected scores that are numbers");
+        members.sort_unstable_by(|one, other| {
+            score_of(&one.1).total_cmp(&score_of(&other.1)).then_with(|| one.0.cmp(other.0))
+        });
+
+        self.contents.fill_sorted_set(&members);
+        self.record_members(&members);
+    }
+
+    fn record_members<const N: usize>(&mut self, members: &[(&[u8], [u8; N])]) {
+        for (name, value) in members {
+            Edit::Put { section: Section::Members, name, value }.encode(&mut self.edits);
+        }
+    }
+
     /// Removes elements of a list, members of a sorted set or entries of a stream. It takes logarithmic time, except in a sorted
     /// set.
     pub fn cut(&mut self, ranks: Range<usize>) {
@@ -124,7 +172,7 @@ impl Draft {
     }
 
     /// Applies and records an edit of any kind. Returns whether it changed the collection, or an error if it does not fit.
-    #[inline]
+    #[inline(always)]
     pub fn apply(&mut self, edit: Edit<'_>) -> Result<bool, Damaged> {
         let has_changed = self.contents.apply(edit)?;
         if has_changed {
@@ -133,6 +181,8 @@ impl Draft {
         Ok(has_changed)
     }
 
+    // Inlining resolves the kind of the edit at compile time.
+    #[inline(always)]
     fn record(&mut self, edit: Edit<'_>) -> bool {
         self.apply(edit).unwrap_or_else(|damaged| panic!("{damaged}"))
     }

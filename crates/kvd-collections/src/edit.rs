@@ -51,14 +51,18 @@ const SECTIONS: [Section; 4] = [Section::Members, Section::FieldExpiries, Sectio
 /// The space for an edit's code and numbers and for an event after it, so that most commands allocate their edits once.
 const SPARE_BYTES: usize = 24;
 
+/// The space for further edits that is added when the first allocation is full. It saves several small reallocations.
+const GROWTH_BYTES: usize = 192;
+
 impl Edit<'_> {
     /// Appends the edit: a byte with its code and section, and then its fields. Numbers and lengths are LEB128.
+    #[inline(always)]
     pub fn encode(&self, to: &mut Vec<u8>) {
         let start = |to: &mut Vec<u8>, code: u8, string_bytes: usize| {
             if to.capacity() == 0 {
                 *to = Vec::with_capacity(string_bytes + SPARE_BYTES);
-            } else {
-                to.reserve(string_bytes + SPARE_BYTES);
+            } else if to.capacity() - to.len() < string_bytes + SPARE_BYTES {
+                to.reserve(string_bytes + GROWTH_BYTES);
             }
             to.push(code);
         };

@@ -4,10 +4,12 @@
 //! makes. Replaying those edits on the same version gives the same members, so the journal stores only the edits.
 
 mod account;
+mod bulk;
 mod change;
 mod collection;
 mod draft;
 mod edit;
+mod finder;
 mod hashing;
 mod keys;
 mod kind;
@@ -20,6 +22,7 @@ pub use account::MemoryAccount;
 pub use collection::{Collection, Pairs};
 pub use draft::Draft;
 pub use edit::{Damaged, Edit, Section, decode};
+pub use finder::Finder;
 pub use kind::Kind;
 pub use kvd_tree::{Direction, allocated_bytes};
 pub use version::Contents;

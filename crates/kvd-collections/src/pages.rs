@@ -46,7 +46,7 @@ impl Contents {
         let end = end.ok_or(Damaged("an edit makes a string longer than 4 GiB"))?;
 
         self.change_trees(|trees| {
-            trees.string_len = trees.string_len.max(end);
+            trees.len = trees.len.max(end);
             while !bytes.is_empty() {
                 let start = offset % PAGE_BYTES;
                 let chunk;

@@ -6,7 +6,7 @@
 use std::mem;
 use std::ops::Range;
 
-use kvd_tree::{Block, Buffer, Deque, Disposal, Format, Relocation, Tree, allocated_bytes, measure};
+use kvd_tree::{Block, Buffer, Deque, Disposal, Format, Pair, Relocation, Tree, allocated_bytes, measure};
 
 use crate::account::NODES_PER_DROP;
 use crate::{Kind, MemoryAccount};
@@ -44,7 +44,8 @@ pub(crate) struct Trees {
     pub(crate) index: Tree,
     /// A hash's expiry times by name.
     pub(crate) expiries: Tree,
-    pub(crate) string_len: usize,
+    /// The result of [`Contents::len`] unless the members are packed. Storing it here saves reading the roots.
+    pub(crate) len: usize,
     /// The change in the size of the nodes that a draft has not reported to the account yet.
     uncounted_bytes: isize,
     /// The size of the nodes that the latest draft allocated.
@@ -56,10 +57,20 @@ pub(crate) static NO_TREES: Trees = Trees {
     members: Tree::new(),
     index: Tree::new(),
     expiries: Tree::new(),
-    string_len: 0,
+    len: 0,
     uncounted_bytes: 0,
     added_bytes: 0,
 };
+
+impl Trees {
+    fn update_len(&mut self, kind: Kind) {
+        match kind {
+            Kind::Hash | Kind::Set | Kind::SortedSet => self.len = self.members.len(),
+            Kind::List | Kind::Stream => self.len = self.sequence.len(),
+            Kind::PagedString => {}
+        }
+    }
+}
 
 impl Drop for Header {
     fn drop(&mut self) {
@@ -190,6 +201,7 @@ impl Contents {
             let trees = header.trees.get_or_insert_default();
             let (result, bytes) = measure(|| change(trees));
             trees.uncounted_bytes += bytes;
+            trees.update_len(header.kind);
             result
         })
     }
@@ -253,6 +265,49 @@ impl Contents {
         });
         self.0 = next;
         true
+    }
+
+    /// Replaces the value of the packed member at `index`. Returns `false` and changes nothing if the lengths differ.
+    #[inline]
+    pub(crate) fn overwrite_packed(&mut self, index: usize, value: &[u8]) -> bool {
+        let range = self.packed().value_range(index);
+        if range.len() != value.len() {
+            return false;
+        }
+
+        self.make_private();
+        self.0.change_bytes(|bytes| bytes[range].copy_from_slice(value));
+        true
+    }
+
+    /// Gives members to an empty collection. Each name must be the `tail` of its pair. The members are packed in the given order
+    /// if they fit, and otherwise `build` must put them into the trees.
+    pub(crate) fn fill<'p>(
+        &mut self,
+        members: impl ExactSizeIterator<Item = Pair<'p>>,
+        build: impl FnOnce(&mut Trees),
+    ) {
+        assert!(self.is_empty(), "expected an empty collection");
+        if members.len() == 0 {
+            return;
+        }
+
+        let mut header = self.next_header();
+        if header.is_packed && members.len() <= PACKED_MEMBERS_MAX {
+            let pairs: Vec<_> = members.collect();
+            let (format, size) = header.format.filled_with(&pairs);
+            let has_short_names = pairs.iter().all(|pair| pair.tail.len() <= PACKED_NAME_BYTES_MAX);
+            if has_short_names && format.pair_bytes(size) <= PACKED_BYTES_MAX {
+                header.format = format;
+                self.0 = Buffer::filled(header, size, |to| format.encode(&pairs, to));
+                return;
+            }
+        }
+
+        header.is_packed = false;
+        header.format = Format::default();
+        self.0 = Buffer::new(header, &[]);
+        self.change_trees(build);
     }
 
     /// Leaves the packed form. `add` gets each member, and adds it to the trees.

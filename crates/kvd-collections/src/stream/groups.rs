@@ -184,13 +184,18 @@ pub fn pending_bounds(stream: &Contents, group: &[u8]) -> Result<Option<(Id, Id)
 }
 
 pub fn pending<'c>(stream: &'c Contents, group: &[u8], id: Id) -> Result<Option<Pending<'c>>, Damaged> {
-    let value = stream.get_in(Section::Metadata, &pending_name(group, None, id));
+    pending_by_name(stream, &pending_name(group, None, id), id)
+}
+
+fn pending_by_name<'c>(stream: &'c Contents, name: &[u8], id: Id) -> Result<Option<Pending<'c>>, Damaged> {
+    let value = stream.get_in(Section::Metadata, name);
     value.map(|value| Pending::decode(id, Reader(value))).transpose()
 }
 
 /// Adds or replaces a pending entry. If another consumer had the entry, that consumer loses it.
 pub fn put_pending(draft: &mut Draft, group: &[u8], new: Pending<'_>) -> Result<(), Damaged> {
-    let old_owner = pending(draft, group, new.id)?.map(|old| old.consumer);
+    let by_group = pending_name(group, None, new.id);
+    let old_owner = pending_by_name(draft, &by_group, new.id)?.map(|old| old.consumer);
     if old_owner != Some(new.consumer) {
         if let Some(old_name) = old_owner.map(|owner| pending_name(group, Some(owner), new.id)) {
             draft.remove_in(Section::Metadata, &old_name);
@@ -199,16 +204,17 @@ pub fn put_pending(draft: &mut Draft, group: &[u8], new: Pending<'_>) -> Result<
     }
 
     let value = [Numbers::new(&[new.delivered_at_ms, new.delivery_count]).bytes(), new.consumer].concat();
-    draft.put_in(Section::Metadata, &pending_name(group, None, new.id), &value);
+    draft.put_in(Section::Metadata, &by_group, &value);
     Ok(())
 }
 
 /// Removes a pending entry, and returns whether it existed.
 pub fn remove_pending(draft: &mut Draft, group: &[u8], id: Id) -> Result<bool, Damaged> {
-    let Some(old) = pending(draft, group, id)? else { return Ok(false) };
+    let by_group = pending_name(group, None, id);
+    let Some(old) = pending_by_name(draft, &by_group, id)? else { return Ok(false) };
     let by_consumer = pending_name(group, Some(old.consumer), id);
     draft.remove_in(Section::Metadata, &by_consumer);
-    Ok(draft.remove_in(Section::Metadata, &pending_name(group, None, id)))
+    Ok(draft.remove_in(Section::Metadata, &by_group))
 }
 
 /// Decodes the pairs with these ranks. `decode` gets each name without its tag.

@@ -1,5 +1,6 @@
 //! Tests of the public interface.
 
+mod bulk;
 mod format;
 mod fuzz;
 mod memory;

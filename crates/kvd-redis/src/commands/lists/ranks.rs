@@ -70,8 +70,7 @@ pub(super) fn lset(call: &mut Call) -> Result<(), Error> {
     let rank = rank(&call.arguments[2], list.len())?.ok_or(invalid("ERR index out of range"))?;
 
     if list.elements(rank..rank + 1, Direction::Forward).next() != Some(&call.arguments[3]) {
-        list.cut(rank..rank + 1);
-        list.insert(rank, &call.arguments[3]);
+        list.replace(rank, &call.arguments[3]);
         list.notify("lset");
     }
     call.reply.ok();
