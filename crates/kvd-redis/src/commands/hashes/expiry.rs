@@ -1,9 +1,8 @@
 //! The commands that set, read and remove the expiry times of fields.
 
-use kvd_types::collections::Draft;
+use kvd_types::collections::{Contents, Draft};
 use kvd_types::{Call, Error, Item, Kind};
 
-use super::read::field;
 use crate::arguments::{Arguments, at_least, integer, invalid, is};
 use crate::members::with_event;
 
@@ -60,11 +59,20 @@ pub(super) fn field_list<'a, 'b>(rest: Arguments<'a, 'b>, bad_count: Error) -> R
     }
 }
 
+/// Returns a field's optional expiry time, or `None` if the field is missing or has expired.
+fn expiry_of(hash: &Contents, name: &[u8], now_ms: u64) -> Option<Option<u64>> {
+    match hash.field_expiry(name) {
+        // Only an existing field has an expiry time.
+        Some(time_ms) => (time_ms > now_ms).then_some(Some(time_ms)),
+        None => hash.get(name).map(|_| None),
+    }
+}
+
 /// Sets the expiry time of an existing field, or removes the field if that time has passed.
 pub(super) fn expire_field(hash: &mut Draft, name: &[u8], time_ms: u64, now_ms: u64) {
     if time_ms <= now_ms {
         hash.remove(name);
-    } else if hash.field_expiry(name) != Some(time_ms) {
+    } else {
         hash.set_field_expiry(name, Some(time_ms));
     }
 }
@@ -112,13 +120,13 @@ fn set(call: &mut Call, format: TimeFormat) -> Result<(), Error> {
     call.reply.push(Item::Array(names.len()));
     with_event(hash, expiry_event(time_ms, now_ms), |hash| {
         for name in names {
-            let outcome = if field(hash, name, now_ms).is_none() {
-                NO_FIELD
-            } else if condition.is_some_and(|holds| !holds(hash.field_expiry(name), time_ms)) {
-                CONDITION_FAILED
-            } else {
-                expire_field(hash, name, time_ms, now_ms);
-                if time_ms <= now_ms { DELETED } else { CHANGED }
+            let outcome = match expiry_of(hash, name, now_ms) {
+                None => NO_FIELD,
+                Some(current) if condition.is_some_and(|holds| !holds(current, time_ms)) => CONDITION_FAILED,
+                Some(_) => {
+                    expire_field(hash, name, time_ms, now_ms);
+                    if time_ms <= now_ms { DELETED } else { CHANGED }
+                }
             };
             call.reply.push(Item::Integer(outcome));
         }
@@ -149,7 +157,7 @@ fn get(call: &mut Call, format: TimeFormat) -> Result<(), Error> {
 
     call.reply.push(Item::Array(names.len()));
     for name in names {
-        let expiry = hash.filter(|hash| field(hash, name, now_ms).is_some()).map(|hash| hash.field_expiry(name));
+        let expiry = hash.and_then(|hash| expiry_of(hash, name, now_ms));
         call.reply.push(Item::Integer(match expiry {
             None => NO_FIELD,
             Some(None) => NO_EXPIRY,
@@ -167,13 +175,13 @@ pub(super) fn hpersist(call: &mut Call) -> Result<(), Error> {
     call.reply.push(Item::Array(names.len()));
     with_event(hash, "hpersist", |hash| {
         for name in names {
-            let outcome = if field(hash, name, now_ms).is_none() {
-                NO_FIELD
-            } else if hash.field_expiry(name).is_none() {
-                NO_EXPIRY
-            } else {
-                hash.set_field_expiry(name, None);
-                CHANGED
+            let outcome = match expiry_of(hash, name, now_ms) {
+                None => NO_FIELD,
+                Some(None) => NO_EXPIRY,
+                Some(Some(_)) => {
+                    hash.set_field_expiry(name, None);
+                    CHANGED
+                }
             };
             call.reply.push(Item::Integer(outcome));
         }
