@@ -15,6 +15,8 @@ pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
 
 pub(super) const RADIANS_PER_DEGREE: f64 = PI / 180.0;
 
+const COORDINATE_PLACES: u32 = 17;
+
 /// A position in degrees.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Point {
@@ -58,7 +60,7 @@ impl Point {
     pub(super) fn write(self, reply: &mut Answer) {
         reply.push(Item::Array(2));
         for coordinate in [self.longitude, self.latitude] {
-            let text = format!("{coordinate:.17}");
+            let text = fixed_point(coordinate.is_sign_negative(), scaled_coordinate(coordinate), COORDINATE_PLACES);
             reply.push(Item::Decimal(text.trim_end_matches('0').trim_end_matches('.')));
         }
     }
@@ -73,5 +75,50 @@ pub(super) fn parse_unit(word: &[u8]) -> Result<f64, Error> {
 /// Writes a distance with four decimal places.
 pub(super) fn write_distance(reply: &mut Answer, distance: f64) {
     let scaled = (distance * 10_000.0).round_ties_even() as u64;
-    reply.bytes(format!("{}.{:04}", scaled / 10_000, scaled % 10_000).as_bytes());
+    reply.bytes(fixed_point(false, scaled, 4).as_bytes());
+}
+
+/// Returns the magnitude of a coordinate in units of its last decimal place, with ties rounded to even.
+fn scaled_coordinate(coordinate: f64) -> u64 {
+    let bits = coordinate.abs().to_bits();
+    let significand = bits % (1 << 52) + (1 << 52);
+    let shift = (1_075 - (bits >> 52)).min(120);
+
+    let product = u128::from(significand) * 10_u128.pow(COORDINATE_PLACES);
+    let below_half = (1 << (shift - 1)) - 1;
+    ((product + below_half + (product >> shift & 1)) >> shift) as u64
+}
+
+/// Formats a number that is given in units of its last decimal place.
+#[inline]
+fn fixed_point(is_negative: bool, scaled: u64, places: u32) -> String {
+    let one = 10_u64.pow(places);
+    let mut digits = itoa::Buffer::new();
+
+    let mut text = String::with_capacity(24);
+    if is_negative {
+        text.push('-');
+    }
+    text.push_str(digits.format(scaled / one));
+    text.push('.');
+    // Adding one keeps the fraction's leading zeros.
+    text.push_str(&digits.format(one + scaled % one)[1..]);
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coordinates_are_formatted_as_by_the_standard_library() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let random = (0..2_000).map(|step| (rng.f64() * 360.0 - 180.0) / 10_f64.powi(step % 20));
+        let ties = (0..50).map(|step| f64::from(step) / f64::from(1 << 18));
+
+        for coordinate in random.chain(ties).chain([180.0, -180.0]) {
+            let text = fixed_point(coordinate < 0.0, scaled_coordinate(coordinate), COORDINATE_PLACES);
+            assert_eq!(text, format!("{coordinate:.17}"));
+        }
+    }
 }
