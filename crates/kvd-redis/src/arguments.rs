@@ -46,6 +46,11 @@ pub fn integer(argument: &[u8]) -> Result<i64, Error> {
 
 /// Parses a floating-point number, which may be infinite but not NaN.
 pub fn float(argument: &[u8]) -> Result<f64, Error> {
+    // Most numbers are integers, whose conversion rounds as the general parser does.
+    if let Some(number) = number::integer(argument) {
+        return Ok(number as f64);
+    }
+
     let number: Option<f64> = str::from_utf8(argument).ok().and_then(|text| text.parse().ok());
 
     // A number with nonzero digits must not overflow to infinity or underflow to zero.

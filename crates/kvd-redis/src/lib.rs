@@ -26,6 +26,7 @@ mod key_positions;
 pub mod lcs;
 mod members;
 mod operations;
+mod ordering;
 mod plan;
 mod random;
 pub mod reply;

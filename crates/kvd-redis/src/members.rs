@@ -1,5 +1,6 @@
 //! Reads and edits that the commands of several types have in common.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use kvd_types::collections::{Contents, Draft, Kind};
@@ -15,6 +16,9 @@ const BYTES_PER_MEMBER: usize = 256;
 
 /// The size up to which Redis keeps a set of integers in ascending order, by default.
 const ORDERED_INTEGERS_MAX: usize = 512;
+
+/// The number of names that a result of unknown size makes space for in advance.
+pub(crate) const RESERVED_NAMES_MAX: usize = 4_096;
 
 /// Accounts for copying or comparing this many bytes.
 #[inline]
@@ -67,14 +71,16 @@ pub(crate) fn ordered_integers(contents: &Contents) -> Option<Vec<i64>> {
     let mut members = contents.members(0..contents.len());
     let mut numbers = Vec::new();
     while let Some((name, _)) = members.next_pair() {
-        numbers.push(integer(name).ok()?);
+        let number = kvd_resp::number::integer(name)?;
+        numbers.reserve(contents.len() - numbers.len());
+        numbers.push(number);
     }
     numbers.sort_unstable();
     Some(numbers)
 }
 
 /// Puts the result of a set operation in the order of [`ordered_integers`], if it is a small set of integers.
-pub(crate) fn order_integers(names: &mut [Vec<u8>]) {
+pub(crate) fn order_integers(names: &mut [Cow<[u8]>]) {
     if names.len() <= ORDERED_INTEGERS_MAX && names.iter().all(|name| integer(name).is_ok()) {
         names.sort_by_cached_key(|name| integer(name).ok());
     }
@@ -92,5 +98,46 @@ pub(crate) fn visit_set(set: &Contents, mut visit: impl FnMut(&[u8])) {
     let mut members = set.members(0..set.len());
     while let Some((name, _)) = members.next_pair() {
         visit(name);
+    }
+}
+
+/// Byte strings in one buffer. They outlive the collection that they were copied from.
+pub(crate) struct Strings {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Strings {
+    /// Reserves space for `count` short strings.
+    pub(crate) fn with_capacity(count: usize) -> Strings {
+        Strings { bytes: Vec::with_capacity(16 * count), ends: Vec::with_capacity(count) }
+    }
+
+    pub(crate) fn copy_of<'s>(strings: impl ExactSizeIterator<Item = &'s [u8]>) -> Strings {
+        let mut copy = Strings::with_capacity(strings.len());
+        for string in strings {
+            copy.push(string);
+        }
+        copy
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, string: &[u8]) {
+        self.bytes.extend_from_slice(string);
+        self.ends.push(self.bytes.len());
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, index: usize) -> &[u8] {
+        let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
+        &self.bytes[start..self.ends[index]]
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        (0..self.len()).map(|index| self.get(index))
     }
 }

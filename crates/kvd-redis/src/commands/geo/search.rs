@@ -1,6 +1,8 @@
 //! Finds the members in an area. A search visits the cell of the area's center and up to eight neighbors, in Redis's order, so
 //! that unsorted results agree too.
 
+use std::cmp::Ordering;
+
 use kvd_types::collections::{Contents, Direction};
 use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
@@ -8,7 +10,8 @@ use super::cell::{Cell, LEVEL_MAX};
 use super::point::{EARTH_RADIUS_METERS, Point, RADIANS_PER_DEGREE, write_distance};
 use super::query::{Form, Query, Shape, Stored};
 use crate::commands::sorted_sets::store;
-use crate::members::charge_member;
+use crate::members::{Strings, charge_member};
+use crate::ordering::{number_key, sort_first};
 
 /// Half of the width of the Web Mercator projection.
 const MERCATOR_METERS: f64 = 20_037_726.37;
@@ -16,14 +19,22 @@ const MERCATOR_METERS: f64 = 20_037_726.37;
 /// The steps to the east and to the north from the center's cell to each cell of a search.
 const STEPS: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
+/// The number of matches that a search makes space for in advance.
+const RESERVED_MATCHES: usize = 64;
+
+/// A bound on the rounding errors of a distance.
+const ROUNDING_METERS: f64 = 1.0;
+
 struct Area {
     center: Point,
     shape: Shape,
     unit_meters: f64,
 }
 
+#[derive(Clone, Copy)]
 struct Match {
-    name: Vec<u8>,
+    /// The index of the member's name among the names of all matches.
+    name_at: usize,
     score: f64,
     meters: f64,
 }
@@ -34,44 +45,45 @@ pub(super) fn search(call: &mut Call, form: Form) -> Result<(), Error> {
     let index = call.keys.get(source, Kind::SortedSet)?;
     let query = Query::parse(call.arguments, form, index)?;
 
+    let mut names = Strings::with_capacity(RESERVED_MATCHES);
     let mut matches = Vec::new();
     if let Some((index, shape)) = index.zip(query.shape) {
         let area = Area { center: query.center, shape, unit_meters: query.unit_meters };
         let limit = if query.accepts_any { query.count } else { None };
-        matches = area.find(call.keys, index, limit.unwrap_or(usize::MAX))?;
+        matches = area.find(call.keys, index, limit.unwrap_or(usize::MAX), &mut names)?;
     }
 
     let wants_nearest = query.count.is_some() && !query.accepts_any;
-    match query.order.or(wants_nearest.then_some(Direction::Forward)) {
-        Some(Direction::Forward) => matches.sort_by(|one, other| one.meters.total_cmp(&other.meters)),
-        Some(Direction::Backward) => matches.sort_by(|one, other| other.meters.total_cmp(&one.meters)),
-        None => {}
+    if let Some(direction) = query.order.or(wants_nearest.then_some(Direction::Forward)) {
+        let sign = if direction == Direction::Forward { 1.0 } else { -1.0 };
+        let mut order = matches.iter().map(|found| number_key(sign * found.meters)).zip(0..).collect();
+        sort_first(&mut order, query.count.unwrap_or(usize::MAX), &|_, _| Ordering::Equal);
+        matches = order.iter().map(|(_, index)| matches[*index]).collect();
     }
-    matches.truncate(query.count.unwrap_or(usize::MAX));
 
     let Some(stored) = query.stored else {
-        write_matches(call.reply, &matches, &query);
+        write_matches(call.reply, &matches, &names, &query);
         return Ok(());
     };
     let scored = |found: Match| match stored {
-        Stored::Positions => (found.name, found.score),
-        Stored::Distances => (found.name, found.meters / query.unit_meters),
+        Stored::Positions => (names.get(found.name_at), found.score),
+        Stored::Distances => (names.get(found.name_at), found.meters / query.unit_meters),
     };
     let event = if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" };
     // Of several STORE options, the last one counts.
     let destination = if form == Form::SearchStore { 0 } else { call.keys.count() - 1 };
-    store(call, destination, matches.into_iter().map(scored).collect(), event);
+    store(call, destination, matches.into_iter().map(scored), event);
     Ok(())
 }
 
-fn write_matches(reply: &mut Answer, matches: &[Match], query: &Query) {
+fn write_matches(reply: &mut Answer, matches: &[Match], names: &Strings, query: &Query) {
     reply.push(Item::Array(matches.len()));
 
     for found in matches {
         if query.detail_count() > 0 {
             reply.push(Item::Array(1 + query.detail_count()));
         }
-        reply.bytes(&found.name);
+        reply.bytes(names.get(found.name_at));
         if query.with_distance {
             write_distance(reply, found.meters / query.unit_meters);
         }
@@ -85,9 +97,9 @@ fn write_matches(reply: &mut Answer, matches: &[Match], query: &Query) {
 }
 
 impl Area {
-    /// Returns up to `limit` members in the area.
-    fn find(&self, keys: &Operands, index: &Contents, limit: usize) -> Result<Vec<Match>, Error> {
-        let mut matches = Vec::new();
+    /// Returns up to `limit` members in the area, and adds their names to `names`.
+    fn find(&self, keys: &Operands, index: &Contents, limit: usize, names: &mut Strings) -> Result<Vec<Match>, Error> {
+        let mut matches = Vec::with_capacity(RESERVED_MATCHES);
 
         for cell in self.cells() {
             let scores = cell.scores();
@@ -99,7 +111,8 @@ impl Area {
             {
                 charge_member(keys, name.len())?;
                 if let Some(meters) = self.distance_if_inside(Cell::from_score(score).center()) {
-                    matches.push(Match { name: name.to_vec(), score, meters });
+                    matches.push(Match { name_at: names.len(), score, meters });
+                    names.push(name);
                 }
             }
         }
@@ -109,6 +122,12 @@ impl Area {
     /// Returns the distance from the center in meters, if the area contains `point`.
     fn distance_if_inside(&self, point: Point) -> Option<f64> {
         match self.shape {
+            // The latitude alone rules out many points, without any trigonometry.
+            Shape::Circle { radius }
+                if point.meters_north_or_south(self.center) > radius * self.unit_meters + ROUNDING_METERS =>
+            {
+                None
+            }
             Shape::Circle { radius } => {
                 Some(self.center.meters_to(point)).filter(|meters| *meters <= radius * self.unit_meters)
             }
@@ -185,7 +204,7 @@ impl Area {
                 || east > 0 && middle.longitudes().end > northeast.longitude
         };
 
-        let mut cells = Vec::new();
+        let mut cells = Vec::with_capacity(STEPS.len());
         for (east, north) in STEPS {
             let cell = middle.neighbor(east, north);
             if (level == 1 || !is_beyond_area(east, north)) && !cells.contains(&cell) {

@@ -1,15 +1,22 @@
 //! The intersection, union and difference of sets.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::mem;
 
-use kvd_types::collections::Contents;
+use kvd_types::collections::{Contents, Finder};
 use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{Arguments, SYNTAX, at_least, invalid, is, key_count};
-use crate::members::{charge_all, charge_member, order_integers, visit_set};
+use crate::members::{RESERVED_NAMES_MAX, Strings, charge_all, charge_member, order_integers};
+use crate::ordering::{sort_first, string_keys};
+
+/// The number of sets up to which a difference looks up each member of the first set in all others.
+const SEARCHED_SETS_MAX: usize = 4;
+
+type Names<'c> = Vec<Cow<'c, [u8]>>;
 
 /// Combines sets into a list of distinct members. A missing key is `None`.
-type Combine = fn(&Operands, &[Option<&Contents>]) -> Result<Vec<Vec<u8>>, Error>;
+type Combine = for<'c> fn(&Operands, &[Option<&'c Contents>]) -> Result<Names<'c>, Error>;
 
 /// Returns the sets of the keys from position `first` on.
 fn sets<'o>(operands: &'o Operands, first: usize) -> Result<Vec<Option<&'o Contents>>, Error> {
@@ -17,29 +24,38 @@ fn sets<'o>(operands: &'o Operands, first: usize) -> Result<Vec<Option<&'o Conte
 }
 
 /// Returns whether a set has a member, and accounts for the lookup.
-fn contains(operands: &Operands, set: &Contents, name: &[u8]) -> Result<bool, Error> {
+fn contains(operands: &Operands, set: &mut Finder, name: &[u8]) -> Result<bool, Error> {
     charge_member(operands, name.len())?;
     Ok(set.get(name).is_some())
 }
 
 /// Visits up to `limit` members that are in all sets, and returns their number.
-fn visit_common(
+fn visit_common<'c>(
     operands: &Operands,
-    sets: &[Option<&Contents>],
+    sets: &[Option<&'c Contents>],
     limit: usize,
-    visit: &mut dyn FnMut(&[u8]),
+    mut visit: impl FnMut(Cow<'c, [u8]>),
 ) -> Result<usize, Error> {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return Ok(0) };
     sets.sort_by_key(|set| set.len());
 
-    let mut candidates = sets[0].members(0..sets[0].len());
+    // Without a limit, an intersection that is too long for this thread stops before it does any work.
+    let has_limit = limit < sets[0].len();
+    if !has_limit {
+        charge_all(operands, sets[0])?;
+    }
+
+    let mut others: Vec<_> = sets[1..].iter().map(|set| set.finder(sets[0])).collect();
+    let mut candidates = names_of(sets[0]);
     let mut found = 0;
     'candidates: while found < limit
-        && let Some((name, _)) = candidates.next_pair()
+        && let Some(name) = candidates.next()
     {
-        charge_member(operands, name.len())?;
-        for set in &sets[1..] {
-            if !contains(operands, set, name)? {
+        if has_limit {
+            charge_member(operands, name.len())?;
+        }
+        for set in &mut others {
+            if !contains(operands, set, &name)? {
                 continue 'candidates;
             }
         }
@@ -49,40 +65,71 @@ fn visit_common(
     Ok(found)
 }
 
-fn intersection(operands: &Operands, sets: &[Option<&Contents>]) -> Result<Vec<Vec<u8>>, Error> {
-    let mut names = Vec::new();
-    visit_common(operands, sets, usize::MAX, &mut |name| names.push(name.to_vec()))?;
+fn names_of(set: &Contents) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    set.members(0..set.len()).detached().map(|(name, _)| name)
+}
+
+fn intersection<'c>(operands: &Operands, sets: &[Option<&'c Contents>]) -> Result<Names<'c>, Error> {
+    let len_max = sets.iter().map(|set| set.map_or(0, Contents::len)).min().unwrap_or(0);
+    let mut names = Vec::with_capacity(len_max.min(RESERVED_NAMES_MAX));
+    visit_common(operands, sets, usize::MAX, |name| names.push(name))?;
     Ok(names)
 }
 
-fn union(operands: &Operands, sets: &[Option<&Contents>]) -> Result<Vec<Vec<u8>>, Error> {
-    let mut names = BTreeSet::new();
+/// Returns the names in byte order.
+fn union<'c>(operands: &Operands, sets: &[Option<&'c Contents>]) -> Result<Names<'c>, Error> {
     for set in sets.iter().flatten() {
         charge_all(operands, set)?;
-        visit_set(set, |name| _ = names.insert(name.to_vec()));
     }
-    Ok(names.into_iter().collect())
+
+    let total: usize = sets.iter().flatten().map(|set| set.len()).sum();
+    let mut names = Vec::with_capacity(total.min(RESERVED_NAMES_MAX));
+    let mut distinct_min = RESERVED_NAMES_MAX;
+    for set in sets.iter().flatten() {
+        // This bounds the memory that repeated names take.
+        if names.len() > 3 * distinct_min {
+            names = sorted_and_distinct(names);
+            distinct_min = distinct_min.max(names.len());
+        }
+
+        names.extend(names_of(set));
+        distinct_min = distinct_min.max(set.len());
+    }
+    Ok(sorted_and_distinct(names))
 }
 
-fn difference(operands: &Operands, sets: &[Option<&Contents>]) -> Result<Vec<Vec<u8>>, Error> {
+fn sorted_and_distinct(mut names: Names<'_>) -> Names<'_> {
+    let mut order = string_keys(names.len(), |index| &names[index]);
+    sort_first(&mut order, names.len(), &|one, other| names[one].cmp(&names[other]));
+    order.dedup_by(|one, other| one.0 == other.0 && names[one.1] == names[other.1]);
+    order.iter().map(|(_, index)| mem::take(&mut names[*index])).collect()
+}
+
+fn difference<'c>(operands: &Operands, sets: &[Option<&'c Contents>]) -> Result<Names<'c>, Error> {
     let Some(first) = sets[0] else { return Ok(Vec::new()) };
     charge_all(operands, first)?;
 
-    // Reading a small set once is cheaper than searching it for each member of the first set.
-    let (small, large): (Vec<_>, Vec<_>) =
-        sets[1..].iter().flatten().partition(|set: &&&Contents| set.len() < first.len());
-    let excluded = union(operands, &small.into_iter().map(|set: &Contents| Some(set)).collect::<Vec<_>>())?;
+    // Reading many small sets once is cheaper than searching them for each member of the first set.
+    let mut small = Vec::new();
+    let mut searched = Vec::new();
+    for set in sets[1..].iter().flatten() {
+        if sets.len() > SEARCHED_SETS_MAX && set.len() < first.len() {
+            small.push(Some(*set));
+        } else {
+            searched.push(set.finder(first));
+        }
+    }
+    let excluded = union(operands, &small)?;
 
-    let mut candidates = first.members(0..first.len());
-    let mut names = Vec::new();
-    'candidates: while let Some((name, _)) = candidates.next_pair() {
-        for set in &large {
-            if contains(operands, set, name)? {
+    let mut names = Vec::with_capacity(first.len().min(RESERVED_NAMES_MAX));
+    'candidates: for name in names_of(first) {
+        for set in &mut searched {
+            if contains(operands, set, &name)? {
                 continue 'candidates;
             }
         }
-        if excluded.binary_search_by(|other| other[..].cmp(name)).is_err() {
-            names.push(name.to_vec());
+        if excluded.binary_search(&name).is_err() {
+            names.push(name);
         }
     }
     Ok(names)
@@ -99,14 +146,12 @@ fn reply(operands: &Operands, answer: &mut Answer, combine: Combine) -> Result<(
 }
 
 fn store(operands: &mut Operands, answer: &mut Answer, combine: Combine, event: &str) -> Result<(), Error> {
-    let names = combine(operands, &sets(operands, 1)?)?;
+    let names = Strings::copy_of(combine(operands, &sets(operands, 1)?)?.iter().map(AsRef::as_ref));
     answer.count(names.len());
 
     let destination = operands.replace(0, Kind::Set);
-    if !names.is_empty() {
-        for name in names {
-            destination.put(&name, b"");
-        }
+    destination.fill_set(names.iter());
+    if !destination.is_empty() {
         destination.notify(event);
     }
     Ok(())
@@ -153,6 +198,6 @@ pub(super) fn sintercard(call: &mut Call) -> Result<(), Error> {
     }
 
     let limit = if limit == 0 { usize::MAX } else { limit };
-    call.reply.count(visit_common(call.keys, &sets(call.keys, 0)?, limit, &mut |_| {})?);
+    call.reply.count(visit_common(call.keys, &sets(call.keys, 0)?, limit, drop)?);
     Ok(())
 }

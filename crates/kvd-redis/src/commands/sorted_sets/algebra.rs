@@ -1,14 +1,16 @@
 //! Unions, intersections and differences. A source may also be a set, whose members then have the score 1.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
 
-use kvd_types::collections::{Contents, Direction};
+use kvd_types::collections::Contents;
 use kvd_types::{Call, Error, Kind, Operands};
 
 use super::{member, start_members, store};
 use crate::arguments::{Arguments, SYNTAX, float, integer, invalid, is};
-use crate::members::{charge_all, charge_bytes};
+use crate::members::{RESERVED_NAMES_MAX, Strings, charge_all, charge_bytes};
+use crate::ordering::{number_key, sort_first};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operator {
@@ -51,36 +53,14 @@ struct Source<'c> {
     weight: f64,
 }
 
-/// Gets a member and its score, and returns whether to continue.
-type Visit<'v> = dyn FnMut(&[u8], f64) -> Result<bool, Error> + 'v;
-
 impl Source<'_> {
     fn len(&self) -> usize {
         self.contents.map_or(0, Contents::len)
     }
 
-    /// Returns a member's weighted score, which is NaN for zero times infinity.
-    fn score(&self, name: &[u8]) -> Option<f64> {
-        let contents = self.contents?;
-        let score = if contents.kind() == Kind::Set { contents.get(name).map(|_| 1.0) } else { contents.score(name) };
-        score.map(|score| score * self.weight)
-    }
-
-    /// Visits the members with their weighted scores.
-    fn each(&self, visit: &mut Visit<'_>) -> Result<(), Error> {
-        let Some(contents) = self.contents else { return Ok(()) };
-        if contents.kind() == Kind::Set {
-            let mut pairs = contents.members(0..contents.len());
-            while let Some((name, _)) = pairs.next_pair()
-                && visit(name, zero_if_nan(self.weight))?
-            {}
-        } else {
-            let mut pairs = contents.by_score(0..contents.len(), Direction::Forward);
-            while let Some((name, score)) = pairs.next_pair()
-                && visit(name, zero_if_nan(score * self.weight))?
-            {}
-        }
-        Ok(())
+    /// Returns the weighted score of a member with this stored value. It is NaN for zero times infinity.
+    fn score(&self, value: &[u8]) -> f64 {
+        value.try_into().map_or(1.0, f64::from_le_bytes) * self.weight
     }
 }
 
@@ -155,42 +135,66 @@ impl<'c> Query<'c> {
         Ok(Query { operator, sources, aggregate, with_scores, limit })
     }
 
-    /// Visits the resulting members in no particular order.
-    fn run(&self, operands: &Operands<'_>, visit: &mut Visit<'_>) -> Result<(), Error> {
-        let (first, others) = self.sources.split_first().expect("there is at least one source");
+    /// Returns the number of members that the result is likely to reach.
+    fn len_estimate(&self) -> usize {
+        match self.operator {
+            Operator::Union => self.sources.iter().rev().take(2).map(Source::len).sum(),
+            Operator::Intersection | Operator::Difference => self.sources[0].len(),
+        }
+    }
+
+    /// Visits the resulting members in no particular order, for as long as `visit` returns `true`.
+    fn run(&self, operands: &Operands<'_>, visit: &mut dyn FnMut(&[u8], f64) -> bool) -> Result<(), Error> {
         if self.operator == Operator::Union {
-            return self.union(operands)?.into_iter().try_for_each(|(name, score)| visit(&name, score).map(drop));
+            for (name, score) in self.union(operands)? {
+                if !visit(&name, score) {
+                    break;
+                }
+            }
+            return Ok(());
         }
 
+        // The sources of an intersection are sorted by length, so the first one is missing if any is.
+        let (first, others) = self.sources.split_first().expect("there is at least one source");
+        let Some(candidates) = first.contents else { return Ok(()) };
         if self.limit == 0 {
             operands.charge(first.len())?;
         }
-        first.each(&mut |name, score| {
+        let mut others: Vec<_> =
+            others.iter().filter_map(|source| Some((source, source.contents?.finder(candidates)))).collect();
+
+        let mut members = candidates.members(0..candidates.len());
+        while let Some((name, value)) = members.next_pair() {
             operands.charge(others.len() + usize::from(self.limit > 0))?;
             charge_bytes(operands, name.len() * self.sources.len())?;
+
+            let score = zero_if_nan(first.score(value));
+            let mut scores =
+                others.iter_mut().map(|(source, finder)| finder.get(name).map(|value| source.score(value)));
             let total = if self.operator == Operator::Intersection {
-                others.iter().try_fold(score, |total, source| Some(self.aggregate.apply(total, source.score(name)?)))
+                scores.try_fold(score, |total, score| Some(self.aggregate.apply(total, score?)))
             } else {
-                others.iter().all(|source| source.score(name).is_none()).then_some(score)
+                scores.all(|score| score.is_none()).then_some(score)
             };
-            total.map_or(Ok(true), |total| visit(name, total + 0.0))
-        })
+            if total.is_some_and(|total| !visit(name, total + 0.0)) {
+                break;
+            }
+        }
+        Ok(())
     }
 
-    fn union(&self, operands: &Operands<'_>) -> Result<HashMap<Vec<u8>, f64>, Error> {
+    fn union(&self, operands: &Operands<'_>) -> Result<HashMap<Cow<'c, [u8]>, f64>, Error> {
         for contents in self.sources.iter().filter_map(|source| source.contents) {
             charge_all(operands, contents)?;
         }
 
-        let mut totals = HashMap::new();
+        let mut totals = HashMap::with_capacity(self.len_estimate());
         for source in &self.sources {
-            source.each(&mut |name, score| {
-                match totals.get_mut(name) {
-                    Some(total) => *total = self.aggregate.apply(*total, score),
-                    None => _ = totals.insert(name.to_vec(), score),
-                }
-                Ok(true)
-            })?;
+            let Some(contents) = source.contents else { continue };
+            for (name, value) in contents.members(0..contents.len()).detached() {
+                let score = zero_if_nan(source.score(value));
+                totals.entry(name).and_modify(|total| *total = self.aggregate.apply(*total, score)).or_insert(score);
+            }
         }
         Ok(totals)
     }
@@ -199,29 +203,39 @@ impl<'c> Query<'c> {
 /// Runs ZUNION, ZINTER, ZDIFF, their variants that store the result, or ZINTERCARD.
 pub(super) fn combine(call: &mut Call, operator: Operator, output: Output) -> Result<(), Error> {
     let query = Query::parse(call.keys, call.arguments, operator, output)?;
+    if output == Output::Count {
+        let mut count = 0;
+        query.run(call.keys, &mut |_, _| {
+            count += 1;
+            count != query.limit
+        })?;
+        call.reply.count(count as usize);
+        return Ok(());
+    }
 
-    let mut members = Vec::new();
-    let mut count = 0;
+    let capacity = query.len_estimate().min(RESERVED_NAMES_MAX);
+    let mut names = Strings::with_capacity(capacity);
+    let mut scores = Vec::with_capacity(capacity);
     query.run(call.keys, &mut |name, score| {
-        if output != Output::Count {
-            members.push((name.to_vec(), score));
-        }
-        count += 1;
-        Ok(count != query.limit)
+        names.push(name);
+        scores.push(score);
+        true
     })?;
-    members.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| a.0.cmp(&b.0)));
 
-    match (output, operator) {
-        (Output::Count, _) => call.reply.count(count as usize),
-        (Output::Reply, _) => {
+    let mut order = scores.iter().map(|score| number_key(*score)).zip(0..).collect();
+    sort_first(&mut order, names.len(), &|one, other| names.get(one).cmp(names.get(other)));
+    let members = order.iter().map(|(_, index)| (names.get(*index), scores[*index]));
+
+    match operator {
+        _ if output == Output::Reply => {
             start_members(call.reply, members.len(), query.with_scores);
-            for (name, score) in &members {
-                member(call.reply, name, *score, query.with_scores);
+            for (name, score) in members {
+                member(call.reply, name, score, query.with_scores);
             }
         }
-        (Output::Store, Operator::Union) => store(call, 0, members, "zunionstore"),
-        (Output::Store, Operator::Intersection) => store(call, 0, members, "zinterstore"),
-        (Output::Store, Operator::Difference) => store(call, 0, members, "zdiffstore"),
+        Operator::Union => store(call, 0, members, "zunionstore"),
+        Operator::Intersection => store(call, 0, members, "zinterstore"),
+        Operator::Difference => store(call, 0, members, "zdiffstore"),
     }
     Ok(())
 }

@@ -26,13 +26,16 @@ fn member(answer: &mut Answer, name: &[u8], score: f64, with_score: bool) {
 }
 
 /// Replaces the key at position `destination` with these members, or deletes it if there are none. Replies with their number.
-pub(super) fn store(call: &mut Call, destination: usize, members: Vec<(Vec<u8>, f64)>, event: &str) {
-    call.reply.count(members.len());
-
+pub(super) fn store<'m>(
+    call: &mut Call,
+    destination: usize,
+    members: impl Iterator<Item = (&'m [u8], f64)>,
+    event: &str,
+) {
     let draft = call.keys.replace(destination, Kind::SortedSet);
-    for (name, score) in members {
-        draft.set_score(&name, score);
-    }
+    draft.fill_sorted_set(members);
+
+    call.reply.count(draft.len());
     if !draft.is_empty() {
         draft.notify(event);
     }

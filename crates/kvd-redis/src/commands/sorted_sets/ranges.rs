@@ -8,7 +8,7 @@ use kvd_types::{Call, Error, Item, Kind};
 use super::interval::{By, Interval};
 use super::{member, start_members, store};
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
-use crate::members::{charge_bytes, charge_share};
+use crate::members::{Strings, charge_bytes, charge_share};
 
 /// The arguments of ZRANGE and its variants.
 struct Query<'a> {
@@ -98,18 +98,22 @@ pub(super) fn read(call: &mut Call, variant: Option<(By, Direction)>) -> Result<
 pub(super) fn zrangestore(call: &mut Call) -> Result<(), Error> {
     let query = Query::parse(&call.arguments[3..], None, true)?;
 
-    let mut members = Vec::new();
-    if let Some(set) = call.keys.get(1, Kind::SortedSet)? {
-        let ranks = query.ranks(set);
-        call.keys.charge(ranks.len())?;
+    let set = call.keys.get(1, Kind::SortedSet)?;
+    let ranks = set.map_or(0..0, |set| query.ranks(set));
+    call.keys.charge(ranks.len())?;
+
+    let mut names = Strings::with_capacity(ranks.len());
+    let mut scores = Vec::with_capacity(ranks.len());
+    if let Some(set) = set {
         let mut pairs = set.by_score(ranks, Direction::Forward);
         while let Some((name, score)) = pairs.next_pair() {
             charge_bytes(call.keys, name.len())?;
-            members.push((name.to_vec(), score));
+            names.push(name);
+            scores.push(score);
         }
     }
 
-    store(call, 0, members, "zrangestore");
+    store(call, 0, names.iter().zip(scores), "zrangestore");
     Ok(())
 }
 
