@@ -3,6 +3,7 @@
 //! The tests in `against_redis` need a Redis server, so `make test-commands` runs them.
 
 mod against_redis;
+mod bits;
 mod families;
 mod generator;
 mod hashes;

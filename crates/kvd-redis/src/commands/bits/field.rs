@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use kvd_types::{Call, Error, Item, ValueRef};
 
+use super::slices;
 use crate::arguments::{Arguments, SYNTAX, choice, integer, invalid, is};
 use crate::members::charge_bytes;
 
@@ -101,7 +102,11 @@ pub(super) fn apply_all(call: &mut Call, fields: &[Field]) -> Result<(), Error> 
 /// Returns the bytes of `string` that lie in `range`.
 fn part(string: ValueRef<'_>, range: Range<usize>) -> Cow<'_, [u8]> {
     let len = string.string_len().expect("the value is a string");
-    string.string_range(range.start.min(len)..range.end.min(len))
+    let range = range.start.min(len)..range.end.min(len);
+    match slices(string, range.clone()).next() {
+        Some(slice) if slice.len() < range.len() => string.string_range(range),
+        slice => Cow::Borrowed(slice.unwrap_or_default()),
+    }
 }
 
 impl Field {
@@ -147,14 +152,23 @@ impl Field {
             *patched.or(stored.get(index - first)).unwrap_or(&0)
         };
 
-        self.bits().fold(0, |number, bit| number << 1 | i128::from(byte_at((bit / 8) as usize) >> (7 - bit % 8) & 1))
+        let window = self.bytes().fold(0, |window, index| window << 8 | i128::from(byte_at(index)));
+        window >> self.trailing_bits() & ((1 << self.width) - 1)
+    }
+
+    /// Returns the number of bits that follow the field in its last byte.
+    fn trailing_bits(&self) -> u64 {
+        self.bits().end.wrapping_neg() % 8
     }
 
     fn write(&self, number: i128, patch: &mut Patch) {
-        for (shift, bit) in self.bits().rev().enumerate() {
-            let byte = &mut patch.bytes[(bit / 8) as usize - patch.offset];
-            let mask = 0x80 >> (bit % 8);
-            *byte = if number >> shift & 1 == 1 { *byte | mask } else { *byte & !mask };
+        let mut mask = ((1_i128 << self.width) - 1) << self.trailing_bits();
+        let mut bits = number << self.trailing_bits();
+        for index in self.bytes().rev() {
+            let byte = &mut patch.bytes[index - patch.offset];
+            *byte = *byte & !(mask as u8) | (bits & mask) as u8;
+            mask >>= 8;
+            bits >>= 8;
         }
     }
 

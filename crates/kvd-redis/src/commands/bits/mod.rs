@@ -4,7 +4,10 @@
 mod field;
 mod span;
 
-use kvd_types::{Call, Error, Item, Ttl};
+use std::iter;
+use std::ops::Range;
+
+use kvd_types::{Call, Error, Item, Ttl, ValueRef};
 
 use self::field::{Access, Field, Overflow, parse_fields, parse_offset};
 use self::span::Span;
@@ -29,6 +32,16 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "setbit" 4 [WRITE DENYOOM] ONE Bitmap "2.2.0" "O(N) with N being the length of the value"
         "key offset value" "Sets one bit of a value and returns the previous bit." Operation(setbit);
 };
+
+/// Returns the bytes in `range` as consecutive slices, without copying them. The range must be within the string.
+#[inline]
+fn slices(string: ValueRef<'_>, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+    let (mut plain, mut pages) = match string {
+        ValueRef::String(plain) => (Some(&plain[range]), None),
+        ValueRef::Collection(pages) => (None, Some(pages.slices(range))),
+    };
+    iter::from_fn(move || plain.take().or_else(|| pages.as_mut()?.next()))
+}
 
 fn getbit(call: &mut Call) -> Result<(), Error> {
     let offset = parse_offset(&call.arguments[2], 1)?;
@@ -74,8 +87,8 @@ fn bitcount(call: &mut Call) -> Result<(), Error> {
     }
     let span = Span::parse(&call.arguments[2..])?;
 
-    let string = call.keys.whole_string(0)?.unwrap_or_default();
-    call.reply.count(span.count(&string));
+    let string = call.keys.stored_string(0)?.unwrap_or(ValueRef::String(&[]));
+    call.reply.count(span.count(call.keys, string)?);
     Ok(())
 }
 
@@ -87,8 +100,8 @@ fn bitpos(call: &mut Call) -> Result<(), Error> {
     };
     let span = Span::parse(&call.arguments[3..])?;
 
-    let position = match call.keys.whole_string(0)? {
-        Some(string) => span.position(&string, bit),
+    let position = match call.keys.stored_string(0)? {
+        Some(string) => span.position(call.keys, string, bit)?,
         None if bit => -1,
         None => 0,
     };
@@ -113,17 +126,19 @@ fn bitop(call: &mut Call) -> Result<(), Error> {
 
     let mut result = call.keys.whole_string(1)?.unwrap_or_default().into_owned();
     for source in 2..call.keys.count() {
-        let operand = call.keys.whole_string(source)?.unwrap_or_default();
-        charge_bytes(call.keys, result.len())?;
-        result.resize(result.len().max(operand.len()), 0);
+        let operand = call.keys.stored_string(source)?.unwrap_or(ValueRef::String(&[]));
+        let operand_len = operand.string_len().unwrap_or(0);
+        charge_bytes(call.keys, result.len().max(operand_len))?;
+        result.resize(result.len().max(operand_len), 0);
 
+        let operand = slices(operand, 0..operand_len);
         match operator {
             Operator::And => {
-                combine(&mut result, &operand, |one, other| one & other);
-                result[operand.len()..].fill(0);
+                combine(&mut result, operand, |one, other| one & other);
+                result[operand_len..].fill(0);
             }
-            Operator::Or => combine(&mut result, &operand, |one, other| one | other),
-            Operator::Xor => combine(&mut result, &operand, |one, other| one ^ other),
+            Operator::Or => combine(&mut result, operand, |one, other| one | other),
+            Operator::Xor => combine(&mut result, operand, |one, other| one ^ other),
             Operator::Not => unreachable!("NOT has one source"),
         }
     }
@@ -142,8 +157,11 @@ fn bitop(call: &mut Call) -> Result<(), Error> {
     Ok(())
 }
 
-fn combine(result: &mut [u8], operand: &[u8], operator: impl Fn(u8, u8) -> u8) {
-    for (byte, other) in result.iter_mut().zip(operand) {
-        *byte = operator(*byte, *other);
+fn combine<'v>(mut result: &mut [u8], operand: impl Iterator<Item = &'v [u8]>, operator: impl Fn(u8, u8) -> u8) {
+    for slice in operand {
+        let part = result.split_off_mut(..slice.len()).expect("the result is at least as long as the operand");
+        for (byte, other) in part.iter_mut().zip(slice) {
+            *byte = operator(*byte, *other);
+        }
     }
 }

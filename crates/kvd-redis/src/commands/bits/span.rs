@@ -1,8 +1,15 @@
 //! The ranges in which BITCOUNT and BITPOS look for bits.
 
-use kvd_types::Error;
+use std::array;
 
+use kvd_types::{Error, Operands, ValueRef};
+
+use super::slices;
 use crate::arguments::{Arguments, SYNTAX, choice, integer};
+use crate::members::charge_bytes;
+
+/// The number of bytes that BITPOS accounts for at a time, because it may stop early.
+const CHARGED_BYTES: usize = 16 << 10;
 
 /// An inclusive range within a string. Negative indexes count from the end of the string.
 #[derive(Clone, Copy)]
@@ -31,8 +38,8 @@ impl Span {
     }
 
     /// Returns the positions of the range's first and last bits in `string`, or `None` if the range is empty.
-    fn bits(self, string: &[u8]) -> Option<(usize, usize)> {
-        let len = (string.len() * 8 / self.unit) as i64;
+    fn bits(self, string: ValueRef) -> Option<(usize, usize)> {
+        let len = (string.string_len()? * 8 / self.unit) as i64;
         let resolve = |index: i64| if index < 0 { (len + index).max(0) } else { index };
 
         let start = resolve(self.start);
@@ -41,39 +48,82 @@ impl Span {
     }
 
     /// Counts the set bits.
-    pub(super) fn count(self, string: &[u8]) -> usize {
+    pub(super) fn count(self, keys: &Operands, string: ValueRef) -> Result<usize, Error> {
         if self.end.is_some_and(|end| end < self.start && self.start < 0) {
-            return 0;
+            return Ok(0);
         }
-        let Some((first, last)) = self.bits(string) else { return 0 };
+        let Some((first, last)) = self.bits(string) else { return Ok(0) };
 
-        let ones = |word: u64| word.count_ones() as usize;
-        let (words, rest) = string[first / 8..=last / 8].as_chunks::<8>();
-        let in_words: usize = words.iter().map(|word| ones(u64::from_ne_bytes(*word))).sum();
-        let in_rest: usize = rest.iter().map(|byte| ones(u64::from(*byte))).sum();
+        let bytes = first / 8..last / 8 + 1;
+        charge_bytes(keys, bytes.len())?;
+        let in_bytes: usize = slices(string, bytes).map(count_ones).sum();
 
         // The first and the last byte can have bits outside the range.
-        let before = u64::from(string[first / 8]) >> (8 - first % 8);
-        let after = u64::from(string[last / 8]) & 0x7f >> (last % 8);
-        in_words + in_rest - ones(before) - ones(after)
+        let before = byte_at(string, first / 8) & !(0xff >> (first % 8));
+        let after = byte_at(string, last / 8) & 0x7f >> (last % 8);
+        Ok(in_bytes - (before.count_ones() + after.count_ones()) as usize)
     }
 
     /// Returns the position of the first bit with the value `bit`, or -1.
-    pub(super) fn position(self, string: &[u8], bit: bool) -> i64 {
-        let Some((first, last)) = self.bits(string) else { return -1 };
+    pub(super) fn position(self, keys: &Operands, string: ValueRef, bit: bool) -> Result<i64, Error> {
+        let Some((first, last)) = self.bits(string) else { return Ok(-1) };
 
+        // `matching` has the wanted bits of the byte at `index`.
         let flip = if bit { 0 } else { 0xff };
-        let mut mask = 0xff >> (first % 8);
-        let found = (first / 8..=last / 8).find_map(|index| {
-            let matching = (string[index] ^ flip) & std::mem::replace(&mut mask, 0xff);
-            (matching != 0).then(|| index * 8 + matching.leading_zeros() as usize)
-        });
+        let mut index = first / 8;
+        let mut matching = (byte_at(string, index) ^ flip) & 0xff >> (first % 8);
+        let mut rest = slices(string, index + 1..last / 8 + 1).flat_map(|slice| slice.chunks(CHARGED_BYTES));
+        while matching == 0
+            && let Some(slice) = rest.next()
+        {
+            charge_bytes(keys, slice.len())?;
+            let offset = count_leading(slice, flip).min(slice.len() - 1);
+            index += offset + 1;
+            matching = slice[offset] ^ flip;
+        }
 
-        match found {
-            Some(found) if found <= last => found as i64,
+        Ok(match index * 8 + matching.leading_zeros() as usize {
+            found if found <= last => found as i64,
             // If no end index was given, the implicit zeros after the string count as a match.
             _ if !bit && self.end.is_none() => last as i64 + 1,
             _ => -1,
-        }
+        })
     }
+}
+
+fn byte_at(string: ValueRef, index: usize) -> u8 {
+    slices(string, index..index + 1).next().expect("the index is in the string")[0]
+}
+
+/// Counts the bytes at the start of `bytes` that equal `skipped`.
+fn count_leading(bytes: &[u8], skipped: u8) -> usize {
+    const BLOCK_BYTES: usize = 64;
+
+    let is_skipped = |block: &&[u8; BLOCK_BYTES]| block.iter().fold(0, |bits, byte| bits | byte ^ skipped) == 0;
+    let start = bytes.as_chunks().0.iter().take_while(is_skipped).count() * BLOCK_BYTES;
+    start + bytes[start..].iter().take_while(|byte| **byte == skipped).count()
+}
+
+/// Counts the set bits with carry-save adders, as in the Harley-Seal algorithm. They reduce seven words to three, which pays
+/// because the baseline of x86-64 has no instruction for counting.
+fn count_ones(bytes: &[u8]) -> usize {
+    let add = |a: u64, b: u64, c: u64| (a ^ b ^ c, a & b | (a ^ b) & c);
+
+    // Taking one word from each of seven rows lets the compiler vectorize the loop.
+    let (words, last_bytes) = bytes.as_chunks::<8>();
+    let row_len = words.len() / 7;
+    let rows: [_; 7] = array::from_fn(|row| &words[row * row_len..][..row_len]);
+    let count_column = |column: usize| {
+        let word = |row: usize| u64::from_ne_bytes(rows[row][column]);
+        let (ones, first_twos) = add(word(0), word(1), word(2));
+        let (ones, second_twos) = add(ones, word(3), word(4));
+        let (ones, third_twos) = add(ones, word(5), word(6));
+        let (twos, fours) = add(first_twos, second_twos, third_twos);
+        ones.count_ones() as usize + 2 * twos.count_ones() as usize + 4 * fours.count_ones() as usize
+    };
+
+    let in_rows: usize = (0..row_len).map(count_column).sum();
+    let in_words: u32 = words[7 * row_len..].iter().map(|word| u64::from_ne_bytes(*word).count_ones()).sum();
+    let in_bytes: u32 = last_bytes.iter().map(|byte| byte.count_ones()).sum();
+    in_rows + (in_words + in_bytes) as usize
 }
