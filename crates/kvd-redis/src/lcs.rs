@@ -35,7 +35,7 @@ struct Piece {
     len: usize,
 }
 
-/// Returns the size in bytes of the table needed to compare two values, or `None` if it exceeds the limit.
+/// Returns a bound on the bytes of the table needed to compare two values, or `None` if it exceeds the limit.
 pub fn table_bytes(a: &[u8], b: &[u8]) -> Option<usize> {
     if a.is_empty() || b.is_empty() {
         return Some(0);
@@ -44,24 +44,60 @@ pub fn table_bytes(a: &[u8], b: &[u8]) -> Option<usize> {
     Some(bytes).filter(|bytes| *bytes <= TABLE_BYTES_MAX)
 }
 
-/// Computes the longest common subsequence, allocating the amount of memory that [`table_bytes`] returns.
+/// The dynamic programming table in its bit-parallel form, which computes 64 columns in one step.
+struct Table {
+    /// For each prefix of `a`, one bit for each byte of `b`. The bit is clear if that byte makes the subsequence longer.
+    rows: Vec<u64>,
+    row_words: usize,
+}
+
+impl Table {
+    fn new(a: &[u8], b: &[u8]) -> Table {
+        let row_words = b.len().div_ceil(64);
+
+        // Each distinct byte of `a` gets a row that marks its positions in `b`. All other bytes share the first row.
+        let mut starts = [0; 256];
+        let mut end = row_words;
+        for byte in a {
+            if starts[usize::from(*byte)] == 0 {
+                starts[usize::from(*byte)] = end;
+                end += row_words;
+            }
+        }
+        let mut positions = vec![0_u64; end];
+        for (column, byte) in b.iter().enumerate() {
+            positions[starts[usize::from(*byte)] + column / 64] |= 1 << (column % 64);
+        }
+
+        let mut rows = vec![u64::MAX; (a.len() + 1) * row_words];
+        for (row, byte) in a.iter().enumerate() {
+            let (above, below) = rows[row * row_words..].split_at_mut(row_words);
+            let mut carry = false;
+            for ((above, below), matches) in above.iter().zip(below).zip(&positions[starts[usize::from(*byte)]..]) {
+                let sum;
+                (sum, carry) = above.carrying_add(above & matches, carry);
+                *below = sum | above & !matches;
+            }
+        }
+        Table { rows, row_words }
+    }
+
+    /// Returns whether `a[..row]` has a longer common subsequence with `b[..column]` than with `b[..column - 1]`.
+    fn grows_at(&self, row: usize, column: usize) -> bool {
+        self.rows[row * self.row_words + (column - 1) / 64] >> ((column - 1) % 64) & 1 == 0
+    }
+}
+
+/// Computes the longest common subsequence, allocating at most about the amount of memory that [`table_bytes`] returns.
 pub fn compare(a: &[u8], b: &[u8]) -> Common {
     if a.is_empty() || b.is_empty() {
         return Common { text: Vec::new(), pieces: Vec::new() };
     }
 
-    let width = b.len() + 1;
-    // The entry at (row, column) is the LCS length of `a[..row]` and `b[..column]`.
-    let mut table = vec![0_u32; (a.len() + 1) * width];
-    for (row, byte) in a.iter().enumerate() {
-        let (above, below) = table[row * width..].split_at_mut(width);
-        for (column, other) in b.iter().enumerate() {
-            below[column + 1] = if byte == other { above[column] + 1 } else { above[column + 1].max(below[column]) };
-        }
-    }
+    let table = Table::new(a, b);
 
     // Trace the subsequence back from the end of both values.
-    let mut text = Vec::new();
+    let mut text = Vec::with_capacity(a.len().min(b.len()));
     let mut pieces: Vec<Piece> = Vec::new();
     let mut row = a.len();
     let mut column = b.len();
@@ -76,7 +112,7 @@ pub fn compare(a: &[u8], b: &[u8]) -> Common {
                 }
                 _ => pieces.push(Piece { begins: [row, column], len: 1 }),
             }
-        } else if table[(row - 1) * width + column] > table[row * width + column - 1] {
+        } else if table.grows_at(row, column) {
             row -= 1;
         } else {
             column -= 1;
@@ -121,6 +157,26 @@ impl Lcs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_agrees_with_the_plain_recurrence() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        for symbols in 1..40 {
+            let [a, b] = [rng.usize(1..100), rng.usize(1..200)]
+                .map(|len| (0..len).map(|_| rng.u8(..symbols)).collect::<Vec<_>>());
+            let table = Table::new(&a, &b);
+
+            let mut lengths = vec![0; b.len() + 1];
+            for row in 1..=a.len() {
+                let above = lengths.clone();
+                for column in 1..=b.len() {
+                    let diagonal = above[column - 1] + usize::from(a[row - 1] == b[column - 1]);
+                    lengths[column] = diagonal.max(above[column]).max(lengths[column - 1]);
+                    assert_eq!(table.grows_at(row, column), lengths[column] > lengths[column - 1]);
+                }
+            }
+        }
+    }
 
     #[test]
     fn table_size_is_limited() {
