@@ -53,8 +53,10 @@ pub struct OpenItem(usize);
 
 const HEAD_BYTES: usize = 9;
 
-/// The capacity that an aggregate reserves for its items. It saves most short answers from growing several times.
-const AGGREGATE_BYTES: usize = 480;
+/// The capacity that an aggregate reserves for each element, and in total. It saves most answers from growing several times.
+const ELEMENT_BYTES: usize = 96;
+const AGGREGATE_BYTES_MIN: usize = 480;
+const AGGREGATE_BYTES_MAX: usize = 4 << 10;
 
 impl Answer {
     /// Creates an answer that stops storing items once it has `bytes_max` bytes.
@@ -98,8 +100,10 @@ impl Answer {
         }
 
         if self.encoded.capacity() == 0 {
-            let is_aggregate = matches!(tag, 6..=10) && number > 1;
-            self.encoded = Vec::with_capacity(if is_aggregate { AGGREGATE_BYTES } else { HEAD_BYTES + string.len() });
+            let estimate =
+                || (number as usize).saturating_mul(ELEMENT_BYTES).clamp(AGGREGATE_BYTES_MIN, AGGREGATE_BYTES_MAX);
+            let is_aggregate = matches!(tag, 6..=10);
+            self.encoded = Vec::with_capacity(if is_aggregate { estimate() } else { HEAD_BYTES + string.len() });
         }
 
         let mut head = [tag; HEAD_BYTES];
