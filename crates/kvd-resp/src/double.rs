@@ -68,37 +68,40 @@ fn grisu2(number: f64) -> (u64, i32) {
     while fraction_bits(at) > 60 {
         at += 1;
     }
-    let scale = |value: u64| (u128::from(value << shift) * u128::from(POWERS[at].significand) + (1 << 63)) >> 64;
+    let scale =
+        |value: u64| ((u128::from(value << shift) * u128::from(POWERS[at].significand) + (1 << 63)) >> 64) as u64;
     let lower = scale(exact - gap_below) + 1;
     let upper = scale(exact + 2) - 1;
     let exact = scale(exact);
 
     // Take digits from `upper` until the remainder is within the interval.
+    let bits = fraction_bits(at);
     let mut width = upper - lower;
     let mut distance = upper - exact;
-    let mut remainder = upper;
-    let mut digits = 0;
-    let mut power = 9;
-    let mut unit = 1_000_000_000_u128 << fraction_bits(at);
-    loop {
-        digits = digits * 10 + (remainder / unit) as u64;
-        remainder %= unit;
-        if remainder < width || remainder == width && power >= 0 {
-            break;
+    let mut digits = upper >> bits;
+    let mut unit = 1_u64 << bits;
+    let mut remainder = upper & (unit - 1);
+    let mut power = 0;
+    if remainder <= width {
+        while digits >= 10 && remainder + digits % 10 * unit <= width {
+            remainder += digits % 10 * unit;
+            digits /= 10;
+            unit *= 10;
+            power += 1;
         }
-
-        if power > 0 {
-            unit /= 10;
-        } else {
+    } else {
+        while remainder >= width {
             width *= 10;
             distance *= 10;
             remainder *= 10;
+            digits = digits * 10 + (remainder >> bits);
+            remainder &= unit - 1;
+            power -= 1;
         }
-        power -= 1;
     }
 
     // Lower the last digit for as long as that brings the digits closer to the number.
-    while remainder < distance && width - remainder >= unit && 2 * (distance - remainder) > unit {
+    while remainder < distance && width - remainder >= unit && distance - remainder > unit / 2 {
         digits -= 1;
         remainder += unit;
     }
@@ -112,32 +115,57 @@ pub fn format(number: f64, write: impl FnOnce(&[u8])) {
 
     if number.is_nan() {
         write(b"nan");
-    } else if number.is_infinite() || number == 0.0 {
+    } else if number.is_infinite() || number == 0.0 && number.is_sign_negative() {
         write(number.to_string().as_bytes());
-    } else if magnitude <= INTEGER_MAX && number.fract() == 0.0 {
+    } else if magnitude <= INTEGER_MAX && number as i64 as f64 == number {
         write(itoa::Buffer::new().format(number as i64).as_bytes());
     } else {
         let (digits, power) = grisu2(magnitude);
-        let mut buffer = itoa::Buffer::new();
-        write(arrange(sign, buffer.format(digits), power).as_bytes());
+        let mut text = Text { bytes: [0; _], len: 0 };
+        text.push(sign);
+        arrange(&mut text, itoa::Buffer::new().format(digits), power);
+        write(&text.bytes[..text.len]);
     }
 }
 
-/// Adds zeros, a decimal point or an exponent to `digits`. `power` is the power of ten of the last digit.
-fn arrange(sign: &str, digits: &str, power: i32) -> String {
+/// The text of a number, on the stack.
+struct Text {
+    bytes: [u8; 40],
+    len: usize,
+}
+
+impl Text {
+    #[inline]
+    fn push(&mut self, part: &str) {
+        self.bytes[self.len..][..part.len()].copy_from_slice(part.as_bytes());
+        self.len += part.len();
+    }
+}
+
+/// Writes `digits` with zeros, a decimal point or an exponent. `power` is the power of ten of the last digit.
+fn arrange(text: &mut Text, digits: &str, power: i32) {
     let whole_len = digits.len() as i32 + power;
-    let zeros = |count: i32| "0".repeat(count.unsigned_abs() as usize);
+    let zeros = |count: i32| &"0000000"[..count.unsigned_abs() as usize];
     let is_plain = (-6..=7).contains(&power) || power < 0 && (whole_len - 1).abs() < 4;
 
     if !is_plain {
         let (first, rest) = digits.split_at(1);
-        format!("{sign}{first}{}{rest}e{:+}", if rest.is_empty() { "" } else { "." }, whole_len - 1)
+        text.push(first);
+        text.push(if rest.is_empty() { "" } else { "." });
+        text.push(rest);
+        text.push(if whole_len > 0 { "e+" } else { "e" });
+        text.push(itoa::Buffer::new().format(whole_len - 1));
     } else if power >= 0 {
-        [sign, digits, &zeros(power)].concat()
+        text.push(digits);
+        text.push(zeros(power));
     } else if whole_len <= 0 {
-        [sign, "0.", &zeros(whole_len), digits].concat()
+        text.push("0.");
+        text.push(zeros(whole_len));
+        text.push(digits);
     } else {
         let (whole, fraction) = digits.split_at(whole_len as usize);
-        [sign, whole, ".", fraction].concat()
+        text.push(whole);
+        text.push(".");
+        text.push(fraction);
     }
 }

@@ -48,13 +48,18 @@ pub enum Sum {
 
 /// Parses a decimal number into units of 10^-17. Returns `None` if it has more decimals or overflows.
 fn units(text: &str) -> Option<i128> {
-    let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let (number, exponent) = split_at_byte(text, |byte| matches!(byte, b'e' | b'E')).unwrap_or((text, "0"));
+    let (whole, fraction) = split_at_byte(number, |byte| byte == b'.').unwrap_or((number, ""));
     let fraction = fraction.trim_end_matches('0');
-    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let digits: i128 = if fraction.is_empty() { whole.parse() } else { [whole, fraction].concat().parse() }.ok()?;
     let zeros =
         exponent.parse::<i64>().ok()?.checked_add(DECIMALS as i64)?.checked_sub_unsigned(fraction.len() as u64)?;
     digits.checked_mul(10_i128.checked_pow(u32::try_from(zeros).ok()?)?)
+}
+
+/// Splits at the first separator, which must be ASCII. For a short text, this is faster than `split_once`.
+fn split_at_byte(text: &str, is_separator: impl Fn(u8) -> bool) -> Option<(&str, &str)> {
+    text.bytes().position(is_separator).map(|at| (&text[..at], &text[at + 1..]))
 }
 
 /// Adds two numbers as 80-bit floats, as Redis does.
@@ -93,9 +98,17 @@ impl std::fmt::Display for Sum {
             Sum::Units(units) => {
                 let sign = if *units < 0 { "-" } else { "" };
                 let whole = units.abs() / ONE;
-                let fraction = units.abs() % ONE;
-                let text = format!("{sign}{whole}.{fraction:0DECIMALS$}");
-                f.write_str(text.trim_end_matches('0').trim_end_matches('.'))
+                let mut fraction = (units.abs() % ONE) as u64;
+                if fraction == 0 {
+                    return write!(f, "{sign}{whole}");
+                }
+
+                let mut decimals = DECIMALS;
+                while fraction.is_multiple_of(10) {
+                    fraction /= 10;
+                    decimals -= 1;
+                }
+                write!(f, "{sign}{whole}.{fraction:0decimals$}")
             }
         }
     }
