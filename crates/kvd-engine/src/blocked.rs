@@ -4,22 +4,27 @@
 //! again, with the keys locked. The queues maintain this invariant: **if a key has members and waiting clients, its first client
 //! is awake, or a commit is about to wake it.**
 //!
-//! - A commit that changes a collection wakes the first client afterwards, without waiting for the disk. Readers of a stream take
-//!   nothing from each other, so all of them are woken, also when the stream is deleted or replaced.
+//! - A commit that changes a collection wakes the first client afterwards, without waiting for the disk.
 //! - A client that is the first in any of its queues starts awake, because a commit may have come before it joined.
 //! - A client that leaves while it is awake wakes the next client. A pop that leaves members behind wakes the client that made
 //!   it, so that client passes the turn on.
+//!
+//! Each consumer group of a stream has its own queue, and its members are the entries that it has not received. Readers without a
+//! group take nothing from each other, so all of them start awake and are woken together. Deleting a stream or a group also wakes
+//! its queues, because the consumers must get an error.
 
 mod queues;
+mod wakeup;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use kvd_types::{Key, Kind};
+use kvd_types::{Collection, Key, Kind};
 
 use self::queues::Queues;
+pub(crate) use self::wakeup::Wakeup;
 
 #[derive(Default)]
 pub(crate) struct BlockedClients {
@@ -57,17 +62,34 @@ impl BlockedClients {
     }
 
     #[inline]
-    pub(crate) fn any(&self, kind: Kind) -> bool {
+    fn any(&self, kind: Kind) -> bool {
         // Relaxed: a client is counted before it locks its keys, so a commit that locks them later sees the count.
         self.counts[kind as usize].load(Ordering::Relaxed) > 0
     }
 
-    /// Wakes the clients that wait for a collection which a commit has changed.
+    /// Returns the wake-ups for a write whose key is locked. `written` is the key's new collection, `edits` are given if they have
+    /// changed an existing collection, and `was_stream` says whether the key held a stream.
     #[inline]
-    pub(crate) fn wake(&self, key: &Key<'_>, kind: Kind) {
-        if self.any(kind) {
-            self.change(|queues| queues.wake(key, kind));
+    pub(crate) fn wakeups(&self, written: Option<&Collection>, edits: Option<&[u8]>, was_stream: bool) -> Vec<Wakeup> {
+        let mut wakeups = Vec::new();
+        if let Some(collection) = written
+            && self.any(collection.kind())
+        {
+            match (collection.kind(), edits) {
+                (Kind::Stream, Some(edits)) => return wakeup::of_stream(collection, edits),
+                (kind, _) => wakeups.push(Wakeup::Kind(kind)),
+            }
         }
+
+        if was_stream && self.any(Kind::Stream) {
+            wakeups.push(Wakeup::Kind(Kind::Stream));
+        }
+        wakeups
+    }
+
+    /// Wakes the clients that a commit to `key` can serve.
+    pub(crate) fn wake(&self, key: &Key<'_>, wakeup: &Wakeup) {
+        self.change(|queues| queues.wake(key, wakeup));
     }
 
     /// Wakes all readers of streams, after databases have been cleared.
@@ -85,9 +107,9 @@ impl BlockedClients {
         kind != Kind::Stream && self.any(kind) && self.lock().queues.are_contested(keys, kind)
     }
 
-    pub(crate) fn join(self: &Arc<Self>, keys: Vec<Key<'static>>, kind: Kind) -> BlockedClient {
+    pub(crate) fn join(self: &Arc<Self>, keys: Vec<Key<'static>>, kind: Kind, group: Option<Vec<u8>>) -> BlockedClient {
         self.counts[kind as usize].fetch_add(1, Ordering::Relaxed); // Relaxed: see `any`
-        BlockedClient { clients: Arc::clone(self), id: self.lock().queues.join(keys, kind) }
+        BlockedClient { clients: Arc::clone(self), id: self.lock().queues.join(keys, kind, group) }
     }
 }
 

@@ -303,6 +303,8 @@ pub struct BlockingCommand<'r> {
     pub command: Command<'r>,
     /// The type of collection that the command waits for.
     pub kind: Kind,
+    /// The consumer group of XREADGROUP.
+    pub group: Option<Vec<u8>>,
     /// The command waits for this many of its first keys.
     pub awaited_keys: usize,
     pub timeout_argument: TimeoutArgument,

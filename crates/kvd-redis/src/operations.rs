@@ -81,7 +81,7 @@ fn plan_blocking<'r>(spec: &CommandSpec, function: OperationFn, timeout: Timeout
     let timeout_argument = match timeout {
         Timeout::First => TimeoutArgument::Seconds(1),
         Timeout::Last => TimeoutArgument::Seconds(request.len() - 1),
-        Timeout::BlockOption => match block_option(request) {
+        Timeout::BlockOption => match stream_option(request, "block") {
             Some(position) => TimeoutArgument::Milliseconds(position + 1),
             None => return plan_operation(spec, function, request),
         },
@@ -93,19 +93,21 @@ fn plan_blocking<'r>(spec: &CommandSpec, function: OperationFn, timeout: Timeout
     };
 
     let operation = operation(spec, function, request)?;
+    let group_option = if kind == Kind::Stream { stream_option(request, "group") } else { None };
+    let group = group_option.map(|position| request.get(position + 1).to_vec());
     let awaited_keys = if spec.flags.has(Flags::MOVES) { 1 } else { operation.keys.len() };
     let command = Command::Operation(operation);
-    action(Action::Blocking(Box::new(BlockingCommand { command, kind, awaited_keys, timeout_argument })))
+    action(Action::Blocking(Box::new(BlockingCommand { command, kind, group, awaited_keys, timeout_argument })))
 }
 
-/// Returns the position of the last BLOCK option of XREAD or XREADGROUP.
-fn block_option(request: &Request<'_>) -> Option<usize> {
+/// Returns the position of the last option of XREAD or XREADGROUP that has this name.
+fn stream_option(request: &Request<'_>, name: &str) -> Option<usize> {
     let mut found = None;
     let mut position = 1;
 
     while position < request.len() && !is(request.get(position), "streams") {
         let option = request.get(position);
-        if is(option, "block") {
+        if is(option, name) {
             found = Some(position);
         }
         position += match option {

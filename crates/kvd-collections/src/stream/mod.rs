@@ -42,6 +42,12 @@ const PENDING_BY_CONSUMER: u8 = 4;
 
 const UNKNOWN_METADATA: Damaged = Damaged("a stream has metadata of an unknown kind");
 
+/// Returns the group that a pair of [`Section::Metadata`] defines, or `None` for any other pair.
+#[doc(hidden)]
+pub fn group_of_pair(name: &[u8]) -> Option<&[u8]> {
+    name.strip_prefix(&[GROUP])
+}
+
 /// Fails unless a pair that comes from outside the store can be decoded. Other sections than a stream's are always valid.
 pub fn check_pair(section: Section, name: &[u8], value: &[u8]) -> Result<(), Damaged> {
     let mut reader = Reader(value);

@@ -4,11 +4,20 @@
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 
 use kvd_types::{Key, Kind};
 
-/// The IDs of the clients that wait for each key and kind of collection. IDs increase, so each set is a FIFO queue.
-type ByKey<'k> = BTreeMap<(u8, Key<'k>), BTreeSet<u64>>;
+use super::wakeup::Wakeup;
+
+/// The IDs of waiting clients. IDs increase, so the set is a FIFO queue.
+type Queue = BTreeSet<u64>;
+
+/// The name of a stream's consumer group, or `None` for all other clients.
+type Group = Option<Vec<u8>>;
+
+/// The queues for each kind of collection and key.
+type ByKey<'k> = BTreeMap<(u8, Key<'k>), BTreeMap<Group, Queue>>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queues {
@@ -21,32 +30,56 @@ pub(super) struct Queues {
 struct Client {
     keys: Vec<Key<'static>>,
     kind: Kind,
+    group: Group,
     /// Whether a key may have changed since the client's latest turn began.
     is_woken: bool,
     has_turn: bool,
 }
 
+/// Returns whether the clients of a queue only read, and so take nothing from each other.
+fn only_reads(kind: Kind, group: &Group) -> bool {
+    kind == Kind::Stream && group.is_none()
+}
+
 impl Queues {
-    pub(super) fn join(&mut self, keys: Vec<Key<'static>>, kind: Kind) -> u64 {
+    pub(super) fn join(&mut self, keys: Vec<Key<'static>>, kind: Kind, group: Group) -> u64 {
         self.last_id += 1;
 
-        let mut is_woken = kind == Kind::Stream;
+        let mut is_woken = only_reads(kind, &group);
         for key in &keys {
-            let queue = self.by_key.entry((kind as u8, key.clone())).or_default();
+            let queues = self.by_key.entry((kind as u8, key.clone())).or_default();
+            let queue = queues.entry(group.clone()).or_default();
             is_woken |= queue.is_empty();
             queue.insert(self.last_id);
         }
 
-        self.clients.insert(self.last_id, Client { keys, kind, is_woken, has_turn: false });
+        self.clients.insert(self.last_id, Client { keys, kind, group, is_woken, has_turn: false });
         self.last_id
     }
 
-    pub(super) fn wake(&mut self, key: &Key<'_>, kind: Kind) -> Vec<u64> {
+    pub(super) fn wake(&mut self, key: &Key<'_>, wakeup: &Wakeup) -> Vec<u64> {
+        match wakeup {
+            Wakeup::Kind(kind) => self.wake_queues(key, *kind, ..),
+            Wakeup::Group(name) => {
+                // A node of an older version queues its consumers without their group.
+                let groups = [Some(name.clone()), None];
+                groups.iter().flat_map(|group| self.wake_queues(key, Kind::Stream, group..=group)).collect()
+            }
+        }
+    }
+
+    fn wake_queues(&mut self, key: &Key<'_>, kind: Kind, groups: impl RangeBounds<Group>) -> Vec<u64> {
         let by_key: &ByKey<'_> = &self.by_key;
-        let queue = by_key.get(&(kind as u8, key.borrow())).into_iter().flatten().copied();
-        let wake =
+        let Some(queues) = by_key.get(&(kind as u8, key.borrow())) else { return Vec::new() };
+
+        let mut wake =
             |id: &u64| self.clients.get_mut(id).is_some_and(|client| !std::mem::replace(&mut client.is_woken, true));
-        queue.take(if kind == Kind::Stream { usize::MAX } else { 1 }).filter(wake).collect()
+        let mut woken = Vec::new();
+        for (group, queue) in queues.range(groups) {
+            let count = if only_reads(kind, group) { queue.len() } else { 1 };
+            woken.extend(queue.iter().copied().take(count).filter(&mut wake));
+        }
+        woken
     }
 
     /// Wakes every client that waits for a selected kind of collection.
@@ -59,7 +92,8 @@ impl Queues {
     pub(super) fn are_contested<'k>(&self, mut keys: impl Iterator<Item = &'k Key<'k>>, kind: Kind) -> bool {
         let by_key: &ByKey<'k> = &self.by_key;
         let is_any_awake = keys.try_fold(false, |is_any_awake, key| {
-            let first = self.clients.get(by_key.get(&(kind as u8, key.borrow()))?.first()?)?;
+            let queue = by_key.get(&(kind as u8, key.borrow()))?.get(&None)?;
+            let first = self.clients.get(queue.first()?)?;
             Some(is_any_awake || first.is_woken || first.has_turn)
         });
         is_any_awake == Some(true)
@@ -80,21 +114,25 @@ impl Queues {
 
     /// Removes a client, and returns its kind and the clients that it wakes. Returns `None` if the client has already left.
     pub(super) fn leave(&mut self, id: u64, is_served: bool) -> Option<(Kind, Vec<u64>)> {
-        let Client { keys, kind, is_woken, has_turn } = self.remove(id)?;
+        let Client { keys, kind, group, is_woken, has_turn } = self.remove(id)?;
 
         // A client with several keys may have been woken for another key than the one from which it has popped.
         let may_leave_members = is_woken || has_turn && (!is_served || keys.len() > 1);
-        if !may_leave_members || kind == Kind::Stream {
+        if !may_leave_members || only_reads(kind, &group) {
             return Some((kind, Vec::new()));
         }
-        Some((kind, keys.iter().flat_map(|key| self.wake(key, kind)).collect()))
+        Some((kind, keys.iter().flat_map(|key| self.wake_queues(key, kind, &group..=&group)).collect()))
     }
 
     fn remove(&mut self, id: u64) -> Option<Client> {
         let client = self.clients.remove(&id)?;
         for key in &client.keys {
             let name = (client.kind as u8, key.clone());
-            if self.by_key.get_mut(&name).is_some_and(|queue| queue.remove(&id) && queue.is_empty()) {
+            let Some(queues) = self.by_key.get_mut(&name) else { continue };
+            if queues.get_mut(&client.group).is_some_and(|queue| queue.remove(&id) && queue.is_empty()) {
+                queues.remove(&client.group);
+            }
+            if queues.is_empty() {
                 self.by_key.remove(&name);
             }
         }

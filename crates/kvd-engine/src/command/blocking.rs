@@ -7,9 +7,9 @@ use crate::store::Engine;
 
 impl Engine {
     /// Queues a client that waits for members of these keys. In each turn, it must run its command as a write or in a
-    /// transaction, so that the keys are locked.
-    pub fn block(&self, keys: Vec<Key<'static>>, kind: Kind) -> BlockedClient {
-        self.0.blocked.join(keys, kind)
+    /// transaction, so that the keys are locked. `group` is the consumer group for which it reads streams.
+    pub fn block(&self, keys: Vec<Key<'static>>, kind: Kind, group: Option<Vec<u8>>) -> BlockedClient {
+        self.0.blocked.join(keys, kind, group)
     }
 
     /// Returns how a blocking operation must wait if it should not run yet, because other clients have been woken for its first

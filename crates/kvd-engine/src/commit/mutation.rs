@@ -11,6 +11,7 @@ use kvd_types::{
     OperationKey, RECORD_OVERHEAD_BYTES, Reason, Revision, Rule, Set,
 };
 
+use crate::blocked::Wakeup;
 use crate::command::modify;
 use crate::command::moment::Moment;
 use crate::commit::recent_strings::WholeString;
@@ -139,15 +140,12 @@ impl<'c> Mutation<'c> {
         std::ptr::eq(version.record.value(), &delta.value[..])
     }
 
-    /// Returns the kinds of collection whose waiting clients must be woken. `was_stream` says whether the key held a stream.
+    /// Returns which waiting clients the commit must wake. `was_stream` says whether the key held a stream.
     #[inline]
-    pub(crate) fn awaited_kinds(&self, was_stream: bool) -> [Option<Kind>; 2] {
-        let written = match self {
-            Mutation::Patch(patch) => Some(patch.collection.kind()),
-            Mutation::Put { .. } | Mutation::Delta(_) | Mutation::Delete(_) => None,
-        };
-        let replaced = (was_stream && written != Some(Kind::Stream)).then_some(Kind::Stream);
-        [written, replaced]
+    pub(crate) fn wakeups(&self, store: &EngineState, was_stream: bool) -> Vec<Wakeup> {
+        let Mutation::Patch(patch) = self else { return store.blocked.wakeups(None, None, was_stream) };
+        let edits = patch.base.map(|_| &*patch.edits);
+        store.blocked.wakeups(Some(&patch.collection), edits, was_stream)
     }
 
     /// Keeps the new version of a string for watches, if the journal gets only a part of it.

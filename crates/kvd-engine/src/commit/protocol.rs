@@ -67,19 +67,19 @@ pub(crate) fn commit_one<'c>(
     decide: &mut impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Outcome, Error> {
     let hashed = store.hash(key);
-    let mut awaited = [None; 2];
+    let mut wakeups = Vec::new();
     let outcome = attempt(store, worker, demand, |worker, space| {
         let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
         try_one(store, worker, key, hashed, space, |current, moment| {
             let mutation = decide(current, moment, &granted)?;
-            awaited = mutation.as_ref().map_or([None; 2], |mutation| mutation.awaited_kinds(current.is_stream()));
+            wakeups = mutation.as_ref().map_or(Vec::new(), |mutation| mutation.wakeups(store, current.is_stream()));
             Ok(mutation)
         })
     })?;
 
     if let Outcome::Done(committed) = &outcome {
-        for kind in awaited.into_iter().flatten() {
-            store.blocked.wake(key, kind);
+        for wakeup in &wakeups {
+            store.blocked.wake(key, wakeup);
         }
         if committed.counted {
             resize(store.index_of(key.database()), worker, &[hashed]);
@@ -109,17 +109,18 @@ pub(crate) fn commit_many<'c>(
     });
 
     let mut tries = 0;
-    let mut awaited = Vec::new();
+    let mut wakeups = Vec::new();
     let outcome = attempt(store, worker, demand, |worker, space| {
         tries += 1;
         large_commit::check_tries(worker, keys.len(), tries)?;
         let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
         try_many(store, worker, keys, &hashed, space, |current, moment| {
             let mutations = decide(current, moment, &granted)?;
-            let kinds = mutations.iter().flat_map(|(at, mutation)| {
-                mutation.awaited_kinds(current[*at].is_stream()).into_iter().flatten().map(|kind| (*at, kind))
-            });
-            awaited = kinds.filter(|(_, kind)| store.blocked.any(*kind)).collect();
+            wakeups.clear();
+            for (at, mutation) in &mutations {
+                let of_key = mutation.wakeups(store, current[*at].is_stream());
+                wakeups.extend(of_key.into_iter().map(|wakeup| (*at, wakeup)));
+            }
             Ok(mutations)
         })
     });
@@ -129,8 +130,8 @@ pub(crate) fn commit_many<'c>(
     }
 
     if let Ok(Outcome::Done(committed)) = &outcome {
-        for (at, kind) in awaited {
-            store.blocked.wake(keys[at], kind);
+        for (at, wakeup) in wakeups {
+            store.blocked.wake(keys[at], &wakeup);
         }
         if committed.counted {
             store.by_database(&hashed, database_of, |index, hashed| resize(index, worker, hashed));

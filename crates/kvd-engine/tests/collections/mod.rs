@@ -4,6 +4,7 @@ mod deltas;
 mod memory;
 mod paged;
 mod relocation;
+mod wakeups;
 mod writes;
 
 use std::borrow::Cow;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Key, Kind as CollectionKind};
+use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -30,6 +31,7 @@ pub struct Ticket {
     pub id: u64,
     keys: Vec<Key<'static>>,
     kind: CollectionKind,
+    group: Option<Vec<u8>>,
     /// Whether the leader may have a place for this ticket.
     is_queued: Cell<bool>,
     /// Passes the request that gives up the place to a task, because `drop` cannot wait for it.
@@ -48,6 +50,9 @@ pub(crate) struct AwaitTurn {
     kind: u8,
     #[n(3)]
     timeout_ms: u16,
+    /// The consumer group of XREADGROUP. Older versions neither send nor read it.
+    #[n(4)]
+    group: Option<ByteVec>,
 }
 
 impl Ticket {
@@ -56,6 +61,7 @@ impl Ticket {
         partition: u16,
         keys: Vec<Key<'static>>,
         kind: CollectionKind,
+        group: Option<Vec<u8>>,
     ) -> Ticket {
         let id = RandomState::new().hash_one(());
         Ticket {
@@ -64,6 +70,7 @@ impl Ticket {
             id,
             keys,
             kind,
+            group,
             is_queued: Cell::new(false),
             returned: Cell::new(None),
         }
@@ -85,7 +92,8 @@ impl Ticket {
         }
 
         let keys = self.keys.iter().cloned().map(WireKey).collect();
-        let request = AwaitTurn { ticket: self.id, keys, kind: self.kind as u8, timeout_ms };
+        let group = self.group.clone().map(ByteVec::from);
+        let request = AwaitTurn { ticket: self.id, keys, kind: self.kind as u8, timeout_ms, group };
         self.store.try_call(self.partition, &request).await
     }
 
@@ -102,7 +110,7 @@ impl Ticket {
 
     /// Returns a new ticket for the same keys, which has no place in the queues yet.
     pub fn renewed(&self) -> Ticket {
-        Ticket::new(&self.store, self.partition, self.keys.clone(), self.kind)
+        Ticket::new(&self.store, self.partition, self.keys.clone(), self.kind, self.group.clone())
     }
 
     /// Notes that the leader has served the client, and has therefore removed it from the queues.
@@ -116,7 +124,8 @@ impl Drop for Ticket {
         if !self.is_queued.get() {
             return;
         }
-        let request = AwaitTurn { ticket: self.id, keys: Vec::new(), kind: self.kind as u8, timeout_ms: 0 };
+        let request =
+            AwaitTurn { ticket: self.id, keys: Vec::new(), kind: self.kind as u8, timeout_ms: 0, group: None };
         // The receiver is gone only if the worker is stopping. The leader then removes the client when its lease expires.
         let _ = self.returned.take().map(|returned| returned.send(request));
     }
@@ -143,7 +152,10 @@ impl Handler for AwaitTurn {
             }
         };
 
-        let block = || storage.engine.block(self.keys.iter().map(|key| key.0.clone()).collect(), kind);
+        let block = || {
+            let keys = self.keys.iter().map(|key| key.0.clone()).collect();
+            storage.engine.block(keys, kind, self.group.clone().map(Vec::from))
+        };
         let queued = storage.tickets.renew(self.ticket, leadership, block);
         let turn = poll_fn(|context| queued.poll_turn(context));
         Some(timeout(Duration::from_millis(self.timeout_ms.into()), turn).await.is_ok())

@@ -164,8 +164,14 @@ impl Store {
     }
 
     /// Creates the ticket with which a client of this node can wait for members of these keys.
-    pub fn ticket(&self, partition: u16, keys: Vec<Key<'static>>, kind: collections::Kind) -> Ticket {
-        Ticket::new(self.partitioned(), partition, keys, kind)
+    pub fn ticket(
+        &self,
+        partition: u16,
+        keys: Vec<Key<'static>>,
+        kind: collections::Kind,
+        group: Option<Vec<u8>>,
+    ) -> Ticket {
+        Ticket::new(self.partitioned(), partition, keys, kind, group)
     }
 
     /// Returns the tickets of the clients that wait for keys of this replica.

@@ -89,11 +89,27 @@ fn check_streams(clients: &mut Clients<'_>, writer: &mut RespConnection) {
 
     for removal in ["XGROUP DESTROY s g", "DEL s", "FLUSHALL"] {
         writer.run_line("XGROUP CREATE s g $ MKSTREAM");
-        let waiting = clients.block([read_group]);
+        let waiting = clients.block([read_group; 3]);
         writer.run_line(removal);
-        let [reply] = replies(waiting);
-        assert!(reply.starts_with("(error) NOGROUP"), "{removal}: {reply}");
+        for reply in replies(waiting) {
+            assert!(reply.starts_with("(error) NOGROUP"), "{removal}: {reply}");
+        }
     }
+}
+
+/// Checks that each group gets every entry, and serves its consumers in the order of their arrival.
+fn check_consumer_groups(clients: &mut Clients<'_>, writer: &mut RespConnection) {
+    let entry = |id: u8| format!(r#"[["t", [["{id}-0", ["f", "v"]]]]]"#);
+    let reads = ["g a", "g b", "h a", "g c", "g d"]
+        .map(|names| format!("XREADGROUP GROUP {names} COUNT 1 BLOCK 0 STREAMS t >"));
+    expect(writer, "XGROUP CREATE t g $ MKSTREAM; XGROUP CREATE t h $", &["OK", "OK"]);
+    let [first, second, in_other_group, third, fourth] = clients.block(reads.each_ref().map(String::as_str));
+
+    writer.run_line(r#"EVAL "for id = 1, 2 do redis.call('xadd', KEYS[1], id, 'f', 'v') end" 1 t"#);
+    assert_eq!(replies([first, second, in_other_group]), [1, 2, 1].map(entry));
+
+    expect(writer, "XGROUP SETID t g 0", &["OK"]);
+    assert_eq!(replies([third, fourth]), [1, 2].map(entry));
 }
 
 fn check_unblock(clients: &mut Clients<'_>) {
@@ -137,6 +153,7 @@ fn check_all(servers: &[Server]) {
     let writer = &mut open(&servers[0]);
     check_lists(clients, writer);
     check_streams(clients, writer);
+    check_consumer_groups(clients, writer);
     check_unblock(clients);
     check_workers(servers);
 }

@@ -1,11 +1,14 @@
 //! Explores every interleaving of a few pushes and blocking pops on the real queues. The lists are counters, and each step is
-//! atomic in the engine, because it holds either the bucket locks or the lock of the queues.
+//! atomic in the engine, because it holds either the bucket locks or the lock of the queues. For streams, the counters are
+//! the entries that a consumer group has not received.
 
 use std::collections::HashSet;
 
 use kvd_types::{Key, Kind};
 
-use super::Queues;
+use super::{Queues, Wakeup};
+
+const GROUP: &[u8] = b"group";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Bug {
@@ -32,6 +35,7 @@ enum Step {
 #[derive(Clone, Debug)]
 struct World {
     queues: Queues,
+    kind: Kind,
     lengths: [u8; 2],
     /// The lists that each actor waits for, and its next step.
     actors: Vec<(&'static [usize], Step)>,
@@ -68,13 +72,16 @@ impl World {
                 Step::Waking(list, None)
             }
             Step::Waking(list, id) => {
-                self.queues.wake(&key(list), Kind::List);
+                let is_consumer = self.kind == Kind::Stream && !lists.is_empty();
+                let wakeup = if is_consumer { Wakeup::Group(GROUP.to_vec()) } else { Wakeup::Kind(self.kind) };
+                self.queues.wake(&key(list), &wakeup);
                 id.map_or(Step::Done, Step::Served)
             }
-            Step::Starting if self.queues.are_contested(keys.iter(), Kind::List) => Step::Joining,
+            Step::Starting if self.queues.are_contested(keys.iter(), self.kind) => Step::Joining,
             Step::Starting => self.pop(lists, None).unwrap_or(Step::Joining),
             Step::Joining => {
-                let id = self.queues.join(keys, Kind::List);
+                let group = (self.kind == Kind::Stream).then(|| GROUP.to_vec());
+                let id = self.queues.join(keys, self.kind, group);
                 let skips_attempt = bug == Some(Bug::JoinsAfterItsAttempt) && self.queues.begin_turn(id);
                 if skips_attempt { Step::FoundNothing(id) } else { Step::Waiting(id) }
             }
@@ -100,13 +107,13 @@ impl World {
 }
 
 /// Returns a state in which nothing can happen any more, although a client waits for a list that has members.
-fn find_lost_wake_up(bug: Option<Bug>) -> Option<World> {
+fn find_lost_wake_up(kind: Kind, bug: Option<Bug>) -> Option<World> {
     let scenarios: [(&[&[usize]], [usize; 2]); 3] =
         [(&[&[0], &[0], &[0]], [0, 0]), (&[&[0, 1], &[1]], [0, 1]), (&[&[1], &[0, 1]], [1, 1])];
     let mut worlds = Vec::from(scenarios.map(|(clients, pushes)| {
         let clients = clients.iter().map(|lists| (*lists, Step::Starting));
         let actors = clients.chain(pushes.map(|list| (&[][..], Step::Pushing(list)))).collect();
-        World { queues: Queues::default(), lengths: [0; 2], actors }
+        World { queues: Queues::default(), kind, lengths: [0; 2], actors }
     }));
 
     let mut seen = HashSet::new();
@@ -128,12 +135,16 @@ fn find_lost_wake_up(bug: Option<Bug>) -> Option<World> {
 
 #[test]
 fn no_interleaving_loses_a_wake_up() {
-    let lost = find_lost_wake_up(None);
-    assert!(lost.is_none(), "{lost:#?}");
+    for kind in [Kind::List, Kind::Stream] {
+        let lost = find_lost_wake_up(kind, None);
+        assert!(lost.is_none(), "{lost:#?}");
+    }
 }
 
 #[test]
 fn the_model_finds_injected_bugs() {
-    assert!(find_lost_wake_up(Some(Bug::JoinsAfterItsAttempt)).is_some());
-    assert!(find_lost_wake_up(Some(Bug::LeavesWithoutWaking)).is_some());
+    for kind in [Kind::List, Kind::Stream] {
+        assert!(find_lost_wake_up(kind, Some(Bug::JoinsAfterItsAttempt)).is_some());
+        assert!(find_lost_wake_up(kind, Some(Bug::LeavesWithoutWaking)).is_some());
+    }
 }

@@ -156,12 +156,13 @@ struct LocalWaiter<'s> {
     engine: &'s Engine,
     keys: Vec<Key<'static>>,
     kind: Kind,
+    group: Option<Vec<u8>>,
     queued: Option<BlockedClient>,
 }
 
 impl Waiter for LocalWaiter<'_> {
     async fn join(&mut self) -> Result<bool, StoreError> {
-        self.queued.get_or_insert_with(|| self.engine.block(self.keys.clone(), self.kind));
+        self.queued.get_or_insert_with(|| self.engine.block(self.keys.clone(), self.kind, self.group.clone()));
         Ok(false)
     }
 
@@ -203,7 +204,8 @@ pub(crate) async fn start<'s>(
 ) -> Result<Option<Blocked<'s>>, RespError> {
     let engine = session.engine(&Access::Commands(slice::from_ref(&blocking.command)))?;
     let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
-    let waiter = LocalWaiter { engine, keys: blocking.keys(), kind: blocking.kind, queued: None };
+    let waiter =
+        LocalWaiter { engine, keys: blocking.keys(), kind: blocking.kind, group: blocking.group.clone(), queued: None };
 
     // Members that have just arrived belong to the clients that were already waiting.
     let wait = match engine.wait_behind_others(operation, blocking.awaited_keys, blocking.kind) {

@@ -35,7 +35,7 @@ pub(crate) async fn start<'s>(
     layout::destination_of(session, route, spec, false)?;
     note_writes(session, &access, route);
 
-    let ticket = store.ticket(number, blocking.keys(), blocking.kind);
+    let ticket = store.ticket(number, blocking.keys(), blocking.kind, blocking.group.clone());
     let wait = ticket.attempt(session, &blocking.command).await?;
     Ok(wait.map(|wait| block(session, ticket, blocking.clone(), wait)))
 }
