@@ -9,6 +9,7 @@
 //! | `status` | The process's share of statistics, and the task that samples them |
 //! | `state`, `memory_settings`, `slow_log_settings` | The state that all threads share, and each worker's view of it |
 //! | `activity` | Request counts, latencies, hot keys and the slow log |
+//! | `contention` | The queues in which writes wait for a script that keeps conflicting |
 //! | `backup` | The store's side of scheduled backups |
 //! | `pubsub` | Subscriptions, key tracking and push messages |
 //! | `net` | Listeners, TLS and timeouts |
@@ -18,6 +19,7 @@
 
 mod activity;
 mod backup;
+mod contention;
 mod lifecycle;
 mod memory_settings;
 mod net;

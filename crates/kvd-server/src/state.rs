@@ -19,6 +19,7 @@ use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::time::Instant;
 
 use crate::activity::{Activity, Recorder};
+use crate::contention::ContentionQueue;
 use crate::memory_settings::MemorySettings;
 use crate::net::tls::Tls;
 use crate::pubsub::channels::Channels;
@@ -48,6 +49,8 @@ pub(crate) struct ServerState {
     pub(crate) tls: ArcSwapOption<Tls>,
     /// The pub/sub subscriptions of RESP clients.
     pub(crate) channels: Arc<Channels>,
+    /// Gives priority to jobs that conflict repeatedly.
+    pub(crate) contention: ContentionQueue,
     memory: Mutex<MemorySettings>,
     /// The memory used by requests and responses. It counts towards the store's memory limit.
     pub(crate) buffers: Buffers,
@@ -114,6 +117,7 @@ impl ServerState {
             listed_settings: Mutex::new(config.listed_settings.clone()),
             auth: Auth::new(&hosts(&listen_hosts, tls.as_ref()), config)?,
             listen_hosts,
+            contention: ContentionQueue::default(),
             resp: resp.to_vec(),
             reads: match config.cluster.reads {
                 ReadsDefault::Linearizable => Reads::Linearizable,

@@ -238,6 +238,11 @@ impl OptimisticTxn {
         self.tally = Tally { hits: self.tally.hits, misses: self.tally.misses, ..self.saved_tally };
     }
 
+    /// Returns the keys that the transaction has read or written.
+    pub fn used(&self) -> impl Iterator<Item = &Key<'static>> {
+        self.keys.all().iter().map(|tracked| &tracked.key)
+    }
+
     /// Returns the keys with pending writes.
     pub fn written(&self) -> impl Iterator<Item = &Key<'static>> {
         self.keys.all().iter().filter(|tracked| tracked.write.is_some()).map(|tracked| &tracked.key)

@@ -1,14 +1,12 @@
 //! Executes store commands. Consecutive commands run in chunks, so that the store can prefetch their records.
 //!
 //! A command that visits many members of a collection *stalls* its chunk. It then runs on a blocking thread, and the later
-//! commands stay in the chunk until it has finished. A write of a collection also stalls the chunk while a job has that key's
-//! lane.
+//! commands stay in the chunk until it has finished. A write also stalls the chunk while a job has its key's lane.
 
 use std::rc::Rc;
 use std::slice;
 use std::sync::Arc;
 
-use futures_util::future::OptionFuture;
 use kvd_engine::Position;
 use kvd_redis::Commands;
 use kvd_redis::reply::{self, ReplyFormat};
@@ -19,7 +17,6 @@ use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::outbound;
 use kvd_store::{BeforeLongRun as _, CommandRef, Executed, Receipt, Store};
 use kvd_types::{Answer, Collection, Command, Error, Key, Kind, Modify, Now, OnFailure, Reply, Rule, Transaction};
-use tokio::sync::Mutex;
 
 use super::long_run::LongRun;
 use super::session::{OUTPUT_BYTES_MAX, Session};
@@ -64,8 +61,9 @@ impl<'r> Chunk<'r> {
     }
 
     /// Returns whether a waiting command can stall the chunk.
-    pub(crate) fn may_stall(&self) -> bool {
-        self.commands.iter().any(|command| matches!(command, Command::Operation(_) | Command::Transfer(_)))
+    pub(crate) fn may_stall(&self, session: &Session<'_>) -> bool {
+        needs_lane(session, &self.commands)
+            || self.commands.iter().any(|command| matches!(command, Command::Operation(_) | Command::Transfer(_)))
     }
 
     /// Adds a GET. Returns `false` if the chunk has stalled.
@@ -117,6 +115,15 @@ impl<'r> Chunk<'r> {
 
     /// Executes the commands in the chunk, and empties it. Returns `false` if the chunk has stalled instead.
     pub(crate) fn run(&mut self, session: &mut Session<'_>) -> bool {
+        if session.store.is_some() && needs_lane(session, &self.commands) {
+            self.is_stalled = true;
+            return false;
+        }
+        self.run_ignoring_lanes(session)
+    }
+
+    /// Works like [`Chunk::run`], but cannot stall after [`Chunk::may_stall`] has returned `false`.
+    pub(crate) fn run_ignoring_lanes(&mut self, session: &mut Session<'_>) -> bool {
         let Some(store) = session.store else { return true };
         if self.len() == 0 {
             return true;
@@ -134,8 +141,7 @@ impl<'r> Chunk<'r> {
 
         self.kinds.extend(self.gets.iter().map(|_| ReplyKind::One(ReplyFormat::Value)));
         self.commands.extend(self.gets.drain(..).map(|key| Command::Get { key }));
-        self.is_stalled = needs_lane(session, &self.commands);
-        !self.is_stalled && self.run_commands(session, store)
+        self.run_commands(session, store)
     }
 
     #[inline]
@@ -154,9 +160,8 @@ impl<'r> Chunk<'r> {
         let Some(store) = session.store else { return true };
 
         while self.is_stalled && session.output.len() < OUTPUT_BYTES_MAX {
-            // The whole chunk is one turn in the lane.
-            let lane = self.commands.iter().find_map(|command| shared.contention.taken_lane(command));
-            let turn = OptionFuture::from(lane.map(Mutex::lock)).await;
+            // The whole chunk is one turn in the lanes.
+            let turn = shared.server.contention.turn(&self.commands).await;
             session.refresh_auth();
             if self.run_commands(session, store) || session.output.len() >= OUTPUT_BYTES_MAX {
                 break;
@@ -171,11 +176,10 @@ impl<'r> Chunk<'r> {
     }
 }
 
-/// Returns whether a command writes a collection for which a job has priority.
+/// Returns whether a command writes a key for which a job has priority.
 #[inline]
 fn needs_lane(session: &Session<'_>, commands: &[Command<'_>]) -> bool {
-    let contention = &session.service.shared.contention;
-    contention.any_taken() && commands.iter().any(|command| contention.taken_lane(command).is_some())
+    session.server.contention.must_wait(commands)
 }
 
 /// Returns whether GETs may read the visible data, because that cannot miss this client's own writes.
@@ -331,8 +335,8 @@ pub(crate) async fn execute(
     is_long: bool,
     needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
-    if let Some(lane) = session.service.shared.contention.taken_lane(&command) {
-        drop(Box::pin(lane.lock()).await);
+    if needs_lane(session, slice::from_ref(&command)) {
+        drop(Box::pin(session.server.contention.turn(slice::from_ref(&command))).await);
     }
 
     let long_run = LongRun::new(&session.service.shared, session.store, session.lazy_account());

@@ -13,8 +13,8 @@ use kvd_store::{Access, BeforeLongRun, Store};
 use kvd_types::{Command, Reply};
 use tokio::sync::SemaphorePermit;
 
-use super::contention::ContentionGuard;
 use super::shared::{RUNS_MAX, Shared};
+use crate::contention::ContentionGuard;
 
 /// The permits and lanes of one command. A command that turns out to be brief takes none.
 pub(crate) struct LongRun<'s> {
@@ -23,7 +23,7 @@ pub(crate) struct LongRun<'s> {
     /// `None` in a forwarded batch, which holds latches and so must not wait for other clients to read their responses.
     account: Option<&'s LazyAccount>,
     permits: Cell<Option<SemaphorePermit<'s>>>,
-    lanes: Cell<Vec<ContentionGuard<'s>>>,
+    lanes: Cell<Option<ContentionGuard<'s>>>,
 }
 
 impl<'s> LongRun<'s> {
@@ -60,7 +60,7 @@ impl BeforeLongRun for LongRun<'_> {
             if let Some(bytes) = self.store.and_then(|store| collection_bytes(store, command)) {
                 self.permits.set(Some(self.acquire_permits(bytes).await));
             }
-            self.lanes.set(self.shared.contention.take_all(command).await);
+            self.lanes.set(self.shared.server.contention.take_all(command).await);
         })
     }
 }

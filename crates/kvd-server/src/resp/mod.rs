@@ -16,7 +16,7 @@
 //! | `common` | The server commands that connections and jobs share |
 //! | `info`, `settings`, `pages`, `cursors`, `access` | INFO, CONFIG, scanning, and what a command accesses |
 //! | `long_run` | Admitting a command to a blocking thread |
-//! | `shared`, `clients`, `monitor`, `traffic`, `statistics`, `scripts`, `contention` | The state that all threads share |
+//! | `shared`, `clients`, `monitor`, `traffic`, `statistics`, `scripts` | The state that all threads share |
 
 mod access;
 mod batch;
@@ -25,7 +25,6 @@ mod clients;
 mod commands;
 mod common;
 mod connection;
-mod contention;
 mod cursors;
 mod forward;
 mod gets;

@@ -85,7 +85,7 @@ impl<'r> Pipeline<'r> {
                 // The rare futures are boxed so that they do not add to the size of every connection.
                 if session.needs_slow_path {
                     // Routing may run the chunk, and cannot be repeated if the chunk stalls.
-                    if self.chunk.may_stall() && !self.chunk.run(session) {
+                    if self.chunk.may_stall(session) && !self.chunk.run(session) {
                         continue 'stalled;
                     }
                     let Pipeline { chunk, pending, stopwatch, rest, .. } = self;

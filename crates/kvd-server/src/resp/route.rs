@@ -48,7 +48,7 @@ pub(crate) async fn route<'s, 'r>(
 
     if let Some((spec, plan)) = &plan {
         if (session.is_follower || session.is_relaxed) && !can_serve_locally(session, spec, plan) {
-            chunk.run(session);
+            chunk.run_ignoring_lanes(session);
             if let Some(is_late) = needs_leader(session, spec, plan).await {
                 return Next::Proxy { is_late };
             }
@@ -77,13 +77,13 @@ pub(crate) async fn route<'s, 'r>(
 
     session.replies.end_skip();
     if !keeps_state {
-        chunk.run(session);
+        chunk.run_ignoring_lanes(session);
         session.set_muted(is_muted).await;
     }
 
     let screened = session.screen(&request);
     if !matches!(screened, Screened::Run) {
-        chunk.run(session);
+        chunk.run_ignoring_lanes(session);
         session.answer_screened(&screened);
         return Next::Handled(None);
     }

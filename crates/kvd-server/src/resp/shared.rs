@@ -7,7 +7,6 @@ use kvd_store::ScriptCommand;
 use tokio::sync::{Semaphore, watch};
 
 use super::clients::Clients;
-use super::contention::ContentionQueue;
 use super::monitor::Monitors;
 use super::scripts::Scripts;
 use super::statistics::Baseline;
@@ -25,8 +24,6 @@ pub(crate) struct Shared {
     pub(crate) long_jobs: LongJobs,
     /// Permits for commands that visit many members of a collection.
     pub(crate) long_commands: Semaphore,
-    /// Gives priority to jobs that conflict repeatedly.
-    pub(crate) contention: ContentionQueue,
     /// The memory budget for LCS comparisons, one permit per byte. A comparison waits if too little is free.
     pub(crate) comparisons: Arc<Semaphore>,
     /// The feed of committed changes, which runs only while a connection needs it.
@@ -45,7 +42,6 @@ impl Shared {
             scripts: Scripts::default(),
             long_jobs: LongJobs::default(),
             long_commands: Semaphore::new(RUNS_MAX),
-            contention: ContentionQueue::default(),
             comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
             feed: Mutex::default(),
             relay: tokio::sync::Mutex::default(),

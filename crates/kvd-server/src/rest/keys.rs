@@ -110,6 +110,10 @@ pub(super) async fn serve(
     };
 
     let _timed = origin.connection.map(|connection| connection.timing.of_command(&command));
+    if transaction.is_none() && server.contention.must_wait(slice::from_ref(&command)) {
+        drop(Box::pin(server.contention.turn(slice::from_ref(&command))).await);
+    }
+
     let is_list = matches!(*command, Command::List(_) | Command::ListSorted(_));
     let bounded_connection = if may_be_large || is_list { origin.connection } else { None };
     let Some(Connection { socket, timer, .. }) = bounded_connection else {

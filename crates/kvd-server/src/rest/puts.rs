@@ -91,6 +91,9 @@ impl FastPath {
         }
         let command = Command::Set(set);
         self.worker.server.config.limits.check(&command).ok()?;
+        if self.worker.server.contention.must_wait(slice::from_ref(&command)) {
+            return None;
+        }
 
         let started = Instant::now();
         let mut awaited = Position::NONE;

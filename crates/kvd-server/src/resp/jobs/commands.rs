@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::BufMut;
 use futures_util::FutureExt as _;
-use kvd_engine::{Abort, Scope};
+use kvd_engine::{Abort, Position, Scope};
 use kvd_redis::reply::{self, ReplyFormat};
 use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::encode::{Output, Protocol};
@@ -150,6 +150,21 @@ impl Context {
         self.limit.deadline = job.deadline;
         self.transaction.begin(self.limit.scope(), job.supplied.as_deref())?;
         job.checks.iter().try_fold(true, |all, check| Ok(all && self.transaction.holds(check)?))
+    }
+
+    /// Commits the run. `validates_reads` makes even a read-only run fail if a key that it read has changed.
+    pub(crate) fn commit(&mut self, validates_reads: bool) -> Result<Position, Stop> {
+        if self.limit.scope() == Scope::Brief {
+            return Ok(self.transaction.commit(validates_reads)?);
+        }
+
+        // A conflict names only one key, and a slow job cannot afford a run for each contended key.
+        let contention = &self.shared.server.contention;
+        let lanes: Vec<_> = self.transaction.used().map(|key| contention.lane_of(key)).collect();
+        self.transaction.commit(validates_reads).map_err(|abort| match abort {
+            Abort::Conflict(Some(_)) => Stop::Contended(lanes.into_iter().collect()),
+            other => other.into(),
+        })
     }
 
     /// Resets the per-run state and discards any uncommitted writes.

@@ -26,6 +26,7 @@ pub(crate) use self::commands::plan;
 use self::runner::Runner;
 use self::types::{ClientContext, Job, JobResult, Stop, has_script};
 use super::shared::Shared;
+use crate::contention::{Lanes, Priority};
 
 /// How long a job may block a worker thread.
 const BRIEF: Duration = Duration::from_millis(1);
@@ -35,7 +36,7 @@ const BRIEF: Duration = Duration::from_millis(1);
 const BRIEF_RUNS_MAX: u32 = 3;
 
 /// The number of conflicts after which a job locks the contended key's lane (a striped lock), which gives it priority
-/// over new jobs.
+/// over new jobs and writes.
 const CONFLICTS_BEFORE_LANE: u32 = 16;
 
 /// The number of conflicts after which a job reads from a pinned snapshot, so that it can conflict only if it writes.
@@ -62,7 +63,7 @@ impl Jobs {
         client: ClientContext,
         request: Request<'_>,
     ) -> Result<JobResult, Scope> {
-        if self.busy.get() >= BRIEF || shared.contention.any_taken() {
+        if self.busy.get() >= BRIEF || shared.server.contention.any_taken() {
             return Err(Scope::Brief);
         }
 
@@ -94,11 +95,12 @@ impl Jobs {
     ) -> Result<JobResult, RespError> {
         let time_max = time_limit(shared.server.config.script.time_max, requests);
         let mut end = None;
-        let mut lane = None;
-        if shared.contention.any_taken() {
+        let mut priority = Priority::default();
+        let contention = &shared.server.contention;
+        if contention.any_taken() {
             end = Some(Instant::now() + time_max);
             // Stop waiting for other jobs after half of the time limit.
-            Box::pin(timeout(time_max / 2, shared.contention.wait_for_holders(parts))).await.unwrap_or(());
+            Box::pin(timeout(time_max / 2, contention.wait_for_holders(parts))).await.unwrap_or(());
         }
 
         let mut conflicts = 0;
@@ -121,7 +123,7 @@ impl Jobs {
                 }
                 Scope::Long => {
                     let job = Job { requests, checks, deadline: end, supplied: supplied.clone() };
-                    Box::pin(threads::run(shared, store, &job, client(), lane.take())).await
+                    Box::pin(threads::run(shared, store, &job, client(), &mut priority)).await
                 }
             };
             let duration = started.elapsed();
@@ -135,12 +137,17 @@ impl Jobs {
                         scope = Scope::Long;
                     }
                     let is_due = scope == Scope::Long || conflicts >= CONFLICTS_BEFORE_LANE;
-                    if is_due
-                        && lane.is_none()
-                        && let Some(key) = key
-                    {
-                        lane = Box::pin(shared.contention.take(&key, duration, end)).await;
+                    match key {
+                        Some(key) if is_due => {
+                            let lanes = Lanes::from([contention.lane_of(&key)]);
+                            Box::pin(priority.raise(contention, lanes, duration, end)).await;
+                        }
+                        _ => priority.release(),
                     }
+                }
+                Err(Stop::Contended(lanes)) => {
+                    conflicts += 1;
+                    Box::pin(priority.raise(contention, lanes, duration, end)).await;
                 }
                 Err(Stop::Time) if scope == Scope::Brief => {
                     brief_runs += 1;

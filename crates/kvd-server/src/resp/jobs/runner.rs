@@ -164,7 +164,7 @@ impl Runner {
             Some(_) => (Position::NONE, Some(context.transaction.take_write_set()?)),
             // Validate the reads of a tracking client. A key that changed after it was read but before it was tracked would
             // cause no invalidation.
-            None => (context.transaction.commit(is_tracking)?, None),
+            None => (context.commit(is_tracking)?, None),
         };
 
         let messages = std::mem::take(&mut context.messages);

@@ -15,7 +15,7 @@ use tokio::time::timeout_at;
 
 use super::runner::Runner;
 use super::types::{ClientContext, Job, JobResult, Stop, has_script};
-use crate::resp::contention::ContentionGuard;
+use crate::contention::Priority;
 use crate::resp::shared::Shared;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
@@ -36,14 +36,13 @@ impl Drop for CommitFlag {
     }
 }
 
-/// Runs a job once on a blocking thread. If the job has a lane (a striped lock for a contended key), holds it during
-/// the run.
+/// Runs a job once on a blocking thread. The job loses its priority if the run takes much longer than the previous one.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     store: &Store,
     job: &Job<'_>,
     client: ClientContext,
-    lane: Option<ContentionGuard<'_>>,
+    priority: &mut Priority<'_>,
 ) -> Result<JobResult, Stop> {
     let threads = &shared.long_jobs;
     let has_script = has_script(job.requests);
@@ -78,7 +77,7 @@ pub(crate) async fn run(
 
     let stop = tokio::select! {
         biased;
-        result = timeout_at(deadline.into(), ContentionGuard::keep(lane, &mut running)) => match result {
+        result = timeout_at(deadline.into(), priority.keep(&mut running)) => match result {
             Ok(result) => return result,
             Err(_) => Stop::Time,
         },

@@ -11,6 +11,7 @@ use kvd_resp::parse::Request;
 use kvd_store::{Claims, Principal, Published};
 use kvd_types::{Check, Database, Error, Key};
 
+use crate::contention::Lanes;
 use crate::pubsub::feed::Tracker;
 use crate::resp::scripts::CachedScript;
 
@@ -61,6 +62,8 @@ pub(crate) struct JobResult {
 /// The reason why a run ended without committing.
 pub(crate) enum Stop {
     Abort(Abort),
+    /// Another commit has changed a key of a long run. Contains the lanes of all keys that the run has used.
+    Contended(Lanes),
     /// The run timed out or was cancelled.
     Time,
     /// The response memory budget is exhausted. Contains the number of bytes that the job needs to reserve.
