@@ -50,7 +50,7 @@ impl Context {
     pub(crate) fn string(&self, lua: &Lua, bytes: &[u8]) -> Outcome<Value> {
         self.limits.spend(bytes.len())?;
         self.limits.collect_if_needed(lua, bytes.len())?;
-        Ok(Value::String(lua.create_string(bytes)?))
+        self.limits.allocate(lua, bytes.len(), || lua.create_string(bytes)).map(Value::String)
     }
 
     /// Calls a Lua function and returns its first result. Unlike `Function::call`, this does not convert error values

@@ -37,48 +37,48 @@ impl Fields {
 }
 
 /// Creates a table with a single field.
-pub(crate) fn tagged(lua: &Lua, field: &LuaString, value: Value) -> Outcome<Value> {
-    Ok(Value::Table(lua.create_table_from([(field, value)])?))
+pub(crate) fn tagged(call: &Call<'_>, field: &LuaString, value: Value) -> Outcome<Value> {
+    call.limits.allocate(call.lua, 0, || call.lua.create_table_from([(field, value)])).map(Value::Table)
 }
 
 /// Parses one RESP reply from the front of `rest` into a Lua value.
 pub(crate) fn read(call: &Call<'_>, fields: &Fields, rest: &mut &[u8]) -> Outcome<Value> {
     call.limits.spend_values(1)?;
-    let lua = call.lua;
-    let line_bytes = memchr::memchr(b'\r', rest).ok_or_else(malformed)?;
+    let line_bytes = rest.iter().position(|byte| *byte == b'\r').ok_or_else(malformed)?;
     let (kind, line) = take_line(rest, line_bytes)?.split_first().ok_or_else(malformed)?;
 
     match kind {
         b':' => Ok(Value::Integer(parse(line)?)),
         b'$' | b'*' if line == b"-1" => Ok(Value::Boolean(false)),
         b'$' => call.string(take_line(rest, parse(line)?)?),
-        b'+' => tagged(lua, &fields.ok, call.string(line)?),
-        b'-' => tagged(lua, &fields.err, call.string(line)?),
+        b'+' => tagged(call, &fields.ok, call.string(line)?),
+        b'-' => tagged(call, &fields.err, call.string(line)?),
         b'_' => Ok(Value::Nil),
         b'#' => Ok(Value::Boolean(line == b"t")),
-        b',' => tagged(lua, &fields.double, Value::Number(parse(line)?)),
-        b'(' => tagged(lua, &fields.big_number, call.string(line)?),
+        b',' => tagged(call, &fields.double, Value::Number(parse(line)?)),
+        b'(' => tagged(call, &fields.big_number, call.string(line)?),
         b'=' => {
             let (format, text) = take_line(rest, parse(line)?)?.split_at_checked(4).ok_or_else(malformed)?;
             let parts = [("format", call.string(&format[..3])?), ("string", call.string(text)?)];
-            tagged(lua, &fields.verbatim_string, Value::Table(lua.create_table_from(parts)?))
+            tagged(call, &fields.verbatim_string, Value::Table(call.lua.create_table_from(parts)?))
         }
         b'*' => {
             let count: usize = parse(line)?;
-            let table = lua.create_table_with_capacity(count.min(rest.len()), 0)?;
+            let table = call.new_table(count.min(rest.len()))?;
             for index in 1..=count {
-                table.raw_set(index, read(call, fields, rest)?)?;
+                call.set(&table, index, &read(call, fields, rest)?)?;
             }
             Ok(Value::Table(table))
         }
         b'%' | b'~' => {
-            let table = lua.create_table()?;
+            let table = call.new_table(0)?;
             let is_map = *kind == b'%';
             for _ in 0..parse::<usize>(line)? {
                 let key = read(call, fields, rest)?;
-                table.raw_set(key, if is_map { read(call, fields, rest)? } else { Value::Boolean(true) })?;
+                let value = if is_map { read(call, fields, rest)? } else { Value::Boolean(true) };
+                call.set(&table, key, &value)?;
             }
-            tagged(lua, if is_map { &fields.map } else { &fields.set }, Value::Table(table))
+            tagged(call, if is_map { &fields.map } else { &fields.set }, Value::Table(table))
         }
         _ => Err(malformed()),
     }

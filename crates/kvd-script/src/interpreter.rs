@@ -275,7 +275,7 @@ impl State {
         let table = lua.create_table_with_capacity(strings.len(), 0)?;
         for (index, string) in strings.iter().enumerate() {
             limits.spend(ELEMENT_BYTES + string.len())?;
-            table.raw_set(index + 1, lua.create_string(string)?)?;
+            table.raw_seti(index + 1, lua.create_string(string)?)?;
         }
         Ok(table)
     }

@@ -41,8 +41,10 @@ pub(crate) const DEPTH_MAX: usize = 1000;
 const STACK_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of values that a function can return, which is the size of Lua's C stack.
 pub(crate) const RESULTS_MAX: usize = 8000;
+/// The size of a slot in a Lua stack or array.
+pub(crate) const SLOT_BYTES: usize = 16;
 /// The maximum memory that Lua allocates to grow a stack to `RESULTS_MAX` values.
-const FULL_STACK_BYTES: usize = 2 * RESULTS_MAX * 16;
+const FULL_STACK_BYTES: usize = 2 * RESULTS_MAX * SLOT_BYTES;
 
 pub(crate) struct Limits {
     pub(crate) memory_bytes_max: usize,
@@ -93,8 +95,9 @@ impl Limits {
         self.memory_bytes_max / 8 * 3
     }
 
+    /// Returns the interval of the hook. The garbage of that many instructions must fit in the memory limit.
     pub(crate) fn instructions_between_hooks(&self) -> u32 {
-        if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX { 4 } else { 8 }
+        if self.memory_bytes_max < SMALL_STATE_BYTES_MAX { 4 } else { 8 }
     }
 
     pub(crate) fn on_hook(&self, lua: &Lua) -> Outcome<()> {
@@ -178,6 +181,29 @@ impl Limits {
         self.spend(1 + bytes.len() / 8)?;
         buffer.extend_from_slice(bytes);
         Ok(())
+    }
+
+    /// Calls `allocate`, which creates one value of about `bytes` bytes or sets one field, and runs no Lua code.
+    ///
+    /// Under a memory limit, mlua wraps each allocation in a protected call, which costs several times as much. The limit is
+    /// therefore lifted while half of the memory is free, which leaves room for a table to double.
+    #[inline]
+    pub(crate) fn allocate<T>(
+        &self,
+        lua: &Lua,
+        bytes: usize,
+        allocate: impl FnOnce() -> mlua::Result<T>,
+    ) -> Outcome<T> {
+        let is_lifted = lua.used_memory() + bytes <= self.memory_bytes_max / 2;
+        if is_lifted {
+            lua.set_memory_limit(0)?;
+        }
+
+        let result = allocate();
+        if is_lifted {
+            lua.set_memory_limit(self.memory_bytes_max)?;
+        }
+        Ok(result?)
     }
 
     /// Collects garbage if allocating `bytes` would cross the collection threshold.

@@ -3,11 +3,11 @@
 use std::ops::Deref;
 use std::rc::Rc;
 
-use mlua::{BorrowedBytes, Function, IntoLuaMulti, Lua, MultiValue, Table, Value};
+use mlua::{BorrowedBytes, Function, IntoLua, IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use crate::context::{Context, READ_ONLY};
 use crate::fault::{Outcome, bad_argument, raise};
-use crate::limits::Limits;
+use crate::limits::{Limits, SLOT_BYTES};
 use crate::number;
 
 type Body<R> = Box<dyn Fn(&Call<'_>) -> Outcome<R>>;
@@ -137,6 +137,16 @@ impl Call<'_> {
 
     pub(crate) fn string(&self, bytes: &[u8]) -> Outcome<Value> {
         self.context.string(self.lua, bytes)
+    }
+
+    /// Creates a table with room for an array of `capacity` values.
+    pub(crate) fn new_table(&self, capacity: usize) -> Outcome<Table> {
+        self.limits.allocate(self.lua, capacity * SLOT_BYTES, || self.lua.create_table_with_capacity(capacity, 0))
+    }
+
+    /// Sets a field of a table, bypassing its metatable.
+    pub(crate) fn set(&self, table: &Table, key: impl IntoLua, value: &Value) -> Outcome<()> {
+        self.limits.allocate(self.lua, 0, || table.raw_set(key, value))
     }
 
     pub(crate) fn invoke(&self, function: &Function, arguments: impl IntoLuaMulti) -> Outcome<Value> {

@@ -1,5 +1,7 @@
 //! Truncates and formats numbers in the same way as Lua and Redis 7.4.
 
+use std::io::Write as _;
+
 use mlua::Value;
 
 /// The number of significant digits that Lua's `tostring` prints.
@@ -64,6 +66,11 @@ pub(crate) fn write_shortest(out: &mut Vec<u8>, number: f64) {
     let number = number.abs();
     if number <= EXACT_INTEGER_MAX && number as u64 as f64 == number {
         return out.extend_from_slice(itoa::Buffer::new().format(number as u64).as_bytes());
+    }
+
+    // Redis uses no exponent in this range, whatever the number of digits.
+    if (0.001..10_000.0).contains(&number) {
+        return write!(out, "{number}").expect("writing to a vector cannot fail");
     }
 
     let scientific = format!("{number:e}");

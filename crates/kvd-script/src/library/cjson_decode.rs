@@ -71,7 +71,8 @@ impl Decoder<'_> {
         while let Some(token) = next {
             count += 1;
             let (key, token) = if closer == b']' { (Value::Integer(count), token) } else { self.key(token)? };
-            table.raw_set(key, self.value(token, depth)?)?;
+            let value = self.value(token, depth)?;
+            self.call.set(&table, key, &value)?;
             next = self.after_member(closer)?;
         }
         Ok(Value::Table(table))
@@ -82,7 +83,7 @@ impl Decoder<'_> {
             return fail(format!("Found too many nested data structures ({depth}) at character {}", self.at));
         }
         self.call.limits.collect_if_needed(self.call.lua, 0)?;
-        Ok(self.call.lua.create_table()?)
+        self.call.new_table(0)
     }
 
     /// Parses an object key. Returns the key and the first token of its value.

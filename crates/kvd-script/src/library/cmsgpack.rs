@@ -169,10 +169,11 @@ impl<'a> Unpacker<'a> {
         }
 
         self.call.limits.collect_if_needed(self.call.lua, 0)?;
-        let table = self.call.lua.create_table()?;
+        let table = self.call.new_table(0)?;
         for index in 1..=count {
             let key = if is_map { self.value(depth + 1)? } else { Value::Integer(index as i64) };
-            table.raw_set(key, self.value(depth + 1)?)?;
+            let value = self.value(depth + 1)?;
+            self.call.set(&table, key, &value)?;
         }
         Ok(Value::Table(table))
     }

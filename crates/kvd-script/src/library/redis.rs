@@ -28,7 +28,7 @@ const CONSTANTS: [(&str, i32); 10] = [
 /// The maximum capacity of a buffer that is kept for reuse after a command.
 const BUFFER_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of command arguments that are passed without a heap allocation.
-const INLINE_ARGUMENTS_MAX: usize = 8;
+const INLINE_ARGUMENTS_MAX: usize = 16;
 
 pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefCell<dyn Host>>) -> mlua::Result<()> {
     let redis = Rc::new(Redis {
@@ -163,7 +163,7 @@ impl Redis {
         if call.count() != 1 || !call.value(1).is_string() {
             return self.error(call, b"ERR wrong number or type of arguments");
         }
-        tagged(call.lua, &self.fields.ok, call.value(1).clone())
+        tagged(call, &self.fields.ok, call.value(1).clone())
     }
 
     fn sha1_hex(&self, call: &Call<'_>) -> Outcome<Value> {
@@ -220,7 +220,7 @@ impl Redis {
     }
 
     fn error(&self, call: &Call<'_>, text: &[u8]) -> Outcome<Value> {
-        tagged(call.lua, &self.fields.err, call.string(text)?)
+        tagged(call, &self.fields.err, call.string(text)?)
     }
 
     fn raise_error(&self, call: &Call<'_>, text: &str) -> Outcome<Value> {

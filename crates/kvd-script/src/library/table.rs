@@ -52,7 +52,7 @@ fn insert(call: &Call<'_>) -> Outcome<()> {
     };
 
     (position..end).rev().try_for_each(|index| copy(call, table, index, index + 1))?;
-    Ok(table.raw_set(position, call.value(call.count()))?)
+    call.set(table, position, call.value(call.count()))
 }
 
 fn remove(call: &Call<'_>) -> Outcome<MultiValue> {
@@ -63,7 +63,7 @@ fn remove(call: &Call<'_>) -> Outcome<MultiValue> {
     if (1..=last).contains(&position) {
         removed.push_back(table.raw_get(position)?);
         (position..last).try_for_each(|index| copy(call, table, index + 1, index))?;
-        table.raw_set(last, Value::Nil)?;
+        call.set(table, last, &Value::Nil)?;
     }
     Ok(removed)
 }
@@ -71,7 +71,7 @@ fn remove(call: &Call<'_>) -> Outcome<MultiValue> {
 fn copy(call: &Call<'_>, table: &Table, from: i64, to: i64) -> Outcome<()> {
     // A new key can make Lua rehash the table.
     call.limits.spend_values(8)?;
-    Ok(table.raw_set(to, table.raw_get::<Value>(from)?)?)
+    call.set(table, to, &table.raw_get(from)?)
 }
 
 fn concat(call: &Call<'_>) -> Outcome<Value> {
