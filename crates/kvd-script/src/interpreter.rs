@@ -23,6 +23,9 @@ use crate::script::{Digest, Script};
 const COMPILE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The size up to which a script compiles within a few milliseconds in the worst case.
 const SHORT_TEXT_BYTES_MAX: usize = 8 << 10;
+/// The additional time for a run that must first compile a longer script. Without it, runs with a short deadline would never get
+/// the script into the cache.
+const COMPILE_ALLOWANCE: Duration = Duration::from_millis(4);
 /// The size of the chunks fed to the compiler. The deadline is checked between chunks, because some scripts take
 /// quadratic time to compile.
 const PIECE_BYTES: usize = 256;
@@ -199,6 +202,10 @@ impl State {
     fn function(&mut self, script: &Script) -> Outcome<Function> {
         if let Some(key) = self.compiled.get(&script.digest()) {
             return Ok(self.lua.registry_value(key)?);
+        }
+
+        if script.code().len() > SHORT_TEXT_BYTES_MAX {
+            self.context.limits.extend_deadline(COMPILE_ALLOWANCE);
         }
         let function = self.compile(script.code())?;
         self.compiled.insert(script.digest(), self.lua.create_registry_value(&function)?);

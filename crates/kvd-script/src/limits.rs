@@ -19,7 +19,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mlua::{Error, Function, Lua};
 
@@ -88,6 +88,10 @@ impl Limits {
         self.steps_left.set(STEPS_BETWEEN_CHECKS);
         self.collect_at_bytes.set(self.collect_at_bytes.get().min(self.idle_bytes_max()));
         self.stack_start.set(stack_address());
+    }
+
+    pub(crate) fn extend_deadline(&self, duration: Duration) {
+        self.deadline.set(self.deadline.get() + duration);
     }
 
     /// Returns the maximum memory that a state may keep between runs, including garbage.

@@ -31,7 +31,8 @@ pub struct Run<'a> {
     pub is_resp3: bool,
     /// The seed of `math.random`.
     pub seed: u64,
-    /// The time at which the run fails with [`Failure::Time`]. It is extended by any time spent creating a Lua state.
+    /// The time at which the run fails with [`Failure::Time`]. It is extended by any time spent creating a Lua state, and
+    /// by a few milliseconds if a long script must be compiled.
     pub deadline: Instant,
     /// A flag that another thread sets to abort the run with [`Failure::Stopped`].
     pub stop: Option<Arc<AtomicBool>>,

@@ -26,11 +26,12 @@ use crate::state::ServerState;
 /// The largest capacity, in bytes, of a buffer that is kept for reuse.
 pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// The Lua memory limit on a worker thread, in bytes. It is small enough that no single instruction can take long.
-const BRIEF_MEMORY_BYTES: usize = 1 << 20;
+/// The Lua memory limit on a worker thread, in bytes. It is small enough that no single instruction can take long. A quarter
+/// of it can hold compiled scripts.
+const BRIEF_MEMORY_BYTES: usize = 2 << 20;
 
 /// The size of the largest script that runs on a worker thread. A larger one would use up its time or memory there by compiling.
-const BRIEF_SCRIPT_BYTES_MAX: usize = 16 << 10;
+const BRIEF_SCRIPT_BYTES_MAX: usize = 64 << 10;
 
 /// The most Lua memory that a blocking thread keeps for its next job.
 const KEPT_MEMORY_BYTES_MAX: usize = 4 << 20;
@@ -232,7 +233,7 @@ impl Runner {
     fn interpreter(&mut self) -> &mut Interpreter {
         self.interpreter.get_or_insert_with(|| {
             let bytes_max = match self.context.borrow().limit.scope() {
-                Scope::Brief => BRIEF_MEMORY_BYTES,
+                Scope::Brief => BRIEF_MEMORY_BYTES.min(self.shared.server.config.script.memory_max),
                 Scope::Long => self.shared.server.config.script.memory_max,
             };
             Interpreter::new(self.context.clone(), bytes_max)
