@@ -48,7 +48,7 @@ pub(crate) struct Trees {
     pub(crate) len: usize,
     /// The change in the size of the nodes that a draft has not reported to the account yet.
     uncounted_bytes: isize,
-    /// The size of the nodes that the latest draft allocated.
+    /// The size of the nodes that drafts have allocated since the trees were last shared with another version.
     added_bytes: usize,
 }
 
@@ -173,7 +173,7 @@ impl Contents {
         self.0.change_header(|header| {
             let nodes = header.trees.as_mut().map_or(0, |trees| mem::take(&mut trees.uncounted_bytes));
             if let Some(trees) = &mut header.trees {
-                trees.added_bytes = nodes.max(0).cast_unsigned();
+                trees.added_bytes = trees.added_bytes.saturating_add_signed(nodes);
             }
             let counted = mem::replace(&mut header.counted_bytes, unshared_bytes as u16);
             if let Some(account) = &header.account {
@@ -187,7 +187,11 @@ impl Contents {
     fn next_header(&mut self) -> Header {
         if self.0.is_shared() {
             let old = self.0.header();
-            Header { account: old.account.clone(), trees: old.trees.clone(), counted_bytes: 0, ..*old }
+            let mut trees = old.trees.clone();
+            if let Some(trees) = &mut trees {
+                trees.added_bytes = 0;
+            }
+            Header { account: old.account.clone(), trees, counted_bytes: 0, ..*old }
         } else {
             self.0.change_header(|old| Header { account: old.account.take(), trees: old.trees.take(), ..*old })
         }

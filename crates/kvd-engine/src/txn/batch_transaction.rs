@@ -287,6 +287,10 @@ impl Overlay for Locked<'_, '_, '_> {
         self.writes[self.named.position(key)].as_ref()
     }
 
+    fn disposable_write(&mut self, key: &Key<'_>) -> Option<&mut Write> {
+        self.writes[self.named.position(key)].as_mut()
+    }
+
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         self.writes[self.named.position(key)] = Some(write);
         Ok(())

@@ -442,6 +442,10 @@ impl Overlay for OptimisticTxn {
         self.keys.all()[self.keys.find(key)?].write.as_ref()
     }
 
+    fn disposable_write(&mut self, key: &Key<'_>) -> Option<&mut Write> {
+        self.keys.write_since_savepoint(self.keys.find(key)?)
+    }
+
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         let at = self.track(key).map_err(|abort| self.give_up(abort))?;
         // Free the copy of the deleted value. If the delete is undone, the value can be read again at the pinned

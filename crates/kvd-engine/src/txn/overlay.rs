@@ -7,7 +7,7 @@
 //! | `interactive` | a pinned revision | validates the recorded reads |
 //! | `optimistic` | the newest commits or a pinned revision | validates the recorded reads |
 
-use kvd_types::collections::Edit;
+use kvd_types::collections::{Draft, Edit};
 use kvd_types::{
     Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed,
     Reply, Revision, Rule, Set, Transfer, Transferred, Ttl,
@@ -40,6 +40,11 @@ pub(crate) trait Overlay {
 
     /// Returns the key's latest pending write.
     fn pending_write(&self, key: &Key<'_>) -> Option<&Write>;
+
+    /// Returns the key's pending write if the next write discards it for good, or else aborts the transaction.
+    fn disposable_write(&mut self, _key: &Key<'_>) -> Option<&mut Write> {
+        None
+    }
 
     /// Buffers a write, replacing the key's previous pending write.
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error>;
@@ -328,12 +333,57 @@ fn pending_collection(
     }
 }
 
+fn disposable_collection<'k>(keys: &'k mut impl Overlay, key: &Key<'_>) -> Option<&'k mut PendingCollection> {
+    let Write::Collection { pending, .. } = keys.disposable_write(key)? else { return None };
+    Some(pending)
+}
+
+/// Takes the pending collection of an operation's only key, so that the operation can edit the nodes that earlier commands have
+/// copied in place. The version before all edits stands in for it, both in `entries` and in the pending write. The caller must
+/// then write the key or call [`restore_pending`].
+fn take_pending(
+    keys: &mut impl Overlay,
+    store: &EngineState,
+    operation: &Operation<'_>,
+    entries: &mut [Option<Entry>],
+) -> Result<Option<Collection>, Error> {
+    let [Some(Entry { collection: Some(collection), revision: PENDING, .. })] = entries else { return Ok(None) };
+    let edits_trees = operation.writes() && !operation.properties.is_on_strings && !collection.is_packed();
+    // A hash whose fields have expired may count as missing.
+    if !edits_trees
+        || collection.kind() == Kind::PagedString
+        || collection.fields_expired_by(keys.moment().now.wall_ms()) > 0
+    {
+        return Ok(None);
+    }
+
+    let key = &operation.keys[0].key;
+    let Some(pending) = disposable_collection(keys, key) else { return Ok(None) };
+    *collection = if pending.is_new() {
+        Draft::new(collection.kind(), &store.account).finish().0
+    } else {
+        keys.read_base(key)?.and_then(|entry| entry.collection).expect("the edits change the stored collection")
+    };
+
+    let pending = disposable_collection(keys, key).expect("a read keeps the pending write");
+    Ok(Some(std::mem::replace(&mut pending.collection, collection.clone())))
+}
+
+/// Undoes [`take_pending`]. `unchanged` is `None` if the operation has edited the collection and then failed.
+fn restore_pending(keys: &mut impl Overlay, key: &Key<'_>, unchanged: Option<Collection>) {
+    let pending = disposable_collection(keys, key).expect("the collection was taken from this write");
+    pending.collection = unchanged.unwrap_or_else(|| pending.replay(&pending.collection));
+}
+
 fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation<'_>) -> Result<Reply, Error> {
     if !operation.properties.is_on_strings {
         keys.check_members()?;
     }
 
-    let entries = read_all(keys, operation.keys.iter().map(|operand| &operand.key))?;
+    let mut entries = read_all(keys, operation.keys.iter().map(|operand| &operand.key))?;
+    let taken = take_pending(keys, store, operation, &mut entries)?;
+    let is_taken = taken.is_some();
+
     let now = keys.moment().now;
     let can_read_any_key = keys.can_read_any_key();
     let environment = keys.allowance().environment(&store.account, now);
@@ -343,14 +393,22 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
     };
 
     let mut operands = Operands::new(&operation.keys, |at| Some(entries[at].as_ref()?.value_ref()), environment);
-    if can_read_any_key {
+    if let Some(collection) = taken {
+        operands.lend(collection);
+    } else if can_read_any_key {
         operands = operands.with_lookup(&mut lookup);
     }
-    let answer = operation.run(&mut operands, &store.limits)?;
+    let mut result = operation.run(&mut operands, &store.limits);
+    let unchanged = if is_taken { operands.take_back() } else { None };
+
     let outcomes: Vec<_> = operands.finish().collect();
     if outcomes.iter().any(|(_, outcome)| matches!(outcome, Changed::Created { .. })) {
-        store.in_use.check_collections_allowed()?;
+        result = result.and_then(|answer| store.in_use.check_collections_allowed().map(|()| answer));
     }
+    if is_taken && (result.is_err() || outcomes.is_empty()) {
+        restore_pending(keys, &operation.keys[0].key, unchanged);
+    }
+    let answer = result?;
 
     let changed = !outcomes.is_empty();
     for (at, outcome) in outcomes {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_types::collections::Edit;
+use kvd_types::collections::{Draft, Edit};
 use kvd_types::{
     Collection, Command, Condition, ContentType, Delete, Error, ExpiryCondition, Key, Kind, Modify, Now, Reason,
     Revision, Rule, Set, Ttl, ValueRef,
@@ -194,6 +194,19 @@ impl PendingCollection {
         let total_len = self.edits_len() + edits.len();
         let edits = Some(Arc::new(Edits { earlier: self.edits, bytes: edits, total_len }));
         PendingCollection { collection, edits, adds_data: self.adds_data || adds_data, ..self }
+    }
+
+    /// Returns whether the edits build the collection from nothing.
+    pub(crate) fn is_new(&self) -> bool {
+        self.base.is_none()
+    }
+
+    /// Builds the collection again from `origin`, which is the version before all edits.
+    pub(crate) fn replay(&self, origin: &Collection) -> Collection {
+        let edits = self.joined_edits(PendingExpiry::Requested(Ttl::Keep));
+        let mut draft = Draft::after(origin);
+        draft.replay(&edits).expect("the edits were recorded on this version");
+        draft.finish().0
     }
 
     fn edits_len(&self) -> usize {

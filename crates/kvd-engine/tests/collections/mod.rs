@@ -1,6 +1,7 @@
 //! Tests collections, paged strings and deltas in the engine. `kvd-redis` tests the commands themselves.
 
 mod deltas;
+mod in_place;
 mod memory;
 mod paged;
 mod relocation;

@@ -98,6 +98,25 @@ impl<'v> Operands<'v> {
         Operands { lookup: Some(lookup), ..self }
     }
 
+    /// Replaces the collection of the only key with a later version. Nodes that no other version shares are edited in place.
+    #[doc(hidden)]
+    pub fn lend(&mut self, collection: Collection) {
+        self.slots[0].change = Change::Edited(Draft::from(collection));
+    }
+
+    /// Returns the collection that was passed to [`lend`](Self::lend), unless the operation has changed the key.
+    #[doc(hidden)]
+    pub fn take_back(&mut self) -> Option<Collection> {
+        let change = &mut self.slots[0].change;
+        match std::mem::replace(change, Change::None) {
+            Change::Edited(draft) if draft.edits().is_empty() => Some(draft.finish().0),
+            other => {
+                *change = other;
+                None
+            }
+        }
+    }
+
     /// Returns the number of keys, including repeated ones.
     pub fn count(&self) -> usize {
         self.slots.len()

@@ -123,6 +123,12 @@ impl Keys {
         }
     }
 
+    /// Returns the key's pending write, unless a rollback would restore it.
+    pub(super) fn write_since_savepoint(&mut self, at: usize) -> Option<&mut Write> {
+        let tracked = &mut self.all[at];
+        if tracked.is_saved { tracked.write.as_mut() } else { None }
+    }
+
     fn replace(&mut self, at: usize, write: Option<Write>) -> Option<Write> {
         self.bytes += write.as_ref().map_or(0, Write::value_len);
         let before = std::mem::replace(&mut self.all[at].write, write);
