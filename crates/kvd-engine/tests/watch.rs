@@ -154,7 +154,6 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
 fn beside_writers<T: Send>(engine: &Engine, steps: u32, watch: impl FnOnce(Watch) -> T + Send) -> T {
     // The watchers rebuild the store from puts and deletes, so appends must journal whole strings.
     engine.allow_collections(false);
-    engine.allow_deltas(false);
     let stop = AtomicBool::new(false);
     let initial_watch = engine.watch(None).unwrap();
 

@@ -247,7 +247,11 @@ impl Cluster {
 }
 
 fn only_deletes(entry: &kvd_journal::Encoded) -> bool {
-    entry.commits().iter().flat_map(|commit| &commit.effects).all(|effect| !matches!(effect, Effect::Put { .. }))
+    entry
+        .commits()
+        .iter()
+        .flat_map(|commit| &commit.effects)
+        .all(|effect| !matches!(effect, Effect::Put { .. } | Effect::Delta { .. }))
 }
 
 /// Rejects entries that would leave a gap in the log.

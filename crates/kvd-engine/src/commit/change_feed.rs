@@ -294,7 +294,7 @@ impl ChangeFeed {
 
         let count = batches.len();
         if count > 0 {
-            self.add_locked(state, batches.into_iter().map(|batch| (batch.revision, batch.encoded)).collect());
+            self.add_locked(state, batches.into_iter().map(Batch::into_change).collect());
         }
         count
     }

@@ -148,17 +148,18 @@ impl<'c> Mutation<'c> {
         store.blocked.wakeups(Some(&patch.collection), edits, was_stream)
     }
 
-    /// Keeps the new version of a string for watches, if the journal gets only a part of it.
+    /// Keeps the new version of a string for watches, if the journal gets only a part of it. Returns the put that the change feed
+    /// must get instead of a delta, if any.
     #[inline]
-    pub(crate) fn keep_for_watches(&self, store: &EngineState, key: &Key<'_>) {
-        let (base, result) = match self {
+    pub(crate) fn keep_for_watches<'k>(&self, store: &EngineState, key: &'k Key<'_>, now: Now) -> Option<Effect<'k>> {
+        match self {
             Mutation::Patch(Patch { collection, base: Some(base), .. }) if collection.kind() == Kind::PagedString => {
-                (*base, WholeString::Paged(collection.clone()))
+                store.recent_strings.add(key, *base, WholeString::Paged(collection.clone()), &store.changes);
+                None
             }
-            Mutation::Delta(delta) => (delta.base, WholeString::Plain(delta.value.clone(), delta.content_type.clone())),
-            _ => return,
-        };
-        store.recent_strings.add(key, base, result, &store.changes);
+            Mutation::Delta(delta) => delta.keep_for_watches(store, key.borrow(), now),
+            _ => None,
+        }
     }
 
     /// Returns when the expiry sweep must visit the key.

@@ -145,7 +145,7 @@ pub(crate) fn commit_many<'c>(
 pub(crate) fn commit_empty(store: &EngineState, worker: &mut Worker) -> Result<(), Error> {
     let space = Space::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
     let leadership_epoch = store.sequencer.leadership_epoch();
-    let batch = space.encode((&mut worker.lane, &mut worker.encode_buffer), None, &[], &worker.mark);
+    let batch = space.encode((&mut worker.lane, &mut worker.encode_buffer), None, &[], &[], &worker.mark);
 
     let mut seq = store.sequencer.enter();
     store.check_writable()?;
@@ -214,13 +214,13 @@ fn try_one<'c>(
     let change = mutation.change(key.as_bytes(), time_ms);
     let expiry = mutation.sweep_time(now);
     let keeps_value = mutation.shares_value_with(current.newest);
-    if preconditions.is_queued {
-        mutation.keep_for_watches(store, key);
-    }
     preconditions.has_durations = matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
     current.record_access(&change, hashed, &mut worker.access_log);
     let buffers = (&mut worker.lane, &mut worker.encode_buffer);
-    let batch = preconditions.is_queued.then(|| space.encode(buffers, time_ms, &[mutation.effect(key, now)], &None));
+    let batch = preconditions.is_queued.then(|| {
+        let whole_string = mutation.keep_for_watches(store, key, now);
+        space.encode(buffers, time_ms, &[mutation.effect(key, now)], whole_string.as_slice(), &None)
+    });
     preconditions.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
 
     let target = current.target.unwrap_or_else(|| {
@@ -324,6 +324,7 @@ fn try_many<'c>(
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let mut delta = Delta::default();
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
+    let mut whole_strings = Vec::new();
     let mut targets: Vec<(Target<'_>, Option<Expiry>, usize)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
         let change = mutation.change(keys[at].as_bytes(), time_ms);
@@ -331,7 +332,7 @@ fn try_many<'c>(
         preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
         current[at].record_access(&change, hashed[at], &mut worker.access_log);
         if is_queued && !faulty_steps::is_forgotten(&mutation) {
-            mutation.keep_for_watches(store, keys[at]);
+            whole_strings.extend(mutation.keep_for_watches(store, keys[at], now));
             effects.push(mutation.effect(keys[at], now));
         }
         current[at].count(&change, delta.of(keys[at].database()));
@@ -344,7 +345,7 @@ fn try_many<'c>(
         targets.push((target, expiry, at));
     }
     let buffers = (&mut worker.lane, &mut worker.encode_buffer);
-    let batch = is_queued.then(|| space.encode(buffers, time_ms, &effects, &worker.mark));
+    let batch = is_queued.then(|| space.encode(buffers, time_ms, &effects, &whole_strings, &worker.mark));
 
     let checked = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
     preconditions.earliest_expiry = checked.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);

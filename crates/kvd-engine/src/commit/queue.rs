@@ -30,6 +30,8 @@ pub struct Batch {
     pub revision: Revision,
     /// The commit's encoded effects, which apply atomically.
     pub(crate) encoded: Encoded,
+    /// The effects with whole strings in place of deltas, for a change feed in memory.
+    pub(crate) watched: Option<Box<Encoded>>,
     /// The journal space reserved for the commit, or `None` if the queue's consumer is not a journal.
     pub(crate) reservation: Option<Reservation>,
     mark: Option<Mark>,
@@ -38,7 +40,7 @@ pub struct Batch {
 impl Batch {
     /// Creates a batch whose revision is not assigned yet.
     pub(crate) fn new(encoded: Encoded, reservation: Option<Reservation>) -> Batch {
-        Batch { revision: Revision(0), encoded, reservation, mark: None }
+        Batch { revision: Revision(0), encoded, watched: None, reservation, mark: None }
     }
 
     pub(crate) fn marked(self, mark: &Option<Mark>) -> Batch {
@@ -52,7 +54,13 @@ impl Batch {
 
     /// Returns the memory used, excluding large values that are shared with the store.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        (size_of::<Batch>() + self.encoded.own_bytes()) as u64
+        let watched_bytes = self.watched.as_deref().map_or(0, Encoded::own_bytes);
+        (size_of::<Batch>() + self.encoded.own_bytes() + watched_bytes) as u64
+    }
+
+    /// Returns the commit as a change feed in memory keeps it.
+    pub(crate) fn into_change(self) -> (Revision, Encoded) {
+        (self.revision, self.watched.map_or(self.encoded, |watched| *watched))
     }
 
     pub fn encoded(&self) -> &Encoded {

@@ -1,7 +1,8 @@
 //! Keeps the results of recent changes to strings for watches.
 //!
 //! The journal has only the edits of a patch or a delta, but a watch delivers the whole value. Each such write therefore leaves
-//! its result here. A result shares its pages or its bytes with the stored version.
+//! its result here. A result shares its pages or its bytes with the stored version. Deltas leave results only in a standalone
+//! store with a journal, because any other store has their whole values in its change feed.
 //!
 //! A result is kept while the whole lengths of it and all later results fit into the retention of watches, and otherwise for a
 //! short time. Results are dropped when memory is short. If a watch could therefore miss them, deltas are *suspended*: plain
@@ -90,9 +91,9 @@ struct State {
     /// The total size of the writes, and of those that have a plain string.
     bytes: usize,
     plain_bytes: usize,
-    /// The total length of the results.
+    /// The total [`Write::whole_bytes`].
     whole_bytes: u64,
-    /// The total length of the plain results since the start of the current [`PERIOD_MS`].
+    /// The total size of the plain results since the start of the current [`PERIOD_MS`].
     period_bytes: u64,
     /// The time until which the store counts as watched. A partition's watch exists only during each of its polls.
     watched_until_ms: u64,
@@ -110,16 +111,26 @@ struct Write {
     bytes: usize,
 }
 
+impl Write {
+    /// Returns the size that counts towards the retention.
+    fn whole_bytes(&self) -> u64 {
+        match &self.result {
+            WholeString::Plain(..) => self.bytes as u64,
+            WholeString::Paged(pages) => pages.len() as u64,
+        }
+    }
+}
+
 impl RecentStrings {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes the state, drops the results that are no longer needed, and publishes the state.
-    fn update<T>(&self, feed: &ChangeFeed, change: impl FnOnce(&mut State, &Retention) -> T) -> T {
+    fn update<T>(&self, feed: &ChangeFeed, change: impl FnOnce(&mut State) -> T) -> T {
         let retention = Retention::of(feed);
         let mut state = self.lock();
-        let result = change(&mut state, &retention);
+        let result = change(&mut state);
         state.trim(&retention);
 
         let is_at_risk = state.now_ms < state.short_until_ms || state.period_bytes > retention.bytes / 2;
@@ -148,7 +159,7 @@ impl RecentStrings {
             WholeString::Plain(value, _) => WRITE_BYTES + 2 * key.len() + allocated_bytes(value.len()),
             WholeString::Paged(pages) => pages.node_bytes() - pages.inherited_bytes(),
         };
-        self.update(feed, |state, _| state.push(Write { id, result, time_ms: state.now_ms, bytes }));
+        self.update(feed, |state| state.push(Write { id, result, time_ms: state.now_ms, bytes }));
     }
 
     /// Returns the result of the committed write that changed revision `base` of `key`.
@@ -171,7 +182,7 @@ impl RecentStrings {
 
     /// Drops the results that are too old.
     pub(crate) fn trim(&self, feed: &ChangeFeed) {
-        self.update(feed, |state, _| {
+        self.update(feed, |state| {
             if state.writes.capacity() > 2 * state.writes.len() + UNWATCHED.count {
                 state.writes.shrink_to_fit();
             }
@@ -180,12 +191,14 @@ impl RecentStrings {
 
     /// Drops the older half of the results to free memory. Returns whether there were any.
     pub(crate) fn shrink(&self, feed: &ChangeFeed) -> bool {
-        self.update(feed, |state, _| state.halve())
+        self.update(feed, State::halve)
     }
 
-    /// Like `shrink`, for memory that no write is waiting for. It leaves the results that a current watch may still need.
-    pub(crate) fn shed(&self, feed: &ChangeFeed) -> bool {
-        self.update(feed, |state, retention| state.plain_bytes as u64 > retention.bytes / RESULT_SHARE && state.halve())
+    /// Notes a shortage before any result has to be dropped for it.
+    pub(crate) fn note_free_memory(&self, free_bytes: u64, feed: &ChangeFeed) {
+        if free_bytes.saturating_add(self.plain_bytes()) < feed.bytes_min() {
+            self.update(feed, |state| state.short_until_ms = state.now_ms + WATCHED.age_ms);
+        }
     }
 }
 
@@ -196,10 +209,10 @@ impl State {
 
     fn push(&mut self, write: Write) {
         self.bytes += write.bytes;
-        self.whole_bytes += write.result.len() as u64;
-        if let WholeString::Plain(value, _) = &write.result {
+        self.whole_bytes += write.whole_bytes();
+        if matches!(write.result, WholeString::Plain(..)) {
             self.plain_bytes += write.bytes;
-            self.period_bytes += value.len() as u64;
+            self.period_bytes += write.whole_bytes();
         }
         self.writes.push_back(write);
     }
@@ -213,8 +226,6 @@ impl State {
     }
 
     fn halve(&mut self) -> bool {
-        self.short_until_ms = self.now_ms + WATCHED.age_ms;
-
         let count = self.writes.len();
         while self.writes.len() > count / 2 {
             self.drop_oldest();
@@ -246,7 +257,7 @@ impl State {
         self.first_serial += 1;
 
         self.bytes -= oldest.bytes;
-        self.whole_bytes -= oldest.result.len() as u64;
+        self.whole_bytes -= oldest.whole_bytes();
         if matches!(oldest.result, WholeString::Plain(..)) {
             self.plain_bytes -= oldest.bytes;
         }

@@ -1,12 +1,13 @@
 //! Journals a small change to a plain string as a delta, instead of the whole value.
 //!
 //! The record of such a string shares its value, so a later change of the expiry copies nothing. Watches deliver whole values,
-//! which they take from `recent_strings`.
+//! which they take from the change feed if that is in memory, and otherwise from `recent_strings`.
 
 use bytes::Bytes;
 use kvd_types::collections::Damaged;
 use kvd_types::{ContentType, Effect, Expiry, Key, Now, Revision, delta};
 
+use crate::commit::recent_strings::WholeString;
 use crate::index::{OwnedRecord, SHAREABLE_BYTES_MIN, SHARED_BYTES, Version};
 use crate::store::EngineState;
 
@@ -32,9 +33,9 @@ impl StringDelta {
     ) -> Option<StringDelta> {
         let old = base.record.value();
         if old.len() < SHAREABLE_BYTES_MIN
-            || base.record.content_type_text() != content_type.map(ContentType::as_bytes)
+            || base.record.content_type_text() != content_type.map(|text| &text.as_bytes()[..])
             || !store.in_use.are_deltas_allowed()
-            || !store.recent_strings.accepts(value.len(), &store.changes)
+            || has_feed_on_disk(store) && !store.recent_strings.accepts(value.len(), &store.changes)
         {
             return None;
         }
@@ -83,10 +84,27 @@ impl StringDelta {
         OwnedRecord::sharing(key, &self.value, self.content_type.as_ref(), self.expiry, time_ms)
     }
 
+    /// Keeps the whole value for watches, or returns the put that the change feed must get instead of the delta.
+    pub(crate) fn keep_for_watches<'k>(&self, store: &EngineState, key: Key<'k>, now: Now) -> Option<Effect<'k>> {
+        let value = self.value.clone();
+        let content_type = self.content_type.clone();
+        if has_feed_on_disk(store) {
+            store.recent_strings.add(&key, self.base, WholeString::Plain(value, content_type), &store.changes);
+            return None;
+        }
+
+        let expires_at_ms = self.expiry.map(|expiry| now.wall_ms_at(expiry));
+        Some(Effect::Put { key, value, content_type, expires_at_ms })
+    }
+
     pub(crate) fn effect<'k>(self, key: Key<'k>, now: Now) -> Effect<'k> {
         let expires_at_ms = self.expiry.map(|expiry| now.wall_ms_at(expiry));
         Effect::Delta { key, base: self.base, edits: self.edits, expires_at_ms }
     }
+}
+
+fn has_feed_on_disk(store: &EngineState) -> bool {
+    store.durable.get().is_some_and(|journal| !journal.is_member())
 }
 
 /// Drops the spare capacity of a string that an operation has built, so that a delta can share it.

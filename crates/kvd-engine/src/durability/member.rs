@@ -112,7 +112,7 @@ impl Engine {
         let Some(newest) = decided.last().map(|batch| batch.revision) else { return };
         store.sequencer.make_visible(newest);
         store.sequencer.note_unqueued(decided.iter().map(Batch::memory_bytes).sum());
-        store.changes.add(decided.into_iter().map(|batch| (batch.revision, batch.encoded)).collect());
+        store.changes.add(decided.into_iter().map(Batch::into_change).collect());
         store.waiting.wake(&store.sequencer, Halt::None);
     }
 

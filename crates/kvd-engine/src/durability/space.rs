@@ -53,13 +53,15 @@ impl Space {
         }
     }
 
-    /// Encodes a commit for the journal and watches, before its revision is assigned.
+    /// Encodes a commit for the journal and watches, before its revision is assigned. `whole_strings` is empty, or has the put
+    /// that watches get for each delta.
     #[inline]
     pub(crate) fn encode<'w>(
         self,
         (lane, buffer): (&'w mut LaneWriter, &mut EncodeBuffer),
         time_ms: Option<u64>,
         effects: &[Effect<'_>],
+        whole_strings: &[Effect<'_>],
         mark: &Option<Mark>,
     ) -> Queued<'w> {
         match self {
@@ -70,10 +72,30 @@ impl Space {
             Space::InBatch(reservation) => {
                 let encoded =
                     Encoded::within(buffer, time_ms, effects).expect("oversized commits are rejected earlier");
-                Queued::Batch(Batch::new(encoded, reservation).marked(mark))
+                let mut batch = Batch::new(encoded, reservation).marked(mark);
+                if !whole_strings.is_empty() {
+                    batch.watched = encode_for_watches(buffer, time_ms, effects, whole_strings);
+                }
+                Queued::Batch(batch)
             }
         }
     }
+}
+
+/// Encodes a commit with `whole_strings` in place of its deltas. Returns `None` if they exceed the size of a batch. Watches then
+/// get the deltas, and read the strings from the index.
+fn encode_for_watches<'k>(
+    buffer: &mut EncodeBuffer,
+    time_ms: Option<u64>,
+    effects: &[Effect<'k>],
+    whole_strings: &[Effect<'k>],
+) -> Option<Box<Encoded>> {
+    let mut whole_strings = whole_strings.iter();
+    let effects = effects.iter().map(|effect| match effect {
+        Effect::Delta { .. } => whole_strings.next().expect("each delta has a whole string"),
+        other => other,
+    });
+    Encoded::within(buffer, time_ms, effects).ok().map(Box::new)
 }
 
 /// Reserves space for a commit that will be queued as a batch, if the store has a journal.

@@ -29,10 +29,6 @@ impl Engine {
 fn shed(store: &EngineState, worker: &mut Worker) -> bool {
     let memory = Memory::of(store, &mut worker.reader);
     let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
-    if (excess > 0 || is_pool_nearly_full(store)) && store.recent_strings.shed(&store.changes) {
-        return true;
-    }
-
     let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts();
     if is_needed
         && (store.changes.shrink() || version_gc::forget_some(store, worker) || ordering::release_memory(store, worker))
@@ -68,7 +64,9 @@ pub(crate) fn maintain(store: &EngineState, worker: &mut Worker) -> bool {
         evict_for_old_versions(store, worker);
     }
 
+    let memory = Memory::of(store, &mut worker.reader);
+    store.recent_strings.note_free_memory(memory.free_bytes(), &store.changes);
     // Forget a refusal whose cause has gone, even if nobody asks for the status.
-    is_refusing(store, &Memory::of(store, &mut worker.reader));
+    is_refusing(store, &memory);
     more_to_free || more_to_move || more_to_evict
 }

@@ -94,8 +94,7 @@ impl Memory {
     /// Measures the store, and publishes its size to its pool.
     pub(crate) fn of(store: &EngineState, reader: &mut Reader) -> Memory {
         let guard = reader.pin();
-        let old_versions = store.held_bytes(&guard);
-        let held = old_versions + store.recent_strings.plain_bytes();
+        let held = store.held_bytes(&guard) + store.recent_strings.plain_bytes();
         let retired = store.collector.retired_bytes();
         let watched = store.changes.bytes();
         let keys = store.sequencer.used_bytes() + store.sequencer.node_bytes() + store.index_bytes(&guard);
@@ -109,7 +108,7 @@ impl Memory {
             // Other stores must not evict keys or refuse writes because of memory that replication is about to free.
             let keeps_versions =
                 store.keeps_history() || store.sequencer.oldest_read_point() < store.sequencer.visible().0;
-            pool.publish(used - retired - queue - if keeps_versions { 0 } else { old_versions });
+            pool.publish(used - retired - queue - if keeps_versions { 0 } else { held });
             max = if store.eviction.evicts() { pool.cache_limit(max) } else { pool.limit() };
         }
         Memory { max, used, held, retired, queue, fixed }

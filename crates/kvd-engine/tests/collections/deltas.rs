@@ -1,6 +1,7 @@
 //! Tests changes to plain strings that are journaled as deltas.
 
-use kvd_engine::MemoryPolicy;
+use std::task::{Context, Poll, Waker};
+
 use kvd_testkit::scaled;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -72,61 +73,23 @@ fn a_write_journals_its_change_and_followers_and_watches_get_the_whole_value() {
         ("sparse", command("pfadd sparse new")),
         ("dense", transaction(vec![command("pfadd dense a b c")], OnFailure::Abort)),
     ];
-    let mut expected = Vec::new();
+    follower.engine.seal();
     for (name, write) in writes {
         leader.execute(&write).unwrap();
         let batch = leader.engine.seal().1.remove(0);
         assert!(batch.encoded().size().bytes() < 100, "{write:?}");
 
+        let entry = leader.get(name).unwrap();
         follower.engine.apply(&mut follower.worker, batch.revision, &batch.effects()).unwrap();
-        assert_eq!(follower.get(name), leader.get(name));
-        expected.push((batch.effects().remove(0), leader.get(name).unwrap()));
+        assert_eq!(follower.get(name).unwrap(), entry);
+
+        follower.engine.publish_committed(follower.engine.seal().1);
+        let mut watch = follower.engine.watch(Some(batch.revision)).unwrap();
+        let Poll::Ready(Ok(commits)) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 1) else { panic!() };
+        let Effect::Put { value, content_type, .. } = commits[0].effects().remove(0) else { panic!("{write:?}") };
+        assert_eq!((value, content_type), (entry.value, entry.content_type));
     }
     assert!(leader.get("small").unwrap().content_type.is_some());
-
-    leader.execute(&Command::Clear).unwrap();
-    for client in [&mut leader, &mut follower] {
-        client.engine.age(3_600_000);
-        client.settled();
-        for (delta, entry) in &expected {
-            let Some(Effect::Put { value, content_type, .. }) = client.engine.whole_string(delta, entry.revision)
-            else {
-                panic!("{delta:?}")
-            };
-            assert_eq!((&value, &content_type), (&entry.value, &entry.content_type));
-        }
-    }
-}
-
-#[test]
-fn results_for_watches_are_bounded_and_displace_no_keys() {
-    for memory_policy in [MemoryPolicy::Reject, MemoryPolicy::Evict] {
-        let mut client = Client::new(Config { memory_bytes_max: 1 << 20, memory_policy, ..journaled() });
-        for number in 0..235 {
-            client.execute(&set(&number.to_string(), 4_000)).unwrap();
-            client.execute(&expire_at(&number.to_string(), 5_000)).unwrap();
-            assert!(client.journal_bytes() < 4_200);
-            assert!(client.settled().memory_bytes() < (1 << 20) + 8_000);
-        }
-        assert_eq!(client.settled().keys, 235);
-    }
-}
-
-#[test]
-fn strings_are_journaled_whole_while_deltas_would_outrun_a_watch() {
-    let mut client = Client::new(Config { watch_bytes: 100_000, ..journaled() });
-    let _watch = client.engine.watch(None).unwrap();
-    client.execute(&set("s", 10_000)).unwrap();
-    client.journal_bytes();
-
-    for _ in 0..2 {
-        for count in 0..8 {
-            client.execute(&expire_at("s", 5_000)).unwrap();
-            assert_eq!(client.journal_bytes() < 100, count <= 5, "write {count}");
-        }
-        client.engine.age(1_000);
-        client.settled();
-    }
 }
 
 #[test]

@@ -7,6 +7,7 @@
 mod collections;
 mod crash;
 mod databases;
+mod deltas;
 mod eviction;
 mod expiry;
 mod failures;

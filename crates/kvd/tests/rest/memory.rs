@@ -46,8 +46,8 @@ fn full_server_rejects_writes_accepts_deletes_and_stays_ready() {
     let stats = client.stats().unwrap();
     assert_eq!((stats.keys, stats.evicted, stats.memory.limit), (stored as u64, 0, Some(LIMIT)));
     assert!(stats.rejected >= 4, "{stats:?}");
-    // The index grows after a write has been admitted, at a moment that depends on its random seed.
-    assert!(stats.memory.used - stats.memory.index <= LIMIT, "{stats:?}");
+    // The index grows by up to one segment after a write has been admitted, at a moment that depends on its random seed.
+    assert!(stats.memory.used <= LIMIT + (4 << 10), "{stats:?}");
     let info = client.info().unwrap();
     assert_eq!(info.limits.memory_bytes_max, Some(LIMIT));
     assert_eq!(info.limits.memory_policy.as_deref(), Some("reject"));
