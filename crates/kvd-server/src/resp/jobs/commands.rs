@@ -22,6 +22,7 @@ use kvd_types::{Command, Database, Error, Reply};
 use tracing::{debug, info, warn};
 
 use super::types::{ClientContext, Job, Stop};
+use crate::contention::KEYS_WITH_LANES_MAX;
 use crate::resp::access::{access_of, check_call};
 use crate::resp::common::{self, Caller};
 use crate::resp::cursors::Cursors;
@@ -154,7 +155,7 @@ impl Context {
 
     /// Commits the run. `validates_reads` makes even a read-only run fail if a key that it read has changed.
     pub(crate) fn commit(&mut self, validates_reads: bool) -> Result<Position, Stop> {
-        if self.limit.scope() == Scope::Brief {
+        if self.limit.scope() == Scope::Brief || self.transaction.used().nth(KEYS_WITH_LANES_MAX).is_some() {
             return Ok(self.transaction.commit(validates_reads)?);
         }
 
