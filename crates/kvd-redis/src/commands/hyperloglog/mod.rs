@@ -7,7 +7,7 @@ mod sparse;
 
 use std::borrow::Cow;
 
-use kvd_types::{Call, Error, Item, Operands, ValueRef};
+use kvd_types::{Call, Error, Item, Kind, Operands, ValueRef};
 
 use self::estimate::register_of;
 use self::sketch::{Sketch, check_header};
@@ -30,9 +30,12 @@ const DECODING_COST: usize = 4;
 const SEARCHED_ELEMENTS_MAX: usize = 8;
 
 fn string<'v>(operands: &Operands<'v>, at: usize) -> Result<Option<Cow<'v, [u8]>>, Error> {
-    // A hash whose fields have all expired counts as missing.
-    if let Ok(None) = operands.any_collection(at) {
-        return Ok(None);
+    // The key can differ from its stored value: it may have a draft from earlier commands, or only expired fields.
+    match operands.any_collection(at) {
+        Ok(None) => return Ok(None),
+        Ok(Some(contents)) if contents.kind() != Kind::PagedString => return Err(Error::WrongType),
+        // A plain string is no collection, so it causes an error here.
+        Ok(Some(_)) | Err(_) => {}
     }
 
     let string = operands.stored_string(at)?;
