@@ -32,6 +32,7 @@ KEYS = SLOTS * KEYS_PER_SLOT
 # valkey-benchmark replaces {tag} with a hash tag of the node that a connection leads to, and __rand_int__ with a number.
 ANY_KEY, TAGGED_KEY = "key:__rand_int__", "key:{tag}:__rand_int__"
 OVERLOAD_CONNECTIONS = [48, 144, 432, 1_296, 3_888]
+PARTITION_COUNTS = [6, 12, PARTITIONS]
 VALKEY, GROUP, PARTITIONED = "Valkey Cluster", "kvd, one group", "kvd, 64 partitions"
 
 
@@ -104,7 +105,7 @@ def succeeds(check: Callable[[], bool]) -> Callable[[], bool]:
     return run
 
 
-def start_kvd(system: System, kvd: Path) -> System:
+def start_kvd(system: System, kvd: Path, partitions: int = PARTITIONS) -> System:
     system.ports, system.http_ports, peer_ports = (ports := free_ports(9))[:3], ports[3:6], ports[6:]
     secret = Path(system.stack.enter_context(tempfile.TemporaryDirectory()), "secret")
     secret.touch(mode=0o600)
@@ -113,7 +114,7 @@ def start_kvd(system: System, kvd: Path) -> System:
     for port, http_port, peer_port in zip(system.ports, system.http_ports, peer_ports, strict=True):
         command: list[object] = [kvd, "serve", "--listen", f"127.0.0.1:{http_port}", "--resp", f"127.0.0.1:{port}"]
         command += ["--nodes", nodes, "--cluster", f"127.0.0.1:{peer_port}", f"--set=cluster.secret_file={secret}"]
-        command += [f"--partitions={PARTITIONS}"] if system.name == PARTITIONED else []
+        command += [f"--partitions={partitions}"] if system.name != GROUP else []
         system.start(lambda directory, command=command: [*command, "--data-dir", directory])  # type: ignore[misc]
     client = [kvd.with_name("kvcli"), "--url", f"127.0.0.1:{system.http_ports[0]}"]
     wait_until("the nodes", succeeds(lambda: bool(output(*client, "status", "--wait"))))
@@ -231,14 +232,36 @@ def print_row(title: str, cells: dict[str, str], target: str) -> None:
     print("|", " | ".join([title, *(cells.get(name, "") for name in (VALKEY, GROUP, PARTITIONED)), target]), "|", flush=True)
 
 
-def compare(systems: list[System], case: Case, rounds: int, seconds: int) -> dict[str, list[float]]:
-    """Prints one row of the table, and returns each system's results by round."""
-    systems = [system for system in systems if case.at_leader or system.name != VALKEY]
+def alternate(systems: list[System], case: Case, rounds: int, seconds: int) -> dict[str, list[float]]:
+    """Returns each system's results by round."""
     results: dict[str, list[float]] = {system.name: [] for system in systems}
     for turn in range(rounds):
         first = turn % len(systems)
         for system in systems[first:] + systems[:first]:
             results[system.name].append(round(measure(system, case, seconds), 3))
+    return results
+
+
+def compare_counts(kvd: Path, tools: Path, rounds: int, seconds: int) -> dict[str, list[float]]:
+    """Prints the cost of a SET for several numbers of partitions, and returns each system's results by round."""
+    with contextlib.ExitStack() as stack:
+        systems = [start_kvd(System(GROUP, stack, tools), kvd)]
+        systems += [start_kvd(System(f"kvd, {count} partitions", stack, tools), kvd, count) for count in PARTITION_COUNTS]
+        results = alternate(systems, CASES["set"], rounds, seconds)
+
+    print("| Store | SET at the leader | Relative to one group |\n|---|--:|--:|")
+    for name, runs in results.items():
+        ratio = statistics.median(ours / theirs for ours, theirs in zip(runs, results[GROUP], strict=True))
+        print(f"| {name} | {statistics.median(runs):.0f} µs | {ratio:.1f} |")
+    print(flush=True)
+    return results
+
+
+def compare(systems: list[System], case: Case, rounds: int, seconds: int) -> dict[str, list[float]]:
+    """Prints one row of the table, and returns each system's results by round."""
+    systems = [system for system in systems if case.at_leader or system.name != VALKEY]
+    results = alternate(systems, case, rounds, seconds)
+
     limit, other = case.target
     ratio = statistics.median(ours / theirs for ours, theirs in zip(results[PARTITIONED], results[other], strict=True))
     unit = "ms" if case.command == "MSET" else "µs"
@@ -280,7 +303,7 @@ def run(stack: contextlib.ExitStack, kvd: Path, tools: Path, parts: list[str], r
 
 
 def main() -> None:
-    parts = ["idle", *CASES, "expiry", "overload"]
+    parts = ["counts", "idle", *CASES, "expiry", "overload"]
     parser = argparse.ArgumentParser(description=__doc__, epilog=INSTALL, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd and kvcli")
     parser.add_argument("--peers", type=Path, default="target/peers", help="a directory whose */bin is searched, like PATH")
@@ -291,8 +314,15 @@ def main() -> None:
     options = parser.parse_args()
     valkey = newest("Valkey", [*options.peers.glob("*/bin"), *map(Path, os.get_exec_path())])
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with contextlib.ExitStack() as stack:
-        rows = run(stack, (options.bin_dir / "kvd").resolve(), valkey.path.parent, options.only, options.rounds, options.seconds)
+    kvd = (options.bin_dir / "kvd").resolve()
+
+    rows: dict[str, Any] = {}
+    if "counts" in options.only:
+        rows["counts"] = compare_counts(kvd, valkey.path.parent, options.rounds, options.seconds)
+    if options.only != ["counts"]:
+        with contextlib.ExitStack() as stack:
+            rows |= run(stack, kvd, valkey.path.parent, options.only, options.rounds, options.seconds)
+
     if options.output:
         processor = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[:1]
         options.output.write_text(json.dumps({"valkey": valkey.version, "processor": processor, "rows": rows}, indent=1) + "\n")

@@ -53,6 +53,11 @@ def newest(name: str, directories: Iterable[Path]) -> Program:
     return max(found, key=lambda program: [int(part) for part in program.version.split(".")])
 
 
+def processor() -> list[str]:
+    """Returns the processor's model name, if the kernel reports one."""
+    return re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[:1]
+
+
 def expect(what: str, found: object, expected: object) -> None:
     if found != expected:
         sys.exit(f"error: {what}: found {str(found)[:200]}, expected {str(expected)[:200]}")
@@ -107,6 +112,8 @@ class Server:
         """Starts the process, and waits until it has loaded the data directory."""
         log = self.directory / "output"
         environment = {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
+        if "LLVM_PROFILE_FILE" in os.environ:
+            environment["LLVM_PROFILE_FILE"] = os.environ["LLVM_PROFILE_FILE"]
         with log.open("w") as file:
             self.process = self.stack.enter_context(subprocess.Popen(self.command, stdout=file, stderr=file, env=environment))
         self.stack.callback(self.process.kill)
@@ -132,10 +139,14 @@ class Server:
         while re.search("(aof_rewrite|rdb_bgsave)_in_progress:1", self.ask("INFO", "persistence")):
             time.sleep(0.1)
 
+    def thread_cpu_seconds(self) -> float:
+        """Returns the CPU time of all threads (see clock_getcpuclockid(3))."""
+        return time.clock_gettime(~self.process.pid << 3 | 2)
+
     def cpu_seconds(self) -> float:
-        """Returns the CPU time of all threads (see clock_getcpuclockid(3)) and of the child processes that have exited."""
+        """Returns the CPU time of all threads and of the child processes that have exited."""
         children = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()[13:15]
-        return time.clock_gettime(~self.process.pid << 3 | 2) + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
+        return self.thread_cpu_seconds() + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
 
     def resident_bytes(self) -> int:
         return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
@@ -271,8 +282,7 @@ def main() -> None:
             cells = "".join(f" {statistics.median(runs):#.3g}".rstrip(".") + f" {unit} |" for runs in row.values())
             print(f"| {title} |{cells} {ratio:.2f} |", flush=True)
     if options.output:
-        processor = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[:1]
-        summary = {"versions": {program.name: program.version for program in programs}, "processor": processor, "rows": rows}
+        summary = {"versions": {program.name: program.version for program in programs}, "processor": processor(), "rows": rows}
         options.output.write_text(json.dumps(summary, indent=1) + "\n")
 
 

@@ -1,6 +1,6 @@
 # Benchmarks and size budgets.
 
-.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-listing bench-backups bench-mirror bench-collections budgets bench-eviction bench-cluster bench-partitions
+.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-commands bench-libraries check-bench-js bench-listing bench-backups bench-mirror bench-collections budgets bench-eviction bench-cluster bench-partitions
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine
@@ -31,6 +31,26 @@ bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's compari
 
 bench-quick: has-python3 $(if $(BIN_DIR),,build) ## Measure only pipelined GET and SET against Valkey and Redis; takes a minute and a quiet machine
 	$(compare-with-peers) --rounds 3 --only get-16 set-16
+
+LIBRARIES := $(abspath $(TARGET_DIR)/test-libraries)
+
+bench-libraries: has-python3 ## Install BullMQ for bench-commands, in the version that test-libraries uses
+	PYTHONPATH=crates/kvd/tests/clients/libraries python3 -B -c 'import install, pathlib; install.node(pathlib.Path("$(LIBRARIES)"))'
+
+# Only a complete run replaces the published raw data.
+bench-commands: bench-libraries $(if $(BIN_DIR),,build) ## Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 3 minutes for each of ROUNDS=3, and a quiet machine
+	python3 -B bench/commands.py $(bin-dir-option) $(peers-option) --libraries $(LIBRARIES) --work $(TARGET_DIR)/bench-commands \
+		$(addprefix --rounds=,$(ROUNDS)) $(if $(ONLY),--only $(subst $(comma), ,$(ONLY)),--output docs/bench/commands.json)
+
+# tsc finds BullMQ's types only for a file that is next to the installed packages.
+check-bench-js: bench-libraries console/node_modules/.package-lock.json ## Check the BullMQ mix with eslint and tsc; installs them
+	console/node_modules/.bin/eslint --config console/eslint.config.js bench/workloads/bullmq.mjs
+	cp bench/workloads/bullmq.mjs $(LIBRARIES)/node/bench_bullmq.mjs
+	cd console && node_modules/.bin/tsc --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module preserve \
+		--types node $(LIBRARIES)/node/bench_bullmq.mjs
+
+# The console's tests run all checks of JavaScript.
+test-console: check-bench-js
 
 bench-listing: has-python3 $(if $(BIN_DIR),,build) ## Measure listings among 1 and 10 million keys; takes 5 minutes, 8 GiB and a quiet machine
 	python3 -B bench/listing.py $(bin-dir-option) $(peers-option)

@@ -4,7 +4,7 @@
 
 # The Python files that have type annotations. Add every new file here.
 TYPED_PYTHON := bench/aims.py bench/aims_report.py bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py \
-	dist/monitoring/test.py $(wildcard dist/tests/*.py) \
+	bench/commands.py bench/workloads dist/monitoring/test.py $(wildcard dist/tests/*.py) \
 	$(wildcard $(addprefix crates/kvd/tests/clients/libraries/,install.py sidekiq_scenarios.py workers*.py)) tools/soak
 LINTERS := $(TARGET_DIR)/python-linters
 SOAK_VENV := $(TARGET_DIR)/soak/venv
@@ -43,11 +43,12 @@ $(VALKEY)/bin/valkey-server:
 	@command -v micromamba >/dev/null || { echo "micromamba is missing: install it, or set VALKEY_SERVER to the path of Valkey 9.1"; exit 1; }
 	micromamba create --quiet --yes --prefix $(VALKEY) --channel conda-forge 'valkey-server=9.1.0'
 
-test-commands: $(REDIS_SERVER) $(VALKEY_SERVER) ## Compare random commands with Redis 7.4 (more with SEEDS=0..100), and COMMAND with Valkey; installs them
+test-commands: has-python3 $(REDIS_SERVER) $(VALKEY_SERVER) ## Compare random commands with Redis 7.4 (more with SEEDS=0..100), and COMMAND with Valkey, and check the cases of bench-commands; installs the servers
 	$(CARGO) build --locked --bins --tests
 	REDIS_SERVER=$(abspath $(REDIS_SERVER)) KVD=$(abspath $(TARGET_DIR)/debug/kvd) \
 		$(CARGO) test --locked --test operations -- --ignored against_redis
 	VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) $(CARGO) test --locked --test server -- --ignored agree_with_valkey
+	python3 -B bench/commands.py --check --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/bench-commands
 
 SEAWEEDFS := $(abspath $(TARGET_DIR)/peers/seaweedfs)
 WEED ?= $(SEAWEEDFS)/bin/weed

@@ -1,0 +1,1 @@
+"""The cases, application mixes and load generators of commands.py."""

@@ -1,0 +1,146 @@
+"""Measures a mix in two phases: its cost with all connections busy, and then its latency at a fixed rate."""
+
+import collections
+import json
+import select
+import statistics
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from .mixes import Mix, Operation
+from .resp import TIMEOUT_SECONDS, BenchmarkError, Connection
+from .subject import MAINTENANCE_SECONDS, Sample, Subject
+
+# The rates of the latency phase, per second.
+OPERATION_RATE = 5_000
+JOB_RATE = 250
+# The cost phase has this many operations for each operation of the latency phase.
+COST_FACTOR = 3
+
+
+def receive(connection: Connection, operation: Operation) -> Operation | None:
+    """Reads the replies of an operation, and returns the operation that must follow, if any."""
+    if not operation.on_miss:
+        connection.skip(operation.replies)
+    elif connection.read() is None:
+        return Operation(operation.on_miss, 1)
+    return None
+
+
+def saturate(subject: Subject, operations: list[Operation]) -> None:
+    """Sends an operation on each connection and then reads all replies, repeatedly."""
+    queue = collections.deque(operations)
+    while queue:
+        wave = [(connection, queue.popleft()) for connection in subject.connections[: len(queue)]]
+        for connection, operation in wave:
+            connection.send(operation.requests)
+
+        for connection, operation in reversed(wave):
+            if following := receive(connection, operation):
+                queue.appendleft(following)
+
+
+def pace(subject: Subject, operations: list[Operation]) -> list[float]:
+    """Sends operations in an open loop, and returns their latencies in microseconds.
+
+    A latency starts at the operation's scheduled time, so it includes any wait for a free connection. The loop spins, because
+    waking from a sleep takes longer than a request.
+    """
+    idle = collections.deque(subject.connections)
+    in_flight: dict[int, tuple[Connection, Operation, float]] = {}
+    latencies_us: list[float] = []
+    sent = 0
+
+    with select.epoll() as poller:
+        for connection in idle:
+            poller.register(connection.socket, select.EPOLLIN)
+        started = time.perf_counter()
+
+        while len(latencies_us) < len(operations):
+            due = started + sent / OPERATION_RATE
+            delay = time.perf_counter() - due
+            if delay > TIMEOUT_SECONDS:
+                raise BenchmarkError(f"expected {OPERATION_RATE} operations per second, found a delay of {delay:.0f} seconds")
+            if delay >= 0 and idle and sent < len(operations):
+                connection = idle.popleft()
+                connection.send(operations[sent].requests)
+                in_flight[connection.socket.fileno()] = (connection, operations[sent], due)
+                sent += 1
+
+            for descriptor, _ in poller.poll(0):
+                if descriptor not in in_flight:
+                    raise BenchmarkError("expected an idle connection, found it closed or readable")
+                connection, operation, scheduled = in_flight.pop(descriptor)
+                if following := receive(connection, operation):
+                    connection.send(following.requests)
+                    in_flight[descriptor] = (connection, following, scheduled)
+                else:
+                    latencies_us.append((time.perf_counter() - scheduled) * 1e6)
+                    idle.append(connection)
+    return latencies_us
+
+
+def measure(subject: Subject, count: int, cost_phase: Callable[[], object], latency_phase: Callable[[], list[float]]) -> Sample:
+    """Runs both phases. `count` is the number of operations in the cost phase."""
+    # A snapshot that the setup has made due must start before the measurement.
+    time.sleep(2 * MAINTENANCE_SECONDS)
+    subject.settle()
+    subject.start_writeback()
+    cpu_before = subject.cpu_seconds()
+    bytes_before = subject.written_bytes()
+
+    cost_phase()
+    subject.settle()
+    writeback_seconds = subject.start_writeback()
+    cpu_seconds = subject.cpu_seconds() - cpu_before + writeback_seconds
+    disk_bytes = subject.written_bytes() - bytes_before
+
+    permilles = statistics.quantiles(latency_phase(), n=1_000, method="inclusive")
+    return Sample(cpu_seconds * 1e6 / count, disk_bytes / count, p99_us=permilles[989], p999_us=permilles[998])
+
+
+def operation_count(seconds: float) -> int:
+    """Returns the number of operations in both phases, if the latency phase lasts `seconds`."""
+    return int(OPERATION_RATE * seconds) * (COST_FACTOR + 1)
+
+
+def run_mix(subject: Subject, mix: Mix) -> Sample:
+    count = len(mix.operations) * COST_FACTOR // (COST_FACTOR + 1)
+    subject.load(mix.setup)
+
+    sample = measure(
+        subject, count, lambda: saturate(subject, mix.operations[:count]), lambda: pace(subject, mix.operations[count:])
+    )
+
+    if mix.evicts and not subject.info("stats")["evicted_keys"]:
+        raise BenchmarkError("expected evictions, found none")
+    return sample
+
+
+def run_bullmq(subject: Subject, libraries: Path, seconds: float) -> Sample:
+    if not (libraries / "node/node_modules/bullmq").is_dir():
+        raise BenchmarkError(f"expected BullMQ in {libraries}; install it with: make bench-libraries")
+
+    # Node.js resolves the imports of an evaluated module from the working directory.
+    source = Path(__file__).with_name("bullmq.mjs").read_text()
+    command = ["node", "--input-type=module", "--eval", source, str(subject.port)]
+    pipe = subprocess.PIPE
+    client = subject.stack.enter_context(subprocess.Popen(command, cwd=libraries / "node", stdin=pipe, stdout=pipe, text=True))
+    subject.stack.callback(client.kill)
+
+    def run_jobs(count: int, rate: int | None = None) -> list[float]:
+        assert client.stdout is not None
+        print(json.dumps({"count": count, "rate": rate}), file=client.stdin, flush=True)
+
+        is_ready = select.select([client.stdout], [], [], TIMEOUT_SECONDS + count / JOB_RATE)[0]
+        line = client.stdout.readline() if is_ready else ""
+        if not line:
+            raise BenchmarkError(f"expected {count} completed jobs, but the BullMQ client has failed or timed out")
+        return list(json.loads(line))
+
+    # The first jobs load the scripts, and warm up the JIT compiler of Node.js.
+    run_jobs(200)
+    jobs = int(JOB_RATE * seconds)
+    return measure(subject, jobs * COST_FACTOR, lambda: run_jobs(jobs * COST_FACTOR), lambda: run_jobs(jobs, JOB_RATE))
