@@ -147,6 +147,10 @@ pub(crate) fn commit_together(
     commands: &[Command<'_>],
     answer: &mut impl FnMut(Result<Reply, Error>, Position),
 ) -> usize {
+    if !matches!(commands, [Command::Operation(first), Command::Operation(second), ..] if first.keys == second.keys) {
+        return 0;
+    }
+
     let operations = || commands.iter().map_while(|command| single_write(store, command));
     let Some(first) = operations().next() else { return 0 };
     // With history, each write must be a version of its own.

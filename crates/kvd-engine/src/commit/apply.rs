@@ -92,20 +92,25 @@ impl Engine {
 }
 
 fn apply(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
-    let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
     let demand = demand(effects);
     store.heap.throttle(demand.memory_bytes, &mut worker.throttle_debt);
 
     let mut has_diverged = false;
-    let outcome = protocol::commit_many(store, worker, &keys, &demand, &mut |current: &[Current<'_>], _, _: &_| {
-        let mutation = |(effect, current): (_, &Current<'_>)| {
-            let is_by_clock = matches!(effect, &Effect::Patch { .. }) && failpoint!(BaseJudgedByOwnClock);
-            mutation(store, effect, if is_by_clock { current.alive } else { current.newest })
-        };
-        let mutations: Option<Vec<_>> = effects.iter().zip(current).map(mutation).collect();
-        has_diverged = mutations.is_none();
-        Ok(mutations.into_iter().flatten().enumerate().collect())
-    });
+    let outcome = if let [effect] = effects {
+        protocol::commit_one(store, worker, key(effect), &demand, &mut |current: &Current<'_>, _, _: &_| {
+            let mutation = mutation(store, effect, base_of(effect, current));
+            has_diverged = mutation.is_none();
+            Ok(mutation)
+        })
+    } else {
+        let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
+        protocol::commit_many(store, worker, &keys, &demand, &mut |current: &[Current<'_>], _, _: &_| {
+            let mutation = |(effect, current): (_, &Current<'_>)| mutation(store, effect, base_of(effect, current));
+            let mutations: Option<Vec<_>> = effects.iter().zip(current).map(mutation).collect();
+            has_diverged = mutations.is_none();
+            Ok(mutations.into_iter().flatten().enumerate().collect())
+        })
+    };
 
     match outcome {
         Ok(_) if has_diverged => Err(NotApplied::Diverged),
@@ -113,6 +118,12 @@ fn apply(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Re
         Ok(Outcome::NeedsCapacity(_)) => unreachable!("a replicated commit reserves its exact size"),
         Err(error) => Err(NotApplied::Refused(error)),
     }
+}
+
+/// Returns the version that a replicated effect changes, even if it has expired by this store's clock.
+fn base_of<'g>(effect: &Effect<'_>, current: &Current<'g>) -> Option<Version<'g>> {
+    let is_by_clock = matches!(effect, Effect::Patch { .. }) && failpoint!(BaseJudgedByOwnClock);
+    if is_by_clock { current.alive } else { current.newest }
 }
 
 pub(crate) fn demand(effects: &[Effect<'_>]) -> CapacityDemand {

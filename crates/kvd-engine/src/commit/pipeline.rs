@@ -249,7 +249,7 @@ fn stage(lane: &mut LaneWriter, key: &Key<'_>, mutation: &Mutation<'_>, moment: 
             let expires_at_ms = expiry.map(|expiry| moment.now.wall_ms_at(expiry));
             lane.staging.push_put(key, value, content_type.as_deref(), expires_at_ms);
         }
-        Mutation::Patch(_) => unreachable!("a pass commits no operation"),
+        Mutation::Patch(_) | Mutation::Delta(_) => unreachable!("a pass commits only whole strings"),
         Mutation::Delete(reason) => lane.staging.push(None, &[Effect::Delete { key: key.borrow(), reason: *reason }]),
     }
 }

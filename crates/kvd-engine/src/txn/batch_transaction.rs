@@ -18,7 +18,7 @@ use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, paged, read};
 use crate::commit::mutation::CapacityDemand;
-use crate::commit::protocol::{self, Mutations};
+use crate::commit::protocol::{self, CommitAbort, Mutations};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{EngineState, Worker};
@@ -106,7 +106,7 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
 
     let mut outcome = None;
     let mut allowance = worker.allowance;
-    let committed = admit::many(store, worker, &named.keys, demand, |current, moment, demand| {
+    let mut decide = |current: &[Current<'_>], moment: Moment, demand: &CapacityDemand| -> Result<_, CommitAbort> {
         let failed_checks = unlocked_failures.clone().unwrap_or_else(|| named.failures(checks, current, store));
         let writes = vec![None; current.len()];
         let mut keys =
@@ -121,7 +121,16 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
 
         outcome = Some(Outcome { failed_checks, replies, tally: keys.tally });
         Ok(mutations)
-    })?;
+    };
+    let committed = match named.keys[..] {
+        [key] => admit::one(store, worker, key, demand, |current, moment, demand| {
+            let mut mutations = decide(slice::from_ref(current), moment, demand)?;
+            Ok(mutations.pop().map(|(_, mutation)| mutation))
+        })?,
+        _ => {
+            admit::many(store, worker, &named.keys, demand, |current, moment, demand| decide(current, moment, demand))?
+        }
+    };
     worker.allowance = allowance;
 
     let mut outcome = outcome.expect("a successful commit has run the transaction");

@@ -13,6 +13,9 @@ use crate::{Entry, Error, Ttl, ValueRef};
 /// The number of bytes whose reading costs as much as visiting a member.
 const BYTES_PER_MEMBER: usize = 256;
 
+/// The number of keys up to which comparing all of them finds repeated keys faster than a map does.
+const COMPARED_KEYS_MAX: usize = 8;
+
 /// Reads a key that the operation does not name, in the database of its first key.
 pub type Lookup<'e> = dyn FnMut(&[u8]) -> Result<Option<Entry>, Error> + 'e;
 
@@ -85,7 +88,11 @@ impl<'v> Operands<'v> {
     ) -> Operands<'v> {
         let mut firsts = BTreeMap::new();
         let slot = |at: usize| {
-            let first = if keys.len() == 1 { 0 } else { *firsts.entry(&keys[at].key).or_insert(at) };
+            let first = if keys.len() <= COMPARED_KEYS_MAX {
+                keys[..at].iter().position(|earlier| earlier.key == keys[at].key).unwrap_or(at)
+            } else {
+                *firsts.entry(&keys[at].key).or_insert(at)
+            };
             Slot { first, value: value_of(at), change: Change::None }
         };
         let slots = (0..keys.len()).map(slot).collect();
@@ -217,16 +224,6 @@ impl<'v> Operands<'v> {
         *change = Change::Created(Draft::new(kind, self.account));
         let Change::Created(draft) = change else { unreachable!("the draft was just stored") };
         draft
-    }
-
-    /// Returns a copy of the key's string, or `None` if the key is missing. Fails if the key has another type.
-    pub fn string(&self, at: usize) -> Result<Option<Vec<u8>>, Error> {
-        let slot = self.slot(at);
-        match (&slot.change, slot.value) {
-            (Change::String(bytes), _) => Ok(Some(bytes.to_vec())),
-            (Change::None, Some(value)) if value.string_len().is_some() => Ok(value.string().map(Into::into)),
-            _ => self.get(at, Kind::PagedString).map(|_| None),
-        }
     }
 
     pub fn set_string(&mut self, at: usize, value: Bytes) {

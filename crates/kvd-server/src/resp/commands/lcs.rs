@@ -1,4 +1,4 @@
-//! LCS, which only needs the values of its keys, so that any cluster member can serve it. It runs on a blocking thread.
+//! LCS, which only needs the values of its keys, so that any cluster member can serve it.
 
 use std::sync::Arc;
 
@@ -11,6 +11,9 @@ use kvd_types::{Command, Key, Reply};
 
 use crate::resp::chunk;
 use crate::resp::session::Session;
+
+/// A comparison up to this [size](lcs::table_bytes) takes less than a millisecond. A larger one runs on a blocking thread.
+const BRIEF_TABLE_BYTES_MAX: usize = 1 << 20;
 
 /// Executes a read, and begins its response. Writes an error and returns `None` if the read fails.
 async fn read(session: &mut Session<'_>, command: Command<'_>) -> Option<Reply> {
@@ -39,6 +42,10 @@ pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], optio
     else {
         return session.output.error("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");
     };
+    if bytes <= BRIEF_TABLE_BYTES_MAX {
+        return options.write_reply(&mut session.output, &lcs::compare(&first, &second));
+    }
+
     let permits = Arc::clone(&session.service.shared.comparisons).acquire_many_owned(bytes as u32).await;
     let counted = Counted::new(&session.server.buffers, bytes);
 
