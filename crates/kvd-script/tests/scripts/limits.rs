@@ -53,6 +53,7 @@ fn scripts_cannot_catch_termination() {
 }
 
 /// The stop flag is set just before each call. The flag is read together with the clock, so no timing is needed.
+/// `redis.log` restarts the count of steps, and a new state has no garbage that adds to it.
 #[test]
 fn long_calls_are_interrupted() {
     let powers: String = (0..29).map(|power| format!("[{}] = '',", 1 << power)).collect();
@@ -61,7 +62,7 @@ fn long_calls_are_interrupted() {
          for i = 1, 15 do local t = {{}} for j = 1, 16 do t[j] = shared end shared = t end
          for i = 1, 100 do many[i] = digits end
          local a, list = ('a'):rep(60), '[' .. ('1,'):rep(1000) .. '1]'
-         local function stop(f, ...) redis.call('ping') redis.acl_check_cmd('stop') return f(...) end"
+         local function stop(f, ...) redis.log(0, '') redis.acl_check_cmd('stop') return f(...) end"
     );
 
     let mut harness = Harness::new(SMALL);
@@ -89,11 +90,11 @@ fn long_calls_are_interrupted() {
         "struct.size, ('b'):rep(1000)",
         "assert, shared",
     ] {
-        assert_eq!(harness.show(&format!("{data} return stop({call})")), "Stopped", "{call}");
+        assert_eq!(Harness::new(SMALL).show(&format!("{data} return stop({call})")), "Stopped", "{call}");
     }
 
     assert_eq!(
-        harness.show(&format!("{data} return stop(string.rep, '', 2^50)")),
+        Harness::new(SMALL).show(&format!("{data} return stop(string.rep, '', 2^50)")),
         "$0",
         "a short call finishes without \
          interruption"
