@@ -233,7 +233,7 @@ impl Runner {
     fn interpreter(&mut self) -> &mut Interpreter {
         self.interpreter.get_or_insert_with(|| {
             let bytes_max = match self.context.borrow().limit.scope() {
-                Scope::Brief => BRIEF_MEMORY_BYTES.min(self.shared.server.config.script.memory_max),
+                Scope::Brief => BRIEF_MEMORY_BYTES,
                 Scope::Long => self.shared.server.config.script.memory_max,
             };
             Interpreter::new(self.context.clone(), bytes_max)
