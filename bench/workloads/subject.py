@@ -41,6 +41,7 @@ class Subject(Server):
             stack.callback(self.stop)
         self.control = self.connect(stack)
         self.connections = [self.connect(stack) for _ in range(CONNECTIONS)]
+        self.warm_up()
 
         if program.name != "kvd" and not takes_snapshots:
             self.call("CONFIG", "SET", "save", "", "auto-aof-rewrite-percentage", 0)
@@ -56,6 +57,13 @@ class Subject(Server):
         connection.send(encode("PING"))
         connection.read()
         return connection
+
+    def warm_up(self) -> None:
+        """Makes the server allocate the buffers of all connections, so that the first case does not pay for their page faults."""
+        for connection in self.connections:
+            connection.send(encode("ECHO", "e" * 1_000) * 16)
+        for connection in self.connections:
+            connection.skip(16)
 
     def call(self, *words: object) -> Any:
         self.control.send(encode(*words))
