@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kvd_journal::{Entry, Error, Group, Load, ReplayProgress, Snapshot};
-use kvd_types::{ContentType, Effect, Epoch, Revision};
+use kvd_types::{ContentType, Effect, Epoch, Revision, delta};
 
 /// The current entry of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,17 @@ impl Replica {
                         apply(&mut self.state, revision, effect);
                     }
                 }
-                Effect::Patch { .. } | Effect::Delta { .. } => unreachable!("these tests write only whole strings"),
+                // In a snapshot's tail, the key can already be newer or deleted.
+                Effect::Delta { key, base, edits, expires_at_ms } => {
+                    if let Some(version) =
+                        self.state.get_mut(key.as_bytes()).filter(|version| version.revision == *base)
+                    {
+                        version.value = delta::apply(&version.value, edits).expect("the edits fit their base");
+                        version.expires_at_ms = *expires_at_ms;
+                        version.revision = revision;
+                    }
+                }
+                Effect::Patch { .. } => unreachable!("these tests use only strings"),
             }
         }
     }
