@@ -221,9 +221,14 @@ impl Limits {
         let collected = self.collector.call::<()>(());
         // A full collection re-enables the automatic collector.
         lua.gc_stop();
-        if matches!(collected, Err(Error::StackError)) {
-            // The Lua stack frame is full of arguments or results, so postpone garbage collection until the instruction
-            // hook next runs.
+        let is_stack_full = match &collected {
+            Err(Error::StackError) => true,
+            Err(Error::RuntimeError(message)) => message.contains("C stack overflow"),
+            _ => false,
+        };
+        if is_stack_full {
+            // The Lua stack frame is full of arguments or results, or calls cannot nest deeper. Postpone garbage collection
+            // until the instruction hook next runs.
             self.collect_at_bytes.set(due_at_bytes);
             return self.check();
         }
