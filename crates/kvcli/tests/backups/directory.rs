@@ -6,7 +6,7 @@ use std::path::Path;
 
 use kvd_testkit::{Nodes, Server};
 
-use super::{Operator, add_every_type};
+use super::{Operator, add_every_type, run_all};
 
 #[test]
 fn backup_moves_every_type_between_all_modes() {
@@ -168,6 +168,10 @@ fn backup_in_format_1_can_be_restored() {
     assert!(fs::read_to_string(operator.path("tokens.toml")).unwrap().contains("[token.ops]"));
 
     add_every_type(&expected);
+    // The fixture's HyperLogLogs have no cached count, which PFADD stores when it changes them.
+    for server in [&restored, &expected] {
+        run_all(server, &["PFADD visitors d", "SELECT 15", "PFADD visitors d"]);
+    }
     assert_eq!(operator.contents(&restored.url()), operator.contents(&expected.url()));
 }
 
