@@ -215,7 +215,7 @@ impl Cluster {
     }
 
     /// Whether the newest membership is a joint configuration.
-    pub(crate) fn is_joint(&self) -> bool {
+    pub fn is_joint(&self) -> bool {
         self.raft.server_metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 

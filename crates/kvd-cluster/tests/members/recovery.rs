@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_cluster::{Halt, MemberInfo};
+use kvd_cluster::{Cluster, Halt, MemberInfo};
 use kvd_engine::{Engine, Member};
 use kvd_journal::Disk;
 use kvd_testkit::disk::{Call, SimDisk};
@@ -187,9 +187,9 @@ async fn three_connected_members_of_five_elect_a_leader_although_one_still_hears
     group.put("afterwards", "1").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_leader_completes_an_interrupted_membership_change() {
-    let _alone = INJECTION_LOCK.read().await;
+/// Stops the leader of four members while it removes itself. Returns the group, and the only member with the joint configuration.
+/// Returns `None` if the leader has lost its lease before it could start the change, as it can on a busy machine.
+async fn interrupt_removal() -> Option<(Group, Arc<Cluster>)> {
     let mut group = group_of(4).await;
     let (leader, followers) = group.roles().await;
 
@@ -200,15 +200,19 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
     }
     let cluster = group.running[&leader].cluster.clone();
     let keeper = group.running[&followers[2]].cluster.clone();
-    let removed = cluster.id();
-    let calls = group.disks[&followers[2]].calls();
-    let removal = tokio::spawn(async move { cluster.remove(removed).await });
-    let has_joint_config =
-        async || (group.disks[&followers[2]].calls() > calls + 1 || removal.is_finished()).then_some(());
-    until("the joint configuration", has_joint_config).await;
+    let removal = tokio::spawn(async move { cluster.remove(cluster.id()).await });
+    until("the joint configuration", async || (keeper.is_joint() || removal.is_finished()).then_some(())).await;
 
+    let has_started = keeper.is_joint();
     removal.abort();
     group.stop(leader).await;
+    has_started.then_some((group, keeper))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_completes_an_interrupted_membership_change() {
+    let _alone = INJECTION_LOCK.read().await;
+    let (mut group, keeper) = until("an interrupted removal", interrupt_removal).await;
 
     group.put("afterwards", "1").await;
     until("three members", async || (keeper.members().len() == 3).then_some(())).await;
