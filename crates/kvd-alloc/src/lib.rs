@@ -14,8 +14,9 @@ use tikv_jemalloc_sys::{MALLOCX_ALIGN, MALLOCX_ZERO, malloc, mallocx, rallocx, s
 pub use control::{Relocator, Usage, flush_thread_cache, release_all_unused, release_long_unused};
 pub use recent::Reuse;
 
-/// The alignment in bytes that jemalloc guarantees for blocks of any size.
+/// The alignment in bytes that jemalloc guarantees for blocks of any size, and for those of at least `QUANTUM` bytes.
 const ALWAYS_ALIGNED: usize = 8;
+const QUANTUM: usize = 16;
 
 /// jemalloc's options, as a C string. Each arena and each thread's cache holds unused memory, so there is one arena per core
 /// instead of four, and the caches are smaller but are trimmed less often.
@@ -27,9 +28,15 @@ static OPTIONS: &u8 = &b"narenas_ratio:1,tcache_max:4096,tcache_nslots_small_max
 
 pub struct Jemalloc;
 
+/// Returns whether every block of this size has the layout's alignment. Lua asks for an alignment of 16 bytes.
+#[inline(always)]
+fn is_aligned_by_size(layout: Layout) -> bool {
+    layout.align() <= ALWAYS_ALIGNED || layout.align() == QUANTUM && layout.size() >= QUANTUM
+}
+
 #[inline(always)]
 fn flags(layout: Layout) -> c_int {
-    if layout.align() <= ALWAYS_ALIGNED { 0 } else { MALLOCX_ALIGN(layout.align()) }
+    if is_aligned_by_size(layout) { 0 } else { MALLOCX_ALIGN(layout.align()) }
 }
 
 // SAFETY: jemalloc meets the `GlobalAlloc` contract. Blocks are disjoint, aligned and at least as large as requested, and a

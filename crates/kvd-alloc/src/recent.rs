@@ -10,7 +10,7 @@ use std::ptr;
 
 use tikv_jemalloc_sys::sdallocx;
 
-use crate::ALWAYS_ALIGNED;
+use crate::is_aligned_by_size;
 
 /// The size of the largest block that is cached, in bytes.
 pub(crate) const BLOCK_BYTES_MAX: usize = 1 << 10;
@@ -82,7 +82,7 @@ fn release(is_on: bool) {
 /// Returns the block size in words, or `None` if blocks with this layout are not cached.
 #[inline(always)]
 fn words(layout: Layout) -> Option<usize> {
-    (layout.size() <= BLOCK_BYTES_MAX && layout.align() <= ALWAYS_ALIGNED).then(|| layout.size().div_ceil(WORD))
+    (layout.size() <= BLOCK_BYTES_MAX && is_aligned_by_size(layout)).then(|| layout.size().div_ceil(WORD))
 }
 
 /// Takes a block for this layout from the cache.
@@ -148,14 +148,17 @@ mod tests {
     struct Block(*mut u8, Layout);
 
     impl Block {
+        fn aligned(bytes: usize, align: usize) -> Block {
+            let layout = Layout::from_size_align(bytes, align).unwrap();
+            // SAFETY: no test allocates 0 bytes.
+            Block(unsafe { Jemalloc.alloc(layout) }, layout)
+        }
+
         fn new(bytes: usize, byte: u8) -> Block {
-            let layout = Layout::from_size_align(bytes, 1).unwrap();
-            // SAFETY: no test allocates 0 bytes, and the write stays within the block.
-            unsafe {
-                let block = Jemalloc.alloc(layout);
-                block.write_bytes(byte, bytes);
-                Block(block, layout)
-            }
+            let block = Block::aligned(bytes, 1);
+            // SAFETY: the write stays within the block.
+            unsafe { block.0.write_bytes(byte, bytes) };
+            block
         }
 
         fn is_all(&self, byte: u8) -> bool {
@@ -166,7 +169,7 @@ mod tests {
 
     impl Drop for Block {
         fn drop(&mut self) {
-            // SAFETY: allocated in `new`, with this layout.
+            // SAFETY: allocated in `aligned`, with this layout.
             unsafe { Jemalloc.dealloc(self.0, self.1) }
         }
     }
@@ -194,6 +197,17 @@ mod tests {
         drop(reuse);
         drop(Block::new(90, 4));
         assert_eq!(take(Layout::new::<[u8; 90]>()), None);
+    }
+
+    #[test]
+    fn blocks_have_the_requested_alignment() {
+        let _reuse = Reuse::begin();
+        for bytes in 1..=BLOCK_BYTES_MAX + WORD {
+            for align in [1, 16, 32] {
+                let blocks: Vec<_> = (0..8).map(|_| Block::aligned(bytes, align)).collect();
+                assert!(blocks.iter().all(|block| block.0.addr().is_multiple_of(align)), "{bytes} bytes, {align}");
+            }
+        }
     }
 
     #[test]
