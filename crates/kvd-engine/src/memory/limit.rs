@@ -252,8 +252,10 @@ fn flush(store: &EngineState) -> Result<bool, Error> {
 
 /// Drops some of the watch backlog, cached listings or the history of deleted keys. Returns whether there was any.
 pub(super) fn drop_caches(store: &EngineState, worker: &mut Worker) -> bool {
+    // The results of deltas often count for more memory than they use, so they must not displace any history.
     store.changes.shrink()
         || store.list_cache.forget()
+        || store.recent_strings.plain_bytes() > 0 && store.recent_strings.shrink(&store.changes)
         || version_gc::forget_some(store, worker)
         || store.recent_strings.shrink(&store.changes)
 }

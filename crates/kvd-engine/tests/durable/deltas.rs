@@ -79,6 +79,21 @@ fn results_displace_no_keys() {
 }
 
 #[test]
+fn results_displace_no_history() {
+    let mut store = Store::open(Config { memory_bytes_max: LIMIT, history: 1, ..Config::default() });
+    store.set(1, 300);
+    store.engine.execute(&mut store.worker, &Command::Delete(Delete::new(key(1)))).unwrap();
+
+    store.set(2, 20_000);
+    for _ in 0..200 {
+        store.expire(2);
+    }
+
+    let history = store.engine.execute(&mut store.worker, &Command::History { key: key(1) });
+    assert!(matches!(&history, Ok(Reply::History { versions, .. }) if versions.len() == 2), "{history:?}");
+}
+
+#[test]
 fn strings_are_journaled_whole_while_deltas_would_outrun_a_watch() {
     let mut store = Store::open(Config { watch_bytes: 100_000, ..Config::default() });
     let _watch = store.engine.watch(None).unwrap();
