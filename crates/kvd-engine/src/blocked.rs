@@ -67,8 +67,8 @@ impl BlockedClients {
         self.counts[kind as usize].load(Ordering::Relaxed) > 0
     }
 
-    /// Returns the wake-ups for a write whose key is locked. `written` is the key's new collection, `edits` are given if they
-    /// have changed an existing collection, and `was_stream` says whether the key held a stream.
+    /// Returns the wake-ups for a write whose key is locked. `written` is the key's new collection, and `was_stream` says whether
+    /// the key held a stream. Without the `edits` of an existing stream, all its queues are woken.
     #[inline]
     pub(crate) fn wakeups(&self, written: Option<&Collection>, edits: Option<&[u8]>, was_stream: bool) -> Vec<Wakeup> {
         let mut wakeups = Vec::new();

@@ -61,9 +61,8 @@ impl Queues {
         match wakeup {
             Wakeup::Kind(kind) => self.wake_queues(key, *kind, ..),
             Wakeup::Group(name) => {
-                // A node of an older version queues its consumers without their group.
-                let groups = [Some(name.clone()), None];
-                groups.iter().flat_map(|group| self.wake_queues(key, Kind::Stream, group..=group)).collect()
+                let group = Some(name.clone());
+                self.wake_queues(key, Kind::Stream, &group..=&group)
             }
         }
     }

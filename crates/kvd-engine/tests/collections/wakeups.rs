@@ -30,11 +30,16 @@ fn a_write_to_a_stream_wakes_only_clients_that_it_can_serve() {
         ("xreadgroup group g new streams s >", &[]),
         ("xclaim s g other 0 1", &[]),
         ("xack s g 1", &[]),
-        ("xgroup setid s g 0", &[0, 3, 4]),
+        ("xgroup setid s g 0", &[0]),
         ("xtrim s maxlen 0", &[]),
-        ("xgroup destroy s h", &[2, 3, 4]),
+        ("xgroup destroy s h", &[2]),
     ] {
         client.run(line);
         assert_eq!(take_woken(), woken, "{line}");
     }
+
+    // During a rolling upgrade, a client without a group can be a consumer on an older node.
+    client.engine.allow_deltas(false);
+    client.run("xgroup destroy s g");
+    assert_eq!(take_woken(), [0, 2, 3, 4]);
 }
