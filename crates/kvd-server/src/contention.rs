@@ -1,7 +1,7 @@
 //! Gives priority to a job that conflicts repeatedly. The job takes the lanes of its keys, which are striped locks, and new jobs
 //! and writes of those keys wait. Lanes only prevent starvation: correctness does not depend on them, and reads ignore them.
 //!
-//! A long command on collections also takes lanes, but writes of strings wait for it only while some job has priority.
+//! A long command on collections also takes lanes. Writes that apply only to strings wait for it only while some job has priority.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -11,15 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd_store::Access;
-use kvd_types::{Command, Database, Key};
+use kvd_types::{Command, Database, Key, Modify, Rule};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{timeout, timeout_at};
 
 /// The number of lock stripes, large enough that a job with a hundred keys rarely delays a write to another key.
 const LANES: usize = 8_192;
-
-/// A job with more keys takes only the lanes of those that have conflicted, or it would delay most writes of the server.
-pub(crate) const KEYS_WITH_LANES_MAX: usize = 128;
 
 /// A lease lasts twice as long as the job's previous run, plus this margin.
 const LEASE_SLACK: Duration = Duration::from_millis(10);
@@ -137,6 +134,10 @@ impl ContentionQueue {
                     self.each_yielding_key(&transaction.commands, visit);
                     self.each_yielding_key(transaction.otherwise.as_deref().unwrap_or_default(), visit);
                 }
+                Command::Delete(_)
+                | Command::MultiDelete { .. }
+                | Command::Transfer(_)
+                | Command::Modify(Modify { rule: Rule::Expire { .. }, .. }) => command.each_key(visit),
                 _ if self.jobs.any() && Access::Commands(slice::from_ref(command)).writes() => command.each_key(visit),
                 _ => {}
             }

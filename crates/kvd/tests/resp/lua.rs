@@ -42,12 +42,14 @@ fn short_and_long_scripts_on_the_same_keys_are_atomic() {
     assert_eq!(reader.run_line("MGET a b"), r#"["-910", "910"]"#);
 }
 
-/// Runs a slow script that reads the keys `k1` to `k20` without declaring them, and calls `write` until the script has finished.
-fn finish_slow_script(server: &Server, mut write: impl FnMut()) {
-    const SLOW: &str = "for i = 1, 20 do redis.call('exists', 'k' .. i) end \
-        local start = os.clock() while os.clock() < start + 0.2 do end return redis.call('set', 'finished', 1)";
+/// Runs a slow script that reads the keys `k1`, `k2` and so on without declaring them, and calls `write` until it has finished.
+fn finish_slow_script(server: &Server, keys: usize, mut write: impl FnMut()) {
+    let slow = format!(
+        "for i = 1, {keys} do redis.call('exists', 'k' .. i) end \
+         local start = os.clock() while os.clock() < start + 0.2 do end return redis.call('set', 'finished', 1)"
+    );
     let mut client = connect(server);
-    let script = thread::spawn(move || eval(&mut client, SLOW));
+    let script = thread::spawn(move || eval(&mut client, &slow));
 
     while !script.is_finished() {
         write();
@@ -60,18 +62,20 @@ fn slow_script_finishes_while_plain_writes_change_its_keys() {
     let server = Server::start_with(&["--set", "server.workers=2", "--set", "script.time_max=50s"]);
     let mut writer = connect(&server);
 
-    let mut keys = (1..=20).cycle();
-    finish_slow_script(&server, || assert_eq!(writer.run_line(&format!("SET k{} 0", keys.next().unwrap())), "OK"));
+    for count in [20, 1_000] {
+        let mut requests = (1..=count).cycle().map(|number| format!("SET k{number} 0"));
+        finish_slow_script(&server, count, || assert_eq!(writer.run_line(&requests.next().unwrap()), "OK"));
+    }
     for (commands, replies) in [
         ("SET k1 0; INCR k1; GET k1; DEL k1", &["OK", "(integer) 1", "\"1\"", "(integer) 1"][..]),
         ("MULTI; MSET k2 0 k3 0; EXEC", &["OK", "QUEUED", "[OK]"]),
         ("SET k4 0; CLIENT REPLY SKIP; INCR k4; INCR k4", &["OK", "(integer) 2"]),
     ] {
-        finish_slow_script(&server, || expect(&mut writer, commands, replies));
+        finish_slow_script(&server, 20, || expect(&mut writer, commands, replies));
     }
 
     let mut writer = RawConnection::open(server.address());
-    finish_slow_script(&server, || {
+    finish_slow_script(&server, 20, || {
         writer.send(b"PUT /v1/keys/k5 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1");
         assert!(writer.read_response().status < 300);
     });

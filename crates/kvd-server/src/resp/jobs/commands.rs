@@ -22,7 +22,6 @@ use kvd_types::{Command, Database, Error, Reply};
 use tracing::{debug, info, warn};
 
 use super::types::{ClientContext, Job, Stop};
-use crate::contention::KEYS_WITH_LANES_MAX;
 use crate::resp::access::{access_of, check_call};
 use crate::resp::common::{self, Caller};
 use crate::resp::cursors::Cursors;
@@ -155,7 +154,7 @@ impl Context {
 
     /// Commits the run. `validates_reads` makes even a read-only run fail if a key that it read has changed.
     pub(crate) fn commit(&mut self, validates_reads: bool) -> Result<Position, Stop> {
-        if self.limit.scope() == Scope::Brief || self.transaction.used().nth(KEYS_WITH_LANES_MAX).is_some() {
+        if self.limit.scope() == Scope::Brief {
             return Ok(self.transaction.commit(validates_reads)?);
         }
 
@@ -163,7 +162,9 @@ impl Context {
         let contention = &self.shared.server.contention;
         let lanes: Vec<_> = self.transaction.used().map(|key| contention.lane_of(key)).collect();
         self.transaction.commit(validates_reads).map_err(|abort| match abort {
-            Abort::Conflict(Some(_)) => Stop::Contended(lanes.into_iter().collect()),
+            Abort::Conflict(Some(key)) => {
+                Stop::Contended { changed: contention.lane_of(&key), used: lanes.into_iter().collect() }
+            }
             other => other.into(),
         })
     }

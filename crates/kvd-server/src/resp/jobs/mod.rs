@@ -42,6 +42,11 @@ const CONFLICTS_BEFORE_LANE: u32 = 16;
 /// The number of conflicts after which a job reads from a pinned snapshot, so that it can conflict only if it writes.
 const CONFLICTS_BEFORE_LONG: u32 = 64;
 
+/// A long job that takes more lanes than this delays many writes to other keys. It therefore first takes only the lanes of the
+/// keys that have conflicted, until it has had `CONFLICTS_BEFORE_MANY_LANES` conflicts.
+const FEW_LANES: usize = 128;
+const CONFLICTS_BEFORE_MANY_LANES: u32 = 3;
+
 /// The number of arguments for which a job without a script gets one additional `script.time_max` of running time.
 const ARGUMENTS_PER_TIME_MAX: usize = 25_000;
 
@@ -145,8 +150,10 @@ impl Jobs {
                         _ => priority.release(),
                     }
                 }
-                Err(Stop::Contended(lanes)) => {
+                Err(Stop::Contended { changed, used }) => {
                     conflicts += 1;
+                    let takes_all = used.len() <= FEW_LANES || conflicts >= CONFLICTS_BEFORE_MANY_LANES;
+                    let lanes = if takes_all { used } else { Lanes::from([changed]) };
                     Box::pin(priority.raise(contention, lanes, duration, end)).await;
                 }
                 Err(Stop::Time) if scope == Scope::Brief => {

@@ -62,8 +62,11 @@ pub(crate) struct JobResult {
 /// The reason why a run ended without committing.
 pub(crate) enum Stop {
     Abort(Abort),
-    /// Another commit has changed a key of a long run. Contains the lanes of all keys that the run has used.
-    Contended(Lanes),
+    /// Another commit has changed a key of a long run. Contains its lane, and those of all keys that the run has used.
+    Contended {
+        changed: usize,
+        used: Lanes,
+    },
     /// The run timed out or was cancelled.
     Time,
     /// The response memory budget is exhausted. Contains the number of bytes that the job needs to reserve.
