@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use crate::keys::{ORDER_BYTES, number_of, score_of, score_order, with_index_key, with_member_key};
+use kvd_tree::Disposal;
+
+use crate::keys::{ORDER_BYTES, number_of, score_from_order, score_of, score_order, with_index_key, with_member_key};
 use crate::version::Trees;
 use crate::{Contents, Damaged, Direction, Edit, Kind, Section};
 
@@ -224,7 +226,11 @@ impl Contents {
             self.splice_packed(ranks, None);
         } else if self.kind() == Kind::SortedSet {
             self.cut_trees(|trees, disposal| {
-                trees.remove_members_by_score(ranks.clone());
+                if ranks.len() > trees.index.len() / 2 {
+                    trees.rebuild_members_without(ranks.clone(), disposal);
+                } else {
+                    trees.remove_members_by_score(ranks.clone());
+                }
                 trees.index.cut(ranks, disposal);
             });
         } else {
@@ -250,6 +256,19 @@ impl Trees {
         let mut cursor = self.index.range(ranks, Direction::Forward);
         while let Some(pair) = cursor.next_parts() {
             with_member_key(cursor.key_from(&pair, ORDER_BYTES), |key| self.members.remove(key));
+        }
+    }
+
+    /// Has the same result as `remove_members_by_score`, but takes time in proportion to the members that remain.
+    fn rebuild_members_without(&mut self, ranks: Range<usize>, disposal: &mut Disposal) {
+        disposal.release(&mut self.members);
+
+        for kept in [0..ranks.start, ranks.end..self.index.len()] {
+            let mut cursor = self.index.range(kept, Direction::Forward);
+            while let Some(pair) = cursor.next_parts() {
+                let score = score_from_order(pair.key_start()).to_le_bytes();
+                with_member_key(cursor.key_from(&pair, ORDER_BYTES), |key| self.members.put(key, &score));
+            }
         }
     }
 }

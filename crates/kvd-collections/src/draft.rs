@@ -143,8 +143,8 @@ impl Draft {
         }
     }
 
-    /// Removes elements of a list, members of a sorted set or entries of a stream. It takes logarithmic time, except in a sorted
-    /// set.
+    /// Removes elements of a list, members of a sorted set or entries of a stream. It takes logarithmic time. In a sorted set,
+    /// it visits either the removed or the remaining members, whichever are fewer.
     pub fn cut(&mut self, ranks: Range<usize>) {
         if !ranks.is_empty() {
             self.record(Edit::Cut { rank: ranks.start, count: ranks.len() });

@@ -41,7 +41,7 @@ impl Cluster {
         }
 
         // Only a snapshot at a later index can replace the fallback, so an idle group needs an entry that changes nothing.
-        let is_idle = snapshots.last() == Some(&Revision(self.applied()));
+        let is_idle = snapshots.last() == Some(&Revision(self.applier.last_applied().index));
         if is_idle
             && !self.applier.is_ending()
             && self.engine.exceeds_disk_budget()

@@ -16,14 +16,15 @@
 mod proposals;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Batch, Engine, NotApplied, Worker};
 use kvd_failpoints::failpoint;
 use kvd_journal::SharedState;
-use kvd_types::{Now, Revision};
+use kvd_types::collections::{Edit, decode};
+use kvd_types::{Effect, Kind, Now, Revision};
 use minicbor::bytes::ByteVec;
 use openraft::EntryPayload;
 use tokio::sync::watch;
@@ -41,6 +42,10 @@ use crate::protocol::halt::Halt;
 use crate::protocol::layout::Layout;
 use crate::protocol::types::{Entry, Outcome, Proposal};
 use crate::raft::checksums::Checksums;
+use crate::runtime::offload::offload;
+
+/// Removing this many members of a sorted set takes long enough to delay the runtime's other tasks.
+const MANY_MEMBERS: usize = 4_096;
 
 /// A period during which this member is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +76,8 @@ pub(crate) struct LogApplier {
     leadership: watch::Sender<Option<Leadership>>,
     /// Counts the changes of `leadership` and `members`.
     generation: AtomicU64,
+    /// Set at shutdown, while `state` is locked. Tasks read it without the lock, which a slow entry can hold for seconds.
+    is_ending: AtomicBool,
     visible: watch::Sender<VisibleState>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
@@ -98,7 +105,6 @@ struct State {
     awaited: Option<u64>,
     /// Set while this member is the leader.
     leader: Option<LeaderState>,
-    is_ending: bool,
     /// The number of threads that wait on `progress`. If it is 0, the system call to notify them is skipped.
     waiting: usize,
 }
@@ -141,17 +147,8 @@ impl LogApplier {
         let layout = watch::Sender::new(metadata.layout.clone().map(Arc::new));
         let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (metadata.now_ms, metadata.until_ms));
 
-        let state = State {
-            worker,
-            index: at.0,
-            revision,
-            last_ignored: 0,
-            metadata,
-            awaited: None,
-            leader: None,
-            is_ending: false,
-            waiting: 0,
-        };
+        let state =
+            State { worker, index: at.0, revision, last_ignored: 0, metadata, awaited: None, leader: None, waiting: 0 };
         let state = Mutex::new(state);
         let leadership = watch::Sender::new(None);
         LogApplier {
@@ -162,6 +159,7 @@ impl LogApplier {
             progress: Condvar::new(),
             leadership,
             generation: AtomicU64::new(0),
+            is_ending: AtomicBool::new(false),
             visible,
             members,
             layout,
@@ -193,7 +191,12 @@ impl LogApplier {
 
     /// Returns the feature level that all members support.
     pub(crate) fn level(&self) -> u32 {
-        self.state().metadata.level
+        *self.levels.borrow()
+    }
+
+    /// Returns whether the store has commits that readers cannot see yet.
+    pub(crate) fn has_invisible_commits(&self) -> bool {
+        self.engine.last() > self.engine.revision()
     }
 
     pub(crate) fn voters_count(&self) -> usize {
@@ -300,7 +303,7 @@ impl LogApplier {
         self.engine.begin_timeline(Revision(state.revision), awaited as u32);
 
         // The previous leader's last time grant may not have expired yet. In that case the proposer waits and retries.
-        if state.awaited.take_if(|random| *random == awaited).is_some() && !state.is_ending && self.time.may_lead() {
+        if state.awaited.take_if(|random| *random == awaited).is_some() && !self.is_ending() && self.time.may_lead() {
             self.time.lead();
             state.leader = Some(LeaderState { leadership_id, sealed: Vec::new() });
             self.engine.become_leader();
@@ -343,7 +346,8 @@ impl LogApplier {
                 // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is
                 // the same on every member.
                 let time_ms = commit.time_ms.or(Some(batch.now_ms));
-                let applied = self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
+                let mut apply = || self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
+                let applied = if commit.effects.iter().any(is_slow) { offload(apply) } else { apply() };
                 applied.map_err(|error| diverged(commit.revision, &error))?;
             }
             // Advance the clock only after applying, so that readers see the time and the data change together.
@@ -456,12 +460,15 @@ impl LogApplier {
     }
 
     pub(crate) fn is_ending(&self) -> bool {
-        self.state().is_ending
+        self.is_ending.load(Ordering::SeqCst) // SeqCst: pairs with the store in `shutdown`
     }
 
     /// Shuts the applier down and wakes all waiters.
     pub(crate) fn shutdown(&self) {
-        self.state().is_ending = true;
+        let state = self.state();
+        self.is_ending.store(true, Ordering::SeqCst); // SeqCst: pairs with the load in `is_ending`
+        drop(state);
+
         self.checksums.end();
         self.step_down();
         // Wake the tasks that wait for a leadership change.
@@ -474,7 +481,7 @@ impl LogApplier {
         let mut state = self.state();
         while state.revision < commit.0 {
             // On a follower no writes are in flight, so do not wait for a commit that the store lacks.
-            if state.is_ending || state.leader.is_none() && self.engine.last() < commit {
+            if self.is_ending() || state.leader.is_none() && self.engine.last() < commit {
                 return None;
             }
             state.waiting += 1;
@@ -485,6 +492,12 @@ impl LogApplier {
         let shared = SharedState { revision: Revision(state.revision), note: state.metadata.to_bytes() };
         Some((Revision(state.index), shared))
     }
+}
+
+/// Returns whether an effect takes long to apply although it is small, because it removes many members of a sorted set.
+fn is_slow(effect: &Effect<'_>) -> bool {
+    let Effect::Patch { kind: Kind::SortedSet, edits, .. } = effect else { return false };
+    decode(edits).any(|edit| matches!(edit, Ok(Edit::Cut { count, .. }) if count >= MANY_MEMBERS))
 }
 
 fn diverged(revision: Revision, error: &NotApplied) -> io::Error {

@@ -63,8 +63,9 @@ pub(crate) async fn agree(
     let mut warned_about = Vec::new();
 
     loop {
-        let metadata = applier.metadata().1;
-        let older = levels.below(metadata.members.ids(), metadata.level);
+        let members = applier.members();
+        let agreed_level = applier.level();
+        let older = levels.below(members.ids(), agreed_level);
         if older != warned_about && !older.is_empty() {
             warn!(
                 ?older,
@@ -74,9 +75,8 @@ pub(crate) async fn agree(
         }
         warned_about = older;
 
-        let common_level =
-            levels.of_all(metadata.members.ids().filter(|id| *id != local_id)).min(*limit.borrow_and_update());
-        if leaderships.borrow_and_update().is_some() && common_level > metadata.level {
+        let common_level = levels.of_all(members.ids().filter(|id| *id != local_id)).min(*limit.borrow_and_update());
+        if leaderships.borrow_and_update().is_some() && common_level > agreed_level {
             for entry in level_entries(common_level) {
                 heartbeats.prepare_write().await;
                 if let Err(error) = raft.client_write(Proposal::new(entry.entry([]), None)).await {

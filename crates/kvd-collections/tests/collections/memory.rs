@@ -54,6 +54,26 @@ fn a_large_cut_is_freed_in_steps() {
 }
 
 #[test]
+fn a_cut_of_most_of_a_sorted_set_is_freed_in_steps() {
+    let account = MemoryAccount::default();
+    let name = |number: i32| format!("{number:0100}").into_bytes();
+    let mut draft = Draft::new(Kind::SortedSet, &account);
+    for number in -20_000..20_000 {
+        draft.set_score(&name(number), number.into());
+    }
+    let bytes = draft.node_bytes();
+
+    draft.cut(2..39_998);
+    let set = draft.finish().0;
+    assert!(account.allocated_bytes() as usize > bytes / 10 * 9);
+
+    for number in [-20_000, -19_999, 19_998, 19_999] {
+        assert_eq!(set.score(&name(number)), Some(number.into()));
+    }
+    assert_eq!((set.len(), drained(&account)), (4, set.node_bytes()));
+}
+
+#[test]
 fn the_account_is_exact_when_threads_drop_versions_that_share_nodes() {
     let account = MemoryAccount::default();
     let barrier = Barrier::new(4);
