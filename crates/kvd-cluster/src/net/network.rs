@@ -38,7 +38,7 @@ const LINK_BYTES_PER_MS: usize = 1 << 10;
 /// entire snapshot, and a retry would start a second download.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long a busy node may wait before it announces a commit to followers.
+/// How long a busy leader may wait before it announces a commit to followers.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
@@ -111,14 +111,20 @@ impl Link {
         }
     }
 
-    /// Delays a request that only announces a commit, while the node is busy. Returns whether the request is no longer needed,
-    /// because the next entry carries the commit index too.
+    /// Delays a request that only announces a commit, if the next batch is already waiting or the node is busy. Returns whether
+    /// the request is no longer needed, because the next entry carries the commit index too.
     async fn is_superseded(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
-        let Network { peers, log, load, .. } = &self.network;
+        let Network { peers, applier, log, load, .. } = &self.network;
+        let Some(previous) = rpc.prev_log_id.filter(|_| rpc.entries.is_empty()) else { return false };
+
         let is_busy = load.as_ref().is_some_and(|load| load.is_high());
-        let Some(previous) = rpc.prev_log_id else { return false };
-        if !is_busy || !rpc.entries.is_empty() {
-            return false;
+        if !is_busy {
+            // Once the committed entries are applied, all invisible commits belong to later entries.
+            let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
+            applier.wait_applied(committed, COMMIT_DELAY_MAX).await;
+            if !applier.has_invisible_commits() {
+                return false;
+            }
         }
 
         // openraft takes the result for a sign of life, so the follower must have just acknowledged all entries.

@@ -52,6 +52,7 @@ impl Cluster {
         respond(self.id(), result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
     }
 
+    /// The futures of rare requests are boxed, because every replicated entry allocates and moves this one.
     async fn dispatch(self: &Arc<Self>, request: PeerRequest) -> io::Result<ResponseBody> {
         if let Some(halt) = self.halt() {
             return Err(io::Error::other(halt));
@@ -100,20 +101,20 @@ impl Cluster {
                 handled.map_err(io::Error::other)?;
                 ResponseBody::Done
             }
-            PeerRequest::Fetch(vote, needed, leader) => self.fetch(vote, needed, leader).await?,
+            PeerRequest::Fetch(vote, needed, leader) => Box::pin(self.fetch(vote, needed, leader)).await?,
             PeerRequest::Part(part) => ResponseBody::Part(offload(|| self.uploads.part(self.log.snapshots(), part))?),
-            PeerRequest::AllocateId => match self.allocate_member_id().await {
+            PeerRequest::AllocateId => match Box::pin(self.allocate_member_id()).await {
                 Ok(id) => ResponseBody::Named(AllocatedId { id, epoch: self.engine().epoch().0 }),
                 Err(error) => self.redirect(&error)?,
             },
-            PeerRequest::Tokens(tokens) => match self.commit_tokens(tokens).await {
+            PeerRequest::Tokens(tokens) => match Box::pin(self.commit_tokens(tokens)).await {
                 Ok(()) => ResponseBody::Done,
                 Err(error) => self.redirect(&error)?,
             },
             PeerRequest::Enter(Enter { level, .. }) if level < self.applier.level() => {
                 return Err(io::Error::other(TOO_OLD));
             }
-            PeerRequest::Enter(Enter { id, peer, .. }) => match self.add(id, peer).await {
+            PeerRequest::Enter(Enter { id, peer, .. }) => match Box::pin(self.add(id, peer)).await {
                 Ok(()) => ResponseBody::Done,
                 Err(error) => self.redirect(&error)?,
             },
@@ -142,7 +143,8 @@ impl Cluster {
         self.check_log(WireVote::from(&request.vote), ids.map(LogPosition::from))?;
 
         self.reserve(&mut request).await?;
-        let response = if is_heartbeat { self.heartbeat(request).await? } else { self.append_entries(request).await? };
+        let response =
+            if is_heartbeat { Box::pin(self.heartbeat(request)).await? } else { self.append_entries(request).await? };
 
         if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
             self.leader_contact.note();
