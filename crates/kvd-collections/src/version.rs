@@ -3,18 +3,23 @@
 //! A draft shares its base's allocation until its first edit, and then edits a private one. The account learns of all the
 //! draft's allocations at once, when the draft is finished or dropped.
 
-use std::mem;
 use std::ops::Range;
+use std::{mem, ptr};
 
-use kvd_tree::{Block, Buffer, Deque, Disposal, Format, Pair, Relocation, Tree, allocated_bytes, measure};
+use kvd_tree::{
+    Block, Buffer, Deque, Disposal, Format, Pair, Relocation, Tree, allocated_bytes, measure, request_lines,
+};
 
 use crate::account::NODES_PER_DROP;
-use crate::{Kind, MemoryAccount};
+use crate::{Collection, Kind, MemoryAccount};
 
 /// The limits of the packed form: the number of members, the total length of their names and values, and the length of a name.
 const PACKED_MEMBERS_MAX: usize = 128;
 const PACKED_BYTES_MAX: usize = 4_000;
 const PACKED_NAME_BYTES_MAX: usize = 255;
+
+/// The most packed bytes that are prefetched. The CPU continues by itself when a command reads further.
+const PREFETCHED_BYTES_MAX: usize = 768;
 
 /// The members of a [`Collection`](crate::Collection) or a [`Draft`](crate::Draft). A method for another kind of collection may
 /// panic.
@@ -50,6 +55,8 @@ pub(crate) struct Trees {
     uncounted_bytes: isize,
     /// The size of the nodes that drafts have allocated since the trees were last shared with another version.
     added_bytes: usize,
+    /// The size of all nodes when the latest draft was finished. A commit needs it several times.
+    node_bytes: usize,
 }
 
 pub(crate) static NO_TREES: Trees = Trees {
@@ -60,9 +67,14 @@ pub(crate) static NO_TREES: Trees = Trees {
     len: 0,
     uncounted_bytes: 0,
     added_bytes: 0,
+    node_bytes: 0,
 };
 
 impl Trees {
+    fn sum_node_bytes(&self) -> usize {
+        self.sequence.bytes() + self.members.bytes() + self.index.bytes() + self.expiries.bytes()
+    }
+
     fn update_len(&mut self, kind: Kind) {
         match kind {
             Kind::Hash | Kind::Set | Kind::SortedSet => self.len = self.members.len(),
@@ -106,15 +118,23 @@ impl Contents {
 
     /// Returns the size of this version's nodes, including those that it shares with other versions.
     pub fn node_bytes(&self) -> usize {
-        let bytes = |trees: &Trees| {
-            trees.sequence.bytes() + trees.members.bytes() + trees.index.bytes() + trees.expiries.bytes()
-        };
-        self.unshared_bytes() + self.0.header().trees.as_deref().map_or(0, bytes)
+        self.unshared_bytes() + self.trees().sum_node_bytes()
     }
 
-    /// Estimates the part of [`node_bytes`](Contents::node_bytes) that this version shares with the version before it.
-    pub fn inherited_bytes(&self) -> usize {
-        self.node_bytes().saturating_sub(self.unshared_bytes() + self.trees().added_bytes)
+    /// Prefetches the version's header, without reading it.
+    #[inline]
+    pub fn prefetch_header(&self, request: impl Fn(*const u8)) {
+        request(self.0.address());
+    }
+
+    /// Prefetches the packed members, or the place of the trees' roots. This reads the header.
+    #[inline]
+    pub fn prefetch_top(&self, request: impl Fn(*const u8)) {
+        let packed = self.0.bytes();
+        request_lines(packed.as_ptr(), packed.len().min(PREFETCHED_BYTES_MAX), &request);
+        if let Some(trees) = self.0.header().trees.as_deref() {
+            request_lines(ptr::from_ref(trees).cast(), size_of::<Trees>(), &request);
+        }
     }
 
     /// Returns the size of the allocations that no other version shares.
@@ -152,6 +172,21 @@ impl Contents {
     }
 }
 
+/// The sizes of a finished version.
+impl Collection {
+    /// Returns the same size as [`Contents::node_bytes`], without reading the trees.
+    #[inline]
+    pub fn node_bytes(&self) -> usize {
+        usize::from(self.0.0.header().counted_bytes) + self.trees().node_bytes
+    }
+
+    /// Estimates the part of [`node_bytes`](Collection::node_bytes) that this version shares with the version before it.
+    #[inline]
+    pub fn inherited_bytes(&self) -> usize {
+        self.trees().node_bytes.saturating_sub(self.trees().added_bytes)
+    }
+}
+
 /// Editing.
 impl Contents {
     pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Contents {
@@ -174,6 +209,7 @@ impl Contents {
             let nodes = header.trees.as_mut().map_or(0, |trees| mem::take(&mut trees.uncounted_bytes));
             if let Some(trees) = &mut header.trees {
                 trees.added_bytes = trees.added_bytes.saturating_add_signed(nodes);
+                trees.node_bytes = trees.sum_node_bytes();
             }
             let counted = mem::replace(&mut header.counted_bytes, unshared_bytes as u16);
             if let Some(account) = &header.account {

@@ -162,6 +162,11 @@ impl Engine {
         self.0.waiting.wake(&self.0.sequencer, Halt::None);
     }
 
+    /// Returns the number of keys in a database, including expired keys that have not been removed yet.
+    pub fn key_count(&self, database: Database) -> u64 {
+        self.0.sequencer.enter().key_count(database)
+    }
+
     /// Returns the operation counters and the sizes of the store. The data sizes all belong to one revision.
     pub fn stats(&self) -> Stats {
         // Read the counters first, so that the sizes include every counted operation.

@@ -58,7 +58,7 @@ impl<H> Buffer<H> {
 
     /// Returns the address of the allocation, without reading it.
     #[inline]
-    pub(crate) fn address(&self) -> *const u8 {
+    pub fn address(&self) -> *const u8 {
         self.0.heap_ptr().cast()
     }
 

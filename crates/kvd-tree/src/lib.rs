@@ -44,7 +44,7 @@ pub use cursor::{Cursor, Direction};
 pub use deque::Deque;
 pub use disposal::Disposal;
 pub use meter::{allocated_bytes, measure};
-pub use prefetch::Prefetch;
+pub use prefetch::{Prefetch, request_lines};
 pub use relocation::Relocation;
 
 use change::LeafEdit;

@@ -5,13 +5,24 @@
 
 use std::ptr;
 
+use crate::Tree;
 use crate::block::head_of;
 use crate::leaf::Leaf;
 use crate::node::{Branch, Children, Node};
 use crate::separators::SEPARATORS_MAX;
-use crate::{CACHED_BYTES_MAX, Tree};
 
 const LINE_BYTES: usize = 64;
+
+/// The size above which a tree is prefetched. A smaller tree fits in a core's cache, but a store can have many of them.
+const PREFETCHED_BYTES_MIN: usize = 16 << 10;
+
+/// Passes an address in every cache line's worth of the `len` bytes at `start` to `request`.
+#[inline]
+pub fn request_lines(start: *const u8, len: usize, request: impl Fn(*const u8)) {
+    for offset in (0..len).step_by(LINE_BYTES) {
+        request(start.wrapping_add(offset));
+    }
+}
 
 /// The part of a path that has not been prefetched yet. It is only a hint, so it compares just the first 8 bytes of the key.
 #[derive(Clone, Copy)]
@@ -31,10 +42,10 @@ enum Next<'t> {
 }
 
 impl Tree {
-    /// Returns whether the tree is too large to stay in a core's cache.
+    /// Returns whether the tree is so large that a lookup is likely to miss the CPU cache.
     #[inline]
     pub fn is_worth_prefetching(&self) -> bool {
-        matches!(&self.root, Node::Branch(root) if root.totals().bytes > CACHED_BYTES_MAX)
+        matches!(&self.root, Node::Branch(root) if root.totals().bytes > PREFETCHED_BYTES_MIN)
     }
 
     /// Starts to prefetch the path to `key`. An edit also needs the reference counts of the nodes beside the path.
@@ -49,11 +60,7 @@ impl Prefetch<'_> {
     /// Passes the addresses of the next cache lines to `request`. Returns whether another step follows.
     #[inline]
     pub fn step(&mut self, request: impl Fn(*const u8)) -> bool {
-        let request_all = |start: *const u8, len: usize| {
-            for offset in (0..len).step_by(LINE_BYTES) {
-                request(start.wrapping_add(offset));
-            }
-        };
+        let request_all = |start: *const u8, len: usize| request_lines(start, len, &request);
 
         self.next = match self.next {
             Next::Branch(branch) => {

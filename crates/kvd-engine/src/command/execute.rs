@@ -22,12 +22,7 @@ impl Engine {
     /// Like [`execute`](Engine::execute), but fails with [`Error::TooLong`] instead of visiting many members of a collection. Use
     /// it on a thread that serves other clients.
     pub fn execute_brief(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
-        let store = self.store(worker);
-        worker.position = Position::NONE;
-        let result = run(store, worker, command);
-        if result.as_ref().is_err_and(|error| *error != Error::TooLong) {
-            worker.counters.rejected(command);
-        }
+        let result = run_counted(self.store(worker), worker, command);
         worker.trash.submit_if_full();
         result
     }
@@ -93,10 +88,11 @@ impl Engine {
                 };
                 if committed == 0 {
                     let result = if reads_own_writes {
-                        read_your_writes::read(command, |transaction| self.execute_brief(worker, transaction))
+                        read_your_writes::read(command, |transaction| run_counted(store, worker, transaction))
                     } else {
-                        self.execute_brief(worker, command)
+                        run_counted(store, worker, command)
                     };
+                    worker.trash.submit_if_large();
                     let is_too_long = matches!(result, Err(Error::TooLong));
                     answer(result, worker.position);
                     if is_too_long {
@@ -107,8 +103,20 @@ impl Engine {
             }
         }
 
+        worker.trash.submit_if_full();
         worker.position = unanswered;
     }
+}
+
+/// Runs a client's command, and counts it if it is rejected.
+#[inline]
+fn run_counted(store: &EngineState, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+    worker.position = Position::NONE;
+    let result = run(store, worker, command);
+    if result.as_ref().is_err_and(|error| *error != Error::TooLong) {
+        worker.counters.rejected(command);
+    }
+    result
 }
 
 fn run(store: &EngineState, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {

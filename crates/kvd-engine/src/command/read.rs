@@ -204,13 +204,13 @@ pub(crate) fn prefetch<'k>(
     }
 }
 
-/// Prefetches the members of large collections that these commands name.
+/// Prefetches the collections and members that these commands name. Each step is taken for all commands in turn, so that their
+/// cache misses overlap.
 #[inline(never)]
 fn prefetch_members(store: &EngineState, commands: &[Command<'_>], hashed: &[Hashed<'_>], guard: &Guard<'_>) {
-    let mut paths = [None; BATCH_KEYS];
-    let mut count = 0;
+    let mut targets = [None; BATCH_KEYS];
     let mut previous = (None, None);
-    for (command, hashed) in commands.iter().zip(hashed) {
+    for ((command, hashed), target) in commands.iter().zip(hashed).zip(&mut targets) {
         let Command::Operation(operation) = command else { continue };
         let [operand] = &operation.keys[..] else { continue };
         if previous.0 != Some(hashed.fast()) {
@@ -218,12 +218,23 @@ fn prefetch_members(store: &EngineState, commands: &[Command<'_>], hashed: &[Has
             previous = (Some(hashed.fast()), version.and_then(|version| version.record.collection()));
         }
 
-        let name = |collection: &'_ Collection| operation.likely_member(collection.kind());
-        paths[count] = previous.1.and_then(|collection| collection.prefetch(name(collection)?, operand.is_written));
+        let Some(collection) = previous.1 else { continue };
+        collection.prefetch_header(prefetch::prefetch);
+        *target = Some((collection, operation));
+    }
+
+    for (collection, _) in targets.iter().flatten() {
+        collection.prefetch_top(prefetch::prefetch);
+    }
+
+    let mut paths = [None; BATCH_KEYS];
+    let mut count = 0;
+    for (collection, operation) in targets.iter().flatten().filter(|(collection, _)| !collection.is_packed()) {
+        let name = operation.likely_member(collection.kind());
+        paths[count] = name.and_then(|name| collection.prefetch(name, operation.writes()));
         count += usize::from(paths[count].is_some());
     }
 
-    // Descend all paths one level at a time, so that their cache misses overlap.
     while paths[..count].iter_mut().flatten().fold(false, |has_more, path| path.step(prefetch::prefetch) | has_more) {}
 }
 

@@ -115,10 +115,11 @@ impl<'g> Record<'g> {
     /// Reads a little-endian integer of 1 to 8 bytes.
     #[inline]
     fn number_at(self, at: usize, width: usize) -> usize {
-        if width == 1 {
-            return self.byte_at(at);
+        match width {
+            1 => self.byte_at(at),
+            2 => self.byte_at(at) | self.byte_at(at + 1) << 8,
+            _ => self.bytes_at(at, width).iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte)),
         }
-        self.bytes_at(at, width).iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte))
     }
 
     #[inline]
@@ -144,12 +145,22 @@ impl<'g> Record<'g> {
         Parts { written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
     }
 
+    /// Returns the layout of a record with any flags. Collections and expiring keys are common, so they take a shortcut.
     #[inline(never)]
     fn parts_by_flags(self, flags: u64) -> Parts {
-        if flags & FLAGS & !ELAPSED == EXPIRES {
-            return self.parts_short(TIME_BYTES);
+        if flags & FLAGS & !(EXPIRES | ELAPSED | SHARED) != 0 {
+            return self.parts_long(flags);
         }
 
+        let mut parts = self.parts_short(if flags & EXPIRES == 0 { 0 } else { TIME_BYTES });
+        if flags & SHARED != 0 {
+            parts.value = parts.value.next_multiple_of(align_of::<Bytes>());
+        }
+        parts
+    }
+
+    #[inline(never)]
+    fn parts_long(self, flags: u64) -> Parts {
         let key_width = key_width(flags);
         let value_width = value_width(flags);
         let key_len = self.number_at(HEAD, key_width);

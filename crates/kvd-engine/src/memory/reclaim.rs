@@ -22,7 +22,7 @@
 //!
 //! **Idle workers.** A worker collects retired objects in a bag of its own, which an idle worker never fills. That matters for an
 //! old version of a collection, which can keep any number of nodes allocated. The worker therefore *parks* such objects after
-//! each command, in a list that the collector can empty.
+//! each command or pipeline, in a list that the collector can empty.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -393,6 +393,14 @@ impl Trash {
     #[inline]
     pub(crate) fn submit_if_full(&mut self) {
         if self.garbage.len() >= self.items_max || self.bytes >= BAG_BYTES {
+            self.park_or_submit();
+        }
+    }
+
+    /// Like [`submit_if_full`](Trash::submit_if_full), but parks nothing. It suffices between the commands of a pipeline.
+    #[inline]
+    pub(crate) fn submit_if_large(&mut self) {
+        if self.garbage.len() >= BAG_ITEMS || self.bytes >= BAG_BYTES {
             self.park_or_submit();
         }
     }

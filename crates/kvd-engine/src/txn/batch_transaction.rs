@@ -25,6 +25,9 @@ use crate::store::{EngineState, Worker};
 use crate::txn::overlay::{self, Overlay, PENDING};
 use crate::txn::write::Write;
 
+/// The number of keys that are found by linear search. Most transactions have one or two keys, and need no map.
+const FEW_KEYS: usize = 4;
+
 struct Outcome {
     failed_checks: Vec<ItemFailure>,
     replies: Vec<Result<Reply, Error>>,
@@ -215,6 +218,7 @@ pub(crate) fn execute_branch(
 /// The distinct keys that a transaction names.
 struct Named<'c> {
     keys: Vec<&'c Key<'c>>,
+    /// The positions of the keys after the first [`FEW_KEYS`].
     positions: BTreeMap<&'c Key<'c>, usize>,
     /// The result of the last lookup.
     recent: Cell<usize>,
@@ -236,17 +240,30 @@ impl<'c> Named<'c> {
     }
 
     fn add(&mut self, key: &'c Key<'c>) {
-        self.positions.entry(key).or_insert_with(|| {
-            self.keys.push(key);
-            self.keys.len() - 1
-        });
+        if self.find(key).is_some() {
+            return;
+        }
+
+        if self.keys.len() >= FEW_KEYS {
+            self.positions.insert(key, self.keys.len());
+        }
+        self.keys.push(key);
+    }
+
+    fn find(&self, key: &Key<'_>) -> Option<usize> {
+        let among_first = self.keys.iter().take(FEW_KEYS).position(|named| *named == key);
+        among_first.or_else(|| self.positions.get(key).copied())
     }
 
     /// A command looks its key up several times, and the next command usually has the next key. The map is the slow path.
     fn position(&self, key: &Key<'_>) -> usize {
+        if self.keys.len() == 1 {
+            return 0;
+        }
+
         let recent = self.recent.get();
         let nearby = (recent..self.keys.len().min(recent + 2)).find(|at| self.keys[*at] == key);
-        self.recent.set(nearby.unwrap_or_else(|| self.positions[key]));
+        self.recent.set(nearby.or_else(|| self.find(key)).expect("a command uses only the keys that it names"));
         self.recent.get()
     }
 

@@ -112,6 +112,10 @@ impl SequencerGuard<'_> {
         (self.databases().iter().fold(Totals::default(), Totals::and), Revision(self.state.last))
     }
 
+    pub(crate) fn key_count(&self, database: Database) -> u64 {
+        self.state.databases[database.index()].totals().keys
+    }
+
     pub(crate) fn databases(&self) -> [Totals; Database::COUNT] {
         self.state.databases.map(Sizes::totals)
     }

@@ -78,7 +78,7 @@ impl Caller for Session<'_> {
     }
 
     fn count_keys(&mut self) -> Result<u64, RespError> {
-        Ok(self.engine(&Access::Count)?.stats().databases[self.database.index()].keys)
+        Ok(self.engine(&Access::Count)?.key_count(self.database))
     }
 
     fn publish(&mut self, message: Published, _: usize) -> Result<(), RespError> {
