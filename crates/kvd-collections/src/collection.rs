@@ -46,6 +46,18 @@ impl<'c, V> Pairs<'c, V> {
 }
 
 impl Collection {
+    /// Returns the same size as [`Contents::node_bytes`], in less time.
+    #[inline]
+    pub fn node_bytes(&self) -> usize {
+        self.counted_node_bytes()
+    }
+
+    /// Estimates the part of [`node_bytes`](Collection::node_bytes) that this version shares with the version before it.
+    #[inline]
+    pub fn inherited_bytes(&self) -> usize {
+        self.trees().inherited_bytes()
+    }
+
     /// Returns an equal collection in which some allocations have moved, or `None` if none should move.
     ///
     /// Drop `relocation` before both collections. It shares their nodes, and the account would not learn that it freed them.

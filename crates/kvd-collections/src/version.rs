@@ -11,7 +11,7 @@ use kvd_tree::{
 };
 
 use crate::account::NODES_PER_DROP;
-use crate::{Collection, Kind, MemoryAccount};
+use crate::{Kind, MemoryAccount};
 
 /// The limits of the packed form: the number of members, the total length of their names and values, and the length of a name.
 const PACKED_MEMBERS_MAX: usize = 128;
@@ -71,6 +71,12 @@ pub(crate) static NO_TREES: Trees = Trees {
 };
 
 impl Trees {
+    /// Estimates the size of the nodes that a finished version shares with the version before it.
+    #[inline]
+    pub(crate) fn inherited_bytes(&self) -> usize {
+        self.node_bytes.saturating_sub(self.added_bytes)
+    }
+
     fn sum_node_bytes(&self) -> usize {
         self.sequence.bytes() + self.members.bytes() + self.index.bytes() + self.expiries.bytes()
     }
@@ -121,6 +127,12 @@ impl Contents {
         self.unshared_bytes() + self.trees().sum_node_bytes()
     }
 
+    /// Returns the result of [`node_bytes`](Contents::node_bytes) for a finished version, without reading the trees.
+    #[inline]
+    pub(crate) fn counted_node_bytes(&self) -> usize {
+        usize::from(self.0.header().counted_bytes) + self.trees().node_bytes
+    }
+
     /// Prefetches the version's header, without reading it.
     #[inline]
     pub fn prefetch_header(&self, request: impl Fn(*const u8)) {
@@ -169,21 +181,6 @@ impl Contents {
     #[inline]
     pub(crate) fn share(&self) -> Contents {
         Contents(self.0.clone())
-    }
-}
-
-/// The sizes of a finished version.
-impl Collection {
-    /// Returns the same size as [`Contents::node_bytes`], without reading the trees.
-    #[inline]
-    pub fn node_bytes(&self) -> usize {
-        usize::from(self.0.0.header().counted_bytes) + self.trees().node_bytes
-    }
-
-    /// Estimates the part of [`node_bytes`](Collection::node_bytes) that this version shares with the version before it.
-    #[inline]
-    pub fn inherited_bytes(&self) -> usize {
-        self.trees().node_bytes.saturating_sub(self.trees().added_bytes)
     }
 }
 

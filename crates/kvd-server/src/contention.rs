@@ -1,7 +1,7 @@
 //! Gives priority to a job that conflicts repeatedly. The job takes the lanes of its keys, which are striped locks, and new jobs
 //! and writes of those keys wait. Lanes only prevent starvation: correctness does not depend on them, and reads ignore them.
 //!
-//! A long command on collections also takes lanes. Writes that apply only to strings wait for it only while some job has priority.
+//! A long command on collections also takes lanes. Commands for strings wait for it only while some job has priority.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
