@@ -12,7 +12,8 @@ image:
 mode: cluster
 # The number of nodes. A standalone server always has one.
 replicas: 3
-# The number of partitions in the mode `partitioned`. It cannot be changed after the installation.
+# The number of partitions in the mode `partitioned`. It cannot be changed after the installation. Choose twice the most nodes
+# that you expect, because each further partition makes writes more expensive.
 partitions: 64
 # Whether each node reports the label topology.kubernetes.io/zone of its pod as its zone, and the pods must spread over zones.
 zones: false
