@@ -18,6 +18,9 @@ use tokio::time::{timeout, timeout_at};
 /// The number of lock stripes, large enough that a job with a hundred keys rarely delays a write to another key.
 const LANES: usize = 8_192;
 
+/// A job that holds more lanes than this delays many writes to other keys.
+pub(crate) const FEW_LANES: usize = 128;
+
 /// A lease lasts twice as long as the job's previous run, plus this margin.
 const LEASE_SLACK: Duration = Duration::from_millis(10);
 
@@ -200,6 +203,9 @@ impl<'s> Priority<'s> {
 
         self.release();
         self.lanes.extend(lanes);
+
+        // The job keeps its lower lanes while it waits for a higher one, which a long command can hold for seconds.
+        let deadline = if self.lanes.len() > FEW_LANES { deadline.min(Instant::now() + self.lease) } else { deadline };
         self.guard = timeout_at(deadline.into(), queue.take(&queue.jobs, &self.lanes)).await.ok();
     }
 

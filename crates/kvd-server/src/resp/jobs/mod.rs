@@ -26,7 +26,7 @@ pub(crate) use self::commands::plan;
 use self::runner::Runner;
 use self::types::{ClientContext, Job, JobResult, Stop, has_script};
 use super::shared::Shared;
-use crate::contention::{Lanes, Priority};
+use crate::contention::{FEW_LANES, Lanes, Priority};
 
 /// How long a job may block a worker thread.
 const BRIEF: Duration = Duration::from_millis(1);
@@ -42,9 +42,8 @@ const CONFLICTS_BEFORE_LANE: u32 = 16;
 /// The number of conflicts after which a job reads from a pinned snapshot, so that it can conflict only if it writes.
 const CONFLICTS_BEFORE_LONG: u32 = 64;
 
-/// A long job that takes more lanes than this delays many writes to other keys. It therefore first takes only the lanes of the
-/// keys that have conflicted, until it has had `CONFLICTS_BEFORE_MANY_LANES` conflicts.
-const FEW_LANES: usize = 128;
+/// The number of conflicts after which a long job takes the lanes of all its keys, even if they are many. Until then, such a job
+/// takes only those of the keys that have conflicted.
 const CONFLICTS_BEFORE_MANY_LANES: u32 = 3;
 
 /// The number of arguments for which a job without a script gets one additional `script.time_max` of running time.
