@@ -155,7 +155,8 @@ impl<'c> Mutation<'c> {
     pub(crate) fn keep_for_watches<'k>(&self, store: &EngineState, key: &'k Key<'_>, now: Now) -> Option<Effect<'k>> {
         match self {
             Mutation::Patch(Patch { collection, base: Some(base), .. }) if collection.kind() == Kind::PagedString => {
-                store.recent_strings.add(key, *base, WholeString::Paged(collection.clone()), &store.changes);
+                let result = WholeString::Paged(collection.clone());
+                store.recent_strings.add(key, *base, result, store.sequencer.last(), &store.changes);
                 None
             }
             Mutation::Delta(delta) => delta.keep_for_watches(store, key.borrow(), now),

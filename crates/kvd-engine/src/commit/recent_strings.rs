@@ -88,6 +88,8 @@ struct State {
     /// The serial numbers of the writes below `indexed_serial`. Lookups extend this index, so that writers need not.
     serials: BTreeMap<WriteId, u64>,
     indexed_serial: u64,
+    /// The revision of the newest write whose result has been dropped.
+    dropped_through: u64,
     /// The total size of the writes, and of those that have a plain string.
     bytes: usize,
     plain_bytes: usize,
@@ -105,6 +107,8 @@ struct State {
 
 struct Write {
     id: WriteId,
+    /// The revision that the write gets, unless a concurrent commit comes first.
+    revision: Revision,
     result: WholeString,
     time_ms: u64,
     /// The most memory that the result can keep allocated.
@@ -152,14 +156,15 @@ impl RecentStrings {
     }
 
     /// Keeps the result of a write that is about to commit. The key's bucket must be locked. If the write does not commit, the
-    /// next write with the same base supersedes its result.
-    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: WholeString, feed: &ChangeFeed) {
+    /// next write with the same base supersedes its result. `last` is the store's newest revision.
+    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: WholeString, last: Revision, feed: &ChangeFeed) {
         let id = (base, key.borrow().into_owned());
+        let revision = Revision(last.0 + 1);
         let bytes = match &result {
             WholeString::Plain(value, _) => WRITE_BYTES + 2 * key.len() + allocated_bytes(value.len()),
             WholeString::Paged(pages) => pages.node_bytes() - pages.inherited_bytes(),
         };
-        self.update(feed, |state| state.push(Write { id, result, time_ms: state.now_ms, bytes }));
+        self.update(feed, |state| state.push(Write { id, revision, result, time_ms: state.now_ms, bytes }));
     }
 
     /// Returns the result of the committed write that changed revision `base` of `key`.
@@ -169,6 +174,11 @@ impl RecentStrings {
 
         let serial = state.serials.get(&(base, key.borrow().into_owned()))?;
         Some(state.writes[(serial - state.first_serial) as usize].result.clone())
+    }
+
+    /// Returns the revision from which on no result has been dropped.
+    pub(crate) fn complete_from(&self) -> Revision {
+        Revision(self.lock().dropped_through + 1)
     }
 
     pub(crate) fn age(&self, elapsed_ms: u64) {
@@ -255,6 +265,7 @@ impl State {
             self.serials.remove(&oldest.id);
         }
         self.first_serial += 1;
+        self.dropped_through = oldest.revision.0;
 
         self.bytes -= oldest.bytes;
         self.whole_bytes -= oldest.whole_bytes();

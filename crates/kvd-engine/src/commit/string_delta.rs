@@ -89,7 +89,8 @@ impl StringDelta {
         let value = self.value.clone();
         let content_type = self.content_type.clone();
         if has_feed_on_disk(store) {
-            store.recent_strings.add(&key, self.base, WholeString::Plain(value, content_type), &store.changes);
+            let result = WholeString::Plain(value, content_type);
+            store.recent_strings.add(&key, self.base, result, store.sequencer.last(), &store.changes);
             return None;
         }
 

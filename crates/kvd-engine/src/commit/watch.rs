@@ -39,6 +39,11 @@ impl Watch {
         self.engine.whole_string(partial, revision)
     }
 
+    /// See [`Engine::resume_after_missing`].
+    pub fn resume_after_missing(&self, revision: Revision) -> Revision {
+        self.engine.resume_after_missing(revision)
+    }
+
     /// Advances the watch past `revision`.
     pub fn advance_past(&mut self, revision: Revision) {
         self.cursor.next = self.cursor.next.max(Revision(revision.0 + 1));
@@ -134,6 +139,15 @@ impl Engine {
             WholeString::Paged(pages) => (ValueRef::Collection(&pages).string()?.into_owned().into(), None),
         };
         Some(Effect::Put { key: key.clone().into_owned(), value, content_type, expires_at_ms: *expires_at_ms })
+    }
+
+    /// Returns the revision at which a watch can resume, if the [whole string](Engine::whole_string) of `revision` is missing.
+    /// The results of the following commits are often missing too.
+    pub fn resume_after_missing(&self, revision: Revision) -> Revision {
+        let complete_from = self.parts().recent_strings.complete_from();
+        // The dropped result can belong to a write that is not visible, or that has not committed.
+        let next = Revision(self.revision().0 + 1);
+        complete_from.min(next).max(Revision(revision.0 + 1))
     }
 
     /// Ends all watches once they have read the remaining commits.

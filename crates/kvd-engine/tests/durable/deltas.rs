@@ -63,6 +63,14 @@ fn results_within_the_retention_outlive_their_key() {
         let delta = Effect::Delta { key: key(1), base, edits: Default::default(), expires_at_ms: None };
         assert_eq!(store.engine.whole_string_len(&delta, Revision(revision)), len);
     }
+
+    // A watch skips all dropped results at once.
+    let oldest = store.engine.resume_after_missing(Revision(2)).0;
+    for (revision, len) in [(oldest - 1, None), (oldest, Some(300))] {
+        let base = Revision(revision - 1);
+        let delta = Effect::Delta { key: key(1), base, edits: Default::default(), expires_at_ms: None };
+        assert_eq!(store.engine.whole_string_len(&delta, Revision(revision)), len);
+    }
 }
 
 #[test]

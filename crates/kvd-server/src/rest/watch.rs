@@ -220,7 +220,8 @@ impl Events {
                 if writing.whole.is_none() {
                     frame.truncate(begin);
                     self.state = if has_begun { State::Writing(writing) } else { State::Waiting };
-                    return self.end_overtaken(Revision(commit.revision().0 + 1), frame).map(|()| false);
+                    let oldest = self.watch.resume_after_missing(commit.revision());
+                    return self.end_overtaken(oldest, frame).map(|()| false);
                 }
             }
 

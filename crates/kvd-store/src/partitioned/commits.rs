@@ -154,7 +154,7 @@ impl Handler for Commits {
                     // If this poll has passed other commits, the next poll reports the missing string.
                     let is_first = after.0 == self.after;
                     return Some(if is_first {
-                        Polled::Gone(revision.0 + 1)
+                        Polled::Gone(engine.resume_after_missing(revision).0)
                     } else {
                         self.response(replica.engine(), events, after)
                     });
