@@ -140,16 +140,16 @@ def json_fields(result: Row | Sample) -> object:
 def parse_options() -> argparse.Namespace:
     known = {name for dataset, cases in catalog.by_dataset().items() for case in cases for name in selectors(dataset, case)}
     groups = ["commands", "mixes", *MIX_NAMES, *sorted(name for name in known if name.startswith("type:"))]
-    choices = f"names of commands, or some of: {', '.join(groups)}"
+    choices = f"names of commands separated by spaces, or some of: {', '.join(groups)}"
 
     parser = argparse.ArgumentParser(description=__doc__, epilog=INSTALL, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd")
     parser.add_argument("--peers", type=Path, default="target/peers", help="a directory whose */bin is searched, like PATH")
     parser.add_argument("--libraries", type=Path, default="target/test-libraries", help="as installed by make bench-libraries")
     parser.add_argument("--work", type=Path, default="target/bench-commands", help="a directory on a disk, for the servers' data")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=3, help="the number of alternating rounds (default: 3)")
     parser.add_argument("--only", nargs="+", type=str.lower, default=["commands", "mixes"], help=choices)
-    parser.add_argument("--cpu-ms", type=float, default=40, help="the server CPU time after which a case ends")
+    parser.add_argument("--cpu-ms", type=float, default=40, help="the server CPU time after which a case ends (default: 40)")
     parser.add_argument("--mix-seconds", type=float, default=1, help="the time at a fixed rate; also scales the cost phase")
     parser.add_argument("--kvd-only", action="store_true", help="run without the peers, to profile kvd or to train a build")
     parser.add_argument("--check", action="store_true", help="only check that every data command has a case that works on kvd")
