@@ -68,7 +68,9 @@ pub(crate) fn raft_config(settings: Settings, is_replica: bool) -> Config {
         api_batch_capacity: 4_096,
         api_batch_linger_ms: 0,
         notification_channel_size: Some(65_536),
-        state_machine_channel_size: Some(1_024),
+        // Each commit queues a command, and openraft accepts no entries while this queue is full. One slow entry, such as the
+        // removal of millions of members, would then stall all writes.
+        state_machine_channel_size: Some(65_536),
         broadcast_submitted_on_append: Some(false),
 
         // These have no effect: `network` sets timeouts and backoff, `transfer` sizes the parts of a snapshot, and `membership`
