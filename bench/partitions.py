@@ -116,8 +116,14 @@ def start_kvd(system: System, kvd: Path, partitions: int = PARTITIONS) -> System
         command += ["--nodes", nodes, "--cluster", f"127.0.0.1:{peer_port}", f"--set=cluster.secret_file={secret}"]
         command += [f"--partitions={partitions}"] if system.name != GROUP else []
         system.start(lambda directory, command=command: [*command, "--data-dir", directory])  # type: ignore[misc]
-    client = [kvd.with_name("kvcli"), "--url", f"127.0.0.1:{system.http_ports[0]}"]
-    wait_until("the nodes", succeeds(lambda: bool(output(*client, "status", "--wait"))))
+
+    def is_healthy() -> bool:
+        for http_port in system.http_ports:
+            urllib.request.urlopen(f"http://127.0.0.1:{http_port}/readyz", timeout=30).close()
+        health = system.get_json("health")
+        return bool(health["healthy"] and health["copies"] == len(peer_ports))
+
+    wait_until("the nodes", succeeds(is_healthy))
     if system.name == GROUP:
         leader = next(one["address"] for one in system.get_json("cluster")["members"] if one["role"] == "leader")
         system.ports = [system.ports[peer_ports.index(int(leader.rpartition(":")[2]))]]
@@ -305,7 +311,7 @@ def run(stack: contextlib.ExitStack, kvd: Path, tools: Path, parts: list[str], r
 def main() -> None:
     parts = ["counts", "idle", *CASES, "expiry", "overload"]
     parser = argparse.ArgumentParser(description=__doc__, epilog=INSTALL, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd and kvcli")
+    parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd")
     parser.add_argument("--peers", type=Path, default="target/peers", help="a directory whose */bin is searched, like PATH")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=2, help="the duration of one measurement")

@@ -112,8 +112,6 @@ class Server:
         """Starts the process, and waits until it has loaded the data directory."""
         log = self.directory / "output"
         environment = {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
-        if "LLVM_PROFILE_FILE" in os.environ:
-            environment["LLVM_PROFILE_FILE"] = os.environ["LLVM_PROFILE_FILE"]
         with log.open("w") as file:
             self.process = self.stack.enter_context(subprocess.Popen(self.command, stdout=file, stderr=file, env=environment))
         self.stack.callback(self.process.kill)

@@ -1,6 +1,6 @@
 # Builds and tests of release artifacts.
 
-.PHONY: dist deb image release test-release test-reproducible test-sources uninstall
+.PHONY: profile dist deb image release test-release test-reproducible test-sources uninstall
 
 # Static binaries run on any Linux. The package and the image are built from their archive.
 STATIC := $(shell uname -m)-unknown-linux-gnu
@@ -8,9 +8,27 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := $(TARGET_DIR)/dist
 PACKED := $(DIST)/kvd-$(VERSION)-$(shell uname -m)-linux
 
-dist: ## Build static binaries, and pack them with everything that `make install` installs
-	bash dist/build.sh $(STATIC)
+# Releases use profile-guided optimization. No two training runs count the same, so each release includes its profile, and
+# PROFDATA names the profile of a release that is to be rebuilt.
+PGO := $(abspath $(TARGET_DIR)/pgo)
+PROFDATA ?= $(PGO)/kvd.profdata
+
+# llvm-profdata must match the compiler's LLVM. `rustup component add llvm-tools` installs it in the toolchain.
+LLVM_PROFDATA ?= $(firstword $(wildcard $(shell rustc --print sysroot)/lib/rustlib/*/bin/llvm-profdata) llvm-profdata)
+
+profile: bench-libraries ## Record the profile for `make dist` with an instrumented kvd; needs llvm-profdata
+	@$(LLVM_PROFDATA) --version >/dev/null || { echo "llvm-profdata is missing: run rustup component add llvm-tools, or set LLVM_PROFDATA to its path"; exit 1; }
+	bash dist/build.sh $(STATIC) -Cprofile-generate=$(PGO)/counts --bin kvd
+	rm -rf $(PGO)
+	python3 -B bench/commands.py --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(STATIC)/release --libraries $(LIBRARIES) --work $(PGO)/data >/dev/null
+	python3 -B bench/training.py --bin-dir $(TARGET_DIR)/$(STATIC)/release --work $(PGO)/data
+	$(LLVM_PROFDATA) merge --output $(PGO)/kvd.profdata $(PGO)/counts
+
+dist: $(if $(filter file,$(origin PROFDATA)),profile) ## Build static binaries, and pack them with everything that `make install` installs
+	install -D -m 644 $(PROFDATA) $(PGO)/used.profdata
+	bash dist/build.sh $(STATIC) -Cprofile-use=$(PGO)/used.profdata
 	rm -rf $(DIST)/kvd[-_]* $(DIST)/SHA256SUMS
+	install -D -m 644 $(PGO)/used.profdata $(PACKED).profdata
 	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(TARGET_DIR)/$(STATIC)/release PREFIX=/usr/local DESTDIR=$(PACKED).root
 	mv $(PACKED).root/usr/local $(PACKED)
 	rm -r $(PACKED).root
@@ -42,7 +60,7 @@ test-release: ## Test the built release, including the package under systemd; ne
 	for image in $(wildcard $(DIST)/kvd-*-image.tar); do bash dist/try-image.sh $$image || exit; done
 
 test-reproducible: release ## Rebuild the last commit in another directory and compare the releases; takes half an hour
-	bash dist/again.sh $(DIST)/SHA256SUMS
+	bash dist/again.sh $(DIST)/SHA256SUMS $(PACKED).profdata
 
 test-sources: ## Test `cargo install`, the packaged libraries and kvd-client as a git dependency; takes 15 minutes
 	bash dist/try-sources.sh
