@@ -66,10 +66,10 @@ export async function request(path, { query = {}, ...init } = {}) {
   });
   if (response.ok) return response;
   if (response.status === 401 && token === getToken()) apiEvents.dispatchEvent(new Event("unauthenticated"));
-  const problem = response.headers.get("Content-Type")?.includes("problem+json") ? await response.json() : {};
+  const problem = response.headers.get("Content-Type")?.includes("json") ? await response.json() : {};
   throw new ApiError(
     response.status,
-    problem.detail ?? `The server responded with status ${response.status}.`,
+    problem.detail ?? problem.error ?? `The server responded with status ${response.status}.`,
     problem.items_done,
   );
 }
