@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::CommandFactory as _;
 use clap::builder::StyledStr;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::Cli;
 
@@ -15,8 +15,8 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["decr", "decrby"], "to subtract, use `kvcli incr KEY -1`"),
     ("", &["incrby"], "to add a number, use `kvcli incr KEY 5`"),
     ("", &["count"], "to count keys, use `kvcli list PREFIX | wc -l`, or `kvcli stats | grep ^keys` for the total"),
-    ("", &["backup"], "to write a backup, use `kvcli export -f FILE`"),
-    ("", &["restore"], "to restore a file written by `kvcli export`, use `kvcli import FILE`"),
+    ("", &["restore"], RESTORE_TIP),
+    ("", &["rewind"], REWIND_TIP),
     ("", &["version"], "`kvcli --version` shows the client version, and `kvcli info` shows the server version"),
     ("", &["cas"], "get the revision with `kvcli head KEY`, then use `kvcli set KEY=VALUE --if-revision N`"),
     ("", &["log", "logs"], "`kvd status` shows the location of the server log"),
@@ -39,11 +39,12 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
         &["hgetall", "hget", "smembers", "lrange", "zrange", "xrange"],
         "`kvcli members KEY` prints the members of a collection",
     ),
-    (
-        "",
-        &["hset", "sadd", "push", "lpush", "rpush", "zadd", "xadd"],
-        "to add members, use `kvcli add --type set KEY VALUE`, or the type hash, list, zset or stream",
-    ),
+    ("", &["hset", "hmset"], "to set a field, use `kvcli add --type hash KEY FIELD VALUE`"),
+    ("", &["lpush"], "to add to the front of a list, use `kvcli add --type list --front KEY VALUE`"),
+    ("", &["push", "rpush"], "to add to the back of a list, use `kvcli add --type list KEY VALUE`"),
+    ("", &["sadd"], "to add to a set, use `kvcli add --type set KEY VALUE`"),
+    ("", &["zadd"], "to add to a sorted set, use `kvcli add --type zset KEY VALUE SCORE`"),
+    ("", &["xadd"], "to add an entry to a stream, use `kvcli add --type stream KEY FIELD VALUE`"),
     ("", &["hdel", "srem", "zrem", "xdel"], "to remove members, use `kvcli remove KEY NAME`"),
     ("", &["lpop", "rpop", "spop", "zpopmin", "zpopmax"], "`kvcli pop KEY` removes and prints a member"),
     ("", &["type"], "`kvcli head KEY` shows the type of a key"),
@@ -69,6 +70,21 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("rollback", &["*"], "pass the revision with --to: `kvcli rollback KEY --to 3`"),
 ];
 
+const RESTORE_TIP: &str =
+    "to restore a backup, use `kvcli backup restore LOCATION`; to load an export, use `kvcli import FILE`";
+
+const REWIND_TIP: &str = "on the server, `kvd rewind --to-time 10m -f FILE` exports the keys as they were ten minutes \
+                          ago; load that file with `kvcli import FILE`";
+
+const BACKUP_TIP: &str =
+    "to write a backup, use `kvcli backup create LOCATION`; the other actions are list, verify, restore and prune";
+
+const MIRROR_TIP: &str = "to start a mirror, use `kvcli mirror run --from SOURCE --to TARGET`; the other actions are \
+                          status, verify and cutover";
+
+/// Tips for the commands that need an action, when the action is unknown or missing.
+const ACTION_TIPS: &[(&str, &str)] = &[("backup", BACKUP_TIP), ("mirror", MIRROR_TIP)];
+
 /// Tips for unrecognized flags that apply to every command.
 const EVERYWHERE: &[(&[&str], &str)] = &[
     (&["--port", "--host", "-p"], "specify the host and port as a URL, such as `--url http://127.0.0.1:7480`"),
@@ -90,10 +106,14 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
         _ => None,
     };
     let (command, word) = match (text(ContextKind::InvalidSubcommand), text(ContextKind::InvalidArg)) {
-        (Some(word), _) => (String::new(), word),
+        (Some(word), _) => {
+            let position = words.iter().position(|given| *given == *word).unwrap_or(0);
+            (command_in(&words[..position]), word)
+        }
         (None, Some(word)) => (command_in(words), word),
         (None, None) => return error,
     };
+    let is_subcommand = error.kind() == ErrorKind::InvalidSubcommand;
 
     let lowercase = word.to_lowercase();
     let is_word = |trigger: &&str| **trigger == lowercase || (*trigger == "*" && !word.starts_with('-'));
@@ -104,12 +124,15 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
             command.is_empty() && lowercase != word && Cli::command().find_subcommand(&lowercase).is_some();
         is_command.then(|| format!("commands are lowercase: {lowercase}"))
     };
-    let advice = advice.map(|(_, _, advice)| *advice).or_else(everywhere).map(str::to_owned).or_else(in_capitals);
+    let advice = advice.map(|(_, _, advice)| *advice).or_else(everywhere).or_else(|| action_tip(&command, words));
+    let advice = advice.map(str::to_owned).or_else(in_capitals);
 
-    let is_harmless = |guess: &str| match command.as_str() {
-        "" => READ_ONLY_COMMANDS.contains(&guess),
+    let is_harmless = |guess: &str| {
+        if is_subcommand || command.is_empty() {
+            return READ_ONLY_COMMANDS.contains(&guess);
+        }
         // A similarly spelled `--if-` flag may have the opposite meaning.
-        _ => READ_ONLY_COMMANDS.contains(&&*command) || !guess.starts_with("--if-"),
+        READ_ONLY_COMMANDS.contains(&&*command) || !guess.starts_with("--if-")
     };
     let is_guess_harmless = GUESSES.into_iter().all(|kind| match error.get(kind) {
         Some(ContextValue::String(guess)) => is_harmless(guess),
@@ -131,6 +154,16 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
     }
     error
+}
+
+/// Returns a tip if `command` needs an action, such as `create`, and `words` name none of its actions.
+fn action_tip(command: &str, words: &[OsString]) -> Option<&'static str> {
+    let (_, tip) = ACTION_TIPS.iter().find(|(name, _)| *name == command)?;
+
+    let cli = Cli::command();
+    let actions = cli.find_subcommand(command)?;
+    let has_action = words.iter().any(|word| actions.find_subcommand(word).is_some());
+    (!has_action).then_some(tip)
 }
 
 fn usage(command: &str) -> StyledStr {
@@ -165,7 +198,16 @@ mod tests {
     fn commands_of_other_programs_get_a_tip() {
         for (line, advice) in [
             ("decr n", "to subtract, use `kvcli incr KEY -1`"),
-            ("restore f", "to restore a file written by `kvcli export`, use `kvcli import FILE`"),
+            ("restore f", RESTORE_TIP),
+            ("rewind --to-time 10m", REWIND_TIP),
+            ("backup /var/backups", BACKUP_TIP),
+            ("--json backup s3://bucket/kvd", BACKUP_TIP),
+            ("mirror old:7480 new:7480", MIRROR_TIP),
+            ("mirror --from old:7480 --to new:7480", MIRROR_TIP),
+            ("lpush q a", "to add to the front of a list, use `kvcli add --type list --front KEY VALUE`"),
+            ("hset user name Ada", "to set a field, use `kvcli add --type hash KEY FIELD VALUE`"),
+            ("backup create dir --zip", ""),
+            ("tx comit", ""),
             ("start", "this is a server command: use `kvd` instead of `kvcli`"),
             ("DECR n", "to subtract, use `kvcli incr KEY -1`"),
             ("set a=1 --ex 60", "use `--ttl 60s`; other units are ms, m, h and d"),
@@ -199,7 +241,8 @@ mod tests {
 
     #[test]
     fn tips_contain_valid_commands() {
-        for (_, _, advice) in ADVICE {
+        let action_tips = ACTION_TIPS.iter().map(|(_, tip)| tip);
+        for advice in ADVICE.iter().map(|(_, _, tip)| tip).chain(action_tips) {
             for line in advice.split('`').skip(1).step_by(2).filter_map(|line| line.strip_prefix("kvcli ")) {
                 let line = line.split(" | ").next().unwrap().replace("KEY=VALUE", "a=1").replace(" N ", " 1 ");
                 let line = line.strip_suffix(" N").map_or(line.clone(), |line| format!("{line} 1"));
