@@ -11,15 +11,25 @@ fn output(program: &str, words: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Returns the commands that a help text lists, in one section or in several.
+fn commands_in(help: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for section in help.split("\n\n").take_while(|section| !section.starts_with("Options:")) {
+        if section.starts_with("Examples:") {
+            continue;
+        }
+        // Each command name is followed by its description, which may continue on further lines.
+        let first_words = section.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        names.extend(first_words.filter(|name| !name.is_empty() && *name != "help"));
+    }
+    names
+}
+
 #[test]
 fn every_command_has_a_manual_page_and_is_completed() {
     for program in ["kvd", "kvcli"] {
         let help = output(program, &["--help"]);
-        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-        // Each command name is followed by its description, which may continue on further lines.
-        let names =
-            listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next().filter(|name| !name.is_empty()));
-        let names: Vec<&str> = names.filter(|name| *name != "help").collect();
+        let names = commands_in(&help);
         assert!(names.len() > 5, "{help}");
 
         let directory = tempfile::tempdir().unwrap();

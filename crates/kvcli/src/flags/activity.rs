@@ -12,7 +12,7 @@ fn limit(text: &str) -> Result<usize, String> {
     limit.ok_or_else(|| format!("expected a number from 1 to {LIMIT_MAX}"))
 }
 
-/// Show rates, latency, hot keys and slow requests live, or find what uses the most memory
+/// Show rates, latency, hot keys and slow requests live, or what uses the most memory
 ///
 /// The live view shows one server and all its databases, and is updated every second. Press q to quit, and p to pause.
 /// If there are several URLs, Tab switches to the next server. In a pipe, or with --once or -o, the command prints one

@@ -9,6 +9,7 @@ mod backup;
 mod collections;
 mod editing;
 mod global;
+mod help;
 mod mirror;
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ mod tests;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{FromArgMatches as _, Parser, Subcommand};
 
 pub(crate) use access::AccessChange;
 pub(crate) use activity::{Slow, Top};
@@ -32,7 +33,8 @@ pub(crate) use mirror::{Cutover, Mirror, MirrorCommand};
 
 /// Command-line client for the kvd key-value store
 #[derive(Debug, Parser)]
-#[command(name = "kvcli", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(name = "kvcli", version, max_term_width = 100)]
+#[command(after_help = format!("{}\n\n{}", help::EXAMPLES, help::EXIT_CODES))]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -48,35 +50,11 @@ pub(crate) enum MemberChange {
     Remove,
 }
 
-const EXAMPLES: &str = "\
-Examples:
-  kvcli set key1=val,key2=123,key3=xyz   set three keys atomically
-  kvcli get key1,key2,key3
-  kvcli delete key1,key2
-  kvcli incr visits                      increment a counter atomically
-  kvcli set session=abc --ttl 30m        expire the key after 30 minutes
-  kvcli txn transfer.txt                 run a transaction: see `kvcli txn --help`
-  kvcli stats
-  kvcli top                              show rates, latency and hot keys live
-  kvcli set -k notes/today --value-file today.txt
-  kvcli get -k notes/today > copy.txt
-
-Exit codes: 0 success, 1 missing key, 2 usage error, 3 server unreachable or not ready,
-4 server error, 5 failed condition or conflict, 6 not authorized, 7 limit exceeded,
-8 bad input file, 130 interrupted.";
-
-/// Help for the commands that exist only in `kvcli shell`.
-const SHELL: &str = "\
-In a shell:
-  begin [--read-only]   start a transaction that includes the following commands
-  commit, rollback      commit or abort the transaction
-  exit                  leave the shell (or press Ctrl-D)";
-
 impl Cli {
     /// Parses the process arguments. On a usage error, prints it and exits.
     pub(crate) fn parse_args() -> Cli {
         let words: Vec<OsString> = std::env::args_os().collect();
-        Cli::try_parse_from(&words).unwrap_or_else(|error| advice::advise(error, &words).exit())
+        Cli::parse_words(help::program_parser(), &words).unwrap_or_else(|error| error.exit())
     }
 
     /// Parses a line of `kvcli shell`. It accepts the usual arguments of `kvcli`, and `begin`, `commit` and `rollback`
@@ -90,9 +68,12 @@ impl Cli {
             _ => {}
         }
 
-        let mut command = Cli::command().no_binary_name(true).after_help(SHELL);
-        let matches = command.try_get_matches_from_mut(&words).map_err(|error| advice::advise(error, &words))?;
-        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+        Cli::parse_words(help::shell_parser(), &words)
+    }
+
+    fn parse_words(mut parser: clap::Command, words: &[OsString]) -> Result<Cli, clap::Error> {
+        let matches = parser.try_get_matches_from_mut(words).map_err(|error| advice::advise(error, words))?;
+        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))
     }
 }
 
