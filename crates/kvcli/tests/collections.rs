@@ -57,6 +57,33 @@ fn members_are_added_printed_and_removed() {
 }
 
 #[test]
+fn escapes_that_change_a_value_are_reported() {
+    let server = Server::start();
+    let json = r#"{"text":"two\nlines"}"#;
+    let escaped = r#"{"text":"two\\nlines"}"#;
+    let escaped_line = format!("{escaped}\n");
+
+    for (words, expected, advice) in [
+        (&["add", "-t", "list", "jobs", "plain"][..], "1\n", None),
+        (&["pop", "jobs"], "plain\n", None),
+        (&["add", "-t", "list", "jobs", escaped], "1\n", Some("--value")),
+        (&["add", "-t", "list", "jobs", "--value", json, "--value", json], "2\n", None),
+        (&["members", "jobs"], &escaped_line.repeat(3), Some("-o raw")),
+        (&["pop", "jobs"], &escaped_line, Some("-o raw")),
+        (&["pop", "jobs", "-o", "tsv"], &escaped_line, None),
+        (&["pop", "jobs", "-o", "raw"], json, None),
+    ] {
+        let (stdout, stderr, code) = kvcli(&server, words);
+        assert_eq!((code, stdout.as_str()), (0, expected), "{words:?}: {stderr}");
+
+        match advice {
+            Some(advice) => assert_eq!(stderr.matches(advice).count(), 1, "{words:?}: {stderr}"),
+            None => assert_eq!(stderr, "", "{words:?}"),
+        }
+    }
+}
+
+#[test]
 fn every_encoding_of_redis_and_valkey_is_imported() {
     let list = "0 127 128 -4096 4096 -32768 32768 -8388608 8388608 -2147483648 2147483648 -9223372036854775808  ";
     let collections = [

@@ -61,6 +61,7 @@ Examples:
   kvcli add -t hash user:1 name Ada email ada@example.com
   kvcli add -t set tags red green
   kvcli add -t list jobs 'resize 7'
+  kvcli add -t list jobs --value \"$json\"     keep backslashes, which JSON needs
   kvcli add -t zset scores ada 12.5
   kvcli add -t stream events kind login user 1"
 )]
@@ -102,7 +103,7 @@ pub(crate) struct Remove {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  kvcli pop jobs -o raw
+  kvcli pop jobs -o raw | jq .     the exact bytes, without backslash escapes
   kvcli pop scores --back --count 3")]
 pub(crate) struct Pop {
     #[command(flatten)]

@@ -22,7 +22,19 @@ pub(crate) fn key_and_values(
     if rest.is_empty() {
         return Err(Failure::usage("expected at least one member after the key").hint(usage));
     }
-    Ok((key, rest.into_iter().map(|word| value(word, files).map(Bytes::from)).collect::<Result<_, _>>()?))
+
+    let mut values = Vec::new();
+    for word in &rest {
+        values.push(Bytes::from(value(word, files)?));
+    }
+
+    let has_escape = |word: &&Word| word.form == ArgKind::KeyMembers && word.text.contains(&b'\\');
+    if rest.iter().any(has_escape) {
+        files
+            .notes
+            .push("note: backslash escapes changed a value; to keep its backslashes, pass it with --value".into());
+    }
+    Ok((key, values))
 }
 
 /// Returns the key, the type and the members of `add`.

@@ -24,6 +24,11 @@ fn columns(member: &Member) -> Vec<String> {
     }
 }
 
+/// Returns whether the columns of a member differ from its bytes. Every escape starts with a backslash.
+pub(crate) fn needs_escapes(member: &Member) -> bool {
+    columns(member).iter().any(|column| column.contains('\\'))
+}
+
 /// Writes a member on a line of its own. The raw format has only the unmodified value, or the columns of a stream's entry.
 pub(crate) fn member_line(out: &mut impl Write, view: View, member: &Member) -> io::Result<()> {
     match (view, member) {

@@ -31,7 +31,7 @@ pub(crate) use keys::{
     existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,
     scalar_table,
 };
-pub(crate) use members::member_line;
+pub(crate) use members::{member_line, needs_escapes};
 pub(crate) use rates::RateSample;
 pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, stats};
 pub(crate) use results::{history_table, history_tsv, results_raw, results_table, results_tsv};
@@ -100,6 +100,7 @@ pub(crate) struct Output {
     /// The per-partition revisions of the responses so far, which the next JSON document reports.
     pub(crate) revisions: RevisionLog,
     quiet: bool,
+    has_noted_escapes: bool,
 }
 
 impl Output {
@@ -113,6 +114,7 @@ impl Output {
             out: BufWriter::new(stdout.lock()),
             revisions: RevisionLog::default(),
             quiet: global.quiet,
+            has_noted_escapes: false,
         }
     }
 
@@ -124,6 +126,15 @@ impl Output {
             let _ = writeln!(io::stderr(), "{message}");
         }
         Ok(())
+    }
+
+    /// Says, at most once, that the printed values differ from the stored ones.
+    pub(crate) fn note_escapes(&mut self) -> io::Result<()> {
+        if self.has_noted_escapes {
+            return Ok(());
+        }
+        self.has_noted_escapes = true;
+        self.note("note: backslash escapes changed a value in the output; use -o raw for the exact bytes")
     }
 
     /// Prints a warning on standard error, even with `--quiet`.

@@ -77,7 +77,14 @@ pub(super) fn members(
 }
 
 fn print(output: &mut Output, members: &[Member]) -> std::io::Result<()> {
-    members.iter().try_for_each(|member| render::member_line(&mut output.out, output.view, member))
+    for member in members {
+        render::member_line(&mut output.out, output.view, member)?;
+    }
+
+    if output.view == View::Piped && members.iter().any(render::needs_escapes) {
+        output.note_escapes()?;
+    }
+    Ok(())
 }
 
 fn at_end(end: Option<End>) -> ChangeOptions {

@@ -141,11 +141,13 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Add(arguments) => {
             let new = input::new_members(arguments, files)?;
+            output.notes(files)?;
             collections::add(&connect()?, output, new, arguments.front)?
         }
         Command::Remove(arguments) => {
             let usage = "use kvcli remove KEY NAME...; to delete a whole key, use kvcli delete KEY";
             let (key, names) = input::key_and_values(&arguments.words.0, files, usage)?;
+            output.notes(files)?;
             collections::remove(&connect()?, output, &key, &names)?
         }
         Command::Pop(arguments) => {
