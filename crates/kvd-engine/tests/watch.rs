@@ -208,30 +208,50 @@ fn a_store_can_be_rebuilt_from_its_commits() {
     }
 }
 
+/// Starts a watch at the oldest retained commit, which is `oldest` unless the writers have displaced it since.
+fn resume(engine: &Engine, mut oldest: Revision) -> Watch {
+    loop {
+        match engine.watch(Some(oldest)) {
+            Ok(watch) => return watch,
+            Err(error) => {
+                assert!(error.oldest > oldest, "{error}");
+                oldest = error.oldest;
+            }
+        }
+    }
+}
+
 #[test]
 fn lagging_watch_gets_an_error_instead_of_missing_commits() {
     let engine = Engine::open(Config { watch_bytes: 4 * KIB, ..Config::default() });
-    let (seen, lagged) = beside_writers(&engine, 3_000, |mut watch| {
-        let mut seen = 0;
+    let (last_seen, lagged) = beside_writers(&engine, 3_000, |mut watch| {
+        // Wait until the first commit is dropped, so that the watch lags at least once.
+        while engine.watch(Some(Revision(1))).is_ok() {
+            thread::yield_now();
+        }
+
+        let mut last_seen = None;
         let mut lagged = 0;
         loop {
             match wait(&mut watch, 1) {
-                Ok(commits) if commits.is_empty() => return (seen, lagged),
+                Ok(commits) if commits.is_empty() => return (last_seen, lagged),
                 Ok(commits) => {
-                    assert_eq!(commits[0].revision().0, watch.position().0 + 1);
-                    watch.advance_past(commits[0].revision());
-                    seen += 1;
+                    let revision = commits[0].revision();
+                    assert_eq!(revision.0, watch.position().0 + 1);
+                    watch.advance_past(revision);
+                    last_seen = Some(revision);
                 }
                 Err(NotRetained { wanted, oldest, .. }) => {
                     assert!(wanted < oldest && wanted.0 == watch.position().0 + 1);
                     lagged += 1;
-                    watch = engine.watch(None).unwrap();
+                    watch = resume(&engine, oldest);
                 }
             }
         }
     });
 
-    assert!(seen > 0);
+    assert_eq!(last_seen, Some(engine.revision()), "the newest commit is always retained");
+    assert!(lagged > 0);
     assert_eq!(engine.stats().watching.lagged, lagged);
     assert_eq!(engine.stats().watching.watches, 0);
 }
