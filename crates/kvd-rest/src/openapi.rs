@@ -1,5 +1,8 @@
 //! Generates openapi.json from the route table and the schemas in components.json.
 
+mod schemas;
+mod tags;
+
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -7,6 +10,7 @@ use http::{Method, Response};
 use serde_json::{Map, Value, json};
 
 use super::body::Format;
+use super::code::CODES;
 use super::database::DbField;
 use super::request::endpoint::{Body, Endpoint, ResponseContent, ResponseSpec};
 use super::request::routes::{ROUTES, Route};
@@ -51,15 +55,16 @@ pub fn table() -> String {
 
 fn build() -> Value {
     let mut components = COMPONENTS.clone();
+    add_error_statuses(&mut components);
     complete_errors(&mut components);
-    mark_wide_integers(&mut components);
+    remove_parameter_groups(&mut components);
 
     let paths = ROUTES.iter().flat_map(|route| {
         let templates = route.path.templates().into_iter().enumerate();
         templates.map(move |(spelling, path)| (path, operations(route, spelling == 1)))
     });
 
-    json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "kvd",
@@ -67,23 +72,38 @@ fn build() -> Value {
             "summary": "An in-memory key-value store",
             "license": {"name": "Apache-2.0 OR MIT", "identifier": "Apache-2.0 OR MIT"},
             "description": "See docs/rest.md for the full reference. Keys may contain slashes, which some generated \
-                 clients alter; `k64` and the other routes that end in 64 accept any key in base64url. A write \
-                 accepts If-Match or If-None-Match, but not both. If a query is too long for a URL, send it in the \
-                 Kvd-Query header and end the URL with `?query=header`. The schemas describe JSON. CBOR has the \
+                 clients alter; `k64` and the other routes that end in 64 accept any key in base64url. Values \
+                 are described as application/octet-stream, but PUT stores any Content-Type, and GET returns it. A \
+                 write accepts If-Match or If-None-Match, but not both. If a query is too long for a URL, send it in \
+                 the Kvd-Query header and end the URL with `?query=header`. The schemas describe JSON. CBOR has the \
                  same fields, with byte strings in `key`, `value` and `prefixes`.",
         },
         "servers": [{"url": "http://127.0.0.1:7480"}],
         // The empty security requirement makes authentication optional, because a server may not require it.
         "security": [{}, {"bearer": []}, {"basic": []}],
+        "tags": tags::definitions(),
         "paths": paths.collect::<Map<String, Value>>(),
         "components": components,
-    })
+    });
+    schemas::adapt_to_generators(&mut document);
+    document
 }
 
-/// Adds the headers that all errors share, and a variant of each error for HEAD, which has no body.
+/// Defines a response for each error status, whose description lists the status's codes. components.json has only the
+/// headers that are specific to a status.
+fn add_error_statuses(components: &mut Value) {
+    for codes in CODES.chunk_by(|left, right| left.status == right.status) {
+        let names: Vec<&str> = codes.iter().map(|code| code.name).collect();
+        let name = format!("Problem{}", codes[0].status.as_u16());
+        components["responses"][name]["description"] = names.join(", ").into();
+    }
+}
+
+/// Adds the body and the headers that all errors share, and a variant of each error for HEAD, which has no body.
 fn complete_errors(components: &mut Value) {
     let errors = components["responses"].as_object_mut().expect("components.json has responses");
     for (name, mut error) in errors.clone() {
+        error["content"] = json!({"application/problem+json": {"schema": of("schemas", "Problem")}});
         error["headers"]["X-Content-Type-Options"] = of("headers", "X-Content-Type-Options");
         error["headers"]["Cache-Control"] = optional("Cache-Control");
         let without_body = json!({"description": error["description"], "headers": error["headers"]});
@@ -99,26 +119,39 @@ fn complete_errors(components: &mut Value) {
     );
 }
 
-/// Declares unbounded integers as `int64`. Many code generators otherwise use 32 bits, which is too small for a
-/// timestamp in milliseconds.
-fn mark_wide_integers(value: &mut Value) {
-    match value {
-        Value::Object(schema) => {
-            let is_integer = schema.get("type").is_some_and(|kind| kind == "integer" || kind[0] == "integer");
-            if is_integer && !schema.contains_key("maximum") {
-                schema.insert("format".to_owned(), "int64".into());
-            }
-            for child in schema.values_mut() {
-                mark_wide_integers(child);
-            }
-        }
-        Value::Array(items) => {
-            for item in items {
-                mark_wide_integers(item);
-            }
-        }
-        _ => {}
-    }
+/// Removes the groups of parameters from the components, because `parameters` expands them in each operation.
+fn remove_parameter_groups(components: &mut Value) {
+    let parameters = components["parameters"].as_object_mut().expect("components.json has parameters");
+    parameters.retain(|_, parameter| parameter["schema"].get("properties").is_none());
+}
+
+/// Returns the parameters that the entry `name` of components.json stands for.
+///
+/// An entry with an object schema is a group of alternatives, such as `prefix` and `prefix_b64`. Each alternative
+/// becomes a parameter of its own, because many generated clients cannot send an object in a query. OpenAPI has no
+/// keyword for parameters that exclude each other, so the description and `x-alternatives` state that rule.
+fn parameters(name: &str) -> Vec<Value> {
+    let group = &COMPONENTS["parameters"][name];
+    let Some(alternatives) = group["schema"]["properties"].as_object() else {
+        return vec![of("parameters", name)];
+    };
+
+    let is_required = group["required"] == true;
+    let names: Vec<&str> = alternatives.keys().map(String::as_str).collect();
+    let purpose = group["description"].as_str().expect("every group of parameters has a description");
+    let quantity = if is_required { "exactly" } else { "at most" };
+    let description = format!("{purpose}. Send {quantity} one of `{}`", names.join("`, `"));
+
+    let parameter = |(name, schema): (&String, &Value)| {
+        json!({
+            "name": name,
+            "in": group["in"],
+            "description": description,
+            "schema": schema,
+            "x-alternatives": {"names": names, "required": is_required},
+        })
+    };
+    alternatives.iter().map(parameter).collect()
 }
 
 /// Builds the operations of a path. `is_base64` selects the variant with a base64url key.
@@ -137,6 +170,10 @@ fn operations(route: &Route, is_base64: bool) -> Value {
             operations.insert("head".to_owned(), operation(endpoint, &format!("{name}Head"), path_parameters, true));
         }
     }
+
+    for operation in operations.values_mut() {
+        operation["tags"] = json!([tags::of_path(&route.path)]);
+    }
     Value::Object(operations)
 }
 
@@ -152,7 +189,7 @@ fn operation(endpoint: &Endpoint, name: &str, path_parameters: &[&str], is_head:
         DbField::Import => &"ImportDb",
     });
     let fields = path_parameters.iter().chain(fields).chain(reads).chain(in_transaction).chain(db);
-    let fields: Vec<Value> = fields.map(|field| of("parameters", field)).collect();
+    let fields: Vec<Value> = fields.flat_map(|field| parameters(field)).collect();
 
     let specs = endpoint.success_responses.iter().filter(|spec| !(is_head && spec.shows == ResponseContent::Part));
     let mut responses: Map<String, Value> =
@@ -191,7 +228,10 @@ fn optional(name: &str) -> Value {
 fn body(body: Body) -> Option<Value> {
     let content = match body {
         Body::Nothing | Body::EmptyObject => return None,
-        Body::Value => return Some(json!({"content": {"*/*": {"schema": of("schemas", "Any")}}})),
+        // The schema is not `Bytes`, because the Python client of openapi-generator would take a string as the name of
+        // a file to send, and openapi-typescript would accept only strings.
+        Body::Value => json!({"application/octet-stream": {"schema": of("schemas", "Any")}}),
+        Body::Other(media_type, schema) => json!({media_type: {"schema": of("schemas", schema)}}),
         Body::Message(schema) => message(schema),
         Body::File => json!({
             "application/x-ndjson": {"schema": of("schemas", "ExportLines")},
@@ -214,17 +254,17 @@ const VALUE: &[&str] =
     &["Kvd-TTL", "X-Content-Type-Options", "Content-Security-Policy", "Cross-Origin-Resource-Policy"];
 
 fn response(spec: &ResponseSpec, method: &Method, is_head: bool) -> Value {
-    let any = || Some(json!({"*/*": {"schema": of("schemas", "Any")}}));
+    let value = || Some(json!({"application/octet-stream": {"schema": of("schemas", "Bytes")}}));
     let (sets, content): (&[&[&str]], Option<Value>) = match spec.shows {
         ResponseContent::Nothing => (&[], None),
         ResponseContent::Revision => (&[&["Kvd-Revision"]], None),
         ResponseContent::Snapshot => (&[&["Kvd-Revision", "Kvd-Revisions"]], None),
         ResponseContent::Created => (&[VERSION, &["Preference-Applied"]], None),
         ResponseContent::Version => (&[VERSION], None),
-        ResponseContent::Value => (&[VERSION, VALUE, &["Accept-Ranges", "Kvd-Type"]], any()),
-        ResponseContent::Part => (&[VERSION, VALUE, &["Accept-Ranges", "Content-Range"]], any()),
-        ResponseContent::Deleted => (&[&["Kvd-Revision"], VALUE], any()),
-        ResponseContent::Written => (&[VERSION, VALUE, &["Preference-Applied"]], any()),
+        ResponseContent::Value => (&[VERSION, VALUE, &["Accept-Ranges", "Kvd-Type"]], value()),
+        ResponseContent::Part => (&[VERSION, VALUE, &["Accept-Ranges", "Content-Range"]], value()),
+        ResponseContent::Deleted => (&[&["Kvd-Revision"], VALUE], value()),
+        ResponseContent::Written => (&[VERSION, VALUE, &["Preference-Applied"]], value()),
         ResponseContent::Message(schema, more) => {
             (&[&["Kvd-Revision", "Vary", "X-Content-Type-Options"], more], Some(message(schema)))
         }

@@ -166,6 +166,25 @@ fn sample_inputs(parameter: &Value) -> Vec<(bool, String, String)> {
     }
 }
 
+/// Returns the parameters of an operation. Parameters that exclude each other are combined into one object parameter.
+fn grouped_parameters(document: &Value, operation: &Value) -> Vec<Value> {
+    let mut parameters = Vec::new();
+    let mut groups = BTreeMap::new();
+    for parameter in operation["parameters"].as_array().unwrap() {
+        let Some(alternatives) = parameter.get("x-alternatives") else {
+            parameters.push(resolved(document, parameter).clone());
+            continue;
+        };
+
+        let names = alternatives["names"].to_string();
+        let group = groups.entry(names.clone()).or_insert(json!({"name": names, "required": alternatives["required"]}));
+        group["schema"]["properties"][parameter["name"].as_str().unwrap()] = parameter["schema"].clone();
+    }
+
+    parameters.extend(groups.into_values());
+    parameters
+}
+
 /// A request that follows the OpenAPI document must not be rejected.
 #[test]
 fn server_accepts_every_documented_parameter() {
@@ -174,8 +193,7 @@ fn server_accepts_every_documented_parameter() {
     for (path, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             let method: Method = method.to_uppercase().parse().unwrap();
-            let parameters = operation["parameters"].as_array().unwrap().iter();
-            let parameters: Vec<&Value> = parameters.map(|parameter| resolved(&document, parameter)).collect();
+            let parameters = grouped_parameters(&document, operation);
             let free: Vec<_> = parameters.iter().filter(|parameter| parameter["in"] != "path").collect();
             let required: Vec<_> = free.iter().filter(|parameter| parameter["required"] == true).collect();
 
@@ -192,7 +210,7 @@ fn server_accepts_every_documented_parameter() {
 
             // Also send all parameters together, except for combinations that the descriptions forbid, such as two
             // conditions on a write or an old revision inside a transaction.
-            let is_together = |parameter: &&&&Value| {
+            let is_together = |parameter: &Value| {
                 let is_left_out = parameter["name"] == "Kvd-Tx" || parameter["name"] == "If-None-Match";
                 !is_left_out && parameter["name"] != "Kvd-Key" && parameter["name"] != "cursor"
             };
@@ -244,7 +262,9 @@ fn documents(document: &Value, schema: &Value) -> Vec<Value> {
         Some("array") => documents(document, &schema["items"]).into_iter().map(|item| json!([item])).collect(),
         Some("string") => vec![json!("YQ==")],
         Some("integer") => vec![json!(7)],
-        Some("boolean") => vec![json!(true), json!(false)],
+        Some("boolean") => {
+            [json!(true), json!(false)].into_iter().filter(|value| *value != schema["not"]["const"]).collect()
+        }
         _ => all(schema.get("oneOf").unwrap_or(&schema["anyOf"])),
     }
 }
@@ -321,20 +341,52 @@ fn every_reference_resolves() {
     walk(&document, &document);
 }
 
+/// Returns every operation of the document.
+fn operations(document: &Value) -> impl Iterator<Item = &Value> {
+    document["paths"].as_object().unwrap().values().flat_map(|item| item.as_object().unwrap().values())
+}
+
 #[test]
 fn every_problem_code_is_documented_with_its_status() {
     let document = document();
-    let mut documented = BTreeSet::new();
-    for (name, response) in document["components"]["responses"].as_object().unwrap() {
-        let Some(status) = name.strip_prefix("Problem").filter(|status| !status.is_empty()) else { continue };
-        let properties = &response["content"]["application/problem+json"]["schema"]["allOf"][1]["properties"];
-        assert_eq!(properties["status"]["const"].to_string(), status);
-        let codes = properties["code"]["enum"].as_array().unwrap();
-        documented.extend(codes.iter().map(|code| (status.parse().unwrap(), code.as_str().unwrap().to_owned())));
+    for code in CODES {
+        let response = &document["components"]["responses"][format!("Problem{}", code.status.as_u16())];
+        let mut documented = response["description"].as_str().unwrap().split(", ");
+        assert!(documented.any(|name| name == code.name), "{code:?}");
     }
+}
 
-    let built = CODES.iter().map(|code| (code.status.as_u16(), code.name.to_owned()));
-    assert_eq!(documented, built.collect::<BTreeSet<(u16, String)>>());
+#[test]
+fn all_errors_have_the_same_schema() {
+    let document = document();
+    let expected = json!({"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}});
+    for operation in operations(&document) {
+        let responses = operation["responses"].as_object().unwrap().iter();
+        for (status, response) in responses.filter(|(status, _)| !status.starts_with(['2', '3'])) {
+            let content = resolved(&document, response).get("content");
+            assert!(content.is_none_or(|content| *content == expected), "{} {status}", operation["operationId"]);
+        }
+    }
+}
+
+#[test]
+fn operations_use_exactly_the_defined_tags() {
+    let document = document();
+    let defined = document["tags"].as_array().unwrap().iter().map(|tag| tag["name"].as_str());
+    let used = operations(&document).map(|operation| operation["tags"][0].as_str());
+    assert_eq!(used.collect::<BTreeSet<_>>(), defined.collect());
+}
+
+/// Generated clients cannot send an object in a query, or a body whose media type is a wildcard.
+#[test]
+fn parameters_are_scalars_and_media_types_are_concrete() {
+    let document = document();
+    assert!(!document["paths"].to_string().contains("*/*"));
+    for parameter in operations(&document).flat_map(|operation| operation["parameters"].as_array().unwrap()) {
+        let parameter = resolved(&document, parameter);
+        let kind = resolved(&document, &parameter["schema"])["type"].as_str();
+        assert!(matches!(kind, Some("string" | "integer" | "number" | "boolean")), "{parameter}");
+    }
 }
 
 #[test]

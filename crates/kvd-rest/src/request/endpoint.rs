@@ -44,6 +44,8 @@ pub(crate) enum Body {
     /// JSON or CBOR with the named schema.
     Message(&'static str),
     File,
+    /// Another media type with the named schema.
+    Other(&'static str, &'static str),
 }
 
 /// The description of a successful response.

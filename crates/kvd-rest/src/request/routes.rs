@@ -48,7 +48,7 @@ const fn done(schema: &'static str) -> ResponseSpec {
     answer(200, "Done", ResponseContent::Message(schema, &[]))
 }
 
-const TOML: ResponseContent = ResponseContent::Other(&[("application/toml", "Text")], &[]);
+const TOML: ResponseContent = ResponseContent::Other(&[("application/toml", "Bytes")], &[]);
 
 const STATUS: ResponseContent = ResponseContent::Other(&[("application/json", "Status")], &[]);
 
@@ -371,7 +371,7 @@ pub(crate) static ROUTES: &[Route] = &[
             endpoint(Method::GET, "tokens", "list tokens in tokens.toml format", admin::tokens)
                 .success_responses(&[answer(200, "The tokens, without secrets", TOML)], &[]),
             endpoint(Method::POST, "createTokens", "create tokens on all members", admin::create_tokens)
-                .with(Body::Value)
+                .with(Body::Other("application/toml", "Text"))
                 .success_responses(&[answer(204, "Created", ResponseContent::Nothing)], &[409, 422]),
             endpoint(Method::DELETE, "revokeToken", "revoke a token on all members", admin::revoke_token)
                 .fields(&["Name"])
@@ -386,7 +386,7 @@ pub(crate) static ROUTES: &[Route] = &[
                 &[409],
             ),
             endpoint(Method::PUT, "setAccess", "make the store read-only or read-write", admin::set_access)
-                .with(Body::Value)
+                .with(Body::Other("application/json", "Access"))
                 .success_responses(&[answer(204, "Changed", ResponseContent::Nothing)], &[409, 422]),
         ],
     },
@@ -430,7 +430,7 @@ const EXPIRED: &[ResponseSpec] = &[
     answer(200, "The new expiry, if requested", ResponseContent::Message("Expiry", &["ETag", "Preference-Applied"])),
 ];
 
-const FILE: &[(&str, &str)] = &[("application/x-ndjson", "ExportLines"), ("application/cbor-seq", "Any")];
+const FILE: &[(&str, &str)] = &[("application/x-ndjson", "Bytes"), ("application/cbor-seq", "Bytes")];
 
 /// The headers of a watch response.
 const STREAM: &[&str] = &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "X-Accel-Buffering", "X-Content-Type-Options"];

@@ -154,7 +154,8 @@ impl Checker {
             (None, true) => return Err("the documented body is missing".to_owned()),
             (Some(kind), true) => kind,
         };
-        if content.get("*/*").is_some() {
+        // A value is documented as plain bytes, and has the content type that it was stored with.
+        if content.get("application/octet-stream").is_some() {
             return Ok(Value::Null);
         }
 

@@ -11,12 +11,6 @@ pub(super) fn resolve<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
 }
 
 pub(super) fn validate(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
-    check(document, schema, value, true)
-}
-
-/// Validates `value` against `schema`. `is_closed` is false for a schema that only narrows another schema, and
-/// therefore lists only some of the fields.
-fn check(document: &Value, schema: &Value, value: &Value, is_closed: bool) -> Result<(), String> {
     let schema = resolve(document, schema);
     for (keyword, rule) in schema.as_object().unwrap() {
         let rules = || rule.as_array().map_or(std::slice::from_ref(rule), Vec::as_slice).iter();
@@ -24,16 +18,13 @@ fn check(document: &Value, schema: &Value, value: &Value, is_closed: bool) -> Re
             "description" | "examples" | "contentEncoding" | "contentMediaType" => true,
             "type" => rules().any(|name| has_type(value, name.as_str().unwrap())),
             "const" | "enum" => rules().any(|allowed| allowed == value),
-            "format" => rule == "int64" && (!value.is_number() || value.is_i64()),
+            "not" => validate(document, rule, value).is_err(),
+            "format" => rule == "binary" || rule == "int64" && (!value.is_number() || value.is_i64()),
             "minimum" => !value.is_number() || value.as_f64() >= rule.as_f64(),
             "maximum" => !value.is_number() || value.as_f64() <= rule.as_f64(),
             "pattern" => value.as_str().is_none_or(|text| matches(rule.as_str().unwrap(), text)),
             "required" => rules().all(|name| value.get(name.as_str().unwrap()).is_some()),
             "oneOf" => rules().filter(|schema| validate(document, schema, value).is_ok()).count() == 1,
-            "allOf" => {
-                rules().enumerate().try_for_each(|(index, schema)| check(document, schema, value, index == 0))?;
-                true
-            }
             "items" => {
                 value.as_array().into_iter().flatten().try_for_each(|item| validate(document, rule, item))?;
                 true
@@ -49,8 +40,7 @@ fn check(document: &Value, schema: &Value, value: &Value, is_closed: bool) -> Re
                         Some(schema) => {
                             validate(document, schema, field).map_err(|error| format!("{name}: {error}"))?
                         }
-                        None if is_closed => return Err(format!("the field {name} is not documented")),
-                        None => {}
+                        None => return Err(format!("the field {name} is not documented")),
                     }
                 }
                 true
