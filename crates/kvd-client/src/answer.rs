@@ -186,7 +186,7 @@ fn is_missing(answer: &Incoming) -> bool {
     answer.status == StatusCode::NOT_FOUND && answer.headers.contains_key(KVD_REVISION)
 }
 
-fn successful(answer: Incoming) -> Result<Incoming, ResponseError> {
+pub(crate) fn successful(answer: Incoming) -> Result<Incoming, ResponseError> {
     if answer.status.is_success() {
         return Ok(answer);
     }

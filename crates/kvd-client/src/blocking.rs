@@ -6,6 +6,7 @@
 mod access;
 mod activity;
 mod collections;
+mod redis;
 mod tokens;
 
 use std::future::poll_fn;

@@ -70,6 +70,7 @@
 //! | Read a hash, set, list, sorted set or stream | [`members`](Client::members) |
 //! | Change members | [`add_members`](Client::add_members), [`remove_members`](Client::remove_members), and `pop_members` |
 //! | Copy or rename a key | [`copy`](Client::copy), [`rename`](Client::rename) |
+//! | Run any Redis command or script | [`redis`](Client::redis) |
 //! | Manage expiry | [`expire`](Client::expire), [`persist`](Client::persist), [`ttl`](Client::ttl) |
 //! | Run a one-shot transaction | [`transaction`](Client::transaction) with a [`Txn`] |
 //! | Run an interactive transaction | [`update`](Client::update) (read-write), [`view`](Client::view) (read-only) |
@@ -120,6 +121,7 @@ mod files;
 mod members;
 mod modify;
 mod probe;
+mod redis;
 mod request;
 mod retry;
 mod revisions;
@@ -156,6 +158,7 @@ pub use kvd_rest::collections::{End, Member, MemberEdit, MemberPage, MembersChan
 pub use kvd_rest::import::{Import, ImportMode};
 pub use kvd_rest::problem::{ItemProblem, LimitHit, Problem};
 pub use kvd_rest::reads::{Reads, UnknownRead};
+pub use kvd_rest::redis::RedisReply;
 pub use kvd_rest::transaction::Mode;
 pub use kvd_types::collections::stream::Id as EntryId;
 pub use kvd_types::{

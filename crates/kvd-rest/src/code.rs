@@ -42,6 +42,7 @@ codes! {
     FUTURE_REVISION = "future-revision" BAD_REQUEST "Future revision";
     UNSUPPORTED = "unsupported" BAD_REQUEST "Not supported";
     TLS_REQUIRED = "tls-required" BAD_REQUEST "TLS required";
+    COMMAND_FAILED = "command-failed" BAD_REQUEST "Command failed";
     UNAUTHENTICATED = "unauthenticated" UNAUTHORIZED "Unauthenticated";
     FORBIDDEN = "forbidden" FORBIDDEN "Forbidden";
     CROSS_SITE = "cross-site" FORBIDDEN "Cross-site request";

@@ -2,7 +2,7 @@
 //! protocol. It does no I/O and executes no commands.
 //!
 //! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
-//! `collections` defines and reads members, and `member_writes` changes them.
+//! `collections` defines and reads members, and `member_writes` changes them. `redis` carries Redis commands.
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
 //! cross-site browser requests, and `caching` sets `Cache-Control`. `console` recognizes requests for the web console.
 
@@ -39,6 +39,7 @@ pub mod problem;
 pub mod query;
 mod range;
 pub mod reads;
+pub mod redis;
 pub mod request;
 pub mod response;
 mod route_path;

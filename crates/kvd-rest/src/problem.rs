@@ -7,11 +7,11 @@ use http::{HeaderName, HeaderValue, Method, StatusCode};
 use kvd_types::{Etag, Key, Limit, LimitExceeded, Revision};
 
 use super::code::{
-    BAD_CONFIGURATION, BEHIND, BUSY, CLOSED, Code, DISK_FULL_NOT_READY, FORBIDDEN, INTERNAL, INVALID_ITEM,
-    JOURNAL_FAILED, LIMIT_EXCEEDED, LOADING, MALFORMED_BODY, MEMBERS_UNCHANGED, MEMORY_FULL, METHOD_NOT_ALLOWED,
-    NO_LEADER, NO_SNAPSHOT, NOT_FOUND, OUTCOME_UNKNOWN, PAGE_LIMIT_EXCEEDED, RANGE_NOT_SATISFIABLE, REQUEST_TIMEOUT,
-    SNAPSHOT_TOO_OLD, TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY, UNAUTHENTICATED,
-    UNEXPECTED_BODY, UNHEALTHY, UNSUPPORTED, UNSUPPORTED_MEDIA_TYPE,
+    BAD_CONFIGURATION, BEHIND, BUSY, CLOSED, COMMAND_FAILED, Code, DISK_FULL_NOT_READY, FORBIDDEN, INTERNAL,
+    INVALID_ITEM, JOURNAL_FAILED, LIMIT_EXCEEDED, LOADING, MALFORMED_BODY, MEMBERS_UNCHANGED, MEMORY_FULL,
+    METHOD_NOT_ALLOWED, NO_LEADER, NO_SNAPSHOT, NOT_FOUND, OUTCOME_UNKNOWN, PAGE_LIMIT_EXCEEDED, RANGE_NOT_SATISFIABLE,
+    REQUEST_TIMEOUT, SNAPSHOT_TOO_OLD, TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY,
+    UNAUTHENTICATED, UNEXPECTED_BODY, UNHEALTHY, UNSUPPORTED, UNSUPPORTED_MEDIA_TYPE,
 };
 use super::store::KVD_REVISION;
 
@@ -33,6 +33,8 @@ pub(super) struct Parts {
     /// The number of items that a failed import processed.
     pub(super) items_done: Option<u64>,
     pub(super) errors: Vec<ItemProblem>,
+    /// Whether the body repeats the detail in the field `error`.
+    pub(super) has_error_field: bool,
     /// Extra response headers. They are not part of the body, so a decoded problem has none.
     pub(super) headers: Vec<(HeaderName, HeaderValue)>,
 }
@@ -74,6 +76,7 @@ impl Problem {
             limit: None,
             items_done: None,
             errors: Vec::new(),
+            has_error_field: false,
             headers: Vec::new(),
         }))
     }
@@ -94,6 +97,12 @@ impl Problem {
     /// Replaces the detail message.
     pub fn with_detail(mut self, detail: impl Into<Cow<'static, str>>) -> Problem {
         self.0.detail = detail.into();
+        self
+    }
+
+    /// Repeats the detail in the field `error`, which is the only one that Upstash's clients read.
+    pub fn with_error_field(mut self) -> Problem {
+        self.0.has_error_field = true;
         self
     }
 
@@ -188,6 +197,11 @@ impl Problem {
     /// Returns the 400 error for a truncated body or invalid chunked encoding.
     pub fn incomplete_body() -> Problem {
         Problem::new(MALFORMED_BODY, "the request body is incomplete")
+    }
+
+    /// Returns the 400 error for a Redis command or transaction that has failed with the error reply `message`.
+    pub fn command_failed(message: String) -> Problem {
+        Problem::new(COMMAND_FAILED, message)
     }
 
     /// Returns the 410 error for a watch that requests commits that are no longer retained.

@@ -30,6 +30,7 @@ use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
 use super::query::{self, Query};
 use super::range::ByteRange;
+use super::redis::RedisRequest;
 use super::response::{self, ResponseBuilder, Returning};
 use super::route_path::PathParam;
 use super::single_key;
@@ -87,6 +88,8 @@ pub enum RequestKind<'a> {
     Export(Export<'a>),
     /// `POST /v1/import`, with an optional target database. The body is streamed.
     Import(Import, Option<Database>),
+    /// `POST /v1/redis` or a route below it, with the commands in the body.
+    Redis(RedisRequest),
     /// `GET /v1/stats`
     Stats,
     /// `GET /metrics`
@@ -150,7 +153,8 @@ impl RequestKind<'_> {
         use RequestKind::{Batch, Begin, Commit, DeletePrefix, Export, Import, Put, RollBack, Rollback, Run, Watch};
         let is_command =
             matches!(self, Run(_) | Put(_) | Batch(_) | Rollback(_) | DeletePrefix(_) | Self::ChangeMembers(_));
-        is_command || matches!(self, Begin(_) | Commit(_) | RollBack(_) | Watch(_) | Export(_) | Import(..))
+        is_command
+            || matches!(self, Begin(_) | Commit(_) | RollBack(_) | Watch(_) | Export(_) | Import(..) | Self::Redis(_))
     }
 
     /// Returns the limit on the size of the buffered body, or `None` if the operation buffers no body.
@@ -161,6 +165,7 @@ impl RequestKind<'_> {
             | RequestKind::ChangeMembers(_)
             | RequestKind::Rollback(_)
             | RequestKind::Begin(_)
+            | RequestKind::Redis(_)
             | RequestKind::SetAccess
             | RequestKind::CreateTokens => Some(Limit::BatchBytes),
             _ => None,

@@ -41,7 +41,8 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 43] = [
+const OPERATIONS: [&str; 44] = [
+    "redis",
     "access",
     "set access",
     "pop",

@@ -76,6 +76,7 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::RollBack(_) => "roll back",
         RequestKind::Put(_) => "put",
         RequestKind::Batch(_) => "batch",
+        RequestKind::Redis(_) => "redis",
         RequestKind::Watch(_) => "watch",
         RequestKind::Stats => "stats",
         RequestKind::Metrics => "metrics",

@@ -82,7 +82,7 @@ fn forbids_writes(shebang: &str) -> Result<bool, String> {
         for flag in flags.split_terminator(',') {
             match flag {
                 "no-writes" => forbids = true,
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" | "allow-key-locking" => {}
                 _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }

@@ -25,7 +25,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 /// One worker's services for both protocols.
 pub(crate) struct Services {
     pub(crate) rest: rest::Service,
-    pub(crate) resp: resp::Service,
+    pub(crate) resp: Rc<resp::Service>,
 }
 
 impl Protocols for Services {

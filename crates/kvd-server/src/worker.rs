@@ -127,7 +127,8 @@ async fn serve(
     if index == 0 {
         tokio::task::spawn_local(maintain(Rc::clone(&worker)));
     }
-    let protocols = Rc::new(Services { rest: rest::Service::new(&worker), resp: resp::service(&worker, resp) });
+    let resp = Rc::new(resp::service(&worker, resp));
+    let protocols = Rc::new(Services { rest: rest::Service::new(&worker, &resp), resp });
     let services = Dispatcher { worker, protocols: Rc::clone(&protocols), stopping: watch::Sender::new(false) };
 
     let timeout = loop {

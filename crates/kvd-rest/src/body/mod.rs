@@ -3,7 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `request` | Requests to `/v1/mget`, `/v1/mset` and `/v1/mdelete` |
-//! | `plain` | A fast parser for batches that contain only keys and values |
+//! | `plain` | A fast parser for batches that contain only keys and values, and the parser of Redis commands |
 //! | `transaction` | Requests to `/v1/txn` and `/v1/tx` |
 //! | `answer`, `answer_wire` | Batch and list responses |
 //! | `transaction_answer` | Transaction, TTL and increment responses |
@@ -53,6 +53,7 @@ pub use history::{HistoryAnswer, encode_rollback};
 pub use member::{encode_add, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
 pub use patch::TypedCommit;
+pub use plain::commands::{Commands, Shape};
 pub use record::ImportAnswer;
 pub(crate) use report::StatsWithBackup;
 pub use report::{

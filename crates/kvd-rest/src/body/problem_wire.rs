@@ -29,6 +29,8 @@ struct ProblemWire<'a> {
     retryable: bool,
     detail: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     limit_name: Option<Cow<'a, str>>,
@@ -70,6 +72,7 @@ fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> 
             code: Cow::Borrowed(&problem.code),
             retryable: problem.retryable,
             detail: Cow::Borrowed(&problem.detail),
+            error: problem.has_error_field.then_some(Cow::Borrowed(&*problem.detail)),
             request_id: request_id.map(Cow::Borrowed),
             limit_name: problem.limit.as_ref().map(|limit| Cow::Borrowed(&*limit.name)),
             limit: problem.limit.as_ref().map(|limit| limit.max),
@@ -123,6 +126,7 @@ impl Message for Problem {
             limit,
             items_done: wire.items_done,
             errors: wire.errors.into_iter().map(ItemWire::into_problem).collect::<Result<_, _>>()?,
+            has_error_field: wire.error.is_some(),
             headers: Vec::new(),
         }))
     }

@@ -18,6 +18,7 @@ const LISTED: &[Tag] = &[
         segments: &["keys", "mget", "mset", "mdelete", "ttl", "incr", "history", "rollback", "copy", "rename"],
     },
     Tag { name: "transactions", description: "Run several operations atomically", segments: &["txn", "tx"] },
+    Tag { name: "redis", description: "Run Redis commands", segments: &["redis"] },
     Tag { name: "watch", description: "Follow changes as server-sent events", segments: &["watch"] },
     Tag { name: "transfer", description: "Export and import keys", segments: &["export", "import"] },
     Tag { name: "admin", description: "Manage the server, its cluster and its tokens", segments: &["admin"] },

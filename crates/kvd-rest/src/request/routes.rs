@@ -2,6 +2,7 @@
 //! table in docs/rest.md. To add a route, add an entry here and a parser in `request`.
 
 mod collections;
+mod redis;
 
 use http::Method;
 
@@ -191,6 +192,9 @@ pub(crate) static ROUTES: &[Route] = &[
     collections::POP,
     collections::COPY,
     collections::RENAME,
+    redis::SINGLE,
+    redis::PIPELINE,
+    redis::TRANSACTION,
     Route {
         path: Path::Exact("/v1/tx"),
         endpoints: &[endpoint(Method::POST, "begin", "begin a transaction", request::begin)

@@ -126,6 +126,7 @@ fn shebang_flags_are_parsed() {
         ("#!lua", Err("ERR Invalid script shebang")),
         ("#!x\n", Err("ERR Unexpected engine in script shebang: #!x")),
         ("#!lua a=b\n", Err("ERR Unknown lua shebang option: a=b")),
+        ("#!lua flags=allow-key-locking\n", Ok(false)),
         ("#!lua flags=z\n", Err("ERR Unexpected flag in script shebang: z")),
     ] {
         assert_eq!(Script::new(text.as_bytes()).map(|script| script.is_read_only()), expected.map_err(str::to_owned));

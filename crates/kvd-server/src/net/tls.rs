@@ -176,7 +176,7 @@ fn wrong_protocol(protocol: Protocol) -> Vec<u8> {
         return b"-ERR this port requires TLS: connect with --tls or a rediss:// URL\r\n".to_vec();
     }
 
-    let response = Problem::tls_required().respond("without-tls");
+    let response = Problem::tls_required().with_error_field().respond("without-tls");
     let mut answer =
         format!("HTTP/1.1 {}\r\ncontent-length: {}\r\n", response.status(), response.body().len()).into_bytes();
     for (name, value) in response.headers() {

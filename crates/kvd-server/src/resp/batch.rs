@@ -41,7 +41,7 @@ pub(crate) async fn run(
     }
 
     let login = Login::of(batch.principal.resolve(auth), auth.version(), now);
-    let mut session = Session::new(service, None, login, service.shared.clients.unlisted(now));
+    let mut session = Session::new(service, None, login, service.shared.clients.unlisted(None, now));
     session.store = Some(store);
     session.database = batch.database;
     session.receipt = receipt;

@@ -229,8 +229,8 @@ impl Clients {
     }
 
     /// Creates an entry that other connections cannot see.
-    pub(crate) fn unlisted(&self, now: Instant) -> Registered<'_> {
-        Registered { clients: self, entry: Arc::new(Client::new(None, now, None, Waker::noop().clone())), id: 0 }
+    pub(crate) fn unlisted(&self, info: Option<&ConnectionInfo>, now: Instant) -> Registered<'_> {
+        Registered { clients: self, entry: Arc::new(Client::new(info, now, None, Waker::noop().clone())), id: 0 }
     }
 
     /// Aborts the connections that match the filter, and returns their IDs. The connection `caller_id` is not aborted,

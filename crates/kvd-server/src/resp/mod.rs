@@ -5,7 +5,8 @@
 //! |---|---|
 //! | `connection`, `proxy` | The I/O loop of a client, and proxying from a follower to the leader |
 //! | `batch` | Running the requests that a node has forwarded to a partition |
-//! | `pipeline` | The request loop, which both of the above use |
+//! | `http` | Running the commands of a request to `/v1/redis` |
+//! | `pipeline` | The request loop, which all of the above use |
 //! | `route` | The slow path, which decides whether a request runs here |
 //! | `forward` | Sending requests to partitions, and merging their replies |
 //! | `commands` | Commands that are more than one store command, and connection and server commands |
@@ -28,6 +29,7 @@ mod connection;
 mod cursors;
 mod forward;
 mod gets;
+pub(crate) mod http;
 mod info;
 mod jobs;
 mod long_run;

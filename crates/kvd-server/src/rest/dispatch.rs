@@ -14,8 +14,10 @@ use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
 use kvd_rest::import::ImportReader;
 use kvd_rest::problem::Problem;
+use kvd_rest::redis::needs_error_field;
 use kvd_rest::request::{self, RequestKind};
 use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
+use kvd_types::Limit;
 
 use super::body::{self, Outgoing, streamed};
 use super::client::HttpClientState;
@@ -25,7 +27,7 @@ use super::service::Service;
 use super::socket::Socket;
 use super::streams::{self, StreamRequest};
 use super::timing::Timing;
-use super::{admin, console, import};
+use super::{admin, console, import, redis};
 use crate::net::timeouts::ConnectionTimer;
 
 /// Serves a client's request. Also returns whether its body was read to the end.
@@ -38,6 +40,11 @@ pub(super) async fn serve(
 ) -> (Response<Outgoing>, bool) {
     let (head, mut body) = request.into_parts();
     let timing = &Timing::begin(&service.worker.recorder, &head, client);
+    let has_error_field = needs_error_field(head.uri.path());
+    let respond = |problem: Problem| {
+        let problem = if has_error_field { problem.with_error_field() } else { problem };
+        problem.respond(&service.worker.next_problem_id())
+    };
     let relayed = |response: Result<Response<Relayed>, Problem>| match response {
         Ok(response) => {
             timing.discard();
@@ -45,7 +52,7 @@ pub(super) async fn serve(
         }
         Err(problem) => {
             timing.count_status(problem.status());
-            service.buffered(problem.respond(&service.worker.next_problem_id()))
+            service.buffered(respond(problem))
         }
     };
 
@@ -77,8 +84,9 @@ pub(super) async fn serve(
 
     let is_read = body.is_end_stream();
     let mut response = response.unwrap_or_else(|problem| {
-        let mut response = problem.respond(&service.worker.next_problem_id());
-        if client.info.is_forwarded && problem.is_no_leader() {
+        let is_no_leader = problem.is_no_leader();
+        let mut response = respond(problem);
+        if client.info.is_forwarded && is_no_leader {
             response.headers_mut().insert(NO_LEADER_HEADER, HeaderValue::from_static("true"));
         }
         if !is_read {
@@ -170,6 +178,10 @@ async fn answer(
                 incoming,
             ))
             .await
+        }
+        RequestKind::Redis(commands) => {
+            let (body, _reserved) = service.read_body(incoming, Limit::BatchBytes, &mut principal).await?;
+            Box::pin(redis::serve(service, (connection, client), &principal, commands, body)).await
         }
         _ => {
             let (body, mut _reserved) = match request.operation.body_limit() {

@@ -8,6 +8,7 @@
 //! | `proxy` | Proxying from a follower to the leader |
 //! | `keys` | Commands and transactions |
 //! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
+//! | `redis` | Redis commands |
 //! | `import` | Imports |
 //! | `admin` | Status and administration |
 //! | `console` | The files of the web console |
@@ -29,6 +30,7 @@ mod keys;
 mod merged_watch;
 mod proxy;
 mod puts;
+mod redis;
 mod service;
 mod socket;
 mod streams;

@@ -28,6 +28,7 @@ use super::socket::Spare;
 use super::watch::Watches;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::timeouts::{ConnectionTimer, Streaming};
+use crate::resp;
 use crate::state::{ServerState, WorkerState};
 
 /// An export in progress.
@@ -41,6 +42,8 @@ struct RunningExport {
 pub(crate) struct Service {
     pub(crate) worker: Rc<WorkerState>,
     pub(crate) server: Arc<ServerState>,
+    /// The worker's service for Redis commands.
+    pub(super) resp: Rc<resp::Service>,
     /// The identity of clients when no token is required. `owner` is the identity of clients on the private socket.
     anyone: Rc<Principal>,
     owner: Rc<Principal>,
@@ -55,10 +58,11 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(worker: &Rc<WorkerState>) -> Service {
+    pub(crate) fn new(worker: &Rc<WorkerState>, resp: &Rc<resp::Service>) -> Service {
         Service {
             worker: Rc::clone(worker),
             server: Arc::clone(&worker.server),
+            resp: Rc::clone(resp),
             anyone: Rc::new(Principal::Anyone),
             owner: Rc::new(Principal::Owner),
             exports: RefCell::default(),

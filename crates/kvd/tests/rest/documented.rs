@@ -125,6 +125,7 @@ fn any_store(api: &mut Checker) {
     transactions(api);
     history(api);
     collections(api);
+    redis_commands(api);
     reports(api);
 
     for db in [0, 1] {
@@ -302,6 +303,21 @@ fn collections(api: &mut Checker) {
         api.expect(200, head, body);
     }
     api.expect(204, &format!("DELETE /v1/tx/{read_only}"), "");
+}
+
+fn redis_commands(api: &mut Checker) {
+    for (status, head, body) in [
+        (200, "POST /v1/redis", r#"["mget","a","none"]"#),
+        (400, "POST /v1/redis", r#"["get"]"#),
+        (422, "POST /v1/redis", "[]"),
+        (200, "POST /v1/redis/pipeline", r#"[["ping"],["get"]]"#),
+        (422, "POST /v1/redis/pipeline", "{}"),
+        (200, "POST /v1/redis/multi-exec", r#"[["ping"]]"#),
+        (400, "POST /v1/redis/multi-exec", r#"[["get"]]"#),
+        (422, "POST /v1/redis/multi-exec", "{}"),
+    ] {
+        api.expect(status, head, body);
+    }
 }
 
 fn reports(api: &mut Checker) {

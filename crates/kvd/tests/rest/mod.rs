@@ -26,6 +26,7 @@ mod lowered_limits;
 mod memory;
 pub(crate) mod metrics;
 mod pipelines;
+mod redis;
 mod slow;
 mod stopping;
 pub(crate) mod support;

@@ -44,6 +44,10 @@ const ROUTES: &[(&str, &str, &str, &str)] = &[
     ("w", "POST /v1/pop/b", "", "/v1/pop/{key}"),
     ("w", "POST /v1/copy/a?to=b", "", "/v1/copy/{key}"),
     ("w", "POST /v1/rename/b?to=a", "", "/v1/rename/{key}"),
+    // A denied command fails with NOPERM, which `rest::redis` tests.
+    ("nrpw", "POST /v1/redis", r#"["ping"]"#, "/v1/redis"),
+    ("nrpw", "POST /v1/redis/pipeline", r#"[["ping"]]"#, "/v1/redis/pipeline"),
+    ("nrpw", "POST /v1/redis/multi-exec", r#"[["ping"]]"#, "/v1/redis/multi-exec"),
     ("rpw", "POST /v1/tx", "", "/v1/tx"),
     ("rpw", "POST /v1/tx/00000000000000000000000000000001/commit", "", "/v1/tx/{id}/commit"),
     ("rpw", "DELETE /v1/tx/00000000000000000000000000000001", "", "/v1/tx/{id}"),

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use memchr::memchr2;
+use serde::de::IgnoredAny;
 
 use super::Syntax;
 
@@ -54,6 +55,24 @@ impl<'b> Json<'b> {
         }
         self.0 = &rest[1..];
         Some(Cow::Borrowed(text))
+    }
+
+    /// Skips whitespace, and returns the next byte without consuming it.
+    #[inline(always)]
+    pub(super) fn peek(&mut self) -> Option<u8> {
+        self.skip_space();
+        self.0.first().copied()
+    }
+
+    /// Returns the text of a number, which may be too long or too precise for a machine's types.
+    pub(super) fn number(&mut self) -> Option<&'b [u8]> {
+        self.skip_space();
+        let len =
+            self.0.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')).count();
+        let (text, rest) = self.0.split_at(len);
+        serde_json::from_slice::<IgnoredAny>(text).ok()?;
+        self.0 = rest;
+        Some(text)
     }
 
     #[inline(never)]

@@ -2,6 +2,7 @@
 //! serde. All other bodies, including invalid ones, fall back to `request`, which reports the errors.
 
 mod cbor;
+pub(super) mod commands;
 mod json;
 
 use std::borrow::Cow;

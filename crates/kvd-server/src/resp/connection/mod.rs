@@ -116,7 +116,8 @@ async fn serve_requests(
         timer.set_authenticated();
     }
 
-    let session = Session::new(service, Some(Origin { info, account: &timer.account }), login, client);
+    let origin = Origin { info, account: &timer.account, is_http: false };
+    let session = Session::new(service, Some(origin), login, client);
     let held = server.inbound.reserve();
     let mut connection = Connection { socket, timer, stopping: &stopping, session, held, mobility, admission: None };
     timer.request_begins();

@@ -83,9 +83,11 @@ fn viewpoint<'s>(session: &Session<'s>) -> Viewpoint<'s> {
 }
 
 /// Returns whether to send MOVED. Proxied connections get none, because it could point to the node that the client is already
-/// using.
+/// using. HTTP clients get none, because they cannot follow it.
 fn redirects(session: &Session<'_>) -> bool {
-    session.server.config.cluster.redirect && !session.is_proxied()
+    session.server.config.cluster.redirect
+        && !session.is_proxied()
+        && !session.origin.is_some_and(|origin| origin.is_http)
 }
 
 /// Returns the partitions that KEYS, SCAN, DBSIZE and RANDOMKEY cover, in order.

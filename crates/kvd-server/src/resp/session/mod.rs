@@ -1,5 +1,5 @@
-//! A client's state and its buffered replies. A session does no I/O: a connection or a forwarded batch feeds it requests, and
-//! takes its output.
+//! A client's state and its buffered replies. A session does no I/O: a connection, an HTTP request or a forwarded batch feeds it
+//! requests, and takes its output.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -114,6 +114,8 @@ pub(crate) struct Origin<'s> {
     pub(crate) info: &'s ConnectionInfo,
     /// The connection's account in the response budget.
     pub(crate) account: &'s LazyAccount,
+    /// Whether the commands have arrived in an HTTP request.
+    pub(crate) is_http: bool,
 }
 
 impl<'s> Session<'s> {

@@ -1,0 +1,324 @@
+//! Converts RESP2 replies to the JSON response of `/v1/redis`, in one pass and without building a tree.
+//!
+//! The replies must come from kvd itself. The conversion panics on incomplete or malformed RESP.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::{Buf as _, Bytes};
+use kvd_types::Limits;
+use kvd_types::output::Output;
+
+use super::{RedisRequest, Shape};
+
+/// A result of up to this many bytes is sent even if the response is full, so that a client learns the result of each write.
+const SHORT_RESULT_BYTES: usize = 512;
+
+/// The error that replaces a result for which the response has no capacity.
+const TOO_LARGE: &str = "ERR the command was executed, but its result was dropped because the response would exceed \
+     limits.batch_bytes_max; request less data at once";
+
+/// The result of a whole request.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The JSON body of a successful response.
+    Done(Bytes),
+    /// The Redis error of a single command, or of EXEC.
+    Failed(String),
+    /// The Redis error of the first command that a transaction could not queue.
+    Aborted(String),
+}
+
+/// Builds a response from the replies to a request's commands.
+#[derive(Debug)]
+pub struct ReplyEncoder {
+    shape: Shape,
+    is_base64: bool,
+    json: Vec<u8>,
+    /// The size at which the response is full. A string is compared with it before it is escaped or encoded in base64.
+    bytes_max: usize,
+    /// Whether a result has been dropped.
+    has_overflowed: bool,
+    /// The number of replies that precede the reply to EXEC and have not arrived yet.
+    queued: usize,
+    failure: Option<Outcome>,
+    /// The number of missing elements in each open array of the current result.
+    open_arrays: Vec<usize>,
+}
+
+/// The first line of a reply.
+enum Head<'a> {
+    Null,
+    Integer(&'a [u8]),
+    Status(&'a [u8]),
+    Error(&'a [u8]),
+    /// A string of this length follows, with its CRLF.
+    Bulk(usize),
+    Array(usize),
+}
+
+/// Returns the next line of `replies`, and its length with the CRLF. A line never continues in the next chunk.
+#[inline]
+fn peek(replies: &Output) -> (Head<'_>, usize) {
+    let chunk = replies.chunk();
+    let end = chunk.iter().position(|byte| *byte == b'\r').expect("a reply starts with a line");
+    let text = &chunk[1..end];
+    let count = || text.iter().fold(0, |count, digit| count * 10 + usize::from(digit - b'0'));
+
+    let head = match chunk[0] {
+        b'$' | b'*' if text == b"-1" => Head::Null,
+        b'$' => Head::Bulk(count()),
+        b'*' => Head::Array(count()),
+        b':' => Head::Integer(text),
+        b'+' => Head::Status(text),
+        b'-' => Head::Error(text),
+        kind => unreachable!("RESP2 has no type {kind}"),
+    };
+    (head, end + 2)
+}
+
+/// Discards `count` replies with their elements.
+fn skip(replies: &mut Output, mut count: usize) {
+    while count > 0 {
+        let (head, mut len) = peek(replies);
+        count -= 1;
+        match head {
+            Head::Bulk(bytes) => len += bytes + 2,
+            Head::Array(elements) => count += elements,
+            _ => {}
+        }
+        replies.advance(len);
+    }
+}
+
+impl ReplyEncoder {
+    /// Creates the encoder for `replies` replies. In a transaction, they include those to MULTI and EXEC.
+    pub fn new(request: RedisRequest, replies: usize, limits: &Limits) -> ReplyEncoder {
+        ReplyEncoder {
+            shape: request.shape,
+            is_base64: request.is_base64,
+            json: Vec::new(),
+            bytes_max: limits.batch_bytes_max.max(limits.value_bytes_max.saturating_add(SHORT_RESULT_BYTES)),
+            has_overflowed: false,
+            queued: if request.shape == Shape::Transaction { replies - 1 } else { 0 },
+            failure: None,
+            open_arrays: Vec::new(),
+        }
+    }
+
+    /// Returns the size of the response so far.
+    pub fn bytes(&self) -> usize {
+        self.json.len()
+    }
+
+    /// Returns the number of bytes that the response can still take.
+    pub fn spare_bytes(&self) -> usize {
+        self.bytes_max.saturating_sub(self.json.len())
+    }
+
+    /// Returns whether the response has reached its limit, so that no further command should start.
+    pub fn is_full(&self) -> bool {
+        self.has_overflowed || self.spare_bytes() == 0
+    }
+
+    /// Consumes all of `replies`, which must be complete.
+    pub fn append(&mut self, replies: &mut Output) {
+        // JSON is rarely more than twice as long as RESP.
+        self.json.reserve((2 * replies.len()).min(self.spare_bytes()));
+
+        while replies.has_remaining() {
+            if self.shape == Shape::Pipeline {
+                self.write_result(replies);
+            } else {
+                self.append_fallible(replies);
+            }
+        }
+    }
+
+    /// Consumes one reply of a request that fails as a whole if the reply is an error.
+    fn append_fallible(&mut self, replies: &mut Output) {
+        let is_queued = self.queued > 0;
+        self.queued -= usize::from(is_queued);
+
+        match peek(replies) {
+            (Head::Error(message), len) => {
+                let failure = if is_queued { Outcome::Aborted } else { Outcome::Failed };
+                self.failure.get_or_insert_with(|| failure(String::from_utf8_lossy(message).into_owned()));
+                replies.advance(len);
+            }
+            _ if is_queued => skip(replies, 1),
+            (Head::Array(results), len) if self.shape == Shape::Transaction => {
+                replies.advance(len);
+                for _ in 0..results {
+                    self.write_result(replies);
+                }
+            }
+            _ => self.write_result(replies),
+        }
+    }
+
+    /// Completes the response.
+    pub fn finish(mut self) -> Outcome {
+        if let Some(failure) = self.failure {
+            return failure;
+        }
+
+        match self.shape {
+            Shape::Single if self.has_overflowed => return Outcome::Failed(TOO_LARGE.to_owned()),
+            Shape::Single => {}
+            _ if self.json.is_empty() => self.json.extend_from_slice(b"[]"),
+            _ => self.json.push(b']'),
+        }
+        Outcome::Done(self.json.into())
+    }
+
+    /// Converts one reply to an object with the field `result` or `error`.
+    fn write_result(&mut self, replies: &mut Output) {
+        if self.shape != Shape::Single {
+            self.json.push(if self.json.is_empty() { b'[' } else { b',' });
+        }
+        let start = self.json.len();
+        let end_max = self.bytes_max.max(start + SHORT_RESULT_BYTES);
+
+        // An error is already an object.
+        let is_error = replies.chunk()[0] == b'-';
+        if !is_error {
+            self.json.extend_from_slice(br#"{"result":"#);
+        }
+
+        if !self.write_value(replies, end_max) {
+            self.has_overflowed = true;
+            self.json.truncate(start);
+            self.write_error(TOO_LARGE.as_bytes());
+        } else if !is_error {
+            self.json.push(b'}');
+        }
+    }
+
+    /// Converts one reply with its elements. If the JSON would grow beyond `end_max`, discards the rest of the reply and returns
+    /// `false`.
+    fn write_value(&mut self, replies: &mut Output, end_max: usize) -> bool {
+        loop {
+            let (head, mut len) = peek(replies);
+            let bytes = if let Head::Bulk(bytes) = head { bytes } else { len };
+            if self.json.len() + bytes > end_max {
+                // Each open array counts its current element, which is the next array or this reply.
+                let later: usize = self.open_arrays.drain(..).map(|missing| missing - 1).sum();
+                skip(replies, 1 + later);
+                return false;
+            }
+
+            match head {
+                Head::Null => self.json.extend_from_slice(b"null"),
+                Head::Integer(digits) => self.json.extend_from_slice(digits),
+                Head::Status(b"OK") => self.json.extend_from_slice(br#""OK""#),
+                Head::Status(text) => self.write_string(text),
+                Head::Error(message) => self.write_error(message),
+                Head::Bulk(bytes) => {
+                    replies.advance(len);
+                    self.write_bulk(replies, bytes);
+                    // Only the string's CRLF remains.
+                    len = 2;
+                }
+                Head::Array(0) => self.json.extend_from_slice(b"[]"),
+                Head::Array(elements) => {
+                    self.json.push(b'[');
+                    self.open_arrays.push(elements);
+                    replies.advance(len);
+                    continue;
+                }
+            }
+            replies.advance(len);
+
+            if self.close_arrays() {
+                return true;
+            }
+        }
+    }
+
+    /// Ends an element, and the arrays that it completes. Returns whether no array remains open.
+    fn close_arrays(&mut self) -> bool {
+        while let Some(missing) = self.open_arrays.last_mut() {
+            *missing -= 1;
+            if *missing > 0 {
+                self.json.push(b',');
+                return false;
+            }
+            self.open_arrays.pop();
+            self.json.push(b']');
+        }
+        true
+    }
+
+    /// Converts and consumes a string of `bytes` bytes.
+    fn write_bulk(&mut self, replies: &mut Output, bytes: usize) {
+        if let Some(string) = replies.chunk().get(..bytes) {
+            self.write_string(string);
+            replies.advance(bytes);
+        } else {
+            // A paged string has several chunks.
+            self.write_string(&replies.copy_to_bytes(bytes));
+        }
+    }
+
+    fn write_error(&mut self, message: &[u8]) {
+        self.json.extend_from_slice(br#"{"error":"#);
+        self.write_text(message);
+        self.json.push(b'}');
+    }
+
+    fn write_string(&mut self, string: &[u8]) {
+        if !self.is_base64 {
+            return self.write_text(string);
+        }
+
+        self.json.push(b'"');
+        let start = self.json.len();
+        self.json.resize(start + string.len().div_ceil(3) * 4, 0);
+        STANDARD.encode_slice(string, &mut self.json[start..]).expect("the slice has the length of padded base64");
+        self.json.push(b'"');
+    }
+
+    /// Writes a JSON string. Invalid UTF-8 becomes U+FFFD.
+    fn write_text(&mut self, text: &[u8]) {
+        // The loop has no early exit so that the compiler can vectorize it.
+        let is_special = |byte: u8| !(b' '..0x80).contains(&byte) | (byte == b'"') | (byte == b'\\');
+        if text.iter().fold(false, |has_special, byte| has_special | is_special(*byte)) {
+            return serde_json::to_writer(&mut self.json, &String::from_utf8_lossy(text))
+                .expect("writing to a Vec cannot fail");
+        }
+
+        self.json.push(b'"');
+        self.json.extend_from_slice(text);
+        self.json.push(b'"');
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_types::Database;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn encode(shape: Shape, replies: &str) -> Outcome {
+        let limits = Limits { batch_bytes_max: 1_000, value_bytes_max: 1, ..Limits::DEFAULT };
+        let mut encoder =
+            ReplyEncoder::new(RedisRequest { shape, database: Database::ZERO, is_base64: false }, 2, &limits);
+        let mut output = Output::default();
+        output.extend(replies.replace(' ', "\r\n").as_bytes());
+
+        encoder.append(&mut output);
+        encoder.finish()
+    }
+
+    #[test]
+    fn a_result_that_does_not_fit_is_dropped_with_all_its_elements() {
+        let nested = format!("*3 :1 *3 *0 *2 $1000 {} $1 a *1 $-1 :2 ", "x".repeat(1_000));
+        assert_eq!(encode(Shape::Single, &nested), Outcome::Failed(TOO_LARGE.to_owned()));
+
+        let Outcome::Done(body) = encode(Shape::Pipeline, &format!("{nested}*1 :3 ")) else {
+            panic!("the pipeline failed")
+        };
+        assert_eq!(serde_json::from_slice::<Value>(&body).unwrap(), json!([{"error": TOO_LARGE}, {"result": [3]}]));
+    }
+}

@@ -1,0 +1,46 @@
+//! Redis commands over HTTP, in the JSON format of Upstash's REST API.
+//!
+//! The server parses a body into [`Commands`], executes them like the requests of a Redis client, and converts their RESP2
+//! replies to JSON with a [`ReplyEncoder`]. A client uses [`encode_command`] and [`decode_reply`].
+
+mod client;
+mod encoder;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderName, HeaderValue, Response};
+use kvd_types::Database;
+
+pub use self::client::{RedisReply, decode_reply, encode_command};
+pub use self::encoder::{Outcome, ReplyEncoder};
+use crate::body::Format;
+pub use crate::body::{Commands, Shape};
+
+/// The path of a single command. The other two routes are below it.
+pub const PATH: &str = "/v1/redis";
+
+/// The request header that asks for strings in base64.
+pub const UPSTASH_ENCODING: HeaderName = HeaderName::from_static("upstash-encoding");
+
+/// The head of a request whose body holds Redis commands.
+#[derive(Clone, Copy, Debug)]
+pub struct RedisRequest {
+    pub shape: Shape,
+    pub database: Database,
+    /// Whether the response encodes strings in base64.
+    pub is_base64: bool,
+}
+
+/// Returns whether the errors of `path` need the field `error`. This includes unknown paths below [`PATH`], to which Upstash's
+/// clients send subscriptions.
+pub fn needs_error_field(path: &str) -> bool {
+    path.strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Builds the successful response around the JSON of a [`ReplyEncoder`].
+pub fn respond(json: Bytes) -> Response<Bytes> {
+    let mut response = Response::new(json);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(Format::Json.content_type()));
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}

@@ -1,0 +1,76 @@
+//! Serves `/v1/redis` and the routes below it. This module parses the body, and `resp::http` executes the commands.
+
+use bytes::Bytes;
+use http::Response;
+use kvd_resp::parse::Requests;
+use kvd_rest::problem::Problem;
+use kvd_rest::redis::{self, Commands, RedisRequest, Shape};
+use kvd_store::blocking::{self, LONG_WORK_BYTES};
+use kvd_store::{Principal, Reserved};
+use kvd_types::Limits;
+
+use super::client::HttpClientState;
+use super::keys::Connection;
+use super::service::Service;
+use crate::resp::http::{self as commands, HttpClient};
+
+/// The memory that an argument needs besides its bytes, while it is parsed and executed.
+const ARGUMENT_OVERHEAD_BYTES: usize = 96;
+
+/// The arguments of a shorter body need too little memory to be counted.
+const COUNTED_BODY_BYTES_MIN: usize = 8 << 10;
+
+/// Serves a request whose body has been read.
+pub(super) async fn serve(
+    service: &Service,
+    (connection, client): (Connection<'_>, &HttpClientState),
+    principal: &Principal,
+    request: RedisRequest,
+    body: Bytes,
+) -> Result<Response<Bytes>, Problem> {
+    let auth_version = service.worker.auth.version();
+    let limits = &service.server.config.limits;
+
+    let _reserved = if body.len() < COUNTED_BODY_BYTES_MIN { None } else { Some(reserve(service, &body).await?) };
+    let requests = if body.len() < LONG_WORK_BYTES {
+        parse(request.shape, &body, limits)?
+    } else {
+        let limits = limits.clone();
+        blocking::run(move |_| parse(request.shape, &body, &limits)).await??
+    };
+
+    // Each command is recorded under its own name instead.
+    connection.timing.discard();
+    let client = HttpClient { info: &client.info, account: &connection.timer.account, principal, auth_version };
+    commands::run(&service.resp, client, request, &requests).await.map(redis::respond)
+}
+
+/// Counts the arguments of a body against the inbound budget. Short arguments need far more memory than their JSON.
+async fn reserve<'s>(service: &'s Service, body: &Bytes) -> Result<Reserved<'s>, Problem> {
+    let budget = &service.server.inbound;
+    let counted = body.clone();
+    let arguments = blocking::run_if_long(body.len(), move || Commands::count_arguments(&counted)).await?;
+    let bytes = arguments * ARGUMENT_OVERHEAD_BYTES;
+
+    // Allow the few arguments around a value that fills the whole budget.
+    let mut reserved = budget.reserve();
+    if bytes < COUNTED_BODY_BYTES_MIN {
+        return Ok(reserved);
+    }
+    if budget.never_fits((body.len() + bytes) as u64) {
+        return Err(Problem::body_without_room(None, budget.bytes_max()));
+    }
+    if !reserved.grow(bytes) {
+        return Err(Problem::busy());
+    }
+    Ok(reserved)
+}
+
+fn parse(shape: Shape, body: &[u8], limits: &Limits) -> Result<Requests, Problem> {
+    let commands = Commands::parse(shape, body, limits)?;
+    let arguments: Vec<&[u8]> = commands.arguments.iter().map(|argument| &**argument).collect();
+
+    let mut requests = Requests::default();
+    requests.copy(&arguments, &commands.ends);
+    Ok(requests)
+}
