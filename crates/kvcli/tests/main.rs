@@ -12,6 +12,7 @@ mod live;
 mod members;
 mod pipes;
 mod readme;
+mod redis;
 mod shell;
 mod sizes;
 mod tables;

@@ -233,7 +233,6 @@ fn body(body: Body) -> Option<Value> {
         Body::Value => json!({"application/octet-stream": {"schema": of("schemas", "Any")}}),
         Body::Other(media_type, schema) => json!({media_type: {"schema": of("schemas", schema)}}),
         Body::Message(schema) => message(schema),
-        Body::Json(schema) => json!({"application/json": {"schema": of("schemas", schema)}}),
         Body::File => json!({
             "application/x-ndjson": {"schema": of("schemas", "ExportLines")},
             "application/cbor-seq": {"schema": of("schemas", "Any")},

@@ -49,6 +49,11 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["lpop", "rpop", "spop", "zpopmin", "zpopmax"], "`kvcli pop KEY` removes and prints a member"),
     ("", &["type"], "`kvcli head KEY` shows the type of a key"),
     ("add", &["-i"], "put `--` before the key if a value starts with `-`: `kvcli add --type zset -- KEY VALUE -inf`"),
+    (
+        "redis",
+        &["-i"],
+        "put `--` before the command if an argument starts with `-`: `kvcli redis -- zcount KEY -inf 0`",
+    ),
     ("", &["move"], "`kvcli rename KEY NEW_KEY` renames a key"),
     ("get", &["--format"], "-o chooses the output format, as in `kvcli get KEY -o tsv`"),
     ("incr", &["--by"], "put the number after the key: `kvcli incr KEY 5`"),

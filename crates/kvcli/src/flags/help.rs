@@ -35,7 +35,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Keys and values",
         &["get", "set", "delete", "list", "exists", "head", "incr", "append", "copy", "rename", "edit"],
     ),
-    ("Collections", &["members", "add", "remove", "pop"]),
+    ("Collections", &["members", "add", "remove", "pop", "redis"]),
     ("Expiry and versions", &["ttl", "expire", "persist", "history", "rollback", "watch"]),
     ("Transactions", &["txn", "tx"]),
     ("Moving data", &["export", "import", "backup", "mirror"]),

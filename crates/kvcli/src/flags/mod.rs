@@ -11,6 +11,7 @@ mod editing;
 mod global;
 mod help;
 mod mirror;
+mod redis;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
 pub(crate) use mirror::{Cutover, Mirror, MirrorCommand};
+pub(crate) use redis::Redis;
 
 /// Command-line client for the kvd key-value store
 #[derive(Debug, Parser)]
@@ -144,6 +146,8 @@ Examples:
     Remove(Remove),
 
     Pop(Pop),
+
+    Redis(Redis),
 
     /// Check whether keys exist
     ///

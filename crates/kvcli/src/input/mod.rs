@@ -14,6 +14,7 @@ mod pairs;
 mod properties;
 mod rdb;
 mod reader;
+mod redis;
 mod script;
 mod tsv;
 mod words;
@@ -44,6 +45,7 @@ pub(crate) use omitted::{Partial, SkippedCounts};
 pub(crate) use pairs::pairs;
 use pairs::pairs_of;
 pub(crate) use reader::{TextReader, read_utf8};
+pub(crate) use redis::redis_command;
 pub(crate) use script::{Script, script};
 pub(crate) use words::LineSplitter;
 

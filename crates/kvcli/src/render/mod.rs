@@ -8,6 +8,7 @@ mod json;
 mod keys;
 mod members;
 mod rates;
+mod redis;
 mod report;
 mod results;
 mod sizes;
@@ -33,6 +34,7 @@ pub(crate) use keys::{
 };
 pub(crate) use members::{member_line, needs_escapes};
 pub(crate) use rates::RateSample;
+pub(crate) use redis::redis_reply;
 pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, stats};
 pub(crate) use results::{history_table, history_tsv, results_raw, results_table, results_tsv};
 pub(crate) use sizes::{SizeReport, SizeRow, Usage};

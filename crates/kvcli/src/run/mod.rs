@@ -8,6 +8,7 @@
 //! | `edit` | edit |
 //! | `modify` | incr, append, ttl, expire, persist |
 //! | `collections` | members, add, remove, pop |
+//! | `redis` | redis |
 //! | `versions` | history, rollback |
 //! | `transact` | txn, tx |
 //! | `watch` | watch |
@@ -39,6 +40,7 @@ mod mirror;
 mod modify;
 mod nodes;
 mod read;
+mod redis;
 mod server;
 mod shell;
 mod sizes;
@@ -153,6 +155,10 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Pop(arguments) => {
             let key = input::one_key(&arguments.words.0)?;
             collections::pop(&connect()?, output, &key, arguments)?
+        }
+        Command::Redis(arguments) => {
+            let command = input::redis_command(arguments, files)?;
+            redis::run(&connect()?, output, &command)?
         }
         Command::Exists(arguments) => {
             let keys = input::keys(arguments, files)?;

@@ -23,11 +23,15 @@ pub enum RedisReply {
 
 /// Encodes the body of a request for one command.
 pub fn encode_command(arguments: &[&[u8]]) -> Vec<u8> {
-    let to_json = |argument: &&[u8]| match std::str::from_utf8(argument) {
+    arguments.iter().copied().map(bytes_to_json).collect::<Value>().to_string().into_bytes()
+}
+
+/// Returns a string, or `{"base64":"..."}` if the bytes are not valid UTF-8.
+pub fn bytes_to_json(bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
-        Err(_) => json!({"base64": STANDARD.encode(argument)}),
-    };
-    arguments.iter().map(to_json).collect::<Value>().to_string().into_bytes()
+        Err(_) => json!({"base64": STANDARD.encode(bytes)}),
+    }
 }
 
 /// Decodes the response to one command, whose strings are in base64. The error describes what is invalid.

@@ -11,7 +11,7 @@ use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, Response};
 use kvd_types::Database;
 
-pub use self::client::{RedisReply, decode_reply, encode_command};
+pub use self::client::{RedisReply, bytes_to_json, decode_reply, encode_command};
 pub use self::encoder::{Outcome, ReplyEncoder};
 use crate::body::Format;
 pub use crate::body::{Commands, Shape};

@@ -43,8 +43,6 @@ pub(crate) enum Body {
     Value,
     /// JSON or CBOR with the named schema.
     Message(&'static str),
-    /// Only JSON, with the named schema.
-    Json(&'static str),
     File,
     /// Another media type with the named schema.
     Other(&'static str, &'static str),

@@ -61,7 +61,7 @@ pub(super) const SINGLE: Route = Route {
     path: Path::Exact(PATH),
     endpoints: &[endpoint(Method::POST, "redis", "run a Redis command", single)
         .db(DbField::Keys)
-        .with(Body::Json("RedisCommand"))
+        .with(Body::Other("application/json", "RedisCommand"))
         .without_ttl()
         .fields(&["UpstashEncoding"])
         .success_responses(RESULT, &[400, 422])],
@@ -71,7 +71,7 @@ pub(super) const PIPELINE: Route = Route {
     path: Path::Exact("/v1/redis/pipeline"),
     endpoints: &[endpoint(Method::POST, "redisPipeline", "run Redis commands in order", pipeline)
         .db(DbField::Keys)
-        .with(Body::Json("RedisCommands"))
+        .with(Body::Other("application/json", "RedisCommands"))
         .without_ttl()
         .fields(&["UpstashEncoding"])
         .success_responses(RESULTS, &[422])],
@@ -81,7 +81,7 @@ pub(super) const TRANSACTION: Route = Route {
     path: Path::Exact("/v1/redis/multi-exec"),
     endpoints: &[endpoint(Method::POST, "redisMultiExec", "run Redis commands atomically", transaction)
         .db(DbField::Keys)
-        .with(Body::Json("RedisCommands"))
+        .with(Body::Other("application/json", "RedisCommands"))
         .without_ttl()
         .fields(&["UpstashEncoding"])
         .success_responses(RESULTS, &[400, 422])],

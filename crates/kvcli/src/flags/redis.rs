@@ -1,0 +1,34 @@
+//! The arguments of `kvcli redis`.
+
+use std::ffi::OsString;
+
+use clap::Args;
+
+/// Run a Redis command
+///
+/// The command travels over HTTP, and its arguments are sent literally, without escapes. If an argument starts with `-`
+/// and is not a number, put `--` before the command. Commands that need a connection, such as MULTI and SUBSCRIBE, are
+/// not available, and blocking commands return at once.
+///
+/// In a pipe, a single string is printed unmodified, with a newline unless you pass -o raw. An array has one line for
+/// each element, with the escapes of -o tsv. If the reply is null, the exit code is 1.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "kvcli redis [OPTIONS] COMMAND [ARGUMENT]...",
+    after_help = r#"Examples:
+  kvcli redis zincrby scores 5 ada
+  kvcli redis lrange jobs 0 -1
+  kvcli redis -- zcount scores -inf 10
+  kvcli redis eval 'return redis.call("strlen", KEYS[1])' 1 greeting
+  kvcli redis -x hset user:1 photo < ada.png
+  kvcli redis hgetall user:1 --json"#
+)]
+pub(crate) struct Redis {
+    /// The name of the command, and its arguments
+    #[arg(value_name = "COMMAND", required = true, allow_negative_numbers = true)]
+    pub(crate) words: Vec<OsString>,
+
+    /// Read one more argument, the last, from standard input
+    #[arg(short = 'x', long)]
+    pub(crate) stdin: bool,
+}

@@ -1,0 +1,16 @@
+//! Collects the arguments of a Redis command.
+
+use std::os::unix::ffi::OsStrExt as _;
+
+use super::Files;
+use crate::exit::Failure;
+use crate::flags::Redis;
+
+/// Returns the name of the command, followed by its arguments.
+pub(crate) fn redis_command(arguments: &Redis, files: &mut Files) -> Result<Vec<Vec<u8>>, Failure> {
+    let mut command: Vec<_> = arguments.words.iter().map(|word| word.as_bytes().to_vec()).collect();
+    if arguments.stdin {
+        command.push(files.read(b"-")?);
+    }
+    Ok(command)
+}
