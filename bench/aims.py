@@ -11,6 +11,7 @@ import contextlib
 import http.client
 import json
 import os
+import random
 import re
 import resource
 import socket
@@ -25,7 +26,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import aims_report
-from aims_report import DURABLE_RATE, HTTP_GET_CPU, MSET_CPU, Metric, Results
+from aims_report import DURABLE_RATE, HTTP_GET_CPU, MSET_CPU, REDIS_ROUTE_CPU, Metric, Results
 from peers import CORES, INSTALL, Program, Server, encode, expect, newest, output, wait_until
 
 T = TypeVar("T")
@@ -330,6 +331,43 @@ def batches(run: Run) -> None:
         run.record(MSET_CPU, side.name, (store.cpu_seconds() - cpu_before) * 1e6 / (results["requests"] * batch))
 
 
+def post_all(store: Store, path: str, bodies: list[bytes]) -> list[bytes]:
+    """Sends pipelined POST requests on one connection, and returns the bodies of the responses."""
+    head = f"POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n".encode()
+    # The requests of one group fit in the socket's buffer, so sending them never waits for the server.
+    group_size = 8
+    responses = []
+    with socket.create_connection(("127.0.0.1", store.http_port), TIMEOUT_SECONDS) as connection:
+        reader = connection.makefile("rb")
+        for first in range(0, len(bodies), group_size):
+            group = bodies[first : first + group_size]
+            connection.sendall(b"".join(head % len(body) + body for body in group))
+            for _ in group:
+                expect(f"the status of {path}", reader.readline(), b"HTTP/1.1 200 OK\r\n")
+                responses.append(reader.read(int(http.client.parse_headers(reader)["Content-Length"])))
+    return responses
+
+
+def redis_route(run: Run) -> None:
+    batch = 100
+    [(_, store)] = run.filled_stores([KVD_HTTP], run.options.keys)
+    requests = max(1, int(5_000 * run.options.seconds))
+    indexes = [random.choices(range(run.options.keys), k=batch) for _ in range(requests)]
+
+    sides = [
+        ("kvd, /v1/redis/pipeline", [json.dumps([["get", KEY % index] for index in row]).encode() for row in indexes]),
+        ("/v1/mget", [json.dumps({"keys": [KEY % index for index in row]}).encode() for row in indexes]),
+    ]
+    for side, bodies in rotations(run.options.rounds, sides):
+        cpu_before = store.cpu_seconds()
+        with pinned(CLIENT_CORES):
+            responses = post_all(store, side.removeprefix("kvd, "), bodies)
+        run.record(REDIS_ROUTE_CPU, side, (store.cpu_seconds() - cpu_before) * 1e6 / (requests * batch))
+
+        for response, row in zip(responses, indexes, strict=True):
+            expect(f"the values of {side}", re.findall(rb'"(\d{10})v+"', response), [b"%010d" % index for index in row])
+
+
 def durable(run: Run) -> None:
     # With this few keys, memory access does not affect the results.
     keys = 100_000
@@ -474,6 +512,7 @@ def command_line(run: Run) -> None:
 BENCHMARKS: dict[str, Callable[[Run], None]] = {
     "http": http_gets,
     "batches": batches,
+    "redis-route": redis_route,
     "durable": durable,
     "maps": maps,
     "journal": journal,
@@ -517,7 +556,7 @@ def find_programs(options: argparse.Namespace) -> dict[str, Program]:
         programs.append(Program("epoll loop", output(options.kvd_bench, "--version").split()[-1], options.kvd_bench))
 
     if not options.without_peers:
-        if with_servers - {"http"}:
+        if with_servers - {"http", "redis-route"}:
             directories = [*options.peers.glob("*/bin"), *map(Path, os.get_exec_path())]
             programs += [newest("Valkey", directories), newest("Redis", directories)]
         if "http" in with_servers and (fasthttp := build_fasthttp(options.dir)):

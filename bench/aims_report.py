@@ -41,6 +41,12 @@ minimal Go server (`bench/fasthttp`) also takes part.""",
 requests from the other core. A measurement of sets overwrites the data four times, and includes the snapshots and
 log rewrites that the writes start.""",
     ),
+    "redis-route": (
+        "Redis commands over HTTP",
+        """\
+A pipeline of 100 GETs through `/v1/redis/pipeline` is compared with `/v1/mget` of the same random keys. The server
+runs on one core. The driver itself sends the requests from the other core, eight at a time on one connection.""",
+    ),
     "durable": (
         "Durable writes",
         """\
@@ -95,6 +101,7 @@ one core. Latency is measured from the scheduled send time.""",
 # The metrics that have targets. `kvd-bench maps` and `kvd-bench journal` print the last three, and the name PIPELINED.
 HTTP_GET_CPU = "GET: server CPU per request, us"
 MSET_CPU = "Set of 100 keys: server CPU per key, us"
+REDIS_ROUTE_CPU = "Get of 100 keys: server CPU per key, us"
 DURABLE_RATE = "Writes/s"
 MAPS_UNIFORM = "Uniform: million operations/s"
 MAPS_ZIPF = "Zipf: million operations/s"
@@ -114,6 +121,7 @@ class Target(NamedTuple):
 TARGETS = [
     Target("GET over HTTP: CPU / bare epoll loop", "http", HTTP_GET_CPU, "kvd", "at most", 1.1),
     Target("Set of 100 keys in JSON: CPU / MSET of the better peer", "batches", MSET_CPU, "kvd, JSON", "at most", 1.0),
+    Target("100 GETs through /v1/redis: CPU / mget", "redis-route", REDIS_ROUTE_CPU, "kvd, /v1/redis/pipeline", "at most", 1.5),
     Target("Durable writes over RESP: rate / better peer", "durable", DURABLE_RATE, "kvd, RESP", "at least", 1.2),
     Target("Durable writes over HTTP: rate / better peer", "durable", DURABLE_RATE, "kvd, HTTP", "at least", 1.0),
     Target("Half sets, uniform: rate / best map", "maps", MAPS_UNIFORM, "kvd", "at least", 0.8),
