@@ -24,9 +24,10 @@ check-python: $(LINTERS)/bin/mypy $(SOAK_VENV)/installed ## Check the typed Pyth
 	$(LINTERS)/bin/mypy --strict --cache-dir $(LINTERS)/cache --python-executable $(SOAK_VENV)/bin/python $(TYPED_PYTHON)
 
 # These tests need third-party programs, so they are not part of `make test`. They reuse its binaries.
-test-clients: ## Test with redis-cli, redis-py, three libraries, redis-benchmark, curl and openssl; installs them
+test-clients: ## Test with redis-cli, redis-py, three libraries, Upstash's clients, redis-benchmark, curl and openssl; installs them
 	$(CARGO) build --locked --bins --tests
 	$(CARGO) --locked xtask test-clients --bin-dir $(TARGET_DIR)/debug
+	$(MAKE) test-upstash BIN_DIR=$(TARGET_DIR)/debug
 
 # Later versions of Redis add fields to some replies, so the reference is 7.4. Set REDIS_SERVER to use a build of your own.
 REDIS_74 := $(abspath $(TARGET_DIR)/peers/redis-7.4)
