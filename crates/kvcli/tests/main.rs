@@ -11,6 +11,7 @@ mod interrupted;
 mod live;
 mod members;
 mod pipes;
+mod queues;
 mod readme;
 mod redis;
 mod shell;

@@ -121,6 +121,7 @@ mod files;
 mod members;
 mod modify;
 mod probe;
+mod queue;
 mod redis;
 mod request;
 mod retry;
@@ -165,6 +166,7 @@ pub use kvd_types::{
     Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues, Modify,
     Revision, Rule, Set, Ttl, UnknownDatabase,
 };
+pub use queue::PopOptions;
 pub use request::ListOptions;
 pub use revisions::RevisionLog;
 pub use tokens::TokenList;

@@ -49,7 +49,15 @@ impl Members {
     pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<(usize, Incoming), Error> {
         let mut failover = Failover::new(self, &outgoing).await;
         loop {
-            let outcome = self.servers[failover.at].send(outgoing.clone(), failover.began).await;
+            let server = &self.servers[failover.at];
+            let sending = match outgoing.wait() {
+                // Time spent waiting on another server counts towards the wait, and not towards the request timeout.
+                Some(wait) if !failover.tried.is_empty() => {
+                    server.send(outgoing.with_wait(wait.saturating_sub(failover.began.elapsed())), Instant::now())
+                }
+                _ => server.send(outgoing.clone(), failover.began),
+            };
+            let outcome = sending.await;
             if let Some(end) = failover.end_with(outcome, |answer| Some(answer)) {
                 return end;
             }

@@ -13,6 +13,7 @@ use http_body_util::{BodyExt, Either, Full};
 use hyper::body;
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::rt::TokioExecutor;
+use kvd_rest::queue;
 use tokio::time::Instant;
 
 use crate::Error;
@@ -30,6 +31,20 @@ const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Outgoing {
     pub(crate) request: Request<Bytes>,
     pub(crate) is_write: bool,
+}
+
+impl Outgoing {
+    /// Returns how long the request asks the server to wait, if it is a pop that does.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        queue::requested_wait(self.request.method(), self.request.uri(), self.request.headers())
+    }
+
+    /// Returns a copy of a pop that waits only for `remaining`.
+    pub(crate) fn with_wait(&self, remaining: Duration) -> Outgoing {
+        let (mut head, body) = self.request.clone().into_parts();
+        queue::shorten_wait(&mut head.uri, &mut head.headers, remaining);
+        Outgoing { request: Request::from_parts(head, body), is_write: self.is_write }
+    }
 }
 
 /// A fully buffered HTTP response.
@@ -76,10 +91,11 @@ impl Transport {
         self.request_timeout
     }
 
-    /// Sends a request and buffers the response. The request timeout is measured from `began`.
+    /// Sends a request and buffers the response. The request timeout is measured from `began`, and a pop's wait extends it.
     pub(crate) async fn send(&self, outgoing: Outgoing, began: Instant) -> Result<Incoming, Error> {
         let is_write = outgoing.is_write;
-        self.in_time(is_write, began, async {
+        let timeout = self.request_timeout.saturating_add(outgoing.wait().unwrap_or_default());
+        self.in_time(is_write, began, timeout, async {
             let answer = self.begin(outgoing, None).await?;
             self.finish(answer, is_write).await
         })
@@ -101,7 +117,7 @@ impl Transport {
         began: Instant,
     ) -> Result<Result<Response<body::Incoming>, Incoming>, Error> {
         let is_write = outgoing.is_write;
-        self.in_time(is_write, began, async {
+        self.in_time(is_write, began, self.request_timeout, async {
             let answer = self.begin(outgoing, None).await?;
             if answer.status().is_success() {
                 return Ok(Ok(answer));
@@ -115,14 +131,13 @@ impl Transport {
         &self,
         is_write: bool,
         began: Instant,
+        timeout: Duration,
         exchange: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         // Attempts on other servers may have used part of the timeout.
-        match tokio::time::timeout(self.request_timeout.saturating_sub(began.elapsed()), exchange).await {
+        match tokio::time::timeout(timeout.saturating_sub(began.elapsed()), exchange).await {
             Ok(outcome) => outcome,
-            Err(_) => {
-                Err(Error::Timeout { address: self.address.to_string(), timeout: self.request_timeout, is_write })
-            }
+            Err(_) => Err(Error::Timeout { address: self.address.to_string(), timeout, is_write }),
         }
     }
 

@@ -37,6 +37,7 @@ pub mod plain_get;
 pub mod plain_put;
 pub mod problem;
 pub mod query;
+pub mod queue;
 mod range;
 pub mod reads;
 pub mod redis;

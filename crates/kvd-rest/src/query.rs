@@ -64,6 +64,30 @@ pub(super) fn add_field<B>(request: &mut Request<B>, name: &str, value: impl Dis
     request.headers_mut().extend(header);
 }
 
+/// Replaces the value of a parameter in a request's query, whether the query is in the URL or in the header.
+pub(super) fn replace_field(uri: &mut Uri, headers: &mut HeaderMap, name: &str, value: impl Display) {
+    let Ok(Some(query)) = of_request(uri, headers) else { return };
+    let replacement = format!("{name}={value}");
+    let has_name = |field: &str| {
+        let encoded_name = field.split_once('=').map_or(field, |(name, _)| name);
+        unescape(encoded_name.as_bytes()).is_ok_and(|decoded| *decoded == *name.as_bytes())
+    };
+    let fields: Vec<&str> = query.split('&').map(|field| if has_name(field) { &replacement } else { field }).collect();
+    let query = fields.join("&");
+
+    let url = format!("{}?{query}", uri.path());
+    if uri.query() != Some(IN_HEADER)
+        && let Ok(replaced) = url.parse()
+    {
+        *uri = replaced;
+    } else if let Ok(header) = HeaderValue::try_from(query)
+        && let Ok(placeholder) = format!("{}?{IN_HEADER}", uri.path()).parse()
+    {
+        *uri = placeholder;
+        headers.insert(KVD_QUERY, header);
+    }
+}
+
 /// Returns the query of a request, from the URL or from the header.
 pub(super) fn of_request<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Result<Option<&'a str>, Problem> {
     if uri.query() != Some(IN_HEADER) {

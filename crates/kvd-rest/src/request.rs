@@ -29,6 +29,7 @@ use super::negotiate::{body_format, response_format};
 use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
 use super::query::{self, Query};
+use super::queue::{Acknowledgement, ListPop};
 use super::range::ByteRange;
 use super::redis::RedisRequest;
 use super::response::{self, ResponseBuilder, Returning};
@@ -74,6 +75,10 @@ pub enum RequestKind<'a> {
     Rollback(Rollback<'a>),
     /// A request to add or remove the members that are in the body.
     ChangeMembers(PendingChange),
+    /// `POST /v1/pop/{key}` with `wait` or `to`.
+    ListPop(Box<ListPop>),
+    /// `POST /v1/remove/{key}?once=true`, with the element in the body.
+    Acknowledge(Acknowledgement),
     /// `DELETE /v1/keys?prefix=`
     DeletePrefix(Key<'a>),
     /// `POST /v1/tx`, with the mode in the body.
@@ -153,7 +158,9 @@ impl RequestKind<'_> {
         use RequestKind::{Batch, Begin, Commit, DeletePrefix, Export, Import, Put, RollBack, Rollback, Run, Watch};
         let is_command =
             matches!(self, Run(_) | Put(_) | Batch(_) | Rollback(_) | DeletePrefix(_) | Self::ChangeMembers(_));
+        let is_of_queue = matches!(self, Self::ListPop(_) | Self::Acknowledge(_));
         is_command
+            || is_of_queue
             || matches!(self, Begin(_) | Commit(_) | RollBack(_) | Watch(_) | Export(_) | Import(..) | Self::Redis(_))
     }
 
@@ -163,6 +170,7 @@ impl RequestKind<'_> {
             RequestKind::Put(_) => Some(Limit::ValueBytes),
             RequestKind::Batch(_)
             | RequestKind::ChangeMembers(_)
+            | RequestKind::Acknowledge(_)
             | RequestKind::Rollback(_)
             | RequestKind::Begin(_)
             | RequestKind::Redis(_)

@@ -69,6 +69,8 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Run(Command::Operation(_)) => "pop",
         RequestKind::Run(Command::Transfer(_)) => "transfer",
         RequestKind::ChangeMembers(_) => "change members",
+        RequestKind::ListPop(_) => "list pop",
+        RequestKind::Acknowledge(_) => "acknowledge",
         RequestKind::Run(_) => "another command",
         RequestKind::DeletePrefix(_) => "delete prefix",
         RequestKind::Begin(_) => "begin",

@@ -58,6 +58,8 @@ pub(crate) struct ServerState {
     pub(crate) outbound: Arc<Outbound>,
     /// The number of open connections per worker.
     pub(crate) connections: Box<[Connections]>,
+    /// The number of REST connections whose pop is waiting for an element.
+    pub(crate) waiting_pops: Connections,
     pub(crate) activity: Arc<Activity>,
     pub(crate) started: Instant,
     state: AtomicU8,
@@ -83,7 +85,7 @@ pub(crate) struct WorkerState {
     problems: Cell<u64>,
 }
 
-/// One worker's connection count, on its own cache line.
+/// A number of connections, on its own cache line.
 #[derive(Default)]
 #[repr(align(64))]
 pub(crate) struct Connections(AtomicUsize);
@@ -131,6 +133,7 @@ impl ServerState {
             outbound: Outbound::new(config.memory.max, buffers.clone()),
             buffers,
             connections: (0..config.workers).map(|_| Connections::default()).collect(),
+            waiting_pops: Connections::default(),
             activity: Arc::new(Activity::new(config)),
             started: Instant::now(),
             state: AtomicU8::new(State::Loading as u8),

@@ -1,8 +1,10 @@
 //! The arguments and help texts of `members`, `add`, `remove` and `pop`.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
+use kvd_rest::queue::WAIT_MAX;
 
 use super::arguments::revision;
 use crate::words::{MemberWords, OneKeyWords};
@@ -89,11 +91,16 @@ pub(crate) struct Add {
     after_help = "\
 Examples:
   kvcli remove user:1 email
-  kvcli remove tags red green"
+  kvcli remove tags red green
+  kvcli remove active --once --value \"$job\"     acknowledge a job"
 )]
 pub(crate) struct Remove {
     #[command(flatten)]
     pub(crate) words: MemberWords,
+
+    /// Remove only the first element of a list that has the value
+    #[arg(long)]
+    pub(crate) once: bool,
 }
 
 /// Remove and print members of a list, sorted set or set
@@ -104,6 +111,7 @@ pub(crate) struct Remove {
 #[command(after_help = "\
 Examples:
   kvcli pop jobs -o raw | jq .     the exact bytes, without backslash escapes
+  kvcli pop jobs --wait 30s --to active -o raw     wait for a job, and keep it until it is acknowledged
   kvcli pop scores --back --count 3")]
 pub(crate) struct Pop {
     #[command(flatten)]
@@ -116,4 +124,21 @@ pub(crate) struct Pop {
     /// Take the last elements of a list, or the highest scores of a sorted set
     #[arg(long)]
     pub(crate) back: bool,
+
+    /// Wait up to this long for an element of a list, such as 500ms, 30s or 1h
+    #[arg(long, value_name = "DURATION", value_parser = wait)]
+    pub(crate) wait: Option<Duration>,
+
+    /// Move the elements to the back of this list in the same commit; escapes: \\ \n \t \xHH
+    #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
+    pub(crate) to: Option<OsString>,
+
+    /// Move the elements to the front of the list in --to instead
+    #[arg(long, requires = "to")]
+    pub(crate) to_front: bool,
+}
+
+fn wait(text: &str) -> Result<Duration, &'static str> {
+    let wait = humantime::parse_duration(text).ok().filter(|wait| !wait.is_zero() && *wait <= WAIT_MAX);
+    wait.ok_or("expected a duration from 1ms to 1h, such as 500ms or 30s")
 }

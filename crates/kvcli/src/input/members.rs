@@ -3,13 +3,13 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use kvd_client::{Bytes, Key, Member, ValueType};
+use kvd_client::{Bytes, End, Key, Member, PopOptions, ValueType};
 
 use super::modify::{key_and_more, value};
 use super::{Files, name};
 use crate::escape::{EscapeStyle, unescape};
 use crate::exit::Failure;
-use crate::flags::{Add, CollectionType};
+use crate::flags::{Add, CollectionType, Pop};
 use crate::words::{ArgKind, Word};
 
 /// Returns the key and the values that follow it. `usage` is the hint if there are no values.
@@ -78,6 +78,23 @@ fn scored((value, text): (Bytes, Bytes)) -> Result<Member, Failure> {
         Failure::usage(format!("expected a score, found `{}`", name(&text)))
             .hint("put each value before its score: kvcli add --type zset KEY VALUE SCORE")
     })
+}
+
+/// Returns the options of a `pop` from `key`.
+pub(crate) fn pop_options(pop: &Pop, key: &Key<'_>) -> Result<PopOptions, Failure> {
+    let destination = pop.to.as_ref().map(|text| unescape(text.as_bytes(), EscapeStyle::Argument)).transpose();
+    let destination = destination.map_err(|reason| Failure::usage(format!("--to: {reason}")))?;
+    if destination.as_deref() == Some(key.as_bytes()) {
+        return Err(Failure::usage("the source and the destination are the same key").hint("name another list in --to"));
+    }
+
+    let mut options = PopOptions::default();
+    options.count = Some(pop.count.into());
+    options.end = pop.back.then_some(End::Back);
+    options.wait = pop.wait.unwrap_or_default();
+    options.to = destination;
+    options.to_end = pop.to_front.then_some(End::Front);
+    Ok(options)
 }
 
 /// Returns the name that `members --name` selects.

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use kvd_client::{
-    Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, Revision, ValueType,
+    Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, PopOptions, Revision, ValueType,
 };
 use kvd_rest::body::{Format, Message};
 use kvd_types::LIST_ITEMS_MAX;
@@ -112,6 +112,18 @@ pub(super) fn remove(
     print_count(output, key, "removed", &client.remove_members(key, names, &ChangeOptions::default())?)
 }
 
+pub(super) fn acknowledge(
+    client: &Connection,
+    output: &mut Output,
+    key: &Key<'_>,
+    names: &[Bytes],
+) -> Result<Exit, Failure> {
+    let [job] = names else {
+        return Err(Failure::usage(format!("expected one value with --once, found {}", names.len())));
+    };
+    print_count(output, key, "removed", &client.acknowledge(key, job)?)
+}
+
 fn print_count(
     output: &mut Output,
     key: &Key<'_>,
@@ -123,8 +135,18 @@ fn print_count(
         .print(output)
 }
 
-pub(super) fn pop(client: &Connection, output: &mut Output, key: &Key<'_>, arguments: &Pop) -> Result<Exit, Failure> {
-    let popped = client.pop_members(key, arguments.count.into(), &at_end(arguments.back.then_some(End::Back)))?;
+pub(super) fn pop(
+    client: &Connection,
+    output: &mut Output,
+    key: &Key<'_>,
+    arguments: &Pop,
+    options: &PopOptions,
+) -> Result<Exit, Failure> {
+    if arguments.wait.is_some() {
+        client.require_no_tx("waiting for an element")?;
+    }
+
+    let popped = client.pop_with(key, options)?;
     match output.view {
         _ if popped.members.is_empty() => return modify::missing(output, key),
         View::Json => output.json(&popped.encode(Format::Json, false))?,

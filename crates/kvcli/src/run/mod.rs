@@ -150,11 +150,16 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             let usage = "use kvcli remove KEY NAME...; to delete a whole key, use kvcli delete KEY";
             let (key, names) = input::key_and_values(&arguments.words.0, files, usage)?;
             output.notes(files)?;
-            collections::remove(&connect()?, output, &key, &names)?
+            if arguments.once {
+                collections::acknowledge(&connect()?, output, &key, &names)?
+            } else {
+                collections::remove(&connect()?, output, &key, &names)?
+            }
         }
         Command::Pop(arguments) => {
             let key = input::one_key(&arguments.words.0)?;
-            collections::pop(&connect()?, output, &key, arguments)?
+            let options = input::pop_options(arguments, &key)?;
+            collections::pop(&connect()?, output, &key, arguments, &options)?
         }
         Command::Redis(arguments) => {
             let command = input::redis_command(arguments, files)?;

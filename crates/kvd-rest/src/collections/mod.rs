@@ -13,6 +13,7 @@ pub(super) mod page;
 
 pub use line::{Line, LineBuilder, LinePart, Lines, StreamState};
 pub use member::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
+pub use page::PAGE_BYTES;
 
 /// The kind of request for members, which determines the response.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use kvd_types::collections::{Contents, Damaged, Direction};
 use super::Member;
 
 /// The size of names and values at which a page is full. The last member may exceed it.
-pub(crate) const PAGE_BYTES: usize = 1 << 20;
+pub const PAGE_BYTES: usize = 1 << 20;
 
 /// The members that a request asks for.
 #[derive(Clone, Debug)]

@@ -84,7 +84,7 @@ fn operation(function: OperationFn, key: &Key<'static>, arguments: Vec<Vec<u8>>,
 }
 
 /// An operation has no condition of its own, so a conditional one runs in a transaction.
-fn if_met(key: Key<'static>, condition: Condition, command: Command<'static>) -> Command<'static> {
+pub fn if_met(key: Key<'static>, condition: Condition, command: Command<'static>) -> Command<'static> {
     if condition == Condition::Always { command } else { transaction(key, condition, vec![command]) }
 }
 
@@ -264,7 +264,7 @@ fn pop(call: &mut Call) -> Result<(), Error> {
 }
 
 /// Writes whether the key still exists, and then the result.
-fn finish(operands: &Operands<'_>, changed: MembersChanged, answer: &mut Answer) -> Result<(), Error> {
+pub fn finish(operands: &Operands<'_>, changed: MembersChanged, answer: &mut Answer) -> Result<(), Error> {
     let length = operands.any_collection(0)?.map(|contents| page::length(contents, operands.now_ms()));
     answer.count(usize::from(length.is_some()));
     answer.bytes(&MembersChanged { length: length.unwrap_or(0), ..changed }.encode(Format::Cbor, false));

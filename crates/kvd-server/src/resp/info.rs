@@ -136,7 +136,7 @@ fn run_id(source: &InfoSource<'_>) -> String {
 fn clients(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("connected_clients", source.shared.clients.open());
     lines.field("maxclients", source.server.config.limits.connections_max);
-    lines.field("blocked_clients", source.shared.clients.blocked());
+    lines.field("blocked_clients", source.shared.clients.blocked() + source.shared.server.waiting_pops.open());
     lines.field("tracking_clients", source.shared.clients.ids(Listening::is_tracking).len());
     lines.field("pubsub_clients", source.shared.clients.ids(Listening::is_subscriber).len());
 }

@@ -13,12 +13,20 @@ use kvd_rest::authorization;
 use kvd_rest::plain_get::Reader;
 use kvd_rest::problem::Problem;
 use kvd_store::{AuthenticatedUser, Authenticator, Principal, constant_time_eq};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::net::connection_info::ConnectionInfo;
 
 /// The leader and a connection to it.
-pub(crate) type LeaderConnection = (Peer, SendRequest<Sent>);
+pub(crate) type LeaderConnection = (Peer, LeaderSender);
+
+/// The sending side of a connection to the leader.
+pub(crate) struct LeaderSender {
+    pub(super) requests: SendRequest<Sent>,
+    /// Closes the write side, which makes the leader end a pop's wait and respond.
+    pub(super) half_close: Rc<Notify>,
+}
 
 /// The body of a proxied request: the client's body, or an empty one.
 pub(crate) type Sent = Either<Incoming, Empty<Bytes>>;

@@ -14,6 +14,7 @@ use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
 use kvd_rest::import::ImportReader;
 use kvd_rest::problem::Problem;
+use kvd_rest::queue;
 use kvd_rest::redis::needs_error_field;
 use kvd_rest::request::{self, RequestKind};
 use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
@@ -21,12 +22,14 @@ use kvd_types::Limit;
 
 use super::body::{self, Outgoing, streamed};
 use super::client::HttpClientState;
+use super::interruption::Interruption;
 use super::keys::{self, Connection, Origin};
-use super::proxy::{self, NO_LEADER_HEADER, Relayed, RequestRoute};
+use super::proxy::{self, NO_LEADER_HEADER, PopWait, Relayed, RequestRoute};
 use super::service::Service;
 use super::socket::Socket;
 use super::streams::{self, StreamRequest};
 use super::timing::Timing;
+use super::waiting::WaitingPop;
 use super::{admin, console, import, redis};
 use crate::net::timeouts::ConnectionTimer;
 
@@ -56,8 +59,13 @@ pub(super) async fn serve(
         }
     };
 
+    let wait = queue::requested_wait(&head.method, &head.uri, &head.headers).map(|wait| PopWait {
+        deadline: tokio::time::Instant::now() + wait,
+        interruption: Interruption { server: &service.server, socket },
+    });
     let admission = match service.server.member() {
-        Some(member) if delays_transfer(service, &head) => Some(Box::pin(member.admit()).await),
+        // A pop that waits takes an admission for each attempt instead.
+        Some(member) if wait.is_none() && delays_transfer(service, &head) => Some(Box::pin(member.admit()).await),
         _ => None,
     };
     let response = match proxy::route(service, &head, client, timer).await {
@@ -65,9 +73,11 @@ pub(super) async fn serve(
             match answer(service, &head, &mut body, is_newest, Connection { socket, timer, timing }, client).await {
                 // Leadership moved during the request, so proxy it to the new leader.
                 Err(problem)
-                    if problem.is_no_leader() && head.method.is_safe() && proxy::may_retry(service, &head, client) =>
+                    if problem.is_no_leader()
+                        && (head.method.is_safe() || wait.is_some())
+                        && proxy::may_retry(service, &head, client) =>
                 {
-                    let response = Box::pin(proxy::proxy(service, head, None, None, client, timer)).await;
+                    let response = Box::pin(proxy::proxy(service, head, None, None, wait, client, timer)).await;
                     return (relayed(response), body.is_end_stream());
                 }
                 response => response,
@@ -76,7 +86,7 @@ pub(super) async fn serve(
         Ok(RequestRoute::There(leader)) => {
             drop(admission);
             let is_read = body.is_end_stream();
-            let response = Box::pin(proxy::proxy(service, head, Some(body), Some(leader), client, timer)).await;
+            let response = Box::pin(proxy::proxy(service, head, Some(body), Some(leader), wait, client, timer)).await;
             return (relayed(response), is_read);
         }
         Err(problem) => Err(problem),
@@ -166,6 +176,12 @@ async fn answer(
                 export.await
             };
         }
+        RequestKind::ListPop(pop) if pop.wait.is_some() => {
+            let origin = Origin { worker: &service.worker, head, connection: Some(connection) };
+            let pop =
+                WaitingPop { origin, store, pop: &pop, builder: &request.response_builder, writer: request.writer };
+            Box::pin(pop.serve(connection, &principal)).await
+        }
         RequestKind::Import(file, database) => {
             connection.timing.count_only();
             let reader = ImportReader::new(file).with_target(database);
@@ -222,6 +238,12 @@ pub(crate) async fn serve_forwarded(
             forwarded.principal.as_ref().map_or(Principal::Anyone, |principal| principal.resolve(&worker.auth));
         let request = request::parse(&head.method, &head.uri, &head.headers, &service.server.config.limits)?;
         let origin = Origin { worker, head: &head, connection: None };
+        if let RequestKind::ListPop(pop) = &request.operation
+            && pop.wait.is_some()
+        {
+            let pop = WaitingPop { origin, store, pop, builder: &request.response_builder, writer: request.writer };
+            return Box::pin(pop.serve_forwarded(&principal)).await;
+        }
         keys::serve(origin, store, &principal, request, forwarded.body.clone()).await
     };
     keys::forwarded_response(worker, store, serving.await)

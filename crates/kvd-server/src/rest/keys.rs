@@ -23,6 +23,7 @@ use kvd_store::{
 use kvd_types::{Command, List, ListSorted, Reply};
 use tracing::error;
 
+use super::lists;
 use super::socket::Socket;
 use super::timing::Timing;
 use crate::net::timeouts::ConnectionTimer;
@@ -96,12 +97,20 @@ pub(super) async fn serve(
             long = Arc::new(Box::pin(blocking::run_if_long(body.len(), move || change.command(&body))).await??);
             CommandRef::Long(&long)
         }
+        RequestKind::Acknowledge(acknowledgement) if body.len() >= LONG_WORK_BYTES => {
+            cx.request_bytes = body.len();
+            let parsing = blocking::run(move |_| lists::acknowledge_command(acknowledgement, &body));
+            long = Arc::new(Box::pin(parsing).await??);
+            CommandRef::Long(&long)
+        }
         operation => {
             brief = match operation {
                 RequestKind::Run(command) => command,
                 RequestKind::Put(put) => put.command(body),
                 RequestKind::Rollback(rollback) => rollback.command(&body)?,
                 RequestKind::ChangeMembers(change) => change.command(&body)?,
+                RequestKind::ListPop(pop) => lists::pop_command(&pop),
+                RequestKind::Acknowledge(acknowledgement) => lists::acknowledge_command(acknowledgement, &body)?,
                 RequestKind::Batch(batch) => parse_batch(&batch, &body, &mut builder, transaction)?,
                 other => return Box::pin(serve_other(store, &cx, other, body, &builder)).await,
             };
@@ -210,6 +219,17 @@ async fn execute(
     account: Option<(&LazyAccount, &Arc<Outbound>)>,
 ) -> Answer {
     let executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
+    respond(store, command, executed, builder, account).await
+}
+
+/// Waits until a command's result may be sent, and encodes the response.
+pub(super) async fn respond(
+    store: &Store,
+    command: CommandRef<'_>,
+    executed: Executed,
+    builder: &ResponseBuilder,
+    account: Option<(&LazyAccount, &Arc<Outbound>)>,
+) -> Answer {
     store.barrier(executed.receipt).await?;
 
     // Report a TTL that was just set exactly as given, without subtracting the time since the write.
@@ -276,7 +296,7 @@ fn encode(
 }
 
 /// Converts a store error, and points at the part of the command that caused it.
-fn problem(error: StoreError, command: &Command<'_>, builder: &ResponseBuilder) -> Problem {
+pub(super) fn problem(error: StoreError, command: &Command<'_>, builder: &ResponseBuilder) -> Problem {
     match error {
         StoreError::Engine(error) => builder.command_error(command, error),
         StoreError::Denied(denied) => builder.forbid(command, denied.part(), denied.detail()),

@@ -5,8 +5,9 @@
 //! | `connection`, `socket` | The I/O loop, which switches between the fast path and hyper |
 //! | `gets` | The fast path for plain GETs |
 //! | `dispatch` | The entry point of all other requests, from clients and from other nodes |
-//! | `proxy` | Proxying from a follower to the leader |
+//! | `proxy`, `shared_stream` | Proxying from a follower to the leader |
 //! | `keys` | Commands and transactions |
+//! | `lists`, `waiting`, `interruption` | Job queues: moving and acknowledging elements, and waiting for them |
 //! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
 //! | `redis` | Redis commands |
 //! | `import` | Imports |
@@ -26,15 +27,19 @@ mod export;
 mod gets;
 mod held_gets;
 mod import;
+mod interruption;
 mod keys;
+mod lists;
 mod merged_watch;
 mod proxy;
 mod puts;
 mod redis;
 mod service;
+mod shared_stream;
 mod socket;
 mod streams;
 mod timing;
+mod waiting;
 mod watch;
 
 pub(crate) use self::connection::serve;

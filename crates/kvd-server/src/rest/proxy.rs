@@ -1,7 +1,8 @@
 //! Proxies REST requests from a follower to the leader. Each client connection has its own upstream connection, which
 //! lives as long as the client's.
 
-use std::pin::Pin;
+use std::future::pending;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -13,18 +14,23 @@ use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode, Version};
 use http_body_util::{Either, Empty};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::client::conn::http1::{self, SendRequest};
+use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvd_cluster::{Leader, Outgoing, Peer, Purpose};
 use kvd_rest::problem::Problem;
+use kvd_rest::queue;
 use kvd_rest::reads::{self, Reads};
 use kvd_rest::request::{is_about_keys, is_local};
 use kvd_store::{LEADER_TIMEOUT, Member, STOPPING, Store, StoreError};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::client::{HttpClientState, LeaderConnection, Sent};
+use super::client::{HttpClientState, LeaderConnection, LeaderSender};
+use super::interruption::Interruption;
 use super::service::Service;
+use super::shared_stream::SharedStream;
 use crate::net::timeouts::{ConnectionTimer, Streaming};
 
 /// The hop-by-hop headers, which a proxy must not forward.
@@ -48,6 +54,13 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const NO_LEADER_HEADER: HeaderName = HeaderName::from_static("kvd-nobody-leads");
 
 const LEADER_LOST: &str = "the watch has ended: this member lost its connection to the leader; reconnect to resume";
+
+/// The wait of a pop that may have to be proxied.
+#[derive(Clone, Copy)]
+pub(super) struct PopWait<'a> {
+    pub(super) deadline: Instant,
+    pub(super) interruption: Interruption<'a>,
+}
 
 /// The body of a response that is being relayed from the leader.
 pub(crate) struct Relayed {
@@ -135,7 +148,7 @@ async fn route_on_follower(
 
     if let Some((peer, mut sender)) = client.upstream.take()
         && matches!(member.leader(), Leader::Remote(leader) if leader == peer)
-        && sender.ready().await.is_ok()
+        && sender.requests.ready().await.is_ok()
     {
         return Ok(RequestRoute::There((peer, sender)));
     }
@@ -161,20 +174,21 @@ async fn route_on_follower(
 }
 
 /// Proxies a request to the leader, using the connection `upstream` if there is one. `body` is `None` if it was
-/// empty or already consumed. A read that finds no leader waits for the next one.
+/// empty or already consumed. A read or a pop with a `wait` that finds no leader waits for the next one.
 ///
 /// Fails if no leader is found in time. If the leader is lost during a write, the outcome is unknown.
-pub(crate) async fn proxy(
+pub(super) async fn proxy(
     service: &Service,
     mut head: Parts,
     body: Option<Incoming>,
     mut upstream: Option<LeaderConnection>,
+    wait: Option<PopWait<'_>>,
     client: &HttpClientState,
     timer: &Rc<ConnectionTimer>,
 ) -> Result<Response<Relayed>, Problem> {
     let Some(member) = service.server.member() else { return Err(Problem::no_leader()) };
-    let deadline = Instant::now() + LEADER_TIMEOUT;
-    let may_wait = head.method.is_safe() && !client.info.is_forwarded;
+    let deadline = wait.map_or(Instant::now(), |wait| wait.deadline.max(Instant::now())) + LEADER_TIMEOUT;
+    let may_wait = (head.method.is_safe() || wait.is_some()) && !client.info.is_forwarded;
 
     head.version = Version::HTTP_11;
     remove_hops(&mut head.headers);
@@ -195,20 +209,46 @@ pub(crate) async fn proxy(
         };
 
         let may_wait = may_wait && Instant::now() < deadline;
-        request = match sender.try_send_request(request).await {
+        let mut is_half_closed = false;
+        let sent = match wait {
+            None => sender.requests.try_send_request(request).await,
+            Some(PopWait { deadline, interruption }) => {
+                interruption.check()?;
+                let (mut head, body) = request.into_parts();
+                queue::shorten_wait(
+                    &mut head.uri,
+                    &mut head.headers,
+                    deadline.saturating_duration_since(Instant::now()),
+                );
+
+                // The leader may have popped an element already, so an interrupted request still needs its response.
+                let mut sending = pin!(sender.requests.try_send_request(Request::from_parts(head, body)));
+                tokio::select! {
+                    biased;
+                    sent = &mut sending => sent,
+                    _ = interruption.wait() => {
+                        is_half_closed = true;
+                        sender.half_close.notify_one();
+                        sending.await
+                    }
+                }
+            }
+        };
+
+        request = match sent {
             Ok(response) if may_wait && response.headers().contains_key(NO_LEADER_HEADER) => without_body(),
             Ok(response) => {
                 // A 401 or 503 response does not show that the client's token is valid.
                 if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE) {
                     timer.set_authenticated();
                 }
-                client.upstream.set(Some((peer, sender)));
+                client.upstream.set((!is_half_closed).then_some((peer, sender)));
                 return Ok(relay(response, timer, member));
             }
             Err(mut error) => match error.take_message() {
                 Some(unsent) if Instant::now() < deadline => unsent,
-                None if may_wait => without_body(),
                 None if !head.method.is_safe() => return Err(Problem::outcome_unknown()),
+                None if may_wait => without_body(),
                 _ => return Err(Problem::no_leader()),
             },
         };
@@ -218,8 +258,12 @@ pub(crate) async fn proxy(
 
 /// Starts an HTTP client on a connection to the leader. The connection is dropped when that member loses leadership,
 /// because a crashed machine never closes it.
-async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<SendRequest<Sent>, Problem> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|_| Problem::no_leader())?;
+async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<LeaderSender, Problem> {
+    let mut stream = SharedStream::new(stream);
+    let handshake = http1::handshake(TokioIo::new(stream.clone()));
+    let (requests, connection) = handshake.await.map_err(|_| Problem::no_leader())?;
+    let half_close = Rc::new(Notify::new());
+    let sender = LeaderSender { requests, half_close: Rc::clone(&half_close) };
 
     let member = Arc::clone(member);
     let leader = leader.clone();
@@ -232,12 +276,22 @@ async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<
                 member.wait_leader_change_with_grace(&leader).await;
             }
         };
+        let half_closing = async {
+            half_close.notified().await;
+            if let Err(error) = stream.shutdown().await {
+                debug!(%error, "cannot close the connection to the leader for writing");
+            }
+            pending::<()>().await;
+        };
+        // The connection is polled first, so that it writes a request before its write side is closed.
         tokio::select! {
+            biased;
             ended = connection => {
                 if let Err(error) = ended {
                     debug!(%error, "connection to the leader failed");
                 }
             }
+            () = half_closing => {}
             () = leader_is_lost => {}
         }
     });

@@ -164,6 +164,17 @@ impl Socket {
         }
     }
 
+    /// Waits until the client has closed its side of the connection, or the connection has failed.
+    pub(crate) async fn read_closed(&self) {
+        if matches!(poll_fn(|context| self.borrow().peek(context)).await, Ok(1..)) {
+            // A pipelined request keeps the socket readable, so the end of the stream causes no further wake-up.
+            let mut checks = interval(DISCONNECT_CHECK_PERIOD);
+            while !self.borrow().stream.inner().is_read_closed() {
+                checks.tick().await;
+            }
+        }
+    }
+
     /// Records that hyper has started a request.
     pub(crate) fn request_begins(&self) {
         let mut shared = self.borrow();

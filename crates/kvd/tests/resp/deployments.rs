@@ -17,7 +17,7 @@ pub(crate) fn expect(client: &mut RespConnection, commands: &str, replies: &[&st
 }
 
 #[track_caller]
-pub(super) fn eventually(mut condition: impl FnMut() -> bool) {
+pub(crate) fn eventually(mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out");

@@ -26,6 +26,7 @@ mod lowered_limits;
 mod memory;
 pub(crate) mod metrics;
 mod pipelines;
+mod queues;
 mod redis;
 mod slow;
 mod stopping;

@@ -1,7 +1,7 @@
 //! The routes that read and change members, and those that copy and rename a key of any type.
 
 use http::Method;
-use kvd_types::{Command, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Transfer};
+use kvd_types::{Command, Condition, Key, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Transfer};
 
 use super::{Route, answer};
 use crate::body::Format;
@@ -11,6 +11,7 @@ use crate::collections::{End, MemberRequest};
 use crate::member_writes::{ChangeVerb, PendingChange, pop_command};
 use crate::problem::Problem;
 use crate::query::{Query, digits};
+use crate::queue::{self, Acknowledgement, ListPop};
 use crate::request::endpoint::{Body, ResponseContent, ResponseSpec, endpoint};
 use crate::request::{Read, RequestKind, RouteInput};
 use crate::route_path::Path;
@@ -42,7 +43,19 @@ fn add<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
 }
 
 fn remove<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    change(input, ChangeVerb::Remove)
+    match input.query.take("once").as_deref() {
+        None => change(input, ChangeVerb::Remove),
+        Some(b"true") => acknowledge(input),
+        Some(_) => Err(Problem::new(BAD_QUERY, "`once` must be `true`")),
+    }
+}
+
+fn acknowledge<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let format = input.message_format()?;
+    let key = input.key()?.into_owned();
+    let condition = input.condition()?;
+    input.response_builder.members = Some(Box::new(MemberRequest::Change));
+    Ok(RequestKind::Acknowledge(Acknowledgement { key, condition, format }))
 }
 
 fn change<'a>(input: &mut RouteInput<'a, '_>, verb: ChangeVerb) -> Read<'a> {
@@ -59,8 +72,35 @@ fn pop<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     input.response_builder.members = Some(Box::new(MemberRequest::Change));
 
     let count = take_count(&mut input.query, "count", 1)?;
-    let end = take_end(&mut input.query)?;
-    Ok(RequestKind::Run(pop_command(input.key()?, count, end.unwrap_or(End::Front), input.condition()?)))
+    let end = take_end(&mut input.query)?.unwrap_or(End::Front);
+    let key = input.key()?;
+    let condition = input.condition()?;
+    let destination = take_destination(&mut input.query, &key)?;
+    let wait = queue::take_wait(&mut input.query)?;
+    if wait.is_none() && destination.is_none() {
+        return Ok(RequestKind::Run(pop_command(key, count, end, condition)));
+    }
+
+    if wait.is_some() && input.head.transaction.is_some() {
+        return Err(Problem::new(BAD_QUERY, "`wait` cannot be used in a transaction; omit either `wait` or Kvd-Tx"));
+    }
+    if wait.is_some() && condition != Condition::Always {
+        return Err(Problem::new(BAD_HEADER, "a pop with `wait` does not accept If-Match or If-None-Match"));
+    }
+    Ok(RequestKind::ListPop(Box::new(ListPop { key: key.into_owned(), count, end, destination, wait, condition })))
+}
+
+/// Parses the list to which a pop from `source` moves its elements, and the end that receives them.
+fn take_destination(query: &mut Query<'_>, source: &Key<'_>) -> Result<Option<(Key<'static>, End)>, Problem> {
+    let destination = query.take_key("to", "to_b64")?.map(|key| key.in_database(source.database()).into_owned());
+    match (destination, take_named_end(query, "to_end")?) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => Err(Problem::new(BAD_QUERY, "`to_end` needs a destination in `to` or `to_b64`")),
+        (Some(key), _) if key == *source => {
+            Err(Problem::new(BAD_QUERY, "`to` or `to_b64` must name a destination other than the source key"))
+        }
+        (Some(key), end) => Ok(Some((key, end.unwrap_or(End::Back)))),
+    }
 }
 
 fn copy<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -98,9 +138,13 @@ fn take_count(query: &mut Query<'_>, name: &str, default: usize) -> Result<usize
 }
 
 fn take_end(query: &mut Query<'_>) -> Result<Option<End>, Problem> {
-    let Some(name) = query.take("end") else { return Ok(None) };
+    take_named_end(query, "end")
+}
+
+fn take_named_end(query: &mut Query<'_>, field: &str) -> Result<Option<End>, Problem> {
+    let Some(name) = query.take(field) else { return Ok(None) };
     let end = [End::Front, End::Back].into_iter().find(|end| *end.name().as_bytes() == *name);
-    end.map(Some).ok_or_else(|| Problem::new(BAD_QUERY, "`end` must be `front` or `back`"))
+    end.map(Some).ok_or_else(|| Problem::new(BAD_QUERY, format!("`{field}` must be `front` or `back`")))
 }
 
 const CHANGED: &[ResponseSpec] = &[answer(200, "Done", ResponseContent::Message("MembersChanged", &["ETag"]))];
@@ -136,7 +180,7 @@ pub(super) const REMOVE: Route = Route {
     endpoints: &[endpoint(Method::POST, "removeMembers", "remove members from a collection", remove)
         .with(Body::Message("MemberNames"))
         .in_transaction()
-        .fields(&["IfMatch", "IfNoneMatch"])
+        .fields(&["Once", "IfMatch", "IfNoneMatch"])
         .success_responses(CHANGED, &[409, 410, 412, 422, 507])],
 };
 
@@ -144,7 +188,7 @@ pub(super) const POP: Route = Route {
     path: Path::Key("/v1/pop/", "/v1/pop64/"),
     endpoints: &[endpoint(Method::POST, "popMembers", "remove and return members of a list, set or sorted set", pop)
         .in_transaction()
-        .fields(&["Count", "End", "Enc", "IfMatch", "IfNoneMatch"])
+        .fields(&["Count", "End", "PopWait", "PopTo", "PopToB64", "PopToEnd", "Enc", "IfMatch", "IfNoneMatch"])
         .success_responses(CHANGED, &[409, 410, 412, 422, 507])],
 };
 
