@@ -29,7 +29,7 @@ pub use error::Error;
 pub use id::Id;
 pub use manifest::{Manifest, Origin, Part};
 pub use memory::MemoryEstimate;
-pub use repository::{Entry, Repository, State};
+pub use repository::{Entry, Record, Repository, State};
 pub use retention::{Prune, Retention};
 pub use schedule::{Chunks, Schedule, Source, SourceState};
 pub use writer::Writer;

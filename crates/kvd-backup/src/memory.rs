@@ -58,6 +58,11 @@ impl MemoryEstimate {
         }
     }
 
+    /// Counts a stored key from its `size` in a listing. That omits the overhead of a collection's members.
+    pub fn add_listed(&mut self, key: &Key<'_>, size: u64) {
+        self.add_bytes(key, record_bytes(key, Ttl::None, size as usize));
+    }
+
     fn add_string(&mut self, set: &Set<'_>) {
         if !self.has_expired(set.ttl) {
             let type_bytes = set.content_type.as_ref().map_or(0, |content_type| 1 + content_type.as_str().len());

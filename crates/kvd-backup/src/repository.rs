@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use kvd_rest::body::Format;
 use kvd_rest::import::{Import, ImportReader};
+use kvd_types::{Command, Key};
 
 use crate::directory::Directory;
 use crate::manifest::{MANIFEST, PART_BYTES, part_name, sha256};
@@ -38,6 +39,28 @@ pub enum State {
     Incomplete,
     /// The manifest is damaged, is archived, or has a newer format.
     Unreadable(Error),
+}
+
+/// A string or one line of a collection, as an import would write it.
+pub struct Record<'a> {
+    pub key: &'a Key<'a>,
+    pub command: &'a Command<'a>,
+    /// Whether this is the key's first record.
+    pub starts_key: bool,
+}
+
+impl<'a> Record<'a> {
+    fn new(command: &'a Command<'a>, starts_key: bool) -> Option<Record<'a>> {
+        let key = match command {
+            Command::Set(set) => &set.key,
+            Command::Transaction(line) => match line.commands.first()? {
+                Command::Operation(operation) => &operation.keys.first()?.key,
+                _ => return None,
+            },
+            _ => return None,
+        };
+        Some(Record { key, command, starts_key })
+    }
 }
 
 impl Repository {
@@ -114,25 +137,40 @@ impl Repository {
     pub fn verify(
         &self,
         manifest: &Manifest,
-        mut progress: impl FnMut(u64),
+        progress: impl FnMut(u64),
         mut estimate: Option<&mut MemoryEstimate>,
     ) -> Result<(), Error> {
+        self.read(manifest, progress, |record| {
+            if let Some(estimate) = &mut estimate {
+                estimate.add(record.command);
+            }
+            Ok(())
+        })
+    }
+
+    /// Verifies a backup, and calls `visit` with each record. The backup can turn out to be damaged after some calls.
+    pub fn read<E: From<Error>>(
+        &self,
+        manifest: &Manifest,
+        mut progress: impl FnMut(u64),
+        mut visit: impl FnMut(Record<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut reader = ImportReader::new(Import { format: Format::Cbor, ..Import::default() });
         let mut pending = Vec::new();
 
-        let mut decode = |part: &[u8], is_end: bool| {
+        let mut decode = |part: &[u8], is_end: bool| -> Result<(), E> {
             pending.extend_from_slice(part);
             let mut decoded_bytes = 0;
             loop {
                 let chunk = reader.read(&pending[decoded_bytes..], is_end, DECODED_KEYS_MAX);
                 if let Some(problem) = chunk.decode_error {
-                    return Err(Error::damaged(&manifest.id, problem.detail()));
+                    return Err(Error::damaged(&manifest.id, problem.detail()).into());
                 }
-                if let Some(estimate) = &mut estimate {
-                    let commands = chunk.commands.iter().chain(chunk.part.as_ref().map(|part| &part.command));
-                    for command in commands {
-                        estimate.add(command);
-                    }
+
+                let whole_keys = chunk.commands.iter().map(|command| Record::new(command, true));
+                let line = chunk.part.as_ref().map(|part| Record::new(&part.command, part.is_first));
+                for record in whole_keys.chain(line) {
+                    visit(record.ok_or_else(|| Error::damaged(&manifest.id, "it has a record that is not a key"))?)?;
                 }
                 match chunk.bytes {
                     0 => break,
@@ -151,7 +189,9 @@ impl Repository {
 
         match reader.items() {
             keys if keys == manifest.keys => Ok(()),
-            keys => Err(Error::damaged(&manifest.id, format!("it has {keys} keys instead of {}", manifest.keys))),
+            keys => {
+                Err(Error::damaged(&manifest.id, format!("it has {keys} keys instead of {}", manifest.keys)).into())
+            }
         }
     }
 

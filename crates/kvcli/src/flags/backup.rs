@@ -1,5 +1,6 @@
 //! The options of `kvcli backup`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -15,6 +16,7 @@ Examples:
   kvcli backup create /var/backups/kvd
   kvcli backup list s3://backups/kvd
   kvcli backup restore s3://backups/kvd
+  kvcli backup restore s3://backups/kvd --prefix users/ --replace
   kvcli backup prune s3://backups/kvd --keep 7
 
 S3 settings:
@@ -73,6 +75,9 @@ pub(crate) enum BackupCommand {
 ///
 /// A cluster gets the tokens of the backup, including any that were revoked since. Your own token and the token `admin` are
 /// not changed. A standalone server reads its tokens from a file, so use --tokens-file for it.
+///
+/// With --prefix, only the keys with that prefix are checked, deleted and restored, in the database that --db selects or in
+/// `all`. The other keys and the tokens do not change, and the store stays open to its clients.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreBackup {
     /// A directory, or s3://BUCKET/PREFIX
@@ -80,7 +85,10 @@ pub(crate) struct RestoreBackup {
     /// The backup to restore [default: the newest, if all backups are of one store]
     #[arg(long)]
     pub(crate) id: Option<Id>,
-    /// Delete all keys in all databases first
+    /// Restore only the keys that start with PREFIX; escapes: \, \\ \n \t \xHH
+    #[arg(long, conflicts_with = "tokens_file")]
+    pub(crate) prefix: Option<OsString>,
+    /// Delete all keys in all databases first, or with --prefix only the selected keys
     #[arg(long)]
     pub(crate) replace: bool,
     /// Do not ask before deleting keys or revoking tokens

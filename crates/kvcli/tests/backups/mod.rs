@@ -10,6 +10,7 @@ mod forks;
 mod incomplete;
 mod mirror;
 mod mock;
+mod prefix;
 mod relay;
 mod rewind;
 mod s3;

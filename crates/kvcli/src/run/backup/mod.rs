@@ -3,6 +3,7 @@
 mod capacity;
 mod catalog;
 mod create;
+mod prefix;
 mod restore;
 pub(super) mod tokens;
 
@@ -14,7 +15,7 @@ use kvd_client::blocking::Client;
 use kvd_files::expand;
 use kvd_rest::database::Selection;
 
-use super::Connect;
+use super::{Connect, Connection};
 use crate::exit::{Exit, Failure};
 use crate::flags::{BackupCommand, Global};
 use crate::render::{self, BackupRow, Output};
@@ -25,6 +26,14 @@ pub(super) fn run(
     global: &Global,
     command: &BackupCommand,
 ) -> Result<Exit, Failure> {
+    if let BackupCommand::Restore(arguments) = command
+        && let Some(prefix) = &arguments.prefix
+    {
+        let repository = open(&arguments.location)?;
+        let connection = connect()?;
+        prefix::restore(&repository, &client(&connection)?, output, arguments, prefix, connection.selection)?;
+        return Ok(Exit::Ok);
+    }
     if matches!(global.db, Some(Selection::One(_))) {
         return Err(Failure::usage("a backup always covers all databases")
             .hint("omit --db, or use `kvcli export` and `kvcli import` for a single database"));
@@ -32,12 +41,12 @@ pub(super) fn run(
 
     match command {
         BackupCommand::Create { location, no_tokens } => {
-            create::create(&open(location)?, &client(connect)?, output, global.read, !no_tokens)
+            create::create(&open(location)?, &client(&connect()?)?, output, global.read, !no_tokens)
         }
         BackupCommand::List { location } => catalog::list(&open(location)?, output),
         BackupCommand::Verify { location, id } => catalog::verify(&open(location)?, output, id.as_ref()),
         BackupCommand::Restore(arguments) => {
-            restore::restore(&open(&arguments.location)?, &client(connect)?, output, arguments)
+            restore::restore(&open(&arguments.location)?, &client(&connect()?)?, output, arguments)
         }
         BackupCommand::Prune(arguments) => catalog::prune(&open(&arguments.location)?, output, arguments),
     }?;
@@ -49,8 +58,7 @@ fn open(location: &Path) -> Result<Repository, Failure> {
 }
 
 /// Returns a client with linearizable reads and no selected database.
-fn client(connect: Connect<'_>) -> Result<Client, Failure> {
-    let connection = connect()?;
+fn client(connection: &Connection) -> Result<Client, Failure> {
     connection.require_no_tx("a backup or restore")?;
     Ok(Client::new(connection.endpoint.builder(&connection.endpoint.urls).build()?)?)
 }

@@ -61,7 +61,7 @@ pub(super) fn restore(
 
 /// Returns the store's access mode, or `None` if the server is too old to have one. Fails if the store is read-only for another
 /// reason than a restore.
-fn access_mode(client: &Client) -> Result<Option<AccessMode>, Failure> {
+pub(super) fn access_mode(client: &Client) -> Result<Option<AccessMode>, Failure> {
     match client.access() {
         Err(error) if error.code() == Some("no-such-route") => Ok(None),
         Ok(mode)
@@ -114,7 +114,11 @@ fn close(
     Ok(Some(client.as_writer(name)))
 }
 
-fn select(repository: &Repository, output: &mut Output, arguments: &RestoreBackup) -> Result<Manifest, Failure> {
+pub(super) fn select(
+    repository: &Repository,
+    output: &mut Output,
+    arguments: &RestoreBackup,
+) -> Result<Manifest, Failure> {
     if let Some(id) = &arguments.id {
         return catalog::named(repository, id);
     }
@@ -187,10 +191,15 @@ fn prepare(
     Ok(Some(changes))
 }
 
+/// Returns a backup's age, to the minute once it is older than one.
+pub(super) fn age(manifest: &Manifest) -> humantime::FormattedDuration {
+    let age_s = manifest.id.time().elapsed().unwrap_or_default().as_secs();
+    humantime::format_duration(Duration::from_secs(if age_s < 60 { age_s } else { age_s / 60 * 60 }))
+}
+
 /// Describes a backup beside the store that it replaces.
 fn compare(manifest: &Manifest, store_keys: u64) -> String {
-    let age_s = manifest.id.time().elapsed().unwrap_or_default().as_secs();
-    let age = humantime::format_duration(Duration::from_secs(if age_s < 60 { age_s } else { age_s / 60 * 60 }));
+    let age = age(manifest);
     let backup_keys = count_of_keys(manifest.keys as usize);
     let store_keys = count_of_keys(store_keys as usize);
 
