@@ -78,21 +78,3 @@ pub fn shorten_wait(uri: &mut Uri, headers: &mut HeaderMap, remaining: Duration)
     let remaining_ms = remaining.as_nanos().div_ceil(1_000_000).max(1);
     query::replace_field(uri, headers, WAIT_FIELD, format_args!("{remaining_ms}ms"));
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wait_is_shortened_in_the_url_and_in_the_header() {
-        for destination in ["active".to_owned(), "a".repeat(100_000)] {
-            let (url, header) = query::into_target(format!("/v1/pop/jobs?%77ait=1h&to={destination}"));
-            let mut uri: Uri = url.parse().unwrap();
-            let mut headers = HeaderMap::from_iter(header);
-            assert_eq!(requested_wait(&Method::POST, &uri, &headers), Some(WAIT_MAX));
-
-            shorten_wait(&mut uri, &mut headers, Duration::ZERO);
-            assert_eq!(query::of_request(&uri, &headers).unwrap(), Some(&*format!("wait=1ms&to={destination}")));
-        }
-    }
-}

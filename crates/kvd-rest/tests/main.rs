@@ -15,6 +15,7 @@ mod origin;
 mod plain_gets;
 mod plain_puts;
 mod problems;
+mod queues;
 mod ranges;
 mod roundtrips;
 mod routes;

@@ -15,8 +15,8 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_name = "NAME", conflicts_with = "url", help_heading = "Global options")]
     pub(crate) profile: Option<String>,
 
-    /// The database, 0 to 15, or `all` for export, import, top and restoring a prefix [default: $KVD_DB, then `db` in the profile,
-    /// then 0]
+    /// The database, 0 to 15, or `all` for export, import, top and restoring a prefix [default: $KVD_DB, then `db`
+    /// in the profile, then 0]
     #[arg(long, global = true, value_name = "N", help_heading = "Global options")]
     pub(crate) db: Option<Selection>,
 

@@ -68,7 +68,13 @@ pub(super) async fn serve(
         Some(member) if wait.is_none() && delays_transfer(service, &head) => Some(Box::pin(member.admit()).await),
         _ => None,
     };
-    let response = match proxy::route(service, &head, client, timer).await {
+    // A wait is never proxied twice, because the first follower drops its connection to a former leader.
+    let route = if wait.is_some() && client.info.is_forwarded {
+        Ok(RequestRoute::Here { is_newest: false })
+    } else {
+        proxy::route(service, &head, client, timer).await
+    };
+    let response = match route {
         Ok(RequestRoute::Here { is_newest }) => {
             match answer(service, &head, &mut body, is_newest, Connection { socket, timer, timing }, client).await {
                 // Leadership moved during the request, so proxy it to the new leader.

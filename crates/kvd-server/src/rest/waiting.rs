@@ -14,6 +14,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response};
+use kvd_cluster::Leader;
 use kvd_engine::BlockedClient;
 use kvd_rest::problem::Problem;
 use kvd_rest::queue::ListPop;
@@ -190,6 +191,10 @@ impl WaitingPop<'_> {
             None => None,
         };
 
+        if self.store.member().is_some_and(|member| member.leader() != Leader::Local) {
+            return Err(Problem::no_leader());
+        }
+
         // The client may have gone, or lost its permissions, while it waited.
         interruption.check()?;
         let principal = worker.auth.refresh(principal).ok_or_else(Problem::wrong_token)?;
@@ -289,7 +294,12 @@ impl WaitingPop<'_> {
             }
         }
 
-        let response = keys::respond(store, command, executed, self.builder, None).await?;
-        Ok(Attempt { response, is_empty })
+        match keys::respond(store, command, executed, self.builder, None).await {
+            // The leader could not confirm what it has read, but has certainly taken nothing.
+            Err(problem) if is_empty && problem.code() == Problem::outcome_unknown().code() => {
+                Err(Problem::no_leader())
+            }
+            response => Ok(Attempt { response: response?, is_empty }),
+        }
     }
 }

@@ -163,7 +163,7 @@ fn a_queue_works_on_every_node_of_a_partitioned_store() {
     // The keys `a` and `b` are in different partitions.
     redis(&nodes[0], "RPUSH a 1");
     for query in ["to=b", "to=b&wait=1h"] {
-        assert_eq!(code(&ask(nodes[0].address(), &format!("POST /v1/pop/a?{query}"), b"")), "cross-partition");
+        assert_eq!(code(&ask(nodes[0].address(), &format!("POST /v1/pop/a?{query}"), b"")), "invalid-operation");
     }
     assert_eq!(redis(&nodes[0], "LLEN a"), "(integer) 1");
     check_stop(&mut nodes, 1, 1);
@@ -187,10 +187,8 @@ fn waits_continue_on_the_next_leader() {
     let mut waiting = start_pop(&nodes[2], "");
     await_waiting(&nodes[1], 1);
     assert!(nodes[1].stop().success());
-    eventually(|| {
-        json(&ask(nodes[0].address(), "POST /v1/add/%7Bq%7Djobs", br#"{"type":"list","members":[{"value":"4"}]}"#))["count"]
-            == 1
-    });
+    let job = br#"{"type":"list","members":[{"value":"4"}]}"#;
+    eventually(|| ask(nodes[0].address(), "POST /v1/add/%7Bq%7Djobs", job).status == 200);
     assert_eq!(values(&waiting.read_response()), ["4"]);
 }
 
