@@ -115,4 +115,5 @@ const ICON = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><rect 
 const icon = URL.createObjectURL(new Blob([ICON], { type: "image/svg+xml" }));
 document.head.append(Object.assign(document.createElement("link"), { rel: "icon", href: icon }));
 
+document.getElementById("loading")?.remove();
 render(html`<${App} />`, document.body);

@@ -31,6 +31,7 @@ export const launch = () =>
       "--disable-background-networking",
       "--disable-component-update",
       "--disable-sync",
+      "--host-resolver-rules=MAP kv.test 127.0.0.1",
     ],
   });
 
@@ -59,9 +60,12 @@ export async function withTab(browser, server, { hash = "", token, failures, con
   page.on("console", (message) => {
     const text = message.text();
     const isExpected = text.startsWith("Failed to load resource") && (failures?.test(text) || (token && text.includes("401")));
-    if (!isExpected) complaints.push(`${text} (${message.location().url})`);
+    // Chromium logs this warning for every page that is loaded over plain HTTP from a host other than localhost.
+    const isAboutPlainHttp = text.startsWith("The Cross-Origin-Opener-Policy header has been ignored");
+    if (!isExpected && !isAboutPlainHttp) complaints.push(`${text} (${message.location().url})`);
   });
-  page.on("request", (request) => new URL(request.url()).origin === server.url || complaints.push(`request to ${request.url()}`));
+  const { origin } = new URL(server.url);
+  page.on("request", (request) => new URL(request.url()).origin === origin || complaints.push(`request to ${request.url()}`));
   try {
     await page.goto(`${server.url}/ui/${hash}`);
     if (token) await signIn(page, token);

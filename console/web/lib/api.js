@@ -1,6 +1,14 @@
 // Sends requests to the REST API with the user's token. The token is kept in sessionStorage until the tab closes.
 
-const TOKEN = "kvd-token";
+/** The server's root, which is below the origin if a reverse proxy serves kvd under a sub-path. */
+const ROOT = new URL("..", location.href);
+
+/** The server's URL for kvcli, which needs the port. */
+export const SERVER_URL =
+  ROOT.origin + (ROOT.port ? "" : ROOT.protocol === "https:" ? ":443" : ":80") + ROOT.pathname.slice(0, -1);
+
+// One origin can have several servers, and each must get only its own token.
+const TOKEN = `kvd-token:${ROOT.pathname}`;
 
 /** A longer key or query is sent in a header, because the length of a URL is limited. */
 export const URL_PART_MAX = 8000;

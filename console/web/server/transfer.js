@@ -1,7 +1,7 @@
 // Exports keys to a file, and imports them from one.
 
 import { DATABASES } from "../lib/access.js";
-import { hasStatus, request, requestJson, saveFile } from "../lib/api.js";
+import { hasStatus, request, requestJson, saveFile, SERVER_URL } from "../lib/api.js";
 import { escapeKey, toBase64Url, unescapeKey } from "../lib/bytes.js";
 import { count, plural, size } from "../lib/format.js";
 import { useAction } from "../lib/hooks.js";
@@ -56,7 +56,7 @@ export function Export({ access, stats }) {
       return `Exported ${plural(keys, "key")} (${size(file.size)}).`;
     }
     const argument = prefix.length ? ` -- '${escapeKey(prefix, true).replaceAll("'", "\\x27")}'` : "";
-    setCommand(`kvcli --url ${location.origin} export --db ${db} -f kvd-export.ndjson${argument}`);
+    setCommand(`kvcli --url ${SERVER_URL} export --db ${db} -f kvd-export.ndjson${argument}`);
     return `The export is larger than ${size(EXPORT_BYTES_MAX)}. Run this command instead:`;
   }
   return html`

@@ -61,14 +61,18 @@ pub(crate) fn are_among(requested: &str, saved: &str) -> bool {
 /// Returns a canonical form of a URL for comparison, in which `localhost`, `[::1]` and `127.0.0.1` are equal.
 fn server(url: &str) -> String {
     let url = url.trim_end_matches('/');
+    let Some((scheme, rest)) = url.split_once("://").filter(|_| !is_socket(url)) else { return url.to_owned() };
+
     // Host names are case-insensitive, and paths are not.
-    let url = &if is_socket(url) { url.to_owned() } else { url.to_ascii_lowercase() };
-    let loopback = ["localhost", "[::1]"].iter().find_map(|name| {
-        let (scheme, rest) = url.split_once("://")?;
-        let port = rest.strip_prefix(name).filter(|port| port.is_empty() || port.starts_with(':'))?;
-        Some(format!("{scheme}://127.0.0.1{port}"))
-    });
-    loopback.unwrap_or_else(|| url.clone())
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let authority = authority.to_ascii_lowercase();
+    let loopback_port = ["localhost", "[::1]"]
+        .iter()
+        .find_map(|name| authority.strip_prefix(name).filter(|port| port.is_empty() || port.starts_with(':')));
+    match loopback_port {
+        Some(port) => format!("{scheme}://127.0.0.1{port}{path}"),
+        None => format!("{scheme}://{authority}{path}"),
+    }
 }
 
 /// Returns a client builder for the listed servers.
@@ -104,11 +108,14 @@ mod tests {
 
     #[test]
     fn cluster_login_applies_to_each_member() {
-        let saved = "https://a:1,https://localhost:2/";
+        let saved = "https://a:1,https://localhost:2/,https://localhost/kvd";
         for (requested, expected) in [
             ("https://a:1", true),
             ("https://127.0.0.1:2,a:1", true),
             ("https://A:1", true),
+            ("https://127.0.0.1/kvd/", true),
+            ("https://localhost/KVD", false),
+            ("https://a:1/kvd", false),
             ("http://a:1", false),
             ("https://a:1,https://b:1", false),
         ] {

@@ -39,6 +39,8 @@ impl fmt::Debug for Secret {
 impl Client {
     /// Creates a client for the server at `url`, with default settings. It does not connect yet.
     ///
+    /// If a reverse proxy serves kvd under a sub-path, add that path, as in `https://example.com/kvd`. The port is then optional.
+    ///
     /// # Errors
     /// Returns [`Error::BadUrl`] if `url` is not of the form `http://host:port`, `https://host:port` or `unix:///path`.
     pub fn new(url: &str) -> Result<Self, Error> {
@@ -140,7 +142,7 @@ impl Builder {
 
     fn server(&self, url: &str) -> Result<Transport, Error> {
         let address = Address::parse(url)?;
-        if self.token.is_some() && matches!(address, Address::Tcp(_)) && !address.is_local() && !self.sends_plain {
+        if self.token.is_some() && matches!(address, Address::Tcp(..)) && !address.is_local() && !self.sends_plain {
             let reason = "the token would be sent unencrypted; use https://, or allow this with `plain`";
             return Err(Error::BadUrl { url: url.to_owned(), reason });
         }

@@ -49,7 +49,7 @@ impl Connector {
         connector.set_keepalive_interval(Some(TCP_KEEPALIVE));
         connector.set_keepalive_retries(Some(TCP_KEEPALIVE_RETRIES));
 
-        if matches!(address, Address::Tls(_)) {
+        if matches!(address, Address::Tls(..)) {
             connector.enforce_http(false);
             let config = tls::config(files, address.is_local())?;
             return Ok(Connector::Tls(HttpsConnector::from((connector, config))));

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
-use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Full};
@@ -142,10 +141,9 @@ impl Transport {
     }
 
     async fn begin(&self, outgoing: Outgoing, upload: Option<Upload>) -> Result<Response<body::Incoming>, Error> {
-        let Outgoing { request, is_write } = outgoing;
+        let Outgoing { mut request, is_write } = outgoing;
+        self.address.resolve(&mut request);
         let (mut parts, body) = request.into_parts();
-        let path = parts.uri.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/"));
-        parts.uri = self.address.uri(path);
         if let Some(authorization) = &self.authorization {
             parts.headers.insert(AUTHORIZATION, authorization.clone());
         }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use http::uri::Authority;
-use kvd_rest::origin::HostAllowlist;
+use kvd_rest::origin::{HostAllowlist, is_origin};
 use kvd_types::{KEY_BYTES_CEILING, Partitions};
 
 use super::nodes::member_address_error;
@@ -62,6 +62,7 @@ pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -
         .and_then(|()| check_backup(settings))
         .and_then(|()| check_sizes_fit(settings, layers))
         .and_then(|()| check_hosts(settings))
+        .and_then(|()| check_origins(settings))
         .and_then(|()| check_cluster(settings))
         .and_then(|()| check_nodes(&settings.cluster))
         .and_then(|()| check_advertise(settings))
@@ -190,6 +191,15 @@ fn check_hosts(settings: &Settings) -> Result<(), Problem> {
         }),
         None => Ok(()),
     }
+}
+
+fn check_origins(settings: &Settings) -> Result<(), Problem> {
+    let Some(origin) = settings.http.allowed_origins.iter().find(|origin| !is_origin(origin)) else { return Ok(()) };
+    let text = format!(
+        "expected an origin such as https://app.example.com or http://localhost:5173, without a path, a wildcard or a \
+         default port, found {origin:?}"
+    );
+    Err(Problem { key: "http.allowed_origins", text })
 }
 
 /// Validates the member addresses and the election timeout, and rejects in-memory mode for cluster members.

@@ -33,6 +33,7 @@ use std::{env, fs};
 use kvd_files::expand_in;
 use kvd_resp::events::Events;
 use kvd_resp::parse::KEYS_MAX_DEFAULT;
+use kvd_rest::query_encoding::QueryEncoding;
 use kvd_rest::settings::SettingEntry;
 use kvd_types::Limits;
 use kvd_types::text::decode_utf8;
@@ -75,8 +76,12 @@ pub struct Config {
     pub stop_timeout: Duration,
     /// Host names, or patterns such as `*.example`, that clients may use besides localhost and IP addresses.
     pub allowed_hosts: Vec<String>,
+    /// The origins of the web pages that may use the server through CORS.
+    pub allowed_origins: Vec<String>,
     /// Whether the web console is served.
     pub console: bool,
+    /// The encoding of a query whose request names none.
+    pub query_encoding: QueryEncoding,
     /// Every setting with its value and origin, in the order of [`known_keys`].
     pub listed_settings: Vec<SettingEntry>,
     /// The TTL of values that are set without one, in milliseconds. `None` means no expiry.
@@ -322,7 +327,9 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         workers: settings.server.workers,
         stop_timeout: settings.server.stop_timeout,
         allowed_hosts: settings.http.allowed_hosts,
+        allowed_origins: settings.http.allowed_origins,
         console: settings.http.console,
+        query_encoding: settings.http.query_encoding,
         listed_settings: list_settings(&layers, &table),
         default_ttl_ms: settings.expiry.default_ttl.map(|ttl| ttl.as_millis() as u64),
         limits,

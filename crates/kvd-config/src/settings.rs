@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvd_resp::events::Events;
+use kvd_rest::query_encoding::QueryEncoding;
 use kvd_types::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -108,13 +109,22 @@ pub(crate) struct Http {
     /// Host names, without a port, that are accepted in the `Host` header in addition to localhost, IP addresses and
     /// the listen addresses.
     pub allowed_hosts: Vec<String>,
+    /// The origins of the web pages that may use the server through CORS.
+    pub allowed_origins: Vec<String>,
     /// Whether the web console is served.
     pub console: bool,
+    /// The encoding of a query whose request names none.
+    pub query_encoding: QueryEncoding,
 }
 
 impl Default for Http {
     fn default() -> Self {
-        Http { allowed_hosts: Vec::new(), console: true }
+        Http {
+            allowed_hosts: Vec::new(),
+            allowed_origins: Vec::new(),
+            console: true,
+            query_encoding: QueryEncoding::Literal,
+        }
     }
 }
 

@@ -108,7 +108,7 @@ Examples:
     /// Reload the configuration of a running server
     ///
     /// Changes to cluster.extra_secret_file, cluster.nodes, cluster.secret_file, http.allowed_hosts,
-    /// limits.inbound_bytes_max, log.level, memory.max, security.admin_token_file, security.tokens,
+    /// http.allowed_origins, limits.inbound_bytes_max, log.level, memory.max, security.admin_token_file, security.tokens,
     /// server.stop_timeout and `[tls]`, and to the files that they name, take effect immediately. Other changed
     /// settings are listed as needing a restart. If the configuration is invalid, nothing changes and the exit status
     /// is 2. SIGHUP also triggers a reload. A reload reopens the log file, which supports log rotation.

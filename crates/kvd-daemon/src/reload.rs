@@ -15,11 +15,12 @@ use crate::logging::Logging;
 use crate::notify;
 
 /// The settings that can change without a restart. They are also listed in `kvd reload --help` and kvd.example.toml.
-const RELOADABLE: [&str; 13] = [
+const RELOADABLE: [&str; 14] = [
     "cluster.extra_secret_file",
     "cluster.nodes",
     "cluster.secret_file",
     "http.allowed_hosts",
+    "http.allowed_origins",
     "limits.inbound_bytes_max",
     "log.level",
     "memory.max",
@@ -110,6 +111,7 @@ impl Reload {
         config.cluster.nodes = current.cluster.nodes;
         config.cluster.secret_file = current.cluster.secret_file;
         config.allowed_hosts = current.allowed_hosts;
+        config.allowed_origins = current.allowed_origins;
         config.limits.inbound_bytes_max = current.limits.inbound_bytes_max;
         config.uncapped_inbound_bytes_max = current.uncapped_inbound_bytes_max;
         config.memory.max = current.memory.max;

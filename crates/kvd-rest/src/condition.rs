@@ -34,6 +34,8 @@ pub(crate) struct TagList {
     any: bool,
     /// The tags that are in kvd's format. Other tags can never match.
     tags: Vec<Etag>,
+    /// Whether `If-Match` has a weak tag.
+    has_dropped_weak_tag: bool,
 }
 
 impl TagList {
@@ -54,10 +56,15 @@ impl TagList {
         }
 
         let tags = parse_tags(value.as_bytes()).ok_or_else(|| {
-            Problem::new(BAD_HEADER, format!("{header} must be * or a list of entity tags in double quotes"))
+            Problem::new(BAD_HEADER, format!("{header} must be * or a list of entity tags such as \"e1b2c3d4-42\""))
         })?;
         self.tags.extend(tags.iter().filter(|(weak, _)| weak_too || !weak).filter_map(|(_, tag)| *tag));
+        self.has_dropped_weak_tag |= !weak_too && tags.iter().any(|(weak, _)| *weak);
         Ok(())
+    }
+
+    pub(crate) fn has_dropped_weak_tag(&self) -> bool {
+        self.has_dropped_weak_tag
     }
 
     /// Returns whether the list matches an existing key. `current` is `None` if the key's version has no tag yet.
@@ -97,20 +104,34 @@ fn parse_tags(mut rest: &[u8]) -> Option<Vec<(bool, Option<Etag>)>> {
             // RFC 9110, section 5.6.1: empty list elements are to be ignored.
             Some((b',', after)) => rest = after,
             Some(_) => {
-                let (weak, quoted) = rest.strip_prefix(b"W/").map_or((false, rest), |quoted| (true, quoted));
-                let opened = quoted.strip_prefix(b"\"")?;
-                let end = opened.iter().position(|&byte| byte == b'"')?;
-                let tag = &opened[..end];
-                let after = opened[end + 1..].trim_ascii_start();
-
-                // A tag cannot contain spaces or control characters.
-                if tag.iter().any(|&byte| byte <= b' ' || byte == 0x7f) || !matches!(after, [] | [b',', ..]) {
+                let (weak, opaque) = rest.strip_prefix(b"W/").map_or((false, rest), |opaque| (true, opaque));
+                let (tag, after) = split_tag(opaque)?;
+                let after = after.trim_ascii_start();
+                if !matches!(after, [] | [b',', ..]) {
                     return None;
                 }
 
-                tags.push((weak, std::str::from_utf8(tag).ok().and_then(|tag| tag.parse().ok())));
+                tags.push((weak, tag));
                 rest = after;
             }
         }
     }
+}
+
+/// Splits `text` into its first tag and the remainder. A tag without quotes must be in kvd's format, so that a mistake such as
+/// `undefined` is reported instead of failing to match.
+fn split_tag(text: &[u8]) -> Option<(Option<Etag>, &[u8])> {
+    let parse = |tag: &[u8]| str::from_utf8(tag).ok()?.parse().ok();
+    let Some(opened) = text.strip_prefix(b"\"") else {
+        let end = text.iter().position(|&byte| byte == b',' || byte <= b' ').unwrap_or(text.len());
+        return Some((Some(parse(&text[..end])?), &text[end..]));
+    };
+
+    let end = opened.iter().position(|&byte| byte == b'"')?;
+    let tag = &opened[..end];
+    // A tag cannot contain spaces or control characters.
+    if tag.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
+        return None;
+    }
+    Some((parse(tag), &opened[end + 1..]))
 }

@@ -9,6 +9,9 @@ use super::problem::Problem;
 /// The path of the console's page.
 pub const PATH: &str = "/ui/";
 
+/// The URL of [`PATH`] relative to both `/` and `/ui`. It is relative so that it stays below the sub-path of a reverse proxy.
+pub const REDIRECT_TARGET: &str = "ui/";
+
 /// A request for the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsoleRequest<'a> {

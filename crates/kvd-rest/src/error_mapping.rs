@@ -18,7 +18,17 @@ const OWN_WRITE: &str = "the key was set by this transaction";
 /// The error message for a failed condition in a single-key request, where item counts would be meaningless.
 const ONE_CONDITION_FAILED: &str = "the condition on the key was not met; nothing was changed";
 
+/// The explanation that is added to a failed condition if `If-Match` has a weak ETag.
+const WEAK_ETAG: &str = "If-Match has a weak ETag, which never matches: remove its W/ prefix. A proxy that compresses \
+    responses adds this prefix";
+
 impl ResponseBuilder {
+    /// Returns the 412 error for a failed condition.
+    pub(crate) fn condition_failed(&self, detail: &str) -> Problem {
+        let detail = if self.has_weak_etag { format!("{detail}. {WEAK_ETAG}") } else { detail.to_owned() };
+        Problem::new(PRECONDITION_FAILED, detail)
+    }
+
     /// Converts the error of a failed command to an error response.
     pub fn command_error(&self, command: &Command<'_>, error: Error) -> Problem {
         if self.members.is_some()
@@ -39,7 +49,7 @@ impl ResponseBuilder {
                 let failed = |have, index| found(have, self.checked(command, index));
                 let errors = failures.iter().map(|failure| failed(failure.have, failure.index)).collect();
                 let detail = if is_batch(command) { detail } else { ONE_CONDITION_FAILED.to_owned() };
-                Problem::new(PRECONDITION_FAILED, detail).with_errors(errors)
+                self.condition_failed(&detail).with_errors(errors)
             }
             Error::DuplicateKey { second, .. } => {
                 Problem::new(DUPLICATE_KEY, detail).with_errors(vec![self.item(command, second)])

@@ -4,7 +4,8 @@
 //! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
 //! `collections` defines and reads members, and `member_writes` changes them. `redis` carries Redis commands.
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
-//! cross-site browser requests, and `caching` sets `Cache-Control`. `console` recognizes requests for the web console.
+//! cross-site browser requests, `cors` serves the allowed ones, and `caching` sets `Cache-Control`. `console` recognizes
+//! requests for the web console.
 
 pub mod access;
 #[warn(missing_docs)]
@@ -19,6 +20,7 @@ pub mod condition;
 mod consistency;
 pub mod console;
 pub mod copies;
+pub mod cors;
 pub mod database;
 mod error_mapping;
 mod etag;
@@ -37,6 +39,7 @@ pub mod plain_get;
 pub mod plain_put;
 pub mod problem;
 pub mod query;
+pub mod query_encoding;
 pub mod queue;
 mod range;
 pub mod reads;

@@ -76,7 +76,8 @@ fn build() -> Value {
                  are described as application/octet-stream, but PUT stores any Content-Type, and GET returns it. A \
                  write accepts If-Match or If-None-Match, but not both. If a query is too long for a URL, send it in \
                  the Kvd-Query header and end the URL with `?query=header`. The schemas describe JSON. CBOR has the \
-                 same fields, with byte strings in `key`, `value` and `prefixes`.",
+                 same fields, with byte strings in `key`, `value` and `prefixes`. If the client encodes a space in a \
+                 query as +, send the header `Kvd-Query-Encoding: form` with every request.",
         },
         "servers": [{"url": "http://127.0.0.1:7480"}],
         // The empty security requirement makes authentication optional, because a server may not require it.

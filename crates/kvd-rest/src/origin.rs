@@ -9,9 +9,14 @@
 //!
 //! The port in `Host` is ignored: rebinding needs an attacker's name on any port, and port forwarding (ssh, containers)
 //! is legitimate. A page on another port of the same host is a different origin, so `Origin` must equal `Host`,
-//! including the port.
+//! including the port. Some proxies remove the port from `Host`. The names then suffice if the browser itself reports a
+//! same-origin request, which it does only for HTTPS and loopback addresses.
 //!
-//! A link on another site may open the web console's page, which contains no data and cannot be framed.
+//! A page from an origin in `http.allowed_origins` skips the origin check, but not the host check. `cors` lets it read the
+//! responses.
+//!
+//! A link on another site may open the web console's page, which contains no data and cannot be framed. The console's files
+//! are served regardless of `Origin`, so that the console can start and show why a proxy makes its requests fail.
 //!
 //! Probes are served under any host name, because orchestrators use names that the server cannot know. Such a request
 //! may come from a rebound page, so its response must not contain details.
@@ -19,10 +24,10 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use http::header::{HOST, ORIGIN};
-use http::{HeaderMap, HeaderName, Method, Uri, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 
 use super::code::{BAD_HEADER, CROSS_SITE, UNKNOWN_HOST};
-use super::console;
+use super::console::{self, ConsoleRequest};
 use super::problem::Problem;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -30,11 +35,13 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// The liveness and readiness probes, which are served under any host name.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
 
-/// The host names that clients may use to address this server.
+/// The host names that clients may use to address this server, and the origins of the web pages that may use it.
 #[derive(Clone, Debug)]
 pub struct HostAllowlist {
     /// The allowed hosts in addition to localhost.
     hosts: Vec<Host>,
+    /// The allowed origins in addition to the server's own.
+    origins: Vec<String>,
 }
 
 /// A host without its port. Names are compared case-insensitively.
@@ -74,7 +81,25 @@ impl HostAllowlist {
             let host = bare_v6.or_else(|| split_port(text).and_then(|(host, _)| Host::read_configured(host)));
             host.ok_or_else(|| InvalidHost { host: text.to_owned() })
         };
-        Ok(HostAllowlist { hosts: hosts.into_iter().map(|text| read(text.as_ref())).collect::<Result<_, _>>()? })
+        let hosts = hosts.into_iter().map(|text| read(text.as_ref())).collect::<Result<_, _>>()?;
+        Ok(HostAllowlist { hosts, origins: Vec::new() })
+    }
+
+    /// Allows requests from web pages with these origins. Each origin must satisfy [`is_origin`].
+    pub fn with_origins(self, origins: &[String]) -> HostAllowlist {
+        HostAllowlist { origins: origins.to_vec(), ..self }
+    }
+
+    /// Returns the request's `Origin` header if there is exactly one, and it names an allowed origin.
+    pub fn listed_origin<'h>(&self, headers: &'h HeaderMap) -> Option<&'h HeaderValue> {
+        if self.origins.is_empty() {
+            return None;
+        }
+
+        let mut origins = headers.get_all(ORIGIN).iter();
+        let origin = origins.next()?;
+        let is_listed = self.origins.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin.as_bytes()));
+        (is_listed && origins.next().is_none()).then_some(origin)
     }
 
     /// Checks the host and origin of a request. Fails with 400 for a missing or malformed `Host`, 421 for a host that
@@ -114,9 +139,8 @@ impl HostAllowlist {
             return Err(unknown_host(authority));
         }
 
-        let is_cross_site = from_other_site(method, headers) || from_other_origin(authority, headers);
-        if is_cross_site && !console::is_navigation(method, uri, headers) {
-            return Err(Problem::new(CROSS_SITE, "cross-origin requests from web pages are not allowed"));
+        if self.listed_origin(headers).is_none() {
+            check_same_origin(authority, method, uri, headers)?;
         }
         Ok(if is_ours { Admission::Full } else { Admission::ProbeOnly })
     }
@@ -169,6 +193,39 @@ impl Host {
     }
 }
 
+/// Returns whether `text` is an origin in the form that browsers send: a scheme, a host, and a port unless it is the scheme's
+/// default.
+pub fn is_origin(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let Some((scheme, authority)) = text.split_once("://") else { return false };
+    let Some((host, port)) = split_port(authority) else { return false };
+
+    let in_scheme = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
+    let is_scheme = !scheme.is_empty() && scheme.bytes().all(in_scheme);
+    let is_default_port = matches!((scheme, port), ("http", "80") | ("https", "443"));
+    let is_port = host == authority || port.parse::<u16>().is_ok() && !is_default_port;
+    is_scheme && Host::read(host).is_some() && is_port
+}
+
+/// Fails with 403 if a request comes from a page of another origin.
+fn check_same_origin(authority: &str, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    if from_other_site(method, headers) && !console::is_navigation(method, uri, headers) {
+        let detail = "cross-origin requests from web pages are not allowed, unless the page's origin is in \
+                      http.allowed_origins on the server";
+        return Err(Problem::new(CROSS_SITE, detail));
+    }
+
+    let Some(origin) = other_origin(authority, headers) else { return Ok(()) };
+    if ConsoleRequest::parse(method, uri, headers).is_some() {
+        return Ok(());
+    }
+    let detail = format!(
+        "the page's origin {origin:?} does not match the Host header {authority:?}: make the reverse proxy pass on Host \
+         with its port (in nginx, proxy_set_header Host $http_host), or add the origin to http.allowed_origins"
+    );
+    Err(Problem::new(CROSS_SITE, detail))
+}
+
 fn unknown_host(authority: &str) -> Problem {
     let name = split_port(authority).map_or(authority, |(name, _)| name);
     let detail = format!(
@@ -213,12 +270,19 @@ fn from_other_site(method: &Method, headers: &HeaderMap) -> bool {
     })
 }
 
-/// Returns whether `Origin` names anything other than this server. The scheme is ignored, because a proxy may terminate
-/// TLS.
-fn from_other_origin(authority: &str, headers: &HeaderMap) -> bool {
-    headers.get_all(ORIGIN).iter().any(|origin| {
-        let origin = origin.to_str().unwrap_or_default();
-        let page = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
-        page.is_none_or(|page| !page.eq_ignore_ascii_case(authority))
-    })
+/// Returns the value of an `Origin` header that names anything other than this server. The scheme is ignored, because a proxy
+/// may terminate TLS.
+fn other_origin<'h>(authority: &str, headers: &'h HeaderMap) -> Option<&'h str> {
+    let is_own = |origin: &str| {
+        let Some(page) = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://")) else {
+            return false;
+        };
+        if page.eq_ignore_ascii_case(authority) {
+            return true;
+        }
+
+        let lacks_only_port = split_port(page).is_some_and(|(host, _)| host.eq_ignore_ascii_case(authority));
+        lacks_only_port && headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "same-origin")
+    };
+    headers.get_all(ORIGIN).iter().map(|origin| origin.to_str().unwrap_or_default()).find(|origin| !is_own(origin))
 }

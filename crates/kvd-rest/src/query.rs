@@ -1,5 +1,6 @@
 //! Parses and builds URL queries. Parameters are percent-decoded once, and `+` is a literal plus sign. Unknown and
-//! duplicate parameters are rejected. `single_key` handles the parameters of single-key routes.
+//! duplicate parameters are rejected. `single_key` handles the parameters of single-key routes, and `query_encoding`
+//! rewrites form-encoded queries before they are parsed.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -62,6 +63,26 @@ pub(super) fn add_field<B>(request: &mut Request<B>, name: &str, value: impl Dis
     let (url, header) = into_target(format!("{uri}{separator}{name}={value}"));
     *request.uri_mut() = url.parse().expect("the extended URL is valid");
     request.headers_mut().extend(header);
+}
+
+/// Replaces the query of a request, whether the query is in the URL or in the header. The URL must have a query. Fails if the
+/// path leaves no space for a query.
+pub(super) fn replace<B>(request: &mut Request<B>, query: &str) -> Result<(), Problem> {
+    let url = request.uri().to_string();
+    let (path, previous) = url.split_once('?').expect("the URL has a query");
+    let mut url = format!("{path}?{query}");
+
+    if previous == IN_HEADER || url.len() > URL_BYTES_MAX {
+        url = format!("{path}?{IN_HEADER}");
+        request
+            .headers_mut()
+            .insert(KVD_QUERY, HeaderValue::from_str(query).expect("a query has no control characters"));
+    }
+
+    let too_long =
+        |_| Problem::new(BAD_QUERY, "the URL is too long with each + written as %20; send the key in Kvd-Key");
+    *request.uri_mut() = url.parse().map_err(too_long)?;
+    Ok(())
 }
 
 /// Replaces the value of a parameter in a request's query, whether the query is in the URL or in the header.

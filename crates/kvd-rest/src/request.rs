@@ -17,7 +17,7 @@ use self::endpoint::Body;
 use self::routes::Route;
 use super::body::{Bounds, Format, Verb};
 use super::code::{BAD_HEADER, BAD_KEY, BAD_QUERY, NO_SUCH_ROUTE, NOT_IMPLEMENTED, UNSUPPORTED};
-use super::condition::{self, if_range_tag};
+use super::condition::{self, TagList, if_range_tag};
 use super::consistency;
 use super::database::Selection;
 use super::export::Export;
@@ -29,6 +29,7 @@ use super::negotiate::{body_format, response_format};
 use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
 use super::query::{self, Query};
+use super::query_encoding;
 use super::queue::{Acknowledgement, ListPop};
 use super::range::ByteRange;
 use super::redis::RedisRequest;
@@ -247,6 +248,10 @@ pub fn parse_for<'a>(
     }
     let endpoint = route.endpoint(method).ok_or_else(|| Problem::method_not_allowed(&route.methods()))?;
 
+    if uri.query().is_some() {
+        // The server has already applied the encoding, so only an invalid header remains to be reported.
+        query_encoding::requested(headers)?;
+    }
     let mut query = Query::parse(query::of_request(uri, headers)?)?;
     if endpoint.method == Method::GET {
         // Browser libraries add this parameter to bypass caches.
@@ -287,8 +292,9 @@ pub fn parse_for<'a>(
         return Err(consistency::refuse_in_transaction());
     }
     let is_read = endpoint.is_read && transaction.is_none();
+    let has_weak_etag = head.if_match.as_ref().is_some_and(TagList::has_dropped_weak_tag);
     let response_builder =
-        ResponseBuilder { head: *method == Method::HEAD, is_read, reads, ..ResponseBuilder::default() };
+        ResponseBuilder { head: *method == Method::HEAD, is_read, reads, has_weak_etag, ..ResponseBuilder::default() };
 
     // Let the endpoint parse the rest.
     let selection = query.take_selection(endpoint.db)?;

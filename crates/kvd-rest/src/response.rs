@@ -72,6 +72,8 @@ pub struct ResponseBuilder {
     pub(super) array: &'static str,
     /// The conditions and range of a GET, if it has any.
     pub(super) read: Option<Box<Read>>,
+    /// Whether `If-Match` has a weak ETag, which never matches.
+    pub(super) has_weak_etag: bool,
     /// The value to return from a write, if the request asks for one.
     pub(super) returning: Option<Returning>,
     /// Whether the request is an increment, which becomes a transaction if it has a TTL.
@@ -91,6 +93,7 @@ impl Default for ResponseBuilder {
             base64: false,
             array: "items",
             read: None,
+            has_weak_etag: false,
             returning: None,
             is_increment: false,
             is_read: true,

@@ -237,6 +237,14 @@ pub fn head(epoch: Epoch, revision: Revision) -> Response<()> {
     response
 }
 
+/// Adds `charset=utf-8` to the response headers of a watch. Event streams are always UTF-8, but some libraries assume
+/// ISO-8859-1 for text without a charset.
+pub fn declare_charset(response: &mut HeaderMap) {
+    if response.get(CONTENT_TYPE).is_some_and(|media_type| media_type == EVENT_STREAM) {
+        response.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream; charset=utf-8"));
+    }
+}
+
 /// Writes a comment and an event ID. A client that reconnects with this ID resumes after `position`.
 pub fn write_position(comment: &str, position: impl Display, to: &mut Vec<u8>) {
     write(to, format_args!(": {comment}\nid: {position}\n\n"));

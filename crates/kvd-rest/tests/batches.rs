@@ -141,7 +141,7 @@ fn invalid_item_is_rejected_with_a_pointer() {
         ("mset", r#"{"items":[{"key":"a","value":"1","if":null}]}"#, "#/items/0/if"),
         ("mset", r#"{"items":[{"key":"a","value":"1","if":{}}]}"#, "#/items/0/if"),
         ("mset", r#"{"items":[{"key":"a","value":"1","if":{"absent":false}}]}"#, "#/items/0/if/absent"),
-        ("mset", r#"{"items":[{"key":"a","value":"1","if":{"etag":"\"e1b2c3d4-42\""}}]}"#, "#/items/0/if/etag"),
+        ("mset", r#"{"items":[{"key":"a","value":"1","if":{"etag":"W/\"e1b2c3d4-42\""}}]}"#, "#/items/0/if/etag"),
         ("mset", r#"{"items":[{"key":"a","value":"1","if":{"revision":-1}}]}"#, "#/items/0/if/revision"),
         ("mset", r#"{"items":[{"key":"a","value":"1","if":{"revision":1.5}}]}"#, "#/items/0/if/revision"),
         ("mset", r#"{"items":[{"key":"a","value":"1","if":{"absent":true,"revision":1}}]}"#, "#/items/0/if"),

@@ -36,6 +36,8 @@ fn write_condition_is_parsed_from_headers() {
         ("If-Match", "\"e1b2c3d4-42\"", Condition::AnyOf(vec![first])),
         ("If-Match", "\"e1b2c3d4-42\", \"e1b2c3d4-7\"", Condition::AnyOf(vec![first, second])),
         ("If-Match", ",\"e1b2c3d4-42\" ,, \"e1b2c3d4-7\",", Condition::AnyOf(vec![first, second])),
+        ("If-Match", "e1b2c3d4-42", Condition::AnyOf(vec![first])),
+        ("If-None-Match", "e1b2c3d4-42 , \"e1b2c3d4-7\"", Condition::NoneOf(vec![first, second])),
         // An ETag that kvd did not issue matches no version, but the request is still conditional.
         ("If-Match", "\"abc\"", Condition::AnyOf(vec![])),
         ("If-Match", "\"\"", Condition::AnyOf(vec![])),
@@ -60,9 +62,19 @@ fn write_condition_is_parsed_from_headers() {
 #[test]
 fn malformed_condition_is_rejected() {
     for name in ["If-Match", "If-None-Match"] {
-        for value in
-            ["", ",", "e1b2c3d4-42", "\"e1b2c3d4-42", "\"a\" \"b\"", "\"a\"b", "*, \"a\"", "w/\"a\"", "\"a b\""]
-        {
+        for value in [
+            "",
+            ",",
+            "undefined",
+            "e1b2c3d4-42\"",
+            "e1b2c3d4-42 e1b2c3d4-7",
+            "\"e1b2c3d4-42",
+            "\"a\" \"b\"",
+            "\"a\"b",
+            "*, \"a\"",
+            "w/\"a\"",
+            "\"a b\"",
+        ] {
             for line in ["PUT /v1/keys/a", "DELETE /v1/keys/a", "GET /v1/keys/a", "HEAD /v1/keys/a"] {
                 let problem = expect_problem(line, &[(name, value)]);
                 assert_eq!(status_and_code(&problem), (400, "bad-header"), "{line} {name}: {value}");

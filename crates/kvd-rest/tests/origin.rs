@@ -2,7 +2,7 @@
 //! and a browser connects on behalf of any page, so requests from other sites must be rejected for every method.
 
 use http::{Method, Uri, Version};
-use kvd_rest::origin::{Admission, HostAllowlist};
+use kvd_rest::origin::{Admission, HostAllowlist, is_origin};
 
 use crate::support::{headers, status_and_code};
 
@@ -157,6 +157,34 @@ fn cross_site_requests_are_rejected() {
     for (method, lines, status) in table {
         let lines = [&[host], *lines].concat();
         assert_eq!(check(&access(), method, "/v1/keys/a", &lines), *status, "{method} {lines:?}");
+    }
+}
+
+#[test]
+fn host_may_lack_the_port_only_if_the_browser_reports_the_same_origin() {
+    for (host, origin, site, status) in [
+        ("db.example", "https://db.example:8443", Some("same-origin"), 0),
+        ("[::1]", "http://[::1]:8080", Some("same-origin"), 0),
+        ("db.example", "https://db.example:8443", Some("same-site"), 403),
+        ("db.example", "http://db.example:8080", None, 403),
+        ("db.example:7480", "http://db.example:8080", Some("same-origin"), 403),
+        ("127.0.0.1", "https://other.example:8443", Some("same-origin"), 403),
+    ] {
+        let mut lines = vec![("host", host), ("origin", origin)];
+        lines.extend(site.map(|site| ("sec-fetch-site", site)));
+        assert_eq!(check(&access(), "PUT", "/v1/keys/a", &lines), status, "{lines:?}");
+    }
+}
+
+#[test]
+fn configured_origin_must_have_the_form_that_browsers_send() {
+    for origin in ["https://App.example", "http://localhost:5173", "http://[::1]:3000", "capacitor://localhost"] {
+        assert!(is_origin(origin), "{origin}");
+    }
+    for origin in
+        ["", "*", "null", "a.example", "://a", "http://", "http://a/", "http://a:", "https://a:443", "https://*.a"]
+    {
+        assert!(!is_origin(origin), "{origin}");
     }
 }
 

@@ -79,7 +79,7 @@ fn if_range_mismatch_returns_the_entire_value() {
         ("\"e1b2c3d4-41\"", 200),
         ("\"e1b2c3d5-42\"", 200),
         ("W/\"e1b2c3d4-42\"", 200),
-        ("e1b2c3d4-42", 200),
+        ("e1b2c3d4-42", 206),
         ("\"e1b2c3d4-42\", \"e1b2c3d4-42\"", 200),
         ("Sat, 29 Oct 1994 19:43:31 GMT", 200),
     ];

@@ -349,6 +349,11 @@ fn invalid_settings_are_rejected() {
             "http.allowed_hosts=kv.example.com:80",
             "expected a host name without a port, such as kv.example.com or *.example.com, found \"kv.example.com:80\"",
         ),
+        (
+            "http.allowed_origins=https://app.example/",
+            "expected an origin such as https://app.example.com or http://localhost:5173, without a path, a wildcard or a \
+             default port, found \"https://app.example/\"",
+        ),
         ("memory.max=1000000", "expected at least 1048576, found 1000000"),
         ("memory.policy=evict", "eviction requires a memory limit; set one with --max-memory or memory.max"),
         (

@@ -39,7 +39,11 @@ impl EventStream {
         connection.send(format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n").as_bytes());
 
         let head = connection.read_head();
-        assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")), "{head:?}");
+        assert_eq!(
+            (head.status, head.header("content-type")),
+            (200, Some("text/event-stream; charset=utf-8")),
+            "{head:?}"
+        );
         assert_eq!(
             head.header("transfer-encoding"),
             Some("chunked"),

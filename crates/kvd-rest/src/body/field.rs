@@ -182,7 +182,7 @@ impl<'de> Deserialize<'de> for Base64<'_> {
     }
 }
 
-/// An entity tag without the quotes that it has in HTTP headers.
+/// An entity tag. It is written without the quotes that it has in HTTP headers, and read with or without them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EtagText(pub(super) Etag);
 
@@ -195,7 +195,11 @@ impl Serialize for EtagText {
 impl<'de> Deserialize<'de> for EtagText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         parsed(deserializer, "an entity tag", |text| {
-            text.parse().map(EtagText).map_err(|()| "expected an entity tag such as e1b2c3d4-42, without quotes")
+            if text.starts_with("W/") {
+                return Err("a weak entity tag never matches; remove its W/ prefix");
+            }
+            let unquoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
+            unquoted.parse().map(EtagText).map_err(|()| "expected an entity tag such as e1b2c3d4-42")
         })
     }
 }

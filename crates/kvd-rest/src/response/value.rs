@@ -8,7 +8,6 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use kvd_types::{ContentType, Entry, Etag, Revision};
 
 use super::{Read, ResponseBuilder, VALUE_HEADERS, bodiless};
-use crate::code::PRECONDITION_FAILED;
 use crate::etag::quoted;
 use crate::problem::{ItemProblem, Problem};
 use crate::range::Part;
@@ -28,7 +27,8 @@ impl ResponseBuilder {
         if read.if_match.as_ref().is_some_and(|list| !list.matches(etag)) {
             let error =
                 ItemProblem { have: Some(Some(Etag { epoch: store.epoch, revision })), ..ItemProblem::default() };
-            return Err(Problem::new(PRECONDITION_FAILED, "If-Match does not match the key's current version")
+            return Err(self
+                .condition_failed("If-Match does not match the key's current version")
                 .with_errors(vec![error]));
         }
 

@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use tokio::sync::watch;
 
 use super::client::HttpClientState;
-use super::dispatch;
+use super::edge;
 use super::gets::Remaining;
 use super::service::Service;
 use super::socket::{Handoff, Socket};
@@ -86,7 +86,7 @@ async fn serve_with_hyper(
         // Boxed, because hyper reserves space for this future for as long as it has the connection.
         Box::pin(async move {
             timer.request_begins();
-            let (response, is_read) = dispatch::serve(service, request, socket, client, timer).await;
+            let (response, is_read) = edge::serve(service, request, socket, client, timer).await;
             timer.request_ends();
             socket.request_ends(is_read);
             Ok::<_, Infallible>(response)

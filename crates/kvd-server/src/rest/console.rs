@@ -7,7 +7,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use kvd_config::Config;
-use kvd_rest::console::{ConsoleRequest, PATH};
+use kvd_rest::console::{ConsoleRequest, REDIRECT_TARGET};
 use kvd_rest::problem::Problem;
 
 struct File {
@@ -45,7 +45,9 @@ pub(super) fn serve(config: &Config, request: ConsoleRequest<'_>, head: &Parts) 
     let builder =
         SECURITY_HEADERS.iter().fold(Response::builder(), |builder, (name, value)| builder.header(*name, *value));
     let response = match request {
-        ConsoleRequest::Redirect => builder.status(StatusCode::FOUND).header(LOCATION, PATH).body(Bytes::new()),
+        ConsoleRequest::Redirect => {
+            builder.status(StatusCode::FOUND).header(LOCATION, REDIRECT_TARGET).body(Bytes::new())
+        }
         ConsoleRequest::File(name) => {
             let file = FILES.iter().find(|file| file.name == name).ok_or_else(Problem::no_console_file)?;
             let builder = builder.header(ETAG, file.etag).header(VARY, "accept-encoding");

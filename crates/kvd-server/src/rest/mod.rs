@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `connection`, `socket` | The I/O loop, which switches between the fast path and hyper |
 //! | `gets` | The fast path for plain GETs |
+//! | `edge` | CORS and the encoding of queries, which the client's own server applies |
 //! | `dispatch` | The entry point of all other requests, from clients and from other nodes |
 //! | `proxy`, `shared_stream` | Proxying from a follower to the leader |
 //! | `keys` | Commands and transactions |
@@ -23,6 +24,7 @@ mod client;
 mod connection;
 mod console;
 mod dispatch;
+mod edge;
 mod export;
 mod gets;
 mod held_gets;

@@ -40,7 +40,7 @@ pub struct AuthCache(RefCell<Cache<Arc<ArcSwap<Authenticator>>, Arc<Authenticato
 pub struct Authenticator {
     /// A number that increases with every change of the settings.
     pub version: u64,
-    /// The host names by which clients may address the server.
+    /// The host names by which clients may address the server, and the origins that may use it.
     pub hosts: Arc<HostAllowlist>,
     /// The path of tokens.toml, if that file is meant to have all tokens.
     pub file: Option<PathBuf>,
@@ -132,6 +132,7 @@ impl AuthCache {
 impl Authenticator {
     fn load(own_hosts: &[String], config: &Config) -> anyhow::Result<Authenticator> {
         let hosts = HostAllowlist::new(own_hosts.iter().chain(&config.allowed_hosts)).context("http.allowed_hosts")?;
+        let hosts = hosts.with_origins(&config.allowed_origins);
         let (tokens, file) = match (&config.tokens, &config.admin_token_file) {
             (Some(path), Some(admin_file)) => (Some(Tokens::with_admin(path, admin_file)?), None),
             (Some(path), None) => (Some(Tokens::read(path).context("security.tokens")?), Some(path.clone())),

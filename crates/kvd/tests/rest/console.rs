@@ -100,11 +100,13 @@ fn browsers_and_links_reach_only_the_console_page() {
         ("GET /ui/vendor/htm.js", link, 403),
         ("GET /v1/stats", link, 403),
         ("GET /ui/", "Sec-Fetch-Site: cross-site\nSec-Fetch-Mode: no-cors\n", 403),
+        ("GET /ui/app.js", "Origin: http://localhost:8080\n", 200),
+        ("GET /v1/stats", "Origin: http://localhost:8080\n", 403),
         ("GET http://evil.example/ui/", "", 421),
     ] {
         let response = ask(server.address(), &format!("{request}\n{headers}"), b"");
         assert_eq!(response.status, status, "{request} with {headers}");
-        assert_eq!(response.header("location"), (status == 302).then_some("/ui/"));
+        assert_eq!(response.header("location"), (status == 302).then_some("ui/"));
     }
 }
 

@@ -399,7 +399,7 @@ fn invalid_watch_requests_get_problem_responses() {
     }
 
     let head = ask(server.address(), "HEAD /v1/watch", b"");
-    assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")));
+    assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream; charset=utf-8")));
     assert_eq!(body(&ask(server.address(), "GET /v1/stats", b""))["watch"]["watches"], 0);
 }
 
