@@ -210,10 +210,11 @@ fn server_accepts_every_documented_parameter() {
             }
 
             // Also send all parameters together, except for combinations that the descriptions forbid, such as two
-            // conditions on a write or an old revision inside a transaction.
+            // conditions on a write, a condition on a wait, or an old revision inside a transaction.
             let is_together = |parameter: &Value| {
                 let is_left_out = parameter["name"] == "Kvd-Tx" || parameter["name"] == "If-None-Match";
-                !is_left_out && parameter["name"] != "Kvd-Key" && parameter["name"] != "cursor"
+                let is_wait_of_pop = parameter["name"] == "wait" && path.starts_with("/v1/pop");
+                !is_left_out && !is_wait_of_pop && parameter["name"] != "Kvd-Key" && parameter["name"] != "cursor"
             };
             requests.push(
                 free.iter()
@@ -222,7 +223,11 @@ fn server_accepts_every_documented_parameter() {
                     .collect(),
             );
 
-            for request in requests {
+            for mut request in requests {
+                if matches!(&request[..], [(_, name, _)] if name == "to_end") {
+                    request.push((false, "to".to_owned(), "destination".to_owned()));
+                }
+
                 let fields = request.iter().filter(|(is_header, ..)| !is_header);
                 let fields = fields.map(|(_, name, value)| format!("{name}={}", value.replace(' ', "%20")));
                 let target = path.replace("{key}", if path.contains("64/") { "aw" } else { "k" });

@@ -188,7 +188,7 @@ pub(super) const POP: Route = Route {
     path: Path::Key("/v1/pop/", "/v1/pop64/"),
     endpoints: &[endpoint(Method::POST, "popMembers", "remove and return members of a list, set or sorted set", pop)
         .in_transaction()
-        .fields(&["Count", "End", "PopWait", "PopTo", "PopToB64", "PopToEnd", "Enc", "IfMatch", "IfNoneMatch"])
+        .fields(&["Count", "End", "PopWait", "PopTo", "PopToEnd", "Enc", "IfMatch", "IfNoneMatch"])
         .success_responses(CHANGED, &[409, 410, 412, 422, 507])],
 };
 
