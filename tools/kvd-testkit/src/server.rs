@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, kill_process, pidfd_open, waitid};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -138,9 +138,16 @@ impl Server {
         fs::read_to_string(log_file(self.dir.path())).expect("the server's log can be read")
     }
 
-    /// Sends a signal without waiting for the server to react.
+    /// Sends a signal. Waits for the server to react only if the signal is SIGSTOP.
     pub fn signal(&self, signal: Signal) {
-        kill_process(pid_of(&self.child), signal).expect("the server is running");
+        let pid = pid_of(&self.child);
+        kill_process(pid, signal).expect("the server is running");
+
+        // The other threads keep serving requests until the thread that receives the signal is scheduled.
+        if signal == Signal::STOP {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), options).expect("the server can be waited for");
+        }
     }
 
     /// Sends SIGTERM and waits for the server to exit.
