@@ -11,9 +11,6 @@ use crate::mounts::fill;
 
 const MIB: usize = 1 << 20;
 
-/// Keeps the leaders stable on a busy machine.
-const LONG_ELECTION_TIMEOUT: &[&str] = &["--set", "cluster.election_timeout=2s"];
-
 /// Restarts a server with its files on a file system of `megabytes`. Returns `None` if none can be mounted.
 pub(crate) fn move_to_mount(server: &mut Server, megabytes: u32) -> Option<Mount> {
     server.stop();
@@ -87,7 +84,7 @@ fn a_standalone_server_stays_within_its_disk_budget() {
 #[test]
 #[ignore = "slow: make test-full"]
 fn a_cluster_with_a_stopped_follower_stays_within_its_disk_budget() {
-    let mut nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
+    let mut nodes = Nodes::unpartitioned(3);
     nodes[2].kill();
     check_disk_usage(&nodes[0]);
 
@@ -98,7 +95,7 @@ fn a_cluster_with_a_stopped_follower_stays_within_its_disk_budget() {
 #[test]
 #[ignore = "slow: make test-full"]
 fn partitions_share_one_disk_budget() {
-    check_disk_usage(&Nodes::start_with(64, 1, LONG_ELECTION_TIMEOUT)[0]);
+    check_disk_usage(&Nodes::start_with(64, 1, &["--set=cluster.election_timeout=2s"])[0]);
 }
 
 #[test]
@@ -149,7 +146,8 @@ fn a_snapshot_on_a_full_disk_removes_no_entries_that_raft_needs() {
 
     nodes[2].restart();
     wait_until_healthy(&nodes[0]);
-    set(&mut client, 0, "after");
+    // A full disk can change the leader, which may close the earlier connection.
+    set(&mut RespConnection::open(nodes[0].resp_address()), 0, "after");
 }
 
 #[test]

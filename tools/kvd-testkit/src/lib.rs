@@ -33,7 +33,7 @@ pub use events::{Block, EventStream};
 pub use faults::{Faults, set_clock_in};
 pub use machines::{Machine, Network};
 pub use mount::{Mount, not_tested, without_override};
-pub use nodes::Nodes;
+pub use nodes::{Nodes, unique_peer_address};
 pub use raw_http::{RawConnection, RawResponse};
 pub use raw_resp::{RespConnection, RespReply, request as resp_request, run_script};
 pub use scale::scaled;

@@ -19,7 +19,11 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The polling interval.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The servers of a cluster, in the order in which they joined.
+/// The election timeout of a cluster with several nodes. With kvd's default of one second, a busy machine causes elections.
+const ELECTION_TIMEOUT: &str = "3s";
+
+/// The servers of a cluster, in the order in which they joined. Several nodes get a long election timeout, unless their
+/// flags set one.
 #[derive(Debug)]
 pub struct Nodes {
     launch: Launch,
@@ -36,7 +40,7 @@ impl Nodes {
 
     /// Starts a partitioned cluster with extra `kvd serve` flags and waits until all replicas are placed.
     pub fn start_with(partitions: u16, nodes: usize, args: &[&str]) -> Nodes {
-        let started = Nodes::init(&[&format!("--partitions={partitions}")], nodes, args);
+        let started = Nodes::init(Some(partitions), nodes, args);
         started.settle();
         started
     }
@@ -48,31 +52,45 @@ impl Nodes {
 
     /// Starts a cluster without partitions, with extra `kvd serve` flags.
     pub fn unpartitioned_with(members: usize, args: &[&str]) -> Nodes {
-        Nodes::init(&[], members, args)
+        Nodes::init(None, members, args)
     }
 
-    fn init(init_args: &[&str], nodes: usize, args: &[&str]) -> Nodes {
-        let launch = Launch::with(args);
-        let address = address();
+    fn init(partitions: Option<u16>, nodes: usize, args: &[&str]) -> Nodes {
+        let mut launch = Launch::with(args);
+        if nodes > 1 {
+            launch.env.push(("KVD_CLUSTER__ELECTION_TIMEOUT".to_owned(), ELECTION_TIMEOUT.to_owned()));
+        }
+
+        let address = unique_peer_address();
         let init = |dir: &Path| {
             let mut init = launch.command("kvd");
-            init.args(["cluster", "init", &address]).args(init_args).arg("--data-dir").arg(dir);
+            init.args(["cluster", "init", &address]).arg("--data-dir").arg(dir);
+            init.args(partitions.map(|count| format!("--partitions={count}")));
             let output = init.output().expect("kvd can be run");
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         };
 
         let servers = vec![Server::prepared(launch.clone(), init)];
         let mut started = Nodes { launch, servers, addresses: vec![address] };
+        started.wait_for_feature_level(1 + usize::from(partitions.unwrap_or(0)));
+
         for _ in 1..nodes {
             started.add();
         }
         started
     }
 
+    /// Waits until the first node's Raft groups have committed their feature level. Until then, a group refuses collections
+    /// and databases, although the node is ready.
+    fn wait_for_feature_level(&self, groups: usize) {
+        let count_commits = || self.servers[0].log().matches("all members support a new feature level").count();
+        self.until_health(0, |_| count_commits() >= groups);
+    }
+
     /// Adds a node, without waiting for replicas to move to it.
     pub fn add(&mut self) {
         let mut launch = self.launch.clone();
-        let address = address();
+        let address = unique_peer_address();
         launch.args.extend(["--cluster", &address, "--join", &self.addresses.join(",")].map(str::to_owned));
         let secret = self.servers[0].data_dir().join("cluster.secret");
         self.servers.push(Server::prepared(launch, |dir| {
@@ -153,7 +171,7 @@ fn is_settled(places: &Value) -> bool {
 }
 
 /// Returns a peer address that is unique among all running tests.
-fn address() -> String {
+pub fn unique_peer_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed); // Relaxed: the counter guards no other data
     // A process ID has 22 bits, so it fits into the loopback address. The ports are below the ephemeral range.

@@ -83,7 +83,7 @@ fn schedule_lists_no_parts_and_reads_each_manifest_once() {
     nodes[1].stop();
     let launch = nodes[1].launch_mut();
     launch.args.extend(["--set=backup.to=s3://backups/kvd", "--set=backup.every=1s"].map(str::to_owned));
-    launch.env = follower_s3.operator().launch.env;
+    launch.env.extend(follower_s3.operator().launch.env);
     nodes[1].restart();
 
     let is_listing = |request: &Request| request.parameter("list-type").is_some();

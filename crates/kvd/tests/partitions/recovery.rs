@@ -242,7 +242,7 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
 fn a_member_that_has_just_restarted_can_take_the_leadership() {
     /// How long the member stays down. This is long enough for the leader to reach its maximum reconnection backoff.
     const DOWNTIME: Duration = Duration::from_millis(1200);
-    let mut nodes = Nodes::unpartitioned(3);
+    let mut nodes = Nodes::unpartitioned_with(3, &["--set=cluster.election_timeout=1s"]);
     for _ in 0..3 {
         become_redundant(&nodes);
         let (_, leader) = id_and_leader(&nodes, 0);

@@ -103,9 +103,6 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
-/// A long election timeout keeps a slow machine from changing the leader by itself.
-const LONG_ELECTION_TIMEOUT: &[&str] = &["--set", "cluster.election_timeout=3s"];
-
 /// Waits until the members have agreed on a feature level that has collections.
 fn wait_for_collections(server: &Server) {
     eventually(|| open(server).run_line("SADD ready 1").starts_with("(integer)"));
@@ -117,7 +114,7 @@ fn member_ids(server: &Server) -> Vec<u64> {
 
 #[test]
 fn workers_keep_their_connections_and_jobs_through_transfers() {
-    let nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
+    let nodes = Nodes::unpartitioned(3);
     wait_for_collections(&nodes[0]);
     let addresses: Vec<_> = nodes.iter().map(Server::resp_address).collect();
 
@@ -142,12 +139,12 @@ fn check_stop(mut nodes: Nodes, leader: usize) {
 
 #[test]
 fn workers_keep_their_connections_and_jobs_when_the_leader_stops() {
-    check_stop(Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT), 0);
+    check_stop(Nodes::unpartitioned(3), 0);
 }
 
 #[test]
 fn workers_keep_their_connections_and_jobs_when_a_node_stops() {
-    let nodes = Nodes::start_with(2, 3, LONG_ELECTION_TIMEOUT);
+    let nodes = Nodes::start(2, 3);
     let layout = nodes.settle();
 
     let partition = usize::from(slot(b"jobs") >= SLOTS / 2);
@@ -158,7 +155,7 @@ fn workers_keep_their_connections_and_jobs_when_a_node_stops() {
 
 #[test]
 fn rest_writes_succeed_during_transfers() {
-    let nodes = Nodes::unpartitioned_with(3, LONG_ELECTION_TIMEOUT);
+    let nodes = Nodes::unpartitioned(3);
     let is_done = &AtomicBool::new(false);
 
     let increments: usize = thread::scope(|scope| {
