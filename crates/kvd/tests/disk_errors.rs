@@ -20,6 +20,8 @@ use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use serde_json::Value;
 
+use crate::cluster::trio::eventually;
+
 fn client(server: &Server) -> Client {
     Client::new(kvd_client::Client::new(&server.url()).unwrap()).unwrap()
 }
@@ -121,16 +123,31 @@ fn failed_fsync_rejects_writes_until_restart_and_loses_no_acknowledged_write() {
     assert!(server.stop().success());
 }
 
+/// The number of values of 1,000 bytes that certainly fit into the first 64 KiB of the journal.
+const DURABLE_KEYS: u64 = 51;
+
+/// Writes the first keys and waits until they are durable. A late flusher would put them into the record whose write fails.
+fn write_durable_keys(client: &Client) {
+    for number in 0..DURABLE_KEYS {
+        client.set(format!("key{number}"), vec![7; 1_000]).unwrap();
+    }
+
+    eventually(|| {
+        let stats = client.stats().unwrap();
+        if stats.durability.revision_durable == Some(stats.revision) { Ok(()) } else { Err(format!("{stats:?}")) }
+    });
+}
+
 #[test]
 fn failed_write_rejects_writes_until_restart_and_leaves_no_gap() {
     let faults = Faults::build();
     let mut server = Server::launched(faults.of_writes_from(64 << 10, &[]));
     let before = client(&server);
     before.set("before", "1").unwrap();
+    write_durable_keys(&before);
 
     // With the default fsync policy, writes are acknowledged before they reach the journal file.
-    let count = (0_u64..).find(|number| before.set(format!("key{number}"), vec![7; 1_000]).is_err()).unwrap();
-    assert!(count > 50, "{count}");
+    let count = (DURABLE_KEYS..).find(|number| before.set(format!("key{number}"), vec![7; 1_000]).is_err()).unwrap();
     assert_journal_failed(&server, "cannot write");
 
     assert_eq!(server.stop().code(), Some(1), "the shutdown must be reported as unclean");
@@ -141,7 +158,10 @@ fn failed_write_rejects_writes_until_restart_and_leaves_no_gap() {
     assert_eq!(after.get("before").unwrap().unwrap().bytes, "1");
     let exists = |number: &u64| after.get(format!("key{number}")).unwrap().is_some();
     let recovered = (0..count).take_while(exists).count() as u64;
-    assert!(recovered > 50 && after.stats().unwrap().keys == recovered + 1, "{recovered} keys, and more after a gap");
+    assert!(
+        recovered >= DURABLE_KEYS && after.stats().unwrap().keys == recovered + 1,
+        "{recovered} keys, and more after a gap"
+    );
 }
 
 /// Simulates a thin-provisioned volume that runs out of space.
@@ -152,10 +172,10 @@ fn enospc_in_preallocated_space_rejects_writes_and_blocks_stop() {
         let mut server = Server::launched(faults.of_full_writes_from(64 << 10, &["--fsync", fsync]));
         let before = client(&server);
         before.set("before", "1").unwrap();
+        write_durable_keys(&before);
 
         let set = |number: &u64| before.set(format!("key{number}"), vec![7; 1_000]);
-        let (count, refused) = (0..).find_map(|number| Some((number, set(&number).err()?))).unwrap();
-        assert!(count > 50, "{count}");
+        let (count, refused) = (DURABLE_KEYS..).find_map(|number| Some((number, set(&number).err()?))).unwrap();
         if fsync == "always" {
             assert_eq!(code::<()>(Err(refused)), "outcome-unknown", "the write was in flight");
         }
@@ -175,7 +195,7 @@ fn enospc_in_preallocated_space_rejects_writes_and_blocks_stop() {
         let recovered =
             (0..count).take_while(|number| after.get(format!("key{number}")).unwrap().is_some()).count() as u64;
         assert!(
-            recovered > 50 && after.stats().unwrap().keys == recovered + 1,
+            recovered >= DURABLE_KEYS && after.stats().unwrap().keys == recovered + 1,
             "{recovered} keys, and more after a gap"
         );
         assert!(fsync != "always" || recovered == count, "found {recovered} of {count} acknowledged writes");

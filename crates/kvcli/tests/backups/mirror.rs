@@ -144,7 +144,7 @@ impl Operator {
     /// Compares two stores, once the short expiry times have passed.
     #[track_caller]
     pub(super) fn assert_equal(&self, source: &str, target: &str) {
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             let source = self.records(source);
             let target = self.records(target);

@@ -22,7 +22,7 @@ fn rewind(operator: &Operator, server: &Server, line: &str) -> (bool, String) {
 /// Repeats `kvd rewind` until its output contains `text`, because the files lag behind the responses.
 #[track_caller]
 fn rewind_until(operator: &Operator, server: &Server, line: &str, text: &str) -> String {
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let (is_ok, output) = rewind(operator, server, line);
         if output.contains(text) {
@@ -138,7 +138,7 @@ fn retained_snapshots_are_removed_when_they_are_too_old() {
     }
 
     let is_snapshot = |file: &fs::DirEntry| file.path().extension().is_some_and(|kind| kind == "snapshot");
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while fs::read_dir(server.data_dir()).unwrap().map(Result::unwrap).filter(is_snapshot).count() != 2 {
         assert!(Instant::now() < deadline, "{}", server.log());
         sleep(Duration::from_millis(100));

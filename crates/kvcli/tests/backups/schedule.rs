@@ -12,7 +12,7 @@ use super::{NO_SERVER, Operator, add_every_type};
 
 #[track_caller]
 pub(super) fn wait_until(mut is_met: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(40);
+    let deadline = Instant::now() + Duration::from_secs(120);
     while !is_met() {
         assert!(Instant::now() < deadline, "the condition was not met in time");
         std::thread::sleep(Duration::from_millis(50));

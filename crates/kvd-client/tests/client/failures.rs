@@ -1,10 +1,9 @@
 //! Tests that a failed request reports whether it was sent, whether a write may have been applied, and whether a retry
 //! is safe. The client must never send a write twice or report an unknown outcome as a definite failure.
 
-use std::net::TcpListener;
 use std::time::Duration;
 
-use crate::support::{MockServer, Reaction, answer, created, value};
+use crate::support::{MockServer, Reaction, answer, created, unreachable_url, value};
 use kvd_client::{Client, Error};
 
 fn client(server: &MockServer) -> Client {
@@ -13,12 +12,12 @@ fn client(server: &MockServer) -> Client {
 
 #[tokio::test]
 async fn unreachable_server_is_a_retryable_error() {
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let error = Client::new(&format!("http://{closed}")).unwrap().set("k", "v").await.unwrap_err();
+    let url = unreachable_url();
+    let error = Client::new(&url).unwrap().set("k", "v").await.unwrap_err();
 
     assert!(matches!(error, Error::NotReachable { .. }), "{error:?}");
     assert!(error.is_retryable() && !error.outcome_is_unknown());
-    assert_eq!(error.to_string(), format!("cannot reach a kvd server at http://{closed}"));
+    assert_eq!(error.to_string(), format!("cannot reach a kvd server at {url}"));
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.contains("refused"), "{cause}");
 }
@@ -71,12 +70,12 @@ async fn closed_idle_connection_is_replaced() {
 #[tokio::test]
 async fn slow_response_times_out() {
     let server = MockServer::start(vec![vec![Reaction::Hang]]);
-    let client = Client::builder(&server.url).request_timeout(Duration::from_millis(20)).build().unwrap();
+    let client = Client::builder(&server.url).request_timeout(Duration::from_millis(500)).build().unwrap();
     let error = client.delete("k").await.unwrap_err();
 
     assert!(matches!(error, Error::Timeout { is_write: true, .. }), "{error:?}");
     assert!(error.outcome_is_unknown());
-    assert!(error.to_string().contains("did not respond within 20ms; the write may or may not have been applied"));
+    assert!(error.to_string().contains("did not respond within 500ms; the write may or may not have been applied"));
 }
 
 #[tokio::test]

@@ -1,16 +1,9 @@
 //! Tests failover between several addresses. An unavailable server only delays a request, and a write is never resent
 //! if the first server may have executed it.
 
-use std::net::TcpListener;
-
-use crate::support::{MockServer, Reaction, answer, created, value};
+use crate::support::{MockServer, Reaction, answer, created, unreachable_url, value};
 use futures_util::stream;
 use kvd_client::{Client, Error, Import, WatchOptions, Watched};
-
-/// Returns a URL on which no server is listening.
-fn gone() -> String {
-    format!("http://{}", TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap())
-}
 
 fn client(urls: &[&str]) -> Client {
     urls[1..].iter().fold(Client::builder(urls[0]), |builder, url| builder.or(url)).build().unwrap()
@@ -32,7 +25,7 @@ async fn client_fails_over_from_unreachable_or_unavailable_servers() {
     for code in ["loading", "closed", "no-leader"] {
         let first = MockServer::ready(vec![vec![refusal(code)]]);
         let second = MockServer::ready(vec![vec![created(), value("v")]]);
-        let client = client(&[&first.url, &gone(), &second.url]);
+        let client = client(&[&first.url, &unreachable_url(), &second.url]);
 
         client.set("k", "v").await.unwrap();
         // A clone shares the choice of preferred server.
@@ -89,8 +82,8 @@ async fn lost_commit_is_resent_to_another_server() {
 
 #[tokio::test]
 async fn error_lists_every_server_when_all_fail() {
-    let first = gone();
-    let second = gone();
+    let first = unreachable_url();
+    let second = unreachable_url();
     let error = client(&[&first, &second]).set("k", "v").await.unwrap_err();
     let Error::NotReachable { source, .. } = &error else { panic!("{error:?}") };
     let refused = "Connection refused (os error 111)";
@@ -134,7 +127,7 @@ async fn watch_resumes_on_the_next_server() {
 async fn import_probes_for_a_ready_server_first() {
     let server = MockServer::start(vec![vec![answer("200 OK", "", ""), refusal("memory-full"), Reaction::Close]]);
     let file = stream::iter([Ok("{}".into())]);
-    let error = client(&[&gone(), &server.url]).import(Import::default(), file).await.unwrap_err();
+    let error = client(&[&unreachable_url(), &server.url]).import(Import::default(), file).await.unwrap_err();
     assert_eq!(error.code(), Some("memory-full"));
     assert_eq!(server.seen.recv().unwrap().line, "GET /readyz HTTP/1.1");
 }
@@ -171,5 +164,5 @@ async fn a_server_that_has_just_responded_is_probed_again_only_for_health() {
 #[tokio::test]
 async fn a_request_is_still_sent_when_no_server_is_ready() {
     let server = MockServer::start(vec![vec![refusal("no-leader"), value("v")]]);
-    assert!(client(&[&gone(), &server.url]).get("k").await.unwrap().is_some());
+    assert!(client(&[&unreachable_url(), &server.url]).get("k").await.unwrap().is_some());
 }

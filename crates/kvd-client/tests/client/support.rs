@@ -5,6 +5,13 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
+/// Returns a new URL that refuses connections. Its port stays bound, so that no other server can take it.
+pub(crate) fn unreachable_url() -> String {
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    format!("http://{}", socket.local_addr().unwrap())
+}
+
 /// The mock server's reaction to the next request on a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Reaction {

@@ -1,7 +1,7 @@
 //! Tests that a watch delivers each event exactly once. It resumes after the last complete event, and reports when
 //! events were lost.
 
-use crate::support::{MockServer, Reaction, answer};
+use crate::support::{MockServer, Reaction, answer, unreachable_url};
 use kvd_client::{Client, Error, Revision, WatchOptions, Watched};
 
 const HEAD: &str = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\n\
@@ -95,8 +95,7 @@ async fn purged_revision_and_unreachable_server_fail_immediately() {
         Client::new(&server.url).unwrap().watch(WatchOptions { from: Some(Revision(1)), ..Default::default() });
     assert_eq!(watch.next().await.unwrap_err().code(), Some("snapshot-too-old"));
 
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut watch = Client::new(&format!("http://{closed}")).unwrap().watch(WatchOptions::default());
+    let mut watch = Client::new(&unreachable_url()).unwrap().watch(WatchOptions::default());
     let error = watch.next().await.unwrap_err();
     assert!(matches!(error, Error::NotReachable { .. }), "{error:?}");
 }

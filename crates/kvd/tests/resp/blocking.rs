@@ -221,7 +221,7 @@ fn check_stalled_subscriber(server: &Server) {
     clients.await_blocked(1);
 
     let mut worker = open(server);
-    worker.send(b"BLPOP jobs 20\r\n");
+    worker.send(b"BLPOP jobs 0\r\n");
     clients.await_blocked(2);
 
     // These messages fill the subscriber's socket, but not its mailbox.

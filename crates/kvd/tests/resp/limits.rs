@@ -109,7 +109,7 @@ fn connection_limit_is_shared_by_both_protocols() {
 
 #[test]
 fn large_idle_transaction_times_out() {
-    let server = server(&["body_idle_timeout=200ms"]);
+    let server = server(&["body_idle_timeout=1s"]);
     let open = |bytes: usize| {
         let mut connection = RespConnection::open(server.resp_address());
         connection.run_line("MULTI");

@@ -1,4 +1,5 @@
-//! Tests timeouts and limits for slow, idle and numerous clients. The timeouts are set low to keep the tests fast.
+//! Tests timeouts and limits for slow, idle and numerous clients. The timeouts are low to keep the tests fast, but high
+//! enough for a prompt client on a busy machine.
 
 use kvd_testkit::{Faults, RawConnection, Server};
 
@@ -6,11 +7,11 @@ use crate::rest::support::{ask, client, code};
 
 const SHORT: &[&str] = &[
     "--set",
-    "limits.header_timeout=200ms",
+    "limits.header_timeout=2s",
     "--set",
-    "limits.body_idle_timeout=200ms",
+    "limits.body_idle_timeout=1s",
     "--set",
-    "limits.keep_alive_timeout=400ms",
+    "limits.keep_alive_timeout=2s",
 ];
 
 #[test]

@@ -2,10 +2,9 @@
 //! error for an unusable file states the cause.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 
 use kvd_cluster::{Links, Purpose};
-use kvd_testkit::Server;
+use kvd_testkit::{Server, unique_peer_address};
 
 use crate::secure::certificates::{error_of, kvd, serve, succeeds};
 use crate::secure::guarded::AuthServer;
@@ -138,7 +137,7 @@ fn a_cluster_secret_matches_in_every_encoding_and_as_older_members_read_it() {
         let mut server = Server::start();
         server.stop();
 
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let address = unique_peer_address();
         let data = server.data_dir();
         let setting = format!("--set=cluster.secret_file={}", file.display());
         succeeds(kvd(dir.path(), &["cluster", "init", &address, "--data-dir", data.to_str().unwrap(), &setting]));
