@@ -95,7 +95,7 @@ fn etags_need_no_quotes_and_weak_ones_are_explained() {
 
 /// Returns the flags of a cluster's nodes. The long election timeout prevents elections on a busy machine.
 fn cluster_args() -> Vec<&'static str> {
-    [FORM_SETTING, cors::SETTING, ["--set", "cluster.election_timeout=10s"]].concat()
+    [FORM_SETTING, cors::SETTING, ["--set", "cluster.election_timeout=5s"]].concat()
 }
 
 fn check_every_node(nodes: &Nodes) {
