@@ -69,6 +69,29 @@ interface ViewProps {
   health?: Api.Health;
 }
 
+// Collections
+
+type CollectionType = "hash" | "list" | "set" | "zset" | "stream";
+
+/** A row of the member table. */
+interface MemberRow {
+  member: Api.Member;
+  /** The position in a list or a sorted set, counted from the front. */
+  rank?: number;
+  /** What identifies an element of a list after its index has changed. It is absent if an equal element was seen. */
+  landmarks?: { isUnique: boolean; before?: Api.Member; after?: Api.Member };
+}
+
+/** A member as it is written. */
+interface MemberPair {
+  /** The field of a hash or of a stream's entry. In the other types, the member itself. */
+  name: Bytes;
+  /** The value of the field, or the score. It is empty in a set and in a list. */
+  value: Bytes;
+  /** The time to live of a hash's field, such as "30s" or "none". An empty string keeps the expiry. */
+  ttl?: string;
+}
+
 declare namespace Api {
   interface Key {
     key?: string;
@@ -158,7 +181,7 @@ declare namespace Api {
     expires_at_ms?: number;
   }
   interface MemberPage {
-    type: string;
+    type: CollectionType;
     length: number;
     size: number;
     etag: string;

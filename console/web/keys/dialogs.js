@@ -1,7 +1,7 @@
-// The dialogs that create, replace, expire and delete keys.
+// The dialogs that replace, expire and delete keys.
 
-import { nullFor, requestJson } from "../lib/api.js";
-import { compare, escapeKey, toBase64Url, unescapeKey, utf8 } from "../lib/bytes.js";
+import { requestJson } from "../lib/api.js";
+import { compare, escapeKey, toBase64Url, unescapeKey } from "../lib/bytes.js";
 import { html } from "../lib/preact.js";
 import { folderOf, navigate } from "../lib/route.js";
 import { Dialog, KeyName } from "../lib/widgets.js";
@@ -20,41 +20,17 @@ const TTL_HINT = "Enter a whole number with one of the units ms, s, m, h or d, s
 const explainTtl = (/** @type {FieldEvent} */ { currentTarget: field }) =>
   field.setCustomValidity(field.validity.patternMismatch ? TTL_HINT : "");
 
-/** @param {{ placeholder: string }} props */
-const TtlField = ({ placeholder }) => html`
-  <label>Expires in
-    <input name="ttl" placeholder=${placeholder} pattern="[0-9]+(ms|s|m|h|d)|none" onInput=${explainTtl} />
+/** @param {{ placeholder: string, label?: string, name?: string }} props */
+export const TtlField = ({ placeholder, label = "Expires in", name = "ttl" }) => html`
+  <label>${label}
+    <input name=${name} placeholder=${placeholder} pattern="[0-9]+(ms|s|m|h|d)|none" onInput=${explainTtl} />
   </label>`;
 
 /** @param {{ value?: string, placeholder?: string }} props */
-const TypeField = ({ value, placeholder }) =>
+export const TypeField = ({ value, placeholder }) =>
   html`<label>
     Content type<input name="type" defaultValue=${value} placeholder=${placeholder} required=${!placeholder} pattern="[ -~]*" />
   </label>`;
-
-/** @param {{ db: number, start: Bytes, onCreate: (key: Bytes) => void, onClose: () => void }} props */
-export function NewKeyDialog({ db, start, onCreate, onClose }) {
-  async function create(/** @type {Fields} */ { name, text, file, type, ttl }) {
-    const key = unescapeKey(name);
-    if (file.name && text) throw new Error("Enter a value or choose a file, but not both.");
-    const contentType = type || (file.name ? file.type || "application/octet-stream" : "text/plain; charset=utf-8");
-    const content = { body: file.name ? file : utf8(text), contentType, ttl: ttl || undefined };
-    if (!(await writeValue({ db, key }, null, content).catch(nullFor(412)))) throw new Error("This key already exists.");
-    onCreate(key);
-  }
-  const moveToEnd = (/** @type {FieldEvent} */ { currentTarget: field }) =>
-    field.setSelectionRange(field.value.length, field.value.length);
-  return html`
-    <${Dialog} title="New key" submit="Create" onSubmit=${create} onClose=${onClose}>
-      <label>
-        Key<input name="name" defaultValue=${escapeKey(start)} spellcheck=${false} autocapitalize="off" onFocus=${moveToEnd} />
-      </label>
-      <label>Value<textarea name="text" rows="5" spellcheck=${false} /></label>
-      <label>Or a file<input name="file" type="file" /></label>
-      <${TypeField} placeholder="Optional, such as text/csv" />
-      <${TtlField} placeholder="Optional, such as 30s" />
-    <//>`;
-}
 
 /** @param {{ route: Route, onWrite: () => void, onDeleted: (keys: number) => void, onClose: () => void }} props */
 export function DeleteFolderDialog({ route: { db, prefix, delimiter }, onWrite, onDeleted, onClose }) {
@@ -93,23 +69,38 @@ export function ReplaceDialog({ place, value, editor, onWrite, onClose }) {
     <//>`;
 }
 
+/**
+ * A busy collection is never at the version that the user has seen, so the user can waive the check.
+ * @param {{ value: Value }} props
+ */
+const AnyVersionField = ({ value }) =>
+  value.collection &&
+  html`<label class="check"><input type="checkbox" name="anyVersion" />Even if the key has changed since it was loaded</label>`;
+
+/**
+ * @param {Value} value
+ * @param {Fields} fields
+ */
+const requiredVersion = (value, { anyVersion }) => (anyVersion ? { ...value, etag: "*" } : value);
+
 /** @param {ValueProps} props */
 export function ExpiryDialog({ place, value, editor, onWrite, onClose }) {
-  async function change(/** @type {Fields} */ { ttl }) {
-    editor.show(await explainConflict(writeExpiry(place, value, ttl || "none")));
+  async function change(/** @type {Fields} */ fields) {
+    editor.show(await explainConflict(writeExpiry(place, requiredVersion(value, fields), fields.ttl || "none")));
     onWrite();
   }
   return html`
     <${Dialog} title="Change the expiry" submit="Set expiry" onSubmit=${change} onClose=${onClose}>
       <${TtlField} placeholder="Never" />
       <p class="quiet">${TTL_HINT} Leave the field empty to remove the expiry.</p>
+      <${AnyVersionField} value=${value} />
     <//>`;
 }
 
 /** @param {ValueProps} props */
 export function DeleteDialog({ place, value, editor, hasHistory, onWrite, onClose }) {
-  async function remove() {
-    await explainConflict(deleteValue(place, value));
+  async function remove(/** @type {Fields} */ fields) {
+    await explainConflict(deleteValue(place, requiredVersion(value, fields)));
     editor.show(null);
     onWrite();
   }
@@ -119,5 +110,6 @@ export function DeleteDialog({ place, value, editor, hasHistory, onWrite, onClos
       <p>
         ${hasHistory ? "You can restore it from its versions." : "This server keeps no history, so the value cannot be restored."}
       </p>
+      <${AnyVersionField} value=${value} />
     <//>`;
 }

@@ -13,7 +13,7 @@ import { DatabaseSelect, KeyName, LoadError } from "../lib/widgets.js";
 import { useFolder } from "./folder.js";
 import { Rows } from "./rows.js";
 
-const NewKeyDialog = lazy(async () => (await import("./dialogs.js")).NewKeyDialog);
+const NewKeyDialog = lazy(async () => (await import("./new-key.js")).NewKeyDialog);
 const DeleteFolderDialog = lazy(async () => (await import("./dialogs.js")).DeleteFolderDialog);
 
 /**

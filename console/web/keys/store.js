@@ -11,7 +11,7 @@ export const PART_BYTES = 64 * 1024;
 /** A larger value cannot be edited. */
 export const EDITABLE_BYTES_MAX = 256 * 1024;
 
-const PAGE_MEMBERS = 100;
+export const PAGE_MEMBERS = 100;
 
 /**
  * Returns whether no further bytes can be read.
@@ -45,8 +45,11 @@ const unchanged = (seen) => (seen ? { "If-Match": seen.etag } : { "If-None-Match
 /** @type {Record<string, number>} */
 const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
-/** @param {string} ttl A duration such as "30s", or "none". */
-const expiryOf = (ttl) => (ttl === "none" ? undefined : Date.now() + parseInt(ttl) * UNIT_MS[ttl.replace(/\d+/, "")]);
+/** @param {string} ttl A duration such as "30s". */
+export const millisecondsOf = (ttl) => parseInt(ttl) * UNIT_MS[ttl.replace(/\d+/, "")];
+
+/** @param {string} ttl A duration, or "none". */
+const expiryOf = (ttl) => (ttl === "none" ? undefined : Date.now() + millisecondsOf(ttl));
 
 /** @param {Response} response */
 const versionOf = ({ headers }) => ({ etag: headers.get("ETag") ?? "", revision: Number(headers.get("Kvd-Revision")) });
@@ -65,10 +68,10 @@ async function valueOf(response) {
 
 /**
  * @param {Place} place
- * @param {{ cursor?: number, revision?: number, signal?: AbortSignal }} options
+ * @param {{ query?: import("../lib/api.js").Options["query"], revision?: number, signal?: AbortSignal }} options
  */
-export const readMembers = (place, { cursor, revision, signal }) =>
-  requestKey("members64", place, { query: { cursor, limit: PAGE_MEMBERS, rev: revision }, signal });
+export const readMembers = (place, { query, revision, signal }) =>
+  requestKey("members64", place, { query: { limit: PAGE_MEMBERS, rev: revision, ...query }, signal });
 
 /**
  * @param {Response} response

@@ -30,6 +30,10 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
   );
 
   const reload = () => action.run(editor.reload);
+  const onMembersChange = () => {
+    onWrite();
+    reload();
+  };
   const save = () => isDirty && canSave && overwrite();
   const overwrite = () => action.run(async () => ((await editor.save()) ? "Saved." : undefined));
   useShortcuts({ "Ctrl s": save });
@@ -89,7 +93,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
       html`<button class=${name === "Delete" ? "danger" : undefined} onClick=${() => setDialog(name)}>${name}</button>`;
     if (value.collection) {
       return html`
-        <${Members} key=${value.etag} place=${place} first=${value.collection}>
+        <${Members} key=${value.contentType} place=${place} value=${value} canWrite=${canWrite} onChange=${onMembersChange}>
           <button onClick=${reload}>Reload</button>
           ${canWrite && [open("Expiry"), open("Delete")]}
         <//>`;

@@ -9,10 +9,15 @@ export const utf8 = (text) => new TextEncoder().encode(text);
  * Returns a string with one character for each byte.
  * @param {Bytes} bytes
  */
-export const toBinary = (bytes) => Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
+export function toBinary(bytes) {
+  // The number of arguments in a call is limited.
+  let binary = "";
+  for (let at = 0; at < bytes.length; at += 8192) binary += String.fromCharCode(...bytes.subarray(at, at + 8192));
+  return binary;
+}
 
 /** @param {string} binary */
-const fromBinary = (binary) => Uint8Array.from(binary, (char) => char.charCodeAt(0));
+const fromBinary = (binary) => new Uint8Array(binary.length).map((_, at) => binary.charCodeAt(at));
 
 /**
  * Decodes either base64 alphabet.
