@@ -1,19 +1,64 @@
-//! The JSON responses of `/v1/samples`, `/v1/popular` and `/v1/slow`, which describe the recent activity of one server.
+//! The requests and responses of `/v1/samples`, `/v1/popular` and `/v1/slow`, which describe the recent activity of one server.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::Response;
+use http::{Method, Response};
 use serde::{Deserialize, Serialize};
 
 use super::body::Format;
+use super::code::{BAD_QUERY, UNHEALTHY};
+use super::problem::Problem;
 use super::response::ResponseBuilder;
+
+/// A request about the recent activity of one server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ActivityRequest {
+    /// `GET /v1/samples`, with the time after which to start.
+    Samples(u64),
+    /// `GET /v1/popular`, with the maximum number of keys.
+    Popular(usize),
+    /// `GET /v1/slow`, with the maximum number of entries.
+    Slow(usize),
+    /// `DELETE /v1/slow`
+    ClearSlow,
+}
+
+impl ActivityRequest {
+    /// Returns the method and the URI that make a server execute this request itself.
+    pub fn method_and_uri(self) -> (Method, String) {
+        match self {
+            ActivityRequest::Samples(since_ms) => (Method::GET, format!("/v1/samples?since={since_ms}")),
+            ActivityRequest::Popular(limit) => (Method::GET, format!("/v1/popular?limit={limit}")),
+            ActivityRequest::Slow(limit) => (Method::GET, format!("/v1/slow?limit={limit}")),
+            ActivityRequest::ClearSlow => (Method::DELETE, "/v1/slow".to_owned()),
+        }
+    }
+}
+
+impl Problem {
+    /// Returns the 400 error for a `member` parameter that names no member of this server's cluster.
+    pub fn unknown_member(id: u64) -> Problem {
+        let detail = format!("there is no member {id}; use an ID that /v1/cluster lists, or omit `member`");
+        Problem::new(BAD_QUERY, detail)
+    }
+
+    /// Returns the 503 error for a request that another member did not serve.
+    pub fn member_failed(id: u64, cause: &str) -> Problem {
+        Problem::new(UNHEALTHY, format!("the request to member {id} failed: {cause}"))
+    }
+}
 
 impl ResponseBuilder {
     /// Builds the response to `GET /v1/samples`, `GET /v1/popular` or `GET /v1/slow`.
     pub fn activity(&self, answer: &impl Serialize) -> Response<Bytes> {
         let body = serde_json::to_vec(answer).expect("the activity types have no maps and no failing serializers");
-        self.text(Format::Json.content_type(), body.into())
+        self.activity_json(body.into())
+    }
+
+    /// Builds such a response from the JSON that another member has sent.
+    pub fn activity_json(&self, body: Bytes) -> Response<Bytes> {
+        self.text(Format::Json.content_type(), body)
     }
 }
 

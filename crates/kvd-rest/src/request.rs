@@ -100,14 +100,8 @@ pub enum RequestKind<'a> {
     Stats,
     /// `GET /metrics`
     Metrics,
-    /// `GET /v1/samples`, with the time after which to start.
-    Samples(u64),
-    /// `GET /v1/popular`, with the maximum number of keys.
-    Popular(usize),
-    /// `GET /v1/slow`, with the maximum number of entries.
-    Slow(usize),
-    /// `DELETE /v1/slow`
-    ClearSlow,
+    /// A request about recent activity, with the ID of the member that `?member=` selects.
+    Activity(crate::activity::ActivityRequest, Option<u64>),
     /// `GET /v1/info`
     Info,
     /// `GET /v1/cluster`

@@ -1,6 +1,7 @@
 //! Helpers that build and parse REST requests from a one-line description.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
+use kvd_rest::activity::ActivityRequest;
 use kvd_rest::body::{Format, Message};
 use kvd_rest::problem::Problem;
 use kvd_rest::request::{Request, RequestKind, parse};
@@ -82,10 +83,10 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Watch(_) => "watch",
         RequestKind::Stats => "stats",
         RequestKind::Metrics => "metrics",
-        RequestKind::Samples(_) => "samples",
-        RequestKind::Popular(_) => "popular",
-        RequestKind::Slow(_) => "slow",
-        RequestKind::ClearSlow => "clear slow",
+        RequestKind::Activity(ActivityRequest::Samples(_), _) => "samples",
+        RequestKind::Activity(ActivityRequest::Popular(_), _) => "popular",
+        RequestKind::Activity(ActivityRequest::Slow(_), _) => "slow",
+        RequestKind::Activity(ActivityRequest::ClearSlow, _) => "clear slow",
         RequestKind::Reload => "reload",
         RequestKind::Info => "info",
         RequestKind::Cluster => "cluster",

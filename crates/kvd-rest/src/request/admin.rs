@@ -1,6 +1,7 @@
 //! Parsers for the status and administration routes.
 
 use super::{Read, RequestKind, RouteInput};
+use crate::activity::ActivityRequest;
 use crate::body::Format;
 use crate::code::BAD_QUERY;
 use crate::problem::Problem;
@@ -79,19 +80,28 @@ pub(super) fn metrics<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
 pub(super) fn samples<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let since_ms = input.query.take("since").map_or(Some(0), |text| digits(&text));
     let expected = "`since` must be a time in Unix milliseconds, such as the `time_ms` of the last sample";
-    since_ms.map(RequestKind::Samples).ok_or_else(|| Problem::new(BAD_QUERY, expected))
+    let since_ms = since_ms.ok_or_else(|| Problem::new(BAD_QUERY, expected))?;
+    activity(input, ActivityRequest::Samples(since_ms))
 }
 
 pub(super) fn popular<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    take_limit(&mut input.query).map(RequestKind::Popular)
+    let limit = take_limit(&mut input.query)?;
+    activity(input, ActivityRequest::Popular(limit))
 }
 
 pub(super) fn slow<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    take_limit(&mut input.query).map(RequestKind::Slow)
+    let limit = take_limit(&mut input.query)?;
+    activity(input, ActivityRequest::Slow(limit))
 }
 
-pub(super) fn clear_slow<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(RequestKind::ClearSlow)
+pub(super) fn clear_slow<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    activity(input, ActivityRequest::ClearSlow)
+}
+
+fn activity<'a>(input: &mut RouteInput<'a, '_>, request: ActivityRequest) -> Read<'a> {
+    let invalid = || Problem::new(BAD_QUERY, "`member` must be a member ID, as listed by /v1/cluster");
+    let member = input.query.take("member").map(|text| digits(&text).ok_or_else(invalid)).transpose()?;
+    Ok(RequestKind::Activity(request, member))
 }
 
 fn take_limit(query: &mut Query<'_>) -> Result<usize, Problem> {

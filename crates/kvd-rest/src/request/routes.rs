@@ -257,7 +257,7 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/v1/samples"),
         endpoints: &[endpoint(Method::GET, "samples", "show activity per second", admin::samples)
             .local()
-            .fields(&["Since"])
+            .fields(&["Since", "ActivityMember"])
             .success_responses(
                 &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Samples")], &[]))],
                 &[],
@@ -267,7 +267,7 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/v1/popular"),
         endpoints: &[endpoint(Method::GET, "popular", "list hot keys", admin::popular)
             .local()
-            .fields(&["Entries"])
+            .fields(&["Entries", "ActivityMember"])
             .success_responses(
                 &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Popular")], &[]))],
                 &[],
@@ -278,7 +278,7 @@ pub(crate) static ROUTES: &[Route] = &[
         endpoints: &[
             endpoint(Method::GET, "slow", "list slow requests", admin::slow)
                 .local()
-                .fields(&["Entries"])
+                .fields(&["Entries", "ActivityMember"])
                 .success_responses(
                     &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Slow")], &[]))],
                     &[],
@@ -286,6 +286,7 @@ pub(crate) static ROUTES: &[Route] = &[
             endpoint(Method::DELETE, "clearSlow", "empty the slow log", admin::clear_slow)
                 .with(Body::EmptyObject)
                 .local()
+                .fields(&["ActivityMember"])
                 .success_responses(&[answer(204, "Emptied", ResponseContent::Nothing)], &[]),
         ],
     },

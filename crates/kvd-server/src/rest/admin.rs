@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::Response;
 use hyper::body::Incoming;
 use kvd_rest::access::parse as parse_access;
+use kvd_rest::activity::ActivityRequest;
 use kvd_rest::problem::Problem;
 use kvd_rest::request::RequestKind;
 use kvd_rest::response::ResponseBuilder;
@@ -13,6 +14,7 @@ use kvd_store::{Access, AuthenticatedUser, Principal, create_tokens, list_tokens
 use kvd_types::{Grant, Limit};
 use tokio::sync::oneshot;
 
+use super::activity::{self, Caller};
 use super::service::Service;
 use super::streams::with_revisions;
 use crate::state::{ServerState, State};
@@ -25,6 +27,7 @@ pub(super) async fn serve(
     builder: &ResponseBuilder,
     body: &mut Incoming,
     mut principal: Rc<Principal>,
+    caller: Caller<'_>,
 ) -> Result<Response<Bytes>, Problem> {
     let server = &*service.server;
     let access = match operation {
@@ -41,10 +44,10 @@ pub(super) async fn serve(
         RequestKind::Reload => Access::Control("reload"),
         RequestKind::Stats | RequestKind::Metrics | RequestKind::Info | RequestKind::Whoami => Access::Stats,
         RequestKind::Cluster | RequestKind::Health | RequestKind::Partitions => Access::Stats,
-        RequestKind::Samples(_) | RequestKind::Popular(_) | RequestKind::Slow(_) => Access::Stats,
+        RequestKind::Activity(ActivityRequest::ClearSlow, _) => Access::Control("reset slow log"),
+        RequestKind::Activity(..) => Access::Stats,
         RequestKind::Access => Access::Stats,
         RequestKind::SetAccess => Access::Control("set access mode"),
-        RequestKind::ClearSlow => Access::Control("reset slow log"),
         _ => Access::Settings,
     };
     principal.authorize(&access)?;
@@ -84,12 +87,8 @@ pub(super) async fn serve(
                 &health.writes_refused,
             )
         }
-        RequestKind::Samples(since_ms) => builder.activity(&server.activity.samples.report(since_ms)),
-        RequestKind::Popular(limit) => builder.activity(&server.activity.hot_keys.report(&principal, limit)),
-        RequestKind::Slow(limit) => builder.activity(&server.activity.slow_log.report(&principal, limit)),
-        RequestKind::ClearSlow => {
-            server.activity.slow_log.clear();
-            builder.done()
+        RequestKind::Activity(request, member) => {
+            activity::serve(server, request, member, &principal, caller, builder).await?
         }
         RequestKind::Whoami => match &*principal {
             Principal::Authenticated(AuthenticatedUser { token, .. }) => {

@@ -20,6 +20,7 @@ use kvd_rest::request::{self, RequestKind};
 use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
 use kvd_types::Limit;
 
+use super::activity::Caller;
 use super::body::{self, Outgoing, streamed};
 use super::client::HttpClientState;
 use super::interruption::Interruption;
@@ -157,7 +158,8 @@ async fn answer(
 
     // Rare operations are boxed, because this future is copied for every request.
     if !request.operation.uses_keys() {
-        let response = admin::serve(service, request.operation, &request.response_builder, incoming, principal);
+        let caller = Caller { headers: &head.headers, info: &client.info };
+        let response = admin::serve(service, request.operation, &request.response_builder, incoming, principal, caller);
         return Ok(service.buffered(Box::pin(response).await?));
     }
 

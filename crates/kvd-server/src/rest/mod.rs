@@ -12,11 +12,12 @@
 //! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
 //! | `redis` | Redis commands |
 //! | `import` | Imports |
-//! | `admin` | Status and administration |
+//! | `admin`, `activity` | Status and administration, and the recent activity of any member |
 //! | `console` | The files of the web console |
 //! | `timing`, `held_gets` | Timing requests, and a cluster's plain GETs |
 //! | `service`, `client`, `body` | The state of a worker and of a connection, and bodies |
 
+mod activity;
 mod admin;
 mod body;
 mod channel_body;
