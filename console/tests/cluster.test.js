@@ -62,7 +62,7 @@ test("a cluster's members, roles and lag are shown, even without a quorum", asyn
       assert.deepEqual(await members.locator("td.number").allTextContents(), Array(6).fill("unknown")),
     );
     await go(page, "#overview");
-    await sees(page, "The leader records writes and scans");
+    await sees(region(page, "Cluster"), "1 of 3");
     await sees(page.locator(".banner"), "cannot reach a leader");
     await page.getByRole("img", { name: "Not healthy" }).waitFor();
   });

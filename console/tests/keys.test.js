@@ -91,11 +91,12 @@ test("folders, search and databases have URLs, and Back works", async (t) => {
   });
 });
 
-test("deleting a folder requires its name", async (t) => {
+test("deleting a folder shows the number of its keys, and requires its name", async (t) => {
   const server = await startServer(t);
   for (const key of ["logs/a", "logs/b/c", "logs2"]) await server.set(key, "x");
   await inTab(server, { hash: keyHash("logs/a") }, async (page) => {
     await button(page, "Delete folder").click();
+    await sees(page, "The folder has 2 keys");
     await page.getByLabel("Type logs/ to confirm").fill("logs");
     await page.keyboard.press("Enter");
     await sees(page, "does not match");

@@ -46,6 +46,35 @@ test("a store with a million keys", async (t) => {
     }),
   );
 
+  await t.test("a filter pauses after a part of the keys, and finds every match once", () =>
+    inTab(server, { hash: "#keys?match=*99999" }, async (page) => {
+      await sees(page, /Searched about 5\d\d,\d{3} keys so far/);
+      assert.ok((await listed(page)).length < 10);
+      const foot = page.locator(".foot");
+      while (await button(page, "Search further").count()) {
+        const progress = await page.getByText("Searched about").textContent();
+        await button(page, "Search further").click();
+        await page.getByText(String(progress)).waitFor({ state: "detached" });
+        await foot.getByText("Loading…").waitFor({ state: "detached" });
+      }
+      assert.deepEqual(
+        (await listed(page)).sort(),
+        [...Array(10).keys()].map((digit) => `big/${digit}99999`),
+      );
+    }),
+  );
+
+  await t.test("a folder's keys are counted in steps", async () => {
+    await server.set("big/one-more", "x");
+    await inTab(server, { hash: `#keys?prefix=${encode("big/")}` }, async (page) => {
+      await button(page, "Delete folder").click();
+      await button(page, "Count further").waitFor();
+      await sees(page, "The folder has at least");
+      await button(page, "Count further").click();
+      await sees(page, "The folder has 1,000,001 keys");
+    });
+  });
+
   await t.test("only visible rows exist, and the tab stays small after 1,000 keys", () =>
     inTab(server, {}, async (page) => {
       await page.getByRole("link", { name: "big/" }).click();

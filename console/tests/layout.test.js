@@ -29,6 +29,10 @@ test("every view is accessible in every layout", async (t) => {
     await go(page, `#keys?prefix=${encode("orders/2026-12/")}`);
     await button(page, "Delete folder").waitFor();
     await review(page, "list");
+    await button(page, "Delete folder").click();
+    await sees(page, "The folder has");
+    await review(page, "delete-folder");
+    await button(page, "Cancel").click();
     await button(page, "New key").click();
     await review(page, "new-key");
     await button(page, "Cancel").click();

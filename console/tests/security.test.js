@@ -18,7 +18,7 @@ test("each token sees only the views, keys and buttons that it may use", async (
   const server = await startWithTokens(t);
   for (const key of ["config/a", "jobs/1", "secret"]) await server.set(key, "x", {}, 2);
   const reading = ["Refresh", "Copy", "Text", "Hex", "Reload", "Download"];
-  const writing = ["Refresh", "Delete folder", "New key", ...reading.slice(1), "Replace", "Expiry", "Delete", "Save"];
+  const writing = ["Refresh", "Delete folder", "New key", ...reading.slice(1), "Replace", "Rename", "Expiry", "Delete", "Save"];
   const cases = [
     { grant: ["--admin"], keys: ["config/", "jobs/", "secret"], config: writing, jobs: writing, server: 4 },
     { grant: ["--read"], keys: ["config/", "jobs/", "secret"], config: reading, jobs: reading, server: 1 },

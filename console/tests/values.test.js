@@ -122,7 +122,10 @@ test("the JSON view changes only white space", async (t) => {
       '"e": []',
       '"l": [\n    1.0,\n    1E3\n  ]',
     ];
-    assert.equal(await region(page, "JSON").textContent(), `{\n  ${members.join(",\n  ")},\n  "n": null\n}`);
+    assert.equal(
+      await page.getByRole("textbox", { name: "JSON" }).inputValue(),
+      `{\n  ${members.join(",\n  ")},\n  "n": null\n}`,
+    );
     assert.ok(await button(page, "Save").isDisabled());
   });
 });

@@ -16,17 +16,20 @@ const VIEWS = [
   { view: "keys", title: "Keys", View: KeysView, needsKeys: true },
   { view: "live", title: "Live", View: lazy(async () => (await import("./live/view.js")).LiveView), needsKeys: true },
   { view: "server", title: "Server", View: lazy(async () => (await import("./server/view.js")).ServerView) },
+  { view: "cli", title: "CLI", View: lazy(async () => (await import("./cli/view.js")).CliView), needsKeys: true },
 ];
 
 const SHORTCUTS = {
-  "Switch views": "1 – 4",
+  "Switch views": "1 – 5",
   "Search by prefix": "/",
+  "Filter by pattern": "f",
   "Move through the list": "↑ ↓",
   "Open a key or folder": "Enter",
   "Edit the value": "e",
   "Save the value": "Ctrl S",
   "Create a key": "n",
   "Pause or resume Live": "p",
+  "Complete a command": "Tab",
   "Leave a field, or go back": "Esc",
   "Show the shortcuts": "?",
 };

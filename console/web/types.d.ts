@@ -21,6 +21,10 @@ interface Route {
   prefix: Bytes;
   /** The character that separates folders, or an empty string for a flat list. */
   delimiter: string;
+  /** The glob that the rest of a listed key must match, after the prefix. */
+  pattern?: string;
+  /** The type of the listed keys. */
+  type?: string;
   /** The revision that the open key is compared with. */
   revision?: number;
 }
@@ -39,13 +43,44 @@ interface Value {
   expiresAt?: number;
 }
 
-/** A row of the key list. A folder has no size. */
+/** A row of the key list. A folder has no size, and the size of a filter's match is null. */
 interface Entry {
   key: Bytes;
-  size?: number;
-  /** The type of a collection. */
+  size?: number | null;
+  /** The type of a collection, or of a filter's match. */
   type?: string;
   expiresAt?: number;
+}
+
+/** The loaded part of the key list. It has a cursor if more can be loaded. */
+interface Listing {
+  entries: Entry[];
+  cursor?: string;
+  /** The progress of a filter. */
+  search?: {
+    /** SCAN's cursor, or null after the last call. */
+    cursor: string | null;
+    /** The sum of SCAN's COUNT options. */
+    visits: number;
+    steps: number;
+    /** The matches that were found, but are not shown yet. */
+    unlisted: Bytes[];
+  };
+}
+
+/** Why a listing is loaded again. */
+type ListingUpdate = "more" | "write" | "refresh";
+
+/** The samples of a standalone server, or of one member of a cluster. */
+interface MemberActivity {
+  id?: number;
+  address?: string;
+  role?: string;
+  samples: Api.Sample[];
+  /** The time that was added to each sample, to correct the member's clock. */
+  shiftMs: number;
+  /** Why the member's current samples are missing. */
+  error?: string;
 }
 
 /** A row of the Live view. A row without a key is a `clear`, or a `gap` in the stream. */

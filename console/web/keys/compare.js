@@ -1,12 +1,10 @@
 // Shows two versions of a value side by side, and marks the lines that differ.
 
+import { matchItems } from "../lib/diff.js";
 import { size } from "../lib/format.js";
 import { html, useMemo } from "../lib/preact.js";
 import { looksBinary, toHexLines, toText } from "./formats.js";
 import { isComplete } from "./store.js";
-
-/** Bounds the time and memory of a comparison. Beyond it, all lines between the first and last difference are marked. */
-const TABLE_CELLS_MAX = 4_000_000;
 
 /**
  * Returns the indexes of each side's lines that are not in a longest common subsequence.
@@ -14,25 +12,10 @@ const TABLE_CELLS_MAX = 4_000_000;
  * @param {string[]} b
  */
 function changedLines(a, b) {
-  let [start, endA, endB] = [0, a.length, b.length];
-  while (start < Math.min(endA, endB) && a[start] === b[start]) start++;
-  while (start < Math.min(endA, endB) && a[endA - 1] === b[endB - 1]) [endA, endB] = [endA - 1, endB - 1];
-  const [rows, columns] = [endA - start, endB - start];
-  const changed = [rows, columns].map((length) => new Set(Array.from({ length }, (_, index) => start + index)));
-  if (rows * columns > TABLE_CELLS_MAX) return changed;
-
-  const common = Array.from({ length: rows + 1 }, () => new Uint16Array(columns + 1));
-  for (let i = rows - 1; i >= 0; i--) {
-    for (let j = columns - 1; j >= 0; j--) {
-      common[i][j] = a[start + i] === b[start + j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
-    }
-  }
-  for (let i = 0, j = 0; i < rows && j < columns;) {
-    if (a[start + i] === b[start + j]) {
-      changed[0].delete(start + i++);
-      changed[1].delete(start + j++);
-    } else if (common[i + 1][j] >= common[i][j + 1]) i++;
-    else j++;
+  const changed = [new Set(a.keys()), new Set(b.keys())];
+  for (const [indexB, indexA] of matchItems(a, b)) {
+    changed[0].delete(indexA);
+    changed[1].delete(indexB);
   }
   return changed;
 }

@@ -1,10 +1,11 @@
-// Shows a value as text, indented JSON, hex or an image. Only the text can be edited.
+// Shows a value as text, indented JSON, hex or an image. The text and the JSON can be edited.
 
 import { count, size } from "../lib/format.js";
 import { useListener, useShortcuts } from "../lib/hooks.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../lib/preact.js";
-import { imageType, indentJson, isJson, looksBinary, toHexLines, toText } from "./formats.js";
+import { imageType, indentJson, isJson, looksBinary, promisesJson, toHexLines, toText } from "./formats.js";
 import { EDITABLE_BYTES_MAX, PART_BYTES, isComplete } from "./store.js";
+import { IndentedJsonField, TextField, highlightJson } from "./text-field.js";
 
 const narrowScreen = matchMedia("(max-width: 700px)");
 
@@ -20,10 +21,13 @@ export function Content({ value, text, onEdit, onLoad, children }) {
   const stored = useMemo(() => toText(value), [value.bytes]);
   const shown = text ?? stored;
   const image = imageType(value);
-  const hasJson = useMemo(() => isComplete(value) && shown !== null && isJson(shown), [shown]);
+  const wasJson = useMemo(() => isComplete(value) && stored !== null && isJson(stored.trimStart()), [stored]);
+  const isJsonNow = useMemo(() => isComplete(value) && shown !== null && isJson(shown), [shown]);
+  const [chosen, setChosen] = useState("");
+  // JSON is invalid for a while during most edits, which must not switch the format.
+  const hasJson = wasJson || isJsonNow || (chosen === "JSON" && text !== undefined);
   const formats = [image && "Image", shown !== null && "Text", hasJson && "JSON", "Hex"].filter(Boolean);
   const isUneditable = text === undefined && isComplete(value) && value.size <= EDITABLE_BYTES_MAX;
-  const [chosen, setChosen] = useState("");
   const preferred = image ? "Image" : stored === null || isUneditable || looksBinary(stored) ? "Hex" : "Text";
   const format = formats.includes(chosen) ? chosen : preferred;
 
@@ -34,7 +38,7 @@ export function Content({ value, text, onEdit, onLoad, children }) {
   }, [editRequests]);
   useShortcuts({
     e() {
-      setChosen("Text");
+      if (format !== "JSON") setChosen("Text");
       setEditRequests(editRequests + 1);
     },
   });
@@ -45,11 +49,13 @@ export function Content({ value, text, onEdit, onLoad, children }) {
   function body() {
     if (format === "Image") return html`<${Image} value=${value} type=${image} />`;
     if (format === "Text" && text !== undefined) {
-      const onInput = (/** @type {FieldEvent} */ event) => onEdit && onEdit(event.currentTarget.value);
-      return html`<textarea ref=${textarea} class="panel" aria-label="Text" spellcheck=${false} autocapitalize="off"
-        readonly=${!onEdit} value=${text} onInput=${onInput} />`;
+      const highlights = hasJson || promisesJson(value.contentType);
+      return html`<${TextField} text=${text} label="Text" highlights=${highlights} onEdit=${onEdit} field=${textarea} />`;
     }
-    const lines = format === "JSON" ? indentJson(shown ?? "") : format === "Text" ? shown : hex;
+    if (format === "JSON" && text !== undefined) {
+      return html`<${IndentedJsonField} text=${text} onEdit=${onEdit} field=${textarea} />`;
+    }
+    const lines = format === "JSON" ? highlightJson(indentJson(shown ?? "")) : format === "Text" ? shown : hex;
     return html`<pre class=${format === "Hex" ? "panel" : "panel wrap"} tabindex="0" role="region"
       aria-label=${format}>${lines}</pre>`;
   }

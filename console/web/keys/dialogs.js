@@ -6,6 +6,7 @@ import { html } from "../lib/preact.js";
 import { folderOf, navigate } from "../lib/route.js";
 import { Dialog, KeyName } from "../lib/widgets.js";
 import { explainConflict } from "./editor.js";
+import { KeyCount } from "./key-count.js";
 import { deleteValue, writeExpiry, writeValue } from "./store.js";
 
 /**
@@ -47,6 +48,7 @@ export function DeleteFolderDialog({ route: { db, prefix, delimiter }, onWrite, 
   return html`
     <${Dialog} title="Delete folder" submit="Delete all keys" isDangerous onSubmit=${remove} onClose=${onClose}>
       <p>This deletes every key in database ${db} that starts with <strong><${KeyName} bytes=${prefix} /></strong></p>
+      <${KeyCount} db=${db} prefix=${prefix} />
       <label>
         <span>Type <strong><${KeyName} bytes=${prefix} /></strong> to confirm</span>
         <input name="name" required spellcheck=${false} autocapitalize="off" />

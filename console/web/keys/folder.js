@@ -1,13 +1,12 @@
-// Loads the entries of a folder, page by page.
+// Loads the entries of a folder or the matches of a filter, page by page.
 
 import { requestJson } from "../lib/api.js";
 import { compare, joinLists, keyOf, startsWith, toBase64Url } from "../lib/bytes.js";
 import { useRequest } from "../lib/hooks.js";
-import { useLayoutEffect, useRef } from "../lib/preact.js";
+import { useLayoutEffect, useRef, useState } from "../lib/preact.js";
+import { isFiltered } from "../lib/route.js";
 
 const PAGE_ENTRIES = 200;
-
-/** @typedef {{ entries: Entry[], cursor?: string }} Listing */
 
 /** @param {Entry[]} entries */
 const sorted = (entries) => entries.sort((a, b) => compare(a.key, b.key));
@@ -55,7 +54,8 @@ function permittedFolders({ prefix }, readable) {
  * @param {number} writes
  */
 export function useFolder(route, access, writes) {
-  const wantsMore = useRef(false);
+  const nextUpdate = useRef(/** @type {ListingUpdate} */ ("refresh"));
+  const [isLoadingMore, setIsLoadingMore] = useState(false);
   const { data, error, reload } = useRequest(
     /**
      * @param {AbortSignal} signal
@@ -63,25 +63,32 @@ export function useFolder(route, access, writes) {
      * @returns {Promise<Listing>}
      */
     async (signal, previous) => {
+      const update = nextUpdate.current;
+      nextUpdate.current = "refresh";
+      if (isFiltered(route)) return (await import("./filter.js")).filterKeys(route, access, update, previous, signal);
+
       if (!access.canRead({ db: route.db, key: route.prefix })) {
         return { entries: access.databases.includes(route.db) ? permittedFolders(route, access.readable) : [] };
       }
-      const appends = wantsMore.current;
-      wantsMore.current = false;
-      if (appends && previous?.cursor) return extend(route, previous, previous.entries.length + 1, signal);
+      if (update === "more" && previous?.cursor) return extend(route, previous, previous.entries.length + 1, signal);
       // A reload fetches as many entries as before, so that the list keeps its scroll position.
       return extend(route, { entries: [] }, previous?.entries.length || 1, signal);
     },
-    [route.db, toBase64Url(route.prefix), route.delimiter, access],
+    [route.db, toBase64Url(route.prefix), route.delimiter, route.pattern, route.type, access],
   );
-  const seenWrites = useRef(writes);
-  useLayoutEffect(() => {
-    if (seenWrites.current !== writes) reload();
-    seenWrites.current = writes;
-  }, [writes]);
-  const loadMore = () => {
-    wantsMore.current = true;
+  const load = (/** @type {ListingUpdate} */ update) => {
+    nextUpdate.current = update;
+    setIsLoadingMore(update === "more");
     reload();
   };
-  return { entries: data?.entries, error, reload, loadMore: data?.cursor ? loadMore : undefined };
+  useLayoutEffect(() => setIsLoadingMore(false), [data, error]);
+
+  const seenWrites = useRef(writes);
+  useLayoutEffect(() => {
+    if (seenWrites.current !== writes) load("write");
+    seenWrites.current = writes;
+  }, [writes]);
+
+  const loadMore = data?.cursor ? () => load("more") : undefined;
+  return { entries: data?.entries, search: data?.search, error, isLoadingMore, reload: () => load("refresh"), loadMore };
 }

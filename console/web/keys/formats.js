@@ -50,13 +50,16 @@ export function isJson(text) {
 
 const INDENT_MAX = 40;
 
+/** @param {string} contentType */
+export const promisesJson = (contentType) => /^[^;]*[/+]json\s*(;|$)/i.test(contentType);
+
 /**
  * Returns whether a content type promises JSON that the text is not.
  * @param {string} contentType
  * @param {string} text
  */
 export function isInvalidJson(contentType, text) {
-  if (!/^[^;]*[/+]json\s*(;|$)/i.test(contentType)) return false;
+  if (!promisesJson(contentType)) return false;
   try {
     JSON.parse(text);
     return false;

@@ -7,9 +7,9 @@ import { useRequest, useShortcuts } from "../lib/hooks.js";
 import { lazy } from "../lib/lazy.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { PrefixField } from "../lib/prefix-field.js";
-import { folderOf, href, navigate } from "../lib/route.js";
+import { KEY_TYPES, folderOf, href, isFiltered, navigate } from "../lib/route.js";
 import { databaseSize } from "../lib/stats.js";
-import { DatabaseSelect, KeyName, LoadError } from "../lib/widgets.js";
+import { DatabaseSelect, KeyName, LoadError, withFields } from "../lib/widgets.js";
 import { useFolder } from "./folder.js";
 import { Rows } from "./rows.js";
 
@@ -22,7 +22,7 @@ const DeleteFolderDialog = lazy(async () => (await import("./dialogs.js")).Delet
  */
 export function KeyList({ route, access, writes, onWrite, onCreate }) {
   const { db, prefix, delimiter } = route;
-  const { entries, error, reload, loadMore } = useFolder(route, access, writes);
+  const { entries, search, error, isLoadingMore, reload, loadMore } = useFolder(route, access, writes);
   const stats = useRequest((signal) => requestJson("stats", { signal }), [writes], 10_000).data;
   const [dialog, setDialog] = useState("");
   // Set when the next list that appears should take the keyboard focus.
@@ -37,7 +37,9 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
   const canWriteHere = access.canWrite({ db, key: prefix });
   // A new key starts with the current prefix, or else with a prefix that the token may write.
   const newKey = canWriteHere ? prefix : access.databases.includes(db) && access.writable.find((key) => startsWith(key, prefix));
-  const canDelete = canWriteHere && folder.length > 0 && folder.length === prefix.length && Boolean(entries?.length);
+  // A filter would hide some of the keys that deleting the folder removes.
+  const showsWholeFolder = folder.length === prefix.length && !isFiltered(route);
+  const canDelete = canWriteHere && folder.length > 0 && showsWholeFolder && Boolean(entries?.length);
   useShortcuts({ n: () => newKey && setDialog("new"), ArrowDown: focusRows });
 
   const keyCount = (/** @type {number} */ number) => stats && databaseSize(stats, number).keys;
@@ -53,10 +55,13 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
       listing: listingOf(folderOf(prefix.slice(0, -1), delimiter)),
       message: `Deleted ${plural(keys, "key")} from ${escapeKey(prefix)}`,
     });
+  const hasMore = Boolean(loadMore);
+  const moreLabel = search ? "Search further" : "More";
   const onClose = () => setDialog("");
   return html`
     <section class="list" aria-label="Keys">
       <${PrefixField} route=${route} onLeave=${focusRows} />
+      <${Filter} route=${route} />
       <div class="bar">
         <${DatabaseSelect} databases=${access.databases} db=${db}
           onChange=${(/** @type {number} */ to) => navigate({ db: to, delimiter })}
@@ -71,15 +76,16 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
       ${deletion.message && html`<p class="notice" role="status">${deletion.message}</p>`}
       ${
         entries?.length
-          ? html`<${Rows} key="${db}/${toBase64Url(prefix)}/${delimiter}" route=${route} entries=${entries}
-            wantsFocus=${wantsFocus} onEnd=${loadMore} />`
+          ? html`<${Rows} key="${db}/${toBase64Url(prefix)}/${delimiter}/${route.type}/${route.pattern}"
+            route=${route} entries=${entries} wantsFocus=${wantsFocus} onEnd=${loadMore} />`
           : html`<div class="empty quiet">
-            ${entries ? html`<${NoKeys} route=${route} canWrite=${canWriteHere} />` : !error && "Loading…"}
+            ${entries ? html`<${NoKeys} route=${route} canWrite=${canWriteHere} hasMore=${hasMore} />` : !error && "Loading…"}
           </div>`
       }
+      ${search?.cursor && html`<p class="quiet" role="status">Searched about ${plural(search.visits, "key")} so far.</p>`}
       <div class="bar foot">
-        <span class="quiet" role="status">${entries && `${count(entries.length)}${loadMore ? "+" : ""} shown`}</span>
-        ${loadMore && html`<button onClick=${loadMore}>More</button>`}
+        <span class="quiet" role="status">${entries && `${count(entries.length)}${hasMore ? "+" : ""} shown`}</span>
+        ${loadMore && html`<button onClick=${loadMore}>${isLoadingMore ? "Loading…" : moreLabel}</button>`}
         <span class="right" />
         ${canDelete && html`<button class="danger" onClick=${() => setDialog("delete")}>Delete folder</button>`}
         ${newKey && html`<button onClick=${() => setDialog("new")}>New key</button>`}
@@ -91,6 +97,31 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
           onDeleted=${onDeleted} onClose=${onClose} />`
       }
     </section>`;
+}
+
+/**
+ * Edits the route's pattern and type. A search can be expensive, so a pattern applies only after Enter, or when it is emptied.
+ * @param {{ route: Route }} props
+ */
+function Filter({ route }) {
+  const input = /** @type {Ref<HTMLInputElement>} */ (useRef(null));
+  useLayoutEffect(() => {
+    if (input.current) input.current.value = route.pattern ?? "";
+  }, [route.pattern]);
+  useShortcuts({ f: () => input.current?.focus() });
+
+  const apply = (type = route.type) => navigate({ ...route, pattern: input.current?.value, type });
+  return html`
+    <form class="filter" autocomplete="off" onSubmit=${withFields(() => apply())}>
+      <input ref=${input} type="search" aria-label="Key pattern" spellcheck=${false} autocapitalize="off"
+        placeholder=${route.prefix.length ? "Pattern for the rest: *name" : "Pattern, such as *:name"}
+        onInput=${() => route.pattern && !input.current?.value && apply()} />
+      <select aria-label="Filter by type" value=${route.type ?? ""}
+        onChange=${(/** @type {FieldEvent} */ event) => apply(event.currentTarget.value)}>
+        <option value="">All types</option>
+        ${Object.entries(KEY_TYPES).map(([type, label]) => html`<option value=${type}>${label}</option>`)}
+      </select>
+    </form>`;
 }
 
 /**
@@ -112,10 +143,15 @@ function Path({ route: { db, delimiter }, folder }) {
     </nav>`;
 }
 
-/** @param {{ route: Route, canWrite: boolean }} props */
-function NoKeys({ route: { db, prefix }, canWrite }) {
+/** @param {{ route: Route, canWrite: boolean, hasMore: boolean }} props */
+function NoKeys({ route, canWrite, hasMore }) {
+  const { db, prefix, pattern } = route;
+  if (isFiltered(route)) {
+    const hint = pattern && !pattern.includes("*") && html` To find a part of a key, use <code class="wrap">*${pattern}*</code>`;
+    return html`<p>${hasMore ? "No key has matched so far." : "No keys match this filter."}${hint}</p>`;
+  }
   if (escapeKey(prefix).includes("*")) {
-    return html`<p>No keys start with this prefix. The search has no wildcards, so <code>*</code> matches only an asterisk.</p>`;
+    return html`<p>No keys start with this prefix. A prefix has no wildcards, so use the pattern field for <code>*</code>.</p>`;
   }
   if (prefix.length || !canWrite) return html`<p>No keys${prefix.length ? " start with this prefix" : " to show"}.</p>`;
   return html`

@@ -13,7 +13,7 @@ const SPARE_ROWS = 5;
 
 /** @param {{ route: Route, entries: Entry[], wantsFocus: { current: boolean }, onEnd?: () => void }} props */
 export function Rows({ route, entries, wantsFocus, onEnd }) {
-  const { db, prefix, delimiter } = route;
+  const { db, prefix, delimiter, pattern, type } = route;
   const isOpen = (/** @type {Entry} */ entry) => entry.size !== undefined && route.key && !compare(entry.key, route.key);
   const scroller = /** @type {Ref<HTMLElement>} */ (useRef(null));
   const [scrollTop, setScrollTop] = useState(0);
@@ -49,7 +49,7 @@ export function Rows({ route, entries, wantsFocus, onEnd }) {
   const row = (/** @type {number} */ index) => {
     const entry = entries[index];
     const isFolder = entry.size === undefined;
-    const link = href(isFolder ? { db, delimiter, prefix: entry.key } : { db, delimiter, prefix, key: entry.key });
+    const link = href(isFolder ? { db, delimiter, prefix: entry.key } : { db, delimiter, prefix, pattern, type, key: entry.key });
     // Opening a folder replaces this list, so the focus has to move to the next one.
     const onClick = () => {
       if (isFolder) addEventListener("hashchange", () => (wantsFocus.current = true), { once: true });
@@ -60,7 +60,7 @@ export function Rows({ route, entries, wantsFocus, onEnd }) {
           onFocus=${() => setChosen(index)} onClick=${onClick}>
           <span class="quiet" aria-hidden="true">${isFolder && "▸"}</span>
           <${KeyName} bytes=${entry.key.slice(nameStart)} empty=${nameStart ? "(the folder's own key)" : undefined} />
-          <small>${entry.type && `${entry.type}, `}${!isFolder && size(entry.size)}</small>
+          <small>${[entry.type, typeof entry.size === "number" && size(entry.size)].filter(Boolean).join(", ")}</small>
           <small class="escape">${entry.expiresAt && remaining(entry.expiresAt, now)}</small>
         </a>
       </li>`;

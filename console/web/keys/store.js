@@ -140,6 +140,13 @@ export async function writeExpiry(place, seen, ttl) {
 export const deleteValue = (place, seen) => requestKey("k64", place, { method: "DELETE", headers: unchanged(seen) });
 
 /**
+ * Moves the current version, so no change is lost. Fails with status 412 if the key `to` exists.
+ * @param {Place} place
+ * @param {Bytes} to
+ */
+export const renameKey = (place, to) => requestKey("rename64", place, { method: "POST", query: { to_b64: encodeKey(to) } });
+
+/**
  * Returns the versions, newest first.
  * @param {Place} place
  * @param {AbortSignal} signal

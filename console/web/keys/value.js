@@ -13,10 +13,11 @@ import { DeleteDialog, ExpiryDialog, ReplaceDialog } from "./dialogs.js";
 import { explainConflict, useEditor } from "./editor.js";
 import { isInvalidJson } from "./formats.js";
 import { Members } from "./members.js";
+import { RenameDialog } from "./rename.js";
 import { isComplete, readPart, readVersions, restoreVersion } from "./store.js";
 import { OldVersion, Versions } from "./versions.js";
 
-const DIALOGS = { Replace: ReplaceDialog, Expiry: ExpiryDialog, Delete: DeleteDialog };
+const DIALOGS = { Replace: ReplaceDialog, Rename: RenameDialog, Expiry: ExpiryDialog, Delete: DeleteDialog };
 
 /** @param {{ place: Place, route: Route, canWrite: boolean, hasHistory: boolean, onWrite: () => void }} props */
 export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
@@ -95,14 +96,14 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
       return html`
         <${Members} key=${value.contentType} place=${place} value=${value} canWrite=${canWrite} onChange=${onMembersChange}>
           <button onClick=${reload}>Reload</button>
-          ${canWrite && [open("Expiry"), open("Delete")]}
+          ${canWrite && [open("Rename"), open("Expiry"), open("Delete")]}
         <//>`;
     }
     return html`
       <${Content} value=${value} text=${editor.text} onEdit=${canWrite && editor.edit} onLoad=${load}>
         ${!isDirty && html`<button onClick=${reload}>Reload</button>`}
         <button onClick=${download}>Download</button>
-        ${canWrite && [open("Replace"), open("Expiry"), open("Delete")]}
+        ${canWrite && [open("Replace"), open("Rename"), open("Expiry"), open("Delete")]}
       <//>
       ${
         editor.theirText !== undefined &&
@@ -138,7 +139,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
         value &&
         html`
         <${DIALOGS[dialog]} place=${place} value=${value} editor=${editor} hasHistory=${hasHistory} onWrite=${onWrite}
-          onClose=${() => setDialog(null)} />`
+          route=${route} onClose=${() => setDialog(null)} />`
       }
     </section>`;
 }

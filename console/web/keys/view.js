@@ -4,7 +4,7 @@ import { EMPTY, compare, toBase64Url } from "../lib/bytes.js";
 import { useShortcuts } from "../lib/hooks.js";
 import { lazy } from "../lib/lazy.js";
 import { html, useState } from "../lib/preact.js";
-import { folderOf, navigate } from "../lib/route.js";
+import { folderOf, isFiltered, navigate } from "../lib/route.js";
 import { KeyList } from "./list.js";
 
 const ValuePanel = lazy(async () => (await import("./value.js")).ValuePanel);
@@ -26,6 +26,7 @@ export function KeysView({ route, info, access }) {
     Escape() {
       if (route.revision) navigate({ ...route, revision: undefined });
       else if (key) navigate({ ...route, key: undefined });
+      else if (isFiltered(route)) navigate({ ...route, pattern: undefined, type: undefined });
       else navigate({ ...route, prefix: folderOf(prefix.slice(0, -1), delimiter) });
     },
   });

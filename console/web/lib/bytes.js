@@ -17,7 +17,7 @@ export function toBinary(bytes) {
 }
 
 /** @param {string} binary */
-const fromBinary = (binary) => new Uint8Array(binary.length).map((_, at) => binary.charCodeAt(at));
+export const fromBinary = (binary) => new Uint8Array(binary.length).map((_, at) => binary.charCodeAt(at));
 
 /**
  * Decodes either base64 alphabet.

@@ -6,6 +6,19 @@ import { useMemo, useState } from "./preact.js";
 
 const BASE64URL = /^([\w-]{4})*([\w-]{2,3})?$/;
 
+/** The types that the key list can be filtered by, with their labels. */
+export const KEY_TYPES = {
+  string: "Strings",
+  hash: "Hashes",
+  list: "Lists",
+  set: "Sets",
+  zset: "Sorted sets",
+  stream: "Streams",
+};
+
+/** @param {Route} route */
+export const isFiltered = ({ pattern, type }) => Boolean(pattern || type);
+
 /**
  * Returns `key` up to and including its last delimiter.
  * @param {Bytes} key
@@ -36,15 +49,19 @@ function parse(hash, defaultDb) {
   const delimiter = ["/", ":", ""].find((known) => known === query.get("delimiter")) ?? "/";
   const prefix = decodeKey(query.get("prefix")) ?? folderOf(key ?? EMPTY, delimiter);
   const db = /^(\d|1[0-5])$/.test(query.get("db") ?? "") ? Number(query.get("db")) : key ? 0 : defaultDb;
-  return { view, db, key, prefix, delimiter, revision: Number(query.get("compare")) || undefined };
+  const pattern = query.get("match") ?? undefined;
+  const type = Object.keys(KEY_TYPES).find((known) => known === query.get("type"));
+  return { view, db, key, prefix, delimiter, pattern, type, revision: Number(query.get("compare")) || undefined };
 }
 
 /** @param {Partial<Route>} route */
-export function href({ view = "keys", db, key, prefix, delimiter = "/", revision }) {
+export function href({ view = "keys", db, key, prefix, delimiter = "/", pattern, type, revision }) {
   const query = new URLSearchParams();
   if (db) query.set("db", String(db));
   if (prefix && compare(prefix, folderOf(key ?? EMPTY, delimiter))) query.set("prefix", encodeKey(prefix));
   if (delimiter !== "/") query.set("delimiter", delimiter);
+  if (pattern) query.set("match", pattern);
+  if (type) query.set("type", type);
   if (revision) query.set("compare", String(revision));
   return `#${view}${key ? `/${encodeKey(key)}` : ""}${query.size ? `?${query}` : ""}`;
 }

@@ -1,15 +1,19 @@
-// The Overview: this server's last 15 minutes, its hot keys, its slow requests and its disk.
+// The Overview: the last 15 minutes, the hot keys and the slow requests of a server or of a whole cluster, and the disk.
 
 import { hasStatus, request, requestJson } from "../lib/api.js";
 import { keyOf } from "../lib/bytes.js";
 import { clock, compact, count, microseconds, milliseconds, percent, plural, rate, size } from "../lib/format.js";
 import { useAction, usePoll, useRequest } from "../lib/hooks.js";
-import { html } from "../lib/preact.js";
+import { html, useMemo, useState } from "../lib/preact.js";
 import { Card, Facts, KeyLink, KeyName, LoadError, Outcome, Table } from "../lib/widgets.js";
+import { useActivity, useKeyCounts } from "./activity.js";
+import { ClusterCard } from "./cluster.js";
 import { Plot } from "./plot.js";
+import { totalHotKeys, totalSamples } from "./totals.js";
 
-const WINDOW_MS = 15 * 60 * 1000;
 const TABLES_MS = 3000;
+const HOT_KEYS_MAX = 5;
+const SLOW_REQUESTS_MAX = 20;
 
 /** The share of the memory limit from which the Overview warns. A large write is rejected before the limit is reached. */
 const NEARLY_FULL = 0.9;
@@ -35,35 +39,41 @@ const CHARTS = [
   { title: "Connections", series: { open: (row) => row.connections }, format: count, axis: compact },
 ];
 
-/**
- * Fetches only the samples after the last known one.
- * @param {AbortSignal} signal
- * @param {Api.Sample[]} known
- */
-async function loadSamples(signal, known = []) {
-  const { samples } = await requestJson("samples", { query: { since: known.at(-1)?.time_ms }, signal });
-  const all = known.concat(samples);
-  return all.filter((sample) => sample.time_ms > all[all.length - 1].time_ms - WINDOW_MS);
-}
-
 /** @param {ViewProps} props */
-export function OverviewView({ info, access }) {
-  const { data: samples = [], error } = useRequest(loadSamples, [], 1000);
+export function OverviewView({ info, access, health }) {
   /** @type {{ data?: Api.Stats, error?: Error }} */
   const stats = usePoll("stats", TABLES_MS);
-  const { used = 0, limit } = stats.data?.memory ?? {};
   const isPartitioned = info.features.includes("partitions");
+  const isCluster = isPartitioned || (stats.data && stats.data.durability.policy === "cluster");
+  const activity = useActivity(isCluster, health);
+  const error = activity.error ?? (isCluster === undefined ? stats.error : undefined);
+  const keyCounts = useKeyCounts(stats.data);
+
+  const [chosen, setChosen] = useState(0);
+  const scope = activity.members.some(({ id }) => id === chosen) ? chosen : 0;
+  const members = useMemo(() => activity.members.filter(({ id }) => !scope || id === scope), [activity.members, scope]);
+  const samples = useMemo(() => totalSamples(members), [members]);
+  const responding = members.filter((member) => !member.error).map(({ id }) => id);
+  const isStale = Boolean(error) || (members.length > 0 && !responding.length);
+  const isTotal = isCluster && !scope;
+
+  const { used = 0, limit } = stats.data?.memory ?? {};
   const isFull = limit && used >= NEARLY_FULL * limit && info.limits.memory_policy === "reject" && !stats.error;
-  const errors = samples.slice(-60).reduce((sum, row) => sum + row.errors, 0);
-  /** @type {Record<string, string | undefined>} */
+  const errors = members
+    .flatMap((member) => (member.error ? [] : member.samples.slice(-60)))
+    .reduce((sum, row) => sum + row.errors, 0);
+  /** @type {Record<string, string | false | undefined>} */
   const notes = {
-    "Requests per second": samples.length ? `${plural(errors, "error")} in the last minute` : undefined,
-    Keys: isPartitioned ? "on this node" : undefined,
-    Memory: limit ? `limit ${size(limit)}` : undefined,
+    "Requests per second": samples.length > 0 && `${plural(errors, "error")} in the last minute`,
+    Latency: isTotal && "of the slowest member",
+    Keys: isCluster && (isTotal ? "each counted once" : `on member ${scope}`),
+    Memory: isCluster ? isTotal && "with all replicas" : Boolean(limit) && `limit ${size(limit)}`,
+    Connections: isCluster && "also between members",
   };
-  // A limit far above the memory in use would flatten the plot.
+  // A limit far above the memory in use would flatten the plot. In a cluster, each member has its own limit.
+  const plotsLimit = !isCluster && limit && used > limit / 4;
   const charts = CHARTS.map((chart) =>
-    chart.title === "Memory" && limit && used > limit / 4 ? { ...chart, series: { ...chart.series, limit: () => limit } } : chart,
+    chart.title === "Memory" && plotsLimit ? { ...chart, series: { ...chart.series, limit: () => limit } } : chart,
   );
   return html`
     <main class="cards">
@@ -77,20 +87,17 @@ export function OverviewView({ info, access }) {
         </p>`
       }
       ${
-        stats.data?.durability.policy === "cluster" &&
-        !isPartitioned &&
-        html`<p class="full quiet">
-          These metrics cover only this member. The leader records writes and scans, and a follower records only the reads
-          that it serves.
-        </p>`
+        isCluster &&
+        html`<${ClusterCard} members=${activity.members} stats=${stats.error ? undefined : stats.data} error=${error}
+        isPartitioned=${isPartitioned} scope=${scope} onScope=${setChosen} />`
       }
       ${charts.map(
-        (chart) => html`<${Plot} chart=${chart} samples=${samples} isStale=${Boolean(error)}
-          note=${error ? "no current data" : notes[chart.title]} />`,
+        (chart) => html`<${Plot} chart=${chart} isStale=${isStale} note=${isStale ? "no current data" : notes[chart.title]}
+          samples=${chart.title === "Keys" && isPartitioned && isTotal ? keyCounts : samples} />`,
       )}
-      <${HotKeys} />
-      <${Disk} ...${stats} />
-      <${SlowRequests} canClear=${access.isAdmin} />
+      <${HotKeys} members=${responding} />
+      <${Disk} ...${stats} note=${isCluster && "of the member that serves this page"} />
+      <${SlowRequests} members=${responding} isCluster=${isCluster} canClear=${access.isAdmin} />
     </main>`;
 }
 
@@ -105,12 +112,33 @@ const reportedKey = (db, item) => html`
     ${db > 0 && html`<span class="quiet"> db ${db}</span>`}
   </span>`;
 
-function HotKeys() {
-  /** @type {{ data?: Api.Popular, error?: Error }} */
-  const { data, error } = usePoll("popular?limit=5", TABLES_MS);
-  const rows = data?.keys.map((item) => [reportedKey(item.db, item), rate(item.requests_per_second)]);
+/** @typedef {(number | undefined)[]} MemberIds A standalone server has no ID. */
+
+/**
+ * Polls a route of each member.
+ * @param {string} path
+ * @param {number} limit
+ * @param {MemberIds} members
+ */
+function usePollOfEach(path, limit, members) {
+  const load = (/** @type {AbortSignal} */ signal) =>
+    Promise.all(members.map(async (member) => ({ member, ...(await requestJson(path, { query: { limit, member }, signal })) })));
+  return useRequest(
+    async (signal) => (members.length ? load(signal) : undefined),
+    [members.length, members.toSorted().join()],
+    TABLES_MS,
+  );
+}
+
+/** @param {{ members: MemberIds }} props */
+function HotKeys({ members }) {
+  // A key can be among the hottest of the cluster without being among the hottest of each member.
+  /** @type {{ data?: Api.Popular[], error?: Error }} */
+  const { data, error } = usePollOfEach("popular", HOT_KEYS_MAX * members.length, members);
+  const hottest = data && totalHotKeys(data).slice(0, HOT_KEYS_MAX);
+  const rows = hottest?.map((item) => [reportedKey(item.db, item), rate(item.requests_per_second)]);
   return html`
-    <${Card} title="Hot keys" error=${error} note=${data && `sampled over ${milliseconds(data.window_ms)}`}>
+    <${Card} title="Hot keys" error=${error} note=${data && `sampled over ${milliseconds(data[0].window_ms)}`}>
       ${rows && html`<${Table} columns=${["Key", "Requests/s#"]} rows=${rows} empty="No key is requested often." />`}
     <//>`;
 }
@@ -122,8 +150,8 @@ const backupFacts = ({ interval_s, last_success_s, failures }) => ({
   "Backup failures": failures > 0 && count(failures),
 });
 
-/** @param {{ data?: Api.Stats, error?: Error }} props */
-function Disk({ data, error }) {
+/** @param {{ data?: Api.Stats, error?: Error, note?: string }} props */
+function Disk({ data, error, note }) {
   const disk = data?.durability;
   const facts = data &&
     disk && {
@@ -133,7 +161,7 @@ function Disk({ data, error }) {
       "Last snapshot": disk.snapshot_revision === null ? "none" : `revision ${disk.snapshot_revision}`,
     };
   return html`
-    <${Card} title="Disk" error=${error}>
+    <${Card} title="Disk" error=${error} note=${note}>
       ${disk?.error && html`<p class="bad" role="alert">${disk.error}</p>`}
       ${
         disk?.policy === "in-memory"
@@ -144,13 +172,17 @@ function Disk({ data, error }) {
     <//>`;
 }
 
-/** @param {{ canClear: boolean }} props */
-function SlowRequests({ canClear }) {
-  /** @type {{ data?: Api.Slow, error?: Error, reload: () => void }} */
-  const { data, error, reload } = usePoll("slow?limit=20", TABLES_MS);
+/** @param {{ members: MemberIds, isCluster?: boolean, canClear: boolean }} props */
+function SlowRequests({ members, isCluster, canClear }) {
+  /** @type {{ data?: (Api.Slow & { member?: number })[], error?: Error, reload: () => void }} */
+  const { data, error, reload } = usePollOfEach("slow", SLOW_REQUESTS_MAX, members);
   const action = useAction();
-  const clear = () => action.run(() => request("slow", { method: "DELETE" }).then(reload));
-  const rows = data?.entries.map((entry) => [
+  const clear = () =>
+    action.run(() => Promise.all(members.map((member) => request("slow", { method: "DELETE", query: { member } }))).then(reload));
+
+  const entries = data?.flatMap((log) => log.entries.map((entry) => ({ ...entry, member: log.member })));
+  const newest = entries?.sort((a, b) => b.time_ms - a.time_ms).slice(0, SLOW_REQUESTS_MAX);
+  const rows = newest?.map((entry) => [
     clock(entry.time_ms),
     microseconds(entry.duration_us),
     `${entry.operation} (${entry.protocol.toUpperCase()})`,
@@ -159,16 +191,19 @@ function SlowRequests({ canClear }) {
       entry.keys_omitted > 0 && html`<span class="quiet">${count(entry.keys_omitted)} not shown</span>`,
     ],
     entry.client,
+    ...(isCluster ? [entry.member] : []),
   ]);
-  const isOff = data?.threshold_us === null;
-  const note = data && !isOff && `${microseconds(data.threshold_us)} or longer`;
+  const columns = ["Time", "Duration#", "Operation", "Keys", "Client", ...(isCluster ? ["Member"] : [])];
+  const thresholds = data?.flatMap((log) => log.threshold_us ?? []);
+  const isOff = thresholds?.length === 0;
+  const note = thresholds && !isOff && `${microseconds(Math.min(...thresholds))} or longer`;
   const aside = canClear && Boolean(rows?.length) && html`<button class="small" onClick=${clear}>Clear</button>`;
   return html`
     <${Card} title="Slow requests" span="full" error=${error} note=${note} aside=${aside}>
       <${Outcome} action=${action} />
       ${
         rows &&
-        html`<${Table} columns=${["Time", "Duration#", "Operation", "Keys", "Client"]} rows=${rows}
+        html`<${Table} columns=${columns} rows=${rows}
           empty=${isOff ? "The slow log is off." : "No slow requests."} />`
       }
     <//>`;
