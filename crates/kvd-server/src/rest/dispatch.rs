@@ -158,6 +158,10 @@ async fn answer(
 
     // Rare operations are boxed, because this future is copied for every request.
     if !request.operation.uses_keys() {
+        // Waiting for other members must not fill this member's slow log with the polls of a dashboard.
+        if matches!(request.operation, RequestKind::Activity(_, Some(_))) {
+            connection.timing.discard();
+        }
         let caller = Caller { headers: &head.headers, info: &client.info };
         let response = admin::serve(service, request.operation, &request.response_builder, incoming, principal, caller);
         return Ok(service.buffered(Box::pin(response).await?));
