@@ -13,6 +13,16 @@ import { inTab } from "./support/suite.js";
 
 const KEYS = 30;
 
+/**
+ * Returns the member ID of each server.
+ * @param {import("./support/server.js").Server[]} servers
+ */
+async function idsOf(servers) {
+  /** @type {Api.Cluster} */
+  const { members } = await servers[0].json("cluster");
+  return servers.map(({ peerAddress }) => String(members.find(({ address }) => address === peerAddress)?.id));
+}
+
 test("samples that are taken at different moments are added up for each second", () => {
   /** @type {(times: number[], fields: Partial<Api.Sample>, error?: string) => MemberActivity} */
   const member = (times, fields, error) => ({
@@ -46,18 +56,19 @@ for (const [mode, initArgs] of Object.entries({ cluster: [], partitions: ["--par
   test(`the Overview totals all members: ${mode}`, async (t) => {
     const members = await startCluster(t, ...initArgs);
     const [first, second, third] = members;
+    const ids = await idsOf(members);
     const keyOf = (/** @type {number} */ index) => `key/${String(index).padStart(2, "0")}`;
     for (let index = 0; index < KEYS; index++) await members[index % 3].set(keyOf(index), "1234");
     for (let index = 0; index < KEYS; index++) await members[index % 3].get(keyOf(index));
 
     // The sums are right only if exactly one member records each request.
     await eventually(async () => {
-      const reports = await Promise.all([1, 2, 3].map((id) => second.json(`samples?member=${id}`)));
+      const reports = await Promise.all(ids.map((id) => second.json(`samples?member=${id}`)));
       const samples = reports.flatMap((report) => report.samples);
       const sum = (/** @type {Api.Metric} */ metric) => samples.reduce((total, sample) => total + sample[metric], 0);
       assert.deepEqual([sum("requests"), sum("sets"), sum("gets")], [2 * KEYS, KEYS, KEYS]);
     });
-    await assert.rejects(second.json("samples?member=9"), /there is no member 9/);
+    await assert.rejects(second.json("samples?member=0"), /there is no member 0/);
 
     await inTab(second, { hash: "#overview", failures: /503/ }, async (page) => {
       const cluster = region(page, "Cluster");
@@ -80,15 +91,15 @@ for (const [mode, initArgs] of Object.entries({ cluster: [], partitions: ["--par
       });
       await review(page, `overview-${mode}`);
 
-      await page.getByLabel("Show the activity of").selectOption("1");
-      await sees(region(page, "Keys"), "on member 1");
+      await page.getByLabel("Show the activity of").selectOption(ids[0]);
+      await sees(region(page, "Keys"), `on member ${ids[0]}`);
       await page.getByLabel("Show the activity of").selectOption("0");
 
       await third.kill();
       await sees(cluster, "The totals lack its activity");
       await shows("2 of 3");
       await review(page, `overview-${mode}-outage`);
-      await assert.rejects(first.json("samples?member=3"), /the request to member 3 failed/);
+      await assert.rejects(first.json(`samples?member=${ids[2]}`), /the request to member \d+ failed/);
     });
   });
 }
@@ -96,6 +107,7 @@ for (const [mode, initArgs] of Object.entries({ cluster: [], partitions: ["--par
 test("another member's slow log obeys the token, and can be cleared", async (t) => {
   const members = await startCluster(t, "--partitions=2");
   const [first, , third] = members;
+  const [, , thirdId] = await idsOf(members);
   const token = "0123456789abcdef".repeat(2);
   for (const member of members) {
     const file = join(member.dir, "admin.token");
@@ -106,19 +118,29 @@ test("another member's slow log obeys the token, and can be cleared", async (t) 
     await member.start();
     await eventually(async () => assert.ok((await member.json("health")).healthy));
   }
-  await eventually(() => third.set("secret", "x"));
   const reader = await first.kvd("token", "create", "reader", "--read=public/");
 
   const slowLog = async (/** @type {string} */ secret, method = "GET") =>
-    fetch(`${first.url}/v1/slow?member=3`, { method, headers: { Authorization: `Bearer ${secret}` } });
-  await eventually(async () => assert.match(await (await slowLog(token)).text(), /"key":"secret"/));
-  await eventually(async () => assert.match(await (await slowLog(reader)).text(), /"keys":\[\],"keys_omitted":1/));
+    fetch(`${first.url}/v1/slow?member=${thirdId}`, { method, headers: { Authorization: `Bearer ${secret}` } });
+  // Every request is slow here, so other requests soon push an entry out of the log.
+  await eventually(async () => {
+    await third.set("secret", "x");
+    assert.match(await (await slowLog(token)).text(), /"key":"secret"/);
+    const forReader = await (await slowLog(reader)).text();
+    assert.match(forReader, /"keys":\[\],"keys_omitted":1/);
+    assert.doesNotMatch(forReader, /secret/);
+  });
   assert.deepEqual([(await slowLog("wrong")).status, (await slowLog(reader, "DELETE")).status], [401, 403]);
 
   await inTab(first, { token, hash: "#overview", failures: /503/ }, async (page) => {
-    const row = region(page, "Slow requests").getByRole("row").filter({ hasText: "secret" }).first();
-    assert.equal(await row.locator("td").last().textContent(), "3");
-    await button(page, "Clear").click();
-    await eventually(async () => assert.doesNotMatch(await (await slowLog(token)).text(), /secret/));
+    await page.getByLabel("Show the activity of").selectOption(thirdId);
+    const rows = region(page, "Slow requests").getByRole("row").filter({ hasText: "secret" });
+    await eventually(async () => {
+      await third.set("secret", "x");
+      assert.equal((await rows.locator("td:last-child").allTextContents())[0], thirdId);
+    });
+    const [cleared] = await Promise.all([page.waitForResponse(`**/v1/slow?member=${thirdId}`), button(page, "Clear").click()]);
+    assert.equal(cleared.status(), 204);
+    assert.doesNotMatch(await (await slowLog(token)).text(), /secret/);
   });
 });
