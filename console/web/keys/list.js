@@ -113,7 +113,7 @@ function Filter({ route }) {
   const apply = (type = route.type) => navigate({ ...route, pattern: input.current?.value, type });
   return html`
     <form class="filter" autocomplete="off" onSubmit=${withFields(() => apply())}>
-      <input ref=${input} type="search" aria-label="Key pattern" spellcheck=${false} autocapitalize="off"
+      <input ref=${input} aria-label="Key pattern" spellcheck=${false} autocapitalize="off"
         placeholder=${route.prefix.length ? "Pattern for the rest: *name" : "Pattern, such as *:name"}
         onInput=${() => route.pattern && !input.current?.value && apply()} />
       <select aria-label="Filter by type" value=${route.type ?? ""}
