@@ -17,6 +17,9 @@ const LIMITS: [&str; 6] = [
     "limits.batch_items_max=3000",
 ];
 
+/// With a shorter timeout, a busy machine causes elections, during which commands fail.
+const NO_ELECTIONS: [&str; 2] = ["--set", "cluster.election_timeout=5s"];
+
 const CHECKS: [fn(&Server); 13] = [
     results_have_the_shapes_of_resp2,
     arguments_keep_their_bytes,
@@ -47,13 +50,13 @@ fn commands_work_on_a_standalone_server() {
 
 #[test]
 fn commands_work_through_a_follower() {
-    check_all(&Nodes::unpartitioned_with(2, &LIMITS)[1]);
+    check_all(&Nodes::unpartitioned_with(2, &[&LIMITS[..], &NO_ELECTIONS].concat())[1]);
 }
 
 /// `cluster.redirect` must not affect HTTP clients, which cannot follow MOVED.
 #[test]
 fn commands_work_with_partitions() {
-    let flags = [&LIMITS[..], &["--set", "cluster.redirect=true"]].concat();
+    let flags = [&LIMITS[..], &["--set", "cluster.redirect=true"], &NO_ELECTIONS].concat();
     check_all(&Nodes::start_with(4, 2, &flags)[1]);
 }
 
@@ -154,7 +157,7 @@ fn a_transaction_is_all_or_nothing(server: &Server) {
     assert_eq!(json(&post(server, "/multi-exec", "[]")), json!([]));
 
     // With partitions, `a` and `b` are in different partitions.
-    let commands = json!([["set", "a", "x"], ["incr", "a"], ["incr", "b"], ["mget", "a", "b"], ["blpop", "none", 0]]);
+    let commands = json!([["set", "a", "x"], ["incr", "a"], ["incr", "b"], ["mget", "a", "b"]]);
     assert_eq!(
         json(&post(server, "/multi-exec", commands)),
         json!([
@@ -162,7 +165,6 @@ fn a_transaction_is_all_or_nothing(server: &Server) {
             {"error": "ERR value is not an integer or out of range"},
             {"result": 1},
             {"result": ["x", "1"]},
-            {"result": null},
         ])
     );
 
@@ -200,6 +202,7 @@ fn waiting_commands_return_at_once(server: &Server) {
         json(&post(server, "/pipeline", commands)),
         json!([{"result": null}, {"result": null}, {"result": 2}, {"result": ["jobs", "1"]}, {"result": 1}])
     );
+    assert_eq!(json(&post(server, "/multi-exec", json!([["blpop", "none", 0]]))), json!([{"result": null}]));
     assert!(run(server, json!(["wait", 9, 0])).is_u64());
 }
 
@@ -390,7 +393,8 @@ fn tokens_apply_through_a_follower_and_with_partitions() {
     assert!(output.status.success(), "{output:?}");
 
     let secret = String::from_utf8(output.stdout).unwrap();
-    let flags = ["--set", &format!("security.tokens={}", file.display())];
+    let tokens = format!("security.tokens={}", file.display());
+    let flags = [["--set", &tokens], NO_ELECTIONS].concat();
     check_token(&Nodes::unpartitioned_with(2, &flags)[1], secret.trim());
     check_token(&Nodes::start_with(2, 2, &flags)[1], secret.trim());
 }

@@ -46,7 +46,7 @@ class Store:
         self.kvd = kvd
         self.environment = {"KVD_CONFIG": "/dev/null", "KVD_SECURITY__TOKENS": str(directory / "tokens.toml")}
         # With the default timeout, a busy machine would cause elections.
-        self.environment["KVD_CLUSTER__ELECTION_TIMEOUT"] = "3s"
+        self.environment["KVD_CLUSTER__ELECTION_TIMEOUT"] = "5s"
 
         first = directory / "first"
         self.token = self.run(first, "token", "create", "all", "--write")
