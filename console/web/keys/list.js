@@ -114,7 +114,7 @@ function Filter({ route }) {
   return html`
     <form class="filter" autocomplete="off" onSubmit=${withFields(() => apply())}>
       <input ref=${input} aria-label="Key pattern" spellcheck=${false} autocapitalize="off"
-        placeholder=${route.prefix.length ? "Pattern for the rest: *name" : "Pattern, such as *:name"}
+        placeholder="Pattern, such as *name"
         onInput=${() => route.pattern && !input.current?.value && apply()} />
       <select aria-label="Filter by type" value=${route.type ?? ""}
         onChange=${(/** @type {FieldEvent} */ event) => apply(event.currentTarget.value)}>
