@@ -84,6 +84,61 @@ fn escapes_that_change_a_value_are_reported() {
 }
 
 #[test]
+fn members_are_ranked_incremented_and_given_a_ttl() {
+    let server = Server::start();
+    for (line, expected) in [
+        ("add -t zset scores ada 120 grace 95 linus 140 --ttl 1h", "3\n"),
+        ("incr scores 30.5 --member ada", "150.5\n"),
+        ("members scores --reverse -n 2", "ada\t150.5\nlinus\t140\n"),
+        ("members scores --min-score -inf --max-score 140", "grace\t95\nlinus\t140\n"),
+        ("incr user --field visits --ttl 1h", "1\n"),
+        ("incr user -1.5 --field visits", "-0.5\n"),
+    ] {
+        assert_eq!(run(&server, line), expected, "{line}");
+    }
+    for key in ["scores", "user"] {
+        assert!(run(&server, &format!("ttl {key}")).trim().parse::<u64>().unwrap() <= 3_600_000, "{key}");
+    }
+
+    for (words, code, message) in [
+        (&["members", "user", "--reverse"][..], 5, "no order"),
+        (&["members", "scores", "--min-score", "nan"], 2, "expected a number"),
+        (&["incr", "user", "x", "--field", "visits"], 2, "expected a finite number"),
+        (&["incr", "user", "--field", "a", "--member", "b"], 2, "cannot be used with"),
+        (&["incr", "counter", "--ttl", "1h"], 2, "--field"),
+    ] {
+        let (_, stderr, actual) = kvcli(&server, words);
+        assert!(actual == code && stderr.contains(message), "{words:?}: {actual} {stderr}");
+    }
+}
+
+#[test]
+fn scripts_change_members() {
+    let server = Server::start();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("script");
+    let run_script = |script: &str| {
+        std::fs::write(&path, script).unwrap();
+        kvcli(&server, &["txn", path.to_str().unwrap()])
+    };
+
+    let script = "check jobs absent\nadd -t list jobs b c\nincr n\nadd -t list --front jobs a\nremove jobs c\n\
+        else\nincr user 2 --field retries";
+    assert_eq!(run_script(script).0, "add\tjobs\t2\nincr\tn\t1\nadd\tjobs\t1\nremove\tjobs\t1\n");
+    assert_eq!(run_script(script).0, "incr\tuser\t2\n");
+
+    for (script, message) in [
+        ("remove jobs a\nadd -t set user a", "script:2: "),
+        ("add -t list jobs d --ttl 1h", "expire KEY DURATION"),
+        ("remove jobs a --once", "does not accept --once"),
+    ] {
+        let (_, stderr, code) = run_script(script);
+        assert!(code != 0 && stderr.contains(message), "{script}: {stderr}");
+    }
+    assert_eq!(run(&server, "members jobs"), "a\nb\n");
+}
+
+#[test]
 fn every_encoding_of_redis_and_valkey_is_imported() {
     let list = "0 127 128 -4096 4096 -32768 32768 -8388608 8388608 -2147483648 2147483648 -9223372036854775808  ";
     let collections = [

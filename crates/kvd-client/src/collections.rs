@@ -3,19 +3,20 @@
 use std::fmt::Write as _;
 
 use http::Method;
-use kvd_rest::body::{Listing, SetItem, encode_add, encode_remove};
-use kvd_rest::collections::{End, Member, MemberPage, MembersChanged, ValueType};
+use kvd_rest::body::{Listing, NoBatchForm, SetItem, encode_add, encode_increment, encode_remove};
+use kvd_rest::collections::{Amount, End, Member, MemberPage, MembersChanged, ValueType};
 use kvd_rest::query::push_key;
-use kvd_types::{Condition, Revision};
+use kvd_rest::ttl;
+use kvd_types::{Condition, Revision, Ttl};
 
 use crate::client::named;
 use crate::{Client, Error, ListOptions, answer, request, verbs};
 
 /// Selects a page of members. The default selects the first page of the current version.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct MemberOptions {
-    /// The cursor of the previous page. For a list, a sorted set or a stream, it is the rank of the first member to return.
+    /// The cursor of the previous page. For a list, a sorted set or a stream, it is the number of members to skip.
     pub cursor: u64,
     /// The number of members per page, up to 10,000. A page of a hash or a set can be longer. `None` uses the server's default.
     pub limit: Option<usize>,
@@ -23,7 +24,16 @@ pub struct MemberOptions {
     pub name: Option<Vec<u8>>,
     /// The revision at which to read, if the server retains old versions.
     pub revision: Option<Revision>,
+    /// Whether to start with the last element of a list, the highest score of a sorted set, or the newest entry of a stream.
+    pub reverse: bool,
+    /// The lowest score to return from a sorted set. It must not be NaN.
+    pub min_score: Option<f64>,
+    /// The highest score to return from a sorted set. It must not be NaN.
+    pub max_score: Option<f64>,
 }
+
+/// Equality is reflexive, because a valid score is not NaN.
+impl Eq for MemberOptions {}
 
 /// The options for changing members. The default changes the key unconditionally.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,11 +43,21 @@ pub struct ChangeOptions {
     pub end: Option<End>,
     /// The precondition. A condition on the value or on a revision fails with [`Error::NotExpressible`]; use an entity tag.
     pub condition: Condition,
+    /// The TTL that an addition or an increment sets in the same commit. A duration applies only if the key is new or does not
+    /// expire. [`Ttl::At`] fails with [`Error::NotExpressible`]. Other changes ignore the TTL.
+    pub ttl: Ttl,
 }
 
 impl ChangeOptions {
     fn end_parameter(&self) -> Option<String> {
         self.end.map(|end| format!("end={}", end.name()))
+    }
+
+    fn ttl_parameter(&self) -> Result<Option<String>, NoBatchForm> {
+        match self.ttl {
+            Ttl::At(_) => Err(NoBatchForm),
+            relative => Ok(ttl::to_text(relative).map(|text| format!("ttl={text}"))),
+        }
     }
 }
 
@@ -71,6 +91,14 @@ impl Client {
         if let Some(revision) = options.revision {
             write!(query, "&rev={}", revision.0).expect("writing to a String cannot fail");
         }
+        if options.reverse {
+            query.push_str("&reverse=true");
+        }
+        for (parameter, score) in [("min_score", options.min_score), ("max_score", options.max_score)] {
+            if let Some(score) = score {
+                write!(query, "&{parameter}={score}").expect("writing to a String cannot fail");
+            }
+        }
         if let Some(name) = &options.name {
             query.push('&');
             push_key(&mut query, "name", named(name)?.as_bytes());
@@ -92,9 +120,30 @@ impl Client {
         members: &[Member],
         options: &ChangeOptions,
     ) -> Result<MembersChanged, Error> {
-        let query = options.end_parameter().unwrap_or_default();
+        let parameters: Vec<_> = options.end_parameter().into_iter().chain(options.ttl_parameter()?).collect();
+        let query = parameters.join("&");
         let body = encode_add(value_type, members);
         self.call(verbs::change("add", &named(&key)?, &query, body, &options.condition)?, answer::document).await
+    }
+
+    /// Atomically adds `by` to a field of a hash, or to the score of a sorted set's member. A missing key or member counts as 0.
+    /// The result's `members` has the member with its new value. `options.end` is ignored.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with the code `not-a-number` if the field holds other text, `overflow` if the sum is out of
+    /// range, or `wrong-type` if the key does not hold `value_type`.
+    pub async fn increment_member(
+        &self,
+        key: impl AsRef<[u8]>,
+        value_type: ValueType,
+        name: impl AsRef<[u8]>,
+        by: impl Into<Amount>,
+        options: &ChangeOptions,
+    ) -> Result<MembersChanged, Error> {
+        let query = options.ttl_parameter()?.unwrap_or_default();
+        let body = encode_increment(value_type, name.as_ref(), by.into());
+        let request = verbs::change("incr-member", &named(&key)?, &query, body, &options.condition)?;
+        self.call(request, answer::document).await
     }
 
     /// Atomically removes up to 10,000 members by name. A name is a hash's field, the ID of a stream's entry, or a value of a set

@@ -153,9 +153,9 @@ pub use kvd_rest::body::{
     Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
     ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
     OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
-    TtlAnswer, TypedCommit, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
+    TtlAnswer, TypedCommit, TypedResult, TypedTransactionAnswer, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
 };
-pub use kvd_rest::collections::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
+pub use kvd_rest::collections::{Amount, End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
 pub use kvd_rest::import::{Import, ImportMode};
 pub use kvd_rest::problem::{ItemProblem, LimitHit, Problem};
 pub use kvd_rest::reads::{Reads, UnknownRead};

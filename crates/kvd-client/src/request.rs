@@ -98,13 +98,7 @@ pub(crate) fn many(command: &Command<'_>) -> Result<Outgoing, Error> {
 }
 
 fn writes(command: &Command<'_>) -> bool {
-    match command {
-        Command::Get { .. } | Command::MultiGet { .. } => false,
-        Command::Transaction(transaction) => {
-            transaction.commands.iter().chain(transaction.otherwise.iter().flatten()).any(writes)
-        }
-        _ => true,
-    }
+    !matches!(command, Command::Get { .. } | Command::MultiGet { .. })
 }
 
 /// Builds the request for one page of a key listing.

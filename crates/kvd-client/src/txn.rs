@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_rest::body::TransactionAnswer;
-use kvd_types::{
-    Check, Command, Condition, Delete, ExpiryCondition, Key, KeyTooLong, Modify, OnFailure, Rule, Set, Transaction, Ttl,
-};
+use http::Uri;
+use kvd_rest::body::{TransactionAnswer, TypedTransactionAnswer, encode_transaction};
+use kvd_rest::collections::{Amount, End, Member, MemberWrite, Step, ValueType};
+use kvd_rest::database;
+use kvd_types::{Check, Command, Condition, Delete, ExpiryCondition, Key, KeyTooLong, Modify, Rule, Set, Ttl};
 
+use crate::request::{self, BATCH_FORMAT};
+use crate::transport::Outgoing;
 use crate::{Client, Error};
 
 /// A one-shot transaction: a list of operations that are applied atomically at one revision, optionally guarded by
@@ -33,10 +36,10 @@ use crate::{Client, Error};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Txn {
     checks: Vec<Check<'static>>,
-    commands: Vec<Command<'static>>,
+    steps: Vec<Step<'static>>,
     /// The operations to run if a check fails. After [`otherwise`](Txn::otherwise) is called, new operations are added
     /// to this list.
-    otherwise: Option<Vec<Command<'static>>>,
+    otherwise: Option<Vec<Step<'static>>>,
     /// The error for the first key that was too long. It is reported when the transaction is sent, so that builder
     /// calls can be chained.
     too_long: Option<KeyTooLong>,
@@ -93,13 +96,46 @@ impl Txn {
         self.modify(key, Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Always })
     }
 
-    /// Adds an arbitrary single-key operation: a get, set, delete or modify.
-    pub fn op(self, command: crate::Command<'static>) -> Self {
-        self.push(command.into_internal())
+    /// Adds members as [`Client::add_members`] does. A list gets them at its back.
+    ///
+    /// A transaction can add and remove up to 10,000 members in total. If it changes members in a store with partitions, all its
+    /// keys must be in one partition.
+    pub fn add_members(self, key: impl AsRef<[u8]>, value_type: ValueType, members: &[Member]) -> Self {
+        self.write_members(key, MemberWrite::Add { value_type, members: members.to_vec(), end: None })
     }
 
-    fn push(mut self, command: Command<'static>) -> Self {
-        self.otherwise.as_mut().unwrap_or(&mut self.commands).push(command);
+    /// Inserts each element at the front of a list.
+    pub fn add_to_front(self, key: impl AsRef<[u8]>, elements: &[Member]) -> Self {
+        let write = MemberWrite::Add { value_type: ValueType::List, members: elements.to_vec(), end: Some(End::Front) };
+        self.write_members(key, write)
+    }
+
+    /// Removes members as [`Client::remove_members`] does.
+    pub fn remove_members<N: AsRef<[u8]>>(self, key: impl AsRef<[u8]>, names: &[N]) -> Self {
+        self.write_members(
+            key,
+            MemberWrite::Remove { names: names.iter().map(|name| name.as_ref().to_vec()).collect() },
+        )
+    }
+
+    /// Increments a field or a score as [`Client::increment_member`] does.
+    pub fn increment_member(
+        self,
+        key: impl AsRef<[u8]>,
+        value_type: ValueType,
+        name: impl AsRef<[u8]>,
+        by: impl Into<Amount>,
+    ) -> Self {
+        self.write_members(key, MemberWrite::Increment { value_type, name: name.as_ref().to_vec(), by: by.into() })
+    }
+
+    /// Adds an arbitrary single-key operation: a get, set, delete or modify.
+    pub fn op(self, command: crate::Command<'static>) -> Self {
+        self.push(Step::Key(command.into_internal()))
+    }
+
+    fn push(mut self, step: Step<'static>) -> Self {
+        self.otherwise.as_mut().unwrap_or(&mut self.steps).push(step);
         self
     }
 
@@ -115,7 +151,14 @@ impl Txn {
 
     fn with(mut self, key: impl AsRef<[u8]>, command: impl FnOnce(Key<'static>) -> Command<'static>) -> Self {
         match self.key(key) {
-            Some(key) => self.push(command(key)),
+            Some(key) => self.push(Step::Key(command(key))),
+            None => self,
+        }
+    }
+
+    fn write_members(mut self, key: impl AsRef<[u8]>, write: MemberWrite) -> Self {
+        match self.key(key) {
+            Some(key) => self.push(Step::Members(key, write)),
             None => self,
         }
     }
@@ -130,16 +173,22 @@ impl Txn {
         }
     }
 
-    pub(crate) fn command(&self) -> Result<Command<'static>, KeyTooLong> {
-        match self.too_long {
-            Some(too_long) => Err(too_long),
-            None => Ok(Command::Transaction(Transaction {
-                checks: self.checks.clone(),
-                commands: self.commands.clone(),
-                otherwise: self.otherwise.clone(),
-                on_failure: OnFailure::Abort,
-            })),
+    fn request(&self, client: &Client) -> Result<Outgoing, Error> {
+        if let Some(too_long) = self.too_long {
+            return Err(too_long.into());
         }
+
+        let mut is_write = false;
+        for step in self.steps.iter().chain(self.otherwise.iter().flatten()) {
+            // Only a caller's own command can name another database.
+            if let Step::Key(command) = step {
+                database::of_command(command).iter().try_for_each(|database| client.check_database(database))?;
+            }
+            is_write |= !matches!(step, Step::Key(Command::Get { .. }));
+        }
+
+        let body = encode_transaction(&self.checks, &self.steps, self.otherwise.as_deref(), BATCH_FORMAT)?;
+        Ok(request::post(Uri::from_static("/v1/txn"), body, is_write))
     }
 }
 
@@ -157,7 +206,15 @@ impl Client {
     ///
     /// As with every write, [`Error::outcome_is_unknown`] means that the transaction may have been applied. It is safe
     /// to repeat if its checks cannot pass twice.
+    ///
+    /// A write to members has the result [`OpResult::Set`](crate::OpResult::Set). Use
+    /// [`transaction_all_types`](Client::transaction_all_types) to get its counts and values.
     pub async fn transaction(&self, txn: &Txn) -> Result<TransactionAnswer<'static>, Error> {
-        self.call_merged(self.batch(&txn.command()?)?).await
+        self.call_merged(txn.request(self)?).await
+    }
+
+    /// Like [`transaction`](Client::transaction), but returns the whole result of each write to members.
+    pub async fn transaction_all_types(&self, txn: &Txn) -> Result<TypedTransactionAnswer<'static>, Error> {
+        self.call_merged(txn.request(self)?).await
     }
 }

@@ -34,7 +34,7 @@ impl ResponseBuilder {
         if self.members.is_some()
             && let Command::Transaction(conditional) = command
         {
-            // The transaction only carries the request's condition, so the response does not mention it.
+            // The transaction only carries the request's condition and TTL, so the response does not mention it.
             let error = if let Error::OperationFailed { error, .. } = error { *error } else { error };
             return self.command_error(&conditional.commands[0], error);
         }

@@ -74,7 +74,7 @@ pub enum RequestKind<'a> {
     Batch(Batch),
     /// A rollback of one key, whose target revision is in the body.
     Rollback(Rollback<'a>),
-    /// A request to add or remove the members that are in the body.
+    /// A request to add, remove or increment the members that are in the body.
     ChangeMembers(PendingChange),
     /// `POST /v1/pop/{key}` with `wait` or `to`.
     ListPop(Box<ListPop>),

@@ -18,8 +18,8 @@ use kvd_types::{Command, ContentType, Entry, Etag, ItemFailure, Modify, Reply, R
 use self::value::written_value;
 use super::body::{
     BackupStats, BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer,
-    InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, ReloadAnswer, SetItem,
-    StatsAnswer, StatsWithBackup, TransactionAnswer, TtlAnswer,
+    InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, ReloadAnswer, SetItem,
+    StatsAnswer, StatsWithBackup, TtlAnswer, TypedResult, TypedTransactionAnswer,
 };
 use super::collections::MemberRequest;
 use super::condition::TagList;
@@ -356,11 +356,11 @@ impl ResponseBuilder {
         replies: Vec<Reply>,
     ) -> Result<Response<Bytes>, Problem> {
         let commands = transaction.branch(failed_checks.is_empty());
-        let results = commands.iter().zip(replies).map(|(command, reply)| OpResult::new(store, command, reply));
+        let results = commands.iter().zip(replies).map(|(command, reply)| TypedResult::new(store, command, reply));
         let results: Option<Vec<_>> = results.collect();
         let failed_checks = failed_checks.iter().map(|failure| failure.index as u64).collect();
         let results = results.filter(|results| results.len() == commands.len()).ok_or_else(Problem::internal)?;
-        Ok(self.message(revision, &TransactionAnswer { revision, failed_checks, results }))
+        Ok(self.message(revision, &TypedTransactionAnswer { revision, failed_checks, results }))
     }
 
     /// Builds the response to a write that returns the previous or new value.

@@ -99,19 +99,26 @@ pub(super) fn increment<'a>(
     };
 
     let increment = Command::Modify(Modify { key: key.clone(), rule: Rule::Increment { by }, condition });
-    let ttl = match ttl(header, query)? {
-        None | Some(Ttl::Keep) => return Ok(increment),
-        Some(ttl) => ttl,
+    match ttl(header, query)? {
+        None | Some(Ttl::Keep) => Ok(increment),
+        Some(ttl) => Ok(with_first_expiry(key, vec![increment], ttl)),
+    }
+}
+
+/// Builds a transaction that runs `commands`, and then gives `ttl` to the key if it is new or does not expire. `Ttl::None`
+/// always applies.
+pub(super) fn with_first_expiry<'a>(key: Key<'a>, commands: Vec<Command<'a>>, ttl: Ttl) -> Command<'a> {
+    let then_expire = |mut commands: Vec<Command<'a>>, only| {
+        let rule = Rule::Expire { ttl, only };
+        commands.push(Command::Modify(Modify { key: key.clone(), rule, condition: Condition::Always }));
+        commands
     };
 
-    let expire = |only| {
-        Command::Modify(Modify { key: key.clone(), rule: Rule::Expire { ttl, only }, condition: Condition::Always })
-    };
     let if_existing = if ttl == Ttl::None { ExpiryCondition::Always } else { ExpiryCondition::Absent };
-    Ok(Command::Transaction(Transaction {
-        commands: vec![increment.clone(), expire(ExpiryCondition::Always)],
-        otherwise: Some(vec![increment, expire(if_existing)]),
+    Command::Transaction(Transaction {
+        commands: then_expire(commands.clone(), ExpiryCondition::Always),
+        otherwise: Some(then_expire(commands, if_existing)),
         checks: vec![Check { key, condition: Condition::Absent }],
         on_failure: Default::default(),
-    }))
+    })
 }

@@ -428,7 +428,7 @@ fn only_command_in_borrows_short_values_from_the_body() {
                 decoded.iter().map(|set| body.as_ptr_range().contains(&set.value.as_ptr())).collect::<Vec<_>>()
             };
 
-            assert_eq!(lie_in_body(batch.command_in(&body, &mut request.response_builder)), [true, false]);
+            assert_eq!(lie_in_body(batch.command_in(&body, &mut request.response_builder, |_| Ok(()))), [true, false]);
             assert_eq!(lie_in_body(batch.command(&body, &mut request.response_builder)), [false, false]);
         });
     }

@@ -88,6 +88,18 @@ pub(crate) struct OneKey {
 pub(crate) struct Incr {
     #[command(flatten)]
     pub(crate) words: IncrWords,
+
+    /// Increment this field of a hash; escapes: \\ \n \t \xHH
+    #[arg(long, value_name = "NAME", group = "member_name", allow_hyphen_values = true)]
+    pub(crate) field: Option<OsString>,
+
+    /// Increment the score of this member of a sorted set; accepts the same escapes
+    #[arg(long, value_name = "NAME", group = "member_name", allow_hyphen_values = true)]
+    pub(crate) member: Option<OsString>,
+
+    /// Set this TTL if the hash or sorted set is new or does not expire, such as 30s, 5m, 2h or 7d
+    #[arg(long, value_name = "DURATION", value_parser = ttl::parse, requires = "member_name", allow_hyphen_values = true)]
+    pub(crate) ttl: Option<Ttl>,
 }
 
 #[derive(Debug, Args)]

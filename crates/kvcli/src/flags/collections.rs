@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 use kvd_rest::queue::WAIT_MAX;
+use kvd_rest::ttl;
+use kvd_types::Ttl;
 
 use super::arguments::revision;
 use crate::words::{MemberWords, OneKeyWords};
@@ -19,6 +21,8 @@ use crate::words::{MemberWords, OneKeyWords};
 Examples:
   kvcli members user:1
   kvcli members user:1 --name email -o raw     the value of one field
+  kvcli members scores --reverse -n 3          the three highest scores
+  kvcli members scores --min-score 100
   kvcli members jobs --limit 10 -o ndjson")]
 pub(crate) struct Members {
     #[command(flatten)]
@@ -32,9 +36,25 @@ pub(crate) struct Members {
     #[arg(short = 'n', long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
     pub(crate) limit: Option<u64>,
 
+    /// Start with the last element of a list, the highest score of a sorted set, or the newest entry of a stream
+    #[arg(long)]
+    pub(crate) reverse: bool,
+
+    /// Print only the members of a sorted set that have at least this score
+    #[arg(long, value_name = "SCORE", value_parser = score, allow_hyphen_values = true)]
+    pub(crate) min_score: Option<f64>,
+
+    /// Print only the members of a sorted set that have at most this score
+    #[arg(long, value_name = "SCORE", value_parser = score, allow_hyphen_values = true)]
+    pub(crate) max_score: Option<f64>,
+
     /// Read the version that the key had at this revision
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) rev: Option<u64>,
+}
+
+fn score(text: &str) -> Result<f64, &'static str> {
+    text.parse::<f64>().ok().filter(|score| !score.is_nan()).ok_or("expected a number, inf or -inf")
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -61,7 +81,7 @@ pub(crate) enum CollectionType {
     after_help = "\
 Examples:
   kvcli add -t hash user:1 name Ada email ada@example.com
-  kvcli add -t set tags red green
+  kvcli add -t set tags red green --ttl 1h
   kvcli add -t list jobs 'resize 7'
   kvcli add -t list jobs --value \"$json\"     keep backslashes, which JSON needs
   kvcli add -t zset scores ada 12.5
@@ -78,6 +98,10 @@ pub(crate) struct Add {
     /// Add each value to the front of a list instead of the back
     #[arg(long)]
     pub(crate) front: bool,
+
+    /// Set this TTL if the key is new or does not expire, such as 30s, 5m, 2h or 7d
+    #[arg(long, value_name = "DURATION", value_parser = ttl::parse, allow_hyphen_values = true)]
+    pub(crate) ttl: Option<Ttl>,
 }
 
 /// Remove members from a collection atomically

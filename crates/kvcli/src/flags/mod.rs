@@ -161,14 +161,17 @@ Examples:
 
     /// Increment an integer value and print the result
     ///
-    /// A missing key counts as 0. The increment is atomic, so concurrent increments are never lost.
+    /// A missing key counts as 0. The increment is atomic, so concurrent increments are never lost. With --field
+    /// or --member, the command increments a member of a collection, and BY may have a fraction.
     #[command(
         override_usage = "kvcli incr [OPTIONS] KEY [BY]\n       kvcli incr [OPTIONS] -k KEY [BY]",
         after_help = "\
 Examples:
   kvcli incr visits
   kvcli incr stock -5
-  kvcli incr -k 'a,b' 10"
+  kvcli incr -k 'a,b' 10
+  kvcli incr user:1 --field visits
+  kvcli incr scores 2.5 --member ada"
     )]
     Incr(Incr),
 
@@ -252,8 +255,8 @@ Examples:
     /// Run a script as one atomic transaction
     ///
     /// Each line is a kvcli command without the leading `kvcli`. Quoting works as in a shell, a quoted value may span
-    /// several lines, and # starts a comment. The available operations are set, get, delete, incr, append, expire and
-    /// persist.
+    /// several lines, and # starts a comment. The available operations are set, get, delete, incr, append, expire,
+    /// persist, add and remove.
     ///
     /// Optional `check` lines come first. If any check fails, only the operations after `else` run, and the exit code
     /// is 5.

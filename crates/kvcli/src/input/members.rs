@@ -1,23 +1,19 @@
-//! Parses the arguments of `add`, `remove` and `members`.
+//! Parses the arguments of `add`, `remove` and `members`, and those of `incr` for a member.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-use kvd_client::{Bytes, End, Key, Member, PopOptions, ValueType};
+use kvd_client::{Amount, Bytes, End, Key, Member, PopOptions, ValueType};
 
 use super::modify::{key_and_more, value};
 use super::{Files, name};
 use crate::escape::{EscapeStyle, unescape};
 use crate::exit::Failure;
-use crate::flags::{Add, CollectionType, Pop};
+use crate::flags::{Add, CollectionType, Incr, Pop, Remove};
 use crate::words::{ArgKind, Word};
 
 /// Returns the key and the values that follow it. `usage` is the hint if there are no values.
-pub(crate) fn key_and_values(
-    words: &[Word],
-    files: &mut Files,
-    usage: &str,
-) -> Result<(Key<'static>, Vec<Bytes>), Failure> {
+fn key_and_values(words: &[Word], files: &mut Files, usage: &str) -> Result<(Key<'static>, Vec<Bytes>), Failure> {
     let (key, rest) = key_and_more(words)?;
     if rest.is_empty() {
         return Err(Failure::usage("expected at least one member after the key").hint(usage));
@@ -100,4 +96,39 @@ pub(crate) fn pop_options(pop: &Pop, key: &Key<'_>) -> Result<PopOptions, Failur
 /// Returns the name that `members --name` selects.
 pub(crate) fn member_name(text: &OsStr) -> Result<Vec<u8>, Failure> {
     unescape(text.as_bytes(), EscapeStyle::Argument).map_err(|reason| Failure::usage(format!("--name: {reason}")))
+}
+
+/// Returns the key and the names of `remove`.
+pub(crate) fn removed_members(remove: &Remove, files: &mut Files) -> Result<(Key<'static>, Vec<Bytes>), Failure> {
+    key_and_values(&remove.words.0, files, "use kvcli remove KEY NAME...; to delete a whole key, use kvcli delete KEY")
+}
+
+/// The arguments of `incr --field` or `incr --member`.
+pub(crate) struct MemberIncrement {
+    pub(crate) key: Key<'static>,
+    pub(crate) value_type: ValueType,
+    pub(crate) name: Vec<u8>,
+    pub(crate) by: Amount,
+}
+
+/// Returns `None` if `incr` names neither a field nor a member, and therefore increments a string.
+pub(crate) fn member_increment(incr: &Incr) -> Result<Option<MemberIncrement>, Failure> {
+    let (flag, value_type, escaped_name) = match (&incr.field, &incr.member) {
+        (Some(field), _) => ("--field", ValueType::Hash, field),
+        (None, Some(member)) => ("--member", ValueType::SortedSet, member),
+        (None, None) => return Ok(None),
+    };
+    let member_name = unescape(escaped_name.as_bytes(), EscapeStyle::Argument)
+        .map_err(|reason| Failure::usage(format!("{flag}: {reason}")))?;
+
+    let (key, rest) = key_and_more(&incr.words.0)?;
+    let by = match rest[..] {
+        [] => Amount::Integer(1),
+        [by] => str::from_utf8(&by.text).ok().and_then(Amount::parse).ok_or_else(|| {
+            Failure::usage(format!("expected a finite number, found `{}`", name(&by.text)))
+                .hint(format!("use kvcli incr KEY 2.5 {flag} NAME"))
+        })?,
+        _ => return Err(Failure::usage("incr takes one key and one number")),
+    };
+    Ok(Some(MemberIncrement { key, value_type, name: member_name, by }))
 }

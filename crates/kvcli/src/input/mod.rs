@@ -39,7 +39,7 @@ pub(crate) use file::FileOptions;
 pub(crate) use import::{ImportSource, open_import};
 pub(crate) use item::format_by_name;
 pub(crate) use keys::{delimiter, keys, list, one_key, prefix, two_keys};
-pub(crate) use members::{key_and_values, member_name, new_members, pop_options};
+pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
 pub(crate) use modify::{append, expiry, increment};
 pub(crate) use omitted::{Partial, SkippedCounts};
 pub(crate) use pairs::pairs;

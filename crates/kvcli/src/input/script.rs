@@ -10,7 +10,10 @@ use clap::{Args, Parser};
 use kvd_client::{Command, Condition, Revision, Txn};
 use kvd_types::{Check, Delete, ExpiryCondition, Key, Modify, Rule, Ttl};
 
-use super::{Files, LineSplitter, append, expiry, increment, key, keys, name, one_key, pairs_of};
+use super::{
+    Files, LineSplitter, MemberIncrement, append, expiry, increment, key, keys, member_increment, name, new_members,
+    one_key, pairs_of, removed_members,
+};
 use crate::escape::{EscapeStyle as Escapes, unescape};
 use crate::exit::{Exit, Failure};
 use crate::flags;
@@ -30,6 +33,8 @@ enum Line {
     Append(flags::Append),
     Expire(flags::Expire),
     Persist(flags::OneKey),
+    Add(flags::Add),
+    Remove(flags::Remove),
 }
 
 /// The arguments of a check, such as `check KEY absent` or `check -k KEY revision 41`.
@@ -49,6 +54,8 @@ pub(crate) struct Script {
     file: String,
     /// The line numbers of the checks, the operations and the `else` operations, in request order.
     lines: [Vec<usize>; 3],
+    /// The names of the commands that write members, indexed like `lines`.
+    member_commands: [Vec<&'static str>; 3],
     has_else: bool,
 }
 
@@ -65,7 +72,13 @@ pub(crate) fn script(path: &Path, files: &mut Files) -> Result<Script, Failure> 
 }
 
 fn parse(file: &str, text: &[u8], files: &mut Files) -> Result<Script, Failure> {
-    let mut script = Script { txn: Txn::new(), file: file.to_owned(), lines: Default::default(), has_else: false };
+    let mut script = Script {
+        txn: Txn::new(),
+        file: file.to_owned(),
+        lines: Default::default(),
+        member_commands: Default::default(),
+        has_else: false,
+    };
     let mut words = LineSplitter::default();
     let mut number = 0;
     let location = |number: usize| format!("{file}:{number}");
@@ -98,6 +111,22 @@ impl Script {
         Some(format!("{}:{line}: ", self.file))
     }
 
+    /// Returns the names of the commands that write members in the executed branch, in order.
+    pub(crate) fn member_commands(&self, is_committed: bool) -> &[&'static str] {
+        &self.member_commands[if is_committed { OPS } else { ELSE }]
+    }
+
+    /// Returns the index of the array that gets the next operation.
+    fn branch(&self) -> usize {
+        if self.has_else { ELSE } else { OPS }
+    }
+
+    fn note_member_write(&mut self, command: &'static str, number: usize) {
+        let branch = self.branch();
+        self.lines[branch].push(number);
+        self.member_commands[branch].push(command);
+    }
+
     fn has_operations(&self) -> bool {
         !self.lines[OPS].is_empty()
     }
@@ -124,8 +153,35 @@ impl Script {
                 self.txn = self.txn.otherwise();
                 self.has_else = true;
             }
+            Line::Add(flags::Add { ttl: Some(_), .. }) | Line::Incr(flags::Incr { ttl: Some(_), .. }) => {
+                return Err(bad(format!("`{first}` does not accept --ttl in a script"))
+                    .hint("add the line `expire KEY DURATION`, which is part of the same commit"));
+            }
+            Line::Remove(flags::Remove { once: true, .. }) => {
+                return Err(bad("`remove` does not accept --once in a script")
+                    .hint("without --once, `remove` removes every element that has the value"));
+            }
+            Line::Add(add) => {
+                let (key, value_type, members) = new_members(&add, files)?;
+                self.txn = if add.front {
+                    self.txn.add_to_front(key, &members)
+                } else {
+                    self.txn.add_members(key, value_type, &members)
+                };
+                self.note_member_write("add", number);
+            }
+            Line::Remove(remove) => {
+                let (key, names) = removed_members(&remove, files)?;
+                self.txn = self.txn.remove_members(key, &names);
+                self.note_member_write("remove", number);
+            }
+            Line::Incr(incr) if let Some(MemberIncrement { key, value_type, name, by }) = member_increment(&incr)? => {
+                self.txn = self.txn.increment_member(key, value_type, name, by);
+                self.note_member_write("incr", number);
+            }
             operation => {
-                let lines = &mut self.lines[if self.has_else { ELSE } else { OPS }];
+                let branch = self.branch();
+                let lines = &mut self.lines[branch];
                 for command in commands(operation, files)? {
                     self.txn = self.txn.op(command);
                     lines.push(number);
@@ -157,7 +213,7 @@ fn commands(line: Line, files: &mut Files) -> Result<Vec<Command<'static>>, Fail
         Line::Persist(words) => {
             modify(one_key(&words.words.0)?, Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Always })
         }
-        Line::Check(_) | Line::Else => unreachable!("`check` and `else` are handled by the caller"),
+        Line::Check(_) | Line::Else | Line::Add(_) | Line::Remove(_) => unreachable!("the caller handles these lines"),
     })
 }
 
@@ -205,7 +261,7 @@ fn bad(message: impl std::fmt::Display) -> Failure {
 fn refused(first: &str, error: &clap::Error) -> Failure {
     if error.kind() == ErrorKind::InvalidSubcommand {
         return bad(format!("unknown operation `{first}`"))
-            .hint("use check, set, get, delete, incr, append, expire, persist or else");
+            .hint("use check, set, get, delete, incr, append, expire, persist, add, remove or else");
     }
     let text = error.to_string();
     let text = text.lines().next().unwrap_or_default();

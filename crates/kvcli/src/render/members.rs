@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use kvd_client::{Member, MemberEdit};
+use kvd_client::{Member, MemberEdit, MembersChanged};
 
 use super::{View, document};
 use crate::escape::escape;
@@ -38,6 +38,13 @@ pub(crate) fn member_line(out: &mut impl Write, view: View, member: &Member) -> 
         }
         _ => writeln!(out, "{}", columns(member).join("\t")),
     }
+}
+
+/// Returns the result of a write to members: the sum of an increment, the ID of a stream's new entry, or the count.
+pub(crate) fn member_change(changed: &MembersChanged) -> String {
+    let sum = changed.members.first().and_then(|member| columns(member).pop());
+    let id = changed.ids.first().map(ToString::to_string);
+    sum.or(id).unwrap_or_else(|| changed.count.to_string())
 }
 
 /// Describes the edits of a patch in one escaped line, such as `put name Ada; remove email`.

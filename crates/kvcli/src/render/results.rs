@@ -1,16 +1,28 @@
 //! Formats transaction results and key history as tables or TSV.
 
 use std::io::{self, Write};
+use std::slice;
 use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::{Cell, ContentArrangement, Row};
-use kvd_client::{HistoryAnswer, HistoryItem, Key, OpResult};
+use kvd_client::{HistoryAnswer, HistoryItem, Key, OpResult, TypedResult};
 
-use super::{duration_ms, preview, removal_name, table};
+use super::{duration_ms, member_change, preview, removal_name, table};
 use crate::escape::escape;
 
 /// Returns the operation name, the key and the machine-readable result, which is `None` for a missing key.
-fn outcome<'r>(result: &'r OpResult<'_>) -> (&'static str, &'r Key<'r>, Option<String>) {
+/// `commands` yields the name of the next write to members, which its result does not show.
+fn outcome<'r>(
+    result: &'r TypedResult<'_>,
+    commands: &mut slice::Iter<'_, &'static str>,
+) -> (&'static str, &'r Key<'r>, Option<String>) {
+    let result = match result {
+        TypedResult::Key(result) => result,
+        TypedResult::Members(key, changed) => {
+            return (commands.next().copied().unwrap_or_default(), key, Some(member_change(changed)));
+        }
+    };
+
     match result {
         OpResult::Got(item) => ("get", &item.key, item.found.as_ref().map(|found| escape(&found.value))),
         OpResult::Set(item) => ("set", &item.key, item.etag.map(|etag| etag.revision.to_string())),
@@ -25,9 +37,14 @@ fn outcome<'r>(result: &'r OpResult<'_>) -> (&'static str, &'r Key<'r>, Option<S
 }
 
 /// Writes the operation, key and result as TSV. The result is omitted for a missing key.
-pub(crate) fn results_tsv(out: &mut impl Write, results: &[OpResult<'_>]) -> io::Result<()> {
+pub(crate) fn results_tsv(
+    out: &mut impl Write,
+    results: &[TypedResult<'_>],
+    member_commands: &[&'static str],
+) -> io::Result<()> {
+    let mut member_commands = member_commands.iter();
     for result in results {
-        let (op, key, text) = outcome(result);
+        let (op, key, text) = outcome(result, &mut member_commands);
         write!(out, "{op}\t{}", escape(key.as_bytes()))?;
         match text {
             Some(text) => writeln!(out, "\t{text}")?,
@@ -38,9 +55,9 @@ pub(crate) fn results_tsv(out: &mut impl Write, results: &[OpResult<'_>]) -> io:
 }
 
 /// Writes the values that were read, without separators.
-pub(crate) fn results_raw(out: &mut impl Write, results: &[OpResult<'_>]) -> io::Result<()> {
+pub(crate) fn results_raw(out: &mut impl Write, results: &[TypedResult<'_>]) -> io::Result<()> {
     for result in results {
-        if let OpResult::Got(item) = result
+        if let TypedResult::Key(OpResult::Got(item)) = result
             && let Some(found) = &item.found
         {
             out.write_all(&found.value)?;
@@ -50,23 +67,31 @@ pub(crate) fn results_raw(out: &mut impl Write, results: &[OpResult<'_>]) -> io:
 }
 
 /// Writes the results as a table.
-pub(crate) fn results_table(out: &mut impl Write, width: Option<u16>, results: &[OpResult<'_>]) -> io::Result<()> {
+pub(crate) fn results_table(
+    out: &mut impl Write,
+    width: Option<u16>,
+    results: &[TypedResult<'_>],
+    member_commands: &[&'static str],
+) -> io::Result<()> {
     let mut table = table(["operation", "key", "result"]);
     if let Some(width) = width {
         table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
     }
 
+    let mut member_commands = member_commands.iter();
     for result in results {
-        let (op, key, text) = outcome(result);
+        let (op, key, text) = outcome(result, &mut member_commands);
         let text = match (result, text) {
             (_, None) => "(missing)".to_owned(),
-            (OpResult::Got(item), Some(_)) => {
+            (TypedResult::Key(OpResult::Got(item)), Some(_)) => {
                 item.found.as_ref().map(|found| preview(&found.value)).unwrap_or_default()
             }
-            (OpResult::Set(_), Some(revision)) => format!("revision {revision}"),
-            (OpResult::Appended { .. }, Some(size)) => format!("{size} bytes"),
-            (OpResult::Expired { ttl_ms: Some(ms), .. }, Some(_)) => format!("expires in {}", duration_ms(*ms)),
-            (OpResult::Expired { .. }, Some(_)) => "no expiry".to_owned(),
+            (TypedResult::Key(OpResult::Set(_)), Some(revision)) => format!("revision {revision}"),
+            (TypedResult::Key(OpResult::Appended { .. }), Some(size)) => format!("{size} bytes"),
+            (TypedResult::Key(OpResult::Expired { ttl_ms: Some(ms), .. }), Some(_)) => {
+                format!("expires in {}", duration_ms(*ms))
+            }
+            (TypedResult::Key(OpResult::Expired { .. }), Some(_)) => "no expiry".to_owned(),
             (_, Some(text)) => text,
         };
 
@@ -129,16 +154,17 @@ mod tests {
             OpResult::Appended { key: key("l"), size: 7 },
             OpResult::Expired { key: key("t"), found: true, ttl_ms: Some(90_000) },
             OpResult::Expired { key: key("u"), found: true, ttl_ms: None },
-        ];
+        ]
+        .map(TypedResult::Key);
 
         assert_eq!(
-            shown(|out| results_tsv(out, &results)),
+            shown(|out| results_tsv(out, &results, &[])),
             "set\ta\t59\nget\tb\tx\\ty\nget\tc\ndelete\td\tdeleted\ndelete\te\nincr\tn\t-5\nappend\tl\t7\n\
              expire\tt\t90000\nexpire\tu\tnone\n"
         );
         assert_eq!(shown(|out| results_raw(out, &results)), "x\ty");
 
-        let table = shown(|out| results_table(out, Some(60), &results));
+        let table = shown(|out| results_table(out, Some(60), &results, &[]));
         for line in [
             " set        a    revision 59",
             " get        b    x\\ty",

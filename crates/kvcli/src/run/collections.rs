@@ -1,9 +1,10 @@
-//! The `members`, `add`, `remove` and `pop` commands.
+//! The `members`, `add`, `remove` and `pop` commands, and `incr` for a member.
 
 use std::io::Write as _;
 
 use kvd_client::{
-    Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, PopOptions, Revision, ValueType,
+    Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, PopOptions, Revision, Ttl,
+    ValueType,
 };
 use kvd_rest::body::{Format, Message};
 use kvd_types::LIST_ITEMS_MAX;
@@ -11,7 +12,8 @@ use kvd_types::LIST_ITEMS_MAX;
 use super::{Connection, ScalarResult, modify};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Members, Pop};
+use crate::flags::{Add, Members, Pop};
+use crate::input::MemberIncrement;
 use crate::render::{self, Output, View};
 
 pub(super) fn members(
@@ -28,6 +30,9 @@ pub(super) fn members(
     let mut options = MemberOptions::default();
     options.name = name;
     options.revision = arguments.rev.map(Revision);
+    options.reverse = arguments.reverse;
+    options.min_score = arguments.min_score;
+    options.max_score = arguments.max_score;
     let mut wanted = arguments.limit.map_or(usize::MAX, |limit| limit as usize);
 
     // The first page. For JSON output, it collects the members of all pages.
@@ -97,10 +102,22 @@ pub(super) fn add(
     client: &Connection,
     output: &mut Output,
     (key, value_type, members): (Key<'_>, ValueType, Vec<Member>),
-    is_front: bool,
+    arguments: &Add,
 ) -> Result<Exit, Failure> {
-    let changed = client.add_members(&key, value_type, &members, &at_end(is_front.then_some(End::Front)))?;
-    print_count(output, &key, "added", &changed)
+    let mut options = at_end(arguments.front.then_some(End::Front));
+    options.ttl = arguments.ttl.unwrap_or_default();
+    print_change(output, &key, "added", &client.add_members(&key, value_type, &members, &options)?)
+}
+
+pub(super) fn increment(
+    client: &Connection,
+    output: &mut Output,
+    MemberIncrement { key, value_type, name, by }: &MemberIncrement,
+    ttl: Option<Ttl>,
+) -> Result<Exit, Failure> {
+    let mut options = ChangeOptions::default();
+    options.ttl = ttl.unwrap_or_default();
+    print_change(output, key, "value", &client.increment_member(key, *value_type, name, *by, &options)?)
 }
 
 pub(super) fn remove(
@@ -109,7 +126,7 @@ pub(super) fn remove(
     key: &Key<'_>,
     names: &[Bytes],
 ) -> Result<Exit, Failure> {
-    print_count(output, key, "removed", &client.remove_members(key, names, &ChangeOptions::default())?)
+    print_change(output, key, "removed", &client.remove_members(key, names, &ChangeOptions::default())?)
 }
 
 pub(super) fn acknowledge(
@@ -121,16 +138,16 @@ pub(super) fn acknowledge(
     let [job] = names else {
         return Err(Failure::usage(format!("expected one value with --once, found {}", names.len())));
     };
-    print_count(output, key, "removed", &client.acknowledge(key, job)?)
+    print_change(output, key, "removed", &client.acknowledge(key, job)?)
 }
 
-fn print_count(
+fn print_change(
     output: &mut Output,
     key: &Key<'_>,
     title: &'static str,
     changed: &MembersChanged,
 ) -> Result<Exit, Failure> {
-    let plain = changed.ids.first().map_or(changed.count.to_string(), ToString::to_string);
+    let plain = render::member_change(changed);
     ScalarResult { key, title, human: plain.clone(), plain, document: changed.encode(Format::Json, false) }
         .print(output)
 }

@@ -144,11 +144,10 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Add(arguments) => {
             let new = input::new_members(arguments, files)?;
             output.notes(files)?;
-            collections::add(&connect()?, output, new, arguments.front)?
+            collections::add(&connect()?, output, new, arguments)?
         }
         Command::Remove(arguments) => {
-            let usage = "use kvcli remove KEY NAME...; to delete a whole key, use kvcli delete KEY";
-            let (key, names) = input::key_and_values(&arguments.words.0, files, usage)?;
+            let (key, names) = input::removed_members(arguments, files)?;
             output.notes(files)?;
             if arguments.once {
                 collections::acknowledge(&connect()?, output, &key, &names)?
@@ -170,8 +169,12 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             read::exists(&connect()?, output, keys)?
         }
         Command::Incr(arguments) => {
-            let (key, by) = input::increment(&arguments.words.0)?;
-            modify::increment(&connect()?, output, &key, by)?
+            if let Some(increment) = input::member_increment(arguments)? {
+                collections::increment(&connect()?, output, &increment, arguments.ttl)?
+            } else {
+                let (key, by) = input::increment(&arguments.words.0)?;
+                modify::increment(&connect()?, output, &key, by)?
+            }
         }
         Command::Append(arguments) => {
             let (key, value) = input::append(&arguments.words.0, files)?;
@@ -207,6 +210,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Txn(arguments) => {
             let script = input::script(&arguments.file, files)?;
+            output.notes(files)?;
             transact::txn(&connect()?, output, &script)?
         }
         Command::Tx { command: Tx::Begin { read_only } } => {

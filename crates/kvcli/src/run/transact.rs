@@ -13,12 +13,15 @@ use crate::render::{self, Output, View};
 
 /// Runs a script as one request. Returns the conflict exit code if a check failed.
 pub(super) fn txn(client: &Connection, output: &mut Output, script: &Script) -> Result<Exit, Failure> {
-    let answer = client.require_no_tx("a script")?.transaction(&script.txn).map_err(|error| refused(script, error))?;
+    let client = client.require_no_tx("a script")?;
+    let answer = client.transaction_all_types(&script.txn).map_err(|error| refused(script, error))?;
+
+    let member_commands = script.member_commands(answer.is_committed());
     let out = &mut output.out;
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
-        View::Human | View::Table => render::results_table(out, output.width, &answer.results)?,
-        View::Piped | View::Tsv | View::Env => render::results_tsv(out, &answer.results)?,
+        View::Human | View::Table => render::results_table(out, output.width, &answer.results, member_commands)?,
+        View::Piped | View::Tsv | View::Env => render::results_tsv(out, &answer.results, member_commands)?,
         View::Raw => render::results_raw(out, &answer.results)?,
     }
 

@@ -2,8 +2,8 @@
 
 use super::Client;
 use crate::{
-    ChangeOptions, Error, ListOptions, Listing, Member, MemberOptions, MemberPage, MembersChanged, SetItem,
-    TypedWatched, ValueType, WatchOptions,
+    Amount, ChangeOptions, Error, ListOptions, Listing, Member, MemberOptions, MemberPage, MembersChanged, SetItem,
+    Txn, TypedTransactionAnswer, TypedWatched, ValueType, WatchOptions,
 };
 
 impl Client {
@@ -21,6 +21,23 @@ impl Client {
         options: &ChangeOptions,
     ) -> Result<MembersChanged, Error> {
         self.write(self.client.add_members(key, value_type, members, options))
+    }
+
+    /// See [`crate::Client::increment_member`].
+    pub fn increment_member(
+        &self,
+        key: impl AsRef<[u8]>,
+        value_type: ValueType,
+        name: impl AsRef<[u8]>,
+        by: impl Into<Amount>,
+        options: &ChangeOptions,
+    ) -> Result<MembersChanged, Error> {
+        self.write(self.client.increment_member(key, value_type, name, by, options))
+    }
+
+    /// See [`crate::Client::transaction_all_types`].
+    pub fn transaction_all_types(&self, txn: &Txn) -> Result<TypedTransactionAnswer<'static>, Error> {
+        self.write(self.client.transaction_all_types(txn))
     }
 
     /// See [`crate::Client::remove_members`].

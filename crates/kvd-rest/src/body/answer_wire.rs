@@ -29,7 +29,7 @@ use crate::collections::ValueType;
 const EXACT_MAX: u64 = (1 << 53) - 1;
 
 #[derive(Default, Serialize, Deserialize)]
-struct ItemWire<'a> {
+pub(super) struct ItemWire<'a> {
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key: Option<Plain<'a>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -152,7 +152,7 @@ impl<'a> ItemWire<'a> {
         item.value.iter().fold(wire, |wire, value| wire.with_value(value, format, base64))
     }
 
-    fn of_op(result: &'a OpResult<'_>, format: Format, base64: bool) -> ItemWire<'a> {
+    pub(super) fn of_op(result: &'a OpResult<'_>, format: Format, base64: bool) -> ItemWire<'a> {
         match result {
             OpResult::Got(item) => ItemWire::of_get(item, format, base64),
             OpResult::Set(item) => ItemWire::of_set(item, format),
@@ -313,14 +313,21 @@ impl Message for MultiSetAnswer<'_> {
 }
 
 #[derive(Serialize, Deserialize)]
-struct TransactionWire<'a> {
+pub(super) struct TransactionWire<T> {
     committed: bool,
     branch: Branch,
     revision: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     failed_checks: Vec<u64>,
-    #[serde(borrow)]
-    results: Vec<ItemWire<'a>>,
+    results: Vec<T>,
+}
+
+impl<T> TransactionWire<T> {
+    pub(super) fn new(revision: Revision, failed_checks: &[u64], results: Vec<T>) -> TransactionWire<T> {
+        let committed = failed_checks.is_empty();
+        let branch = if committed { Branch::Ops } else { Branch::Else };
+        TransactionWire { committed, branch, revision: revision.0, failed_checks: failed_checks.to_vec(), results }
+    }
 }
 
 /// The branch of a transaction that was executed.
@@ -333,16 +340,12 @@ enum Branch {
 
 impl Message for TransactionAnswer<'_> {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        let committed = self.is_committed();
-        let branch = if committed { Branch::Ops } else { Branch::Else };
         let results = self.results.iter().map(|result| ItemWire::of_op(result, format, base64)).collect();
-        let failed_checks = self.failed_checks.clone();
-        let wire = TransactionWire { committed, branch, revision: self.revision.0, failed_checks, results };
-        encode(format, &wire)
+        encode(format, &TransactionWire::new(self.revision, &self.failed_checks, results))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: TransactionWire<'_> = decode_response(format, body)?;
+        let wire: TransactionWire<ItemWire<'_>> = decode_response(format, body)?;
         if wire.committed != wire.failed_checks.is_empty() || wire.committed != (wire.branch == Branch::Ops) {
             return Err(InvalidMessage::invalid(
                 "#/branch",

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::marker::PhantomData;
 
 use kvd_types::{Limit, LimitExceeded, Limits};
 use serde::Deserialize;
@@ -45,7 +44,12 @@ impl ArrayLimit {
 
     /// Returns a seed that deserializes an array within this limit.
     pub(super) fn array<T>(&self) -> ArraySeed<'_, T> {
-        ArraySeed { array_limit: self, items: PhantomData }
+        ArraySeed { array_limit: self, check: None }
+    }
+
+    /// Like [`array`](Self::array), but also stops at the first item that fails `check`.
+    pub(super) fn checked_array<'r, T>(&'r self, check: ItemCheck<'r, T>) -> ArraySeed<'r, T> {
+        ArraySeed { array_limit: self, check: Some(check) }
     }
 
     /// Converts a decoding error to an error response, reporting an exceeded limit as such.
@@ -66,9 +70,12 @@ pub(super) fn once<T, E: Error>(slot: &mut Option<T>, name: &'static str, value:
     }
 }
 
+/// Returns an error message if an array must not contain the item.
+pub(super) type ItemCheck<'r, T> = &'r dyn Fn(&T) -> Result<(), String>;
+
 pub(super) struct ArraySeed<'r, T> {
     array_limit: &'r ArrayLimit,
-    items: PhantomData<T>,
+    check: Option<ItemCheck<'r, T>>,
 }
 
 impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for ArraySeed<'_, T> {
@@ -93,6 +100,9 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ArraySeed<'_, T> {
             if items.len() == self.array_limit.items_max {
                 self.array_limit.is_exceeded.set(true);
                 return Err(A::Error::custom("too many items"));
+            }
+            if let Some(check) = self.check {
+                check(&item).map_err(A::Error::custom)?;
             }
             items.push(item);
         }

@@ -1,6 +1,5 @@
 //! Serialization of members, and of the requests and responses that contain them.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -11,10 +10,9 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::codec::{InvalidMessage, decode, decode_response, encode};
+use super::codec::{InvalidMessage, decode_response, encode};
 use super::field::{Base64, EtagText, Object, Pair, Plain, pair, parsed, present, unpair};
 use super::{Format, Message};
-use crate::code::EMPTY_BATCH;
 use crate::collections::{Member, MemberPage, MembersChanged, ValueType};
 use crate::problem::Problem;
 
@@ -102,6 +100,10 @@ impl<'a> MemberWire<'a> {
                 MemberWire { id: id.map(IdText), fields, ..MemberWire::default() }
             }
         }
+    }
+
+    pub(super) fn of_value(value: Plain<'a>) -> MemberWire<'a> {
+        MemberWire { value: Some(value), ..MemberWire::default() }
     }
 
     /// Returns `None` if the fields are not those of any type's members.
@@ -221,14 +223,19 @@ pub(super) fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializ
 /// The latest expiry time of a field, which is the latest that any version of Redis can store.
 const FIELD_EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
 
+/// Converts the field `type`. `below` is the JSON pointer to the map that contains it.
+pub(super) fn collection_kind(value_type: Option<ValueType>, below: &str) -> Result<Kind, Problem> {
+    let unknown = || Problem::invalid_item(format!("{below}/type"), "`type` must be hash, set, list, zset or stream");
+    value_type.and_then(ValueType::kind).ok_or_else(unknown)
+}
+
 /// Converts a type and its members. `below` is the JSON pointer to the map that contains them.
 pub(super) fn typed_members(
     value_type: Option<ValueType>,
     members: Vec<Object<MemberWire<'_>>>,
     below: &str,
 ) -> Result<(Kind, Vec<Member>), Problem> {
-    let unknown = || Problem::invalid_item(format!("{below}/type"), "`type` must be hash, set, list, zset or stream");
-    let kind = value_type.and_then(ValueType::kind).ok_or_else(unknown)?;
+    let kind = collection_kind(value_type, below)?;
 
     let expected = match kind {
         Kind::Hash => "`field`, `value` and optionally `expires_at_ms`",
@@ -252,56 +259,6 @@ pub(super) fn typed_members(
 
 pub(super) fn wires<'a>(members: &'a [Member], spell: Spelling<'_>) -> Vec<Object<MemberWire<'a>>> {
     members.iter().map(|member| Object(MemberWire::new(member, spell))).collect()
-}
-
-/// The body of a request to add members, which has `type` and `members`, or to remove members, which has their names.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ChangeWire<'a> {
-    #[serde(rename = "type", default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    value_type: Option<ValueType>,
-    #[serde(borrow, default, deserialize_with = "bounded", skip_serializing_if = "Vec::is_empty")]
-    members: Vec<Object<MemberWire<'a>>>,
-    #[serde(borrow, default, deserialize_with = "bounded", skip_serializing_if = "Vec::is_empty")]
-    names: Vec<Plain<'a>>,
-    #[serde(borrow, default, deserialize_with = "bounded", skip_serializing_if = "Vec::is_empty")]
-    names_b64: Vec<Base64<'a>>,
-}
-
-/// Encodes the body of `POST /v1/add/{key}` as CBOR.
-pub fn encode_add(value_type: ValueType, members: &[Member]) -> Vec<u8> {
-    let members = wires(members, &|bytes| pair(bytes, Format::Cbor, false));
-    encode(Format::Cbor, &ChangeWire { value_type: Some(value_type), members, ..ChangeWire::default() })
-}
-
-/// Encodes the body of `POST /v1/remove/{key}` as CBOR.
-pub fn encode_remove(names: &[&[u8]]) -> Vec<u8> {
-    let names = names.iter().map(|name| Plain::Bytes(Cow::Borrowed(name))).collect();
-    encode(Format::Cbor, &ChangeWire { names, ..ChangeWire::default() })
-}
-
-pub(crate) fn decode_add(format: Format, body: &[u8]) -> Result<(Kind, Vec<Member>), Problem> {
-    let Object(ChangeWire { value_type, members, names, names_b64 }) = decode(format, body)?;
-    if !names.is_empty() || !names_b64.is_empty() {
-        return Err(Problem::invalid_item("#", "expected only `type` and `members`"));
-    }
-    if members.is_empty() {
-        return Err(Problem::new(EMPTY_BATCH, "`members` must have at least one member"));
-    }
-    typed_members(value_type, members, "#")
-}
-
-pub(crate) fn decode_remove(format: Format, body: &[u8]) -> Result<Vec<Vec<u8>>, Problem> {
-    let Object(ChangeWire { value_type, members, names, names_b64 }) = decode(format, body)?;
-    if value_type.is_some() || !members.is_empty() {
-        return Err(Problem::invalid_item("#", "expected only `names` and `names_b64`"));
-    }
-    if names.is_empty() && names_b64.is_empty() {
-        return Err(Problem::new(EMPTY_BATCH, "`names` or `names_b64` must have at least one name"));
-    }
-
-    let names = names.into_iter().map(Plain::into_bytes).chain(names_b64.into_iter().map(Base64::into_bytes));
-    Ok(names.map(Cow::into_owned).collect())
 }
 
 /// Encodes a member as an argument of an operation.
@@ -341,7 +298,7 @@ struct MembersWire<'a> {
     cursor: Option<u64>,
 }
 
-fn members_of(wires: Vec<Object<MemberWire<'_>>>) -> Result<Vec<Member>, InvalidMessage> {
+pub(super) fn members_of(wires: Vec<Object<MemberWire<'_>>>) -> Result<Vec<Member>, InvalidMessage> {
     wires.into_iter().map(|Object(wire)| wire.into_member().ok_or_else(unknown_member)).collect()
 }
 

@@ -8,7 +8,9 @@
 //! | `answer`, `answer_wire` | Batch and list responses |
 //! | `transaction_answer` | Transaction, TTL and increment responses |
 //! | `history` | `/v1/history` and `/v1/rollback` |
-//! | `member` | Members of collections, and the bodies of their routes |
+//! | `member` | Members of collections, and the responses that contain them |
+//! | `member_write` | Requests that add, remove and increment members |
+//! | `typed_answer` | The response to a transaction that may change members |
 //! | `record`, `line` | Records of `/v1/export` and `/v1/import` |
 //! | `commit`, `patch` | Events of `/v1/watch` |
 //! | `change` | Records that go from `/v1/watch` to `/v1/import` |
@@ -32,6 +34,7 @@ mod history;
 mod item;
 mod line;
 mod member;
+mod member_write;
 mod partitions;
 mod patch;
 mod plain;
@@ -41,6 +44,7 @@ mod report;
 mod request;
 mod transaction;
 mod transaction_answer;
+mod typed_answer;
 
 pub use answer::{
     Found, GetItem, ItemMeta, ListAnswer, ListItem, Listing, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
@@ -50,7 +54,7 @@ pub use commit::{WatchCommit, WatchEvent, WatchLagged};
 pub use field::NoBatchForm;
 pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};
-pub use member::{encode_add, encode_remove};
+pub use member_write::{encode_add, encode_increment, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
 pub use patch::TypedCommit;
 pub use plain::commands::{Commands, Shape};
@@ -61,10 +65,11 @@ pub use report::{
     MemoryStats, OperationStats, ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,
 };
 pub use request::{BatchRequest, encode_request};
-pub use transaction::encode_begin;
+pub use transaction::{encode_begin, encode_transaction};
 pub use transaction_answer::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TransactionAnswer, TtlAnswer,
 };
+pub use typed_answer::{TypedResult, TypedTransactionAnswer};
 
 pub(super) use bounded::Bounds;
 pub(super) use cbor::item_end;
@@ -74,13 +79,14 @@ pub(super) use commit::EventWire;
 pub(super) use history::decode_rollback;
 pub(super) use item::Verb;
 pub(super) use line::unpack_line;
-pub(super) use member::{decode_add, decode_remove, pack_member, unpack_member};
+pub(super) use member::{pack_member, unpack_member};
+pub(super) use member_write::{decode_add, decode_increment, decode_remove};
 pub(super) use record::{
     Record, decode_begin_record, decode_record, encode_begin_record, encode_end_record, encode_item, encode_set,
     items_of_end,
 };
 pub(super) use request::decode_request;
-pub(super) use transaction::{CHECKS, ELSE, OPS, decode_begin};
+pub(super) use transaction::{CHECKS, ELSE, OPS, TransactionBody, decode_begin, decode_transaction};
 
 /// The encoding of a request or response body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -16,7 +16,6 @@ use super::field::{NoBatchForm, Object, Plain};
 use super::item::{KeyWire, SetWire, Verb, convert};
 use super::{plain, transaction};
 use crate::problem::Problem;
-use crate::transaction::Mode;
 
 /// A command encoded as a POST request to a batch route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,10 +40,10 @@ pub fn encode_request(command: &Command<'_>, format: Format) -> Result<BatchRequ
         Command::MultiDelete { deletes, require_all } => ("/v1/mdelete", delete_body(deletes, *require_all, format)?),
         Command::Modify(_) => {
             let commands = std::slice::from_ref(command);
-            ("/v1/txn", transaction::encode(Mode::ReadWrite, &[], commands, None, format)?)
+            ("/v1/txn", transaction::encode(&[], commands, None, format)?)
         }
         Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort }) => {
-            ("/v1/txn", transaction::encode(Mode::ReadWrite, checks, commands, otherwise.as_deref(), format)?)
+            ("/v1/txn", transaction::encode(checks, commands, otherwise.as_deref(), format)?)
         }
         Command::Transaction(Transaction { on_failure: OnFailure::Continue, .. })
         | Command::Peek { .. }
@@ -83,8 +82,8 @@ struct BodyWire<T> {
     require_all: bool,
 }
 
-/// Decodes a batch, and returns its command and the name of the array that held the items. If `shared` is given, short
-/// values may reference it instead of being copied.
+/// Decodes an mget, mset or mdelete, and returns its command and the name of the array that held the items. If `shared` is
+/// given, short values may reference it instead of being copied.
 pub(crate) fn decode_request<'b>(
     verb: Verb,
     format: Format,
@@ -102,10 +101,6 @@ pub(super) fn decode_any(
     body: &[u8],
     bounds: Bounds,
 ) -> Result<(Command<'_>, &'static str), Problem> {
-    if verb == Verb::Transact {
-        return Ok((transaction::decode(format, body, bounds)?, transaction::OPS));
-    }
-
     if verb == Verb::Set {
         let items = decode_sets(format, body, bounds)?;
         let sets = convert(bounds, "items", items, |Object(item), position| item.into_set(position))?;

@@ -1,8 +1,9 @@
 //! Converts between commands and the bodies of `/v1/txn` and `/v1/tx`, and validates the fields of each operation.
 
+use std::cell::Cell;
 use std::fmt;
 
-use kvd_types::{Check, Command, Delete, ExpiryCondition, Limit, Modify, OnFailure, Rule, Set, Transaction, Ttl};
+use kvd_types::{Check, Command, Delete, ExpiryCondition, Key, LIST_ITEMS_MAX, Limit, Modify, Rule, Set, Ttl};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,10 @@ use super::field::{
     present_value,
 };
 use super::item::{ConditionWire, ItemPosition, convert};
+use super::member::bounded;
+use super::member_write::{self, AmountWire, EndText, NewMembers};
 use crate::code::EMPTY_BATCH;
+use crate::collections::{Amount, MemberWrite, Step, ValueType};
 use crate::problem::{ItemProblem, Problem};
 use crate::transaction::Mode;
 
@@ -51,6 +55,9 @@ enum Name {
     Incr,
     Append,
     Expire,
+    Add,
+    Remove,
+    IncrMember,
 }
 
 impl From<Name> for &'static str {
@@ -64,12 +71,25 @@ impl TryFrom<String> for Name {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let named = Name::ALL.into_iter().find(|name| text == name.as_str());
-        named.ok_or("unknown operation: expected `get`, `set`, `delete`, `incr`, `append` or `expire`")
+        named.ok_or(
+            "unknown operation: expected `get`, `set`, `delete`, `incr`, `append`, `expire`, `add`, `remove` or \
+             `incr-member`",
+        )
     }
 }
 
 impl Name {
-    const ALL: [Name; 6] = [Name::Get, Name::Set, Name::Delete, Name::Incr, Name::Append, Name::Expire];
+    const ALL: [Name; 9] = [
+        Name::Get,
+        Name::Set,
+        Name::Delete,
+        Name::Incr,
+        Name::Append,
+        Name::Expire,
+        Name::Add,
+        Name::Remove,
+        Name::IncrMember,
+    ];
 
     fn as_str(self) -> &'static str {
         match self {
@@ -79,6 +99,9 @@ impl Name {
             Name::Incr => "incr",
             Name::Append => "append",
             Name::Expire => "expire",
+            Name::Add => "add",
+            Name::Remove => "remove",
+            Name::IncrMember => "incr-member",
         }
     }
 
@@ -91,6 +114,9 @@ impl Name {
             Name::Incr => &["by", "if"],
             Name::Append => &["value", "value_b64", "if"],
             Name::Expire => &["ttl", "if"],
+            Name::Add => &["type", "members", "end"],
+            Name::Remove => &["names", "names_b64"],
+            Name::IncrMember => &["type", "name", "name_b64", "by"],
         }
     }
 }
@@ -113,7 +139,7 @@ struct OpWire<'a> {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     ttl: Option<TtlText>,
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    by: Option<i64>,
+    by: Option<AmountWire>,
     #[serde(
         borrow,
         default,
@@ -122,6 +148,20 @@ struct OpWire<'a> {
         rename = "if"
     )]
     condition: Option<ConditionWire<'a>>,
+    #[serde(rename = "type", default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    value_type: Option<ValueType>,
+    #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    members: Option<NewMembers<'a>>,
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    end: Option<EndText>,
+    #[serde(borrow, default, deserialize_with = "bounded", skip_serializing_if = "Vec::is_empty")]
+    names: Vec<Plain<'a>>,
+    #[serde(borrow, default, deserialize_with = "bounded", skip_serializing_if = "Vec::is_empty")]
+    names_b64: Vec<Base64<'a>>,
+    #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    name: Option<Plain<'a>>,
+    #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    name_b64: Option<Base64<'a>>,
 }
 
 impl<'a> OpWire<'a> {
@@ -137,6 +177,13 @@ impl<'a> OpWire<'a> {
             ttl: None,
             by: None,
             condition: None,
+            value_type: None,
+            members: None,
+            end: None,
+            names: Vec::new(),
+            names_b64: Vec::new(),
+            name: None,
+            name_b64: None,
         }
     }
 
@@ -146,7 +193,7 @@ impl<'a> OpWire<'a> {
     }
 
     fn of(command: &'a Command<'_>, format: Format) -> Result<OpWire<'a>, NoBatchForm> {
-        let new = |op, key: &'a kvd_types::Key<'_>| OpWire::new(op, key.as_bytes(), format);
+        let new = |op, key: &'a Key<'_>| OpWire::new(op, key.as_bytes(), format);
         match command {
             Command::Get { key } => Ok(new(Name::Get, key)),
             Command::Set(Set { key, value, content_type, ttl, condition }) => Ok(OpWire {
@@ -160,7 +207,9 @@ impl<'a> OpWire<'a> {
             }
             Command::Modify(Modify { key, rule, condition }) => {
                 let wire = match rule {
-                    Rule::Increment { by } => OpWire { by: Some(*by), ..new(Name::Incr, key) },
+                    Rule::Increment { by } => {
+                        OpWire { by: Some(AmountWire(Amount::Integer(*by))), ..new(Name::Incr, key) }
+                    }
                     Rule::Append { bytes } => new(Name::Append, key).with_value(bytes, format),
                     Rule::Expire { ttl, only: ExpiryCondition::Always } => {
                         OpWire { ttl: Some(TtlText::of(*ttl)?.ok_or(NoBatchForm)?), ..new(Name::Expire, key) }
@@ -178,36 +227,88 @@ impl<'a> OpWire<'a> {
         }
     }
 
-    fn into_command(self, mode: Mode, position: ItemPosition) -> Result<Command<'a>, Problem> {
+    fn of_step(step: &'a Step<'_>, format: Format) -> Result<OpWire<'a>, NoBatchForm> {
+        let (key, write) = match step {
+            Step::Key(command) => return OpWire::of(command, format),
+            Step::Members(key, write) => (key.as_bytes(), write),
+        };
+
+        Ok(match write {
+            MemberWrite::Add { value_type, members, end } => OpWire {
+                value_type: Some(*value_type),
+                members: Some(NewMembers::new(members, format)),
+                end: end.map(EndText),
+                ..OpWire::new(Name::Add, key, format)
+            },
+            MemberWrite::Remove { names } => {
+                let mut wire = OpWire::new(Name::Remove, key, format);
+                for (plain, base64) in names.iter().map(|name| pair(name, format, false)) {
+                    wire.names.extend(plain);
+                    wire.names_b64.extend(base64);
+                }
+                wire
+            }
+            MemberWrite::Increment { value_type, name, by } => {
+                let (name, name_b64) = pair(name, format, false);
+                let wire = OpWire::new(Name::IncrMember, key, format);
+                OpWire { value_type: Some(*value_type), name, name_b64, by: Some(AmountWire(*by)), ..wire }
+            }
+        })
+    }
+
+    /// Returns the number of members that the operation adds or removes.
+    fn member_count(&self) -> usize {
+        self.members.as_ref().map_or(0, NewMembers::len) + self.names.len() + self.names_b64.len()
+    }
+
+    fn into_step(self, mode: Mode, position: ItemPosition) -> Result<Step<'a>, Problem> {
         self.check_fields(mode, position)?;
         let key = position.key(self.key, self.key_b64)?;
         let condition = position.condition(self.condition)?;
 
-        let modify = |key, rule| Ok(Command::Modify(Modify { key, rule, condition: condition.clone() }));
-        match self.op {
-            Name::Get => Ok(Command::Get { key }),
-            Name::Delete => Ok(Command::Delete(Delete { key, condition })),
-            Name::Incr => modify(key, Rule::Increment { by: self.by.unwrap_or(1) }),
+        let modify = |key, rule| Step::Key(Command::Modify(Modify { key, rule, condition: condition.clone() }));
+        let invalid = |below, detail| Err(Problem::invalid_item(position.pointer(below), detail));
+        Ok(match self.op {
+            Name::Get => Step::Key(Command::Get { key }),
+            Name::Delete => Step::Key(Command::Delete(Delete { key, condition })),
+            Name::Incr => match self.by {
+                None => modify(key, Rule::Increment { by: 1 }),
+                Some(AmountWire(Amount::Integer(by))) => modify(key, Rule::Increment { by }),
+                Some(_) => return invalid("/by", "the `by` of `incr` must be a signed 64-bit integer"),
+            },
             Name::Append => modify(key, Rule::Append { bytes: position.value(self.value, self.value_b64)? }),
             Name::Expire => match self.ttl {
                 Some(TtlText(ttl @ (Ttl::Ms(_) | Ttl::None))) => {
                     modify(key, Rule::Expire { ttl, only: ExpiryCondition::Always })
                 }
-                Some(_) => Err(Problem::invalid_item(
-                    position.pointer("/ttl"),
-                    "the `ttl` of `expire` must be a \
-                     duration or `none`",
-                )),
-                None => Err(Problem::invalid_item(position.pointer(""), "`expire` requires a `ttl`")),
+                Some(_) => return invalid("/ttl", "the `ttl` of `expire` must be a duration or `none`"),
+                None => return invalid("", "`expire` requires a `ttl`"),
             },
-            Name::Set => Ok(Command::Set(Set {
+            Name::Set => Step::Key(Command::Set(Set {
                 key,
                 value: position.value(self.value, self.value_b64)?,
                 content_type: self.content_type.and_then(MediaType::stored),
                 ttl: self.ttl.map_or(Ttl::Default, |TtlText(ttl)| ttl),
                 condition,
             })),
-        }
+            Name::Add => {
+                let (value_type, members) =
+                    member_write::addition(self.value_type, self.members, &position.pointer(""))?;
+                let end = self.end.map(|EndText(end)| end);
+                if end.is_some() && value_type != ValueType::List {
+                    return invalid("/end", "`end` applies only when members are added to a list");
+                }
+                Step::Members(key, MemberWrite::Add { value_type, members, end })
+            }
+            Name::Remove => {
+                let names = member_write::removal(self.names, self.names_b64, &position.pointer(""))?;
+                Step::Members(key, MemberWrite::Remove { names })
+            }
+            Name::IncrMember => {
+                let name = (self.name, self.name_b64);
+                Step::Members(key, member_write::increment(self.value_type, name, self.by, &position.pointer(""))?)
+            }
+        })
     }
 
     fn check_fields(&self, mode: Mode, position: ItemPosition) -> Result<(), Problem> {
@@ -224,6 +325,13 @@ impl<'a> OpWire<'a> {
             ("ttl", self.ttl.is_some()),
             ("by", self.by.is_some()),
             ("if", self.condition.is_some()),
+            ("type", self.value_type.is_some()),
+            ("members", self.members.is_some()),
+            ("end", self.end.is_some()),
+            ("names", !self.names.is_empty()),
+            ("names_b64", !self.names_b64.is_empty()),
+            ("name", self.name.is_some()),
+            ("name_b64", self.name_b64.is_some()),
         ];
         match supplied.iter().find(|(field, is_supplied)| *is_supplied && !self.op.fields().contains(field)) {
             None => Ok(()),
@@ -282,30 +390,52 @@ struct BodyWire<'a> {
     r#else: Option<Vec<OpWire<'a>>>,
 }
 
-/// Encodes a transaction as the body of `/v1/txn`.
+/// Encodes commands as the body of `/v1/txn`.
 pub(super) fn encode(
-    mode: Mode,
     checks: &[Check<'_>],
     commands: &[Command<'_>],
     otherwise: Option<&[Command<'_>]>,
     format: Format,
 ) -> Result<Vec<u8>, NoBatchForm> {
-    let checks = checks.iter().map(|check| CheckWire::of(check, format)).collect::<Result<_, _>>()?;
+    encode_with(checks, commands, otherwise, format, OpWire::of)
+}
+
+/// Encodes the body of `/v1/txn`.
+pub fn encode_transaction(
+    checks: &[Check<'_>],
+    steps: &[Step<'_>],
+    otherwise: Option<&[Step<'_>]>,
+    format: Format,
+) -> Result<Vec<u8>, NoBatchForm> {
+    encode_with(checks, steps, otherwise, format, OpWire::of_step)
+}
+
+fn encode_with<'a, T>(
+    checks: &'a [Check<'_>],
+    ops: &'a [T],
+    otherwise: Option<&'a [T]>,
+    format: Format,
+    wire_of: impl Fn(&'a T, Format) -> Result<OpWire<'a>, NoBatchForm>,
+) -> Result<Vec<u8>, NoBatchForm> {
+    let branch = |ops: &'a [T]| ops.iter().map(|op| wire_of(op, format)).collect::<Result<Vec<_>, _>>();
     let wire = BodyWire {
-        mode,
-        checks,
-        ops: branch(commands, format)?,
-        r#else: otherwise.map(|commands| branch(commands, format)).transpose()?,
+        mode: Mode::ReadWrite,
+        checks: checks.iter().map(|check| CheckWire::of(check, format)).collect::<Result<_, _>>()?,
+        ops: branch(ops)?,
+        r#else: otherwise.map(branch).transpose()?,
     };
     Ok(super::codec::encode(format, &wire))
 }
 
-fn branch<'c>(commands: &'c [Command<'_>], format: Format) -> Result<Vec<OpWire<'c>>, NoBatchForm> {
-    commands.iter().map(|command| OpWire::of(command, format)).collect()
+/// The decoded body of `/v1/txn`.
+pub(crate) struct TransactionBody<'a> {
+    pub(crate) checks: Vec<Check<'a>>,
+    pub(crate) steps: Vec<Step<'a>>,
+    pub(crate) otherwise: Option<Vec<Step<'a>>>,
 }
 
 /// Decodes the body of `/v1/txn`.
-pub(super) fn decode(format: Format, body: &[u8], bounds: Bounds) -> Result<Command<'_>, Problem> {
+pub(crate) fn decode_transaction(format: Format, body: &[u8], bounds: Bounds) -> Result<TransactionBody<'_>, Problem> {
     let array_limit = ArrayLimit::new(Limit::TransactionOps, bounds.ops_max);
     let body = decode_seed(format, body, || BodySeed { array_limit: &array_limit })
         .map_err(|why| array_limit.to_problem(why))?;
@@ -320,22 +450,21 @@ pub(super) fn decode(format: Format, body: &[u8], bounds: Bounds) -> Result<Comm
         );
     }
 
-    let otherwise = body.otherwise.map(|ops| commands(bounds, ELSE, ops, mode));
-    Ok(Command::Transaction(Transaction {
+    let otherwise = body.otherwise.map(|ops| steps(bounds, ELSE, ops, mode));
+    Ok(TransactionBody {
         checks: convert(bounds, CHECKS, checks, |Object(check), position| check.into_check(position))?,
-        commands: commands(bounds, OPS, ops, mode)?,
+        steps: steps(bounds, OPS, ops, mode)?,
         otherwise: otherwise.transpose()?,
-        on_failure: OnFailure::Abort,
-    }))
+    })
 }
 
-fn commands<'b>(
+fn steps<'b>(
     bounds: Bounds,
     array: &'static str,
     ops: Vec<Object<OpWire<'b>>>,
     mode: Mode,
-) -> Result<Vec<Command<'b>>, Problem> {
-    convert(bounds, array, ops, |Object(op), position| op.into_command(mode, position))
+) -> Result<Vec<Step<'b>>, Problem> {
+    convert(bounds, array, ops, |Object(op), position| op.into_step(mode, position))
 }
 
 #[derive(Default)]
@@ -375,13 +504,26 @@ impl<'de> Visitor<'de> for BodySeed<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        // A member takes far more memory than its text, so parsing stops as soon as the operations have too many.
+        let member_count = Cell::new(0);
+        let count_members = |Object(op): &Object<OpWire<'de>>| {
+            member_count.set(member_count.get() + op.member_count());
+            if member_count.get() > LIST_ITEMS_MAX {
+                return Err(format!(
+                    "expected at most {LIST_ITEMS_MAX} members in all operations; split the transaction"
+                ));
+            }
+            Ok(())
+        };
+        let operations = || self.array_limit.checked_array(&count_members);
+
         let mut body = Body::default();
         while let Some(field) = map.next_key()? {
             match field {
                 Field::Mode => once(&mut body.mode, "mode", map.next_value()?)?,
                 Field::Checks => once(&mut body.checks, CHECKS, map.next_value_seed(self.array_limit.array())?)?,
-                Field::Ops => once(&mut body.ops, OPS, map.next_value_seed(self.array_limit.array())?)?,
-                Field::Else => once(&mut body.otherwise, ELSE, map.next_value_seed(self.array_limit.array())?)?,
+                Field::Ops => once(&mut body.ops, OPS, map.next_value_seed(operations())?)?,
+                Field::Else => once(&mut body.otherwise, ELSE, map.next_value_seed(operations())?)?,
             }
         }
         Ok(body)

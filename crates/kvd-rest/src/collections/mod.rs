@@ -4,16 +4,20 @@
 //! |---|---|
 //! | `member` | The types that the server and the client share |
 //! | `page` | Reading members in pages |
+//! | `write` | The writes that a request asks for |
 //! | `line` | The lines that hold a collection in an export |
 
 mod line;
 #[warn(missing_docs)]
 mod member;
 pub(super) mod page;
+#[warn(missing_docs)]
+mod write;
 
 pub use line::{Line, LineBuilder, LinePart, Lines, StreamState};
 pub use member::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
 pub use page::PAGE_BYTES;
+pub use write::{Amount, MemberWrite, Step};
 
 /// The kind of request for members, which determines the response.
 #[derive(Clone, Debug)]

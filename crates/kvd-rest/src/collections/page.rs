@@ -1,6 +1,6 @@
 //! Reads the members of a collection in pages, skipping expired fields.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use kvd_types::Kind;
@@ -14,35 +14,88 @@ pub const PAGE_BYTES: usize = 1 << 20;
 
 /// The members that a request asks for.
 #[derive(Clone, Debug)]
-pub(crate) enum PageQuery {
-    /// A page. The cursor is a position in hash order for a hash or a set, and a rank for the other types.
-    From { cursor: u64, limit: usize },
-    /// The member with this name.
-    Named(Vec<u8>),
+pub(crate) struct PageQuery {
+    /// For a hash or a set, a position in hash order. For the other types, the number of selected members to skip.
+    pub(crate) cursor: u64,
+    pub(crate) limit: usize,
+    /// The name of the only member to return.
+    pub(crate) name: Option<Vec<u8>>,
+    pub(crate) is_reversed: bool,
+    /// The scores of the selected members of a sorted set.
+    pub(crate) scores: Option<RangeInclusive<f64>>,
 }
 
 impl PageQuery {
-    /// Returns the members and the cursor for the next page.
-    pub(crate) fn read(&self, contents: &Contents, now_ms: u64) -> Result<(Vec<Member>, Option<u64>), Damaged> {
-        match *self {
-            PageQuery::Named(ref name) => Ok((named(contents, name, now_ms)?.into_iter().collect(), None)),
-            PageQuery::From { cursor, mut limit } if matches!(contents.kind(), Kind::Hash | Kind::Set) => loop {
-                // A page can end only where a cursor points, so a page that is too large is read again with a lower limit.
-                let (ranks, next) = contents.scan(cursor, limit);
-                let bytes_max = if limit > 1 { PAGE_BYTES } else { usize::MAX };
-                let (members, end) = read(contents, ranks.clone(), now_ms, bytes_max)?;
-                if end == ranks.end {
-                    return Ok((members, (next != 0).then_some(next)));
-                }
-                limit = (end - ranks.start).min(limit / 2);
-            },
-            PageQuery::From { cursor, limit } => {
-                let start = usize::try_from(cursor).unwrap_or(usize::MAX).min(contents.len());
-                let (members, end) = read(contents, start..contents.len().min(start + limit), now_ms, PAGE_BYTES)?;
-                Ok((members, (end < contents.len()).then_some(end as u64)))
+    /// Returns the reason why a collection of this kind cannot answer the query, if there is one.
+    pub(crate) fn mismatch(&self, kind: Kind) -> Option<&'static str> {
+        match kind {
+            Kind::List if self.name.is_some() => {
+                Some("the elements of a list have no names; select them by rank with `cursor`")
             }
+            Kind::Hash | Kind::Set if self.is_reversed => {
+                Some("the members of a hash or a set have no order, so they cannot be reversed")
+            }
+            _ if self.scores.is_some() && kind != Kind::SortedSet => {
+                Some("only the members of a sorted set can be selected by score")
+            }
+            _ => None,
         }
     }
+
+    /// Returns the members and the cursor for the next page.
+    pub(crate) fn read(&self, contents: &Contents, now_ms: u64) -> Result<(Vec<Member>, Option<u64>), Damaged> {
+        if let Some(name) = &self.name {
+            let is_selected = |member: &Member| match (member, &self.scores) {
+                (Member::Scored { score, .. }, Some(scores)) => scores.contains(score),
+                _ => true,
+            };
+            return Ok((named(contents, name, now_ms)?.into_iter().filter(is_selected).collect(), None));
+        }
+
+        match contents.kind() {
+            Kind::Hash | Kind::Set => self.scan(contents, now_ms),
+            _ => self.read_in_order(contents, now_ms),
+        }
+    }
+
+    fn scan(&self, contents: &Contents, now_ms: u64) -> Result<(Vec<Member>, Option<u64>), Damaged> {
+        let mut limit = self.limit;
+        loop {
+            // A page can end only where a cursor points, so a page that is too large is read again with a lower limit.
+            let (ranks, next) = contents.scan(self.cursor, limit);
+            let bytes_max = if limit > 1 { PAGE_BYTES } else { usize::MAX };
+            let (members, end) = read(contents, ranks.clone(), now_ms, bytes_max)?;
+            if end == ranks.end {
+                return Ok((members, (next != 0).then_some(next)));
+            }
+            limit = (end - ranks.start).min(limit / 2);
+        }
+    }
+
+    fn read_in_order(&self, contents: &Contents, now_ms: u64) -> Result<(Vec<Member>, Option<u64>), Damaged> {
+        let selected = self.scores.as_ref().map_or(0..contents.len(), |scores| ranks_of_scores(contents, scores));
+        let skipped = usize::try_from(self.cursor).unwrap_or(usize::MAX).min(selected.len());
+        let count = self.limit.min(selected.len() - skipped);
+        let (start, direction) = if self.is_reversed {
+            (selected.end - skipped - count, Direction::Backward)
+        } else {
+            (selected.start + skipped, Direction::Forward)
+        };
+
+        let (members, visited) = read_towards(contents, start..start + count, direction, now_ms, PAGE_BYTES)?;
+        let cursor = skipped + visited;
+        Ok((members, (cursor < selected.len()).then_some(cursor as u64)))
+    }
+}
+
+/// Returns the ranks of the members of a sorted set that have these scores.
+fn ranks_of_scores(contents: &Contents, scores: &RangeInclusive<f64>) -> Range<usize> {
+    let start = contents.rank_by_score(*scores.start(), b"");
+    let end = match *scores.end() {
+        f64::INFINITY => contents.len(),
+        max => contents.rank_by_score(max.next_up(), b""),
+    };
+    start..end.max(start)
 }
 
 /// Returns the number of members, without expired fields.
@@ -57,14 +110,26 @@ pub(crate) fn read(
     now_ms: u64,
     bytes_max: usize,
 ) -> Result<(Vec<Member>, usize), Damaged> {
+    let (members, visited) = read_towards(contents, ranks.clone(), Direction::Forward, now_ms, bytes_max)?;
+    Ok((members, ranks.start + visited))
+}
+
+/// Like [`read`], but returns the number of ranks that were read. A hash or a set ignores the direction.
+fn read_towards(
+    contents: &Contents,
+    ranks: Range<usize>,
+    direction: Direction,
+    now_ms: u64,
+    bytes_max: usize,
+) -> Result<(Vec<Member>, usize), Damaged> {
     let mut members = Vec::new();
     let mut bytes = 0;
-    let mut end = ranks.start;
+    let mut visited = 0;
     // Returns whether the page has space for another member.
     let mut push = |member: Option<Member>| {
         bytes += member.as_ref().map_or(0, Member::bytes);
         members.extend(member);
-        end += 1;
+        visited += 1;
         bytes < bytes_max
     };
 
@@ -74,23 +139,24 @@ pub(crate) fn read(
             while pairs.next_pair().is_some_and(|(name, value)| push(unordered(contents, name, value, now_ms))) {}
         }
         Kind::SortedSet => {
-            let mut pairs = contents.by_score(ranks, Direction::Forward);
+            let mut pairs = contents.by_score(ranks, direction);
             while pairs.next_pair().is_some_and(|(name, score)| push(Some(scored(name, score)))) {}
         }
         Kind::List => {
-            let mut elements = contents.elements(ranks, Direction::Forward);
+            let mut elements = contents.elements(ranks, direction);
             while elements.next().is_some_and(|value| push(Some(Member::Value(Bytes::copy_from_slice(value))))) {}
         }
         Kind::Stream => {
-            let mut entries = stream::entries(contents, ranks, Direction::Forward);
+            let mut entries = stream::entries(contents, ranks, direction);
             while entries.next().transpose()?.is_some_and(|(id, fields)| push(Some(entry(id, fields)))) {}
         }
         Kind::PagedString => return Err(Damaged("a string has no members")),
     }
-    Ok((members, end))
+    Ok((members, visited))
 }
 
-fn named(contents: &Contents, name: &[u8], now_ms: u64) -> Result<Option<Member>, Damaged> {
+/// Returns the member with this name.
+pub(crate) fn named(contents: &Contents, name: &[u8], now_ms: u64) -> Result<Option<Member>, Damaged> {
     Ok(match contents.kind() {
         Kind::Hash | Kind::Set => contents.get(name).and_then(|value| unordered(contents, name, value, now_ms)),
         Kind::SortedSet => contents.score(name).map(|score| scored(name, score)),

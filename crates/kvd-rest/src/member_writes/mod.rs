@@ -1,6 +1,7 @@
-//! The operations that add, remove and pop members. A member is passed to an operation as one argument in CBOR, and the answer
-//! is a [`MembersChanged`] in CBOR.
+//! The operations that add, remove, increment and pop members. A member is passed to an operation as one argument in CBOR, and
+//! the answer is a [`MembersChanged`] in CBOR.
 
+mod increment;
 pub(super) mod restore;
 
 use std::borrow::Cow;
@@ -10,20 +11,25 @@ use kvd_types::collections::stream;
 use kvd_types::collections::{Direction, Draft};
 use kvd_types::{
     Answer, Call, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn,
-    OperationKey, Properties, Transaction,
+    OperationKey, Properties, Transaction, Ttl,
 };
 
+pub use self::increment::increment;
+pub(crate) use self::increment::without_server;
 use crate::body::{self, Format, Message};
 use crate::code::BAD_QUERY;
 use crate::collections::page::{self, PAGE_BYTES};
-use crate::collections::{End, Member, MembersChanged};
+use crate::collections::{End, Member, MemberWrite, MembersChanged, ValueType};
 use crate::problem::Problem;
+use crate::single_key;
 
-/// A request to add or remove members, whose body has not been read yet.
+/// A request to add, remove or increment members, whose body has not been read yet.
 #[derive(Debug)]
 pub struct PendingChange {
     pub(crate) key: Key<'static>,
     pub(crate) condition: Condition,
+    /// The TTL for a key that is new or does not expire.
+    pub(crate) ttl: Option<Ttl>,
     pub(crate) format: Format,
     pub(crate) verb: ChangeVerb,
 }
@@ -32,6 +38,7 @@ pub struct PendingChange {
 pub(crate) enum ChangeVerb {
     Add(Option<End>),
     Remove,
+    Increment,
 }
 
 impl PendingChange {
@@ -41,28 +48,53 @@ impl PendingChange {
     }
 
     /// Builds the command from the request body. Fails with 400 if the body is malformed, or 422 if it does not match the schema.
-    pub fn command(self, body: &[u8]) -> Result<Command<'static>, Problem> {
-        let PendingChange { key, condition, format, verb } = self;
-        let command = match verb {
+    ///
+    /// `increment` is the server's function that calls [`increment()`].
+    pub fn command(self, body: &[u8], increment: OperationFn) -> Result<Command<'static>, Problem> {
+        let PendingChange { key, condition, ttl, format, verb } = self;
+        let write = match verb {
             ChangeVerb::Add(end) => {
-                let (kind, members) = body::decode_add(format, body)?;
-                if end.is_some() && kind != Kind::List {
+                let (value_type, members) = body::decode_add(format, body)?;
+                if end.is_some() && value_type != ValueType::List {
                     return Err(Problem::new(BAD_QUERY, "`end` applies only when members are added to a list"));
                 }
-                let options = vec![kind as u8, u8::from(end == Some(End::Front))];
-                let arguments = [options].into_iter().chain(members.iter().map(body::pack_member));
-                Command::Operation(Operation {
-                    function: add,
-                    keys: vec![OperationKey { key: key.clone(), is_written: true }],
-                    arguments: arguments.map(Cow::Owned).collect(),
-                    adds_data: true,
-                    properties: Properties { has_encoded_arguments: true, ..Properties::default() },
-                })
+                MemberWrite::Add { value_type, members, end }
             }
-            ChangeVerb::Remove => operation(remove, &key, body::decode_remove(format, body)?, false),
+            ChangeVerb::Remove => MemberWrite::Remove { names: body::decode_remove(format, body)? },
+            ChangeVerb::Increment => body::decode_increment(format, body)?,
         };
-        Ok(if_met(key, condition, command))
+
+        let command = write_command(key.clone(), write, increment);
+        let Some(ttl) = ttl.filter(|ttl| *ttl != Ttl::Keep) else { return Ok(if_met(key, condition, command)) };
+
+        // The transaction's check selects the branch for a new key, so a command that changes nothing carries the condition.
+        let guard =
+            (condition != Condition::Always).then(|| single_key::with_expiry(key.clone(), Ttl::Keep, condition));
+        Ok(single_key::with_first_expiry(key, guard.into_iter().chain([command]).collect(), ttl))
     }
+}
+
+/// Builds the command for a decoded write. `increment` is the server's function that calls [`increment()`].
+pub(crate) fn write_command(key: Key<'_>, write: MemberWrite, increment: OperationFn) -> Command<'_> {
+    let kind_of = |value_type: ValueType| value_type.kind().expect("decoding accepts only collections") as u8;
+    let (function, arguments, adds_data): (OperationFn, Vec<_>, _) = match write {
+        MemberWrite::Add { value_type, members, end } => {
+            let options = vec![kind_of(value_type), u8::from(end == Some(End::Front))];
+            (add, [options].into_iter().chain(members.iter().map(body::pack_member)).collect(), true)
+        }
+        MemberWrite::Remove { names } => (remove, names, false),
+        MemberWrite::Increment { value_type, name, by } => {
+            (increment, vec![vec![kind_of(value_type)], name, by.to_string().into_bytes()], true)
+        }
+    };
+
+    Command::Operation(Operation {
+        function,
+        keys: vec![OperationKey { key, is_written: true }],
+        arguments: arguments.into_iter().map(Cow::Owned).collect(),
+        adds_data,
+        properties: Properties { has_encoded_arguments: adds_data, ..Properties::default() },
+    })
 }
 
 /// Builds the command that pops up to `count` members.
@@ -100,7 +132,7 @@ fn invalid(reason: impl ToString) -> Error {
 /// The first argument has the kind and whether to push to the front. The others are the members.
 fn add(call: &mut Call) -> Result<(), Error> {
     let options = &call.arguments[0];
-    let kind = Kind::from_number(options[0]).expect("`command` passes a kind");
+    let kind = Kind::from_number(options[0]).expect("`write_command` passes a kind");
     let is_front = options[1] == 1;
 
     let now_ms = call.keys.now_ms();

@@ -3,9 +3,11 @@
 use std::slice;
 
 use bytes::Bytes;
-use kvd_types::{Command, Condition, ContentType, Database, Key, Set, Transaction, Ttl};
+use kvd_types::{Command, Condition, ContentType, Database, Key, OnFailure, OperationFn, Set, Transaction, Ttl};
 
-use crate::body::{self, Bounds, Format, Verb};
+use crate::body::{self, Bounds, Format, TransactionBody, Verb};
+use crate::collections::Step;
+use crate::member_writes;
 use crate::problem::Problem;
 use crate::response::{ResponseBuilder, Returning};
 use crate::single_key;
@@ -61,17 +63,19 @@ impl Batch {
     ///
     /// Fails with 400 if the body is malformed, 422 if it does not match the schema, and 413 if it has too many items.
     pub fn command<'b>(&self, body: &'b [u8], response_builder: &mut ResponseBuilder) -> Result<Command<'b>, Problem> {
-        self.command_with(body, None, response_builder)
+        self.command_with(body, None, response_builder, member_writes::without_server)
     }
 
     /// Like [`command`](Batch::command), but for a command that is executed immediately. Short values may reference
-    /// `body`, which keeps all of it in memory.
+    /// `body`, which keeps all of it in memory. Only this method can build an executable increment of a member, because
+    /// `increment` is the server's function that calls [`member_writes::increment`].
     pub fn command_in<'b>(
         &self,
         body: &'b Bytes,
         response_builder: &mut ResponseBuilder,
+        increment: OperationFn,
     ) -> Result<Command<'b>, Problem> {
-        self.command_with(body, Some(body), response_builder)
+        self.command_with(body, Some(body), response_builder, increment)
     }
 
     fn command_with<'b>(
@@ -79,8 +83,14 @@ impl Batch {
         body: &'b [u8],
         shared: Option<&Bytes>,
         response_builder: &mut ResponseBuilder,
+        increment: OperationFn,
     ) -> Result<Command<'b>, Problem> {
-        let (mut command, array) = body::decode_request(self.verb, self.format, body, shared, self.bounds)?;
+        let (mut command, array) = match self.verb {
+            Verb::Transact => {
+                (transaction(body::decode_transaction(self.format, body, self.bounds)?, increment), body::OPS)
+            }
+            verb => body::decode_request(verb, self.format, body, shared, self.bounds)?,
+        };
         command.select(self.database);
 
         if let Some(ttl) = self.ttl {
@@ -90,6 +100,21 @@ impl Batch {
         response_builder.array = array;
         Ok(command)
     }
+}
+
+fn transaction<'b>(body: TransactionBody<'b>, increment: OperationFn) -> Command<'b> {
+    let command = |step: Step<'b>| match step {
+        Step::Key(command) => command,
+        Step::Members(key, write) => member_writes::write_command(key, write, increment),
+    };
+    let branch = |steps: Vec<Step<'b>>| steps.into_iter().map(command).collect();
+
+    Command::Transaction(Transaction {
+        checks: body.checks,
+        commands: branch(body.steps),
+        otherwise: body.otherwise.map(branch),
+        on_failure: OnFailure::Abort,
+    })
 }
 
 /// Gives `ttl` to each set in a command that has no TTL of its own.

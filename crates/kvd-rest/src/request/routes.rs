@@ -188,6 +188,7 @@ pub(crate) static ROUTES: &[Route] = &[
     },
     collections::MEMBERS,
     collections::ADD,
+    collections::INCREMENT,
     collections::REMOVE,
     collections::POP,
     collections::COPY,

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use kvd_types::{Collection, Command, ContentType, Entry, Error, Etag, Item, Key, Kind, Reply, Revision, Transferred};
+use kvd_types::{Collection, Command, ContentType, Entry, Error, Etag, Key, Kind, Reply, Revision, Transferred};
 
 use super::{ResponseBuilder, StoreContext};
-use crate::body::{Format, Message, SetItem};
+use crate::body::{Message, SetItem};
 use crate::code::{PRECONDITION_FAILED, WRONG_TYPE};
 use crate::collections::page::{self, PAGE_BYTES, PageQuery};
 use crate::collections::{MemberPage, MemberRequest, MembersChanged, ValueType};
@@ -68,12 +68,12 @@ impl ResponseBuilder {
             (Some(MemberRequest::Page(query)), _, Reply::Got { entry: Some(entry), .. }) => {
                 self.page(store, query, entry, store.now.wall_ms())
             }
-            (_, _, Reply::Transaction { revision, mut replies, .. }) => replies
-                .pop()
-                .and_then(|reply| self.changed(store, revision, &reply.ok()?))
-                .ok_or_else(Problem::internal),
+            (_, _, Reply::Transaction { revision, replies, .. }) => {
+                let replies: Vec<_> = replies.into_iter().flatten().collect();
+                self.changed(store, revision, &replies).ok_or_else(Problem::internal)
+            }
             (_, _, reply @ Reply::Answered { revision, .. }) => {
-                self.changed(store, revision, &reply).ok_or_else(Problem::internal)
+                self.changed(store, revision, &[reply]).ok_or_else(Problem::internal)
             }
             _ => Err(Problem::internal()),
         }
@@ -93,11 +93,8 @@ impl ResponseBuilder {
                 "the key holds a string, which has no members; read it at /v1/keys/KEY",
             ));
         };
-        if collection.kind() == Kind::List && matches!(query, PageQuery::Named(_)) {
-            return Err(Problem::new(
-                WRONG_TYPE,
-                "the elements of a list have no names; select them by rank with `cursor`",
-            ));
+        if let Some(detail) = query.mismatch(collection.kind()) {
+            return Err(Problem::new(WRONG_TYPE, detail));
         }
 
         if let Some(not_modified) = self.check_read_conditions(store, entry.revision)? {
@@ -118,16 +115,18 @@ impl ResponseBuilder {
         Ok(self.tagged(entry.revision, page.etag, &page))
     }
 
-    /// Returns `None` if the reply is not that of an operation in `change`.
-    fn changed(&self, store: StoreContext, revision: Revision, reply: &Reply) -> Option<Response<Bytes>> {
-        let Reply::Answered { answer, changed, .. } = reply else { return None };
-        let mut items = answer.items();
-        let Item::Integer(exists) = items.next()? else { return None };
-        let Item::Bytes(encoded) = items.next()? else { return None };
+    /// Returns `None` if none of the replies is that of an operation in `member_writes`. The others concern the key's expiry.
+    fn changed(&self, store: StoreContext, revision: Revision, replies: &[Reply]) -> Option<Response<Bytes>> {
+        let answer = replies.iter().find_map(|reply| match reply {
+            Reply::Answered { answer, .. } => Some(answer),
+            _ => None,
+        })?;
+        let is_change =
+            |reply| matches!(reply, &Reply::Answered { changed: true, .. } | &Reply::Modified { changed: true, .. });
 
-        let etag = if *changed && exists == 1 { store.etag(revision) } else { None };
-        let result = MembersChanged { etag, ..MembersChanged::decode(Format::Cbor, encoded).ok()? };
-        Some(self.tagged(revision, etag, &result))
+        let etag = if replies.iter().any(is_change) { store.etag(revision) } else { None };
+        let result = MembersChanged::of_answer(answer, etag)?;
+        Some(self.tagged(revision, result.etag, &result))
     }
 
     /// Builds the response to a copy or a rename.

@@ -23,6 +23,7 @@ use kvd_store::{
 use kvd_types::{Command, List, ListSorted, Reply};
 use tracing::error;
 
+use super::increment::increment_member;
 use super::lists;
 use super::socket::Socket;
 use super::timing::Timing;
@@ -94,7 +95,8 @@ pub(super) async fn serve(
         }
         RequestKind::ChangeMembers(change) if change.may_be_long() || body.len() >= LONG_WORK_BYTES => {
             cx.request_bytes = body.len();
-            long = Arc::new(Box::pin(blocking::run_if_long(body.len(), move || change.command(&body))).await??);
+            let parsing = blocking::run_if_long(body.len(), move || change.command(&body, increment_member));
+            long = Arc::new(Box::pin(parsing).await??);
             CommandRef::Long(&long)
         }
         RequestKind::Acknowledge(acknowledgement) if body.len() >= LONG_WORK_BYTES => {
@@ -108,7 +110,7 @@ pub(super) async fn serve(
                 RequestKind::Run(command) => command,
                 RequestKind::Put(put) => put.command(body),
                 RequestKind::Rollback(rollback) => rollback.command(&body)?,
-                RequestKind::ChangeMembers(change) => change.command(&body)?,
+                RequestKind::ChangeMembers(change) => change.command(&body, increment_member)?,
                 RequestKind::ListPop(pop) => lists::pop_command(&pop),
                 RequestKind::Acknowledge(acknowledgement) => lists::acknowledge_command(acknowledgement, &body)?,
                 RequestKind::Batch(batch) => parse_batch(&batch, &body, &mut builder, transaction)?,
@@ -149,7 +151,7 @@ fn parse_batch<'b>(
     builder: &mut ResponseBuilder,
     transaction: Option<TransactionId>,
 ) -> Result<Command<'b>, Problem> {
-    if transaction.is_some() { batch.command(body, builder) } else { batch.command_in(body, builder) }
+    if transaction.is_some() { batch.command(body, builder) } else { batch.command_in(body, builder, increment_member) }
 }
 
 /// Executes a command where its keys are.
@@ -306,8 +308,10 @@ pub(super) fn problem(error: StoreError, command: &Command<'_>, builder: &Respon
 
 /// Returns the number of bytes to encode into a response. A single plain string is sent without copying.
 fn copied_bytes(reply: &Reply) -> usize {
-    let value_bytes = |reply: &Reply| {
-        if let Reply::Got { entry: Some(entry), .. } = reply { entry.string_len().unwrap_or(0) } else { 0 }
+    let value_bytes = |reply: &Reply| match reply {
+        Reply::Got { entry: Some(entry), .. } => entry.string_len().unwrap_or(0),
+        Reply::Answered { answer, .. } => answer.size(),
+        _ => 0,
     };
     match reply {
         Reply::Got { entry: Some(entry), .. } if entry.collection.is_some() => value_bytes(reply),

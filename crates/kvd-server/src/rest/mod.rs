@@ -12,6 +12,7 @@
 //! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
 //! | `redis` | Redis commands |
 //! | `import` | Imports |
+//! | `increment` | The increment of a member, which calls a Redis command |
 //! | `admin`, `activity` | Status and administration, and the recent activity of any member |
 //! | `console` | The files of the web console |
 //! | `timing`, `held_gets` | Timing requests, and a cluster's plain GETs |
@@ -30,6 +31,7 @@ mod export;
 mod gets;
 mod held_gets;
 mod import;
+mod increment;
 mod interruption;
 mod keys;
 mod lists;

@@ -58,6 +58,8 @@ const COLLECTION_WRITES: [(&str, &str); 5] = [
     ("POST /v1/rename/l?to=%7Bl%7D2&replace=true", ""),
 ];
 
+const INCREMENT: (&str, &str) = ("POST /v1/incr-member/z", r#"{"type":"zset","name":"a","by":1.5}"#);
+
 #[test]
 fn every_response_matches_the_document() {
     let dir = tempfile::tempdir().unwrap();
@@ -297,7 +299,12 @@ fn collections(api: &mut Checker) {
         api.expect(412, &format!("POST /v1/{verb}/a?to=b"), "");
     }
 
-    for (head, body) in COLLECTION_WRITES {
+    let (head, body) = INCREMENT;
+    api.expect(409, &head.replace("/z", "/a"), body);
+    api.expect(412, &format!("{head}\nIf-Match: \"00000000-1\""), body);
+    api.expect(200, "POST /v1/txn", r#"{"ops":[{"op":"incr-member","key":"z","type":"zset","name":"a"}]}"#);
+
+    for (head, body) in COLLECTION_WRITES.into_iter().chain([INCREMENT]) {
         api.expect(410, &format!("{head}\nKvd-Tx: {UNKNOWN_TX}"), body);
         api.expect(422, &format!("{head}\nKvd-Tx: {read_only}"), body);
         api.expect(200, head, body);
@@ -399,7 +406,7 @@ fn full_disk(api: &mut Checker) {
         (IMPORT, FILE),
     ];
     in_both_encodings(api, |api| {
-        for (head, body) in WRITES.into_iter().chain(others).chain(COLLECTION_WRITES) {
+        for (head, body) in WRITES.into_iter().chain(others).chain(COLLECTION_WRITES).chain([INCREMENT]) {
             api.expect(507, head, body);
         }
         api.expect(503, "GET /readyz", "");

@@ -22,6 +22,12 @@ const WRITES: &[Write] = &[
         body: r#"{"type":"list","members":[{"value":"1"}]}"#,
         stores: true,
     },
+    Write {
+        id: "incrMember",
+        head: "POST /v1/incr-member/%7Bk%7Dnew",
+        body: r#"{"type":"hash","name":"a"}"#,
+        stores: true,
+    },
     Write { id: "copy", head: "POST /v1/copy/%7Bk%7Da?to=%7Bk%7Dnew", body: "", stores: true },
     Write { id: "rename", head: "POST /v1/rename/%7Bk%7Da?to=%7Bk%7Dnew", body: "", stores: true },
     Write {
@@ -105,7 +111,7 @@ fn kvd_ttl_has_its_documented_effect_on_each_request_that_stores_a_value() {
         let response = write.send(&server, "Kvd-TTL: 1h", &body);
 
         match write.id {
-            "put" | "incr" | "mset" | "txn" => {
+            "put" | "incr" | "mset" | "txn" | "addMembers" | "incrMember" => {
                 assert!(ttl_ms(&server, "%7Bk%7Dnew").is_some_and(|ttl| ttl <= 3_600_000), "{}", write.id);
             }
             "copy" | "rename" => assert!(ttl_ms(&server, "%7Bk%7Dnew") > Some(3_600_000), "{}", write.id),

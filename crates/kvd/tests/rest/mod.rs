@@ -24,6 +24,7 @@ mod hostile;
 mod keys;
 mod large_strings;
 mod lowered_limits;
+mod members;
 mod memory;
 pub(crate) mod metrics;
 mod pipelines;

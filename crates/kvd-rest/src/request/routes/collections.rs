@@ -15,6 +15,7 @@ use crate::queue::{self, Acknowledgement, ListPop};
 use crate::request::endpoint::{Body, ResponseContent, ResponseSpec, endpoint};
 use crate::request::{Read, RequestKind, RouteInput};
 use crate::route_path::Path;
+use crate::single_key;
 
 /// Cursors are below 2^53, so that JavaScript reads them exactly.
 const CURSOR_END: u64 = 1 << 53;
@@ -27,12 +28,22 @@ fn members<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let cursor = cursor
         .ok_or_else(|| Problem::new(BAD_CURSOR, "`cursor` must be the number that the previous page returned"))?;
     let limit = take_count(&mut input.query, "limit", LIST_ITEMS_DEFAULT)?;
-    let query = match input.query.take_key("name", "name_b64")? {
-        Some(_) if cursor != 0 => return Err(Problem::new(BAD_QUERY, "`name` and `cursor` cannot be used together")),
-        Some(name) => PageQuery::Named(name.as_bytes().to_vec()),
-        None => PageQuery::From { cursor, limit },
+    let name = input.query.take_key("name", "name_b64")?.map(|name| name.as_bytes().to_vec());
+    if name.is_some() && cursor != 0 {
+        return Err(Problem::new(BAD_QUERY, "`name` and `cursor` cannot be used together"));
+    }
+
+    let is_reversed = match input.query.take("reverse").as_deref() {
+        None | Some(b"false") => false,
+        Some(b"true") => true,
+        Some(_) => return Err(Problem::new(BAD_QUERY, "`reverse` must be `true` or `false`")),
+    };
+    let scores = match (take_score(&mut input.query, "min_score")?, take_score(&mut input.query, "max_score")?) {
+        (None, None) => None,
+        (min, max) => Some(min.unwrap_or(f64::NEG_INFINITY)..=max.unwrap_or(f64::INFINITY)),
     };
 
+    let query = PageQuery { cursor, limit, name, is_reversed, scores };
     input.response_builder.members = Some(Box::new(MemberRequest::Page(query)));
     crate::request::get(input)
 }
@@ -58,12 +69,21 @@ fn acknowledge<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(RequestKind::Acknowledge(Acknowledgement { key, condition, format }))
 }
 
+fn increment<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    change(input, ChangeVerb::Increment)
+}
+
 fn change<'a>(input: &mut RouteInput<'a, '_>, verb: ChangeVerb) -> Read<'a> {
     let format = input.message_format()?;
     let key = input.key()?.into_owned();
     let condition = input.condition()?;
+    let ttl = match verb {
+        ChangeVerb::Add(_) | ChangeVerb::Increment => single_key::ttl(input.head.ttl, &mut input.query)?,
+        ChangeVerb::Remove => None,
+    };
+
     input.response_builder.members = Some(Box::new(MemberRequest::Change));
-    Ok(RequestKind::ChangeMembers(PendingChange { key, condition, format, verb }))
+    Ok(RequestKind::ChangeMembers(PendingChange { key, condition, ttl, format, verb }))
 }
 
 fn pop<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
@@ -137,6 +157,12 @@ fn take_count(query: &mut Query<'_>, name: &str, default: usize) -> Result<usize
     count.ok_or_else(|| Problem::new(BAD_QUERY, format!("`{name}` must be a number from 1 to {LIST_ITEMS_MAX}")))
 }
 
+fn take_score(query: &mut Query<'_>, name: &str) -> Result<Option<f64>, Problem> {
+    let Some(text) = query.take(name) else { return Ok(None) };
+    let score = str::from_utf8(&text).ok().and_then(|text| text.parse::<f64>().ok()).filter(|score| !score.is_nan());
+    score.map(Some).ok_or_else(|| Problem::new(BAD_QUERY, format!("`{name}` must be a number, `inf` or `-inf`")))
+}
+
 fn take_end(query: &mut Query<'_>) -> Result<Option<End>, Problem> {
     take_named_end(query, "end")
 }
@@ -155,7 +181,18 @@ pub(super) const MEMBERS: Route = Route {
     endpoints: &[endpoint(Method::GET, "members", "get a page of a collection's members", members)
         .in_transaction()
         .read()
-        .fields(&["MemberCursor", "Limit", "MemberName", "Rev", "Enc", "IfMatch", "IfNoneMatch"])
+        .fields(&[
+            "MemberCursor",
+            "Limit",
+            "MemberName",
+            "Reverse",
+            "MinScore",
+            "MaxScore",
+            "Rev",
+            "Enc",
+            "IfMatch",
+            "IfNoneMatch",
+        ])
         .success_responses(
             &[
                 answer(200, "Done", ResponseContent::Message("MemberPage", &["ETag"])),
@@ -168,10 +205,9 @@ pub(super) const MEMBERS: Route = Route {
 pub(super) const ADD: Route = Route {
     path: Path::Key("/v1/add/", "/v1/add64/"),
     endpoints: &[endpoint(Method::POST, "addMembers", "add members to a collection", add)
-        .without_ttl()
         .with(Body::Message("NewMembers"))
         .in_transaction()
-        .fields(&["End", "IfMatch", "IfNoneMatch"])
+        .fields(&["End", "Ttl", "IfMatch", "IfNoneMatch"])
         .success_responses(CHANGED, &[409, 410, 412, 422, 507])],
 };
 
@@ -181,6 +217,15 @@ pub(super) const REMOVE: Route = Route {
         .with(Body::Message("MemberNames"))
         .in_transaction()
         .fields(&["Once", "IfMatch", "IfNoneMatch"])
+        .success_responses(CHANGED, &[409, 410, 412, 422, 507])],
+};
+
+pub(super) const INCREMENT: Route = Route {
+    path: Path::Key("/v1/incr-member/", "/v1/incr-member64/"),
+    endpoints: &[endpoint(Method::POST, "incrMember", "increment a hash's field or a sorted set's score", increment)
+        .with(Body::Message("MemberIncrement"))
+        .in_transaction()
+        .fields(&["Ttl", "IfMatch", "IfNoneMatch"])
         .success_responses(CHANGED, &[409, 410, 412, 422, 507])],
 };
 

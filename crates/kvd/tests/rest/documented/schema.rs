@@ -91,6 +91,7 @@ fn item(decoder: &mut Decoder<'_>) -> Value {
     match decoder.datatype().unwrap() {
         Type::Null => decoder.null().map(|()| Value::Null).unwrap(),
         Type::Bool => decoder.bool().unwrap().into(),
+        Type::F64 => decoder.f64().unwrap().into(),
         Type::String => decoder.str().unwrap().into(),
         Type::Bytes => String::from_utf8_lossy(decoder.bytes().unwrap()).into(),
         Type::Array => (0..decoder.array().unwrap().unwrap()).map(|_| item(decoder)).collect(),
