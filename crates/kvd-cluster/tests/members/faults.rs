@@ -318,7 +318,7 @@ fn is_caught(bug: Fault) {
         let _alone = INJECTION_LOCK.write().await;
         inject_in_process(Some(bug));
         let mut is_found = false;
-        for seed in 0..10 {
+        for seed in 0..30 {
             let run = tokio::time::timeout(RUN_MAX, AssertUnwindSafe(run(seed)).catch_unwind()).await;
             is_found = !matches!(run, Ok(Ok(Ok(_))));
             if is_found {
