@@ -13,9 +13,12 @@ use super::{RedisRequest, Shape};
 /// A result of up to this many bytes is sent even if the response is full, so that a client learns the result of each write.
 const SHORT_RESULT_BYTES: usize = 512;
 
+/// The length of the longest escape in JSON, such as `\u0000`.
+const ESCAPE_BYTES_MAX: usize = 6;
+
 /// The error that replaces a result for which the response has no capacity.
 const TOO_LARGE: &str = "ERR the command was executed, but its result was dropped because the response would exceed \
-     limits.batch_bytes_max; request less data at once";
+     limits.batch_bytes_max; request less data at once, and read binary data with Upstash-Encoding: base64";
 
 /// The result of a whole request.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +37,7 @@ pub struct ReplyEncoder {
     shape: Shape,
     is_base64: bool,
     json: Vec<u8>,
-    /// The size at which the response is full. A string is compared with it before it is escaped or encoded in base64.
+    /// The size at which the response is full. Base64 or escapes can make the last string exceed it by a third.
     bytes_max: usize,
     /// Whether a result has been dropped.
     has_overflowed: bool,
@@ -88,6 +91,24 @@ fn skip(replies: &mut Output, mut count: usize) {
         }
         replies.advance(len);
     }
+}
+
+/// Returns the length of `text` in a JSON string, without the quotes.
+fn escaped_len(text: &[u8]) -> usize {
+    let escaped_bytes = |byte| match byte {
+        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 2,
+        ..b' ' => ESCAPE_BYTES_MAX,
+        _ => 1,
+    };
+
+    let mut len = 0;
+    for chunk in text.utf8_chunks() {
+        len += chunk.valid().bytes().map(escaped_bytes).sum::<usize>();
+        if !chunk.invalid().is_empty() {
+            len += char::REPLACEMENT_CHARACTER.len_utf8();
+        }
+    }
+    len
 }
 
 impl ReplyEncoder {
@@ -201,9 +222,8 @@ impl ReplyEncoder {
             let (head, mut len) = peek(replies);
             let bytes = if let Head::Bulk(bytes) = head { bytes } else { len };
             if self.json.len() + bytes > end_max {
-                // Each open array counts its current element, which is the next array or this reply.
-                let later: usize = self.open_arrays.drain(..).map(|missing| missing - 1).sum();
-                skip(replies, 1 + later);
+                skip(replies, 1);
+                self.skip_open_arrays(replies);
                 return false;
             }
 
@@ -215,9 +235,14 @@ impl ReplyEncoder {
                 Head::Error(message) => self.write_error(message),
                 Head::Bulk(bytes) => {
                     replies.advance(len);
-                    self.write_bulk(replies, bytes);
+                    let fits = self.write_bulk(replies, bytes, end_max - self.json.len());
                     // Only the string's CRLF remains.
                     len = 2;
+                    if !fits {
+                        replies.advance(len);
+                        self.skip_open_arrays(replies);
+                        return false;
+                    }
                 }
                 Head::Array(0) => self.json.extend_from_slice(b"[]"),
                 Head::Array(elements) => {
@@ -235,6 +260,13 @@ impl ReplyEncoder {
         }
     }
 
+    /// Discards the elements that follow the current one in the open arrays.
+    fn skip_open_arrays(&mut self, replies: &mut Output) {
+        // Each open array counts its current element, which is the next array or the reply that was just consumed.
+        let later = self.open_arrays.drain(..).map(|missing| missing - 1).sum();
+        skip(replies, later);
+    }
+
     /// Ends an element, and the arrays that it completes. Returns whether no array remains open.
     fn close_arrays(&mut self) -> bool {
         while let Some(missing) = self.open_arrays.last_mut() {
@@ -249,15 +281,27 @@ impl ReplyEncoder {
         true
     }
 
-    /// Converts and consumes a string of `bytes` bytes.
-    fn write_bulk(&mut self, replies: &mut Output, bytes: usize) {
+    /// Consumes a string of `bytes` bytes, and converts it if it fits in `spare_bytes`. Returns whether it does.
+    fn write_bulk(&mut self, replies: &mut Output, bytes: usize, spare_bytes: usize) -> bool {
         if let Some(string) = replies.chunk().get(..bytes) {
-            self.write_string(string);
+            let fits = self.write_string_within(string, spare_bytes);
             replies.advance(bytes);
+            fits
         } else {
             // A paged string has several chunks.
-            self.write_string(&replies.copy_to_bytes(bytes));
+            self.write_string_within(&replies.copy_to_bytes(bytes), spare_bytes)
         }
+    }
+
+    /// Writes a string, unless its escapes would exceed `spare_bytes` by more than base64 can.
+    fn write_string_within(&mut self, string: &[u8], spare_bytes: usize) -> bool {
+        let fits = self.is_base64
+            || string.len() * ESCAPE_BYTES_MAX <= spare_bytes
+            || escaped_len(string) <= spare_bytes + spare_bytes / 3;
+        if fits {
+            self.write_string(string);
+        }
+        fits
     }
 
     fn write_error(&mut self, message: &[u8]) {
@@ -320,5 +364,24 @@ mod tests {
             panic!("the pipeline failed")
         };
         assert_eq!(serde_json::from_slice::<Value>(&body).unwrap(), json!([{"error": TOO_LARGE}, {"result": [3]}]));
+    }
+
+    #[test]
+    fn escapes_count_towards_the_limit() {
+        let zeros = format!("*2 $500 {} :1 ", "\0".repeat(500));
+        let Outcome::Done(body) = encode(Shape::Pipeline, &format!("{zeros}:3 ")) else {
+            panic!("the pipeline failed")
+        };
+        assert_eq!(serde_json::from_slice::<Value>(&body).unwrap(), json!([{"error": TOO_LARGE}, {"result": 3}]));
+
+        let lines = format!("$900 {} ", "12345678\n".repeat(100));
+        assert!(matches!(encode(Shape::Single, &lines), Outcome::Done(_)));
+    }
+
+    #[test]
+    fn escaped_length_is_that_of_the_json() {
+        let bytes: Vec<u8> = (0..=u8::MAX).chain("Zürich".bytes()).collect();
+        let json = serde_json::to_string(&String::from_utf8_lossy(&bytes)).unwrap();
+        assert_eq!(escaped_len(&bytes) + 2, json.len());
     }
 }
