@@ -9,7 +9,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, EXPECT, HeaderName, TE, TRANSFER_ENCODING, UPGRADE};
+use http::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, TE, TRANSFER_ENCODING, UPGRADE,
+};
 use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode, Version};
 use http_body_util::{Either, Empty};
@@ -304,7 +306,9 @@ fn relay(response: Response<Incoming>, timer: &Rc<ConnectionTimer>, member: &Arc
     head.headers.remove(TRANSFER_ENCODING);
     head.headers.remove(NO_LEADER_HEADER);
 
-    let is_endless = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+    // A stored value can have the content type of a watch, but it always has a length.
+    let is_event_stream = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+    let is_endless = is_event_stream && !head.headers.contains_key(CONTENT_LENGTH);
     let member = Arc::clone(member);
     let stopping = async move { member.watches_end().await };
     let watch =
