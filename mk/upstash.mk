@@ -5,11 +5,11 @@
 UPSTASH_TESTS := crates/kvd/tests/clients/upstash
 UPSTASH := $(abspath $(TARGET_DIR)/test-upstash)
 
-$(UPSTASH)/installed: $(UPSTASH_TESTS)/requirements.txt $(UPSTASH_TESTS)/package.json | has-python3 has-node has-npm
+$(UPSTASH)/installed: $(UPSTASH_TESTS)/requirements.txt $(UPSTASH_TESTS)/package-lock.json | has-python3 has-node has-npm
 	python3 -m venv $(UPSTASH)/python
 	$(UPSTASH)/python/bin/pip install --quiet --requirement $<
-	cp $(UPSTASH_TESTS)/package.json $(UPSTASH)
-	cd $(UPSTASH) && npm install --ignore-scripts --no-audit --no-fund
+	cp $(UPSTASH_TESTS)/package.json $(UPSTASH_TESTS)/package-lock.json $(UPSTASH)
+	cd $(UPSTASH) && npm ci --ignore-scripts --no-audit --no-fund
 	touch $@
 
 # Node.js and tsc find the packages only for a file that is next to them.

@@ -1,9 +1,10 @@
 """Starts temporary servers for the tests. BIN_DIR names the directory with kvd and kvcli."""
 
+import ipaddress
+import itertools
 import json
 import os
 import secrets
-import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -18,6 +19,8 @@ BIN_DIR = Path(os.environ["BIN_DIR"])
 TIMEOUT_S = 180
 # The user's own configuration must not affect the servers or the clients.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("KVD_")} | {"KVD_CONFIG": os.devnull}
+
+PEER_PORTS = itertools.count(17_490)
 
 
 @dataclass(frozen=True)
@@ -46,9 +49,9 @@ def run(command: list[str | Path], environment: dict[str, str], directory: Path 
     return done.stdout
 
 
-def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+def unique_peer_address() -> str:
+    """Returns a loopback address that only this process uses. Its port is below the ephemeral range."""
+    return f"{ipaddress.IPv4Address(0x7F40_0000 + os.getpid())}:{next(PEER_PORTS)}"
 
 
 @contextmanager
@@ -64,7 +67,7 @@ def serve(*, needs_token: bool = False, partitions: int = 0) -> Iterator[Server]
             (directory / "token").write_text(token)
             flags.append(f"--set=security.admin_token_file={directory / 'token'}")
         if partitions:
-            run([BIN_DIR / "kvd", "cluster", "init", free_address(), data, f"--partitions={partitions}"], ENVIRONMENT)
+            run([BIN_DIR / "kvd", "cluster", "init", unique_peer_address(), data, f"--partitions={partitions}"], ENVIRONMENT)
 
         log_path = directory / "log"
         with (

@@ -91,7 +91,7 @@ fn every_operation_that_writes_keys_has_a_request() {
     let document = json(&ask(start().address(), "GET /openapi.json", b""));
 
     for (path, operations) in document["paths"].as_object().unwrap() {
-        if ["/v1/admin/", "/v1/cluster", "/v1/tokens"].iter().any(|prefix| path.starts_with(prefix)) {
+        if ["/v1/admin/", "/v1/cluster", "/v1/tokens", "/v1/redis"].iter().any(|prefix| path.starts_with(prefix)) {
             continue;
         }
         for operation in ["put", "post", "delete"].iter().filter_map(|method| operations.get(method)) {

@@ -4,11 +4,12 @@ Usage: run.py KVD SCRIPT. SCRIPT is a copy of clients.mjs in a directory that ha
 """
 
 import contextlib
+import ipaddress
+import itertools
 import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -31,10 +32,12 @@ LIMIT = 3
 # Only a test that fails waits this long.
 TIMEOUT_SECONDS = 600
 
+PEER_PORTS = itertools.count(17_490)
 
-def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+def unique_peer_address() -> str:
+    """Returns a loopback address that only this process uses. Its port is below the ephemeral range."""
+    return f"{ipaddress.IPv4Address(0x7F40_0000 + os.getpid())}:{next(PEER_PORTS)}"
 
 
 class Store:
@@ -55,14 +58,14 @@ class Store:
             self.url = self.serve(first)
             return
 
-        leader_address = free_address()
+        leader_address = unique_peer_address()
         self.run(first, "cluster", "init", leader_address, *init_flags)
         self.serve(first)
 
         second = directory / "second"
         second.mkdir()
         shutil.copy(first / "cluster.secret", second)
-        self.url = self.serve(second, "--cluster", free_address(), "--join", leader_address)
+        self.url = self.serve(second, "--cluster", unique_peer_address(), "--join", leader_address)
 
         # A request can fail while the replicas and leaders of partitions move to the new node.
         status = [str(Path(kvd).with_name("kvcli")), "--url", self.url.removesuffix(ROUTE), "status", "--wait", "--quiet"]
