@@ -24,7 +24,6 @@ const WARNINGS = new Map([
   ["FLUSHALL", "This deletes every key in all databases."],
   ["FLUSHDB", "This deletes every key in the selected database."],
   ["SWAPDB", "This swaps the keys of two databases for all clients."],
-  ["SHUTDOWN", "This stops the server."],
 ]);
 
 /** @typedef {{ id: number, db: number, line: string, output?: string, isError?: boolean, durationMs?: number }} Exchange */

@@ -77,7 +77,7 @@ export async function request(path, { query = {}, ...init } = {}) {
   const problem = response.headers.get("Content-Type")?.includes("json") ? await response.json() : {};
   throw new ApiError(
     response.status,
-    problem.detail ?? problem.error ?? `The server responded with status ${response.status}.`,
+    problem.detail ?? `The server responded with status ${response.status}.`,
     problem.items_done,
   );
 }

@@ -55,6 +55,8 @@ impl Exit {
             Error::OtherStore { .. } => Exit::Conflict,
             Error::BadAnswer { .. } => Exit::Server,
             Error::Interrupted { .. } => Exit::Interrupted,
+            // The usual exit code of a 404 would report a missing key.
+            Error::Refused { .. } if error.code() == Some("no-such-route") => Exit::Usage,
             Error::Refused { status, .. } => Exit::of_status(*status),
         }
     }
@@ -115,6 +117,9 @@ impl From<Error> for Failure {
             Some(problem) if problem.code() == "wrong-type" => {
                 Failure::from_problem(problem, without_rest_advice(problem.detail()))
             }
+            Some(problem) if problem.code() == "no-such-route" => {
+                Failure::usage("the server does not know this request")
+            }
             Some(problem) => Failure::from_problem(problem, problem.detail()),
             None => Failure::new(Exit::of(&error), error),
         };
@@ -171,6 +176,9 @@ fn hint(error: &Error) -> Option<&'static str> {
         _ if error.code() == Some("wrong-type") => Some(
             "`kvcli head KEY` shows the type, `kvcli members KEY` prints a collection, and `kvcli get KEY` prints a string",
         ),
+        _ if error.code() == Some("no-such-route") => {
+            Some("remove any path from the URL, unless it is a reverse proxy's; otherwise upgrade the server")
+        }
         _ if error.code() == Some("not-an-integer") => Some(
             "`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \
                  in a newline",

@@ -238,3 +238,13 @@ fn first_guesses_work_or_get_a_hint_that_does() {
     }
     assert_eq!(user.fails("kvcli set 'user/*=b' && kvcli delete 'user/*'", 0), "deleted 1, missing 0\n");
 }
+
+#[test]
+fn a_stray_path_in_the_url_is_not_reported_as_a_missing_key() {
+    let server = Server::start();
+    let user = crate::user::User::at(format!("{}/0", server.url()));
+
+    for line in ["kvcli get a", "kvcli set a=1", "kvcli delete a", "kvcli redis get a"] {
+        assert!(user.run(line, 2).contains("remove any path from the URL"), "{line}");
+    }
+}

@@ -12,25 +12,28 @@ fn replies_are_printed_for_scripts() {
     for (line, expected) in [
         (r#"kvcli redis set a '{"path":"C:\\temp",x=1}'"#, "OK\n"),
         ("kvcli redis get a", "{\"path\":\"C:\\\\temp\",x=1}\n"),
-        ("kvcli redis incrby n -5 --db 1", "-5\n"),
+        ("kvcli redis --db 1 incrby n -5", "-5\n"),
         ("kvcli get n --db 1", "-5"),
-        ("kvcli redis -- zadd z -inf low 2 high", "2\n"),
+        ("kvcli redis zadd z -inf low 2 high", "2\n"),
+        ("kvcli redis rpush words grep -q --db 3", "4\n"),
+        ("kvcli redis lrange words 0 -1", "grep\n-q\n--db\n3\n"),
         (r"printf 'a\tb\n' | kvcli redis -x rpush list first", "2\n"),
-        ("kvcli redis lrange list 0 -1", "first\na\\tb\\n\n"),
-        ("kvcli redis lrange list 0 -1 -o raw", "first\na\tb\n\n"),
-        ("kvcli redis lindex list 1 -o raw", "a\tb\n"),
-        ("kvcli redis lindex list 1 -o tsv", "a\\tb\\n\n"),
+        ("kvcli redis -q lrange list 0 -1", "first\na\\tb\\n\n"),
+        ("kvcli redis -o raw lrange list 0 -1", "first\na\tb\n\n"),
+        ("kvcli redis -o raw lindex list 1", "a\tb\n"),
+        ("kvcli redis -o tsv lindex list 1", "a\\tb\\n\n"),
         ("kvcli redis smembers none", ""),
         ("kvcli redis xadd log 1-1 kind login", "1-1\n"),
         ("kvcli redis xrange log - +", "1-1\tkind\tlogin\n"),
         (r"printf '\377' | kvcli redis -x set binary", "OK\n"),
-        ("kvcli redis mget binary none", "\\xff\n\n"),
-        ("kvcli redis mget binary none --json", "{\"result\":[{\"base64\":\"/w==\"},null]}\n"),
-        ("kvcli redis zrange z 0 -1 -o ndjson", "\"low\"\n\"high\"\n"),
+        ("kvcli redis -q mget binary none", "\\xff\n\n"),
+        ("kvcli redis --json mget binary none", "{\"result\":[{\"base64\":\"/w==\"},null]}\n"),
+        ("kvcli redis -o ndjson zrange z 0 -1", "\"low\"\n\"high\"\n"),
         ("echo 'redis lrange list 0 0' | kvcli shell", "first\n"),
     ] {
         assert_eq!(user.ok(line), expected, "{line}");
     }
+    assert!(user.ok("kvcli redis lrange list 0 -1").contains("use -o raw"));
 }
 
 #[test]
@@ -58,8 +61,9 @@ fn errors_have_the_exit_codes_of_the_other_commands() {
         ("kvcli redis", 2, "COMMAND"),
         ("kvcli redis nonsense", 2, "unknown command"),
         ("kvcli redis subscribe app:news", 2, "use a Redis client"),
-        ("kvcli redis zcount app:z -inf 0", 2, "put `--` before the command"),
-        ("kvcli redis incr app:a --tx $(kvcli tx begin)", 2, "interactive transaction"),
+        ("kvcli redis select 1", 2, "kvcli redis --db N"),
+        ("kvcli redis multi", 2, "kvcli txn"),
+        ("kvcli redis --tx $(kvcli tx begin) incr app:a", 2, "interactive transaction"),
         (r#"kvcli redis eval 'return {err="ERR \27[2J"}' 0"#, 2, r"ERR \x1b[2J"),
         ("kvcli redis hlen app:a", 5, "WRONGTYPE"),
         ("kvcli redis get other", 6, "NOPERM"),

@@ -20,7 +20,7 @@ impl Client {
     /// use kvd_client::RedisReply;
     ///
     /// # async fn example(client: kvd_client::Client) -> Result<(), kvd_client::Error> {
-    /// let added = client.redis(&["PFADD", "visitors", "ada"]).await?;
+    /// let added = client.redis(&["PFADD", "readers", "ada"]).await?;
     /// assert_eq!(added, RedisReply::Integer(1));
     /// # Ok(())
     /// # }

@@ -118,7 +118,7 @@ fn parse_tags(mut rest: &[u8]) -> Option<Vec<(bool, Option<Etag>)>> {
     }
 }
 
-/// Splits `text` into its first tag and the remainder. A tag without quotes must be in kvd's format, so that a mistake such as
+/// Splits `text` into its first tag and the remainder. A tag without quotes must be in kvd's format, so that an invalid value such as
 /// `undefined` is reported instead of failing to match.
 fn split_tag(text: &[u8]) -> Option<(Option<Etag>, &[u8])> {
     let parse = |tag: &[u8]| str::from_utf8(tag).ok()?.parse().ok();

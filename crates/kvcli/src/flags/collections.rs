@@ -116,7 +116,7 @@ pub(crate) struct Add {
 Examples:
   kvcli remove user:1 email
   kvcli remove tags red green
-  kvcli remove active --once --value \"$job\"     acknowledge a job"
+  kvcli remove active --once --value-file job     acknowledge a job"
 )]
 pub(crate) struct Remove {
     #[command(flatten)]
@@ -135,7 +135,7 @@ pub(crate) struct Remove {
 #[command(after_help = "\
 Examples:
   kvcli pop jobs -o raw | jq .     the exact bytes, without backslash escapes
-  kvcli pop jobs --wait 30s --to active -o raw     wait for a job, and keep it until it is acknowledged
+  kvcli pop jobs --wait 30s --to active -o raw > job     wait for a job, and keep it until it is acknowledged
   kvcli pop scores --back --count 3")]
 pub(crate) struct Pop {
     #[command(flatten)]
@@ -163,6 +163,8 @@ pub(crate) struct Pop {
 }
 
 fn wait(text: &str) -> Result<Duration, &'static str> {
-    let wait = humantime::parse_duration(text).ok().filter(|wait| !wait.is_zero() && *wait <= WAIT_MAX);
-    wait.ok_or("expected a duration from 1ms to 1h, such as 500ms or 30s")
+    match ttl::parse(text) {
+        Ok(Ttl::Ms(wait_ms)) if Duration::from_millis(wait_ms) <= WAIT_MAX => Ok(Duration::from_millis(wait_ms)),
+        _ => Err("expected a duration from 1ms to 1h, such as 500ms or 30s"),
+    }
 }

@@ -6,9 +6,9 @@ use clap::Args;
 
 /// Run a Redis command
 ///
-/// The command travels over HTTP, and its arguments are sent literally, without escapes. If an argument starts with `-`
-/// and is not a number, put `--` before the command. Commands that need a connection, such as MULTI and SUBSCRIBE, are
-/// not available, and blocking commands return at once.
+/// The command travels over HTTP. Everything after its name is sent literally, so put kvcli's options before it, as with
+/// redis-cli. Commands that need a connection, such as MULTI and SUBSCRIBE, are not available, and blocking commands
+/// return at once.
 ///
 /// In a pipe, a single string is printed unmodified, with a newline unless you pass -o raw. An array has one line for
 /// each element, with the escapes of -o tsv. If the reply is null, the exit code is 1.
@@ -18,14 +18,14 @@ use clap::Args;
     after_help = r#"Examples:
   kvcli redis zincrby scores 5 ada
   kvcli redis lrange jobs 0 -1
-  kvcli redis -- zcount scores -inf 10
+  kvcli redis zcount scores -inf 10
   kvcli redis eval 'return redis.call("strlen", KEYS[1])' 1 greeting
   kvcli redis -x hset user:1 photo < ada.png
-  kvcli redis hgetall user:1 --json"#
+  kvcli redis --db 1 --json hgetall user:1"#
 )]
 pub(crate) struct Redis {
     /// The name of the command, and its arguments
-    #[arg(value_name = "COMMAND", required = true, allow_negative_numbers = true)]
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     pub(crate) words: Vec<OsString>,
 
     /// Read one more argument, the last, from standard input

@@ -138,7 +138,12 @@ pub(super) fn acknowledge(
     let [job] = names else {
         return Err(Failure::usage(format!("expected one value with --once, found {}", names.len())));
     };
-    print_change(output, key, "removed", &client.acknowledge(key, job)?)
+
+    let changed = client.acknowledge(key, job)?;
+    if changed.count == 0 {
+        output.warn("the list has no such element; if it ends in a newline, which $(...) drops, use --value-file")?;
+    }
+    print_change(output, key, "removed", &changed)
 }
 
 fn print_change(

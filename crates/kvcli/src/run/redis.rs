@@ -18,6 +18,12 @@ const EXITS: [(Exit, &[&str]); 6] = [
     (Exit::Limit, &["ERR string exceeds", "ERR the command was executed, but", "MISCONF ", "OOM "]),
 ];
 
+/// The hints for the beginnings of errors whose own advice is about HTTP.
+const HINTS: [(&str, &str); 2] = [
+    ("ERR SELECT needs", "in kvcli, use `kvcli redis --db N COMMAND`"),
+    ("ERR MULTI needs", "in kvcli, use `kvcli txn`, or run a script with `kvcli redis eval`"),
+];
+
 pub(super) fn run(client: &Connection, output: &mut Output, command: &[Vec<u8>]) -> Result<Exit, Failure> {
     let reply = client.require_no_tx("a Redis command")?.redis(command).map_err(failure)?;
 
@@ -26,20 +32,33 @@ pub(super) fn run(client: &Connection, output: &mut Output, command: &[Vec<u8>])
         RedisReply::Bytes(bytes) if output.view == View::Human => return read::print_value(output, bytes),
         _ => render::redis_reply(&mut output.out, output.view, &reply)?,
     }
+
+    if output.view == View::Piped && matches!(reply, RedisReply::Array(_)) && needs_escapes(&reply) {
+        output.note_escapes()?;
+    }
     Ok(if reply == RedisReply::Null { Exit::Missing } else { Exit::Ok })
 }
 
-fn failure(error: Error) -> Failure {
-    match error.code() {
-        Some("command-failed") => {
-            // The error can quote stored data, which must not control the terminal.
-            let message = escape(error.to_string().as_bytes());
-            let found = EXITS.iter().find(|(_, starts)| starts.iter().any(|start| message.starts_with(start)));
-            Failure::new(found.map_or(Exit::Usage, |(exit, _)| *exit), anyhow!(message))
-        }
-        // The usual exit code of a 404 would look like a null reply.
-        Some("no-such-route") => Failure::new(Exit::Server, anyhow!("the server cannot run Redis commands over HTTP"))
-            .hint("upgrade the server, or use redis-cli"),
-        _ => error.into(),
+/// Returns whether escaping changes any string in a reply.
+fn needs_escapes(reply: &RedisReply) -> bool {
+    match reply {
+        RedisReply::Bytes(bytes) => escape(bytes).len() != bytes.len(),
+        RedisReply::Array(items) => items.iter().any(needs_escapes),
+        _ => false,
     }
+}
+
+fn failure(error: Error) -> Failure {
+    if error.code() != Some("command-failed") {
+        return error.into();
+    }
+
+    // The error can quote stored data, which must not control the terminal.
+    let message = escape(error.to_string().as_bytes());
+    let exit = EXITS.iter().find(|(_, starts)| starts.iter().any(|start| message.starts_with(start)));
+    let hint = HINTS.iter().find(|(start, _)| message.starts_with(start));
+
+    let mut failure = Failure::new(exit.map_or(Exit::Usage, |(exit, _)| *exit), anyhow!(message));
+    failure.hint = hint.map(|(_, hint)| (*hint).to_owned());
+    failure
 }
