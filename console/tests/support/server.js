@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
-import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
@@ -36,11 +35,13 @@ export async function listen(listener) {
   return /** @type {import("node:net").AddressInfo} */ (listener.address()).port;
 }
 
-async function freeAddress() {
-  const listener = createServer();
-  const port = await listen(listener);
-  await once(listener.close(), "close");
-  return `127.0.0.1:${port}`;
+/** The next port for a member. It is below the ephemeral range, so no other connection can take it. */
+let peerPort = 17_490;
+
+/** Returns a peer address on a loopback host that only this process uses. A process ID has 22 bits. */
+function uniquePeerAddress() {
+  const { pid } = process;
+  return `127.${64 + (pid >> 16)}.${(pid >> 8) & 255}.${pid & 255}:${peerPort++}`;
 }
 
 export class Server {
@@ -201,7 +202,7 @@ const MEMBER_ARGS = ["--history", "5", "--set", "cluster.election_timeout=3s"];
  * @param {Server} first
  */
 export async function addMember(scope, first) {
-  const peerAddress = await freeAddress();
+  const peerAddress = uniquePeerAddress();
   const member = Object.assign(new Server(scope, [...MEMBER_ARGS, "--cluster", peerAddress, "--join", first.peerAddress]), {
     peerAddress,
   });
@@ -215,7 +216,7 @@ export async function addMember(scope, first) {
  * @param {string[]} initArgs
  */
 export async function startCluster(scope, ...initArgs) {
-  const first = Object.assign(new Server(scope, MEMBER_ARGS), { peerAddress: await freeAddress() });
+  const first = Object.assign(new Server(scope, MEMBER_ARGS), { peerAddress: uniquePeerAddress() });
   await first.kvd("cluster", "init", first.peerAddress, ...initArgs);
   const members = [await first.start(), await addMember(scope, first), await addMember(scope, first)];
   await eventually(async () =>
