@@ -118,8 +118,8 @@ fn parse_tags(mut rest: &[u8]) -> Option<Vec<(bool, Option<Etag>)>> {
     }
 }
 
-/// Splits `text` into its first tag and the remainder. A tag without quotes must be in kvd's format, so that an invalid value such as
-/// `undefined` is reported instead of failing to match.
+/// Splits `text` into its first tag and the remainder. A tag without quotes must be in kvd's format, so that an invalid
+/// value such as `undefined` is reported instead of failing to match.
 fn split_tag(text: &[u8]) -> Option<(Option<Etag>, &[u8])> {
     let parse = |tag: &[u8]| str::from_utf8(tag).ok()?.parse().ok();
     let Some(opened) = text.strip_prefix(b"\"") else {
