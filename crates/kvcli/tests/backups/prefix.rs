@@ -27,10 +27,11 @@ fn only_the_prefix_changes(server: &Server) {
     let prefixes = ["s", "l", "e"];
     let saved = prefixes.map(|prefix| split_contents(&operator, &url, prefix).0);
 
-    for database in [0, 15] {
+    // The hash is outside the prefixes, so a restore must undo neither its change nor its deletion.
+    for (database, hash_change) in [(0, "HSET hash field new"), (15, "DEL hash")] {
         let select = format!("SELECT {database}");
         run_all(server, &[&select, "SET string new", "SET since 1", "DEL set", "LPOP long", "PERSIST expiring"]);
-        run_all(server, &[&select, "HSET hash field new", "DEL visitors", "SET other 1"]);
+        run_all(server, &[&select, hash_change, "SET other 1"]);
     }
 
     for (prefix, saved) in prefixes.into_iter().zip(saved) {

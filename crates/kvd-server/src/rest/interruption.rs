@@ -9,8 +9,8 @@ use kvd_rest::problem::Problem;
 use super::socket::Socket;
 use crate::state::{ServerState, State};
 
-/// A client that has only closed its write side counts as gone, because the server cannot tell the difference in time. A
-/// follower that stops uses this to end the waits that it proxies.
+/// The error message of an interrupted wait. A half-closed connection also ends the wait, because the server reads the same
+/// end of stream as from a closed one. A follower that stops therefore half-closes the connections of the waits that it proxies.
 const ENDED: &str =
     "the wait has ended, because a server is stopping or the connection was closed for writing; nothing was taken";
 
