@@ -429,7 +429,11 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
             }
             Changed::Overwritten(value, ttl) => {
                 store.limits.check_value_bytes(value.len(), 0)?;
-                set(keys, &Set { ttl, ..Set::new(key.borrow(), value) })?;
+                // A result that is computed again often differs little from the stored one.
+                let value = string_delta::shrunk(value);
+                let end = PendingExpiry::Requested(ttl);
+                keys.write(key, Write::Put { value, content_type: None, end, origin: Origin::Derived })?;
+                keys.tally().sets += 1;
                 continue;
             }
             Changed::Range(offset, bytes) => {

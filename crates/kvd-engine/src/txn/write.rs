@@ -43,7 +43,7 @@ pub(crate) enum Write {
 pub(crate) enum Origin {
     /// It is the stored value, so the write changes only the expiry.
     Stored,
-    /// A command has computed it from the key's previous value.
+    /// A command has computed it, so it may resemble the key's previous value.
     Derived,
     /// It comes from the client or from another key.
     Supplied,

@@ -1,6 +1,7 @@
 //! Tests RESP with `--fsync always`: a pipeline sees its own writes before they are visible to other clients, and
 //! acknowledged writes survive a kill.
 
+use kvd_client::blocking::Client;
 use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 
 #[test]
@@ -71,4 +72,28 @@ fn acknowledged_writes_survive_a_kill() {
     server.restart();
     let mut connection = RespConnection::open(server.resp_address());
     assert_eq!(connection.run_line("MGET n x y"), r#"["200", "1", "1"]"#);
+}
+
+#[test]
+fn a_recomputed_bitmap_is_journaled_as_its_difference() {
+    let mut server = Server::start_with(&["--fsync", "always"]);
+    let client = Client::new(kvd_client::Client::new(&server.url()).unwrap()).unwrap();
+    let journal_bytes = || client.stats().unwrap().durability.journal_bytes;
+
+    let mut connection = RespConnection::open(server.resp_address());
+    connection.run_line("SETBIT monday 64000 1");
+    connection.run_line("BITOP OR week monday tuesday");
+    connection.run_line("EXPIRE week 1000");
+    connection.run_line("SETBIT tuesday 7 1");
+
+    let before = journal_bytes();
+    assert_eq!(connection.run_line("BITOP OR week monday tuesday"), "(integer) 8001");
+    assert!((before + 1..before + 1_000).contains(&journal_bytes()));
+
+    server.kill();
+    server.restart();
+
+    let mut connection = RespConnection::open(server.resp_address());
+    assert_eq!(connection.run_line("BITCOUNT week"), "(integer) 2");
+    assert_eq!(connection.run_line("TTL week"), "(integer) -1");
 }
