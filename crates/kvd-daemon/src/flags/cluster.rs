@@ -102,7 +102,7 @@ Examples:
 #[derive(Args, Clone)]
 pub(crate) struct PartitionsArg {
     /// Split a new store into N partitions (64 if N is omitted), so that adding machines adds capacity. N cannot be
-    /// changed later
+    /// changed later. Each partition adds to the cost of a write, so choose twice the largest number of nodes that you expect
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "64")]
     #[arg(value_parser = partitions)]
     pub(crate) partitions: Option<Partitions>,

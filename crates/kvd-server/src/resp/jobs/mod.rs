@@ -218,8 +218,9 @@ fn timeout_error(requests: &[Request<'_>], time_max: Duration, conflicts: u32) -
     match conflicts {
         0 => format!("{ended}. Process less data per call, or raise script.time_max").into(),
         _ => format!(
-            "{ended}. Other clients changed its keys {conflicts} times while it ran: retry when there is \
-                 less contention"
+            "{ended}. Other clients changed its keys while it ran, so it needed {} attempts: retry when there is \
+                 less contention, or raise script.time_max",
+            conflicts + 1
         )
         .into(),
     }
