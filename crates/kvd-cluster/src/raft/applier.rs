@@ -81,6 +81,8 @@ pub(crate) struct LogApplier {
     visible: watch::Sender<VisibleState>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
+    /// A copy of the replicated tokens, settings and zones, which can be read while a slow entry holds the lock.
+    tokens: watch::Sender<Tokens>,
     /// The feature level that all members support.
     pub(crate) levels: watch::Sender<u32>,
     on_tokens: OnTokens,
@@ -145,6 +147,7 @@ impl LogApplier {
         let visible = watch::Sender::new(visible);
         let members = watch::Sender::new(Arc::new(metadata.members.clone()));
         let layout = watch::Sender::new(metadata.layout.clone().map(Arc::new));
+        let tokens = watch::Sender::new(metadata.tokens.clone());
         let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (metadata.now_ms, metadata.until_ms));
 
         let state =
@@ -163,6 +166,7 @@ impl LogApplier {
             visible,
             members,
             layout,
+            tokens,
             levels,
             on_tokens,
             unfinished: Arc::default(),
@@ -181,7 +185,7 @@ impl LogApplier {
 
     /// Returns the replicated entry with this name: a token, a setting or a zone.
     pub(crate) fn token(&self, name: &str) -> Option<String> {
-        self.state().metadata.tokens.get(name)?.clone()
+        self.tokens.borrow().get(name)?.clone()
     }
 
     /// Returns the index of the last entry whose commits were ignored because a deposed leader made them, or 0.
@@ -244,6 +248,7 @@ impl LogApplier {
                 }
                 ControlEntry::Tokens(tokens) => {
                     state.metadata.tokens.extend(tokens);
+                    self.tokens.send_replace(state.metadata.tokens.clone());
                     self.engine.set_read_only(access::mode_in(&state.metadata.tokens));
                     (self.on_tokens)(&state.metadata.tokens);
                     Outcome::Done
@@ -504,4 +509,28 @@ fn diverged(revision: Revision, error: &NotApplied) -> io::Error {
     let reason = format!("commit {revision} of the log cannot be applied: {error}");
     // The other errors also occur in a store that is closing, and a restart fixes them.
     if *error == NotApplied::Diverged { Halt::diverged(reason) } else { io::Error::other(reason) }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_engine::Config;
+    use kvd_journal::LogEntry;
+
+    use super::*;
+    use crate::protocol::entry::from_log;
+
+    #[test]
+    fn tokens_are_readable_while_an_entry_holds_the_lock() {
+        let metadata = ClusterMetadata::default();
+        let shared = SharedState { revision: Revision(0), note: metadata.to_bytes() };
+        let engine = Engine::open(Config::default());
+        let applier = LogApplier::new(engine, Arc::default(), Revision(0), &shared, metadata, Box::new(|_| {}));
+
+        let change = ControlEntry::Tokens(Tokens::from([("zone:a".to_owned(), Some("#east".to_owned()))]));
+        let entry = LogEntry { index: Revision(1), term: 1, encoded: change.entry([]) };
+        applier.apply(&from_log(entry).unwrap()).unwrap();
+
+        let _lock = applier.state();
+        assert_eq!(applier.token("zone:a").as_deref(), Some("#east"));
+    }
 }
