@@ -64,12 +64,13 @@ test: ## Test the product, with a tenth of each randomised test
 	$(call run-tests,,)
 
 # The large models of kvd-two-phase need an optimised build, so only `make models` runs them. Only `make test-commands` runs
-# the tests that need Redis or Valkey, and only `make test-backups` those that need an S3 server.
+# the tests that compare commands with Redis or Valkey, `make test-switching` those that move data to or from them, and
+# `make test-backups` those that need an S3 server.
 test-full test-slow: export KVD_TEST_FULL := 1
 test-full: test test-slow ## Run all tests at full size
 
 test-slow: ## Run the tests that `make test` leaves out: the slow ones, the documentation's and the tools'
-	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis --skip agree_with_valkey --skip backups::s3)
+	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis --skip agree_with_valkey --skip backups::s3 --skip switching::)
 	$(CARGO) test --locked --doc
 	$(call run-tests,$(TOOLS),)
 	$(CARGO) test --locked $(TOOLS) --doc
@@ -127,4 +128,4 @@ help:
 help-all: ## List all commands, including long tests, benchmarks and releases
 	@$(LIST_TARGETS) $(MAKEFILE_LIST)
 
-include mk/verify.mk mk/bench.mk mk/console.mk mk/containers.mk mk/examples.mk mk/release.mk mk/upstash.mk
+include mk/verify.mk mk/bench.mk mk/console.mk mk/containers.mk mk/examples.mk mk/release.mk mk/switching.mk mk/upstash.mk

@@ -16,6 +16,7 @@ mod readme;
 mod redis;
 mod shell;
 mod sizes;
+mod switching;
 mod tables;
 mod text;
 mod top;

@@ -24,4 +24,5 @@ mod rest;
 mod secure;
 mod service;
 mod stalled_clients;
+mod switching;
 mod unix_socket;

@@ -1,0 +1,1 @@
+//! Tests `kvcli export --format resp`.

@@ -1,0 +1,1 @@
+//! Tests `kvcli mirror` with a Redis or Valkey source.

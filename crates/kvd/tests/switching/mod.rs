@@ -1,0 +1,4 @@
+//! Tests of the features that let Redis clients switch to kvd. `make test-switching` runs those that need Redis or Valkey.
+
+mod passwords;
+mod sentinel;

@@ -1,0 +1,1 @@
+//! Tests `kvd token import --redis`.
