@@ -181,6 +181,8 @@ pub(crate) enum ExportFormat {
     Cbor,
     /// A .env file that a POSIX shell can also read; expiry times and content types are omitted
     Env,
+    /// Commands that `redis-cli --pipe` loads into Redis or Valkey; content types are omitted
+    Resp,
 }
 
 #[derive(Debug, Args)]

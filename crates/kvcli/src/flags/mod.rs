@@ -331,7 +331,8 @@ Examples:
   kvcli export --db all -f backup.ndjson
   kvcli export user: | gzip > users.ndjson.gz
   kvcli export app/ --format env --strip-prefix -f .env
-  kvcli export --format cbor -f backup.cbor")]
+  kvcli export --format cbor -f backup.cbor
+  kvcli export --db all --format resp | redis-cli --pipe")]
     Export(Export),
 
     /// Import keys from an export, a table or another store

@@ -18,6 +18,8 @@ pub(crate) const TAKE_REDIS_SNAPSHOT: &str =
     "take a snapshot of the running Redis server with `redis-cli --rdb dump.rdb`, then run `kvcli import dump.rdb`";
 /// The hint that explains how to export an etcd cluster's data in a format that kvcli can import.
 pub(super) const EXPORT_ETCD: &str = "run `etcdctl get --prefix '' -w json | kvcli import -`";
+const LOAD_RESP_EXPORT: &str = "if `kvcli export --format resp` wrote the file, load it into Redis or kvd with \
+                                `redis-cli -h HOST -p PORT --pipe < FILE`";
 const EXPORT_CONSUL: &str = "run `consul kv export | kvcli import -`";
 
 /// Rejects well-known file types that kvcli cannot import, such as archives and SQLite databases, with a hint on how to
@@ -25,7 +27,8 @@ const EXPORT_CONSUL: &str = "run `consul kv export | kvcli import -`";
 pub(super) fn reject_unsupported(file: &str, head: &[u8]) -> Result<(), Failure> {
     let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
     let (kind, hint) = if is_append_only_file(head) {
-        ("a Redis append-only file (AOF) or a list of Redis commands", TAKE_REDIS_SNAPSHOT.to_owned())
+        let hint = format!("{LOAD_RESP_EXPORT}. Otherwise, {TAKE_REDIS_SNAPSHOT}");
+        ("a Redis append-only file (AOF) or a list of Redis commands", hint)
     } else if is_append_only_manifest(head) {
         ("the manifest of a Redis append-only directory", TAKE_REDIS_SNAPSHOT.to_owned())
     } else if has(16, b"\xed\xda\x0c\xed") {

@@ -54,14 +54,13 @@ pub(super) fn export(
         // A full NDJSON export has about one line per key, so its total is known from the statistics.
         bar(keys_in(&client.stats()?, connection.selection), "{pos}/{len} keys, {per_sec}")
     } else {
-        styled(ProgressBar::no_length(), SPINNER)
+        spinner()
     };
 
-    let name = escape(&prefix);
     let is_counted_in_lines = progress.length().is_some();
-    let pieces = client.export(ExportOptions { prefix, sorted: !arguments.unsorted, format })?;
+    let pieces = client.export(ExportOptions { prefix: prefix.clone(), sorted: !arguments.unsorted, format })?;
     let revision = pieces.revision();
-    let others: Vec<String> = pieces.other_databases().iter().map(u8::to_string).collect();
+    let other_databases = pieces.other_databases().to_vec();
 
     let mut bytes = 0;
     let mut last = Vec::new();
@@ -78,11 +77,8 @@ pub(super) fn export(
     }
     progress.finish_and_clear();
 
-    // A file name without -f is taken as a prefix. Fail, so that the user does not rely on the empty export as a
-    // backup.
-    if arguments.file.is_none() && !name.is_empty() && items_at_end(format, &last) == Some(0) {
-        let error = anyhow::anyhow!("no key starts with `{name}`: the export is empty");
-        return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
+    if arguments.file.is_none() && !prefix.is_empty() && items_at_end(format, &last) == Some(0) {
+        return Err(no_key_with_prefix(&prefix));
     }
 
     if output.view.is_human_readable() {
@@ -93,21 +89,40 @@ pub(super) fn export(
     {
         output.note(format_args!("the export was written as NDJSON; {advice}"))?;
     }
-    // Warn if other databases have keys, because without a prefix or --db the user may assume that the export backs up
-    // all databases.
-    if name.is_empty() && !has_db_flag && !others.is_empty() {
-        let database = connection.selected_database().unwrap_or_default();
-        let others = others.join(", ");
-        output.warn(format_args!(
-"this export contains only database {database}, but there are also keys in database {others}: use --db all to export \
- every database"
-))?;
+    if prefix.is_empty() && !has_db_flag {
+        warn_of_other_databases(output, connection.selected_database().unwrap_or_default().number(), &other_databases)?;
     }
     Ok(Exit::Ok)
 }
 
+/// Returns the error for an empty export to standard output. A file name without -f is taken as a prefix, and the user must
+/// not rely on the empty export as a backup.
+pub(super) fn no_key_with_prefix(prefix: &[u8]) -> Failure {
+    let error = anyhow::anyhow!("no key starts with `{}`: the export is empty", escape(prefix));
+    Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE")
+}
+
+/// Warns if other databases have keys, because without a prefix or --db the user may assume that the export contains all
+/// databases.
+pub(super) fn warn_of_other_databases(output: &mut Output, database: u8, others: &[u8]) -> io::Result<()> {
+    if others.is_empty() {
+        return Ok(());
+    }
+
+    let others: Vec<String> = others.iter().map(u8::to_string).collect();
+    output.warn(format_args!(
+        "this export contains only database {database}, but there are also keys in database {}: use --db all to export \
+         every database",
+        others.join(", ")
+    ))
+}
+
 /// Explains how to get the format that the file name or `-o` suggests, if that format is not NDJSON.
 fn format_advice(arguments: &Export, view: View) -> Option<&'static str> {
+    if arguments.file.as_ref().and_then(|path| path.extension()).is_some_and(|extension| extension == "resp") {
+        return Some("to write Redis commands, add --format resp");
+    }
+
     let named = arguments.file.as_ref().and_then(|path| format_by_name(path.as_os_str().as_bytes()));
     match (named, view) {
         (Some(FileFormat::Env), _) => Some("to write a .env file, add --format env"),
@@ -129,20 +144,25 @@ fn keys_in(stats: &StatsAnswer, selection: Option<Selection>) -> u64 {
 
 fn copy(pieces: Exported, to: &mut dyn Write, mut on_piece: impl FnMut(&[u8])) -> Result<(), Failure> {
     for piece in pieces {
-        let piece = piece.map_err(|error| {
-            let hint =
-                "the server aborts an export if it does not have enough memory to keep the revision being exported; \
-                 check the server log";
-            Failure::from(error).hint(hint)
-        })?;
+        let piece = piece.map_err(export_interrupted)?;
         to.write_all(&piece)?;
         on_piece(&piece);
     }
     Ok(to.flush()?)
 }
 
+/// Converts an error that occurs while an export is being downloaded.
+pub(super) fn export_interrupted(error: Error) -> Failure {
+    let hint = "the server aborts an export if it does not have enough memory to keep the revision being exported; \
+                check the server log";
+    Failure::from(error).hint(hint)
+}
+
 /// Writes a file atomically. An existing file is unchanged until the new file is complete.
-pub(super) fn into_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> Result<(), Failure>) -> Result<(), Failure> {
+pub(super) fn into_file<T>(
+    path: &Path,
+    write: impl FnOnce(&mut dyn Write) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let path = expand(path)?;
     let failed = |error| {
         Failure::new(Exit::BadFile, anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
@@ -156,8 +176,9 @@ pub(super) fn into_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> Resul
     }
 
     let mut draft = AtomicFile::new(&target).map_err(failed)?;
-    write(&mut draft)?;
-    draft.replace().map_err(failed)
+    let result = write(&mut draft)?;
+    draft.replace().map_err(failed)?;
+    Ok(result)
 }
 
 pub(super) fn import(
@@ -384,6 +405,10 @@ fn bar_template(figures: &str) -> String {
 
 /// The progress template for transfers of unknown length.
 const SPINNER: &str = "{spinner} {bytes}, {bytes_per_sec}, {elapsed}";
+
+pub(super) fn spinner() -> ProgressBar {
+    styled(ProgressBar::no_length(), SPINNER)
+}
 
 pub(super) fn styled(progress: ProgressBar, template: &str) -> ProgressBar {
     progress.set_style(ProgressStyle::with_template(template).expect("the progress templates are valid"));

@@ -13,6 +13,7 @@
 //! | `transact` | txn, tx |
 //! | `watch` | watch |
 //! | `files` | export, import |
+//! | `resp_export` | export --format resp |
 //! | `backup` | backup |
 //! | `mirror` | mirror |
 //! | `env` | .env output of get, set and export |
@@ -41,6 +42,7 @@ mod modify;
 mod nodes;
 mod read;
 mod redis;
+mod resp_export;
 mod server;
 mod shell;
 mod sizes;
@@ -231,6 +233,9 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             Exit::Ok
         }
         Command::Man { directory } => manual(directory)?,
+        Command::Export(arguments) if arguments.format == ExportFormat::Resp => {
+            resp_export::export(connect, output, arguments, cli.global.db.is_some())?
+        }
         Command::Export(arguments) => {
             let prefix = input::prefix(arguments.prefix.as_deref())?;
             if arguments.format == ExportFormat::Env || output.view == View::Env {

@@ -1,0 +1,123 @@
+//! `export --format resp`, which translates an NDJSON export into commands for `redis-cli --pipe` while it downloads the export.
+//!
+//! `records` decodes the export, `commands` translates its records, and `encode` writes commands in the Redis protocol.
+
+mod commands;
+mod encode;
+mod records;
+
+use std::io::{self, IsTerminal as _, Write};
+
+use indicatif::ProgressBar;
+use kvd_client::{ExportOptions, Revision};
+use kvd_rest::body::Format;
+
+use self::commands::Translator;
+use self::records::Decoder;
+use super::Connect;
+use super::files::{export_interrupted, into_file, no_key_with_prefix, spinner, warn_of_other_databases};
+use crate::exit::{Exit, Failure};
+use crate::flags::Export;
+use crate::render::Output;
+
+/// The last command of a failed export. A pipeline exits with the status of redis-cli, which would otherwise report success.
+/// Redis does not know the command, so it repeats these words in an error, and redis-cli exits with status 1.
+const FAILURE_COMMAND: [&[u8]; 2] = [b"KVCLI-EXPORT-FAILED", b"the data is incomplete: see the error from kvcli"];
+
+/// The facts about a complete export that kvcli reports.
+struct Summary {
+    revision: Revision,
+    keys: u64,
+    /// The number of strings whose content type was dropped.
+    content_types: u64,
+    /// The selected database, or 0 if all databases are selected.
+    database: u8,
+    /// The databases that have keys and were not exported.
+    other_databases: Vec<u8>,
+}
+
+pub(super) fn export(
+    connect: Connect<'_>,
+    output: &mut Output,
+    arguments: &Export,
+    has_db_flag: bool,
+) -> Result<Exit, Failure> {
+    if arguments.file.is_none() && io::stdout().is_terminal() {
+        return Err(Failure::usage("cannot write binary Redis commands to a terminal")
+            .hint("pipe the output into `redis-cli --pipe`, or use -f FILE"));
+    }
+
+    let progress = if output.shows_progress() { spinner() } else { ProgressBar::hidden() };
+    let write = |destination: &mut dyn Write| {
+        write_commands(connect, arguments, &progress, destination).inspect_err(|_| {
+            // The first error is reported. If the destination has failed too, nothing can reach its reader.
+            let _ = encode::command(destination, &FAILURE_COMMAND).and_then(|()| destination.flush());
+        })
+    };
+    let summary = match &arguments.file {
+        Some(path) => into_file(path, write),
+        None => write(&mut output.out),
+    };
+    progress.finish_and_clear();
+    let Summary { revision, keys, content_types, database, other_databases } = summary?;
+
+    if output.view.is_human_readable() {
+        output.note(format_args!("exported revision {revision}, keys: {keys}"))?;
+    }
+    if content_types > 0 {
+        output
+            .warn(format_args!("keys written without their content type, which Redis cannot store: {content_types}"))?;
+    }
+    if arguments.prefix.as_ref().is_none_or(|prefix| prefix.is_empty()) && !has_db_flag {
+        warn_of_other_databases(output, database, &other_databases)?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Downloads the export, and writes its translation to `destination`. The arguments are checked here, so that their errors
+/// also reach redis-cli.
+fn write_commands(
+    connect: Connect<'_>,
+    arguments: &Export,
+    progress: &ProgressBar,
+    destination: &mut dyn Write,
+) -> Result<Summary, Failure> {
+    if arguments.strip_prefix {
+        return Err(Failure::usage("--strip-prefix works only with --format env"));
+    }
+    let prefix = crate::input::prefix(arguments.prefix.as_deref())?;
+
+    let connection = connect()?;
+    let options = ExportOptions { prefix: prefix.clone(), sorted: !arguments.unsorted, format: Format::Json };
+    let pieces = connection.require_no_tx("an export")?.export(options)?;
+    let revision = pieces.revision();
+    let other_databases = pieces.other_databases().to_vec();
+
+    let mut decoder = Decoder::default();
+    let mut translator = Translator::new(destination);
+    for piece in pieces {
+        let piece = piece.map_err(export_interrupted)?;
+        for fragment in piece.split_inclusive(|byte| *byte == b'\n') {
+            if let Some(record) = decoder.push(fragment).map_err(unreadable)? {
+                translator.write(&record)?;
+            }
+        }
+        progress.inc(piece.len() as u64);
+    }
+
+    let keys = decoder.finish().map_err(unreadable)?;
+    if keys == 0 && !prefix.is_empty() && arguments.file.is_none() {
+        return Err(no_key_with_prefix(&prefix));
+    }
+
+    let content_types = translator.content_types();
+    translator.finish()?;
+
+    let database = connection.selected_database().unwrap_or_default().number();
+    Ok(Summary { revision, keys, content_types, database, other_databases })
+}
+
+fn unreadable(error: anyhow::Error) -> Failure {
+    Failure::new(Exit::Server, error.context("cannot read the server's export"))
+        .hint("run the export again, with a kvcli that is at least as new as the server")
+}
