@@ -17,7 +17,7 @@
 //! | `host/` | The connections, the timer and the heartbeats that the replicas of a node share |
 //! | `start` | Starts a member |
 //! | `operations/` | Requests of other members, leadership transfers, catching up and log compaction |
-//! | `placement/` | Replica moves and zones |
+//! | `placement/` | Replica moves, zones and client addresses |
 //! | `health/` | Alarms, and the task that repairs the group |
 //! | `membership/` | Forming a cluster, and adding and removing members |
 //! | `offline/` | Bootstrapping, checking, salvaging and rewinding a data directory |
@@ -67,6 +67,7 @@ pub use offline::{CheckedMember, SalvagedMember, check, salvage};
 pub use operations::read_quorum::ReadQuorum;
 pub use operations::records::LeadershipGuard;
 pub use operations::requests::no_replica;
+pub use placement::addresses::addresses_change;
 pub use placement::moves::{LeaderStep, OwnStep, ReplicaStatus, leader_step, own_step};
 pub use placement::zones::zone_change;
 pub use protocol::access::access_change;

@@ -1,5 +1,5 @@
-//! An entry of `resp.advertise`: the address that this node announces to Redis Cluster clients. The host is not resolved,
-//! because it may only exist in the clients' network.
+//! An entry of `resp.advertise` or `sentinel.advertise`: an address that is announced to Redis clients instead of a listen
+//! address. The host is not resolved, because it may only exist in the clients' network.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -10,7 +10,7 @@ use kvd_types::{KEY_BYTES_CEILING, Partitions};
 
 use super::nodes::member_address_error;
 use super::settings::{Cluster, Fsync, MemoryPolicy, Settings, port};
-use super::{Address, ConfigError, Layers, nodes};
+use super::{Address, Advertised, ConfigError, Layers, nodes};
 
 /// The maximum number of worker threads. A higher value is almost certainly a typo.
 const WORKERS_MAX: usize = 1024;
@@ -46,6 +46,12 @@ const TTL_MAX: Duration = Duration::from_secs(36_500 * 24 * 60 * 60);
 /// The range of the interval between scheduled backups.
 const BACKUP_INTERVALS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 60 * 60);
 
+/// The maximum number of master names. Each change of leader sends subscribers messages for every name.
+const SENTINEL_NAMES_MAX: usize = 32;
+
+/// The maximum length of a master name.
+const SENTINEL_NAME_BYTES_MAX: usize = 128;
+
 /// A validation error for one setting.
 struct Problem {
     key: &'static str,
@@ -65,7 +71,9 @@ pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -
         .and_then(|()| check_origins(settings))
         .and_then(|()| check_cluster(settings))
         .and_then(|()| check_nodes(&settings.cluster))
-        .and_then(|()| check_advertise(settings))
+        .and_then(|()| check_advertise("resp.advertise", &settings.resp.advertise, &settings.resp.listen))
+        .and_then(|()| check_advertise("sentinel.advertise", &settings.sentinel.advertise, &settings.sentinel.listen))
+        .and_then(|()| check_sentinel_names(&settings.sentinel.names))
         .and_then(|()| if is_unfinished { Ok(()) } else { check_listen(settings) })
         .map_err(|Problem { key, text }| ConfigError::new(format!("{key} ({}): {text}", layers.origin(key))))
 }
@@ -257,21 +265,82 @@ fn check_nodes(cluster: &Cluster) -> Result<(), Problem> {
     Ok(())
 }
 
-fn check_advertise(Settings { resp, .. }: &Settings) -> Result<(), Problem> {
+/// Checks that the setting `key` has at most one address for plain connections and one for TLS, and that each has a listener.
+fn check_advertise(key: &'static str, advertise: &[Advertised], listen: &[Address]) -> Result<(), Problem> {
+    let listen_key = key.replace("advertise", "listen");
     for (is_tls, kind) in [(false, "plain"), (true, "TLS")] {
         let is_served =
-            resp.listen.iter().any(|address| address.tcp().is_some() && matches!(address, Address::Tls(_)) == is_tls);
-        let text = match resp.advertise.iter().filter(|address| address.is_tls == is_tls).collect::<Vec<_>>()[..] {
+            listen.iter().any(|address| address.tcp().is_some() && matches!(address, Address::Tls(_)) == is_tls);
+        let text = match advertise.iter().filter(|address| address.is_tls == is_tls).collect::<Vec<_>>()[..] {
             [first, second, ..] => {
                 format!("expected at most one {kind} address, found {first} and {second}: remove one")
             }
-            [first] if !is_served && !resp.listen.is_empty() => format!(
-                "{first} is for {kind} connections, but resp.listen has no {kind} TCP address: use the prefix tls: in \
+            [first] if !is_served && !listen.is_empty() => format!(
+                "{first} is for {kind} connections, but {listen_key} has no {kind} TCP address: use the prefix tls: in \
                  both settings or in neither"
             ),
             _ => continue,
         };
-        return Err(Problem { key: "resp.advertise", text });
+        return Err(Problem { key, text });
+    }
+    Ok(())
+}
+
+fn check_sentinel_names(names: &[String]) -> Result<(), Problem> {
+    let fail = |text| Err(Problem { key: "sentinel.names", text });
+    if !(1..=SENTINEL_NAMES_MAX).contains(&names.len()) {
+        return fail(format!("expected 1 to {SENTINEL_NAMES_MAX} names, found {}", names.len()));
+    }
+
+    for (index, name) in names.iter().enumerate() {
+        // Messages separate their fields with spaces, and INFO separates its fields with commas.
+        let is_printable = name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
+        if !is_printable || !(1..=SENTINEL_NAME_BYTES_MAX).contains(&name.len()) {
+            return fail(format!(
+                "expected a name of 1 to {SENTINEL_NAME_BYTES_MAX} ASCII characters without spaces or commas, found {name:?}"
+            ));
+        }
+        if names[..index].contains(name) {
+            return fail(format!("{name} is listed twice"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that Sentinel clients can use the Sentinel listeners and the addresses that those listeners report.
+fn check_sentinel_listen(settings: &Settings) -> Result<(), Problem> {
+    let Settings { sentinel, resp, security, cluster, .. } = settings;
+    let fail = |key, text: &str| Err(Problem { key, text: text.to_owned() });
+    if !sentinel.is_enabled() {
+        return Ok(());
+    }
+
+    if resp.listen.iter().all(|address| address.tcp().is_none()) {
+        return fail("sentinel.listen", "there is no Redis address to report: give --resp (resp.listen) a TCP address");
+    }
+    if cluster.redirect {
+        return fail(
+            "sentinel.listen",
+            "Sentinel clients cannot follow redirects: turn off cluster.redirect or sentinel.listen",
+        );
+    }
+    if sentinel.auth && !security.has_tokens() {
+        return fail(
+            "sentinel.auth",
+            "the server has no tokens: `kvd token create NAME --admin` creates one and prints the settings to add",
+        );
+    }
+
+    for address in &sentinel.listen {
+        let problem = match address {
+            Address::Unix(_) => Some("is a Unix socket: expected HOST:PORT or tls:HOST:PORT"),
+            _ if sentinel.auth => missing_security(address, settings),
+            // The listener serves no data, so it may be public without tokens.
+            _ => missing_certificate(address, settings),
+        };
+        if let Some(text) = problem {
+            return fail("sentinel.listen", &format!("{address} {text}"));
+        }
     }
     Ok(())
 }
@@ -288,17 +357,23 @@ fn check_listen(settings: &Settings) -> Result<(), Problem> {
             return Err(Problem { key, text: format!("{address} {text}") });
         }
     }
-    Ok(())
+    check_sentinel_listen(settings)
+}
+
+/// Returns an error message if `address` uses TLS, but no certificate is configured.
+fn missing_certificate(address: &Address, Settings { tls, .. }: &Settings) -> Option<&'static str> {
+    let is_missing = matches!(address, Address::Tls(_)) && (tls.cert.is_none() || tls.key.is_none());
+    is_missing.then_some(
+        "requires tls.cert and tls.key: `kvd cert new DIR --host NAME` creates them and prints the settings to add",
+    )
 }
 
 /// Returns an error message if serving `address` requires authentication or TLS settings that are missing.
-fn missing_security(address: &Address, Settings { security, tls, .. }: &Settings) -> Option<&'static str> {
+fn missing_security(address: &Address, settings: &Settings) -> Option<&'static str> {
+    let Settings { security, tls, .. } = settings;
     let is_tls = matches!(address, Address::Tls(_));
-    if is_tls && (tls.cert.is_none() || tls.key.is_none()) {
-        return Some(
-            "requires tls.cert and tls.key: `kvd cert new DIR --host NAME` creates them and prints the \
-             settings to add",
-        );
+    if let Some(text) = missing_certificate(address, settings) {
+        return Some(text);
     }
 
     // Unix sockets are protected by their file mode. IPv4-mapped addresses are treated as IPv4.

@@ -142,8 +142,10 @@ impl Layers {
             Some(Value::Boolean(_)) => text.parse().map_or_else(|_| text.into(), Value::Boolean),
             Some(Value::Integer(_)) => text.parse().map_or_else(|_| text.into(), Value::Integer),
             Some(Value::Array(_)) if text.is_empty() => Value::Array(Vec::new()),
-            // `resp.listen` accepts either a string or a list, as it does in the file.
-            Some(Value::String(_)) if !(name == "resp.listen" && text.contains(',')) => text.into(),
+            // These two keys accept either a string or a list, as they do in the file.
+            Some(Value::String(_)) if !(matches!(name, "resp.listen" | "sentinel.listen") && text.contains(',')) => {
+                text.into()
+            }
             Some(Value::Array(_) | Value::String(_)) => {
                 Value::Array(text.split(',').map(|item| item.trim().into()).collect())
             }
@@ -351,7 +353,7 @@ mod tests {
             ("limits.header_time_out", Some("limits.header_timeout")),
             ("serve.listen", Some("server.listen")),
             ("serve.colour", Some("server")),
-            ("listen", Some("cluster.listen\" or \"resp.listen\" or \"server.listen")),
+            ("listen", Some("cluster.listen\" or \"resp.listen\" or \"sentinel.listen\" or \"server.listen")),
             ("Server.listen", Some("server.listen")),
             ("log.colour", None),
             ("rsp.listen", Some("resp.listen")),

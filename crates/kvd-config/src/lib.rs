@@ -49,7 +49,7 @@ pub use nodes::member_address_error;
 pub use paths::{DataDir, data_dir};
 pub use settings::{
     Backup, Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
-    RESP_DEFAULT, ReadsDefault, SECRET_FILE, Script, SlowLog, Tls,
+    RESP_DEFAULT, ReadsDefault, SECRET_FILE, Script, Sentinel, SlowLog, Tls,
 };
 
 /// A sample configuration file that documents every setting and its default.
@@ -64,8 +64,9 @@ pub struct Config {
     pub is_listen_set: bool,
     /// The RESP listen addresses. Empty if RESP is disabled.
     pub resp: Vec<Address>,
-    /// The addresses announced to Redis Cluster clients instead of those in `resp`.
+    /// The addresses announced to Redis Cluster and Sentinel clients instead of those in `resp`.
     pub advertise: Vec<Advertised>,
+    pub sentinel: Sentinel,
     /// The classes of keyspace notifications that are enabled at startup. CONFIG SET can change them later.
     pub notify: Events,
     /// The permission bits of Unix sockets.
@@ -143,12 +144,18 @@ pub struct Durability {
 }
 
 impl Config {
+    /// Returns the listen addresses of REST, the Redis protocol and Sentinel discovery.
+    pub fn client_addresses(&self) -> impl Iterator<Item = &Address> {
+        self.listen.iter().chain(&self.resp).chain(&self.sentinel.listen)
+    }
+
     /// Copies the current listen addresses into the reloaded configuration `next`. Also copies any token or TLS
     /// settings that `next` omits, because removing them requires a restart. Returns the names of the token and TLS
     /// settings that were copied.
     pub fn retain_security_settings(&self, next: &mut Config) -> Vec<&'static str> {
         next.listen = self.listen.clone();
         next.resp = self.resp.clone();
+        next.sentinel = self.sentinel.clone();
 
         let guards = [
             ("security.tokens", &self.tokens, &mut next.tokens),
@@ -322,6 +329,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         listen: settings.server.listen,
         resp: settings.resp.listen,
         advertise: settings.resp.advertise,
+        sentinel: settings.sentinel,
         notify: settings.resp.notify,
         socket_mode: settings.server.socket_mode,
         workers: settings.server.workers,

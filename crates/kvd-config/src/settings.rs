@@ -27,6 +27,7 @@ pub const RESP_DEFAULT: &str = "127.0.0.1:6679";
 pub(crate) struct Settings {
     pub server: Server,
     pub resp: Resp,
+    pub sentinel: Sentinel,
     pub script: Script,
     pub slow_log: SlowLog,
     pub http: Http,
@@ -70,12 +71,40 @@ pub(crate) struct Resp {
     /// The RESP listen addresses. Empty if RESP is disabled.
     #[serde(with = "units::addresses_or_off")]
     pub listen: Vec<Address>,
-    /// The addresses announced to Redis Cluster clients: at most one for plain connections and one for TLS.
+    /// The addresses announced to Redis Cluster and Sentinel clients: at most one for plain connections and one for TLS.
     #[serde(deserialize_with = "units::advertised")]
     pub advertise: Vec<Advertised>,
     /// Which keyspace notifications are sent.
     #[serde(with = "units::events")]
     pub notify: Events,
+}
+
+/// The `[sentinel]` table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub struct Sentinel {
+    /// The TCP addresses on which Sentinel clients find the leader. Empty if Sentinel discovery is disabled.
+    #[serde(with = "units::addresses_or_off")]
+    pub listen: Vec<Address>,
+    /// The master names under which the leader is reported.
+    pub names: Vec<String>,
+    /// Whether Sentinel clients need a token.
+    pub auth: bool,
+    /// The addresses that other members announce instead of those in `listen`.
+    #[serde(deserialize_with = "units::advertised")]
+    pub advertise: Vec<Advertised>,
+}
+
+impl Sentinel {
+    pub fn is_enabled(&self) -> bool {
+        !self.listen.is_empty()
+    }
+}
+
+impl Default for Sentinel {
+    fn default() -> Self {
+        Sentinel { listen: Vec::new(), names: vec!["mymaster".to_owned()], auth: false, advertise: Vec::new() }
+    }
 }
 
 /// The `[script]` table.

@@ -320,6 +320,9 @@ pub(crate) struct ServeArgs {
     listen: Vec<String>,
     #[arg(long, value_name = "[tls:]HOST:PORT|unix:PATH|off", help = resp_help())]
     resp: Option<String>,
+    /// Report the leader to Redis Sentinel clients on this address, by convention with port 26679 [default: off]
+    #[arg(long, value_name = "[tls:]HOST:PORT|off")]
+    sentinel: Option<String>,
     /// Number of worker threads [default: the number of cores]
     #[arg(long, value_name = "N", value_parser = workers)]
     workers: Option<u16>,
@@ -403,6 +406,9 @@ impl ServeArgs {
         }
         if let Some(resp) = &self.resp {
             line.flags.push(("resp.listen", "--resp", resp.as_str().into()));
+        }
+        if let Some(sentinel) = &self.sentinel {
+            line.flags.push(("sentinel.listen", "--sentinel", sentinel.as_str().into()));
         }
         if let Some(workers) = self.workers {
             line.flags.push(("server.workers", "--workers", i64::from(workers).into()));

@@ -135,7 +135,7 @@ fn address_in_use(error: &anyhow::Error) -> Option<&kvd_config::Address> {
 
 fn is_privileged_port_error(config: &Config, error: &anyhow::Error) -> bool {
     let is_denied = |error: &std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
-    let mut addresses = config.listen.iter().chain(&config.resp).filter_map(kvd_config::Address::tcp);
+    let mut addresses = config.client_addresses().filter_map(kvd_config::Address::tcp);
     error.downcast_ref().is_some_and(is_denied) && addresses.any(|address| (1..1024).contains(&address.port()))
 }
 

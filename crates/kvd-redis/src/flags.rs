@@ -5,7 +5,7 @@
 pub struct Flags(u32);
 
 impl Flags {
-    pub(crate) const NONE: Flags = Flags(0);
+    pub const NONE: Flags = Flags(0);
 
     /// The command may modify data.
     pub const WRITE: Flags = Flags(1);

@@ -5,6 +5,7 @@
 //! | `lifecycle`, `shutdown`, `network_wait`, `reloading` | Starting, reloading and stopping the server |
 //! | `worker` | The worker threads, which run the connections |
 //! | `peer` | Connections from other members |
+//! | `sentinel` | The port on which Redis Sentinel clients find the leader |
 //! | `rest`, `resp` | REST and the Redis protocol |
 //! | `status` | The process's share of statistics, and the task that samples them |
 //! | `state`, `memory_settings`, `slow_log_settings` | The state that all threads share, and each worker's view of it |
@@ -29,6 +30,7 @@ mod pubsub;
 mod reloading;
 mod resp;
 mod rest;
+mod sentinel;
 mod shutdown;
 mod slow_log_settings;
 mod state;

@@ -41,6 +41,8 @@ pub struct Started {
     pub listen: Vec<Address>,
     /// The RESP addresses, with their actual ports. Empty if RESP is off.
     pub resp: Vec<Address>,
+    /// The Sentinel addresses, with their actual ports. Empty if Sentinel discovery is off.
+    pub sentinel: Vec<Address>,
     /// The name of the durability policy.
     pub policy: &'static str,
     /// The number of keys loaded.
@@ -109,11 +111,12 @@ fn serve(
         let private = Listeners::bind_private(private).await;
         let listen = listeners.addresses(Protocol::Rest)?;
         let resp = listeners.addresses(Protocol::Resp)?;
+        let sentinel = listeners.addresses(Protocol::Sentinel)?;
 
         let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
         let files = FileChanges::new(config);
         let credentials = FileChanges::new(config);
-        let server = Arc::new(ServerState::new(config, &listen, &resp, reload_requests)?);
+        let server = Arc::new(ServerState::new(config, &listen, &resp, &sentinel, reload_requests)?);
         let workers = Workers::start(config.workers, &server)?;
 
         let assign = |connection| workers.assign(connection);
@@ -170,7 +173,7 @@ fn serve(
         };
 
         let mut accepting_peers = peers.accept(assign, connections_max(config)).boxed_local();
-        let mut maintaining = backend.maintain().boxed_local();
+        let mut maintaining = backend.maintain(&server.client_addresses).boxed_local();
         let entered = tokio::select! {
             entered = backend.enter_cluster(&server.resp, show) => entered,
             never = &mut maintaining => match never {},
@@ -189,7 +192,7 @@ fn serve(
         server.became_ready.notify_one();
         let keys = backend.local_stats().keys;
         let warnings = backend.warnings.clone();
-        ready(&Started { listen, resp, policy: server.policy(), keys, warnings });
+        ready(&Started { listen, resp, sentinel, policy: server.policy(), keys, warnings });
 
         let stop_timeout = Cell::new(config.stop_timeout);
         let next = tokio::select! {

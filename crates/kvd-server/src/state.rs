@@ -12,7 +12,7 @@ use kvd_config::{Address, Config, ReadsDefault};
 use kvd_engine::Buffers;
 use kvd_rest::reads::Reads;
 use kvd_rest::settings::SettingEntry;
-use kvd_store::{Auth, AuthCache, Backend, Budget, Member, Outbound, Store, StoreError, locked};
+use kvd_store::{Auth, AuthCache, Backend, Budget, ClientAddresses, Member, Outbound, Store, StoreError, locked};
 use kvd_types::Revision;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, SetOnce, oneshot};
@@ -42,6 +42,8 @@ pub(crate) struct ServerState {
     listen_hosts: Vec<String>,
     /// The RESP listeners, with the ports that they are bound to.
     pub(crate) resp: Vec<Address>,
+    /// The addresses of this server that Sentinel discovery reports.
+    pub(crate) client_addresses: ClientAddresses,
     /// The default consistency level of reads.
     pub(crate) reads: Reads,
     pub(crate) auth: Auth,
@@ -103,6 +105,7 @@ impl ServerState {
         config: &Config,
         listen: &[Address],
         resp: &[Address],
+        sentinel: &[Address],
         reload_requests: UnboundedSender<ReloadResponder>,
     ) -> anyhow::Result<ServerState> {
         let buffers = Buffers::default();
@@ -121,6 +124,7 @@ impl ServerState {
             listen_hosts,
             contention: ContentionQueue::default(),
             resp: resp.to_vec(),
+            client_addresses: ClientAddresses::new(config, resp, sentinel),
             reads: match config.cluster.reads {
                 ReadsDefault::Linearizable => Reads::Linearizable,
                 ReadsDefault::Lease => Reads::Lease,

@@ -23,7 +23,7 @@ use crate::net::stream::Protocol;
 use crate::net::timeouts::Timeouts;
 use crate::peer::{self, Services};
 use crate::state::WorkerState;
-use crate::{backup, resp, rest};
+use crate::{backup, resp, rest, sentinel};
 
 pub(crate) struct Workers {
     server: Arc<ServerState>,
@@ -196,6 +196,10 @@ impl Dispatcher {
                 let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &mut stopping).await?;
                 let info = ConnectionInfo::new(&stream)?;
                 Ok(resp::serve(&services.resp, stream, &info, &task_timer, stopping).await?)
+            }),
+            Protocol::Sentinel => spawn(ended, async move {
+                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &mut stopping).await?;
+                Ok(sentinel::serve(&services.resp.worker, stream, &task_timer, &stopping).await?)
             }),
             Protocol::Peer => spawn(ended, peer::serve(services, socket, task_timer, stopping)),
         };

@@ -9,7 +9,7 @@
 //! | `partitioned` | Many Raft groups: routing, key latches and cross-partition requests |
 //! | `replicated` | One Raft group: a local store whose responses wait for a quorum |
 //! | `local` | One engine, its open transactions and its background threads |
-//! | `backend` | The state that all threads share: opening, status and shutdown |
+//! | `backend` | The state that all threads share: opening, status, Sentinel discovery and shutdown |
 //! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
 //! | `auth`, `token_admin`, `watch_guard` | Tokens and permissions |
 //! | `budget` | Memory budgets for requests and responses |
@@ -49,6 +49,8 @@ pub use self::auth::tokens;
 pub use self::auth::tokens::file::{check_name, parse_tokens};
 pub use self::auth::tokens::secret::constant_time_eq;
 pub use self::backend::Backend;
+pub use self::backend::addresses::{ClientAddresses, ClientOrigin};
+pub use self::backend::discovery::{Discovery, DiscoveryError, Located};
 pub use self::backend::open::OpenHooks;
 pub use self::backend::status::{RequestedSnapshots, StoreInfo};
 pub use self::budget::counted::{COUNTED_BYTES_MIN, Counted, counted_bytes};

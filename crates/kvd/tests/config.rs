@@ -67,7 +67,7 @@ fn file_errors_name_the_line_and_column() {
         (
             "listen = []\n",
             "kvd.toml:1:1: unknown table or key \"listen\"; did you mean \"cluster.listen\" or \"resp.listen\" or \
-             \"server.listen\"?",
+             \"sentinel.listen\" or \"server.listen\"?",
         ),
         ("log.lvel = \"info\"\n", "kvd.toml:1:5: unknown key \"log.lvel\"; did you mean \"log.level\"?"),
         (

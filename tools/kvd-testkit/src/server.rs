@@ -26,6 +26,8 @@ pub struct Server {
     launch: Launch,
     /// The RESP address, or `None` if the Redis protocol is disabled.
     resp_address: Option<SocketAddr>,
+    /// The Sentinel address, or `None` if Sentinel discovery is disabled.
+    sentinel_address: Option<SocketAddr>,
     /// The temporary directory that contains the data directory and the log.
     dir: TempDir,
 }
@@ -89,8 +91,8 @@ impl Server {
     pub(crate) fn prepared(launch: Launch, prepare: impl FnOnce(&Path)) -> Server {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         prepare(&data_dir(dir.path()));
-        let Spawned { child, stdout, address, resp_address } = spawn(dir.path(), &launch);
-        Server { child, stdout, address, launch, resp_address, dir }
+        let Spawned { child, stdout, address, resp_address, sentinel_address } = spawn(dir.path(), &launch);
+        Server { child, stdout, address, launch, resp_address, sentinel_address, dir }
     }
 
     pub fn launch(&self) -> &Launch {
@@ -118,6 +120,11 @@ impl Server {
     /// Returns the address of the Redis protocol. Panics if the server was started with `--resp off`.
     pub fn resp_address(&self) -> SocketAddr {
         self.resp_address.expect("the Redis protocol is served")
+    }
+
+    /// Returns the address of the Sentinel port. Panics if the server was started without `--sentinel`.
+    pub fn sentinel_address(&self) -> SocketAddr {
+        self.sentinel_address.expect("Sentinel discovery is enabled")
     }
 
     /// Returns the URL to pass to `kvcli --url`.
@@ -176,11 +183,12 @@ impl Server {
 
     /// Restarts a stopped or killed server with the same arguments and data directory, on new ports.
     pub fn restart(&mut self) {
-        let Spawned { child, stdout, address, resp_address } = spawn(self.dir.path(), &self.launch);
+        let Spawned { child, stdout, address, resp_address, sentinel_address } = spawn(self.dir.path(), &self.launch);
         self.child = child;
         self.stdout = stdout;
         self.address = address;
         self.resp_address = resp_address;
+        self.sentinel_address = sentinel_address;
     }
 }
 
@@ -217,6 +225,7 @@ struct Spawned {
     stdout: BufReader<ChildStdout>,
     address: SocketAddr,
     resp_address: Option<SocketAddr>,
+    sentinel_address: Option<SocketAddr>,
 }
 
 fn serve(dir: &Path, launch: &Launch) -> Command {
@@ -243,7 +252,13 @@ fn spawn(dir: &Path, launch: &Launch) -> Spawned {
         let log = fs::read_to_string(log_file(dir)).unwrap_or_default();
         panic!("kvd did not become ready ({status}); it printed {line:?} and logged:\n{log}")
     });
-    Spawned { child, stdout, address, resp_address: address_in(&line, "resp") }
+    Spawned {
+        child,
+        stdout,
+        address,
+        resp_address: address_in(&line, "resp"),
+        sentinel_address: address_in(&line, "sentinel"),
+    }
 }
 
 fn address_in(startup_line: &str, key: &str) -> Option<SocketAddr> {

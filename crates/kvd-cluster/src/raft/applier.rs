@@ -188,6 +188,11 @@ impl LogApplier {
         self.tokens.borrow().get(name)?.clone()
     }
 
+    /// Subscribes to the changes of the entries that [`LogApplier::token`] returns.
+    pub(crate) fn watch_tokens(&self) -> watch::Receiver<Tokens> {
+        self.tokens.subscribe()
+    }
+
     /// Returns the index of the last entry whose commits were ignored because a deposed leader made them, or 0.
     pub(crate) fn last_ignored(&self) -> u64 {
         self.state().last_ignored

@@ -30,6 +30,9 @@ pub(crate) struct Ready {
     /// The RESP addresses, with the ports that were actually bound.
     #[serde(default)]
     pub(crate) resp: Vec<Address>,
+    /// The Sentinel addresses, with the ports that were actually bound. Absent if Sentinel discovery is disabled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sentinel: Vec<Address>,
     /// The URL of the web console. Absent if the console is disabled, or if the server has only Unix sockets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) console: Option<String>,
@@ -62,6 +65,7 @@ impl Ready {
             pid: std::process::id(),
             listen: started.listen.clone(),
             resp: started.resp.clone(),
+            sentinel: started.sentinel.clone(),
             console: if has_console { started.listen.iter().find_map(console_url) } else { None },
             data_dir: instance.dir().display().to_string(),
             policy: started.policy.to_owned(),
@@ -74,6 +78,11 @@ impl Ready {
         }
     }
 
+    /// Returns the listen addresses of all protocols.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
+        self.listen.iter().chain(&self.resp).chain(&self.sentinel)
+    }
+
     /// Returns whether the server listens on any of `addresses`.
     pub(super) fn serves_one_of(&self, addresses: &[Address]) -> bool {
         // A server that listens on a wildcard address also listens on loopback.
@@ -81,7 +90,7 @@ impl Ready {
             Address::Tcp(address) | Address::Tls(address) => Address::Tcp(reachable(*address)),
             Address::Unix(_) => address.clone(),
         };
-        let served = || self.listen.iter().chain(&self.resp).map(from_here);
+        let served = || self.addresses().map(from_here);
         addresses.iter().map(from_here).any(|address| served().any(|served| served == address))
     }
 
@@ -104,7 +113,9 @@ impl Ready {
         };
         let rest = self.listen.iter().map(|address| url(address, "http", "unix"));
         let resp = self.resp.iter().map(|address| url(address, "redis", "redis+unix"));
-        rest.chain(resp).collect::<Vec<_>>().join(" ")
+        let sentinel =
+            self.sentinel.iter().map(|address| url(address, "redis", "redis+unix").replacen(':', "+sentinel:", 1));
+        rest.chain(resp).chain(sentinel).collect::<Vec<_>>().join(" ")
     }
 
     /// Returns the uptime, or `None` if the system clock has moved back past the start.

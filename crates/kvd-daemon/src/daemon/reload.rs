@@ -62,7 +62,7 @@ pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) 
 /// that an expired certificate does not prevent revoking tokens.
 fn check_certificate(instance: &Instance, needs_restart: &[String]) -> anyhow::Result<()> {
     let Some(ready) = Ready::read(instance)? else { return Ok(()) };
-    if !ready.listen.iter().chain(&ready.resp).any(|address| matches!(address, Address::Tls(_))) {
+    if !ready.addresses().any(|address| matches!(address, Address::Tls(_))) {
         return Ok(());
     }
 

@@ -149,10 +149,10 @@ pub(crate) fn address_conflict_hint(address: &Address) -> Option<String> {
     // Compare network namespaces, because a server in another container can use the same address without a conflict.
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let is_same = |other: &Address| other == address || other.tcp().is_some_and(|other| Some(other) == address.tcp());
-    let (instance, Ready { pid, .. }) = ready_servers().find(|(_, Ready { pid, listen, resp, .. })| {
-        listen.iter().chain(resp).any(is_same)
-            && *pid != std::process::id()
-            && network(&pid.to_string()) == network("self")
+    let (instance, Ready { pid, .. }) = ready_servers().find(|(_, ready)| {
+        ready.addresses().any(is_same)
+            && ready.pid != std::process::id()
+            && network(&ready.pid.to_string()) == network("self")
     })?;
 
     let shown = instance.dir().display();

@@ -93,7 +93,7 @@ fn now_s() -> u64 {
 }
 
 fn tls_addresses(config: &Config) -> impl Iterator<Item = IpAddr> {
-    let listeners = config.listen.iter().chain(&config.resp).filter(|address| matches!(address, Address::Tls(_)));
+    let listeners = config.client_addresses().filter(|address| matches!(address, Address::Tls(_)));
     listeners.filter_map(Address::tcp).map(|address| address.ip())
 }
 
@@ -105,7 +105,8 @@ fn listens_on_all_addresses(config: &Config) -> bool {
 fn uncovered_hosts(leaf: &Certificate, config: &Config) -> Vec<String> {
     let listeners = tls_addresses(config).filter(|address| !address.is_unspecified());
     let mut hosts: Vec<String> = listeners.map(|address| address.to_string()).collect();
-    hosts.extend(config.advertise.iter().filter(|address| address.is_tls).map(|address| address.host.clone()));
+    let advertised = config.advertise.iter().chain(&config.sentinel.advertise);
+    hosts.extend(advertised.filter(|address| address.is_tls).map(|address| address.host.clone()));
 
     let member = if listens_on_all_addresses(config) { config.cluster.address.as_deref() } else { None };
     let member = member.and_then(|address| address.rsplit_once(':'));

@@ -93,9 +93,10 @@ impl Listeners {
     pub(crate) async fn bind(config: &Config) -> anyhow::Result<Listeners> {
         let rest = config.listen.iter().zip(repeat(Protocol::Rest));
         let resp = config.resp.iter().zip(repeat(Protocol::Resp));
+        let sentinel = config.sentinel.listen.iter().zip(repeat(Protocol::Sentinel));
 
         let mut listeners = Vec::new();
-        for (address, protocol) in rest.chain(resp) {
+        for (address, protocol) in rest.chain(resp).chain(sentinel) {
             let listener = match address {
                 Address::Tcp(address) => Listener::Tcp(bind_tcp(*address, protocol)?),
                 Address::Tls(address) => Listener::Tls(bind_tcp(*address, protocol)?),
@@ -201,6 +202,7 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
 
     let remedy = match protocol {
         Protocol::Resp => "choose another --resp address, or disable the Redis protocol with `--resp off`",
+        Protocol::Sentinel => "choose another --sentinel address",
         Protocol::Peer => {
             "a new member can choose another --cluster, but an existing member needs the address that it joined with"
         }

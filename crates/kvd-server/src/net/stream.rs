@@ -25,6 +25,8 @@ pub(crate) enum Protocol {
     /// REST on the owner's private socket.
     Private,
     Resp,
+    /// The commands with which Redis Sentinel clients find the leader.
+    Sentinel,
     /// The internal protocol between cluster members.
     Peer,
 }

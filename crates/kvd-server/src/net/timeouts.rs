@@ -62,6 +62,8 @@ pub(crate) struct ConnectionTimer {
     abort_handle: OnceCell<AbortHandle>,
     /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
     unauthenticated_since: Cell<Option<Instant>>,
+    /// Whether the client may stay unauthenticated. Its connection still counts towards the share of unauthenticated clients.
+    is_auth_optional: Cell<bool>,
     /// The connection's account in the response budget.
     pub(crate) account: LazyAccount,
 }
@@ -80,6 +82,7 @@ impl ConnectionTimer {
             unblocked: Cell::new(None),
             abort_handle: OnceCell::new(),
             unauthenticated_since: Cell::new(None),
+            is_auth_optional: Cell::new(false),
             account: LazyAccount::default(),
         })
     }
@@ -133,6 +136,11 @@ impl ConnectionTimer {
     /// Records that the client has authenticated.
     pub(crate) fn set_authenticated(&self) {
         self.unauthenticated_since.set(None);
+    }
+
+    /// Lifts the authentication deadline.
+    pub(crate) fn allow_unauthenticated(&self) {
+        self.is_auth_optional.set(true);
     }
 
     /// Returns a handle that aborts the connection.
@@ -276,7 +284,7 @@ impl Timeouts {
         self.connections.retain(|timer| {
             let Some(timer) = timer.upgrade() else { return false };
             let is_late = |since| now.saturating_duration_since(since) > AUTH_TIMEOUT;
-            if timer.unauthenticated_since.get().is_some_and(is_late) {
+            if timer.unauthenticated_since.get().is_some_and(is_late) && !timer.is_auth_optional.get() {
                 debug!("closed a connection that did not authenticate in time");
                 timer.abort();
                 return false;

@@ -47,7 +47,7 @@ pub(crate) struct Tls {
 impl Tls {
     /// Loads the certificate and key. Returns `None` if no listener uses TLS.
     pub(crate) fn new(config: &Config) -> anyhow::Result<Option<Tls>> {
-        let has_tls = config.listen.iter().chain(&config.resp).any(|address| matches!(address, Address::Tls(_)));
+        let has_tls = config.client_addresses().any(|address| matches!(address, Address::Tls(_)));
         let Some(cert) = &config.tls.cert else { return Ok(None) };
         let Some(key) = &config.tls.key else { return Ok(None) };
         if !has_tls {
@@ -172,7 +172,7 @@ async fn handshake(mut socket: TcpStream, tls: Option<&Tls>, protocol: Protocol)
 
 /// Returns the plaintext error response for a client that connects without TLS.
 fn wrong_protocol(protocol: Protocol) -> Vec<u8> {
-    if protocol == Protocol::Resp {
+    if matches!(protocol, Protocol::Resp | Protocol::Sentinel) {
         return b"-ERR this port requires TLS: connect with --tls or a rediss:// URL\r\n".to_vec();
     }
 

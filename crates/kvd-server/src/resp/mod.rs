@@ -51,7 +51,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 pub(crate) use self::connection::serve;
+pub(crate) use self::info::REDIS_VERSION;
 pub(crate) use self::service::Service;
+pub(crate) use self::session::login::Login;
 pub(crate) use self::shared::Shared;
 use crate::state::WorkerState;
 

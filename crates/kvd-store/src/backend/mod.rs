@@ -1,5 +1,7 @@
 //! The state of a store that all threads share, in any mode: how it is opened, started and stopped, and its status.
 
+pub(crate) mod addresses;
+pub(crate) mod discovery;
 mod nodes;
 pub(crate) mod open;
 pub(crate) mod status;

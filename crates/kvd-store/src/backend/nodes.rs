@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::Backend;
+use super::addresses::ClientAddresses;
 use crate::error::StoreError;
 use crate::replicated::changes;
 use crate::replicated::formation::{PROCESS_ID, finish_forming};
@@ -155,9 +156,9 @@ impl Backend {
         }
     }
 
-    /// Publishes this node's zone. On the leader, also removes members that are neither listed nor reachable, such as the old ID
-    /// of a node that has returned at another address.
-    pub async fn maintain(&self) -> Infallible {
+    /// Publishes this node's zone and client addresses. On the leader, also removes members that are neither listed nor
+    /// reachable, such as the old ID of a node that has returned at another address.
+    pub async fn maintain(&self, addresses: &ClientAddresses) -> Infallible {
         let Some(member) = &self.member else { return pending().await };
         let cluster = member.cluster();
         let mut ticks = every(PERIOD);
@@ -172,6 +173,9 @@ impl Backend {
                 && let Err(error) = member.change_tokens(zone_change(&peer.address, zone)).await
             {
                 debug!("cannot publish this node's zone yet: {error}");
+            }
+            if let Err(error) = addresses.publish(member).await {
+                debug!("cannot publish this node's client addresses yet: {error}");
             }
 
             let is_absent = |info: &MemberInfo| {

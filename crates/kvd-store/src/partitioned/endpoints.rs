@@ -42,6 +42,17 @@ impl Report {
 impl Viewpoint<'_> {
     /// Returns the host and port to announce for the node at the cluster address `node`, or `None` if the client cannot reach it.
     pub fn address_of(&self, node: &str, report: &Report) -> Option<(String, u16)> {
+        let connected = || {
+            let listener = self.listener?;
+            let is_this_node = node == self.node && report.endpoints.is_some();
+            is_this_node.then(|| (listener.ip().to_canonical().to_string(), listener.port()))
+        };
+        self.reported_address_of(node, report).or_else(connected)
+    }
+
+    /// Selects one of the addresses in `report`. Unlike [`Viewpoint::address_of`], this never returns the address that the client
+    /// connected to, so that address may belong to another protocol.
+    pub(crate) fn reported_address_of(&self, node: &str, report: &Report) -> Option<(String, u16)> {
         let shares_machine = || self.is_local && (host_of(node) == host_of(self.node) || is_loopback(host_of(node)));
         let Some(endpoints) = &report.endpoints else {
             // An older node reports one address, and does not say whether it uses TLS.
@@ -55,11 +66,7 @@ impl Viewpoint<'_> {
         // because the client can most likely reach that network.
         let best = usable
             .min_by_key(|endpoint| distance(endpoint.host.parse().ok(), self.listener.map(|listener| listener.ip())));
-        let connected = || {
-            let listener = self.listener?;
-            (node == self.node).then(|| (listener.ip().to_canonical().to_string(), listener.port()))
-        };
-        best.map(|best| (best.host.clone(), best.port)).or_else(connected)
+        best.map(|best| (best.host.clone(), best.port))
     }
 }
 
@@ -72,11 +79,11 @@ fn distance(left: Option<IpAddr>, right: Option<IpAddr>) -> u32 {
     left.zip(right).map_or(u128::BITS, |(left, right)| u128::BITS - (bits(left) ^ bits(right)).leading_zeros())
 }
 
-fn host_of(address: &str) -> &str {
+pub(crate) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']'])
 }
 
-fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 

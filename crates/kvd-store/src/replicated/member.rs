@@ -293,6 +293,21 @@ impl Member {
         self.wait_leader_change(None).await;
     }
 
+    /// Waits until this member has known a leader, and has then been without one for longer than an election takes.
+    pub async fn wait_isolated(&self) {
+        let mut leader = self.leader.clone();
+        let is_known = |leader: &Leader| *leader != Leader::Unknown;
+        let election_duration_max = 2 * self.cluster.election_timeout();
+
+        while leader.wait_for(is_known).await.is_ok() && leader.wait_for(|leader| !is_known(leader)).await.is_ok() {
+            if tokio::time::timeout(election_duration_max, leader.wait_for(is_known)).await.is_err() {
+                return;
+            }
+        }
+        // The member has stopped, and the server is about to stop too.
+        pending().await
+    }
+
     /// Waits briefly for a leader other than `peer`. The wait is short because `peer` may remain the leader and become
     /// reachable again.
     pub async fn wait_leader_change_briefly(&self, peer: &Peer) {

@@ -7,7 +7,7 @@ pub(crate) mod guarded;
 mod key_isolation;
 mod messages;
 mod saved_files;
-mod tls;
+pub(crate) mod tls;
 mod token_files;
 mod tokens;
 mod unauthenticated;

@@ -45,7 +45,7 @@ fn serve(client_ca: bool) -> TlsServer {
 }
 
 /// Opens a TLS connection that trusts the CA in `dir` and presents the client certificate `certificate_name`, if any.
-fn connect(
+pub(crate) fn connect(
     address: SocketAddr,
     dir: &Path,
     version: &'static rustls::SupportedProtocolVersion,
@@ -67,7 +67,7 @@ fn connect(
     StreamOwned::new(connection, TcpStream::connect(address).unwrap())
 }
 
-fn read_line(stream: &mut Tls) -> String {
+pub(crate) fn read_line(stream: &mut Tls) -> String {
     let mut line = Vec::new();
     while !line.ends_with(b"\r\n") {
         let mut byte = [0];

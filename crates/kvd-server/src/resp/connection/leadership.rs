@@ -48,8 +48,11 @@ pub(super) async fn follow_leadership(
         let backend = server.backend.wait().await;
         // Direct clients of a partitioned node do not depend on the leader of the node group until they subscribe.
         let depends_on_leader = info.is_forwarded || !backend.is_partitioned();
-        let member = if depends_on_leader { backend.member() } else { None };
-        let Some(member) = member else { return pending().await };
+        let Some(member) = backend.member() else { return pending().await };
+        if !depends_on_leader {
+            // Some Sentinel clients look for another node only when their connection closes.
+            return if server.config.sentinel.is_enabled() { member.wait_isolated().await } else { pending().await };
+        }
 
         loop {
             member.wait_leadership_lost().await;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Session;
 use crate::net::connection_info::ConnectionInfo;
+use crate::state::WorkerState;
 
 /// The refresh interval for a connection without a token, where nothing can expire.
 const FOR_LONG: Duration = Duration::from_secs(60 * 60);
@@ -40,6 +41,33 @@ impl Login {
     /// Wraps an identity that is valid in this version of the authenticator.
     pub(crate) fn of(principal: Principal, version: u64, now: Instant) -> Login {
         Login { principal: Rc::new(principal), version, until: now + FOR_LONG, credentials: None }
+    }
+
+    /// Checks the credentials that a client at `address` has sent to the Redis or Sentinel port. Returns `None` for the default
+    /// user of a server without tokens, and the Redis error text on failure.
+    pub(crate) fn verify(
+        worker: &WorkerState,
+        credentials: Credentials<'_>,
+        address: Option<SocketAddr>,
+        now: Instant,
+    ) -> Result<Option<Login>, &'static str> {
+        worker.auth.read(|authenticator| {
+            // Without tokens, only the default user exists. It needs no password, so no attempt counts as a failure.
+            if !authenticator.requires_auth() {
+                return match credentials.user {
+                    None => Err(error::NO_PASSWORD),
+                    Some(b"default") => Ok(None),
+                    Some(_) => Err(error::WRONG_PASSWORD),
+                };
+            }
+
+            let claim = client_credentials(credentials);
+            let Some(found) = authenticator.find(&claim, now) else {
+                worker.server.auth.failures.add(address);
+                return Err(error::WRONG_PASSWORD);
+            };
+            Ok(Some(Login::authenticated(found, authenticator, address)))
+        })
     }
 
     fn authenticated(found: Authentication, authenticator: &Authenticator, address: Option<SocketAddr>) -> Login {
@@ -94,29 +122,9 @@ impl Session<'_> {
     /// Checks the credentials of AUTH or HELLO. On failure, returns the Redis error text and keeps the current
     /// identity.
     pub(crate) fn authenticate(&mut self, credentials: Credentials<'_>) -> Result<(), &'static str> {
-        let user = credentials.user;
-        let claim = client_credentials(credentials);
-        let now = self.now();
-
-        let login = self.service.worker.auth.read(|authenticator| {
-            if authenticator.requires_auth() {
-                let found = authenticator.find(&claim, now).ok_or(error::WRONG_PASSWORD)?;
-                return Ok(Some(Login::authenticated(found, authenticator, self.client.entry.address)));
-            }
-            // Without tokens, only the default user exists, and it needs no password.
-            match user {
-                None => Err(error::NO_PASSWORD),
-                Some(b"default") => Ok(None),
-                Some(_) => Err(error::WRONG_PASSWORD),
-            }
-        });
-
-        // On a server without tokens, an AUTH attempt does not count as an authentication failure.
-        if login.is_err() && !matches!(*self.login.principal, Principal::Anyone) {
-            self.server.auth.failures.add(self.client.entry.address);
-        }
-        if let Some(login) = login? {
-            self.set_login(Some(Login { credentials: self.server.member().map(|_| claim), ..login }));
+        if let Some(login) = Login::verify(&self.service.worker, credentials, self.client.entry.address, self.now())? {
+            let credentials = self.server.member().map(|_| client_credentials(credentials));
+            self.set_login(Some(Login { credentials, ..login }));
         }
         Ok(())
     }
