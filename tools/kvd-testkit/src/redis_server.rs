@@ -53,7 +53,8 @@ impl RedisServer {
         let address: SocketAddr = unique_peer_address().parse().expect("the address is valid");
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
 
-        let (host, port) = (address.ip(), address.port());
+        let host = address.ip();
+        let port = address.port();
         let file = format!("bind {host}\nport {port}\nprotected-mode no\nsave ''\nlogfile log\n{configuration}\n");
         fs::write(directory.path().join("redis.conf"), file).expect("the configuration can be written");
 

@@ -34,6 +34,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/tests/backups/rewind.rs", "separates writes in time, and polls files that lag behind responses"),
     ("crates/kvcli/tests/backups/standby.rs", "paces a reader of the standby"),
     ("crates/kvcli/tests/backups/seaweed.rs", "polls a server that does not announce its readiness"),
+    ("tools/kvd-testkit/src/redis_server.rs", "polls a server that does not announce its readiness"),
     ("crates/kvd-backup/src/schedule/mod.rs", "waits until the next backup is due"),
     ("crates/kvcli/tests/backups/schedule.rs", "polls for backups that a server creates on its own"),
     ("crates/kvd-client/src/retry.rs", "backs off between retries"),
