@@ -114,9 +114,9 @@ pub struct Script {
     /// The time limit for a script, including all retries.
     #[serde(with = "units::duration")]
     pub time_max: Duration,
-    /// The Lua memory limit for one script, in bytes.
-    #[serde(with = "units::size")]
-    pub memory_max: usize,
+    /// The Lua memory limit for one script, in bytes. Without it, the long scripts share one budget.
+    #[serde(with = "units::size_or_auto")]
+    pub memory_max: Option<usize>,
 }
 
 /// The `[slow_log]` table.
@@ -284,7 +284,7 @@ impl Memory {
         let max = self.max.unwrap_or(usize::MAX);
         match self.policy {
             MemoryPolicy::Reject => max,
-            MemoryPolicy::Evict => max / 2,
+            MemoryPolicy::Evict | MemoryPolicy::Volatile => max / 2,
         }
     }
 }
@@ -297,6 +297,8 @@ pub enum MemoryPolicy {
     Reject,
     /// Evict the least used keys to free memory for the write.
     Evict,
+    /// Evict the least used keys among those with an expiry. If there are none, reject the write.
+    Volatile,
 }
 
 /// The `[limits]` table: a serde mirror of [`Limits`], which has no serialization of its own for configuration files.
@@ -465,7 +467,7 @@ impl Default for Resp {
 
 impl Default for Script {
     fn default() -> Self {
-        Script { time_max: Duration::from_secs(5), memory_max: 16 << 20 }
+        Script { time_max: Duration::from_secs(5), memory_max: None }
     }
 }
 

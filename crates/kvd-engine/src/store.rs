@@ -230,7 +230,7 @@ impl Engine {
         });
         // The stores of a pool must evict for each other's writes.
         let is_eviction_paused =
-            to_load.is_some() && config.memory_policy == MemoryPolicy::Evict && config.memory_pool.is_none();
+            to_load.is_some() && config.memory_policy != MemoryPolicy::Reject && config.memory_pool.is_none();
 
         let store = Arc::new(EngineState {
             indexes,

@@ -432,3 +432,28 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
     assert!(replayed.evicted > 300, "{}", replayed.evicted);
     replayed.assert_matches(&engine, &mut engine.worker());
 }
+
+#[test]
+fn the_volatile_policy_finds_the_few_keys_with_an_expiry() {
+    const PERSISTENT: u64 = 100_000;
+    let engine = Engine::open(Config { memory_policy: MemoryPolicy::Volatile, ..Config::default() });
+    let mut worker = engine.worker();
+    for number in 0..PERSISTENT {
+        set(&engine, &mut worker, number, 1).unwrap();
+    }
+    while engine.maintain(&mut worker) {}
+    engine.set_memory_limit(engine.stats().totals.memory_bytes() + (2 << 20));
+
+    // Only a few of these values fit at a time.
+    for number in PERSISTENT..PERSISTENT + 200 {
+        let cached = Set { ttl: Ttl::Ms(3_600_000), ..Set::new(key(number), vec![0; 400_000]) };
+        engine.execute(&mut worker, &Command::Set(cached)).unwrap();
+    }
+    assert!(!engine.is_refusing_for_memory());
+
+    let refusal = (1..10).find_map(|number| set(&engine, &mut worker, number << 20, 400_000).err());
+    assert!(matches!(refusal, Some(Error::MemoryFull { .. })), "{refusal:?}");
+    assert!(engine.is_refusing_for_memory());
+    assert_eq!(engine.stats().operations.evicted, 200);
+    assert!((0..PERSISTENT).all(|number| exists(&engine, &mut worker, number)));
+}

@@ -23,14 +23,25 @@ impl CommandSpec {
             Handler::Plan(plan) => plan(self, request),
             Handler::Operation(function) => plan_operation(self, function, request),
             Handler::Blocking(function, timeout) => plan_blocking(self, function, timeout, request),
-            Handler::Sort(function) => plan_sort(self, function, request),
+            Handler::Sort(function, _) => plan_sort(self, function, request),
+        }
+    }
+
+    /// Like [`plan`](CommandSpec::plan), but for a request that a script makes.
+    #[inline]
+    pub fn plan_in_script<'r>(&'static self, request: &Request<'r>) -> Built<'r> {
+        match self.handler {
+            Handler::Sort(_, in_script) => plan_sort(self, in_script, request),
+            _ => self.plan(request),
         }
     }
 
     /// Returns the command's function, if it is an operation.
     pub fn function(&self) -> Option<OperationFn> {
         match self.handler {
-            Handler::Operation(function) | Handler::Blocking(function, _) | Handler::Sort(function) => Some(function),
+            Handler::Operation(function) | Handler::Blocking(function, _) | Handler::Sort(function, _) => {
+                Some(function)
+            }
             Handler::Plan(_) => None,
         }
     }

@@ -40,8 +40,8 @@ pub enum Handler {
     Operation(OperationFn),
     /// An operation that can ask to wait for members.
     Blocking(OperationFn, Timeout),
-    /// An operation whose BY and GET patterns can name other keys.
-    Sort(OperationFn),
+    /// An operation whose BY and GET patterns can name other keys. Scripts call the second function.
+    Sort(OperationFn, OperationFn),
     /// A function that translates the request into typed commands or an action.
     Plan(for<'r> fn(&'static CommandSpec, &Request<'r>) -> Built<'r>),
 }

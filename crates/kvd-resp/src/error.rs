@@ -20,8 +20,8 @@ pub const OVERFLOW: &str = "ERR increment or decrement would overflow";
 pub const DECREMENT_OVERFLOW: &str = "ERR decrement would overflow";
 pub const INVALID_CURSOR: &str = "ERR invalid cursor";
 pub const PROTOCOL_NOT_AN_INTEGER: &str = "ERR Protocol version is not an integer or out of range";
-pub const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
-    that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
+pub const NO_FREQUENCY: &str =
+    "ERR kvd does not report the access frequency of a key, whichever maxmemory policy is selected";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 

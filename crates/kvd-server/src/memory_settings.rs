@@ -115,11 +115,12 @@ pub(crate) fn parse_policy(text: &str) -> Result<Option<MemoryPolicy>, String> {
         DEFAULT => Ok(None),
         "noeviction" => Ok(Some(MemoryPolicy::Reject)),
         "allkeys-lfu" | "allkeys-lru" | "allkeys-random" => Ok(Some(MemoryPolicy::Evict)),
-        name if name.starts_with("volatile-") => Err(
-            "kvd cannot restrict eviction to keys with an expiry; use noeviction, or allkeys-lfu if any key may be evicted"
-                .to_owned(),
-        ),
-        _ => Err("argument(s) must be one of the following: allkeys-lru, allkeys-lfu, allkeys-random, noeviction".to_owned()),
+        "volatile-lfu" | "volatile-lru" | "volatile-random" | "volatile-ttl" => Ok(Some(MemoryPolicy::Volatile)),
+        _ => {
+            Err("argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
+                  allkeys-lru, allkeys-lfu, allkeys-random, noeviction"
+                .to_owned())
+        }
     }
 }
 

@@ -89,5 +89,6 @@ fn policy_name(policy: MemoryPolicy) -> &'static str {
     match policy {
         MemoryPolicy::Reject => "reject",
         MemoryPolicy::Evict => "evict",
+        MemoryPolicy::Volatile => "volatile",
     }
 }

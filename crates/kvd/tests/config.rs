@@ -181,7 +181,7 @@ fn a_memory_limit_is_a_size_and_shown_as_given() {
     assert!(refused.starts_with("--max-memory: ") && refused.contains("a size: bytes"), "{refused}");
 
     let refused = Check::new().args(&["--set", "memory.policy=lru"]).rejected();
-    assert!(refused.contains("expected `reject` or `evict`"), "{refused}");
+    assert!(refused.contains("expected one of `reject`, `evict`, `volatile`"), "{refused}");
 }
 
 #[test]

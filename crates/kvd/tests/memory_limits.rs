@@ -50,6 +50,50 @@ fn a_partitioned_cache_takes_memory_back_from_a_large_partition() {
     }
 }
 
+/// Fills a store of 4 MiB with a cache, and lets a queue displace the cache until nothing can be evicted.
+fn share_memory_between_a_cache_and_a_queue(server: &Server) {
+    let mut connection = connect(server);
+    let value = "v".repeat(20_000);
+    let ok = RespReply::Simple("OK".into());
+    assert_eq!(connection.run_line("CONFIG SET maxmemory-policy volatile-lru"), "OK");
+    assert_eq!(connection.run_line("CONFIG GET maxmemory-policy"), r#"["maxmemory-policy", "volatile-lfu"]"#);
+
+    for number in 0..20 {
+        assert_eq!(connection.command(&["SET", &format!("lock:{number}"), &value]), ok);
+    }
+    for number in 0..400 {
+        assert_eq!(connection.command(&["SET", &format!("cache:{number}"), &value, "EX", "1000"]), ok);
+    }
+
+    let pushes = (0..1_000).map(|_| connection.command(&["RPUSH", "queue", &value]));
+    let pushed = pushes.take_while(|reply| matches!(reply, RespReply::Integer(_))).count();
+    assert!((150..=195).contains(&pushed), "{pushed} jobs fit");
+    assert_eq!(connection.run_line("KEYS cache:*"), "[]");
+    assert_eq!(connection.run_line("DBSIZE"), "(integer) 21");
+    assert_eq!(connection.command(&["LLEN", "queue"]), RespReply::Integer(pushed as i64));
+    assert!(connection.command(&["SET", "cache:0", &value.repeat(10), "EX", "1000"]).to_string().contains("OOM"));
+
+    assert_eq!(connection.run_line("LTRIM queue 0 9"), "OK");
+    assert_eq!(connection.command(&["RPUSH", "queue", &value]), RespReply::Integer(11));
+}
+
+const VOLATILE: [&str; 4] = ["--max-memory", "4MiB", "--set", "memory.policy=volatile"];
+
+#[test]
+fn a_queue_displaces_only_keys_with_an_expiry() {
+    share_memory_between_a_cache_and_a_queue(&Server::start_with(&["--max-memory", "4MiB"]));
+}
+
+#[test]
+fn a_queue_displaces_only_keys_with_an_expiry_in_a_cluster() {
+    share_memory_between_a_cache_and_a_queue(&Nodes::unpartitioned_with(3, &VOLATILE)[1]);
+}
+
+#[test]
+fn a_queue_displaces_keys_with_an_expiry_in_other_partitions() {
+    share_memory_between_a_cache_and_a_queue(&Nodes::start_with(4, 2, &VOLATILE)[0]);
+}
+
 #[test]
 fn one_queue_can_use_the_memory_of_its_node() {
     let nodes = Nodes::start_with(8, 2, &["--max-memory", "4MiB"]);

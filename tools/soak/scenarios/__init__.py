@@ -45,6 +45,8 @@ SCENARIOS = [
     *in_modes("idle-worker", release.idle_worker, 16, UNPARTITIONED),
     *in_modes("delete", release.delete, 256),
     *in_modes("concurrent-eviction", capacity.concurrent_eviction, 32, evict=True),
+    *in_modes("cache-and-queue", capacity.cache_and_queue, 128),
+    *in_modes("json-scripts", capacity.json_scripts, 128),
     *in_modes("one-queue-reject", capacity.one_queue, 768, [Mode.PARTITIONS]),
     *in_modes("one-queue-evict", capacity.one_queue, 768, [Mode.PARTITIONS], evict=True),
     *in_modes("competing-queues", capacity.competing_queues, 192, [Mode.PARTITIONS]),

@@ -2,11 +2,12 @@
 
 import re
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from ..bounds import MIB, mib
 from ..checks import expect
-from ..resp import is_error
+from ..resp import Command, is_error
 from ..store import Store
 from .writes import fill, pushes, strings, write
 
@@ -24,6 +25,56 @@ def concurrent_eviction(store: Store) -> None:
 
     errors = [reply for reply in replies if is_error(reply)]
     expect(not errors, f"{len(errors)} of {len(replies)} SETs were refused: {errors[:1]}")
+
+
+def cache_and_queue(store: Store) -> None:
+    """Runs a cache beside a growing queue under the volatile policy, until the queue has displaced the whole cache."""
+    node = store.leader()
+    with node.connect() as connection:
+        connection.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+
+    def cached(prefix: str) -> Iterator[Command]:
+        return ((*command, "EX", "3600") for command in strings(prefix, 20_000, store.memory_max))
+
+    queued_bytes = store.memory_max // 2
+    write(node, cached("first"), depth=10)
+    with ThreadPoolExecutor(2) as pool:
+        cache = pool.submit(write, store.nodes[-1], cached("second"), 10)
+        queue = pool.submit(write, node, pushes("queue", 1000, queued_bytes), 200)
+        cache.result()
+        queue.result()
+
+    jobs = queued_bytes // 1000 + fill(node, pushes("queue", 1000, store.memory_max))
+    store.report.note(f"full at {mib(1000 * jobs)} of jobs")
+    with node.connect() as connection:
+        length = connection.call("LLEN", "queue")
+        keys = connection.call("DBSIZE")
+    expect(length == jobs, f"expected {jobs} jobs in the queue, found {length}")
+    expect(keys == 1, f"a write was refused although {keys} keys remain")
+
+    # A node that its leaders have overfilled refuses to start.
+    restarted = store.follower() if store.clustered else node
+    restarted.stop()
+    restarted.start()
+    store.wait_until_synced()
+
+
+def json_scripts(store: Store) -> None:
+    """Decodes 2 MB of JSON in the scripts of eight clients, while the store is full."""
+    node = store.leader()
+    objects = 40_000
+    document = "[" + '{"id":1,"name":"a product","price":12.5,"stock":7},' * objects + "0]"
+    write(node, [("SET", "document", document)])
+    fill(node, strings("key", 50_000, 2 * store.memory_max))
+
+    def client(_: int) -> list[object]:
+        script = "return #cjson.decode(redis.call('get', KEYS[1]))"
+        with node.connect() as connection:
+            return [connection.call("EVAL", script, "1", "document") for _ in range(3)]
+
+    with ThreadPoolExecutor(8) as pool:
+        replies = {reply for replies in pool.map(client, range(8)) for reply in replies}
+    expect(replies == {objects + 1}, f"expected {objects + 1} from every script, found {replies}")
 
 
 def one_queue(store: Store) -> None:

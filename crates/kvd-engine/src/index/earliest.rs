@@ -41,6 +41,12 @@ impl Earliest {
         elapsed <= now.elapsed_ms || self.wall.load(Ordering::Relaxed) <= now.wall_ms() // Relaxed: a stale value is harmless
     }
 
+    /// Returns whether no key has an expiry.
+    pub(super) fn is_never(&self) -> bool {
+        // Relaxed: a stale bound only hides a key that is still being written.
+        self.elapsed.load(Ordering::Relaxed).min(self.wall.load(Ordering::Relaxed)) == u64::MAX
+    }
+
     /// Resets the bound before the keys are rescanned. If the scan misses a concurrent write, that writer lowers the
     /// bound after the reset.
     pub(super) fn reset(&self) {

@@ -3,6 +3,7 @@
 use kvd_types::Now;
 
 use super::collection_tail::first_field_expiry;
+use super::record::Record;
 use super::rehash::ALL_MOVED;
 use super::root::{self, Root};
 use super::segment::SegmentWord;
@@ -22,6 +23,12 @@ pub(crate) struct Expired {
     pub(crate) keys: Vec<Vec<u8>>,
     /// The keys of hashes that have expired fields.
     pub(crate) hashes: Vec<Vec<u8>>,
+}
+
+/// A segment that a scan need not visit.
+pub(crate) struct Skipped {
+    /// The hash at which the scan continues, or `None` at the end.
+    pub(crate) next: Option<u64>,
 }
 
 impl Index {
@@ -114,21 +121,42 @@ impl Index {
     /// A segment is skipped if its expiry bound is in the future. During a rehash, some keys may only be found by a
     /// later sweep.
     pub(crate) fn expired(&self, from: u64, now: Now, expired: &mut Expired, guard: &Guard<'_>) -> (Option<u64>, u64) {
-        let table = &self.root_to_scan(version::Newest, guard).table;
-        let next_of = |segment: SegmentWord| segment.next_hash(segment.buckets() - 1, guard);
-        let segment = table.segment(from, guard);
+        let segment = self.root_to_scan(version::Newest, guard).table.segment(from, guard);
         if !segment.header(guard).earliest.is_past(now) {
-            return (next_of(segment), 0);
+            return (hash_after(segment, guard), 0);
         }
 
+        let mut lag_ms = 0;
+        let segment = self.recompute_expiry_bound(from, guard, |record| {
+            if record.collection().and_then(first_field_expiry).is_some_and(|expiry| now.is_past(expiry)) {
+                expired.hashes.push(record.key().to_vec());
+            }
+            if let Some(expiry) = record.expiry().filter(|expiry| now.is_past(*expiry)) {
+                lag_ms = lag_ms.max(now.wall_ms().saturating_sub(now.wall_ms_at(expiry)));
+                expired.keys.push(record.key().to_vec());
+            }
+        });
+        (hash_after(segment, guard), lag_ms)
+    }
+
+    /// Skips the segment of `from`, unless it may have a key with an expiry.
+    pub(crate) fn skip_segment_without_expiries(&self, from: u64, guard: &Guard<'_>) -> Option<Skipped> {
+        let mut segment = self.root_to_scan(version::Newest, guard).table.segment(from, guard);
+        // The bound still includes deleted keys, so recompute it when a scan enters the segment.
+        if !segment.header(guard).earliest.is_never() && segment.index_of(from) == 0 {
+            segment = self.recompute_expiry_bound(from, guard, |_| {});
+        }
+        segment.header(guard).earliest.is_never().then(|| Skipped { next: hash_after(segment, guard) })
+    }
+
+    /// Recomputes the expiry bound of the segment of `from`, and calls `visit` with each of its records. Returns the segment.
+    fn recompute_expiry_bound(&self, from: u64, guard: &Guard<'_>, mut visit: impl FnMut(Record<'_>)) -> SegmentWord {
+        let table = &self.root_to_scan(version::Newest, guard).table;
         // Holding one bucket lock prevents a resize, which would copy the expiry bound while it is being recomputed.
-        let Some((segment, _locked)) = table.lock(from, guard) else {
-            return (next_of(table.locate_newest(from, guard).0), 0);
-        };
+        let Some((segment, _locked)) = table.lock(from, guard) else { return table.locate_newest(from, guard).0 };
         let earliest = &segment.header(guard).earliest;
         earliest.reset();
 
-        let mut lag_ms = 0;
         for index in 0..segment.buckets() {
             let bucket = segment.bucket_at(index, guard);
             if bucket.is_moved() {
@@ -138,15 +166,14 @@ impl Index {
                 let Some(version) = version::resolve(word, version::Newest, guard) else { return };
                 // Include expired keys in the bound, so that the next sweep finds them if their removal fails.
                 earliest.include(version.record);
-                if version.record.collection().and_then(first_field_expiry).is_some_and(|expiry| now.is_past(expiry)) {
-                    expired.hashes.push(version.record.key().to_vec());
-                }
-                if let Some(expiry) = version.record.expiry().filter(|expiry| now.is_past(*expiry)) {
-                    lag_ms = lag_ms.max(now.wall_ms().saturating_sub(now.wall_ms_at(expiry)));
-                    expired.keys.push(version.record.key().to_vec());
-                }
+                visit(version.record);
             });
         }
-        (next_of(segment), lag_ms)
+        segment
     }
+}
+
+/// Returns the first hash of the segment after `segment`, or `None` if it is the last one.
+fn hash_after(segment: SegmentWord, guard: &Guard<'_>) -> Option<u64> {
+    segment.next_hash(segment.buckets() - 1, guard)
 }

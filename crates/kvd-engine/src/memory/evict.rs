@@ -12,6 +12,9 @@
 //!
 //! All databases are sampled together. Their keys compete directly, so a small database of hot keys loses none.
 //!
+//! Under the volatile policy, only keys with an expiry are sampled. They can be rare, so the scan skips the segments that
+//! have none.
+//!
 //! Victims are chosen with reads only, under the chooser's lock, and are committed afterwards. A key that was written
 //! in between is not evicted.
 
@@ -23,7 +26,9 @@ use crate::commit::protocol::{self, Outcome};
 use crate::commit::sequencer::Writer;
 use crate::index::{Index, Newest, Reordered, Version};
 use crate::memory::policy::Chooser;
+use crate::memory::pool::PoolAccount;
 use crate::memory::usage::Memory;
+use crate::stats::Totals;
 use crate::store::{EngineState, Worker};
 use crate::{ordering, rehash};
 
@@ -35,6 +40,9 @@ const CANDIDATES_PER_VICTIM: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 2 } e
 
 /// The maximum number of buckets scanned in one step, which bounds the work in an almost empty index.
 const BUCKETS_AT_ONCE: usize = 4_096;
+
+/// Keys with an expiry count as rare if fewer than one in this many keys has an expiry.
+const SPARSE_SHARE: u64 = 256;
 
 /// The index overhead per key, in bytes.
 const SLOT_BYTES: u64 = 16;
@@ -53,6 +61,9 @@ const USES_KNOWN: u64 = 3;
 
 /// The maximum number of background eviction steps per call, which takes tens of milliseconds.
 const STEPS_AHEAD: usize = 1_024;
+
+/// The bytes that a store of a pool evicts before the next store has its turn.
+const POOL_SLICE_BYTES: u64 = 1 << 20;
 
 /// A key chosen for eviction.
 struct Victim {
@@ -74,26 +85,43 @@ struct Candidate<'g> {
 
 impl Chooser {
     /// Samples the next keys and returns those to evict. Fails if an index is being rehashed.
-    fn choose(&mut self, store: &EngineState, worker: &mut Worker) -> Result<Vec<Victim>, Reordered> {
+    fn choose(&mut self, store: &EngineState, worker: &mut Worker, totals: &Totals) -> Result<Vec<Victim>, Reordered> {
         let guard = worker.reader.pin();
         let mut found = Vec::new();
         let mut orders = [None; Database::COUNT];
         let mut candidates: Vec<Candidate<'_>> = Vec::with_capacity(CANDIDATES + 16);
+        let is_volatile = store.eviction.is_volatile();
+        let is_sparse = is_volatile && totals.expiring < totals.keys / SPARSE_SHARE;
+        let mut scan_ends = 0;
 
-        for _ in 0..BUCKETS_AT_ONCE {
+        for scanned in 1.. {
             let (from, database) = self.slowest_scan(store).expect("the scan restarts as soon as it ends");
             let index = store.index_of(database);
             // Use one hash order for the whole step, or a key could be sampled twice.
             let is_keyed = *orders[database.index()].get_or_insert_with(|| index.is_keyed(Newest, &guard));
-            self.from[database.index()] = index.scan(from, is_keyed, Newest, &mut found, &guard)?;
-            candidates.extend(found.drain(..).map(|(_, version)| self.candidate(index, version)));
+            let skipped = if is_sparse { index.skip_segment_without_expiries(from, &guard) } else { None };
+            self.from[database.index()] = match skipped {
+                Some(skipped) => skipped.next,
+                None => index.scan(from, is_keyed, Newest, &mut found, &guard)?,
+            };
+
+            let evictable = found.drain(..).filter(|(_, version)| !is_volatile || version.record.expiry().is_some());
+            candidates.extend(evictable.map(|(_, version)| self.candidate(index, version)));
 
             let is_end = self.slowest_scan(store).is_none();
             if is_end {
                 self.from.fill(Some(0));
+                scan_ends += 1;
             }
             // Do not wrap around, or a small store would yield the same key twice.
             if candidates.len() >= CANDIDATES || is_end && !candidates.is_empty() {
+                break;
+            }
+
+            // A write is refused if no key is found, so the search for a key with an expiry must cover the whole store.
+            let must_continue = is_volatile && candidates.is_empty();
+            let is_exhausted = if must_continue { scan_ends == 2 } else { scanned >= BUCKETS_AT_ONCE };
+            if is_exhausted {
                 break;
             }
         }
@@ -170,9 +198,13 @@ pub(crate) fn at_least(store: &EngineState, worker: &mut Worker, bytes: u64) -> 
 fn step(store: &EngineState, worker: &mut Worker) -> Result<u64, Error> {
     let Some(chooser) = store.eviction.chooser() else { return Ok(0) };
     let victims = loop {
-        let keys = store.sequencer.enter().totals().0.keys;
-        let mut chooser = store.eviction.refresh(keys, chooser);
-        let chosen = chooser.choose(store, worker);
+        let totals = store.sequencer.enter().totals().0;
+        if store.eviction.is_volatile() && totals.expiring == 0 {
+            return Ok(0);
+        }
+
+        let mut chooser = store.eviction.refresh(totals.keys, chooser);
+        let chosen = chooser.choose(store, worker, &totals);
         drop(chooser);
         match chosen {
             Ok(victims) => break victims,
@@ -224,12 +256,21 @@ fn remove(store: &EngineState, worker: &mut Worker, victims: &[Victim]) -> Resul
 /// whether more work remains.
 pub(crate) fn evict_in_background(store: &EngineState, worker: &mut Worker) -> bool {
     let Some(chooser) = store.eviction.chooser() else { return false };
+    let totals = store.sequencer.enter().totals().0;
+    if let Some(pool) = &store.pool {
+        pool.publish_expiring(totals.expiring > 0);
+    }
     if store.sequencer.follows() {
         return false;
     }
 
-    let keys = store.sequencer.enter().totals().0.keys;
-    drop(store.eviction.refresh(keys, chooser));
+    drop(store.eviction.refresh(totals.keys, chooser));
+    if store.eviction.is_volatile()
+        && let Some(pool) = &store.pool
+    {
+        return evict_for_pool(store, worker, pool);
+    }
+
     for _ in 0..STEPS_AHEAD {
         let memory = Memory::of(store, &mut worker.reader);
         let target = memory.max - store.eviction.slack(memory.max);
@@ -253,4 +294,28 @@ pub(crate) fn evict_in_background(store: &EngineState, worker: &mut Worker) -> b
         worker.trash.submit_if_full();
     }
     true
+}
+
+/// Evicts this store's part of the excess of a pool under the volatile policy. Returns whether more work may remain.
+///
+/// The part is in proportion to the store's size, so that the store that is maintained first does not lose all its keys.
+fn evict_for_pool(store: &EngineState, worker: &mut Worker, pool: &PoolAccount) -> bool {
+    // Measuring the store also publishes its size.
+    Memory::of(store, &mut worker.reader);
+    let used_bytes = pool.used_bytes();
+    let target = pool.bytes_max() - store.eviction.slack(pool.bytes_max());
+    if used_bytes <= target {
+        return false;
+    }
+    if ordering::release_memory(store, worker) {
+        return true;
+    }
+
+    let share = pool.published_bytes() as f64 / used_bytes as f64;
+    let bytes = ((used_bytes - target) as f64 * share) as u64;
+    // Client writes report any error.
+    let has_evicted = matches!(at_least(store, worker, bytes.min(POOL_SLICE_BYTES)), Ok(true));
+    worker.trash.submit_if_full();
+    Memory::of(store, &mut worker.reader);
+    has_evicted
 }

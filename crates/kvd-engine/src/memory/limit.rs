@@ -19,6 +19,7 @@ use kvd_types::Error;
 
 use crate::commit::position::Position;
 use crate::durability::flusher;
+use crate::memory::pool::PoolAccount;
 use crate::memory::usage::{Memory, clean_up};
 use crate::memory::{evict, version_gc};
 use crate::ordering;
@@ -184,6 +185,11 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
         if more_to_free || drop_caches(store, worker) {
             continue;
         }
+        if let Some(pool) = volatile_pool(store)
+            && pool.used_bytes() + memory.transient_bytes() + needed <= pool.bytes_max() + in_flight_bytes_max(store)
+        {
+            return Ok(());
+        }
         if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(memory.max) {
             // A reader holds its pin for only one call, so the wait is short.
             yield_now();
@@ -213,19 +219,27 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
         }
         // A write can be larger than the store's share of its pool. The next writes then wait until the excess has been evicted.
         // Without a pool, other writers can have evicted all keys for writes that are still being replicated.
-        if is_replicated_cache && (store.pool.is_some() || fits_after_flush) {
+        if is_replicated_cache && store.eviction.evicts_any_key() && (store.pool.is_some() || fits_after_flush) {
             return Ok(());
         }
 
         // The next maintenance of the pool's other stores drops the history of their deleted keys.
-        if store.keeps_history() && is_pool_nearly_full(store) && waited < SHED_TIMEOUT && !is_refusing(store, &memory)
-        {
+        let awaits_history = store.keeps_history() && is_pool_nearly_full(store) && waited < SHED_TIMEOUT;
+        // Their evictions free the pool only up to its limit, which does not help a large write.
+        let awaits_eviction =
+            volatile_pool(store).is_some() && needed < in_flight_bytes_max(store) && waited < POOL_TIMEOUT;
+        if (awaits_history || awaits_eviction) && !is_refusing(store, &memory) {
             std::thread::sleep(POOL_POLL_INTERVAL);
             waited += POOL_POLL_INTERVAL;
             continue;
         }
         return Err(refuse(store, needed, memory.used));
     }
+}
+
+/// Returns the store's pool, if its stores evict only keys with an expiry, and some of them have such keys.
+fn volatile_pool(store: &EngineState) -> Option<&PoolAccount> {
+    store.pool.as_ref().filter(|pool| store.eviction.is_volatile() && pool.has_expiring_keys())
 }
 
 pub(super) fn is_replicated(store: &EngineState) -> bool {
@@ -274,9 +288,16 @@ pub(crate) fn refuse(store: &EngineState, needed: u64, used: u64) -> Error {
 
 pub(super) fn is_refusing(store: &EngineState, memory: &Memory) -> bool {
     let max = store.total_memory_max();
-    if store.eviction.evicts() {
+    if store.eviction.evicts_any_key() {
         let evictable_bytes = if is_pool_overdrawn(store) { 0 } else { max.saturating_sub(memory.permanent_bytes()) };
         return store.last_refusal.still_applies(evictable_bytes, max);
+    }
+    if let Some(pool) = volatile_pool(store) {
+        let is_keeping_up = pool.used_bytes() <= max;
+        return store.last_refusal.still_applies(if is_keeping_up { max } else { 0 }, max);
+    }
+    if store.eviction.is_volatile() && store.sequencer.enter().totals().0.expiring > 0 {
+        return store.last_refusal.still_applies(max, max);
     }
     store.last_refusal.still_applies(memory.free_bytes(), max) || memory.used - memory.transient_bytes() > memory.max
 }
@@ -293,7 +314,7 @@ pub(super) fn is_pool_nearly_full(store: &EngineState) -> bool {
 #[inline]
 pub(super) fn is_pool_overdrawn(store: &EngineState) -> bool {
     let Some(pool) = &store.pool else { return false };
-    store.eviction.evicts() && pool.overdrawn_bytes() > in_flight_bytes_max(store)
+    store.eviction.evicts_any_key() && pool.overdrawn_bytes() > in_flight_bytes_max(store)
 }
 
 /// Evicts this store's excess, and waits until the other stores of the pool have evicted theirs.

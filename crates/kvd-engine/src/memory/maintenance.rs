@@ -29,7 +29,7 @@ impl Engine {
 fn shed(store: &EngineState, worker: &mut Worker) -> bool {
     let memory = Memory::of(store, &mut worker.reader);
     let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
-    let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts();
+    let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts_any_key();
     if is_needed
         && (store.changes.shrink() || version_gc::forget_some(store, worker) || ordering::release_memory(store, worker))
     {

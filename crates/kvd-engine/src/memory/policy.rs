@@ -1,6 +1,6 @@
 //! The policy for full memory, and the access statistics needed for eviction. `evict` chooses the keys.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 
 use kvd_types::Database;
 
@@ -16,6 +16,8 @@ pub enum MemoryPolicy {
     Reject,
     /// Evict the least frequently used keys.
     Evict,
+    /// Evict the least frequently used keys among those with an expiry. If there are none, reject the write.
+    Volatile,
 }
 
 /// Background eviction keeps the memory limit divided by this number free, so that writers rarely have to evict.
@@ -24,9 +26,8 @@ const SLACK_BYTES_MAX: u64 = 64 << 20;
 
 /// The eviction state of a store.
 pub(crate) struct Eviction {
-    /// Whether the policy is [`MemoryPolicy::Evict`]. It synchronizes no other data, so the model checkers need not see
-    /// it.
-    evicts: AtomicBool,
+    /// The [`MemoryPolicy`]. It synchronizes no other data, so the model checkers need not see it.
+    policy: AtomicU8,
     /// Whether background eviction is paused. A store that was loaded above its limit keeps all keys until a write needs memory.
     is_paused: AtomicBool,
     /// The state for choosing keys to evict. Its lock must be taken while no other lock is held.
@@ -48,21 +49,40 @@ impl Eviction {
     pub(crate) fn new(policy: MemoryPolicy, is_paused: bool) -> Eviction {
         let chooser =
             Chooser { readers: Vec::new(), frequency: FrequencySketch::new(), from: [Some(0); Database::COUNT] };
-        let evicts = AtomicBool::new(policy == MemoryPolicy::Evict);
-        Eviction { evicts, is_paused: is_paused.into(), chooser: Mutex::new(chooser), bytes: AtomicU64::new(0) }
-    }
-
-    pub(crate) fn policy(&self) -> MemoryPolicy {
-        if self.evicts() { MemoryPolicy::Evict } else { MemoryPolicy::Reject }
-    }
-
-    pub(crate) fn set_policy(&self, policy: MemoryPolicy) {
-        self.evicts.store(policy == MemoryPolicy::Evict, Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
+        let policy = AtomicU8::new(policy as u8);
+        Eviction { policy, is_paused: is_paused.into(), chooser: Mutex::new(chooser), bytes: AtomicU64::new(0) }
     }
 
     #[inline]
+    pub(crate) fn policy(&self) -> MemoryPolicy {
+        const REJECT: u8 = MemoryPolicy::Reject as u8;
+        const EVICT: u8 = MemoryPolicy::Evict as u8;
+
+        // Relaxed: the setting synchronizes no other data.
+        match self.policy.load(Ordering::Relaxed) {
+            REJECT => MemoryPolicy::Reject,
+            EVICT => MemoryPolicy::Evict,
+            _ => MemoryPolicy::Volatile,
+        }
+    }
+
+    pub(crate) fn set_policy(&self, policy: MemoryPolicy) {
+        self.policy.store(policy as u8, Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
+    }
+
+    /// Returns whether the policy evicts at least some keys.
+    #[inline]
     pub(crate) fn evicts(&self) -> bool {
-        self.evicts.load(Ordering::Relaxed) // Relaxed: the setting synchronizes no other data
+        self.policy() != MemoryPolicy::Reject
+    }
+
+    #[inline]
+    pub(crate) fn evicts_any_key(&self) -> bool {
+        self.policy() == MemoryPolicy::Evict
+    }
+
+    pub(crate) fn is_volatile(&self) -> bool {
+        self.policy() == MemoryPolicy::Volatile
     }
 
     pub(crate) fn is_paused(&self) -> bool {

@@ -1,8 +1,11 @@
 //! Lets the replicas of a node share one memory limit.
 //!
-//! Each store publishes its size to the pool, and may use whatever the others leave free. A store that evicts may also always use
-//! its equal share. If that overfills the pool, the leaders of the stores that exceed their shares evict the excess in the
-//! background.
+//! Each store publishes its size to the pool, and may use whatever the others leave free. A store that evicts any key may also
+//! always use its equal share. If that overfills the pool, the leaders of the stores that exceed their shares evict the excess in
+//! the background.
+//!
+//! A store that evicts only keys with an expiry is guaranteed no share, because the other stores may have no such keys. Instead,
+//! all stores that have such keys evict when the pool is full, and a write may overfill the pool slightly in the meantime.
 
 // These are standard atomics even in model checker builds. They are only sizes, so all accesses are relaxed.
 use std::sync::Arc;
@@ -26,6 +29,8 @@ struct Shared {
     /// See [`MemoryPool::set_other_nodes`].
     remote_buffer_bytes: AtomicU64,
     can_wait: AtomicBool,
+    /// The number of stores that have keys with an expiry. Concurrent updates can briefly make it negative.
+    expiring_stores: AtomicI64,
 }
 
 impl MemoryPool {
@@ -52,11 +57,18 @@ pub(crate) struct PoolAccount {
     published_bytes: AtomicU64,
     /// See [`Engine::withhold_memory`](crate::Engine::withhold_memory).
     withheld_bytes: AtomicU64,
+    /// Whether the store is counted in `expiring_stores`.
+    is_expiring: AtomicBool,
 }
 
 impl PoolAccount {
     pub(crate) fn new(pool: MemoryPool) -> PoolAccount {
-        PoolAccount { pool: pool.0, published_bytes: AtomicU64::new(0), withheld_bytes: AtomicU64::new(0) }
+        PoolAccount {
+            pool: pool.0,
+            published_bytes: AtomicU64::new(0),
+            withheld_bytes: AtomicU64::new(0),
+            is_expiring: AtomicBool::new(false),
+        }
     }
 
     /// Returns the size of the whole pool.
@@ -73,6 +85,18 @@ impl PoolAccount {
             let before = self.published_bytes.swap(bytes, Ordering::Relaxed); // Relaxed: only a size
             self.pool.store_bytes.fetch_add(bytes as i64 - before as i64, Ordering::Relaxed); // Relaxed: only a size
         }
+    }
+
+    /// Publishes whether the store has keys with an expiry.
+    pub(crate) fn publish_expiring(&self, is_expiring: bool) {
+        let was_expiring = self.is_expiring.swap(is_expiring, Ordering::Relaxed); // Relaxed: the flag guards no other data
+        let change = i64::from(is_expiring) - i64::from(was_expiring);
+        self.pool.expiring_stores.fetch_add(change, Ordering::Relaxed); // Relaxed: only a count
+    }
+
+    /// Returns whether any store of the pool had keys with an expiry at its last maintenance.
+    pub(crate) fn has_expiring_keys(&self) -> bool {
+        self.pool.expiring_stores.load(Ordering::Relaxed) > 0 // Relaxed: only a count
     }
 
     pub(crate) fn withhold(&self, bytes: u64) {
@@ -95,12 +119,12 @@ impl PoolAccount {
         if can_wait { self.stored_bytes().saturating_sub(self.bytes_max()) } else { 0 }
     }
 
-    /// Returns the bytes that this store may use now, unless it evicts.
+    /// Returns the bytes that this store may use now, unless it evicts any key.
     pub(crate) fn limit(&self) -> u64 {
         self.bytes_max().saturating_sub(self.used_bytes().saturating_sub(self.published_bytes()))
     }
 
-    /// Returns the bytes that a store that evicts may use now. That is at least its share, less its part of the buffers.
+    /// Returns the bytes that a store that evicts any key may use now. That is at least its share, less its part of the buffers.
     pub(crate) fn cache_limit(&self, share_bytes: u64) -> u64 {
         let remote_buffer_bytes = self.pool.remote_buffer_bytes.load(Ordering::Relaxed); // Relaxed: only a size
         let buffer_bytes = self.pool.buffers.bytes().max(remote_buffer_bytes);
@@ -114,6 +138,7 @@ impl PoolAccount {
 
 impl Drop for PoolAccount {
     fn drop(&mut self) {
+        self.publish_expiring(false);
         self.pool.store_bytes.fetch_sub(self.published_bytes() as i64, Ordering::Relaxed); // Relaxed: only a size
     }
 }

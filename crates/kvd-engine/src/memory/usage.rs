@@ -109,7 +109,7 @@ impl Memory {
             let keeps_versions =
                 store.keeps_history() || store.sequencer.oldest_read_point() < store.sequencer.visible().0;
             pool.publish(used - retired - queue - if keeps_versions { 0 } else { held });
-            max = if store.eviction.evicts() { pool.cache_limit(max) } else { pool.limit() };
+            max = if store.eviction.evicts_any_key() { pool.cache_limit(max) } else { pool.limit() };
         }
         Memory { max, used, held, retired, queue, fixed }
     }

@@ -19,6 +19,7 @@ use crate::state::ServerState;
 pub(crate) fn eviction_policy(server: &ServerState) -> &'static str {
     match server.backend.get().map(|backend| backend.info().memory_policy) {
         Some(MemoryPolicy::Evict) => "allkeys-lfu",
+        Some(MemoryPolicy::Volatile) => "volatile-lfu",
         Some(MemoryPolicy::Reject) | None => "noeviction",
     }
 }

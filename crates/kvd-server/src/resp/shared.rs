@@ -63,6 +63,7 @@ pub(crate) const RUNS_MAX: usize = 16;
 
 /// The concurrency limits and the kill signal for a server's long jobs.
 pub(crate) struct LongJobs {
+    /// Permits for jobs with scripts. Each permit is also a share of the Lua memory, and a job can hold several.
     pub(crate) with_scripts: Arc<Semaphore>,
     /// Permits for jobs without scripts. They are separate so that endless scripts cannot block other requests.
     pub(crate) others: Arc<Semaphore>,

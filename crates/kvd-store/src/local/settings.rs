@@ -62,5 +62,6 @@ pub(crate) fn engine_policy(policy: MemoryPolicy) -> kvd_engine::MemoryPolicy {
     match policy {
         MemoryPolicy::Reject => kvd_engine::MemoryPolicy::Reject,
         MemoryPolicy::Evict => kvd_engine::MemoryPolicy::Evict,
+        MemoryPolicy::Volatile => kvd_engine::MemoryPolicy::Volatile,
     }
 }

@@ -59,7 +59,7 @@ fn check_memory_settings(servers: &[Server]) {
         client.command(&["SET", &format!("{{m}}{}", keys.next().unwrap()), &value]).to_string()
     };
 
-    for invalid in ["maxmemory-policy volatile-lru", "maxmemory-policy other", "databases 1"] {
+    for invalid in ["maxmemory-policy other", "databases 1"] {
         let reply = client.run_line(&format!("CONFIG SET maxmemory 8mb {invalid}"));
         assert!(reply.starts_with("(error) ERR CONFIG SET failed"), "{reply}");
     }

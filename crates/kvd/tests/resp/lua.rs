@@ -263,3 +263,41 @@ fn commands_accept_as_many_unpacked_arguments_as_redis() {
     let error = eval(&mut connection, "local t = {} for i = 1, 7999 do t[i] = '1' end return math.max(unpack(t))");
     assert!(error.contains("too many values") && !error.contains("memory"), "{error}");
 }
+
+#[test]
+fn scripts_decode_megabytes_of_json_with_the_default_memory() {
+    let server = Server::start_with(&["--set", "script.time_max=50s"]);
+    let document = format!("[{}0]", r#"{"id":1,"tags":["a"]},"#.repeat(100_000));
+    let mut connection = connect(&server);
+    connection.command(&["SET", "document", &document]);
+
+    // The script runs several times with growing memory, but takes effect once.
+    let script = "redis.call('incr', 'runs') return #cjson.decode(redis.call('get', 'document'))";
+    assert_eq!(eval(&mut connection, script), "(integer) 100001");
+    assert_eq!(connection.run_line("GET runs"), r#""1""#);
+}
+
+#[test]
+fn the_memory_of_scripts_follows_the_settings() {
+    const ALLOCATES: &str = "local t = {} for i = 1, 40 do t[i] = ('x'):rep(2^20) .. i end return #t";
+    for (settings, expected) in [
+        (["memory.max=64MiB", "script.memory_max=auto"], "more than 33554432 bytes"),
+        (["memory.max=64MiB", "script.memory_max=64MiB"], "(integer) 40"),
+        (["memory.max=1GiB", "script.memory_max=auto"], "(integer) 40"),
+        (["memory.max=1GiB", "script.memory_max=16MiB"], "more than 16777216 bytes"),
+    ] {
+        let server = Server::start_with(&["--set", "script.time_max=50s", "--set", settings[0], "--set", settings[1]]);
+        let reply = eval(&mut connect(&server), ALLOCATES);
+        assert!(reply.contains(expected), "{settings:?}: {reply}");
+    }
+}
+
+#[test]
+fn scripts_get_the_members_of_a_set_in_order_despite_a_constant_pattern() {
+    let server = Server::start();
+    let mut connection = connect(&server);
+    connection.run_line("SADD set 10 9 2");
+
+    assert_eq!(eval(&mut connection, "return redis.call('sort', 'set', 'by', 'nosort')"), r#"["10", "2", "9"]"#);
+    assert_eq!(connection.run_line("SORT set BY nosort"), r#"["2", "9", "10"]"#);
+}

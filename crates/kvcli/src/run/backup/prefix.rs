@@ -117,8 +117,8 @@ fn prepare(
     require_permission(client, scope)?;
     require_writable(client, scope)?;
     let limits = client.info()?.limits;
-    if limits.memory_policy.as_deref() == Some("evict") {
-        let error = anyhow!("memory.policy is evict, so the restore could evict keys outside the prefix");
+    if let Some(policy @ ("evict" | "volatile")) = limits.memory_policy.as_deref() {
+        let error = anyhow!("memory.policy is {policy}, so the restore could evict keys outside the prefix");
         return Err(Failure::new(Exit::Conflict, error).hint("set memory.policy to reject during the restore"));
     }
 

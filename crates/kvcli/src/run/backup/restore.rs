@@ -158,8 +158,10 @@ fn prepare(
     }
 
     let limits = client.info()?.limits;
-    if limits.memory_policy.as_deref() == Some("evict") {
-        output.warn("memory.policy is evict, so the store loses keys if the backup does not fit into memory.max")?;
+    if let Some(policy @ ("evict" | "volatile")) = limits.memory_policy.as_deref() {
+        output.warn(format_args!(
+            "memory.policy is {policy}, so the store loses keys if the backup does not fit into memory.max"
+        ))?;
     }
     if !changes.create.is_empty() {
         let names: Vec<&str> = changes.create.keys().map(String::as_str).collect();

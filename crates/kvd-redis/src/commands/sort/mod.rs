@@ -19,10 +19,10 @@ use crate::spec::{CommandSpec, commands};
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "sort" -2 [WRITE DENYOOM MOVABLE_KEYS] (ONE.found_by(keys)) Generic "1.0.0" "O(N log N)"
         "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]"
-        "Sort a list, set or sorted set, and return or store the result." Sort(sort);
+        "Sort a list, set or sorted set, and return or store the result." Sort(sort, sort_in_script);
     "sort_ro" -2 [READ MOVABLE_KEYS] ONE Generic "7.0.0" "O(N log N)"
         "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]"
-        "Sort a list, set or sorted set, and return the result." Sort(sort);
+        "Sort a list, set or sorted set, and return the result." Sort(sort, sort_in_script);
 };
 
 /// The limit on a stored result and on the weights. Patterns can make both far larger than the stored data.
@@ -37,7 +37,17 @@ fn keys(arguments: Arguments) -> Result<Vec<(usize, bool)>, Error> {
 }
 
 fn sort(call: &mut Call) -> Result<(), Error> {
-    let mut options = Options::parse(call.arguments)?;
+    let options = Options::parse(call.arguments)?;
+    sort_with(call, options)
+}
+
+/// Runs SORT or SORT_RO for a script.
+fn sort_in_script(call: &mut Call) -> Result<(), Error> {
+    let options = Options { is_in_script: true, ..Options::parse(call.arguments)? };
+    sort_with(call, options)
+}
+
+fn sort_with(call: &mut Call, mut options: Options) -> Result<(), Error> {
     let (elements, window) = read_source(call.keys, &mut options)?;
     let order = if options.keeps_order {
         (0..window.end).map(|index| (0, index)).collect()
@@ -131,8 +141,8 @@ fn read_source(operands: &Operands, options: &mut Options) -> Result<(Strings, R
         return Ok((copy(operands, source, 0..len, Direction::Forward)?, window));
     }
 
-    // A set has no order, so Redis sorts it anyway to make the stored list predictable.
-    if options.keeps_order && options.destination_at.is_some() {
+    // A set has no order, so Redis sorts it anyway to make a stored list or a script predictable.
+    if options.keeps_order && (options.destination_at.is_some() || options.is_in_script) {
         options.keeps_order = false;
         options.is_alphabetic = true;
         options.by = None;

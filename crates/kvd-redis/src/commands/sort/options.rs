@@ -8,6 +8,7 @@ use crate::arguments::{Arguments, SYNTAX, integer, is};
 pub(super) struct Options<'a> {
     pub(super) is_descending: bool,
     pub(super) is_alphabetic: bool,
+    pub(super) is_in_script: bool,
     /// Whether a BY pattern has no `*`, which turns sorting off.
     pub(super) keeps_order: bool,
     pub(super) by: Option<&'a [u8]>,

@@ -21,6 +21,7 @@ use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, S
 use kvd_types::{Command, Database, Error, Reply};
 use tracing::{debug, info, warn};
 
+use super::memory::LuaMemory;
 use super::types::{ClientContext, Job, Stop};
 use crate::resp::access::{access_of, check_call};
 use crate::resp::common::{self, Caller};
@@ -51,11 +52,13 @@ pub(crate) fn plan<'r>(request: &Request<'r>) -> Result<(&'static CommandSpec, P
     Ok((spec, spec.plan(request)?))
 }
 
-/// The deadline and cancellation flag of a run.
+/// The deadline, the cancellation flag and the Lua memory of a run.
 pub(crate) struct Limit {
     pub(crate) deadline: Instant,
     /// Cancels a run on a blocking thread. `None` on a worker thread.
     pub(crate) stop: Option<Arc<AtomicBool>>,
+    /// `None` on a worker thread.
+    pub(crate) lua_memory: Option<LuaMemory>,
 }
 
 impl Limit {
@@ -129,7 +132,7 @@ impl Context {
                 is_tracking: false,
                 claims: None,
             },
-            limit: Limit { deadline: Instant::now(), stop: None },
+            limit: Limit { deadline: Instant::now(), stop: None, lua_memory: None },
             messages: Vec::new(),
             messages_bytes: 0,
             is_read_only: false,
@@ -205,14 +208,18 @@ impl Context {
         mixed ^ mixed >> 31
     }
 
-    /// Returns the error text for a script that ran out of memory. On a worker thread, aborts instead so that the
-    /// script is retried with the larger limit of a blocking thread.
-    pub(crate) fn out_of_memory(&self) -> Result<String, Abort> {
-        self.transaction.check_long()?;
+    /// Returns the error text for a script that ran out of memory. If more memory is available, stops the run instead, so that
+    /// it is repeated with that memory.
+    pub(crate) fn out_of_memory(&self) -> Result<String, Stop> {
+        let Some(memory) = self.limit.lua_memory else { return Err(Abort::NotBrief.into()) };
+        if let Some(grown) = memory.grown() {
+            return Err(Stop::Memory(grown));
+        }
+
         Ok(format!(
             "ERR the script needed more than {} bytes of memory and was stopped; it has changed nothing. Process \
              less data per call, or raise script.memory_max",
-            self.shared.server.config.script.memory_max
+            memory.bytes()
         ))
     }
 
@@ -321,7 +328,7 @@ impl Context {
             return Err(error::READ_ONLY_SCRIPT.into());
         }
 
-        let plan = spec.plan(request)?;
+        let plan = spec.plan_in_script(request)?;
         self.authorize(spec, &plan).map(|()| (spec, plan))
     }
 
@@ -345,7 +352,7 @@ impl Context {
         }
 
         self.transaction.check_work(output.len())?;
-        if output.len() > self.shared.server.config.script.memory_max {
+        if self.limit.lua_memory.is_some_and(|memory| output.len() > memory.bytes()) {
             return Err(Stop::Refused(self.out_of_memory()?.into()));
         }
         self.reserve_copies(output.len())

@@ -5,6 +5,7 @@
 //! starts on the worker thread, and moves to a blocking thread if it takes too long.
 
 pub(super) mod commands;
+mod memory;
 pub(super) mod runner;
 mod threads;
 pub(crate) mod types;
@@ -23,6 +24,7 @@ use kvd_types::{Check, Error};
 use tokio::time::timeout;
 
 pub(crate) use self::commands::plan;
+use self::memory::LuaMemory;
 use self::runner::Runner;
 use self::types::{ClientContext, Job, JobResult, Stop, has_script};
 use super::shared::Shared;
@@ -109,6 +111,7 @@ impl Jobs {
 
         let mut conflicts = 0;
         let mut brief_runs = 0;
+        let mut lua_memory = None;
         loop {
             if self.busy.get() >= BRIEF {
                 self.busy.take();
@@ -127,7 +130,8 @@ impl Jobs {
                 }
                 Scope::Long => {
                     let job = Job { requests, checks, deadline: end, supplied: supplied.clone() };
-                    Box::pin(threads::run(shared, store, &job, client(), &mut priority)).await
+                    let memory = *lua_memory.get_or_insert_with(|| LuaMemory::first(&shared.server));
+                    Box::pin(threads::run(shared, store, &job, client(), memory, &mut priority)).await
                 }
             };
             let duration = started.elapsed();
@@ -162,6 +166,7 @@ impl Jobs {
                     }
                 }
                 Err(Stop::Abort(Abort::NotBrief)) => scope = Scope::Long,
+                Err(Stop::Memory(grown)) => lua_memory = Some(grown),
                 Err(Stop::Time) => return Err(timeout_error(requests, time_max, conflicts)),
                 Err(Stop::Abort(Abort::Rejected(Error::LimitExceeded(over)))) => {
                     return Err(

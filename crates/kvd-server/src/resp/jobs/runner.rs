@@ -18,6 +18,7 @@ use kvd_types::Error;
 use tokio::time::Instant;
 
 use super::commands::{Context, plan};
+use super::memory::LuaMemory;
 use super::types::{ClientContext, Job, JobResult, Stop};
 use crate::resp::scripts::{Cache, CachedScript, Handle, check_size};
 use crate::resp::shared::Shared;
@@ -75,11 +76,15 @@ impl Runner {
     pub(crate) fn on_blocking_thread<R>(
         shared: &Arc<Shared>,
         stop: Arc<AtomicBool>,
+        lua_memory: LuaMemory,
         run: impl FnOnce(&mut Runner) -> R,
     ) -> R {
-        let kept = KEPT.take().filter(|runner| Arc::ptr_eq(&runner.shared, shared));
+        // An interpreter keeps the memory limit with which it was created.
+        let has_same_limit = |runner: &Runner| runner.context.borrow().limit.lua_memory == Some(lua_memory);
+        let kept = KEPT.take().filter(|runner| Arc::ptr_eq(&runner.shared, shared) && has_same_limit(runner));
         let mut runner = kept.unwrap_or_else(|| Runner::new(shared));
         runner.context.borrow_mut().limit.stop = Some(stop);
+        runner.context.borrow_mut().limit.lua_memory = Some(lua_memory);
         let result = run(&mut runner);
 
         if runner.interpreter.as_ref().is_some_and(|lua| lua.memory_bytes() <= KEPT_MEMORY_BYTES_MAX) {
@@ -232,10 +237,7 @@ impl Runner {
 
     fn interpreter(&mut self) -> &mut Interpreter {
         self.interpreter.get_or_insert_with(|| {
-            let bytes_max = match self.context.borrow().limit.scope() {
-                Scope::Brief => BRIEF_MEMORY_BYTES,
-                Scope::Long => self.shared.server.config.script.memory_max,
-            };
+            let bytes_max = self.context.borrow().limit.lua_memory.map_or(BRIEF_MEMORY_BYTES, LuaMemory::bytes);
             Interpreter::new(self.context.clone(), bytes_max)
         })
     }
@@ -314,10 +316,7 @@ impl Runner {
             seed: context.random(),
             deadline: context.limit.deadline,
             stop: context.limit.stop.clone(),
-            reply_bytes_max: match context.limit.scope() {
-                Scope::Brief => Scope::BRIEF_BYTES_MAX,
-                Scope::Long => self.shared.server.config.script.memory_max,
-            },
+            reply_bytes_max: context.limit.lua_memory.map_or(Scope::BRIEF_BYTES_MAX, LuaMemory::bytes),
         };
         drop(context);
 

@@ -13,6 +13,7 @@ use kvd_resp::parse::Requests;
 use kvd_store::{Store, blocking};
 use tokio::time::timeout_at;
 
+use super::memory::LuaMemory;
 use super::runner::Runner;
 use super::types::{ClientContext, Job, JobResult, Stop, has_script};
 use crate::contention::Priority;
@@ -42,12 +43,14 @@ pub(crate) async fn run(
     store: &Store,
     job: &Job<'_>,
     client: ClientContext,
+    lua_memory: LuaMemory,
     priority: &mut Priority<'_>,
 ) -> Result<JobResult, Stop> {
     let threads = &shared.long_jobs;
     let has_script = has_script(job.requests);
     let deadline = job.deadline;
     let permits = Arc::clone(if has_script { &threads.with_scripts } else { &threads.others });
+    let permit_count = if has_script { lua_memory.shares as u32 } else { 1 };
     let mut kills = has_script.then(|| threads.kills.subscribe());
     let verdict = CommitFlag(Arc::default());
     let on_thread = CommitFlag(Arc::clone(&verdict.0));
@@ -57,7 +60,7 @@ pub(crate) async fn run(
     let checks = job.checks.to_vec();
     let supplied = job.supplied.clone();
     let mut running = pin!(async {
-        let permit = permits.acquire_owned().await;
+        let permit = permits.acquire_many_owned(permit_count).await;
         // Copy the requests only after acquiring a permit, so that the permits bound the memory used.
         let mut requests = Requests::default();
         for request in job.requests {
@@ -68,7 +71,7 @@ pub(crate) async fn run(
             // Keep the permit until the job ends, even if the client disconnects.
             let _permit = permit;
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, supplied };
-            Runner::on_blocking_thread(&shared, Arc::clone(&on_thread.0), |runner| {
+            Runner::on_blocking_thread(&shared, Arc::clone(&on_thread.0), lua_memory, |runner| {
                 runner.run(transaction(), &job, client, |_| on_thread.claim()).1
             })
         });

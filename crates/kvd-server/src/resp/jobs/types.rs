@@ -11,6 +11,7 @@ use kvd_resp::parse::Request;
 use kvd_store::{Claims, Principal, Published};
 use kvd_types::{Check, Database, Error, Key};
 
+use super::memory::LuaMemory;
 use crate::contention::Lanes;
 use crate::pubsub::feed::Tracker;
 use crate::resp::scripts::CachedScript;
@@ -69,6 +70,8 @@ pub(crate) enum Stop {
     },
     /// The run timed out or was cancelled.
     Time,
+    /// A script has run out of Lua memory. Contains the memory for the next run.
+    Memory(LuaMemory),
     /// The response memory budget is exhausted. Contains the number of bytes that the job needs to reserve.
     Budget(usize),
     /// The run failed with this error for the client.
