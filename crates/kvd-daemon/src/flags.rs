@@ -187,7 +187,7 @@ Examples:
         #[command(flatten)]
         config: ConfigArgs,
     },
-    /// Create, list and revoke access tokens
+    /// Create, import, list and revoke access tokens
     ///
     /// Tokens are stored in the file named by security.tokens. When that is set, the server rejects clients without a
     /// valid token.

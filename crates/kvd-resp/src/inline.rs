@@ -8,7 +8,7 @@ use std::slice::Iter;
 ///
 /// Double quotes support the escapes `\n \r \t \b \a` and `\xHH`, and a backslash before any other byte yields that
 /// byte. Single quotes support only `\'`.
-pub(crate) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line.iter().peekable();
     loop {

@@ -13,7 +13,7 @@ pub mod double;
 pub mod encode;
 pub mod error;
 pub mod events;
-mod inline;
+pub mod inline;
 pub mod number;
 pub mod parse;
 pub mod plain_get;

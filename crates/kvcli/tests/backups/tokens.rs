@@ -1,6 +1,7 @@
 //! Tests that a backup has the tokens, and that a restore brings them back.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 use kvd_testkit::{Launch, Nodes, Server};
 
@@ -87,6 +88,20 @@ fn standalone_server_gets_the_tokens_through_a_file() {
     target.restart();
     assert_eq!(ops.ok(&target.url(), "get a"), "1");
     anonymous.fails(&target.url(), "get a", 6, "token");
+}
+
+#[test]
+fn restored_file_with_an_imported_password_is_private() {
+    let Team { setting, members: [ops] } = team(["ops"]);
+    let file = fs::read_to_string(ops.path("tokens.toml")).unwrap();
+    fs::write(ops.path("tokens.toml"), format!("{file}imported = true\n")).unwrap();
+    let source = Server::start_with(&[&setting]);
+    ops.ok(&source.url(), "backup create saved");
+
+    let empty = Server::start();
+    ops.ok(&empty.url(), "backup restore saved --tokens-file restored.toml");
+    assert!(fs::read_to_string(ops.path("restored.toml")).unwrap().contains("imported = true"));
+    assert_eq!(fs::metadata(ops.path("restored.toml")).unwrap().mode() & 0o777, 0o600);
 }
 
 #[test]

@@ -29,6 +29,26 @@ Examples:
         #[command(flatten)]
         which: SelectorArgs,
     },
+    /// Import the passwords and ACL users of Redis or Valkey as tokens
+    ///
+    /// Each user becomes a token with the same name, password and key prefixes. The default user becomes the token
+    /// redis-default. If any user has no equivalent token, nothing is imported. Tokens that already exist are left
+    /// unchanged, so the command can be repeated.
+    #[command(after_help = "\
+Examples:
+  kvd token import --redis /etc/redis/redis.conf
+  redis-cli ACL LIST | kvd token import --redis -
+  kvd token import --redis users.acl --widen worker")]
+    Import {
+        /// Read the users from redis.conf, an ACL file or the output of ACL LIST
+        #[arg(long, value_name = "FILE|-")]
+        redis: PathBuf,
+        /// Accept the nearest token for this user, although it permits more than the user's rules. Repeatable
+        #[arg(long, value_name = "USER")]
+        widen: Vec<String>,
+        #[command(flatten)]
+        which: SelectorArgs,
+    },
     /// List the tokens and their permissions
     #[command(after_help = "\
 Examples:
@@ -125,6 +145,7 @@ impl TokenCommand {
     pub(crate) fn which(&self) -> &SelectorArgs {
         match self {
             TokenCommand::Create { which, .. }
+            | TokenCommand::Import { which, .. }
             | TokenCommand::List(which)
             | TokenCommand::Export { which, .. }
             | TokenCommand::Revoke { which, .. } => which,

@@ -1,5 +1,5 @@
-//! `kvd token`: creates, lists, exports and revokes tokens. A running server that uses the token file applies a change
-//! before the command returns.
+//! `kvd token`: creates, imports, lists, exports and revokes tokens. A running server that uses the token file applies a
+//! change before the command returns.
 
 use std::io::Read;
 use std::path::Path;
@@ -7,29 +7,39 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
-use kvd_config::Loaded;
+use kvd_config::{Config, Loaded};
 use kvd_files::{expand, quoted};
 use kvd_store::tokens::copy::stale_file_warning;
-use kvd_store::tokens::file::{check_name, contents, date, write_tokens};
+use kvd_store::tokens::file::{check_name, contents, date};
+use kvd_store::tokens::redis::Conversion;
 use kvd_store::tokens::secret::{self, Hash, hash_secret, new_secret};
 use kvd_store::tokens::{ADMIN, Token};
 use kvd_types::Grant;
 
+use super::file_access::{restrict_stdout, save_tokens};
+use super::import::{ADVICE, leftover_warnings, new_tokens, read_users};
 use super::storage::{Access, Listing, TokenStorage, Usage, update_file};
 use crate::daemon::{ServerSelector, reload_running};
 use crate::flags::{NewToken, TokenCommand};
 use crate::{note, print_line};
 
 pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenCommand) -> anyhow::Result<ExitCode> {
+    let config = &loaded.config;
+    // Read the users first, so that invalid input creates no directory, and slow input does not hold the lock.
+    let conversion = match command {
+        TokenCommand::Import { redis, widen, .. } => read_users(redis, widen)?,
+        _ => Conversion::default(),
+    };
+
     let access = match command {
         TokenCommand::List(_) => Access::List,
         TokenCommand::Export { .. } => Access::Export,
-        TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => Access::Change,
+        TokenCommand::Create { .. } | TokenCommand::Import { .. } | TokenCommand::Revoke { .. } => Access::Change,
     };
     let storage = TokenStorage::find(loaded, which, access)?;
     let listing = storage.tokens()?;
 
-    let admin_file = loaded.config.admin_token_file.as_deref();
+    let admin_file = config.admin_token_file.as_deref();
     // A cluster lists the token from that file like any other token, and can revoke it.
     let unlisted_admin = if matches!(storage, TokenStorage::File { .. }) { admin_file } else { None };
     if let Some(file) = unlisted_admin
@@ -41,7 +51,8 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
 
     match command {
         TokenCommand::List(_) => return list(&storage, listing, admin_file),
-        TokenCommand::Export { file, .. } => return export(&listing.confirmed()?, file.as_deref()),
+        TokenCommand::Export { file, .. } => return export(&listing.confirmed()?, file.as_deref(), config),
+        TokenCommand::Import { .. } => import(&storage, listing, &conversion, config)?,
         TokenCommand::Create { new, .. } => {
             let tokens = listing.tokens;
             check_name(&new.name)?;
@@ -62,7 +73,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
             let token = new.token(hash)?;
             let permissions = permissions(&token);
             let name = &new.name;
-            storage.add(tokens, token).with_context(|| {
+            storage.add(tokens, vec![token], config).with_context(|| {
                 format!(
                     "cannot create the token {name}: if `kvd token list` shows it later, revoke it, because its \
                      secret was not shown"
@@ -87,7 +98,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
                      remove security.tokens from the configuration"
                 );
             }
-            storage.remove(tokens, name)?;
+            storage.remove(tokens, name, config)?;
         }
     }
 
@@ -100,13 +111,39 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
         TokenStorage::Cluster { path, .. } => {
             // The cluster has already applied the token change, so the command succeeds even if updating the local
             // token file fails.
-            note(&update_file(&storage, path, admin_file.is_some()));
+            note(&update_file(&storage, path, config));
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
-fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
+/// Adds the converted tokens that do not exist yet, and reports how they differ from the users of Redis.
+fn import(storage: &TokenStorage, listing: Listing, conversion: &Conversion, config: &Config) -> anyhow::Result<()> {
+    let existing = listing.confirmed()?;
+    let has_admin_file = config.admin_token_file.is_some();
+    let new_tokens = new_tokens(&conversion.tokens, &existing, has_admin_file).context("nothing was imported")?;
+    let warnings = leftover_warnings(conversion, &existing);
+
+    let new_count = new_tokens.len();
+    if new_count > 0 {
+        storage.add(existing, new_tokens, config).context("cannot import the tokens; the command is safe to repeat")?;
+    }
+
+    for token in &conversion.tokens {
+        print_line(&describe(token))?;
+    }
+    note(&format!("tokens imported: {new_count}; already present: {}", conversion.tokens.len() - new_count));
+    for message in conversion.notes.iter().chain(&warnings) {
+        note(message);
+    }
+    if config.tls.client_ca.is_some() {
+        note("tls.client_ca is set, so a client certificate with the name of one of these tokens needs no password");
+    }
+    note(ADVICE);
+    Ok(())
+}
+
+fn export(tokens: &[Token], file: Option<&Path>, config: &Config) -> anyhow::Result<ExitCode> {
     if tokens.is_empty() {
         bail!("there are no tokens to export; `kvd token create NAME --admin` creates one");
     }
@@ -117,8 +154,11 @@ fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
                 file.display()
             )
         }
-        Some(file) => write_tokens(&std::path::absolute(file)?, tokens)?,
-        None => print_line(contents(tokens).trim_end())?,
+        Some(file) => save_tokens(&std::path::absolute(file)?, tokens, config)?,
+        None => {
+            restrict_stdout(tokens)?;
+            print_line(contents(tokens).trim_end())?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -217,15 +257,21 @@ fn list(storage: &TokenStorage, listing: Listing, admin_file: Option<&Path>) -> 
     {
         note(&warning);
     }
+    if tokens.iter().any(|token| token.is_imported) {
+        note(
+            "imported passwords can be guessed: replace each with a token from `kvd token create`, and then revoke it",
+        );
+    }
     if tokens.is_empty() && admin_file.is_none() {
         note("there are no tokens; create one with `kvd token create NAME --admin`");
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Formats a token's name, permissions and expiry as one line.
+/// Formats a token's name, permissions, expiry and origin as one line.
 fn describe(token: &Token) -> String {
-    format!("{}  {}", token.name, permissions(token))
+    let origin = if token.is_imported { "; imported from Redis" } else { "" };
+    format!("{}  {}{origin}", token.name, permissions(token))
 }
 
 /// Describes what a token may do, in which databases, and until when.

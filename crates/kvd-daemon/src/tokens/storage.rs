@@ -10,10 +10,11 @@ use kvd_files::make_shared_dir;
 use kvd_rest::authorization::UNCONFIRMED;
 use kvd_store::secret_file;
 use kvd_store::tokens::copy::stale_file_advice;
-use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text, write_tokens};
+use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text};
 use kvd_store::tokens::{ADMIN, Token};
 use rustix::process::geteuid;
 
+use super::file_access::save_tokens;
 use crate::daemon::{Instance, RunningServer, ServerSelector};
 
 /// The name of the token file when `security.tokens` is not set.
@@ -115,23 +116,23 @@ impl TokenStorage {
         }
     }
 
-    /// Adds `token`. `tokens` is the current list, which is needed to rewrite a file.
-    pub(super) fn add(&self, mut tokens: Vec<Token>, token: Token) -> anyhow::Result<()> {
+    /// Adds all of `new_tokens` or none. `tokens` is the current list, which is needed to rewrite a file.
+    pub(super) fn add(&self, mut tokens: Vec<Token>, new_tokens: Vec<Token>, config: &Config) -> anyhow::Result<()> {
         match self {
             TokenStorage::File { path, .. } => {
-                tokens.push(token);
-                write_tokens(path, &tokens)
+                tokens.extend(new_tokens);
+                save_tokens(path, &tokens, config)
             }
-            TokenStorage::Cluster { member, .. } => member.request(Method::POST, ROUTE, to_text([&token])).map(drop),
+            TokenStorage::Cluster { member, .. } => member.request(Method::POST, ROUTE, to_text(&new_tokens)).map(drop),
         }
     }
 
     /// Removes the token `name`. `tokens` is the current list, which is needed to rewrite a file.
-    pub(super) fn remove(&self, mut tokens: Vec<Token>, name: &str) -> anyhow::Result<()> {
+    pub(super) fn remove(&self, mut tokens: Vec<Token>, name: &str, config: &Config) -> anyhow::Result<()> {
         match self {
             TokenStorage::File { path, .. } => {
                 tokens.retain(|token| token.name != name);
-                write_tokens(path, &tokens)
+                save_tokens(path, &tokens, config)
             }
             TokenStorage::Cluster { member, .. } => {
                 // The name belongs to an existing token, so it contains no characters that need URL escaping.
@@ -198,14 +199,15 @@ fn lock(path: &Path) -> anyhow::Result<File> {
 }
 
 /// Rewrites the member's token file with the cluster's tokens. Returns a message for the user that reports success or
-/// failure. With `has_admin_file`, the token from that file is omitted, so that a replaced secret cannot become valid again.
-pub(super) fn update_file(cluster: &TokenStorage, path: &Path, has_admin_file: bool) -> String {
+/// failure. The token from `security.admin_token_file` is omitted, so that a replaced secret cannot become valid again.
+pub(super) fn update_file(cluster: &TokenStorage, path: &Path, config: &Config) -> String {
+    let has_admin_file = config.admin_token_file.is_some();
     let update = || {
         // Take the lock first, so that a concurrent command cannot overwrite a newer listing with an older one.
         let _lock = lock(path)?;
         let mut tokens = cluster.tokens()?.confirmed()?;
         tokens.retain(|token| !(has_admin_file && token.name == ADMIN));
-        write_tokens(path, &tokens)
+        save_tokens(path, &tokens, config)
     };
 
     let shown = path.display();

@@ -128,12 +128,11 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
         // Forward unknown credentials, because the leader may have a token that is not replicated here yet.
         Plan::Action(Action::Auth(credentials) | Action::Hello(Hello { credentials: Some(credentials), .. })) => {
             let credentials = client_credentials(*credentials);
+            let address = session.client.entry.address;
             let now = session.now();
-            session
-                .service
-                .worker
-                .auth
-                .read(|authenticator| !authenticator.requires_auth() || authenticator.find(&credentials, now).is_some())
+            session.service.worker.auth.read(|authenticator| {
+                !authenticator.requires_auth() || authenticator.find(&credentials, address, now).is_some()
+            })
         }
         // Tracking runs on the leader, and REDIRECT refers to a connection by its ID on the leader.
         Plan::Action(Action::Tracking(Tracking::On(_))) => !session.is_follower,

@@ -59,6 +59,15 @@ struct CachedAuth {
     until: Instant,
 }
 
+impl CachedAuth {
+    /// Returns whether a request has the same `Authorization` header as the cached one.
+    #[inline]
+    fn matches(&self, authorization: Option<&[u8]>) -> bool {
+        self.authorization.is_some() == authorization.is_some()
+            && constant_time_eq(self.authorization.as_deref().unwrap_or_default(), authorization.unwrap_or_default())
+    }
+}
+
 impl HttpClientState {
     pub(crate) fn new(info: ConnectionInfo, anyone: &Rc<Principal>, owner: Option<&Rc<Principal>>) -> HttpClientState {
         HttpClientState {
@@ -118,8 +127,7 @@ impl HttpClientState {
         if let Some(last) = &*self.last.borrow()
             && last.version == authenticator.version
             && now < last.until
-            && last.authorization.is_some() == authorization.is_some()
-            && constant_time_eq(last.authorization.as_deref().unwrap_or_default(), authorization.unwrap_or_default())
+            && last.matches(authorization)
         {
             return Ok(Rc::clone(&last.principal));
         }
@@ -133,10 +141,13 @@ impl HttpClientState {
         authorization: Option<&[u8]>,
         now: Instant,
     ) -> Result<Rc<Principal>, Problem> {
+        let was_accepted = self.last.borrow().as_ref().is_some_and(|last| last.matches(authorization));
         let admitted = match authenticator.find_by_certificate(&self.info.names, now) {
-            Some(admitted) if authorization.is_none() => admitted,
-            _ => authenticator.find(&authorization::read(authorization)?, now).ok_or_else(Problem::wrong_token)?,
+            Some(admitted) if authorization.is_none() => Some(admitted),
+            _ if was_accepted => authenticator.revalidate(&authorization::read(authorization)?, now),
+            _ => authenticator.find(&authorization::read(authorization)?, self.info.address, now),
         };
+        let admitted = admitted.ok_or_else(Problem::wrong_token)?;
 
         let principal =
             Rc::new(Principal::Authenticated(AuthenticatedUser { token: admitted.token, address: self.info.address }));

@@ -2,6 +2,8 @@
 //! by the authorization module.
 
 use std::cell::RefCell;
+use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,6 +18,7 @@ use tokio::time::Instant;
 
 use super::authorize::{AuthenticatedUser, Principal};
 use super::failures::AuthFailures;
+use super::guesses::GuessLimiter;
 use super::tokens::secret::hash_secret;
 use super::tokens::{Token, Tokens};
 use crate::auth::tokens::secret::Hash;
@@ -48,6 +51,11 @@ pub struct Authenticator {
     file_tokens: Option<Arc<Tokens>>,
     /// The effective tokens, including the cluster's replicated changes. `None` if authentication is off.
     pub(crate) tokens: Option<Tokens>,
+    /// The hashes of the secrets that cannot be guessed, and so are exempt from the rate limit. `None` if no token is
+    /// imported, in which case there is no limit.
+    exempt_hashes: Option<HashSet<Hash>>,
+    /// The limiter, which all versions share.
+    guesses: Arc<GuessLimiter>,
 }
 
 /// A successful authentication, and the time until which it may be cached.
@@ -79,12 +87,17 @@ impl Auth {
     }
 
     fn replace(&self, base: &Authenticator, replicated: &Agreed) {
+        let previous = self.current();
+        let tokens = base.file_tokens.as_ref().map(|tokens| tokens.effective(replicated));
+
         self.current.store(Arc::new(Authenticator {
-            version: self.current().version + 1,
+            version: previous.version + 1,
             hosts: Arc::clone(&base.hosts),
             file: base.file.clone(),
             file_tokens: base.file_tokens.clone(),
-            tokens: base.file_tokens.as_ref().map(|tokens| tokens.effective(replicated)),
+            exempt_hashes: tokens.as_ref().and_then(exempt_hashes),
+            tokens,
+            guesses: Arc::clone(&previous.guesses),
         }));
     }
 
@@ -140,7 +153,9 @@ impl Authenticator {
         };
 
         let file_tokens = tokens.clone().map(Arc::new);
-        Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file, file_tokens, tokens })
+        let exempt_hashes = tokens.as_ref().and_then(exempt_hashes);
+        let guesses = Arc::default();
+        Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file, file_tokens, tokens, exempt_hashes, guesses })
     }
 
     /// Returns whether clients must authenticate.
@@ -149,11 +164,25 @@ impl Authenticator {
         self.tokens.is_some()
     }
 
-    /// Authenticates a client's credentials. The user name `default`, which Redis clients send, matches any token.
-    pub fn find(&self, claim: &ClientCredentials, now: Instant) -> Option<Authentication> {
-        let found = self.find_by_hash(&hash_secret(&claim.secret), now)?;
-        let is_named = |name: &Vec<u8>| *name == found.token.name.as_bytes() || name.is_empty() || name == b"default";
-        claim.name.as_ref().is_none_or(is_named).then_some(found)
+    /// Authenticates a client's credentials, and limits the rate at which imported passwords can be guessed. `address` is
+    /// the client's own address, even if another member has forwarded the request, or `None` for a Unix socket.
+    pub fn find(&self, claim: &ClientCredentials, address: Option<SocketAddr>, now: Instant) -> Option<Authentication> {
+        let hash = hash_secret(&claim.secret);
+        let check = || self.find_for_user(&hash, claim.name.as_deref(), now);
+
+        // Imported tokens must not be looked up before the limiter agrees, or the response time could reveal a right guess.
+        let is_limited = self.exempt_hashes.as_ref().is_some_and(|hashes| !hashes.contains(&hash));
+        if is_limited { self.guesses.attempt(address, &hash, check) } else { check() }
+    }
+
+    /// Checks credentials that [`Authenticator::find`] has already accepted on the same connection. They are not a guess, so
+    /// the rate limit does not apply.
+    pub fn revalidate(&self, claim: &ClientCredentials, now: Instant) -> Option<Authentication> {
+        self.find_for_user(&hash_secret(&claim.secret), claim.name.as_deref(), now)
+    }
+
+    fn find_for_user(&self, hash: &Hash, user: Option<&[u8]>, now: Instant) -> Option<Authentication> {
+        self.find_by_hash(hash, now).filter(|found| user.is_none_or(|user| found.token.accepts_user(user)))
     }
 
     /// Authenticates a client whose certificate contains the name of a token.
@@ -176,4 +205,10 @@ impl Authenticator {
             || str::from_utf8(name)
                 .is_ok_and(|name| self.tokens.as_ref().is_some_and(|tokens| tokens.named(name).is_some()))
     }
+}
+
+/// Returns the hashes of the tokens that are not imported, or `None` if no token is imported.
+fn exempt_hashes(tokens: &Tokens) -> Option<HashSet<Hash>> {
+    let has_imported = tokens.all().any(|token| token.is_imported);
+    has_imported.then(|| tokens.all().filter(|token| !token.is_imported).map(|token| token.hash).collect())
 }

@@ -1,5 +1,5 @@
-//! Counts failed authentications, and logs them at most once a minute per address. There is no lockout, because secrets
-//! are too long to guess and a lockout would affect every client at the same address.
+//! Counts failed authentications, and logs them at most once a minute per address. The `guesses` module limits
+//! their rate.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};

@@ -3,4 +3,5 @@
 pub(crate) mod authenticate;
 pub(crate) mod authorize;
 pub(crate) mod failures;
+mod guesses;
 pub mod tokens;

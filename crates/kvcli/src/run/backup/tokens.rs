@@ -33,8 +33,10 @@ impl Tokens {
     /// Writes a token file. It never replaces a different file, which may be the one that the server uses.
     pub(crate) fn save(&self, path: &Path) -> Result<(), Failure> {
         let path = expand(path)?;
+        // Passwords that were imported from Redis can be guessed from their hashes.
+        let is_private = self.by_name.values().any(|token| token.get("imported").is_some());
         let write = || {
-            let mut draft = AtomicFile::new(&path)?;
+            let mut draft = if is_private { AtomicFile::with_mode(&path, 0o600)? } else { AtomicFile::new(&path)? };
             draft.write_all(self.toml.as_bytes())?;
             match draft.keep_existing() {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists && fs::read(&path)? == self.toml.as_bytes() => {

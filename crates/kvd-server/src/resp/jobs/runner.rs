@@ -13,7 +13,7 @@ use kvd_resp::error::NO_SCRIPT;
 use kvd_resp::parse::Request;
 use kvd_rest::authorization::ClientCredentials;
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
-use kvd_store::{FREE_BYTES, Optimistic};
+use kvd_store::{FREE_BYTES, Optimistic, Principal};
 use kvd_types::Error;
 use tokio::time::Instant;
 
@@ -206,8 +206,9 @@ impl Runner {
             }
             Ok(Plan::Action(Action::Hello(hello))) => {
                 // The session writes the reply, but the later replies of this job must already use the new protocol.
+                let principal = &context.client.principal;
                 if let Some(protocol) = hello.protocol
-                    && hello.credentials.is_none_or(|credentials| accepts(&self.shared.server, credentials))
+                    && hello.credentials.is_none_or(|credentials| accepts(&self.shared.server, principal, credentials))
                 {
                     output.set_protocol(protocol);
                 }
@@ -346,11 +347,16 @@ impl Runner {
 }
 
 /// Returns whether HELLO will accept these credentials.
-fn accepts(server: &ServerState, credentials: Credentials<'_>) -> bool {
+fn accepts(server: &ServerState, principal: &Principal, credentials: Credentials<'_>) -> bool {
     let claim = ClientCredentials { name: credentials.user.map(<[u8]>::to_vec), secret: credentials.password.to_vec() };
+    let address = match principal {
+        Principal::Authenticated(user) => user.address,
+        _ => None,
+    };
+
     server.auth.cache().read(|authenticator| {
         if authenticator.requires_auth() {
-            authenticator.find(&claim, Instant::now()).is_some()
+            authenticator.find(&claim, address, Instant::now()).is_some()
         } else {
             credentials.user == Some(b"default")
         }

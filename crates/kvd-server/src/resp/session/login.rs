@@ -62,7 +62,7 @@ impl Login {
             }
 
             let claim = client_credentials(credentials);
-            let Some(found) = authenticator.find(&claim, now) else {
+            let Some(found) = authenticator.find(&claim, address, now) else {
                 worker.server.auth.failures.add(address);
                 return Err(error::WRONG_PASSWORD);
             };
@@ -82,9 +82,9 @@ impl Login {
     }
 }
 
-/// Converts the arguments of AUTH or HELLO.
+/// Converts the arguments of AUTH or HELLO. As in Redis, a password without a name is for the user `default`.
 pub(crate) fn client_credentials(Credentials { user, password }: Credentials<'_>) -> ClientCredentials {
-    ClientCredentials { name: user.map(<[u8]>::to_vec), secret: password.to_vec() }
+    ClientCredentials { name: Some(user.unwrap_or(b"default").to_vec()), secret: password.to_vec() }
 }
 
 impl Session<'_> {

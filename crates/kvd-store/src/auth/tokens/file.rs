@@ -1,5 +1,5 @@
 //! Reads and writes tokens.toml, which has one table per token. It contains only hashes of secrets, so it may be
-//! world-readable.
+//! world-readable unless it has imported passwords, which can be guessed from their hashes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -58,6 +58,9 @@ struct Entry {
     admin: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<Datetime>,
+    /// Whether the secret is a password from Redis. Older kvd versions, which do not limit guesses, reject this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    imported: bool,
 }
 
 /// Reads all tokens, sorted by name.
@@ -113,13 +116,16 @@ pub fn contents(tokens: &[Token]) -> String {
     format!("{HEAD}\n{}", to_text(tokens))
 }
 
-/// Atomically replaces the token file.
+/// Atomically replaces the token file. A file with imported passwords is never world-readable.
 pub fn write_tokens(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
     let text = contents(tokens);
     let written = || {
         // The server may run as another user, which must be able to read the file regardless of the umask.
         let old = fs::metadata(path).ok();
-        let mode = old.as_ref().map_or(0o644, |old| old.permissions().mode());
+        let mut mode = old.as_ref().map_or(0o644, |old| old.permissions().mode());
+        if mode & 0o004 != 0 && tokens.iter().any(|token| token.is_imported) {
+            mode = 0o600;
+        }
 
         path.parent().map_or(Ok(()), make_shared_dir)?;
         let mut draft = AtomicFile::with_mode(path, mode)?;
@@ -149,6 +155,7 @@ impl Entry {
             databases: token.grant.databases.map(|databases| databases.iter().map(Database::number).collect()),
             admin: token.grant.is_admin,
             expires: token.expires_ms.map(|expires_ms| date(expires_ms).parse().expect("an RFC 3339 date")),
+            imported: token.is_imported,
         }
     }
 
@@ -168,7 +175,7 @@ impl Entry {
             let time = time.context("expires must be a UTC time, such as 2027-06-30T00:00:00Z")?;
             anyhow::Ok(time.duration_since(SystemTime::UNIX_EPOCH)?.as_millis() as u64)
         });
-        Ok(Token::new(name, hash, grant, expires_ms.transpose()?))
+        Ok(Token { is_imported: self.imported, ..Token::new(name, hash, grant, expires_ms.transpose()?) })
     }
 }
 
@@ -177,7 +184,8 @@ fn databases_of(numbers: &[u8]) -> anyhow::Result<Databases> {
     numbers.iter().map(|number| Ok(Database::new(*number).ok_or(UnknownDatabase)?)).collect()
 }
 
-fn hash_of(hex: &str) -> Option<Hash> {
+/// Parses a hash from hexadecimal digits.
+pub(super) fn hash_of(hex: &str) -> Option<Hash> {
     let mut hash = Hash::default();
     let is_hex = hex.len() == 2 * hash.len() && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !is_hex {

@@ -5,10 +5,12 @@
 //! | `secret` | generating, validating and hashing secrets |
 //! | `file` | reading and writing tokens.toml |
 //! | `replicated` | token changes replicated through a cluster |
+//! | `redis` | converting the users of Redis to tokens |
 //! | `copy` | comparing a member's tokens.toml with the cluster's tokens |
 
 pub mod copy;
 pub mod file;
+pub mod redis;
 pub mod replicated;
 pub mod secret;
 
@@ -29,6 +31,9 @@ pub const ADMIN: &str = "admin";
 /// The minimum length of its secret. The hash is fast, so the secret must be impossible to guess.
 const ADMIN_SECRET_BYTES_MIN: usize = 32;
 
+/// The name of the token that is imported for the default user of Redis.
+pub const REDIS_DEFAULT: &str = "redis-default";
+
 /// A named client credential with its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
@@ -40,6 +45,8 @@ pub struct Token {
     pub grant: Grant,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
+    /// Whether the secret is a password from Redis, which may be guessable.
+    pub is_imported: bool,
 }
 
 /// A set of tokens, indexed by the hash of their secrets.
@@ -95,7 +102,14 @@ impl Tokens {
 impl Token {
     pub fn new(name: String, hash: Hash, grant: Grant, expires_ms: Option<u64>) -> Token {
         let id = hash_secret(format!("{hash:?}{grant:?}").as_bytes());
-        Token { name, hash, id, grant, expires_ms }
+        Token { name, hash, id, grant, expires_ms, is_imported: false }
+    }
+
+    /// Returns whether a client may send this user name with the token's secret. As in Redis, an imported password belongs
+    /// to one user. Other secrets also work for `default`, which Redis clients send if they have no user name.
+    pub(crate) fn accepts_user(&self, user: &[u8]) -> bool {
+        let is_default_user = user.is_empty() || user == b"default";
+        user == self.name.as_bytes() || is_default_user && (!self.is_imported || self.name == REDIS_DEFAULT)
     }
 
     /// Returns the remaining lifetime in milliseconds: 0 if the token has expired, `None` if it never expires.

@@ -9,14 +9,19 @@ use tracing::error;
 use super::file::{parse_tokens, to_text};
 use super::{Token, Tokens};
 
+/// The first line of an imported token's replicated text. It is a comment because older members reject unknown fields.
+const IMPORTED: &str = "# imported\n";
+
 impl Tokens {
     /// Returns the effective tokens: those in this file, overridden by the replicated changes in `agreed`.
     pub(crate) fn effective(&self, agreed: &Agreed) -> Tokens {
         let mut tokens = self.clone();
         tokens.0.retain(|_, token| !agreed.contains_key(&token.name));
         for text in agreed.values().flatten() {
+            let is_imported = text.starts_with(IMPORTED);
+            let entry = |token: Token| (token.hash, Arc::new(Token { is_imported, ..token }));
             match parse_tokens(text) {
-                Ok(created) => tokens.0.extend(created.into_iter().map(|token| (token.hash, Arc::new(token)))),
+                Ok(created) => tokens.0.extend(created.into_iter().map(entry)),
                 Err(why) => error!("ignoring a cluster token that this version cannot parse: {why:#}"),
             }
         }
@@ -26,7 +31,12 @@ impl Tokens {
 
 /// Returns the change to replicate in order to create `tokens`.
 pub fn created(tokens: &[Token]) -> Agreed {
-    tokens.iter().map(|token| (token.name.clone(), Some(to_text([token])))).collect()
+    tokens.iter().map(|token| (token.name.clone(), Some(replicated_text(token)))).collect()
+}
+
+fn replicated_text(token: &Token) -> String {
+    let text = to_text([&Token { is_imported: false, ..token.clone() }]);
+    if token.is_imported { format!("{IMPORTED}{text}") } else { text }
 }
 
 /// Returns the change to replicate in order to revoke the token `name`.
@@ -60,5 +70,15 @@ mod tests {
         agreed.extend(revoked("c"));
         agreed.extend(revoked("b"));
         assert_eq!(in_force(&agreed), "a3");
+    }
+
+    #[test]
+    fn the_import_mark_is_replicated_without_a_new_field() {
+        let unmarked = Token::new("a".to_owned(), [1; 32], Grant::all(), None);
+        let imported = Token { is_imported: true, ..unmarked.clone() };
+        let agreed = created(std::slice::from_ref(&imported));
+
+        assert_eq!(parse_tokens(agreed["a"].as_ref().unwrap()).unwrap(), [unmarked]);
+        assert_eq!(**Tokens::default().effective(&agreed).named("a").unwrap(), imported);
     }
 }

@@ -1,5 +1,5 @@
 //! Token secrets: `kvd_` followed by 256 random bits in base64url. They cannot be guessed, so a fast, unsalted hash is
-//! sufficient and need not be kept private.
+//! sufficient and need not be kept private. Neither holds for a password that was imported from Redis.
 
 use anyhow::{Context, ensure};
 use aws_lc_rs::constant_time::verify_slices_are_equal;

@@ -1,1 +1,0 @@
-//! Tests `kvd token import --redis`.
