@@ -28,13 +28,11 @@ use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
+use crate::resp::OVER_BUDGET;
 use crate::state::WorkerState;
 
 /// The buffer space reserved for each socket read. An incomplete request of this size does not count against the inbound budget.
 const READ_BYTES: usize = 1 << 10;
-
-const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory left under \
-                           memory.max. This connection will be closed; reconnect and try again";
 
 /// Serves a connection until either side closes it or the server stops.
 pub(crate) async fn serve(

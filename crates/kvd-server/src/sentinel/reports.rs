@@ -32,12 +32,7 @@ impl Reports<'_> {
 
         match (subcommand.as_str(), request.len(), name) {
             ("get-master-addr-by-name", 3, None) => output.null_array(),
-            ("get-master-addr-by-name", 3, Some(_)) => {
-                let leader = self.leader().await?;
-                output.array(2);
-                output.bulk(leader.host.as_bytes());
-                output.bulk(leader.port.to_string().as_bytes());
-            }
+            ("get-master-addr-by-name", 3, Some(_)) => self.write_address(output).await?,
             ("masters", 2, _) => {
                 let leader = self.leader().await?;
                 output.array(self.names.len());
@@ -97,6 +92,26 @@ impl Reports<'_> {
         output.verbatim(&texts.join("\r\n"));
     }
 
+    /// Writes the leader's address. Without a leader the reply is null, because redis-rb 4 never asks the next Sentinel after an
+    /// error.
+    async fn write_address(&self, output: &mut Output) -> Result<(), RespError> {
+        let leader = match &self.discovery {
+            Some(discovery) => discovery.leader().await,
+            None => Err(DiscoveryError::NoLeader),
+        };
+
+        match leader {
+            Ok(Located { host, port, .. }) => {
+                output.array(2);
+                output.bulk(host.as_bytes());
+                output.bulk(port.to_string().as_bytes());
+            }
+            Err(DiscoveryError::NoLeader) => output.null_array(),
+            Err(error) => return Err(error_reply(&error)),
+        }
+        Ok(())
+    }
+
     async fn sentinel_section(&self) -> String {
         let status = match self.leader().await {
             Ok(Located { host, port, .. }) => format!("status=ok,address={host}:{port}"),
@@ -115,13 +130,17 @@ impl Reports<'_> {
         self.discovery.as_ref().ok_or(error::LOADING.into())
     }
 
-    /// Returns the confirmed leader. A temporary error has the code LOADING, because redis-py asks the next Sentinel only after
-    /// the errors that it treats as connection errors.
     async fn leader(&self) -> Result<Located, RespError> {
-        self.discovery()?.leader().await.map_err(|error| match error {
-            DiscoveryError::NoLeader | DiscoveryError::Unpublished(_) => format!("LOADING {error}").into(),
-            DiscoveryError::Unreachable => format!("ERR {error}").into(),
-        })
+        self.discovery()?.leader().await.map_err(|error| error_reply(&error))
+    }
+}
+
+/// Gives a temporary error the code LOADING, because redis-py asks the next Sentinel only after the errors that it treats as
+/// connection errors.
+fn error_reply(error: &DiscoveryError) -> RespError {
+    match error {
+        DiscoveryError::NoLeader | DiscoveryError::Unpublished(_) => format!("LOADING {error}").into(),
+        DiscoveryError::Unreachable => format!("ERR {error}").into(),
     }
 }
 

@@ -37,7 +37,7 @@ fn find_leader(nodes: &[Server], asked: usize) -> usize {
     eventually(|| {
         let reply = sentinel.run_line(GET_ADDRESS);
         leader = nodes.iter().position(|node| address_reply(node) == reply);
-        assert!(leader.is_some() || reply.starts_with("(error) LOADING"), "{reply}");
+        assert!(leader.is_some() || reply == "(nil)" || reply.starts_with("(error) LOADING"), "{reply}");
         leader.is_some()
     });
     leader.unwrap()
@@ -51,12 +51,15 @@ fn transfer_leadership(nodes: &Nodes, target: usize) -> bool {
     client.lead(member.id).is_ok()
 }
 
-/// Subscribes to `+switch-master` once the member knows the leader.
-fn subscribe(nodes: &[Server], member: usize) -> RespConnection {
-    find_leader(nodes, member);
-    let mut subscriber = open_sentinel(&nodes[member]);
-    expect(&mut subscriber, "SUBSCRIBE +switch-master", &[r#"["subscribe", "+switch-master", (integer) 1]"#]);
-    subscriber
+/// Subscribes to `+switch-master` at every member. Call this before looking for the leader, so that no election is missed.
+fn subscribe_at_all(nodes: &[Server]) -> Vec<RespConnection> {
+    let subscribe = |member| {
+        find_leader(nodes, member);
+        let mut subscriber = open_sentinel(&nodes[member]);
+        expect(&mut subscriber, "SUBSCRIBE +switch-master", &[r#"["subscribe", "+switch-master", (integer) 1]"#]);
+        subscriber
+    };
+    (0..nodes.len()).map(subscribe).collect()
 }
 
 /// Reads messages until one announces a leader that `is_expected` accepts, and returns that leader's index.
@@ -107,13 +110,13 @@ fn check_members(nodes: &[Server]) {
 
 /// Kills the leader, and checks that a subscriber at a survivor is sent to a member that has the data.
 fn check_killed_leader(nodes: &mut Nodes) {
+    let mut subscribers = subscribe_at_all(nodes);
     let leader = find_leader(nodes, 0);
     let survivor = (leader + 1) % nodes.len();
-    let mut subscriber = subscribe(nodes, survivor);
     expect_eventually(&nodes[leader], "SET acknowledged 1", "OK");
 
     nodes[leader].kill();
-    let successor = wait_for_switch(&mut subscriber, nodes, |successor| successor != leader);
+    let successor = wait_for_switch(&mut subscribers[survivor], nodes, |successor| successor != leader);
     assert_ne!(find_leader(nodes, survivor), leader);
     expect_eventually(&nodes[successor], "GET acknowledged", r#""1""#);
     expect_eventually(&nodes[successor], "SET later 1", "OK");
@@ -230,15 +233,15 @@ fn subscribers_follow_a_transferred_and_a_killed_leader() {
     let mut nodes = Nodes::unpartitioned_with(3, &SENTINEL);
     check_members(&nodes);
 
-    let leader = find_leader(&nodes, 0);
-    let target = (leader + 1) % 3;
-    let mut subscribers: Vec<_> = (0..3).map(|member| subscribe(&nodes, member)).collect();
-    // These are the first patterns of node-redis, which do not match `+switch-master`.
-    let mut pattern_subscriber = open_sentinel(&nodes[target]);
+    let mut subscribers = subscribe_at_all(&nodes);
+    // These are two of the patterns of node-redis, none of which matches `+switch-master`.
+    let mut pattern_subscriber = open_sentinel(&nodes[0]);
     pattern_subscriber.run_line("HELLO 3");
     pattern_subscriber.run_line("PSUBSCRIBE switch-master");
     pattern_subscriber.run_line("PSUBSCRIBE +slave");
 
+    let leader = find_leader(&nodes, 0);
+    let target = (leader + 1) % 3;
     eventually(|| transfer_leadership(&nodes, target));
     for subscriber in &mut subscribers {
         wait_for_switch(subscriber, &nodes, |successor| successor != leader);
@@ -250,30 +253,29 @@ fn subscribers_follow_a_transferred_and_a_killed_leader() {
 }
 
 #[test]
-fn a_paused_leader_is_replaced_and_never_names_itself_again() {
+fn a_paused_leader_is_replaced_and_does_not_name_itself_when_it_resumes() {
     let nodes = Nodes::unpartitioned_with(3, &SENTINEL);
+    let mut subscribers = subscribe_at_all(&nodes);
     let leader = find_leader(&nodes, 0);
     let survivors = [(leader + 1) % 3, (leader + 2) % 3];
-    let mut subscriber = subscribe(&nodes, survivors[0]);
-    let mut paused_subscriber = subscribe(&nodes, leader);
     let mut paused_sentinel = open_sentinel(&nodes[leader]);
 
     nodes[leader].signal(Signal::STOP);
-    let successor = wait_for_switch(&mut subscriber, &nodes, |successor| successor != leader);
+    let successor = wait_for_switch(&mut subscribers[survivors[0]], &nodes, |successor| successor != leader);
     expect_eventually(&nodes[successor], "SET key 1", "OK");
 
-    // The former leader resumes alone, so it cannot learn of its successor.
+    // The former leader resumes alone, with a request that arrived during its pause.
     for survivor in survivors {
         nodes[survivor].signal(Signal::STOP);
     }
     paused_sentinel.send(format!("{GET_ADDRESS}\r\n").as_bytes());
     nodes[leader].signal(Signal::CONT);
-    assert_eq!(paused_sentinel.read().to_string(), NO_LEADER);
+    assert_eq!(paused_sentinel.read().to_string(), "(nil)");
 
     for survivor in survivors {
         nodes[survivor].signal(Signal::CONT);
     }
-    wait_for_switch(&mut paused_subscriber, &nodes, |successor| successor != leader);
+    wait_for_switch(&mut subscribers[leader], &nodes, |successor| successor != leader);
 }
 
 #[test]
@@ -290,7 +292,7 @@ fn a_member_without_a_quorum_names_no_leader() {
             other.signal(Signal::STOP);
         }
         let commands = format!("{GET_ADDRESS}; SENTINEL MASTERS; SENTINEL MASTER mymaster; PING");
-        expect(&mut open_sentinel(&nodes[isolated]), &commands, &[NO_LEADER, NO_LEADER, NO_LEADER, "PONG"]);
+        expect(&mut open_sentinel(&nodes[isolated]), &commands, &["(nil)", NO_LEADER, NO_LEADER, "PONG"]);
 
         for other in others {
             other.signal(Signal::CONT);
@@ -312,7 +314,7 @@ fn partitions_report_the_leader_of_the_node_group() {
         nodes[other].signal(Signal::STOP);
     }
     assert!(connection.is_closed());
-    assert_eq!(open_sentinel(&nodes[isolated]).run_line(GET_ADDRESS), NO_LEADER);
+    assert_eq!(open_sentinel(&nodes[isolated]).run_line("SENTINEL MASTERS"), NO_LEADER);
     for other in others {
         nodes[other].signal(Signal::CONT);
     }

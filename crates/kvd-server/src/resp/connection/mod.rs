@@ -54,6 +54,10 @@ const IDLE_BYTES_MAX: usize = 64 << 10;
 /// around a maximum-size value.
 const UNCOUNTED_BYTES: usize = 4 << 10;
 
+/// The error for an incomplete request that does not fit in the inbound budget.
+pub(crate) const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory \
+    left under memory.max. This connection will be closed; reconnect and try again";
+
 /// A client's socket, and its session.
 struct Connection<'s> {
     socket: Stream,
@@ -362,10 +366,7 @@ impl<'s> Connection<'s> {
         }
 
         if !self.held.resize(bytes) {
-            self.session.write_error(
-                "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory left under \
-                 memory.max. This connection will be closed; reconnect and try again",
-            );
+            self.session.write_error(OVER_BUDGET);
             self.session.should_close = true;
         }
     }
