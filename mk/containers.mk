@@ -15,7 +15,8 @@ $(HELM)/bin/helm:
 $(KUBERNETES)/bin/kube-apiserver:
 	$(call install-from-conda,$(KUBERNETES),kubernetes-server kubernetes-client kubernetes-helm etcd)
 
-CHART_VALUES := mode=standalone,auth.enabled=false mode=cluster,tls.secretName=tls,monitoring.podMonitor=true \
+CHART_VALUES := mode=standalone,auth.enabled=false,sentinel.enabled=true \
+	mode=cluster,tls.secretName=tls,monitoring.podMonitor=true,sentinel.enabled=true,sentinel.auth=true \
 	mode=partitioned,zones=true,replicas=5,auth.existingSecret=own,settings.history.versions=3
 
 check-chart: $(HELM)/bin/helm ## Lint and render the Helm chart in each mode, and validate the Compose file

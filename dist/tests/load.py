@@ -3,6 +3,7 @@
 import http.client
 import json
 import random
+import socket
 import ssl
 import threading
 import time
@@ -36,6 +37,14 @@ def request(
         return 0, repr(error)
     finally:
         connection.close()
+
+
+def find_master(address: str) -> str:
+    """Returns the HOST:PORT that a node reports to Sentinel clients, or an empty string if it reports no leader."""
+    with socket.create_connection((address, 26679), TIMEOUT_SECONDS) as connection, connection.makefile() as replies:
+        connection.sendall(b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")
+        lines = replies.read().splitlines()
+    return f"{lines[2]}:{lines[4]}" if lines[0] == "*2" else ""
 
 
 class Load:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from kubelet import Kubernetes, Pod
-from load import Load, request
+from load import Load, find_master, request
 from sandbox import DIST, Host, isolate, run, wait_until
 
 MODES = ["standalone", "cluster", "partitioned"]
@@ -102,9 +102,11 @@ def test_cluster(release: Release) -> None:
         release.wait_until_healthy()
         load.check(f"{mode}: {step}", may_fail=may_fail)
 
-    release.apply("zones=true", *(["partitions=4"] if mode == "partitioned" else []))
+    release.apply("zones=true", "sentinel.enabled=true", *(["partitions=4"] if mode == "partitioned" else []))
     load = Load(lambda: [pod.container.address for pod in release.pods()], release.secret("admin.token"))
     check("the first start")
+    pod_addresses = {f"kvd-{number}.kvd-nodes.{mode}.svc.cluster.local:6679" for number in range(release.replicas)}
+    wait_until("the master", lambda: all(find_master(pod.container.address) in pod_addresses for pod in release.pods()))
     assert "healthy" in release.pods()[0].container.execute("/bin/kvcli", "status", "--json")
     assert "kvd_" in release.pods()[0].container.execute("/bin/kvd", "token", "create", "app", "--read")
 

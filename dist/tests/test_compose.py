@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from load import Load, request
+from load import Load, find_master, request
 from sandbox import DIST, ENTRYPOINT, Container, Host, isolate, run, wait_until
 
 
@@ -20,8 +20,12 @@ def start(host: Host, name: str, service: dict[str, Any]) -> Container:
     return container
 
 
+def resolve_services(compose: Path) -> dict[str, Any]:
+    return dict(json.loads(run(compose, "--file", DIST / "compose.yaml", "config", "--format", "json"))["services"])
+
+
 def test(host: Host, compose: Path) -> None:
-    services = json.loads(run(compose, "--file", DIST / "compose.yaml", "config", "--format", "json"))["services"]
+    services = resolve_services(compose)
     first = start(host, "secrets", services.pop("secrets"))
     wait_until("the secrets", lambda: first.exit_code() == 0)
     nodes = {name: start(host, name, service) for name, service in services.items()}
@@ -35,7 +39,11 @@ def test(host: Host, compose: Path) -> None:
             node.execute("/bin/kvcli", "status", "--wait")
             node.execute("/bin/kvd", "status")
 
+    def wait_for_master(addresses: set[str]) -> None:
+        wait_until("the master", lambda: all(find_master(node.address) in addresses for node in nodes.values()))
+
     wait_until_healthy()
+    wait_for_master({f"{name}:6679" for name in nodes})
     for name, node in nodes.items():
         assert services[name]["ports"][0]["target"] == 7480
         assert request(node.address, "GET", "/ui/")[0] == 200
@@ -53,9 +61,13 @@ def test(host: Host, compose: Path) -> None:
     for node in nodes.values():
         node.stop(60)
         node.remove()
+    os.environ["KVD_PUBLISHED_HOST"] = "localhost"
+    services = resolve_services(compose)
+    del services["secrets"]
     nodes.update({name: start(host, name, service) for name, service in services.items()})
     wait_until_healthy()
     load.check("docker compose down, and up again", may_fail=True)
+    wait_for_master({f"localhost:{service['ports'][1]['published']}" for service in services.values()})
     load.stop()
     for node in nodes.values():
         node.stop(60)

@@ -25,8 +25,16 @@ auth:
   existingSecret: ""
 
 tls:
-  # A Secret of the type kubernetes.io/tls. If it is set, both client ports use TLS.
+  # A Secret of the type kubernetes.io/tls. If it is set, all client ports use TLS.
   secretName: ""
+
+sentinel:
+  # Whether Redis Sentinel clients can find the leader on port 26679.
+  enabled: false
+  # The master names that the clients use.
+  names: [mymaster]
+  # Whether Sentinel clients need a token. Without one, they learn only the addresses of the pods.
+  auth: false
 
 # kvd keeps its data within 75% of the memory limit. With a limit below 1Gi, also set settings.memory.max to auto.
 resources:

@@ -52,6 +52,16 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- else -}}
   {{- $_ := set $settings "security.insecure_no_tls" true -}}
 {{- end -}}
+{{- if (.Values.sentinel).enabled -}}
+  {{- if and .Values.sentinel.auth (not .Values.auth.enabled) }}{{ fail "sentinel.auth needs auth.enabled=true" }}{{ end -}}
+  {{- $_ := set $settings "sentinel.listen" (printf "%s:26679" $listen) -}}
+  {{- $_ := set $settings "sentinel.names" (.Values.sentinel.names | default (list "mymaster")) -}}
+  {{- $_ := set $settings "sentinel.auth" (.Values.sentinel.auth | default false) -}}
+  {{- /* A member is reported under its pod's name. A standalone server would be reported under its IP address, which changes. */ -}}
+  {{- if eq .Values.mode "standalone" -}}
+    {{- $_ := set $settings "resp.advertise" (printf "%s%s.svc:6679" (ternary "tls:" "" (ne .Values.tls.secretName "")) $service) -}}
+  {{- end -}}
+{{- end -}}
 {{- if ne .Values.mode "standalone" -}}
   {{- $_ := set $settings "cluster.secret_file" "/etc/kvd-secrets/cluster.secret" -}}
   {{- $_ := set $settings "cluster.extra_secret_file" "/etc/kvd-secrets/cluster.secret.extra" -}}

@@ -8,6 +8,9 @@ spec:
   ports:
     - {name: http, port: 7480, targetPort: http}
     - {name: redis, port: 6679, targetPort: redis}
+    {{- if (.Values.sentinel).enabled }}
+    - {name: sentinel, port: 26679, targetPort: sentinel}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -21,3 +24,7 @@ spec:
   selector: {{- include "kvd.selector" . | nindent 4 }}
   ports:
     - {name: peer, port: 7490, targetPort: peer}
+    {{- if (.Values.sentinel).enabled }}
+    - {name: redis, port: 6679, targetPort: redis}
+    - {name: sentinel, port: 26679, targetPort: sentinel}
+    {{- end }}

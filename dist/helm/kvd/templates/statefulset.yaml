@@ -68,6 +68,9 @@ spec:
           ports:
             - {name: http, containerPort: 7480}
             - {name: redis, containerPort: 6679}
+            {{- if (.Values.sentinel).enabled }}
+            - {name: sentinel, containerPort: 26679}
+            {{- end }}
             - {name: peer, containerPort: 7490}
           # The server answers this probe while it loads its data, so it needs no startup probe.
           livenessProbe:
