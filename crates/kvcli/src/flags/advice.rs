@@ -90,7 +90,7 @@ const BACKUP_TIP: &str =
     "to write a backup, use `kvcli backup create LOCATION`; the other actions are list, verify, restore and prune";
 
 const MIRROR_TIP: &str = "to start a mirror, use `kvcli mirror run --from SOURCE --to TARGET`; the other actions are \
-                          status, verify and cutover";
+                          check, status, verify and cutover";
 
 /// Tips for the commands that need an action, when the action is unknown or missing.
 const ACTION_TIPS: &[(&str, &str)] = &[("backup", BACKUP_TIP), ("mirror", MIRROR_TIP)];
@@ -124,6 +124,14 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
         (None, None) => return error,
     };
     let is_subcommand = error.kind() == ErrorKind::InvalidSubcommand;
+
+    // A misplaced URL can contain a password.
+    if let Some((scheme, rest)) = word.split_once("://")
+        && let Some((_, address)) = rest.rsplit_once('@')
+    {
+        let kind = if is_subcommand { ContextKind::InvalidSubcommand } else { ContextKind::InvalidArg };
+        error.insert(kind, ContextValue::String(format!("{scheme}://***@{address}")));
+    }
 
     let lowercase = word.to_lowercase();
     let is_word = |trigger: &&str| **trigger == lowercase || (*trigger == "*" && !word.starts_with('-'));

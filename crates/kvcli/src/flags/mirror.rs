@@ -1,18 +1,26 @@
 //! The options of `kvcli mirror`.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 
 /// Copy a running store into another, follow its changes, and switch over
 ///
 /// The target must be empty. It accepts only the mirror's writes until the cut-over. Both stores need an admin token, which
 /// kvcli takes from KVD_TOKEN, or from the profile that has the store's URL.
+///
+/// The source can also be Redis or Valkey, as `redis://[USER@]HOST[:PORT]`, or as `rediss://` for TLS. kvcli takes its password
+/// from REDISCLI_AUTH.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   kvcli mirror run --from old:7480 --to new:7480
   kvcli mirror status --to new:7480
   kvcli mirror verify --from old:7480 --to new:7480
-  kvcli mirror cutover --from old:7480 --to new:7480")]
+  kvcli mirror cutover --from old:7480 --to new:7480
+  kvcli mirror check --from redis://old:6379 --to new:7480
+  kvcli mirror run --from redis://old:6379 --to new:7480")]
 pub(crate) struct Mirror {
     #[command(subcommand)]
     pub(crate) command: MirrorCommand,
@@ -20,16 +28,32 @@ pub(crate) struct Mirror {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
+    /// Show what would not work or fit after a move from Redis or Valkey, and exit with 5 if there are problems
+    ///
+    /// The check reads the source's command statistics, modules, eviction policy and size. It changes neither store.
+    Check {
+        /// The source, as a Redis URL
+        #[arg(long, value_name = "URL")]
+        from: String,
+        /// The target
+        #[arg(long, value_name = "URL")]
+        to: String,
+        #[command(flatten)]
+        tls: SourceTls,
+    },
+
     /// Copy the source, and follow its changes until a cut-over
     ///
     /// The mirror stores its position in the target, so it resumes after a crash, also on another machine.
     Run {
-        /// The source; separate cluster members with commas
+        /// The source, which can be a Redis URL; separate the members of a kvd cluster with commas
         #[arg(long, value_name = "URL")]
         from: String,
         /// The target; separate cluster members with commas
         #[arg(long, value_name = "URL")]
         to: String,
+        #[command(flatten)]
+        tls: SourceTls,
     },
 
     /// Show the state of the mirror, and how far the target lags behind
@@ -39,7 +63,7 @@ pub(crate) enum MirrorCommand {
         to: String,
     },
 
-    /// Compare all keys of the two stores, and exit with 5 if they differ
+    /// Compare all keys of two kvd stores, and exit with 5 if they differ
     ///
     /// The mirror can keep running. Keys that the source changes during the comparison are counted as `changing`.
     Verify {
@@ -74,4 +98,31 @@ pub(crate) struct Cutover {
     /// Open the target although the source is lost. Writes that the mirror has not applied are lost too
     #[arg(long, conflicts_with_all = ["from", "abort"])]
     pub(crate) force: bool,
+    /// Leave the settings of a Redis source unchanged, because you have stopped all of its writers
+    #[arg(long, conflicts_with_all = ["abort", "force"])]
+    pub(crate) source_stopped: bool,
+    /// Set the longest time for which a Redis source refuses writes before the cut-over gives up [default: 2s]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        value_parser = humantime::parse_duration,
+        conflicts_with_all = ["abort", "force", "source_stopped"]
+    )]
+    pub(crate) max_pause: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) tls: SourceTls,
+}
+
+/// The files for a TLS connection to Redis or Valkey.
+#[derive(Debug, Args)]
+pub(crate) struct SourceTls {
+    /// Trust the certificate authorities in this PEM file for a Redis source, instead of the system's
+    #[arg(long, value_name = "FILE")]
+    pub(crate) source_cacert: Option<PathBuf>,
+    /// Present this client certificate to a Redis source
+    #[arg(long, value_name = "FILE", requires = "source_key")]
+    pub(crate) source_cert: Option<PathBuf>,
+    /// The private key of --source-cert
+    #[arg(long, value_name = "FILE", requires = "source_cert")]
+    pub(crate) source_key: Option<PathBuf>,
 }

@@ -30,7 +30,7 @@ pub(crate) use backup::{Backup, BackupCommand, PruneBackups, RestoreBackup};
 pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
-pub(crate) use mirror::{Cutover, Mirror, MirrorCommand};
+pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, SourceTls};
 pub(crate) use redis::Redis;
 
 /// Command-line client for the kvd key-value store

@@ -21,16 +21,16 @@ pub(super) type Items = Box<dyn Iterator<Item = Result<Item, Failure>> + Send>;
 
 /// A record of an import.
 #[derive(Debug)]
-pub(super) enum Record {
+pub(crate) enum Record {
     String(Set<'static>),
     /// A line of a collection.
     Line(Line),
 }
 
-pub(super) type Records = Box<dyn Iterator<Item = Result<Record, Failure>> + Send>;
+pub(crate) type Records = Box<dyn Iterator<Item = Result<Record, Failure>> + Send>;
 
 /// The contents of a file, as a reader positioned at the start.
-pub(super) type Text = Box<dyn BufRead + Send>;
+pub(crate) type Text = Box<dyn BufRead + Send>;
 
 /// The error for invalid UTF-8, which usually comes from a spreadsheet that saved the file in a legacy encoding.
 pub(super) const NOT_UTF8: &str = "this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8";

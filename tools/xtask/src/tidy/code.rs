@@ -31,6 +31,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/backup/create.rs", "backs off while a cluster elects a leader"),
     ("crates/kvcli/src/run/mirror/mod.rs", "backs off while a store is unavailable"),
     ("crates/kvcli/tests/backups/mirror.rs", "paces a writer, and polls the mirror's status"),
+    ("crates/kvcli/tests/switching/mirror/mod.rs", "paces a writer, and polls the mirror's status"),
     ("crates/kvcli/tests/backups/rewind.rs", "separates writes in time, and polls files that lag behind responses"),
     ("crates/kvcli/tests/backups/standby.rs", "paces a reader of the standby"),
     ("crates/kvcli/tests/backups/seaweed.rs", "polls a server that does not announce its readiness"),

@@ -38,7 +38,7 @@ impl Input {
 
     fn count(&mut self, bytes: &[u8]) {
         self.position += bytes.len() as u64;
-        self.sum = bytes.iter().fold(self.sum, |sum, byte| CRC_TABLE[usize::from(sum as u8 ^ byte)] ^ (sum >> 8));
+        self.sum = crc64(self.sum, bytes);
     }
 
     pub(super) fn byte(&mut self) -> io::Result<u8> {
@@ -143,6 +143,11 @@ fn decompress_lzf(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
         }
     }
     (bytes.len() as u64 == length).then_some(bytes)
+}
+
+/// Extends the checksum `sum` by `bytes`.
+pub(super) fn crc64(sum: u64, bytes: &[u8]) -> u64 {
+    bytes.iter().fold(sum, |sum, byte| CRC_TABLE[usize::from(sum as u8 ^ byte)] ^ (sum >> 8))
 }
 
 /// The lookup table for CRC-64 with the Jones polynomial.

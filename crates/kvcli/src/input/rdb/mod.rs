@@ -1,5 +1,5 @@
 //! Reads Redis and Valkey snapshots (RDB files) in one pass. Strings and collections are imported. Types that kvd does not
-//! support are parsed only far enough to skip them, and are counted.
+//! support are parsed only far enough to skip them, and are counted. A mirror also reads single values, as DUMP returns them.
 
 mod collection;
 mod input;
@@ -8,11 +8,12 @@ mod stream;
 
 use std::{io, iter};
 
-use kvd_client::{Key, Set};
+use kvd_client::{Bytes, Key, Set};
+use kvd_rest::collections::Line;
 use kvd_types::{Database, Ttl};
 
 use self::collection::{Collection, Encoding};
-use self::input::{Input, damaged};
+use self::input::{Input, crc64, damaged};
 use super::detect::TAKE_REDIS_SNAPSHOT;
 use super::item::{Record, Records, Text, bad};
 use super::omitted::{Partial, SkippedCounts};
@@ -36,33 +37,56 @@ pub(super) fn records(
     left_out: SkippedCounts,
     partial: Partial,
 ) -> Records {
-    let mut snapshot = Snapshot {
-        file,
-        input: Input::new(text),
-        version: 0,
-        is_aof: false,
-        partial,
-        is_valkey: false,
-        current: 0,
-        wanted: database,
-        left_out,
-        collection: None,
+    Snapshot { wanted: database, left_out, partial, ..Snapshot::new(file, text) }.into_records()
+}
+
+/// Returns the keys of the snapshot that a mirror receives. A key that kvd cannot store is an error.
+pub(crate) fn replicated_records(text: Text) -> Records {
+    Snapshot { may_skip_keys: false, ..Snapshot::new("the source's snapshot".to_owned(), text) }.into_records()
+}
+
+/// Returns the records of a DUMP payload, which consists of a type, a value, 2 bytes of version and 8 bytes of checksum.
+pub(crate) fn dumped_records(database: u8, key: Vec<u8>, payload: Bytes, ttl: Ttl, is_valkey: bool) -> Records {
+    let file = format!("the source's DUMP of `{}`", escape(&key));
+    let body = match payload.split_last_chunk() {
+        Some((body, sum)) if body.len() > 2 && u64::from_le_bytes(*sum) == crc64(0, body) => body,
+        _ => return Box::new(iter::once(Err(bad(&file, "checksum mismatch: the value is damaged")))),
     };
 
+    let (value, version) = body.split_at(body.len() - 2);
+    let mut snapshot = Snapshot {
+        version: u16::from_le_bytes([version[0], version[1]]).into(),
+        is_valkey,
+        current: database.into(),
+        may_skip_keys: false,
+        ..Snapshot::new(file, Box::new(io::Cursor::new(payload.slice_ref(value))))
+    };
+
+    let mut unread_key = Some(key);
+    until_error(move || {
+        let mut read = || {
+            if let Some(key) = unread_key.take() {
+                let kind = snapshot.input.byte()?;
+                if let Some(set) = snapshot.read_value(kind, key, ttl)? {
+                    return Ok(Some(Record::String(set)));
+                }
+            }
+            Ok(snapshot.next_line()?.map(Record::Line))
+        };
+        read().map_err(|stop| snapshot.failure(stop))
+    })
+}
+
+/// Calls `next` until it returns `None` or an error.
+fn until_error(mut next: impl FnMut() -> Result<Option<Record>, Failure> + Send + 'static) -> Records {
     let mut has_ended = false;
     Box::new(iter::from_fn(move || {
         if has_ended {
             return None;
         }
-        let next = snapshot.next().transpose().map(|read| match read {
-            Ok(record) => Ok(record),
-            Err(Stop::Damaged(error)) => {
-                Err(bad(&format!("{}, byte {}", snapshot.file, snapshot.input.position), error))
-            }
-            Err(Stop::Rejected(failure)) => Err(failure),
-        });
-        has_ended = !matches!(next, Some(Ok(_)));
-        next
+        let record = next().transpose();
+        has_ended = !matches!(record, Some(Ok(_)));
+        record
     }))
 }
 
@@ -112,11 +136,50 @@ struct Snapshot {
     /// The database to import, or `None` for all databases.
     wanted: Option<u64>,
     left_out: SkippedCounts,
+    /// Whether a key that kvd cannot store is counted in `left_out`, instead of being an error.
+    may_skip_keys: bool,
     /// The collection whose lines are being read.
     collection: Option<Collection>,
 }
 
 impl Snapshot {
+    fn new(file: String, text: Text) -> Snapshot {
+        Snapshot {
+            file,
+            input: Input::new(text),
+            version: 0,
+            is_aof: false,
+            partial: Partial::default(),
+            is_valkey: false,
+            current: 0,
+            wanted: None,
+            left_out: SkippedCounts::default(),
+            may_skip_keys: true,
+            collection: None,
+        }
+    }
+
+    fn into_records(mut self) -> Records {
+        until_error(move || self.next().map_err(|stop| self.failure(stop)))
+    }
+
+    fn failure(&self, stop: Stop) -> Failure {
+        match stop {
+            Stop::Damaged(error) => bad(&format!("{}, byte {}", self.file, self.input.position), error),
+            Stop::Rejected(failure) => failure,
+        }
+    }
+
+    /// Returns the next line of the current collection, or `None` if no collection is being read.
+    fn next_line(&mut self) -> io::Result<Option<Line>> {
+        let Some(collection) = &mut self.collection else { return Ok(None) };
+        let line = collection.next_line(&mut self.input)?;
+        if line.is_none() {
+            self.collection = None;
+        }
+        Ok(line)
+    }
+
     /// Returns the next record, or `None` at the end of the snapshot.
     fn next(&mut self) -> Result<Option<Record>, Stop> {
         if self.input.position == 0 {
@@ -128,11 +191,8 @@ impl Snapshot {
 
         let mut expires_at_ms = None;
         loop {
-            if let Some(collection) = &mut self.collection {
-                match collection.next_line(&mut self.input)? {
-                    Some(line) => return Ok(Some(Record::Line(line))),
-                    None => self.collection = None,
-                }
+            if let Some(line) = self.next_line()? {
+                return Ok(Some(Record::Line(line)));
             }
 
             match self.input.byte()? {
@@ -170,7 +230,8 @@ impl Snapshot {
                     return Err(Stop::Rejected(bad(&self.file, reason).hint(hint)));
                 }
                 kind => {
-                    if let Some(set) = self.read_key(kind, expires_at_ms.take().map_or(Ttl::None, Ttl::At))? {
+                    let name = self.input.text()?;
+                    if let Some(set) = self.read_value(kind, name, expires_at_ms.take().map_or(Ttl::None, Ttl::At))? {
                         return Ok(Some(Record::String(set)));
                     }
                 }
@@ -178,11 +239,14 @@ impl Snapshot {
         }
     }
 
-    /// Reads a key of this RDB type. Returns a string, starts reading a collection, or skips the key.
-    fn read_key(&mut self, kind: u8, ttl: Ttl) -> Result<Option<Set<'static>>, Stop> {
-        let name = self.input.text()?;
+    /// Reads the value of the key `name`, which has this RDB type. Returns a string, starts reading a collection, or skips the
+    /// value.
+    fn read_value(&mut self, kind: u8, name: Vec<u8>, ttl: Ttl) -> Result<Option<Set<'static>>, Stop> {
         let encoding = Encoding::of(kind, self.is_valkey);
         if kind != 0 && encoding.is_none() {
+            if !self.may_skip_keys {
+                return Err(self.unsupported_type(kind, &name));
+            }
             let skipped = self.skip_value(kind)?.ok_or_else(|| self.unknown_type(kind, &name))?;
             self.left_out.add(skipped.to_owned());
             return Ok(None);
@@ -192,6 +256,13 @@ impl Snapshot {
             Some(wanted) => (self.current == wanted).then_some(Database::ZERO),
             None => u8::try_from(self.current).ok().and_then(Database::new),
         };
+        if database.is_none() && !self.may_skip_keys {
+            let reason =
+                format!("the key `{}` is in database {}, but kvd has only 0 to 15", escape(&name), self.current);
+            let advice = "move the keys of that database with MOVE or SWAPDB, and start the mirror again";
+            return Err(Stop::Rejected(bad(&self.file, reason).hint(advice)));
+        }
+
         let key = database.map(|database| super::key(name).map(|key| key.in_database(database))).transpose();
         let key = key.map_err(|failure| Stop::Rejected(failure.at(&self.file)))?;
         if key.is_none() {
@@ -250,6 +321,19 @@ impl Snapshot {
             "load a copy of the file into a temporary Redis server and delete this key and all other keys of the \
              same type. Then run SAVE and import the new snapshot",
         ))
+    }
+
+    /// Builds the error with which a mirror stops at a value that kvd cannot store.
+    fn unsupported_type(&self, kind: u8, key: &[u8]) -> Stop {
+        let description = match kind {
+            7 => "a module value".to_owned(),
+            28 if !self.is_valkey => "an array".to_owned(),
+            _ => format!("a value of the unknown type {kind} (RDB version {})", self.version),
+        };
+        let reason =
+            format!("the key `{}` in database {} has {description}, which kvd cannot store", escape(key), self.current);
+        let advice = "delete the keys of this type from the source, and start the mirror again";
+        Stop::Rejected(bad(&self.file, reason).hint(advice))
     }
 
     /// Skips a value that kvd cannot store. Returns the name of its type, or `None` if the type is unknown.
@@ -407,7 +491,30 @@ mod tests {
         assert!(read(&[PIPED, SAMPLE].concat(), None).is_err());
     }
 
+    /// Appends a version and a valid checksum to a type and a value, and decodes the result.
+    fn read_dumped(value: &[u8], damage: u8) -> Result<Vec<Record>, String> {
+        let mut payload = [value, &[12, 0]].concat();
+        payload.extend(crc64(0, &payload).to_le_bytes());
+        payload[0] ^= damage;
+
+        let records = dumped_records(3, b"k".to_vec(), payload.into(), Ttl::None, false);
+        records.collect::<Result<_, _>>().map_err(|failure| failure.error.unwrap().to_string())
+    }
+
+    #[test]
+    fn dump_payloads_are_checked() {
+        assert!(matches!(&read_dumped(b"\0\x01v", 0).unwrap()[..], [Record::String(set)] if set.value == "v"));
+        assert!(read_dumped(b"\0\x01v", 1).unwrap_err().contains("checksum mismatch"));
+        assert!(read_dumped(b"\x63\x01v", 0).unwrap_err().contains("database 3 has a value of the unknown type 99"));
+    }
+
     proptest! {
+        #[test]
+        fn corrupt_dump_payloads_never_panic(kind in 0..30_u8, value in vec(any::<u8>(), 0..60)) {
+            let error = read_dumped(&[&[kind], &value[..]].concat(), 0).err();
+            prop_assert!(error.is_none_or(|error| error.starts_with("the source's DUMP of `k`")));
+        }
+
         #[test]
         fn damage_to_streams_and_arrays_is_found(at in 9..PIPED.len() - 40, with in 1..=255_u8) {
             let mut bytes = PIPED.to_vec();

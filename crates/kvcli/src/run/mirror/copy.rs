@@ -10,6 +10,7 @@ use std::sync::{Arc, LazyLock};
 use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvd_client::Format;
 use kvd_rest::copies::MIRROR_KEY;
 use kvd_types::{SLOTS, slot};
 use serde_json::value::{RawValue, to_raw_value};
@@ -120,7 +121,7 @@ fn with_key(record: &[u8], key: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Renames a key's staging key to the key.
-async fn replace_with_staged(target: &Claim, name: &Name) -> Result<(), Stopped> {
+pub(super) async fn replace_with_staged(target: &Claim, name: &Name) -> Result<(), Stopped> {
     let database = target.client.database(name.db).expect("the database number is valid");
     let staging = staging_key(name);
 
@@ -157,7 +158,7 @@ pub(super) async fn copy(
             let lines = copier.lock().await.next_lines().await?;
             Ok(lines.map(|lines| (lines, copier)))
         });
-        target.write_all(lines, progress.clone()).await?;
+        target.write_all(Format::Json, lines, progress.clone()).await?;
 
         let Some(name) = copier.lock().await.staged.take() else { break };
         replace_with_staged(target, &name).await?;

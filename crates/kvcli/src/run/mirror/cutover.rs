@@ -32,11 +32,11 @@ use crate::run::backup::{advised, tokens};
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
 
 /// The number of temporary failures after which a cut-over gives up. The pauses add up to about half a minute.
-const ATTEMPTS_MAX: usize = 14;
+pub(super) const ATTEMPTS_MAX: usize = 14;
 
 const REASON_PREFIX: &str = "a mirror has moved its data to the store ";
 
-const UNFINISHED: &str = "the source may be read-only: repeat the command, or add --abort";
+pub(super) const UNFINISHED: &str = "the source may be read-only: repeat the command, or add --abort";
 
 pub(super) fn cutover(
     executor: &Executor,
@@ -44,6 +44,10 @@ pub(super) fn cutover(
     global: &Global,
     arguments: &Cutover,
 ) -> Result<(), Failure> {
+    if arguments.source_stopped || arguments.max_pause.is_some() {
+        return Err(Failure::usage("--source-stopped and --max-pause apply only to a Redis source"));
+    }
+
     let to = connect(global, "--to", &arguments.to)?;
     let mut target = Target::new(async_client(&to)?);
     let Some(from) = &arguments.from else { return executor.run(force(&mut target, output)) };
@@ -162,12 +166,12 @@ async fn finish(
     }
 }
 
-async fn is_final(target: &Client) -> Result<bool, Failure> {
+pub(super) async fn is_final(target: &Client) -> Result<bool, Failure> {
     Ok(read_state(target).await?.is_some_and(|(state, _)| state.phase == Phase::Final))
 }
 
 /// The state is deleted last, so that an interrupted cut-over can be repeated.
-async fn open(target: &Client) -> Result<(), Failure> {
+pub(super) async fn open(target: &Client) -> Result<(), Failure> {
     target.set_access(&AccessMode::read_write()).await?;
     target.delete(MIRROR_KEY).await?;
     Ok(())
@@ -186,7 +190,7 @@ fn token_changes(from: &Connection, to: &Connection, arguments: &Cutover) -> Res
     })
 }
 
-async fn require_mirror(target: &Client) -> Result<State, Failure> {
+pub(super) async fn require_mirror(target: &Client) -> Result<State, Failure> {
     let error = anyhow!("the store in --to is not the target of a mirror, or its cut-over is complete");
     read_state(target).await?.map(|(state, _)| state).ok_or_else(|| Failure::new(Exit::Conflict, error))
 }

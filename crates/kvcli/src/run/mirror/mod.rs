@@ -6,6 +6,7 @@
 //! | `copy` | Replaces keys in the target with those of an export |
 //! | `verify` | Compares the two stores |
 //! | `cutover` | Moves the right to write from the source to the target |
+//! | `redis` | Checks, copies and cuts over a Redis or Valkey source |
 //! | `target` | The state that the mirror stores in the target, and all writes to the target |
 //! | `records` | Builds the body of an import |
 //! | `spool` | Queues the source's changes in a temporary file |
@@ -13,11 +14,13 @@
 mod copy;
 mod cutover;
 mod records;
+mod redis;
 mod session;
 mod spool;
 mod target;
 mod verify;
 
+use std::convert::Infallible;
 use std::io::Write as _;
 use std::time::{Duration, SystemTime};
 
@@ -27,6 +30,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
+use self::redis::Address;
 use self::session::Session;
 use self::target::{Phase, Target};
 use super::Connection;
@@ -45,19 +49,38 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
     }
 
     let executor = Executor::new()?;
+    let target_at = |to: &str| Ok::<_, Failure>(Target::new(async_client(&connect(global, "--to", to)?)?));
     match command {
-        MirrorCommand::Run { from, to } => {
-            let source = connect(global, "--from", from)?;
-            let target = connect(global, "--to", to)?;
-            executor.run(follow(&async_client(&source)?, Target::new(async_client(&target)?), output))
+        MirrorCommand::Check { from, to, tls } => {
+            let Some(source) = Address::parse(from, tls)? else {
+                return Err(Failure::usage("only a Redis or Valkey source can be checked")
+                    .hint("use --from redis://HOST:PORT; a kvd source needs no check"));
+            };
+            executor.run(redis::check(&source, &target_at(to)?, output))
         }
+        MirrorCommand::Run { from, to, tls } => match Address::parse(from, tls)? {
+            Some(source) => executor.run(redis::follow(&source, target_at(to)?, output)),
+            None => {
+                let source = async_client(&connect(global, "--from", from)?)?;
+                executor.run(follow(&source, target_at(to)?, output))
+            }
+        },
         MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
+        MirrorCommand::Verify { from, .. } if Address::is_redis(from) => {
+            Err(Failure::usage("`kvcli mirror verify` cannot compare a Redis source")
+                .hint("use `kvcli mirror status` to see the lag, and compare INFO KEYSPACE of both servers"))
+        }
         MirrorCommand::Verify { from, to } => {
             let source = async_client(&connect(global, "--from", from)?)?;
             let target = async_client(&connect(global, "--to", to)?)?;
             executor.run(verify::verify(&source, &target, output))
         }
-        MirrorCommand::Cutover(arguments) => cutover::cutover(&executor, output, global, arguments),
+        MirrorCommand::Cutover(arguments) => {
+            match Address::parse(arguments.from.as_deref().unwrap_or_default(), &arguments.tls)? {
+                Some(source) => executor.run(redis::cutover(&source, target_at(&arguments.to)?, arguments, output)),
+                None => cutover::cutover(&executor, output, global, arguments),
+            }
+        }
     }?;
     Ok(Exit::Ok)
 }
@@ -78,6 +101,14 @@ impl Executor {
 
 /// Connects to the store that `flag` names.
 fn connect(global: &Global, flag: &str, url: &str) -> Result<Connection, Failure> {
+    // The client's errors quote the URL, which could reveal a password.
+    if Address::is_redis(url) || (url.contains('@') && !url.starts_with("unix:")) {
+        return Err(Failure::usage(format!(
+            "{flag} must be a kvd store's HTTP address, without a user name or password"
+        ))
+        .hint("a Redis URL is allowed only in --from, and must start with redis:// or rediss://"));
+    }
+
     let connection = Connection::without_tx(&Global { url: Some(url.to_owned()), ..global.clone() })?;
     connection.info().map_err(|error| match Failure::from(error) {
         failure if failure.exit == Exit::NotAuthorised => {
@@ -190,17 +221,25 @@ async fn follow(source: &Client, mut target: Target, output: &mut Output) -> Res
     }
     check_pair(source, target.client()).await?;
 
+    repeat_sessions(&mut target, output, async |target, output, backoff| {
+        let mut session = Session::start(source, target, Phase::Running, output).await?;
+        loop {
+            session.step().await?;
+            *backoff = Backoff::new();
+        }
+    })
+    .await
+}
+
+/// Calls `run_session` again after each temporary failure. A session resets the backoff once it makes progress.
+async fn repeat_sessions(
+    target: &mut Target,
+    output: &mut Output,
+    mut run_session: impl AsyncFnMut(&mut Target, &mut Output, &mut Backoff) -> Result<Infallible, Stopped>,
+) -> Result<(), Failure> {
     let mut backoff = Backoff::new();
     loop {
-        let following = async {
-            let mut session = Session::start(source, &mut target, Phase::Running, output).await?;
-            loop {
-                session.step().await?;
-                backoff = Backoff::new();
-            }
-        };
-
-        let Err::<std::convert::Infallible, _>(stopped) = following.await;
+        let Err(stopped) = run_session(target, output, &mut backoff).await;
         match stopped {
             // The failure is only a symptom, and the next session reports who has taken over.
             Stopped::Temporarily(_) if target.is_displaced().await => backoff.pause().await,
@@ -226,16 +265,29 @@ async fn status(target: &Client, output: &mut Output) -> Result<(), Failure> {
         Phase::Cutover | Phase::Final => "cutover",
     };
     let lag_ms = state.synced_at_ms.map(|at_ms| now_ms().saturating_sub(at_ms));
-    let lag_commits = lag_ms.map(|_| state.commits_behind);
+    let mut figures = vec![("lag_ms", lag_ms)];
+    match &state.redis {
+        None => figures.push(("lag_commits", lag_ms.map(|_| state.commits_behind))),
+        Some(redis) => figures.extend([
+            ("lag_bytes", lag_ms.map(|_| redis.bytes_behind)),
+            ("pause_ms", lag_ms.map(|_| redis.pause_ms)),
+            ("dump_ms", lag_ms.map(|_| redis.dump_ms)),
+        ]),
+    }
 
     if output.view.is_json() {
-        let document = json!({"state": phase, "source": state.source, "lag_ms": lag_ms, "lag_commits": lag_commits});
+        let mut document = json!({"state": phase, "source": state.source});
+        for (name, figure) in figures {
+            document[name] = json!(figure);
+        }
         return Ok(render::serialized(&mut output.out, &document)?);
     }
 
     writeln!(output.out, "state {phase}\nsource {}", state.source)?;
-    if let Some((ms, commits)) = lag_ms.zip(lag_commits) {
-        writeln!(output.out, "lag_ms {ms}\nlag_commits {commits}")?;
+    for (name, figure) in figures {
+        if let Some(figure) = figure {
+            writeln!(output.out, "{name} {figure}")?;
+        }
     }
     Ok(())
 }

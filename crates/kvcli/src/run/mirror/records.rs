@@ -1,12 +1,14 @@
 //! Reads the few fields of export and change records that the mirror needs, and assembles records into the body of an import.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvd_client::{Bytes, Exported};
+use kvd_client::{Bytes, Exported, Format};
 use kvd_rest::copies::MIRROR_KEY;
+use minicbor::Encoder;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -106,7 +108,7 @@ impl<'a> Head<'a> {
     }
 }
 
-/// Consecutive lines of an import.
+/// Consecutive records of an import. They are lines of JSON, unless they were added with [`Lines::push_cbor`].
 #[derive(Default)]
 pub(super) struct Lines {
     text: Vec<u8>,
@@ -120,6 +122,16 @@ impl Lines {
         self.text.extend_from_slice(record);
         self.text.push(b'\n');
         self.items += 1;
+    }
+
+    /// Adds a record in CBOR. `ends_item` is false if another record of the same collection follows.
+    pub(super) fn push_cbor(&mut self, record: &[u8], ends_item: bool) {
+        self.text.extend_from_slice(record);
+        self.items += u64::from(ends_item);
+    }
+
+    pub(super) fn size_bytes(&self) -> usize {
+        self.text.len()
     }
 
     pub(super) fn delete(&mut self, name: &Name) {
@@ -140,6 +152,47 @@ impl Lines {
     pub(super) fn into_bytes(self) -> Bytes {
         self.text.into()
     }
+}
+
+/// Returns the first record of an import.
+pub(super) fn header(format: Format) -> Bytes {
+    match format {
+        Format::Json => Bytes::from_static(b"{\"kvd_export\":2}\n"),
+        Format::Cbor => cbor(0, |encoder| encoder.map(1)?.str("kvd_export")?.u8(2).map(drop)).into(),
+    }
+}
+
+/// Returns the last records of an import that has `items` other items. They replace the `previous` state, and count the items.
+pub(super) fn ending(format: Format, state: &str, previous: Option<&str>, items: u64) -> Bytes {
+    const CONTENT_TYPE: &str = "application/json";
+    let items = items + 1;
+
+    if format == Format::Json {
+        let condition = previous.map_or(json!({"absent": true}), |previous| json!({"value": previous}));
+        let item = json!({"key": MIRROR_KEY, "value": state, "content_type": CONTENT_TYPE, "if": condition});
+        return format!("{item}\n{{\"end\":true,\"items\":{items}}}\n").into();
+    }
+
+    let records = cbor(2 * state.len(), |encoder| {
+        encoder.map(4)?.str("key")?.bytes(MIRROR_KEY.as_bytes())?.str("value")?.bytes(state.as_bytes())?;
+        encoder.str("content_type")?.str(CONTENT_TYPE)?.str("if")?.map(1)?;
+        match previous {
+            Some(previous) => encoder.str("value")?.bytes(previous.as_bytes())?,
+            None => encoder.str("absent")?.bool(true)?,
+        };
+        encoder.map(2)?.str("end")?.bool(true)?.str("items")?.u64(items).map(drop)
+    });
+    records.into()
+}
+
+/// Returns the CBOR that `encode` writes. `capacity_bytes` is an estimate of its size.
+pub(super) fn cbor(
+    capacity_bytes: usize,
+    encode: impl FnOnce(&mut Encoder<Vec<u8>>) -> Result<(), minicbor::encode::Error<Infallible>>,
+) -> Vec<u8> {
+    let mut encoder = Encoder::new(Vec::with_capacity(capacity_bytes));
+    encode(&mut encoder).expect("a vector accepts every write");
+    encoder.into_writer()
 }
 
 /// Splits an export into records.

@@ -11,7 +11,7 @@ use kvd_client::{Client, ExportOptions, Format, ListOptions, ListValues, Positio
 use super::copy::{Selection, copy, staging_key};
 use super::records::{Change, Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
-use super::target::{Claim, Phase, Target, absent, databases, require_no_eviction};
+use super::target::{Claim, Phase, Target, absent, databases, evicts, require_no_eviction};
 use super::{Stopped, now_ms};
 use crate::exit::{Exit, Failure};
 use crate::render::Output;
@@ -56,7 +56,7 @@ struct Plan {
     cleared: BTreeSet<u8>,
 }
 
-fn progress(output: &Output, template: &str) -> ProgressBar {
+pub(super) fn progress(output: &Output, template: &str) -> ProgressBar {
     if output.shows_progress() {
         styled(ProgressBar::no_length().with_finish(ProgressFinish::AndClear), template)
     } else {
@@ -93,7 +93,7 @@ impl<'a> Session<'a> {
             Some(resumed) => resumed,
             None => copy_all(source, &mut target, replaces, output).await?,
         };
-        let is_cache = info.limits.memory_policy.as_deref() == Some("evict");
+        let is_cache = evicts(&info);
         let stale_until = if replaces && is_cache { Some(source.exact_position().await?) } else { None };
 
         require_same(source, &target).await?;

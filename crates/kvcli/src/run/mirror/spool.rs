@@ -21,36 +21,46 @@ use crate::exit::{Exit, Failure};
 const BATCH_BYTES: u64 = 1 << 20;
 
 /// The commits that follow the previous batch.
-#[derive(Default)]
-pub(super) struct Batch {
-    /// One line of JSON for each commit.
+pub(super) struct Batch<P> {
+    /// The lines of the commits.
     pub(super) text: String,
     /// The position after the batch, or `None` if it has not changed.
-    pub(super) position: Option<Position>,
+    pub(super) position: Option<P>,
     /// Whether the batch has emptied the queue.
     pub(super) is_last: bool,
 }
 
-struct Queue {
+struct Queue<P> {
     file: File,
     /// The bytes of the file that were taken, and that were written.
     taken: u64,
     written: u64,
     /// The closed batches in the file, each with its end and its position.
-    closed: VecDeque<(u64, Position)>,
+    closed: VecDeque<(u64, P)>,
     /// The position after the last commit, if that is not the end of a closed batch.
-    open: Option<Position>,
+    open: Option<P>,
     /// The reason why no more commits will arrive. `Ok` means that the source no longer retains the next one.
     end: Option<Result<(), Stopped>>,
 }
 
-pub(super) struct Spool {
-    shared: Rc<(RefCell<Queue>, Notify)>,
+/// A queue of commits, whose positions have the type `P`.
+pub(super) struct Spool<P = Position> {
+    shared: Rc<(RefCell<Queue<P>>, Notify)>,
     task: JoinHandle<()>,
 }
 
 impl Spool {
+    /// Starts to queue the commits of a kvd store, with one line of JSON for each.
     pub(super) fn start(mut changes: Changes) -> Result<Spool, Stopped> {
+        Spool::start_with(async move || Ok(changes.next().await?))
+    }
+}
+
+impl<P: 'static> Spool<P> {
+    /// Starts to queue the results of `next_commit`. Each is a position, and the text of the changes that lead to it, if any.
+    pub(super) fn start_with(
+        mut next_commit: impl AsyncFnMut() -> Result<Option<(P, Option<String>)>, Stopped> + 'static,
+    ) -> Result<Spool<P>, Stopped> {
         let file = tempfile::tempfile().map_err(file_error)?;
         let queue = Queue { file, taken: 0, written: 0, closed: VecDeque::new(), open: None, end: None };
         let shared = Rc::new((RefCell::new(queue), Notify::new()));
@@ -59,12 +69,12 @@ impl Spool {
         let task = tokio::task::spawn_local(async move {
             let (queue, has_changed) = &*task_shared;
             while queue.borrow().end.is_none() {
-                let next = changes.next().await;
+                let next = next_commit().await;
                 let mut queue = queue.borrow_mut();
                 queue.end = match next {
                     Ok(Some((position, commit))) => queue.push(position, commit).err().map(file_error).map(Err),
                     Ok(None) => Some(Ok(())),
-                    Err(error) => Some(Err(error.into())),
+                    Err(stopped) => Some(Err(stopped)),
                 };
                 has_changed.notify_one();
             }
@@ -74,7 +84,7 @@ impl Spool {
 
     /// Takes the next batch, which is empty if nothing arrives within `timeout`. Reports the end of the stream only after all
     /// commits were taken. Returns `None` if the source no longer retains the next commit.
-    pub(super) async fn take(&self, timeout: Duration) -> Result<Option<Batch>, Stopped> {
+    pub(super) async fn take(&self, timeout: Duration) -> Result<Option<Batch<P>>, Stopped> {
         let (queue, has_changed) = &*self.shared;
         let deadline = tokio::time::Instant::now() + timeout;
         loop {
@@ -92,14 +102,14 @@ impl Spool {
     }
 }
 
-impl Drop for Spool {
+impl<P> Drop for Spool<P> {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Queue {
-    fn push(&mut self, position: Position, commit: Option<String>) -> io::Result<()> {
+impl<P> Queue<P> {
+    fn push(&mut self, position: P, commit: Option<String>) -> io::Result<()> {
         if let Some(commit) = commit {
             let line = commit + "\n";
             self.file.write_all_at(line.as_bytes(), self.written)?;
@@ -113,7 +123,7 @@ impl Queue {
         Ok(())
     }
 
-    fn pop(&mut self) -> io::Result<Batch> {
+    fn pop(&mut self) -> io::Result<Batch<P>> {
         let (end, position) = match self.closed.pop_front() {
             Some((end, position)) => (end, Some(position)),
             None => (self.written, self.open.take()),
@@ -133,7 +143,7 @@ impl Queue {
     }
 }
 
-fn file_error(error: io::Error) -> Stopped {
+pub(super) fn file_error(error: io::Error) -> Stopped {
     let failure =
         Failure::new(Exit::BadFile, anyhow!("cannot queue the source's changes in a temporary file: {error}"));
     Stopped::Permanently(failure.hint("set TMPDIR to a directory with enough free space"))

@@ -8,14 +8,13 @@ use std::rc::Rc;
 
 use anyhow::anyhow;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use kvd_client::{AccessMode, Bytes, Client, Condition, Error, Format, Import, ImportAnswer, ListOptions, Txn};
+use kvd_client::{AccessMode, Client, Condition, Error, Format, Import, ImportAnswer, InfoAnswer, ListOptions, Txn};
 use kvd_rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX};
 use kvd_types::Databases;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::Stopped;
-use super::records::{Lines, Name};
+use super::records::{Lines, Name, ending, header};
 use crate::exit::{Exit, Failure};
 
 const CUTOVER_SUFFIX: &str = "-cutover";
@@ -36,7 +35,7 @@ pub(super) enum Phase {
 /// The state from which a mirror resumes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct State {
-    /// The epoch of the source.
+    /// The epoch of a kvd source, or the URL of a Redis source without its credentials.
     pub(super) source: String,
     pub(super) phase: Phase,
     /// The target has all changes up to this position, and possibly later ones. `None` until a copy of all keys is complete.
@@ -48,6 +47,29 @@ pub(super) struct State {
     pub(super) commits_behind: u64,
     /// Makes each stored state differ from the previous one.
     pub(super) sequence: u64,
+    /// Present if the source is Redis or Valkey.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) redis: Option<RedisState>,
+}
+
+/// The part of the state that only a Redis source has.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct RedisState {
+    /// The bytes of the replication stream that the mirror had not applied at its last report.
+    pub(super) bytes_behind: u64,
+    /// The expected time without writes during a cut-over.
+    pub(super) pause_ms: u64,
+    /// The longest DUMP of the large keys that keep changing.
+    pub(super) dump_ms: u64,
+    /// The source's settings from before the cut-over changed them.
+    pub(super) previous_settings: Option<MinReplicas>,
+}
+
+/// The settings `min-replicas-to-write` and `min-replicas-max-lag` of a Redis server.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct MinReplicas {
+    pub(super) to_write: u64,
+    pub(super) max_lag_s: u64,
 }
 
 pub(super) struct Target {
@@ -91,17 +113,25 @@ pub(super) async fn access_mode(client: &Client) -> Result<Option<AccessMode>, E
     }
 }
 
+/// Returns whether a store evicts any keys when its memory is full.
+pub(super) fn evicts(info: &InfoAnswer) -> bool {
+    info.limits.memory_policy.as_deref().is_some_and(|policy| policy != "reject")
+}
+
 pub(super) async fn require_no_eviction(target: &Client) -> Result<(), Stopped> {
-    if target.info().await?.limits.memory_policy.as_deref() != Some("evict") {
+    if !evicts(&target.info().await?) {
         return Ok(());
     }
     let advice = "set memory.policy = \"reject\" on the target until the cut-over is complete";
     Err(Stopped::conflict("the target evicts keys when its memory is full, so it could lose some", advice))
 }
 
+pub(super) fn database_numbers() -> impl Iterator<Item = u8> {
+    Databases::ALL.iter().map(|database| database.number())
+}
+
 pub(super) fn databases(client: &Client) -> impl Iterator<Item = (u8, Client)> {
-    let numbers = Databases::ALL.iter().map(|database| database.number());
-    numbers.map(|number| (number, client.database(number).expect("the database number is valid")))
+    database_numbers().map(|number| (number, client.database(number).expect("the database number is valid")))
 }
 
 /// Returns the keys that do not exist in a database. The check works for values of every type.
@@ -163,6 +193,7 @@ impl Target {
             synced_at_ms: None,
             commits_behind: 0,
             sequence: 0,
+            redis: None,
         });
         let mut claim = Claim {
             client: self.client.as_writer(writer),
@@ -219,7 +250,7 @@ impl Target {
         }
     }
 
-    async fn require_empty(&self) -> Result<(), Stopped> {
+    pub(super) async fn require_empty(&self) -> Result<(), Stopped> {
         for (number, database) in databases(&self.client) {
             let mut pages = database.pages(ListOptions::default());
             while let Some(page) = pages.next_page().await? {
@@ -246,38 +277,37 @@ impl Claim {
 
     /// Imports `lines`.
     pub(super) async fn write(&mut self, lines: Lines) -> Result<ImportAnswer, Stopped> {
-        self.write_all(stream::iter([Ok(lines)]), |_| {}).await
+        self.write_all(Format::Json, stream::iter([Ok(lines)]), |_| {}).await
     }
 
-    /// Imports a stream of lines, and reports the bytes to `progress`.
+    /// Imports a stream of records in `format`, and reports the bytes to `progress`.
     ///
     /// The last item replaces the stored state, unless that has changed. If the target crashes and loses any part of the import,
     /// it also loses that item, and the next [`save`](Claim::save) fails. Partitions may store the item before the others, so the
     /// state must not depend on them.
     pub(super) async fn write_all(
         &mut self,
+        format: Format,
         lines: impl Stream<Item = io::Result<Lines>> + Send + 'static,
         progress: impl Fn(usize) + Send + 'static,
     ) -> Result<ImportAnswer, Stopped> {
         self.state.sequence += 1;
         let text = serde_json::to_string(&self.state).expect("the state has only strings and numbers");
-        let condition = self.stored.replace(text.clone()).map_or(json!({"absent": true}), |old| json!({"value": old}));
-        let last = json!({"key": MIRROR_KEY, "value": text, "content_type": "application/json", "if": condition});
+        let previous = self.stored.replace(text.clone());
 
-        let start = Bytes::from_static(b"{\"kvd_export\":2}\n");
-        let rest = stream::try_unfold(Some((Box::pin(lines), 1, last)), |remaining| async move {
-            let Some((mut source, items, last)) = remaining else { return io::Result::Ok(None) };
+        let rest = stream::try_unfold(Some((Box::pin(lines), 0, text, previous)), move |remaining| async move {
+            let Some((mut source, items, text, previous)) = remaining else { return io::Result::Ok(None) };
             Ok(Some(match source.try_next().await? {
                 Some(lines) => {
                     let items = items + lines.items;
-                    (lines.into_bytes(), Some((source, items, last)))
+                    (lines.into_bytes(), Some((source, items, text, previous)))
                 }
-                None => (format!("{last}\n{{\"end\":true,\"items\":{items}}}\n").into(), None),
+                None => (ending(format, &text, previous.as_deref(), items), None),
             }))
         });
-        let body = stream::iter([Ok(start)]).chain(rest);
+        let body = stream::iter([Ok(header(format))]).chain(rest);
 
-        let import = Import { format: Format::Json, ..Import::default() };
+        let import = Import { format, ..Import::default() };
         Ok(self.client.all_databases().import(import, body.inspect_ok(move |bytes| progress(bytes.len()))).await?)
     }
 }

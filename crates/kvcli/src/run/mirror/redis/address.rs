@@ -1,0 +1,141 @@
+//! The URL, credentials and TLS settings of a Redis source. No message quotes the URL, because it can contain a password.
+
+use std::env;
+use std::fmt::{self, Display, Formatter};
+use std::os::unix::ffi::OsStringExt as _;
+use std::sync::Arc;
+
+use percent_encoding::percent_decode_str;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::exit::{Exit, Failure};
+use crate::flags::SourceTls;
+
+const DEFAULT_PORT: u16 = 6379;
+
+/// Displays as a URL without the user name and the password.
+#[derive(Clone)]
+pub(in crate::run::mirror) struct Address {
+    /// A name or an IP address, without brackets.
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) user: Option<Vec<u8>>,
+    pub(super) password: Option<Vec<u8>>,
+    pub(super) tls: Option<Arc<ClientConfig>>,
+}
+
+impl Address {
+    pub(in crate::run::mirror) fn is_redis(url: &str) -> bool {
+        let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme).to_ascii_lowercase();
+        scheme.starts_with("redis") || scheme.starts_with("valkey")
+    }
+
+    /// Parses `redis://[USER[:PASSWORD]@]HOST[:PORT]`. Returns `None` for the URL of a kvd store.
+    pub(in crate::run::mirror) fn parse(url: &str, files: &SourceTls) -> Result<Option<Address>, Failure> {
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let scheme = scheme.to_ascii_lowercase();
+        let uses_tls = matches!(&*scheme, "rediss" | "valkeys");
+        if !uses_tls && (files.source_cacert.is_some() || files.source_cert.is_some()) {
+            return Err(Failure::usage("--source-cacert and --source-cert apply only to a rediss:// URL in --from"));
+        }
+        if !Address::is_redis(url) {
+            return Ok(None);
+        }
+        if !uses_tls && !matches!(&*scheme, "redis" | "valkey") {
+            return Err(invalid("its scheme is not supported"));
+        }
+
+        let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+        if rest.contains('?') {
+            return Err(invalid("it cannot have a query, and a `?` in a password must be written as %3F"));
+        }
+        let (authority, path) = location.split_once('/').unwrap_or((location, ""));
+        if !matches!(path, "" | "0") {
+            return Err(invalid("a mirror copies all databases, so the URL cannot select one"));
+        }
+        let (host, port) = host_and_port(authority).ok_or_else(|| invalid("its host or port is malformed"))?;
+
+        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        let decode = |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).collect());
+        let variable = env::var_os("REDISCLI_AUTH").filter(|password| !password.is_empty());
+        Ok(Some(Address {
+            host: host.to_owned(),
+            port,
+            user: decode(user),
+            password: decode(password).or(variable.map(|password| password.into_vec())),
+            tls: uses_tls.then(|| tls_config(files)).transpose()?,
+        }))
+    }
+}
+
+impl Display for Address {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Address { host, port, .. } = self;
+        let scheme = if self.tls.is_some() { "rediss" } else { "redis" };
+        if host.contains(':') { write!(f, "{scheme}://[{host}]:{port}") } else { write!(f, "{scheme}://{host}:{port}") }
+    }
+}
+
+fn invalid(reason: &str) -> Failure {
+    Failure::usage(format!("the URL in --from is invalid: {reason}"))
+        .hint("use redis://[USER@]HOST[:PORT], or rediss:// for TLS, and set REDISCLI_AUTH to the password")
+}
+
+fn host_and_port(authority: &str) -> Option<(&str, u16)> {
+    let (host, rest) = match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split_once(']')?,
+        None => authority.split_at(authority.find(':').unwrap_or(authority.len())),
+    };
+    let port = if rest.is_empty() { DEFAULT_PORT } else { rest.strip_prefix(':')?.parse().ok()? };
+    (!host.is_empty()).then_some((host, port))
+}
+
+fn tls_config(files: &SourceTls) -> Result<Arc<ClientConfig>, Failure> {
+    let unusable = |error: kvd_tls::FileError| Failure::new(Exit::BadFile, error);
+    let roots = match &files.source_cacert {
+        Some(path) => kvd_tls::read_roots(&kvd_files::expand(path)?).map_err(unusable)?.0,
+        None => {
+            let mut roots = RootCertStore::empty();
+            // Skip system certificates that cannot be loaded or parsed.
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots
+        }
+    };
+
+    let provider = Arc::new(default_provider());
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+    let builder = builder.expect("the default provider supports the default versions").with_root_certificates(roots);
+    let (Some(certificate), Some(key)) = (&files.source_cert, &files.source_key) else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
+
+    let identity = kvd_tls::Identity::read(&kvd_files::expand(certificate)?, &kvd_files::expand(key)?, &provider);
+    let resolver = SingleCertAndKey::from(identity.map_err(unusable)?.certified_key);
+    Ok(Arc::new(builder.with_client_cert_resolver(Arc::new(resolver))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(url: &str) -> Result<Option<Address>, Failure> {
+        Address::parse(url, &SourceTls { source_cacert: None, source_cert: None, source_key: None })
+    }
+
+    #[test]
+    fn urls_are_displayed_without_credentials() {
+        for (url, displayed) in [
+            ("redis://db", "redis://db:6379"),
+            ("REDIS://ada:s%40c/r@t@db:7000/0", "redis://db:7000"),
+            ("valkey://:secret@[::1]/", "redis://[::1]:6379"),
+        ] {
+            assert_eq!(parse(url).unwrap().unwrap().to_string(), displayed);
+        }
+
+        let address = parse("redis://ada:s%40c/r@t@db").unwrap().unwrap();
+        assert_eq!((address.user.unwrap(), address.password.unwrap()), (b"ada".to_vec(), b"s@c/r@t".to_vec()));
+        assert!(parse("redis:7480").unwrap().is_none());
+    }
+}

@@ -1,0 +1,165 @@
+//! An authenticated connection to the source, and the meaning of its error replies.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use kvd_client::RedisReply;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::address::Address;
+use super::reader::{Reader, TIMEOUT};
+use super::{damaged, disconnected};
+use crate::escape::escape;
+use crate::exit::{Exit, Failure};
+use crate::run::backup::advised;
+use crate::run::mirror::Stopped;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The codes of the errors that can end without an operator's help.
+const TEMPORARY_ERRORS: [&str; 6] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "OOM"];
+
+const SET_PASSWORD: &str = "set REDISCLI_AUTH to the password, and name an ACL user as in redis://USER@HOST";
+
+pub(super) type Incoming = Reader<Box<dyn AsyncRead + Unpin>>;
+
+pub(super) struct Connection {
+    pub(super) incoming: Incoming,
+    pub(super) outgoing: Outgoing,
+}
+
+/// The sending half of a connection. Commands are pipelined until the next flush.
+pub(super) struct Outgoing {
+    stream: Box<dyn AsyncWrite + Unpin>,
+    buffer: Vec<u8>,
+}
+
+impl Outgoing {
+    pub(super) fn push(&mut self, command: &[impl AsRef<[u8]>]) {
+        self.buffer.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
+        for argument in command {
+            let argument = argument.as_ref();
+            self.buffer.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+            self.buffer.extend_from_slice(argument);
+            self.buffer.extend_from_slice(b"\r\n");
+        }
+    }
+
+    pub(super) async fn flush(&mut self) -> Result<(), Stopped> {
+        let bytes = std::mem::take(&mut self.buffer);
+        let writing = async {
+            self.stream.write_all(&bytes).await?;
+            self.stream.flush().await
+        };
+        timeout(TIMEOUT, writing).await.map_err(|_| disconnected("it accepts no data"))?.map_err(disconnected)
+    }
+}
+
+impl Connection {
+    pub(super) async fn open(address: &Address) -> Result<Connection, Stopped> {
+        let connected = timeout(CONNECT_TIMEOUT, connect(address)).await;
+        let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let mut connection = connected.map_err(|error| unreachable_source(address, &error))?;
+
+        connection.authenticate(address).await.map_err(|stopped| match stopped {
+            // A server closes the connection at the first command if it expects TLS or a client certificate.
+            Stopped::Temporarily(failure) => Stopped::Temporarily(advised(
+                failure,
+                "a TLS port needs rediss://, and may need a client certificate in --source-cert and --source-key",
+            )),
+            stopped => stopped,
+        })?;
+        Ok(connection)
+    }
+
+    fn over(stream: impl AsyncRead + AsyncWrite + 'static) -> Connection {
+        let (reading, writing) = tokio::io::split(stream);
+        let outgoing = Outgoing { stream: Box::new(writing), buffer: Vec::new() };
+        Connection { incoming: Reader::new(Box::new(reading)), outgoing }
+    }
+
+    async fn authenticate(&mut self, address: &Address) -> Result<(), Stopped> {
+        if address.user.is_none() && address.password.is_none() {
+            return self.call(&["PING"]).await.map(drop);
+        }
+
+        let mut command = vec![&b"AUTH"[..]];
+        command.extend(address.user.as_deref());
+        command.push(address.password.as_deref().unwrap_or_default());
+        let RedisReply::Error(message) = self.try_call(&command).await? else { return Ok(()) };
+
+        // Other errors can quote the command's arguments, so only known texts are reported.
+        let (reason, advice) = if message.starts_with("ERR max number of clients") {
+            return Err(disconnected("it has reached `maxclients`"));
+        } else if message.contains("without any password configured") {
+            ("the source has no password", "unset REDISCLI_AUTH, and remove any password from the URL")
+        } else {
+            ("the source has refused the user name or the password", SET_PASSWORD)
+        };
+        Err(Stopped::Permanently(Failure::new(Exit::NotAuthorised, anyhow!(reason)).hint(advice)))
+    }
+
+    /// Sends a command, and returns its reply, which can be an error.
+    pub(super) async fn try_call(&mut self, command: &[impl AsRef<[u8]>]) -> Result<RedisReply, Stopped> {
+        self.outgoing.push(command);
+        self.outgoing.flush().await?;
+        self.incoming.reply().await
+    }
+
+    /// Sends a command, and fails if the reply is an error.
+    pub(super) async fn call(&mut self, command: &[impl AsRef<[u8]>]) -> Result<RedisReply, Stopped> {
+        let reply = self.try_call(command).await?;
+        accepted(&escape(command[0].as_ref()), reply)
+    }
+
+    /// Reads the reply to a pipelined command, and fails if it is an error.
+    pub(super) async fn receive(&mut self, name: &str) -> Result<RedisReply, Stopped> {
+        accepted(name, self.incoming.reply().await?)
+    }
+}
+
+async fn connect(address: &Address) -> io::Result<Connection> {
+    let stream = TcpStream::connect((&*address.host, address.port)).await?;
+    stream.set_nodelay(true)?;
+    let Some(config) = &address.tls else { return Ok(Connection::over(stream)) };
+
+    let name = ServerName::try_from(address.host.clone()).map_err(io::Error::other)?;
+    Ok(Connection::over(TlsConnector::from(Arc::clone(config)).connect(name, stream).await?))
+}
+
+fn unreachable_source(address: &Address, error: &io::Error) -> Stopped {
+    let failure = Failure::new(Exit::NotReachable, anyhow!("cannot connect to {address}: {error}"));
+    if matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_))) {
+        let advice = "name a private certificate authority with --source-cacert FILE, and use a host that the certificate \
+            lists as a subject alternative name";
+        return Stopped::Permanently(failure.hint(advice));
+    }
+    Stopped::Temporarily(failure.hint("check --from; a TLS port needs rediss://, and any other port needs redis://"))
+}
+
+/// Fails if the reply to the command `name` is an error.
+pub(super) fn accepted(name: &str, reply: RedisReply) -> Result<RedisReply, Stopped> {
+    let RedisReply::Error(message) = reply else { return Ok(reply) };
+    let code = message.split(' ').next().unwrap_or_default();
+    let failure = |exit| Failure::new(exit, anyhow!("the source has refused {name}: {}", escape(message.as_bytes())));
+
+    if TEMPORARY_ERRORS.contains(&code) || message.starts_with("ERR max number of clients") {
+        return Err(Stopped::Temporarily(failure(Exit::NotReachable)));
+    }
+    Err(Stopped::Permanently(match code {
+        "NOAUTH" => failure(Exit::NotAuthorised).hint(SET_PASSWORD),
+        "NOPERM" => failure(Exit::NotAuthorised).hint("grant the permissions that docs/migration.md lists"),
+        _ => failure(Exit::Server),
+    }))
+}
+
+/// Returns the error for a reply that has the wrong type.
+pub(super) fn unexpected(name: &str) -> Stopped {
+    damaged(format_args!("the reply to {name} has an unexpected form"))
+}

@@ -1,1 +1,0 @@
-//! Tests `kvcli mirror` with a Redis or Valkey source.
