@@ -50,7 +50,7 @@ def write_through_cutover(source_port: int, target_port: int) -> float:
             while True:
                 connection.sendall(encode("INCR", f"counter:{count % 1_000}"))
                 reply = replies.readline()
-                if not reply.startswith(b"-READONLY"):
+                if not reply.startswith((b"-READONLY", b"-NOREPLICAS")):
                     expect("the counter", reply, b":%d\r\n" % (count // 1_000 + 1))
                     if port == target_port:
                         return time.monotonic() - acknowledged_at
@@ -59,6 +59,12 @@ def write_through_cutover(source_port: int, target_port: int) -> float:
                     break
                 time.sleep(PAUSE_BETWEEN_WRITES)
     raise AssertionError("the loop returns at the target")
+
+
+def peak_megabytes(process: subprocess.Popen[bytes]) -> float:
+    """Returns the peak resident memory of a running process."""
+    peak_kb = int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+    return peak_kb * 1024 / 1e6
 
 
 def one_round(binaries: Path, source_mode: str, target_mode: str, export: Path) -> tuple[float, float, float]:
@@ -84,10 +90,10 @@ def one_round(binaries: Path, source_mode: str, target_mode: str, export: Path) 
             expect("the exit code of the mirror", mirror.poll(), None)
             time.sleep(0.2)
         seconds = time.monotonic() - begun
-        peak_kb = int(Path(f"/proc/{mirror.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+        megabytes = peak_megabytes(mirror)
         output(kvcli, "mirror", "cutover", *stores)
         expect("the exit code of the mirror", mirror.wait(), 0)
-        return seconds, peak_kb * 1024 / 1e6, pause.result()
+        return seconds, megabytes, pause.result()
 
 
 def main() -> None:

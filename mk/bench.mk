@@ -1,6 +1,6 @@
 # Benchmarks and size budgets.
 
-.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-commands bench-libraries check-bench-js bench-listing bench-backups bench-mirror bench-collections budgets bench-eviction bench-cluster bench-partitions
+.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-commands bench-libraries check-bench-js bench-listing bench-backups bench-mirror bench-redis-mirror bench-collections budgets bench-eviction bench-cluster bench-partitions
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine
@@ -60,6 +60,9 @@ bench-backups: has-python3 $(if $(BIN_DIR),,build) ## Measure backups and restor
 
 bench-mirror: has-python3 $(if $(BIN_DIR),,build) ## Measure a mirror's copy and the pause at its cut-over; takes 6 minutes and a quiet machine
 	python3 -B bench/mirror.py $(bin-dir-option)
+
+bench-redis-mirror: has-python3 $(if $(BIN_DIR),,build) ## Measure a mirror of Valkey against kvcli import, and its memory, lag and pause; takes 4 minutes, 4 GiB and a quiet machine
+	python3 -B bench/redis_mirror.py $(bin-dir-option) $(peers-option)
 
 bench-collections: has-python3 $(if $(BIN_DIR),,build) ## Compare collections and large strings with Valkey and Redis; takes 15 minutes and a quiet machine
 	python3 -B bench/data_types.py $(bin-dir-option) $(peers-option)
