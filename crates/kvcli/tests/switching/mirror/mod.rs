@@ -4,6 +4,7 @@ mod check;
 mod contents;
 mod copying;
 mod cutover;
+mod recipe;
 mod relay;
 mod security;
 
