@@ -1,11 +1,12 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients test-workers models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade soak tree
+.PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients test-workers test-sentinel bench-failover check-sentinel-js models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade soak tree
 
 # The Python files that have type annotations. Add every new file here.
 TYPED_PYTHON := bench/aims.py bench/aims_report.py bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py \
-	bench/commands.py bench/redis_mirror.py bench/training.py bench/workloads dist/monitoring/test.py $(wildcard dist/tests/*.py) \
-	$(wildcard $(addprefix crates/kvd/tests/clients/libraries/,install.py sidekiq_scenarios.py workers*.py)) tools/soak
+	bench/commands.py bench/failover.py bench/redis_mirror.py bench/training.py bench/workloads \
+	dist/monitoring/test.py $(wildcard dist/tests/*.py) \
+	$(wildcard $(addprefix crates/kvd/tests/clients/libraries/,hosts.py install.py sentinel*.py sidekiq_scenarios.py workers*.py)) tools/soak
 LINTERS := $(TARGET_DIR)/python-linters
 SOAK_VENV := $(TARGET_DIR)/soak/venv
 
@@ -80,6 +81,25 @@ test-workers: has-python3 has-unshare has-ip $(if $(BIN_DIR),,build) ## Run Cele
 	python3 -B crates/kvd/tests/clients/libraries/workers.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries \
 		$(addprefix --mode=,$(MODE)) $(addprefix --change=,$(CHANGE)) $(addprefix --library=,$(LIBRARY)) \
 		$(addprefix --count=,$(COUNT)) $(addprefix --rate=,$(RATE))
+
+# MODE is plain or partitions, FAULT is split, kill, stop or isolate, and LIBRARY is redis-py, ioredis, node-redis, jedis, sidekiq
+# or celery. The default is all of them. COUNT=1 is how often each fault is injected.
+test-sentinel: has-python3 has-unshare has-ip has-nft $(if $(BIN_DIR),,build) ## Run Sentinel clients while the leader is killed, stopped and isolated; installs them, except for JEDIS_CLASSPATH; about 5 minutes
+	python3 -B crates/kvd/tests/clients/libraries/sentinel.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries \
+		$(addprefix --mode=,$(MODE)) $(addprefix --fault=,$(FAULT)) $(addprefix --library=,$(LIBRARY)) \
+		$(addprefix --count=,$(COUNT)) --jedis-class-path='$(JEDIS_CLASSPATH)'
+
+bench-failover: has-python3 has-unshare has-ip has-nft $(VALKEY_SERVER) $(if $(BIN_DIR),,build) ## Compare lost writes and downtime in a failover with Valkey and Sentinel; takes 90 s for each of ROUNDS=3, and a quiet machine
+	PYTHONPATH=crates/kvd/tests/clients/libraries python3 -B bench/failover.py --bin-dir $(or $(BIN_DIR),$(BIN)) \
+		--valkey $(VALKEY_SERVER) --work $(TARGET_DIR)/test-libraries $(addprefix --rounds=,$(ROUNDS))
+
+# The console's tests run all checks of JavaScript. tsc finds the libraries' types only for the copy that is next to them.
+check-sentinel-js: bench-libraries console/node_modules/.package-lock.json
+	console/node_modules/.bin/eslint --config console/eslint.config.js crates/kvd/tests/clients/libraries/sentinel.mjs
+	cd console && node_modules/.bin/tsc --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module preserve \
+		--types node $(abspath $(TARGET_DIR)/test-libraries/node/sentinel.mjs)
+
+test-console: check-sentinel-js
 
 # Each model checker replaces the locks and atomics, so it needs a separate build.
 models: loom shuttle ## Run loom and shuttle on the engine, and the large models of cross-partition writes

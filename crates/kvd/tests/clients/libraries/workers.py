@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import install
@@ -34,33 +35,46 @@ def parse_options() -> argparse.Namespace:
 
     if options.count < 1 or options.rate < 1:
         parser.error(f"expected a positive --count and --rate, found {options.count} and {options.rate}")
-    for program in ("kvd", "kvcli"):
-        if not (options.bin_dir / program).exists():
-            parser.error(f"{options.bin_dir / program} is missing: build it, or give another --bin-dir")
+    check_programs(parser, options.bin_dir)
     return options
 
 
-def run_scenario(options: argparse.Namespace, mode: str, change: str, libraries: list[str]) -> bool:
-    """Runs one scenario in new namespaces, and returns whether it passed."""
-    work = options.work.resolve()
-    directory = work / "workers" / f"{mode}-{change}"
+def check_programs(parser: argparse.ArgumentParser, bin_dir: Path) -> None:
+    for program in ("kvd", "kvcli"):
+        if not (bin_dir / program).exists():
+            parser.error(f"{bin_dir / program} is missing: build it, or give another --bin-dir")
+
+
+def check_namespaces() -> None:
+    if subprocess.run([*ISOLATION, "true"], check=False).returncode != 0:
+        sys.exit("error: this test needs network and PID namespaces: allow user namespaces, or run it as root")
+
+
+def run_isolated(directory: Path, command: Sequence[str | Path]) -> bool:
+    """Empties a directory, runs a command there in new namespaces, and returns whether the command succeeded."""
     if directory.exists():
         shutil.rmtree(directory)
     directory.mkdir(parents=True)
 
     # No other environment variables are inherited, because they could change the settings of kvd or a library.
     environment = {"PATH": os.environ["PATH"], "HOME": str(directory), "LANG": "C.UTF-8", "KVD_CONFIG": os.devnull}
+    return subprocess.run([*ISOLATION, *command], cwd=directory, env=environment, check=False).returncode == 0
+
+
+def run_scenario(options: argparse.Namespace, mode: str, change: str, libraries: list[str]) -> bool:
+    """Runs one scenario in new namespaces, and returns whether it passed."""
+    work = options.work.resolve()
+    directory = work / "workers" / f"{mode}-{change}"
     script = [sys.executable, "-B", "-u", str(install.HERE / "workers_scenario.py")]
     arguments = [options.bin_dir.resolve(), work, mode, change, str(options.count), str(options.rate), *libraries]
 
     print(f"{mode}, {change}: {options.count} leader changes; the logs are in {directory}", flush=True)
-    return subprocess.run([*ISOLATION, *script, *arguments], cwd=directory, env=environment, check=False).returncode == 0
+    return run_isolated(directory, [*script, *arguments])
 
 
 def main() -> None:
     options = parse_options()
-    if subprocess.run([*ISOLATION, "true"], check=False).returncode != 0:
-        sys.exit("error: this test needs network and PID namespaces: allow user namespaces, or run it as root")
+    check_namespaces()
 
     # The scenarios have no network, so everything is installed first.
     install.debian("haproxy", "haproxy", "-v")

@@ -1,4 +1,4 @@
-"""The Celery application of workers.py. See workers_libraries.py for its environment.
+"""The Celery application of workers.py and sentinel.py. See workers_libraries.py for its environment.
 
 As a program, its argument is `produce` or `list-reserved`.
 """
@@ -12,14 +12,27 @@ import time
 
 from celery import Celery  # type: ignore[import-not-found]
 from kombu.exceptions import OperationalError  # type: ignore[import-not-found]
-from redis import Redis, RedisError  # type: ignore[import-not-found]
+from redis import RedisError  # type: ignore[import-not-found]
+from sentinel_redis_py import MASTER_NAME, SENTINEL_OPTIONS, TIMEOUT_SECONDS, TIMEOUTS
 
 HASH_TAG = os.environ.get("HASH_TAG", "")
+HELD_QUEUE = os.environ.get("HELD_QUEUE")
 PAUSE_SECONDS = float(os.environ["PAUSE_SECONDS"])
 
-app = Celery(broker=os.environ["SERVER_URL"])
+app = Celery()
+transport_options: dict[str, object] = {}
+
+if "SENTINELS" in os.environ:
+    app.conf.broker_url = ";".join(f"sentinel://{address}" for address in os.environ["SENTINELS"].split(","))
+    transport_options.update(TIMEOUTS, master_name=MASTER_NAME, sentinel_kwargs=SENTINEL_OPTIONS)
+    # A worker's BRPOP is not subject to the socket timeout. Only the health check notices that it gets no response.
+    transport_options["health_check_interval"] = TIMEOUT_SECONDS
+else:
+    app.conf.broker_url = os.environ["SERVER_URL"]
+
 if HASH_TAG:
-    app.conf.broker_transport_options = {"global_keyprefix": HASH_TAG}
+    transport_options["global_keyprefix"] = HASH_TAG
+app.conf.broker_transport_options = transport_options
 
 
 def record(number: int) -> None:
@@ -38,7 +51,7 @@ job = app.task(run_job, name="job")
 def produce() -> None:
     for number in itertools.count():
         try:
-            job.delay(number)
+            job.apply_async([number], queue=HELD_QUEUE if number % 2 == 1 else None)
         # After a lost connection, kombu occasionally retries on a channel that it has closed, which raises AttributeError.
         except (OperationalError, RedisError, AttributeError) as error:
             print(f"job {number} was not acknowledged: {error!r}", file=sys.stderr)
@@ -49,8 +62,9 @@ def produce() -> None:
 
 def list_reserved() -> None:
     """Prints the jobs that a worker has taken and not acknowledged. Celery requeues them after its visibility timeout."""
-    redis = Redis.from_url(os.environ["SERVER_URL"])
+    redis = app.connection().default_channel.client
 
+    # kombu adds its key prefix to some commands, but not to HSCAN.
     for _tag, entry in redis.hscan_iter(f"{HASH_TAG}unacked"):
         message, _exchange, _routing_key = json.loads(entry)
         arguments, _keywords, _workflow = json.loads(base64.b64decode(message["body"]))

@@ -1,4 +1,4 @@
-"""Three nodes behind HAProxy, for workers.py. The ports are fixed, and all files are in the current directory."""
+"""Three nodes and HAProxy, for tests of leader changes. The ports are fixed, and all files are in the current directory."""
 
 import binascii
 import json
@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from hosts import LOOPBACK, Host
 from install import output
 
 BALANCER_ADDRESS = "127.0.0.1:6379"
@@ -56,33 +57,36 @@ def wait_until(condition: Callable[[], bool], seconds: float = TIMEOUT_SECONDS) 
     return True
 
 
+def peer_address(host: Host, number: int) -> str:
+    return f"{host.address}:{7490 + number}"
+
+
 class Node:
-    def __init__(self, kvd: Path, number: int, is_partitioned: bool) -> None:
+    def __init__(self, kvd: Path, number: int, host: Host, common_flags: list[str]) -> None:
         self.kvd = kvd
+        self.host = host
         self.name = f"node-{number}"
         self.rest_port = 7480 + number
         self.rest_address = f"127.0.0.1:{self.rest_port}"
-        self.resp_address = f"127.0.0.1:{6680 + number}"
-        self.peer_address = f"127.0.0.1:{7490 + number}"
+        self.resp_address = f"{host.address}:{6680 + number}"
+        self.peer_address = peer_address(host, number)
 
         self.flags = [
             f"--data-dir={self.name}",
             f"--listen={self.rest_address}",
             f"--resp={self.resp_address}",
             f"--cluster={self.peer_address}",
-            "--nodes=127.0.0.1:7491,127.0.0.1:7492,127.0.0.1:7493",
             f"--set=cluster.secret_file={SECRET_FILE}",
+            *common_flags,
         ]
-        if is_partitioned:
-            self.flags.append(f"--partitions={PARTITIONS}")
         self.start()
 
     def start(self) -> None:
-        self.process = spawn(self.name, [self.kvd, "serve", *self.flags])
+        self.process = spawn(self.name, [*self.host.launcher, self.kvd, "serve", *self.flags])
 
     def stop(self) -> None:
         """Stops the node as the manual recommends."""
-        output(self.kvd, "cluster", "drain", *self.flags, timeout=TIMEOUT_SECONDS)
+        output(*self.host.launcher, self.kvd, "cluster", "drain", *self.flags, timeout=TIMEOUT_SECONDS)
         self.process.terminate()
 
         status = self.process.wait(TIMEOUT_SECONDS)
@@ -95,21 +99,29 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, bin_dir: Path, is_partitioned: bool) -> None:
+    def __init__(
+        self, bin_dir: Path, is_partitioned: bool, hosts: Sequence[Host] = (LOOPBACK,) * 3, flags: Sequence[str] = ()
+    ) -> None:
         self.kvcli = bin_dir / "kvcli"
         self.is_partitioned = is_partitioned
 
+        peers = ",".join(peer_address(host, number) for number, host in enumerate(hosts, 1))
+        common_flags = [f"--nodes={peers}", *flags]
+        if is_partitioned:
+            common_flags.append(f"--partitions={PARTITIONS}")
+
         output(bin_dir / "kvd", "cluster", "secret", SECRET_FILE)
-        self.nodes = [Node(bin_dir / "kvd", number, is_partitioned) for number in (1, 2, 3)]
+        self.nodes = [Node(bin_dir / "kvd", number, host, common_flags) for number, host in enumerate(hosts, 1)]
         self.wait_until_healthy()
 
+    def start_balancer(self) -> None:
         servers = [f"    server {node.name} {node.resp_address} port {node.rest_port}\n" for node in self.nodes]
         Path("haproxy.cfg").write_text(BALANCER_CONFIG + "".join(servers))
         self.balancer = spawn("haproxy", ["haproxy", "-db", "-f", "haproxy.cfg"])
 
     def status(self, node: Node) -> Any:
         """Returns a node's view of the cluster, or None if the node cannot report it now."""
-        command = [str(self.kvcli), "--url", node.rest_address, "status", "--json"]
+        command = [*node.host.launcher, str(self.kvcli), "--url", node.rest_address, "status", "--json"]
         with open("kvcli.log", "a") as log:
             result = subprocess.run(command, stdout=subprocess.PIPE, stderr=log, timeout=TIMEOUT_SECONDS, check=False)
         return json.loads(result.stdout) if result.stdout else None
@@ -146,7 +158,8 @@ class Cluster:
 
     def transfer_leadership(self, target: Node) -> None:
         """Runs `kvcli member lead`. With partitions, this moves the leader of the nodes' group, which relays pub/sub."""
-        output(self.kvcli, "--url", target.rest_address, "member", "lead", target.peer_address, timeout=TIMEOUT_SECONDS)
+        kvcli = [*target.host.launcher, str(self.kvcli), "--url", target.rest_address]
+        output(*kvcli, "member", "lead", target.peer_address, timeout=TIMEOUT_SECONDS)
 
     def wait_until_healthy(self) -> None:
         def is_healthy() -> bool:

@@ -3,6 +3,8 @@
 Each library has a producer and a worker, which read these environment variables:
 
 - SERVER_URL is the address of the load balancer.
+- SENTINELS replaces SERVER_URL in sentinel.py, for Celery and Sidekiq. It is a list of HOST:PORT, separated by commas.
+- HELD_QUEUE, if it is set, names a second queue, to which Celery and Sidekiq push the jobs with odd numbers.
 - HASH_TAG is the prefix for all keys. It is set only with partitions.
 - PAUSE_SECONDS is how long a job takes, and how long the producer waits between two jobs.
 - RECORD is a file to which the process appends job numbers, one on each line. The producer appends a number when the push was

@@ -5,6 +5,7 @@ Arguments: BIN_DIR WORK MODE CHANGE COUNT RATE LIBRARY...
 
 import os
 import sys
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -40,6 +41,11 @@ class Client:
         if self.process.poll() is not None:
             raise SystemExit(f"error: {self.name} exited with status {self.process.returncode}; see {self.name}.log")
 
+    def stop(self) -> None:
+        self.check_is_running()
+        self.process.kill()
+        self.process.wait()
+
     def wait_for_jobs(self, count: int) -> None:
         """Waits until this process has handled `count` jobs in total. The timeout applies to each job."""
 
@@ -52,22 +58,24 @@ class Client:
                 raise SystemExit(f"error: {self.name} handled no job for {TIMEOUT_SECONDS} s; see {self.name}.log")
 
 
+def client_environment(rate: int, is_partitioned: bool) -> dict[str, str]:
+    """Returns the environment of the clients, except for the variables that say where the servers are."""
+    environment = {**os.environ, "PAUSE_SECONDS": str(1 / rate)}
+    if is_partitioned:
+        environment["HASH_TAG"] = HASH_TAG
+    return environment
+
+
 class Application:
     """The producer and the workers of one library."""
 
-    def __init__(self, name: str, library: Library, rate: int, is_partitioned: bool) -> None:
+    def __init__(self, name: str, library: Library, environment: dict[str, str], worker_count: int) -> None:
         self.name = name
         self.library = library
+        self.environment = {**environment, **library.environment}
 
-        environment = {**os.environ, **library.environment}
-        environment["SERVER_URL"] = f"redis://{BALANCER_ADDRESS}"
-        environment["PAUSE_SECONDS"] = str(1 / rate)
-        if is_partitioned:
-            environment["HASH_TAG"] = HASH_TAG
-        self.environment = environment
-
-        self.workers = [Client(f"{name}-worker-{index}", library.worker, environment) for index in range(WORKERS_PER_LIBRARY)]
-        self.producer = Client(f"{name}-producer", library.producer, environment)
+        self.workers = [Client(f"{name}-worker-{index}", library.worker, self.environment) for index in range(worker_count)]
+        self.producer = Client(f"{name}-producer", library.producer, self.environment)
 
     def executed_jobs(self) -> list[int]:
         return [number for worker in self.workers for number in worker.jobs()]
@@ -95,10 +103,10 @@ class Application:
         )
 
 
-def wait_for_progress(applications: list[Application]) -> None:
+def wait_for_progress(applications: list[Application], other_clients: Sequence[Client] = ()) -> None:
     """Waits until every producer and worker has handled further jobs. This also detects a worker that hangs."""
     clients = [client for application in applications for client in [application.producer, *application.workers]]
-    targets = {client: len(client.jobs()) + PROGRESS_JOBS for client in clients}
+    targets = {client: len(client.jobs()) + PROGRESS_JOBS for client in [*other_clients, *clients]}
 
     for client, count in targets.items():
         client.wait_for_jobs(count)
@@ -158,9 +166,7 @@ class Scenario:
     def finish(self) -> None:
         """Stops the producers, waits for the remaining jobs, and checks the results."""
         for application in self.applications:
-            application.producer.check_is_running()
-            application.producer.process.kill()
-            application.producer.process.wait()
+            application.producer.stop()
 
         for application in self.applications:
             wait_for_remaining_jobs(application)
@@ -187,7 +193,11 @@ def main() -> None:
     output("ip", "link", "set", "lo", "up")
 
     cluster = Cluster(Path(bin_dir), is_partitioned=mode == "partitions")
-    applications = [Application(name, LIBRARIES[name](Path(work)), int(rate), cluster.is_partitioned) for name in libraries]
+    cluster.start_balancer()
+
+    environment = client_environment(int(rate), cluster.is_partitioned)
+    environment["SERVER_URL"] = f"redis://{BALANCER_ADDRESS}"
+    applications = [Application(name, LIBRARIES[name](Path(work)), environment, WORKERS_PER_LIBRARY) for name in libraries]
     wait_for_progress(applications)
 
     scenario = Scenario(cluster, applications, is_planned=change == "planned")

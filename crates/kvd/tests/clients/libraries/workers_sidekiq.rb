@@ -1,9 +1,20 @@
-# The Sidekiq application of workers.py. As a program, it is the producer. See workers_libraries.py for its environment.
+# The Sidekiq application of workers.py and sentinel.py. As a program, it is the producer.
+# See workers_libraries.py for its environment.
 require "sidekiq"
 
 PAUSE_SECONDS = Float(ENV.fetch("PAUSE_SECONDS"))
 
-Sidekiq.redis = {url: ENV.fetch("SERVER_URL"), namespace: ENV["HASH_TAG"]}.compact
+def server_options
+  return {url: ENV.fetch("SERVER_URL")} unless ENV.key?("SENTINELS")
+
+  sentinels = ENV.fetch("SENTINELS").split(",").map do |address|
+    host, port = address.split(":")
+    {host: host, port: Integer(port)}
+  end
+  {url: "redis://mymaster", sentinels: sentinels}
+end
+
+Sidekiq.redis = server_options.merge(namespace: ENV["HASH_TAG"]).compact
 
 def record(number)
   File.write(ENV.fetch("RECORD"), "#{number}\n", mode: "a")
@@ -20,8 +31,9 @@ end
 
 def produce
   0.step do |number|
+    queue = number.odd? ? ENV.fetch("HELD_QUEUE", "default") : "default"
     begin
-      Job.perform_async(number)
+      Job.set(queue: queue).perform_async(number)
     rescue => error
       warn "job #{number} was not acknowledged: #{error.inspect}"
     else
