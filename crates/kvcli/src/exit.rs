@@ -29,8 +29,8 @@ pub(crate) enum Exit {
     Limit = 7,
     /// An input file is unreadable or invalid, or the output could not be written.
     BadFile = 8,
-    /// The user pressed Ctrl-C in `kvcli shell`. Elsewhere SIGINT terminates the process, which shells also report
-    /// as 130.
+    /// The user pressed Ctrl-C in `kvcli shell`, or has interrupted a cut-over from Redis. Elsewhere SIGINT terminates the
+    /// process, which shells also report as 130.
     Interrupted = 130,
 }
 

@@ -360,6 +360,8 @@ fn other_or_emptied_source_leaves_the_target_unchanged() {
     drop(Running::following(&source.url(), &to));
 
     mirror(&format!("run {}", stores(&other.url(), &to)), 5, "mirrors another store");
+    run_all(other.address(), "FLUSHALL");
+    mirror(&format!("cutover {}", stores(&other.url(), &to)), 5, "mirrors another store");
     run_all(source.address(), "FLUSHALL\nDEBUG CHANGE-REPL-ID");
     mirror(&format!("run {}", stores(&source.url(), &to)), 5, "restarted without its data");
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd_testkit::{Flavor, RedisServer, Server};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::contents::assert_equal;
 use super::relay::{find, replace, start_relay};
@@ -72,6 +73,34 @@ fn killed_cutover_can_be_aborted_or_repeated() {
         mirror(&format!("cutover --abort {stores}"), 5, "cut-over is complete");
         let other = Server::start();
         mirror(&format!("cutover --from {from} --to {}", other.url()), 5, "already refuses writes");
+    }
+}
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn interrupted_cutover_lifts_the_fence() {
+    let source = start_source(Flavor::Valkey, SETTINGS);
+    let target = Server::start();
+    let address = source.address();
+    let is_stalling = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_stalling);
+    // The relay drops only the first INFO behind the fence, because the cancellation needs INFO too.
+    let from = start_relay(address, move |packet| {
+        // Relaxed: the flag guards no other data.
+        if find(packet, "\r\nINFO\r\n").is_some() && is_fenced(address) && flag.swap(false, Ordering::Relaxed) {
+            packet.clear();
+        }
+    });
+
+    for signal in [Signal::INT, Signal::TERM] {
+        is_stalling.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
+        let command = format!("cutover --max-pause 1m {}", stores(&from, &target.url()));
+        let running = Running::spawn(&mut mirror_command(&command));
+        wait_until("the cut-over waits behind the fence", || !is_stalling.load(Ordering::Relaxed)); // Relaxed: as above
+
+        kill_process(Pid::from_child(&running.child), signal).unwrap();
+        running.expect_exit(130, "the source accepts writes");
+        assert_is_restored(&source);
     }
 }
 

@@ -87,7 +87,7 @@ fn unusable_users_and_files_are_refused_even_with_widen() {
         assert_refused(&setup, &format!("user good on >s3cret-good ~* +@all\n{lines}\n"), &["--widen=good"], expected);
     }
 
-    assert_refused(&setup, "NOAUTH Authentication required.\n", &[], "found no requirepass or user line");
+    assert_refused(&setup, "NOAUTH Authentication required.\n", &[], "set REDISCLI_AUTH");
     assert_refused(&setup, "requirepass s3cret\nrequirepass ''\n", &[], "found no requirepass or user line");
     assert_refused(&setup, "requirepass s3cret\nuser default off\n", &[], "every user in the file is off");
     assert_refused(&setup, "requirepass s3cret\rport 1\r", &[], "CR");

@@ -13,6 +13,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use super::address::Address;
@@ -64,8 +65,9 @@ pub(in crate::run::mirror) async fn cutover(
     let mut handover = Handover { address, pause_max, fences: 0, fenced_at: None };
     if is_final(target.client()).await? {
         handover.require_fence().await?;
-    } else if let Err(failure) = handover.finish(&mut target, output).await {
-        return Err(roll_back(address, &mut target, failure).await);
+    } else if let Err(failure) = until_interrupted(handover.finish(&mut target, output)).await.flatten() {
+        let rolled_back = until_interrupted(roll_back(address, &mut target, failure)).await;
+        return Err(rolled_back.unwrap_or_else(|interrupted| advised(interrupted, UNFINISHED)));
     }
 
     let advice = "the source refuses writes, and the target has all its keys: repeat the command";
@@ -79,6 +81,19 @@ pub(in crate::run::mirror) async fn cutover(
     let pause = handover.fenced_at.map(|at| format!("; writes were paused for {:.2} s", at.elapsed().as_secs_f64()));
     output.note(format_args!("the target accepts writes, and the source refuses them{}", pause.unwrap_or_default()))?;
     Ok(output.warn("a restart or failover of the source makes it accept writes again, so move all clients now")?)
+}
+
+/// Runs `work`, unless a signal asks the process to stop. Ending the process at once could leave the source fenced.
+async fn until_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+
+    tokio::select! {
+        result = work => return Ok(result),
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    Err(Failure::new(Exit::Interrupted, anyhow!("the cut-over was interrupted")))
 }
 
 /// Returns whether the source is fenced, and the target has keys but no mirror.

@@ -84,7 +84,10 @@ impl Session {
     ) -> Result<Session, Stopped> {
         let source = Source::open(address).await?;
         require_primary(&source.info)?;
-        if let Some((state, _)) = read_state(target.client()).await? {
+        // A source at another address is rejected by the claim, even if it is empty.
+        if let Some((state, _)) = read_state(target.client()).await?
+            && state.source == address.to_string()
+        {
             require_data(&source.info, &state, target.client()).await?;
         }
         let mut claim = claim(address, &source.info, target, phase).await?;

@@ -65,6 +65,9 @@ pub(super) fn parse(file: &[u8]) -> anyhow::Result<Definitions> {
                 "line {number}: the included file can change users and passwords; import the output of `redis-cli ACL \
                  LIST`, or replace the line with the contents of the included file"
             ),
+            (b"noauth" | b"noperm" | b"wrongpass", _) => {
+                bail!("line {number}: Redis has refused ACL LIST; set REDISCLI_AUTH to the password of an admin")
+            }
             (b"rename-command", _) => definitions.renames_commands = true,
             // Ignoring the rest of a wrapped line could drop a user's restrictions.
             (directive, _) => ensure!(
