@@ -451,7 +451,11 @@ fn the_volatile_policy_finds_the_few_keys_with_an_expiry() {
     }
     assert!(!engine.is_refusing_for_memory());
 
-    let refusal = (1..10).find_map(|number| set(&engine, &mut worker, number << 20, 400_000).err());
+    let evicted = engine.stats().operations.evicted;
+    assert!(matches!(set(&engine, &mut worker, PERSISTENT, 3 << 20), Err(Error::MemoryFull { .. })));
+    assert_eq!(engine.stats().operations.evicted, evicted, "a write that cannot fit has evicted keys");
+
+    let refusal = (1..1_000).find_map(|number| set(&engine, &mut worker, number << 20, 10_000).err());
     assert!(matches!(refusal, Some(Error::MemoryFull { .. })), "{refusal:?}");
     assert!(engine.is_refusing_for_memory());
     assert_eq!(engine.stats().operations.evicted, 200);

@@ -118,7 +118,7 @@ pub enum Error {
     /// The write would exceed the memory limit. Deletes still work.
     #[error(
         "memory is full: {needed} bytes needed, {used} of {max} in use; nothing was changed. Delete keys, raise the \
-         limit (memory.max), or enable eviction (memory.policy = \"evict\")"
+         limit (memory.max), or enable eviction (memory.policy = \"evict\") if every key may be lost"
     )]
     MemoryFull {
         /// The memory that the write needs, in bytes.

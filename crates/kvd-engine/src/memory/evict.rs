@@ -136,13 +136,12 @@ impl Chooser {
 
     fn candidate<'g>(&self, index: &Index, version: Version<'g>) -> Candidate<'g> {
         let hash = index.hash(version.record.key()).fast();
-        let node_bytes = version.record.collection().map_or(0, |collection| collection.node_bytes());
         Candidate {
             database: index.database,
             version,
             hash,
             uses: self.frequency.estimate(hash),
-            bytes: version.record.bytes() + node_bytes as u64 + SLOT_BYTES,
+            bytes: freed_bytes(version),
         }
     }
 }
@@ -179,6 +178,39 @@ fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Cand
 
     scored.sort_unstable_by(|first, second| first.0.total_cmp(&second.0));
     scored.into_iter().map(|(_, candidate)| candidate).take(len.div_ceil(CANDIDATES_PER_VICTIM))
+}
+
+/// Returns whether the keys with an expiry add up to at least `bytes`. Stops reading as soon as they do.
+pub(crate) fn has_expiring_bytes(store: &EngineState, worker: &mut Worker, bytes: u64) -> bool {
+    let mut found_bytes = 0;
+    for index in store.in_use.iter().map(|database| store.index_of(database)) {
+        let mut next = Some(0);
+        while let Some(from) = next
+            && found_bytes < bytes
+        {
+            let guard = worker.reader.pin();
+            if let Some(skipped) = index.skip_segment_without_expiries(from, &guard) {
+                next = skipped.next;
+                continue;
+            }
+
+            let mut found = Vec::new();
+            match index.scan(from, index.is_keyed(Newest, &guard), Newest, &mut found, &guard) {
+                Ok(after) => next = after,
+                // The sum is unknown during a rehash, so let eviction try.
+                Err(Reordered) => return true,
+            }
+            let expiring = found.iter().filter(|(_, version)| version.record.expiry().is_some());
+            found_bytes += expiring.map(|(_, version)| freed_bytes(*version)).sum::<u64>();
+        }
+    }
+    found_bytes >= bytes
+}
+
+/// Returns the memory that evicting a key frees.
+fn freed_bytes(version: Version<'_>) -> u64 {
+    let node_bytes = version.record.collection().map_or(0, |collection| collection.node_bytes());
+    version.record.bytes() + node_bytes as u64 + SLOT_BYTES
 }
 
 /// Evicts a few keys, and continues until they add up to `bytes`. Returns `false` if eviction is disabled or no key was found.

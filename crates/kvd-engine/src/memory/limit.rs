@@ -165,6 +165,7 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
     let is_replicated_cache = store.eviction.evicts() && is_replicated(store);
     // Whether the commits have been flushed since the last eviction.
     let mut is_flushed = false;
+    let mut is_eviction_useful = None;
     let mut waited = Duration::ZERO;
     loop {
         // Clean up one slice at a time, and stop as soon as the write fits.
@@ -211,9 +212,11 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
             continue;
         }
 
-        // Do not evict if the write would not fit even with all keys gone.
+        // Do not evict if the write would not fit even with all evictable keys gone.
+        let may_evict = fits(memory.permanent_bytes())
+            && *is_eviction_useful.get_or_insert_with(|| has_enough_evictable_keys(store, worker, &memory, needed));
         let batch_bytes = if is_replicated_cache && is_flushed { store.eviction.slack(memory.max) } else { 0 };
-        if fits(memory.permanent_bytes()) && evict::at_least(store, worker, batch_bytes)? {
+        if may_evict && evict::at_least(store, worker, batch_bytes)? {
             is_flushed = false;
             continue;
         }
@@ -235,6 +238,17 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
         }
         return Err(refuse(store, needed, memory.used));
     }
+}
+
+/// Returns `false` if the volatile policy would evict many keys for a write, and still not free enough memory.
+fn has_enough_evictable_keys(store: &EngineState, worker: &mut Worker, memory: &Memory, needed: u64) -> bool {
+    // The check reads keys, so small writes skip it. They cannot cause many evictions.
+    if !store.eviction.is_volatile() || needed <= store.eviction.slack(store.total_memory_max()) {
+        return true;
+    }
+
+    let missing_bytes = (memory.used - memory.transient_bytes() + needed).saturating_sub(memory.max);
+    evict::has_expiring_bytes(store, worker, missing_bytes)
 }
 
 /// Returns the store's pool, if its stores evict only keys with an expiry, and some of them have such keys.

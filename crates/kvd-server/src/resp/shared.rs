@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use kvd_redis::lcs::TABLE_BYTES_MAX;
 use kvd_store::ScriptCommand;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::clients::Clients;
 use super::monitor::Monitors;
@@ -67,6 +67,10 @@ pub(crate) struct LongJobs {
     pub(crate) with_scripts: Arc<Semaphore>,
     /// Permits for jobs without scripts. They are separate so that endless scripts cannot block other requests.
     pub(crate) others: Arc<Semaphore>,
+    /// The queue of the scripts that wait for more memory. Only the first one waits for `released`.
+    pub(crate) growing: tokio::sync::Mutex<()>,
+    /// Notified when a job has returned its permits.
+    pub(crate) released: Notify,
     /// Signals SCRIPT KILL to every connection that is waiting for a long script.
     pub(crate) kills: watch::Sender<()>,
 }
@@ -74,7 +78,13 @@ pub(crate) struct LongJobs {
 impl Default for LongJobs {
     fn default() -> LongJobs {
         let permits = || Arc::new(Semaphore::new(RUNS_MAX));
-        LongJobs { with_scripts: permits(), others: permits(), kills: watch::Sender::new(()) }
+        LongJobs {
+            with_scripts: permits(),
+            others: permits(),
+            growing: tokio::sync::Mutex::default(),
+            released: Notify::new(),
+            kills: watch::Sender::new(()),
+        }
     }
 }
 

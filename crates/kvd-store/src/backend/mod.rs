@@ -73,6 +73,11 @@ impl Backend {
     /// Applies a new memory limit and policy. A node later divides the limit among its replicas.
     pub fn set_memory(&self, memory: &Memory) {
         self.storage.set_memory(memory);
+
+        // Replicas copy the settings periodically, but must not evict another key after a policy has protected it.
+        for replica in self.node.iter().flat_map(|node| node.replicas()) {
+            replica.engine().set_memory_policy(self.storage.engine.memory_policy());
+        }
     }
 
     /// Starts the store's background threads.

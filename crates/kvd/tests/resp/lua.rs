@@ -278,6 +278,29 @@ fn scripts_decode_megabytes_of_json_with_the_default_memory() {
 }
 
 #[test]
+fn a_script_that_waits_for_memory_does_not_block_smaller_scripts() {
+    let server = Server::start_with(&["--max-memory", "64MiB", "--set", "script.time_max=10m"]);
+    let [mut endless, mut large, mut small] = [connect(&server), connect(&server), connect(&server)];
+
+    // Only a long run has the memory for this string.
+    let script = "local text = ('x'):rep(2200000) redis.log(redis.LOG_WARNING, 'is running') while true do end";
+    endless.send(&resp_request(&["EVAL", script, "0"]));
+    while !server.log().contains("is running") {
+        assert_eq!(small.run_line("PING"), "PONG");
+    }
+
+    // This script needs the whole budget, so it cannot finish while the endless script has a part of it.
+    let script = "local t = {} for i = 1, 20 do t[i] = ('x'):rep(2^20) .. i end return #t";
+    large.send(&resp_request(&["EVAL", script, "0"]));
+    for _ in 0..20 {
+        assert_eq!(eval(&mut small, "return #('x'):rep(2200000)"), "(integer) 2200000");
+    }
+
+    drop(endless);
+    assert_eq!(large.read(), RespReply::Integer(20));
+}
+
+#[test]
 fn the_memory_of_scripts_follows_the_settings() {
     const ALLOCATES: &str = "local t = {} for i = 1, 40 do t[i] = ('x'):rep(2^20) .. i end return #t";
     for (settings, expected) in [

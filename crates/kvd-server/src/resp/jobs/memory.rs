@@ -15,13 +15,12 @@ const TOTAL_BYTES_MAX: u64 = 256 << 20;
 /// The least memory for a long script. It exceeds the memory of a run on a worker thread.
 const FIRST_BYTES_MIN: usize = 4 << 20;
 
-/// The factor by which the memory grows from one run to the next.
-const GROWTH: usize = 4;
-
 /// The Lua memory of one run on a blocking thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LuaMemory {
     pub(crate) shares: usize,
+    /// Whether an earlier run of the job has run out of memory.
+    pub(crate) has_grown: bool,
     shares_max: usize,
     share_bytes: usize,
 }
@@ -30,7 +29,7 @@ impl LuaMemory {
     /// Returns the memory of a job's first run.
     pub(crate) fn first(server: &ServerState) -> LuaMemory {
         match server.config.script.memory_max {
-            Some(share_bytes) => LuaMemory { shares: 1, shares_max: 1, share_bytes },
+            Some(share_bytes) => LuaMemory { shares: 1, has_grown: false, shares_max: 1, share_bytes },
             None => LuaMemory::first_shared(server.memory_settings().current().bytes_max()),
         }
     }
@@ -38,7 +37,7 @@ impl LuaMemory {
     fn first_shared(memory_bytes_max: u64) -> LuaMemory {
         let total_bytes = (memory_bytes_max / MEMORY_SHARE).clamp(TOTAL_BYTES_MIN, TOTAL_BYTES_MAX);
         let share_bytes = total_bytes as usize / RUNS_MAX;
-        LuaMemory { shares: FIRST_BYTES_MIN.div_ceil(share_bytes), shares_max: RUNS_MAX, share_bytes }
+        LuaMemory { shares: FIRST_BYTES_MIN.div_ceil(share_bytes), has_grown: false, shares_max: RUNS_MAX, share_bytes }
     }
 
     pub(crate) fn bytes(self) -> usize {
@@ -47,8 +46,8 @@ impl LuaMemory {
 
     /// Returns the memory for the next run of a script that has run out of this memory, or `None` if there is no more.
     pub(crate) fn grown(self) -> Option<LuaMemory> {
-        let shares = (GROWTH * self.shares).min(self.shares_max);
-        (shares > self.shares).then_some(LuaMemory { shares, ..self })
+        let shares = (2 * self.shares).min(self.shares_max);
+        (shares > self.shares).then_some(LuaMemory { shares, has_grown: true, ..self })
     }
 }
 
@@ -59,7 +58,7 @@ mod tests {
     #[test]
     fn the_memory_of_a_script_grows_up_to_the_total() {
         for (memory_bytes_max, expected_mib) in
-            [(u64::MAX, [16, 64, 256]), (1 << 30, [4, 16, 64]), (1 << 20, [4, 16, 32])]
+            [(u64::MAX, &[16, 32, 64, 128, 256][..]), (1 << 30, &[4, 8, 16, 32, 64]), (1 << 20, &[4, 8, 16, 32])]
         {
             let runs = std::iter::successors(Some(LuaMemory::first_shared(memory_bytes_max)), |memory| memory.grown());
             let mib: Vec<_> = runs.map(|memory| memory.bytes() >> 20).collect();

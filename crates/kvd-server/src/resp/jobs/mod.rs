@@ -6,6 +6,7 @@
 
 pub(super) mod commands;
 mod memory;
+mod permits;
 pub(super) mod runner;
 mod threads;
 pub(crate) mod types;

@@ -14,6 +14,7 @@ use kvd_store::{Store, blocking};
 use tokio::time::timeout_at;
 
 use super::memory::LuaMemory;
+use super::permits::Permit;
 use super::runner::Runner;
 use super::types::{ClientContext, Job, JobResult, Stop, has_script};
 use crate::contention::Priority;
@@ -49,8 +50,6 @@ pub(crate) async fn run(
     let threads = &shared.long_jobs;
     let has_script = has_script(job.requests);
     let deadline = job.deadline;
-    let permits = Arc::clone(if has_script { &threads.with_scripts } else { &threads.others });
-    let permit_count = if has_script { lua_memory.shares as u32 } else { 1 };
     let mut kills = has_script.then(|| threads.kills.subscribe());
     let verdict = CommitFlag(Arc::default());
     let on_thread = CommitFlag(Arc::clone(&verdict.0));
@@ -60,7 +59,7 @@ pub(crate) async fn run(
     let checks = job.checks.to_vec();
     let supplied = job.supplied.clone();
     let mut running = pin!(async {
-        let permit = permits.acquire_many_owned(permit_count).await;
+        let permit = Permit::acquire(&shared, has_script.then_some(lua_memory)).await;
         // Copy the requests only after acquiring a permit, so that the permits bound the memory used.
         let mut requests = Requests::default();
         for request in job.requests {
