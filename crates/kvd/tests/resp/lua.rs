@@ -296,8 +296,11 @@ fn a_script_that_waits_for_memory_does_not_block_smaller_scripts() {
         assert_eq!(eval(&mut small, "return #('x'):rep(2200000)"), "(integer) 2200000");
     }
 
-    drop(endless);
-    assert_eq!(large.read(), RespReply::Integer(20));
+    // SCRIPT KILL also stops the large script if that is already waiting.
+    assert_eq!(small.run_line("SCRIPT KILL"), "OK");
+    assert!(endless.read().to_string().contains("killed"));
+    large.read();
+    assert_eq!(eval(&mut large, script), "(integer) 20");
 }
 
 #[test]
