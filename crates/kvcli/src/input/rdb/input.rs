@@ -2,6 +2,8 @@
 
 use std::io::{self, Read as _};
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 use crate::input::item::Text;
 
 /// A reader that tracks the position and checksum of an RDB file.
@@ -10,12 +12,12 @@ pub(super) struct Input {
     /// The number of bytes read so far.
     pub(super) position: u64,
     /// The CRC-64 of the bytes read so far.
-    sum: u64,
+    sum: Digest,
 }
 
 impl Input {
     pub(super) fn new(text: Text) -> Input {
-        Input { text, position: 0, sum: 0 }
+        Input { text, position: 0, sum: Digest::new(CrcAlgorithm::Crc64Redis) }
     }
 
     /// Reads `length` bytes. The buffer grows as data arrives, so a corrupt length cannot cause a huge allocation.
@@ -38,7 +40,7 @@ impl Input {
 
     fn count(&mut self, bytes: &[u8]) {
         self.position += bytes.len() as u64;
-        self.sum = crc64(self.sum, bytes);
+        self.sum.update(bytes);
     }
 
     pub(super) fn byte(&mut self) -> io::Result<u8> {
@@ -84,7 +86,7 @@ impl Input {
 
     /// Verifies the trailing checksum. A value of 0 means that the server had checksums disabled.
     pub(super) fn check_sum(&mut self) -> io::Result<()> {
-        let sum = self.sum;
+        let sum = self.sum.finalize();
         let written = u64::from_le_bytes(self.array()?);
         if written != 0 && written != sum {
             return Err(damaged("checksum mismatch: the file is damaged"));
@@ -118,15 +120,13 @@ pub(super) fn damaged(reason: impl Into<String>) -> io::Error {
 
 /// Decompresses LZF data. Returns `None` if it is invalid or does not expand to `length` bytes.
 fn decompress_lzf(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
-    let mut take = || packed.split_off_first().copied().map(usize::from);
-    let mut bytes: Vec<u8> = Vec::new();
+    let mut bytes: Vec<u8> = Vec::with_capacity(length.min(2 * packed.len() as u64) as usize);
 
-    while let Some(control) = take() {
+    while let Some(control) = packed.split_off_first().copied().map(usize::from) {
         if control < 32 {
-            for _ in 0..=control {
-                bytes.push(take()? as u8);
-            }
+            bytes.extend_from_slice(packed.split_off(..=control)?);
         } else {
+            let mut take = || packed.split_off_first().copied().map(usize::from);
             let run = match control >> 5 {
                 7 => 7 + take()?,
                 run => run,
@@ -145,27 +145,10 @@ fn decompress_lzf(mut packed: &[u8], length: u64) -> Option<Vec<u8>> {
     (bytes.len() as u64 == length).then_some(bytes)
 }
 
-/// Extends the checksum `sum` by `bytes`.
-pub(super) fn crc64(sum: u64, bytes: &[u8]) -> u64 {
-    bytes.iter().fold(sum, |sum, byte| CRC_TABLE[usize::from(sum as u8 ^ byte)] ^ (sum >> 8))
+/// Returns the checksum with which a DUMP payload ends.
+pub(super) fn crc64(bytes: &[u8]) -> u64 {
+    crc_fast::checksum(CrcAlgorithm::Crc64Redis, bytes)
 }
-
-/// The lookup table for CRC-64 with the Jones polynomial.
-const CRC_TABLE: [u64; 256] = {
-    let mut sums = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut sum = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            sum = if sum & 1 == 1 { sum >> 1 ^ 0x95ac_9329_ac4b_c9b5 } else { sum >> 1 };
-            bit += 1;
-        }
-        sums[byte] = sum;
-        byte += 1;
-    }
-    sums
-};
 
 #[cfg(test)]
 mod tests {

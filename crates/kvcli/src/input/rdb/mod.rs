@@ -49,7 +49,7 @@ pub(crate) fn replicated_records(text: Text) -> Records {
 pub(crate) fn dumped_records(database: u8, key: Vec<u8>, payload: Bytes, ttl: Ttl, is_valkey: bool) -> Records {
     let file = format!("the source's DUMP of `{}`", escape(&key));
     let body = match payload.split_last_chunk() {
-        Some((body, sum)) if body.len() > 2 && u64::from_le_bytes(*sum) == crc64(0, body) => body,
+        Some((body, sum)) if body.len() > 2 && u64::from_le_bytes(*sum) == crc64(body) => body,
         _ => return Box::new(iter::once(Err(bad(&file, "checksum mismatch: the value is damaged")))),
     };
 
@@ -494,7 +494,7 @@ mod tests {
     /// Appends a version and a valid checksum to a type and a value, and decodes the result.
     fn read_dumped(value: &[u8], damage: u8) -> Result<Vec<Record>, String> {
         let mut payload = [value, &[12, 0]].concat();
-        payload.extend(crc64(0, &payload).to_le_bytes());
+        payload.extend(crc64(&payload).to_le_bytes());
         payload[0] ^= damage;
 
         let records = dumped_records(3, b"k".to_vec(), payload.into(), Ttl::None, false);
