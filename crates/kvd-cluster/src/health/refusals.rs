@@ -6,7 +6,8 @@ use kvd_engine::{Engine, Pause};
 use crate::cluster::MemberInfo;
 use crate::protocol::wire::Alarm;
 
-const MEMORY_FULL: &str = "the memory limit is reached. Delete keys, or raise memory.max. If every key may be lost, set memory.policy to evict";
+const MEMORY_FULL: &str = "the memory limit is reached. Delete keys, or raise memory.max. \
+                           If every key may be lost, set memory.policy to evict";
 
 const DISK_FULL: &str = "the disk is full. Writes resume when space is freed";
 
