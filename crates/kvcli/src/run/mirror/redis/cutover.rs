@@ -65,7 +65,7 @@ pub(in crate::run::mirror) async fn cutover(
     let mut handover = Handover { address, pause_max, fences: 0, fenced_at: None };
     if is_final(target.client()).await? {
         handover.require_fence().await?;
-    } else if let Err(failure) = until_interrupted(handover.finish(&mut target, output)).await.flatten() {
+    } else if let Err(failure) = until_interrupted(Box::pin(handover.finish(&mut target, output))).await.flatten() {
         let rolled_back = until_interrupted(roll_back(address, &mut target, failure)).await;
         return Err(rolled_back.unwrap_or_else(|interrupted| advised(interrupted, UNFINISHED)));
     }
