@@ -1,10 +1,28 @@
 #!/usr/bin/env bash
 # Checks that the binaries in a `make dist` archive have no system dependencies. They run in an otherwise empty root directory, and
-# resolve one name through /etc/hosts and another through DNS. Needs python3 and iproute2. Usage: try-archive.sh ARCHIVE
+# resolve one name through /etc/hosts and another through DNS. They then run in a Debian 13 system, which is cached in the archive's
+# directory, and must ignore its NSS modules. Needs root, python3 and iproute2. Usage: try-archive.sh ARCHIVE
 set -euo pipefail
 
-# A separate network namespace lets the test's DNS server use port 53.
+fail() {
+    echo "error: $*" >&2
+    exit 1
+}
+
+debian=$(dirname "$1")/debian-nss
 if [ "${2:-}" != inside ]; then
+    [ "$(id -u)" = 0 ] || fail 'this test needs root to install a Debian system; run: sudo make test-release'
+    if [ ! -d "$debian" ]; then
+        if ! command -v debootstrap >/dev/null; then
+            apt-get update
+            apt-get install --yes --no-install-recommends debootstrap
+        fi
+        rm -rf "$debian.new"
+        debootstrap --variant=minbase --include=libnss-myhostname trixie "$debian.new"
+        mv "$debian.new" "$debian"
+    fi
+
+    # A separate network namespace lets the test's DNS server use port 53.
     exec unshare --map-root-user --net bash "$0" "$1" inside
 fi
 ip link set lo up
@@ -14,11 +32,6 @@ tar -xzf "$1" -C "$root" --strip-components=1 --wildcards '*/bin/*'
 mkdir "$root/etc"
 echo '127.0.0.1 file.example' >"$root/etc/hosts"
 echo 'nameserver 127.0.0.1' >"$root/etc/resolv.conf"
-
-fail() {
-    echo "error: $*" >&2
-    exit 1
-}
 
 for program in kvd kvcli; do
     needed=$(ldd "$root/bin/$program" 2>&1) || true
@@ -43,8 +56,18 @@ PYTHON
 read -r _ <"$root/names"
 names='http.allowed_hosts=file.example, dns.example'
 chroot "$root" /bin/kvd serve --in-memory --listen 127.0.0.1:7480 --resp off --set "$names" --log-format json >"$root/ready" 2>"$root/log" &
-read -r ready <"$root/ready" || fail "kvd failed to start: $(cat "$root/log")"
+read -r _ <"$root/ready" || fail "kvd failed to start: $(cat "$root/log")"
 for name in file.example dns.example; do
     chroot "$root" /bin/kvcli --url "http://$name:7480" ping || fail "kvcli could not connect to $name"
 done
+
+# A static program crashes if it loads an NSS module that was built for another version of glibc.
+install -m 755 -t "$debian/usr/local/bin" "$root/bin/kvd" "$root/bin/kvcli"
+echo 'hosts: myhostname files' >"$debian/etc/nsswitch.conf"
+echo '127.0.0.1 localhost' >"$debian/etc/hosts"
+mkfifo "$root/ready-nss"
+chroot "$debian" /usr/local/bin/kvd serve --in-memory --listen localhost:7481 --resp off --log-format json >"$root/ready-nss" 2>"$root/log-nss" &
+read -r _ <"$root/ready-nss" || fail "kvd failed to start with an NSS module in nsswitch.conf: $(cat "$root/log-nss")"
+chroot "$debian" /usr/local/bin/kvcli --url http://localhost:7481 ping || fail 'kvcli failed with an NSS module in nsswitch.conf'
+
 echo "$1: the programs are statically linked and run correctly ($(stat -c %s "$1") bytes)"

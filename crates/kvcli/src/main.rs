@@ -26,6 +26,8 @@ use input::Files;
 use run::{Connection, run};
 
 fn main() -> ExitCode {
+    kvd_files::use_builtin_name_services();
+
     let cli = flags::Cli::parse_args();
     let mut output = render::Output::new(&cli.global);
     match run(&cli, &mut output, &mut Files::default(), &|| Connection::find(&cli.global)) {

@@ -35,6 +35,8 @@ const EXIT_CONFIG: u8 = 2;
 
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
+    kvd_files::use_builtin_name_services();
+
     let outcome = run(advice::flags().command);
     outcome.unwrap_or_else(|error| {
         if is_broken_pipe(&error) {

@@ -6,6 +6,7 @@
 //! | `directory` | creates and syncs directories |
 //! | `atomic_file` | writes files atomically and durably |
 //! | `manual` | generates manual pages |
+//! | `name_service` | makes static binaries resolve names without the system's NSS modules |
 //! | `quoting` | quotes paths for shell commands |
 //! | `signal_cleanup` | removes temporary files and restores the terminal when a signal terminates the process |
 //!
@@ -14,6 +15,7 @@
 mod atomic_file;
 mod directory;
 mod manual;
+mod name_service;
 mod quoting;
 mod signal_cleanup;
 mod tilde;
@@ -21,6 +23,7 @@ mod tilde;
 pub use atomic_file::AtomicFile;
 pub use directory::{make_dir, make_shared_dir, sync_dir};
 pub use manual::write_manual;
+pub use name_service::use_builtin_name_services;
 pub use quoting::quoted;
 pub use signal_cleanup::{SignalCleanup, restore_terminal_on_signal, skip_cleanup_on_sigint, skip_cleanup_on_signals};
 pub use tilde::{TildeError, expand, expand_in};
