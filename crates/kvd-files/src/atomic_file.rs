@@ -9,6 +9,7 @@ use tempfile::{Builder, NamedTempFile};
 
 use crate::SignalCleanup;
 use crate::directory::{make_dir, parent_of, sync_dir};
+use crate::platform::sync_file_system;
 
 /// The default mode of new files, before the umask is applied.
 const NEW_FILE_MODE: u32 = 0o666;
@@ -115,7 +116,7 @@ pub(crate) fn fill(directory: &Path, write: impl FnOnce(&Path) -> io::Result<()>
 fn sync_name(file: &File, directory: &Path) -> io::Result<()> {
     match sync_dir(directory) {
         // A directory can be writable but not readable. In that case, sync the entire file system.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(rustix::fs::syncfs(file)?),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => sync_file_system(file),
         synced => synced,
     }
 }

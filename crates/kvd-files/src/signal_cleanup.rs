@@ -11,6 +11,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
+use crate::platform::is_signal_ignored;
+
 /// A guard that registers a path for removal on a fatal signal. Dropping it unregisters the path without removing it.
 #[derive(Debug)]
 pub struct SignalCleanup {
@@ -93,8 +95,7 @@ impl Registry {
         }
 
         // Do not handle signals that the process ignores, or `nohup` would stop working.
-        let ignored = ignored();
-        let mut signals = Signals::new(fatal_signals.iter().filter(|signal| ignored & (1 << (**signal - 1)) == 0))?;
+        let mut signals = Signals::new(fatal_signals.iter().filter(|signal| !is_signal_ignored(**signal)))?;
         let wait = move || {
             if let Some(signal) = signals.forever().next() {
                 let registry = registry();
@@ -113,13 +114,4 @@ impl Registry {
         self.is_watched = true;
         Ok(())
     }
-}
-
-/// Returns the mask of ignored signals, in which bit 0 is signal 1. A process can inherit ignored signals from its
-/// parent.
-fn ignored() -> u64 {
-    // Without /proc, assume that no signal is ignored.
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
 }

@@ -25,6 +25,7 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-engine/src/prefetch.rs", "issues prefetch instructions"),
     ("crates/kvd-engine/src/memory/reclaim.rs", "frees memory that readers can no longer reach"),
     ("crates/kvd-files/src/name_service.rs", "configures the name lookups of a static glibc"),
+    ("crates/kvd-files/src/platform.rs", "reads a signal's action on systems without /proc"),
 ];
 
 /// The files that may sleep, each with the reason why it cannot wait for an event instead.
