@@ -19,11 +19,12 @@ CHART_VALUES := mode=standalone,auth.enabled=false,sentinel.enabled=true \
 	mode=cluster,tls.secretName=tls,monitoring.podMonitor=true,sentinel.enabled=true,sentinel.auth=true \
 	mode=partitioned,zones=true,replicas=5,auth.existingSecret=own,settings.history.versions=3
 
-check-chart: $(HELM)/bin/helm ## Lint and render the Helm chart in each mode, and validate the Compose file
+check-chart: has-python3 $(HELM)/bin/helm ## Lint the Helm chart in each mode, check what it renders, and validate the Compose file
 	@set -ex; for values in $(CHART_VALUES); do \
 		$(HELM)/bin/helm lint --quiet --strict $(CHART) --set $$values; \
 		$(HELM)/bin/helm template kvd $(CHART) --set $$values --set-file monitoring.rules=dist/monitoring/alerts.yml >/dev/null; \
 	done
+	python3 -B dist/tests/test_manifests.py --tools $(HELM)/bin
 	grep -qx 'appVersion: $(VERSION)' $(CHART)/Chart.yaml
 	$(HELM)/bin/docker-compose --file dist/compose.yaml config --quiet
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from load import request
-from sandbox import ENTRYPOINT, GATEWAY, USER, Container, Host, run, wait_until
+from sandbox import ENTRYPOINT, GATEWAY, Container, Host, run, wait_until
 
 Json = dict[str, Any]
 SERVER = "https://127.0.0.1:6443"
@@ -117,6 +117,7 @@ class Pod:
         self.name, self.namespace, self.spec = metadata["name"], metadata["namespace"], manifest["spec"]["containers"][0]
         self.path = f"namespaces/{self.namespace}/pods/{self.name}"
         self.zone = "abc"[int(metadata["labels"].get("apps.kubernetes.io/pod-index", 0)) % 3]
+        self.user: int = manifest["spec"]["securityContext"]["runAsUser"]
         self.files: list[tuple[Path, Json]] = []
         threading.Thread(target=self.run, daemon=True).start()
 
@@ -132,7 +133,7 @@ class Pod:
         volumes = {volume["name"]: self.prepare(volume) for volume in spec["volumes"]}
         mounts = [(volumes[one["name"]], one["mountPath"], one.get("readOnly", False)) for one in self.spec["volumeMounts"]]
         self.update_files()
-        self.container = Container(cluster.host, f"{self.namespace}-{self.name}", environment, mounts)
+        self.container = Container(cluster.host, f"{self.namespace}-{self.name}", environment, mounts, self.user)
         host_name = f"{self.name}.{spec.get('subdomain')}.{self.namespace}.svc.cluster.local"
         cluster.host.set_address(host_name, self.container.address)
         self.container.start(self.command())
@@ -158,8 +159,8 @@ class Pod:
 
     def prepare(self, volume: Json) -> Path:
         if claim := volume.get("persistentVolumeClaim"):
-            return self.cluster.host.volume(f"{self.namespace}-{claim['claimName']}")
-        directory = self.cluster.host.volume(f"{self.manifest['metadata']['uid']}-{volume['name']}")
+            return self.cluster.host.volume(f"{self.namespace}-{claim['claimName']}", self.user)
+        directory = self.cluster.host.volume(f"{self.manifest['metadata']['uid']}-{volume['name']}", self.user)
         self.files.append((directory, volume))
         return directory
 
@@ -174,7 +175,7 @@ class Pod:
                     new = directory / ".new"
                     new.write_bytes(contents)
                     new.chmod(source["defaultMode"])
-                    os.chown(new, 0, USER)
+                    os.chown(new, 0, self.user)
                     new.replace(path)
             for path in (path for path in directory.iterdir() if data and path.name not in data):
                 path.unlink()

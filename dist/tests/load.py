@@ -3,6 +3,7 @@
 import http.client
 import json
 import random
+import re
 import socket
 import ssl
 import threading
@@ -45,6 +46,14 @@ def find_master(address: str) -> str:
         connection.sendall(b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")
         lines = replies.read().splitlines()
     return f"{lines[2]}:{lines[4]}" if lines[0] == "*2" else ""
+
+
+def find_slot_owners(address: str, token: str) -> set[str]:
+    """Returns the HOST:PORT of each node that a node reports to Redis Cluster clients."""
+    with socket.create_connection((address, 6679), TIMEOUT_SECONDS) as connection, connection.makefile() as replies:
+        connection.sendall(f"AUTH {token}\r\nCLUSTER SLOTS\r\nQUIT\r\n".encode())
+        nodes = re.findall(r"^\$\d+\n(.+)\n:(\d+)$", replies.read(), re.MULTILINE)
+    return {f"{host}:{port}" for host, port in nodes}
 
 
 class Load:

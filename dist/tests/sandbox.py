@@ -15,6 +15,7 @@ from pathlib import Path
 DIST = Path(__file__).resolve().parents[1]
 USER = 65532
 GATEWAY = "10.77.0.1"
+IPV6_PREFIX = "fd77::"
 
 # The hosts file always has this size, so that one write replaces it for all containers.
 HOSTS_BYTES = 4_096
@@ -46,6 +47,7 @@ def isolate() -> None:
     run("ip", "link", "set", "lo", "up")
     run("ip", "link", "add", "bridge0", "type", "bridge")
     run("ip", "address", "add", f"{GATEWAY}/24", "dev", "bridge0")
+    run("ip", "address", "add", f"{IPV6_PREFIX}1/64", "dev", "bridge0", "nodad")
     run("ip", "link", "set", "bridge0", "up")
 
 
@@ -65,6 +67,8 @@ class Host:
         (work / "logs").mkdir(parents=True)
         self.work, self.bin_dir, self.count = work.resolve(), bin_dir.resolve(), 1
         self.names: dict[str, str] = {}
+        # Whether new containers get only an IPv6 address, instead of only an IPv4 address.
+        self.is_ipv6 = False
         self.lock = threading.Lock()
         self.hosts = self.work / "hosts"
         self.hosts.touch()
@@ -75,29 +79,33 @@ class Host:
             self.names = {other: own for other, own in self.names.items() if other != name} | ({name: address} if address else {})
             file.write("".join(f"{own} {other}\n" for other, own in self.names.items()).ljust(HOSTS_BYTES, "\n"))
 
-    def volume(self, name: str) -> Path:
-        """Returns a volume's directory, which the image's user can write to."""
+    def volume(self, name: str, user: int = USER) -> Path:
+        """Returns a volume's directory, which `user` can write to."""
         path = self.work / "volumes" / name
         path.mkdir(parents=True, exist_ok=True)
-        os.chown(path, USER, USER)
+        os.chown(path, user, user)
         return path
 
 
 class Container:
     """A container with a new IP address. Its root directory is read-only for its user."""
 
-    def __init__(self, host: Host, name: str, environment: dict[str, str], mounts: list[tuple[Path, str, bool]]) -> None:
+    def __init__(
+        self, host: Host, name: str, environment: dict[str, str], mounts: list[tuple[Path, str, bool]], user: int = USER
+    ) -> None:
         with host.lock:
             host.count += 1
             number = host.count
-        self.host, self.name, self.address, self.namespace = host, name, f"10.77.0.{number}", f"c{number}"
+        self.host, self.name, self.user, self.namespace = host, name, user, f"c{number}"
+        self.address = f"{IPV6_PREFIX}{number}" if host.is_ipv6 else f"10.77.0.{number}"
         variable, value = image_setting("ENV").split("=")
         self.environment = {"PATH": os.environ["PATH"], variable: value, **environment}
         self.process: subprocess.Popen[bytes] | None = None
         run("ip", "netns", "add", self.namespace)
         run("ip", "link", "add", self.namespace, "type", "veth", "peer", "eth0", "netns", self.namespace)
         run("ip", "link", "set", self.namespace, "master", "bridge0", "up")
-        setup = f"link set lo up\nlink set eth0 up\naddress add {self.address}/24 dev eth0\n"
+        network = f"{self.address}/64 nodad" if host.is_ipv6 else f"{self.address}/24"
+        setup = f"link set lo up\nlink set eth0 up\naddress add {network} dev eth0\n"
         run("ip", "-n", self.namespace, "-batch", "-", stdin=setup)
 
         self.root = Path("/run/roots", self.namespace)
@@ -115,7 +123,8 @@ class Container:
             run("mount", "--bind", *(["-o", "ro"] if is_read_only else []), source, place)
 
     def spawn(self, command: list[str], output: int | None = None) -> subprocess.Popen[bytes]:
-        enter = ["nsenter", f"--net=/run/netns/{self.namespace}", "chroot", f"--userspec={USER}:{USER}", str(self.root)]
+        user = f"--userspec={self.user}:{self.user}"
+        enter = ["nsenter", f"--net=/run/netns/{self.namespace}", "chroot", user, str(self.root)]
         with (self.host.work / "logs" / f"{self.name}.log").open("a") as log:
             streams = log.fileno() if output is None else output
             return subprocess.Popen(

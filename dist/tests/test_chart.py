@@ -16,6 +16,20 @@ from sandbox import DIST, Host, isolate, run, wait_until
 
 MODES = ["standalone", "cluster", "partitioned"]
 
+# Stands in for the Prometheus Operator's definition of a PodMonitor, and accepts any fields.
+ANY_FIELDS = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+POD_MONITOR = {
+    "apiVersion": "apiextensions.k8s.io/v1",
+    "kind": "CustomResourceDefinition",
+    "metadata": {"name": "podmonitors.monitoring.coreos.com"},
+    "spec": {
+        "group": "monitoring.coreos.com",
+        "scope": "Namespaced",
+        "names": {"kind": "PodMonitor", "plural": "podmonitors"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": ANY_FIELDS}],
+    },
+}
+
 
 class Release:
     """A release in a namespace of its own, which admits only pods that meet the restricted security standard."""
@@ -33,6 +47,14 @@ class Release:
         self.tool("helm", "upgrade", "--install", "--reuse-values", "kvd", DIST / "helm/kvd", *options)
         self.tool("kubectl", "rollout", "status", "statefulset/kvd", "--timeout=300s")
         wait_until("the pods", lambda: len(self.pods()) == self.replicas)
+
+    def expect_refusal(self, value: str, message: str) -> None:
+        try:
+            self.apply(value)
+        except RuntimeError as error:
+            assert message in str(error), error
+        else:
+            raise AssertionError(f"the chart accepts {value}")
 
     def pods(self) -> list[Pod]:
         return self.cluster.serving(self.namespace)
@@ -68,7 +90,8 @@ def test_standalone(release: Release) -> None:
     release.tool(
         "kubectl", "create", "secret", "tls", "kvd-tls", f"--cert={directory}/server.pem", f"--key={directory}/server.key"
     )
-    release.apply("tls.secretName=kvd-tls")
+    release.cluster.host.is_ipv6 = True
+    release.apply("tls.secretName=kvd-tls", "ipv6=true", "userId=1000660000")
     token = release.secret("admin.token")
     assert request(release.pods()[0].container.address, "PUT", "/v1/keys/k", "", "v", tls=True)[0] == 401
     assert request(release.pods()[0].container.address, "PUT", "/v1/keys/k", token, "v", tls=True)[0] == 201
@@ -78,7 +101,23 @@ def test_standalone(release: Release) -> None:
     container.execute("/bin/kvd", "token", "create", "app", "--read")
     container.execute("/bin/kvd", "token", "revoke", "app")
     assert request(release.pods()[0].container.address, "GET", "/v1/keys/k", token, tls=True) == (200, "v")
-    print("ok: a standalone server with TLS keeps its data and its token across an upgrade", flush=True)
+    print("ok: a standalone server with TLS, IPv6 and another user keeps its data and its token across an upgrade", flush=True)
+
+    run(release.cluster.tools / "kubectl", "create", "--filename=-", stdin=json.dumps(POD_MONITOR))
+    wait_until("the definition", lambda: "podmonitors" in release.tool("kubectl", "api-resources"))
+    release.apply("monitoring.podMonitor=true")
+    assert "key: tls.crt" in release.tool("helm", "get", "manifest", "kvd")
+    authority = base64.b64encode((directory / "ca.pem").read_bytes()).decode()
+    release.cluster.call("PATCH", "namespaces/standalone/secrets/kvd-tls", {"data": {"ca.crt": authority}})
+    release.apply()
+    assert "key: ca.crt" in release.tool("helm", "get", "manifest", "kvd")
+    print("ok: Prometheus is given a certificate that the TLS Secret has", flush=True)
+
+    pods = release.pods()
+    release.tool("kubectl", "delete", "statefulset", "kvd", "--cascade=orphan")
+    release.apply("storage.size=16Gi")
+    assert release.pods() == pods, "a pod was replaced"
+    print("ok: storage.size can be changed without a restart", flush=True)
 
 
 def rotate_secret(release: Release) -> None:
@@ -102,7 +141,10 @@ def test_cluster(release: Release) -> None:
         release.wait_until_healthy()
         load.check(f"{mode}: {step}", may_fail=may_fail)
 
-    release.apply("zones=true", "sentinel.enabled=true", *(["partitions=4"] if mode == "partitioned" else []))
+    cluster.host.is_ipv6 = mode == "partitioned"
+    release.apply("zones=true", "sentinel.enabled=true", *(["partitions=4", "ipv6=true"] if mode == "partitioned" else []))
+    if mode == "partitioned":
+        release.expect_refusal("partitions=6", "has 4 partitions, which cannot be changed to 6")
     load = Load(lambda: [pod.container.address for pod in release.pods()], release.secret("admin.token"))
     check("the first start")
     pod_addresses = {f"kvd-{number}.kvd-nodes.{mode}.svc.cluster.local:6679" for number in range(release.replicas)}

@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from load import Load, find_master, request
+from load import Load, find_master, find_slot_owners, request
 from sandbox import DIST, ENTRYPOINT, Container, Host, isolate, run, wait_until
 
 
@@ -67,7 +67,10 @@ def test(host: Host, compose: Path) -> None:
     nodes.update({name: start(host, name, service) for name, service in services.items()})
     wait_until_healthy()
     load.check("docker compose down, and up again", may_fail=True)
-    wait_for_master({f"localhost:{service['ports'][1]['published']}" for service in services.values()})
+    published = {f"localhost:{service['ports'][1]['published']}" for service in services.values()}
+    wait_for_master(published)
+    if os.environ["KVD_PARTITIONS"] != "0":
+        wait_until("the slots", lambda: all(find_slot_owners(node.address, load.token) == published for node in nodes.values()))
     load.stop()
     for node in nodes.values():
         node.stop(60)

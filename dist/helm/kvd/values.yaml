@@ -46,6 +46,7 @@ resources:
     memory: 1Gi
 
 storage:
+  # To change the size after the installation, follow "Grow the volumes" in docs/kubernetes.md.
   size: 8Gi
   className: ""
 
@@ -71,6 +72,8 @@ monitoring:
   podMonitor: false
   # The Secret with the token that Prometheus sends. The default is the admin token.
   tokenSecret: {}
+  # The tlsConfig of the PodMonitor. By default, Prometheus trusts ca.crt of the TLS Secret, or tls.crt if there is no ca.crt.
+  tlsConfig: {}
   # Alert rules, as in `--set-file monitoring.rules=dist/monitoring/alerts.yml`.
   rules: ""
   # The labels by which Prometheus selects the resources.
@@ -78,6 +81,10 @@ monitoring:
 
 # An existing service account for the pods. The default is the namespace's default account.
 serviceAccountName: ""
+# The user and group ID of the pods. With `auto`, the platform assigns them, as OpenShift requires.
+userId: 65532
+# Whether kvd listens on IPv6 as well as on IPv4. Pods that have only an IPv6 address need this.
+ipv6: false
 
 clusterDomain: cluster.local
 podAnnotations: {}

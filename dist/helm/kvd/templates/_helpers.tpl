@@ -30,7 +30,8 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "kvd.settings" -}}
 {{- $name := include "kvd.name" . -}}
 {{- $service := printf "%s.%s" $name .Release.Namespace -}}
-{{- $listen := ternary "tls:0.0.0.0" "0.0.0.0" (ne .Values.tls.secretName "") -}}
+{{- $wildcard := ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) -}}
+{{- $listen := printf "%s%s" (ternary "tls:" "" (ne .Values.tls.secretName "")) $wildcard -}}
 {{- $hosts := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)
   (printf "*.%s" (include "kvd.nodeDomain" .))
 -}}
@@ -48,7 +49,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if .Values.tls.secretName -}}
   {{- $_ := merge $settings (dict "tls.cert" "/etc/kvd-tls/tls.crt" "tls.key" "/etc/kvd-tls/tls.key") -}}
   {{- /* kvcli in the pod uses the second address, because the certificate need not be valid for localhost. */ -}}
-  {{- $_ := set $settings "server.listen" (list "tls:0.0.0.0:7480" "127.0.0.1:7479") -}}
+  {{- $_ := set $settings "server.listen" (list (printf "%s:7480" $listen) "127.0.0.1:7479") -}}
 {{- else -}}
   {{- $_ := set $settings "security.insecure_no_tls" true -}}
 {{- end -}}
@@ -65,6 +66,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if ne .Values.mode "standalone" -}}
   {{- $_ := set $settings "cluster.secret_file" "/etc/kvd-secrets/cluster.secret" -}}
   {{- $_ := set $settings "cluster.extra_secret_file" "/etc/kvd-secrets/cluster.secret.extra" -}}
+  {{- if .Values.ipv6 -}}
+    {{- $_ := set $settings "cluster.listen" "[::]:7490" -}}
+  {{- end -}}
 {{- end -}}
 {{- if eq .Values.mode "partitioned" -}}
   {{- $_ := set $settings "cluster.partitions" (int .Values.partitions) -}}
@@ -87,6 +91,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- end -}}
 
+{{/* The number of partitions in the given text of kvd.toml, or 0 if there are none. */}}
+{{- define "kvd.partitionsIn" -}}
+{{- regexFind "(?m)^cluster[.]partitions = .*" . | regexFind "[0-9]+" | default "0" -}}
+{{- end -}}
+
 {{/* The fields that the pods of the StatefulSet and of the hook share. */}}
 {{- define "kvd.pod" -}}
 {{ with .Values.serviceAccountName -}}
@@ -97,9 +106,13 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- /* `helm upgrade --reuse-values` does not add the defaults of values that the installed chart lacks. */}}
+  {{- $userId := .Values.userId | default 65532 }}
+  {{- if ne (toString $userId) "auto" }}
+  runAsUser: {{ int64 $userId }}
+  runAsGroup: {{ int64 $userId }}
+  fsGroup: {{ int64 $userId }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault

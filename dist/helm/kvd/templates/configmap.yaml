@@ -1,3 +1,10 @@
+{{- with dig "data" "kvd.toml" "" (lookup "v1" "ConfigMap" .Release.Namespace (include "kvd.name" .)) }}
+{{- $installed := include "kvd.partitionsIn" . }}
+{{- $requested := include "kvd.partitionsIn" (include "kvd.settings" $) }}
+{{- if ne $installed $requested }}
+{{- fail (printf "this release has %s partitions, which cannot be changed to %s. Keep the number, or install a new release and copy the data with kvcli export and import" $installed $requested) }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -12,10 +12,17 @@ spec:
       path: /metrics
       {{- if .Values.tls.secretName }}
       scheme: https
+      {{- if .Values.monitoring.tlsConfig }}
+      tlsConfig: {{ toJson .Values.monitoring.tlsConfig }}
+      {{- else }}
+      {{- /* Without a CA, Prometheus trusts the server's own certificate. The Secret may not exist yet. */}}
+      {{- $files := (lookup "v1" "Secret" .Release.Namespace .Values.tls.secretName).data | default dict }}
+      {{- $lacksCa := and (hasKey $files "tls.crt") (empty (get $files "ca.crt")) }}
       tlsConfig:
         serverName: {{ include "kvd.name" . }}.{{ .Release.Namespace }}.svc
         ca:
-          secret: {name: {{ .Values.tls.secretName }}, key: ca.crt}
+          secret: {name: {{ .Values.tls.secretName }}, key: {{ ternary "tls.crt" "ca.crt" $lacksCa }}}
+      {{- end }}
       {{- end }}
       {{- if .Values.auth.enabled }}
       authorization:
