@@ -89,7 +89,7 @@ fn check_counts(settings: &Settings) -> Result<(), Problem> {
         ("limits.transactions_max", limits.transactions_max, 1, usize::MAX),
         ("limits.header_bytes_max", limits.header_bytes_max, HEADER_BYTES_MIN, usize::MAX),
         ("limits.connections_max", limits.connections_max, 1, usize::MAX),
-        ("script.memory_max", settings.script.memory_max.unwrap_or(SCRIPT_BYTES_MIN), SCRIPT_BYTES_MIN, usize::MAX),
+        ("script.memory_max", settings.script.memory_max, SCRIPT_BYTES_MIN, usize::MAX),
         ("slow_log.entries_max", settings.slow_log.entries_max, 0, SLOW_LOG_ENTRIES_MAX),
         ("backup.keep", settings.backup.keep, 1, usize::MAX),
         ("history.versions", settings.history.versions, 0, HISTORY_VERSIONS_MAX),

@@ -114,9 +114,11 @@ pub struct Script {
     /// The time limit for a script, including all retries.
     #[serde(with = "units::duration")]
     pub time_max: Duration,
-    /// The Lua memory limit for one script, in bytes. Without it, the long scripts share one budget.
-    #[serde(with = "units::size_or_auto")]
-    pub memory_max: Option<usize>,
+    /// The Lua memory for each long script, in bytes.
+    #[serde(with = "units::size")]
+    pub memory_max: usize,
+    /// Whether the long scripts pool their memory, so that one script can use more than `memory_max`.
+    pub shared_memory: bool,
 }
 
 /// The `[slow_log]` table.
@@ -467,7 +469,7 @@ impl Default for Resp {
 
 impl Default for Script {
     fn default() -> Self {
-        Script { time_max: Duration::from_secs(5), memory_max: None }
+        Script { time_max: Duration::from_secs(5), memory_max: 16 << 20, shared_memory: true }
     }
 }
 

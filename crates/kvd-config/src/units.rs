@@ -33,28 +33,6 @@ pub(super) mod size {
     }
 }
 
-/// A size, or `auto` for `None`.
-pub(super) mod size_or_auto {
-    use serde::{Deserializer, Serializer};
-
-    use super::{AUTO, IntegerVisitor, size};
-
-    pub(crate) fn serialize<S: Serializer>(bytes: &Option<usize>, serializer: S) -> Result<S::Ok, S::Error> {
-        match bytes {
-            Some(bytes) => size::serialize(bytes, serializer),
-            None => serializer.serialize_str(AUTO),
-        }
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
-        let bytes = deserializer.deserialize_any(IntegerVisitor {
-            expected: "a size: bytes, a number with a unit such as \"64MiB\", or \"auto\"",
-            from_text: |text| if text == AUTO { Some(usize::MAX) } else { size::parse(text) },
-        })?;
-        Ok(Some(bytes).filter(|bytes| *bytes != usize::MAX))
-    }
-}
-
 /// Deserializes a size, a percentage of the available memory such as `75%`, `auto` or `none`. `auto` gives the usual share,
 /// which `load` lowers once it knows whether the server is a cluster member.
 pub(super) fn memory_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
