@@ -105,6 +105,8 @@ pub struct Config {
     /// The schedule of backups. A directory in it is absolute.
     pub backup: Backup,
     pub script: Script,
+    /// `script.memory_max`, if it is set explicitly. Otherwise the long scripts share one budget.
+    pub script_bytes_max: Option<usize>,
     pub slow_log: SlowLog,
     pub history: History,
     pub memory: Memory,
@@ -350,6 +352,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
             keep_for: settings.storage.keep_for,
         }),
         backup: settings.backup,
+        script_bytes_max: layers.value("script.memory_max").map(|_| settings.script.memory_max),
         script: settings.script,
         slow_log: settings.slow_log,
         history: settings.history,

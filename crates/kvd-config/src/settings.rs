@@ -114,11 +114,9 @@ pub struct Script {
     /// The time limit for a script, including all retries.
     #[serde(with = "units::duration")]
     pub time_max: Duration,
-    /// The Lua memory for each long script, in bytes.
+    /// The Lua memory limit for one script, in bytes. It applies only if it is set explicitly.
     #[serde(with = "units::size")]
     pub memory_max: usize,
-    /// Whether the long scripts pool their memory, so that one script can use more than `memory_max`.
-    pub shared_memory: bool,
 }
 
 /// The `[slow_log]` table.
@@ -469,7 +467,7 @@ impl Default for Resp {
 
 impl Default for Script {
     fn default() -> Self {
-        Script { time_max: Duration::from_secs(5), memory_max: 16 << 20, shared_memory: true }
+        Script { time_max: Duration::from_secs(5), memory_max: 16 << 20 }
     }
 }
 

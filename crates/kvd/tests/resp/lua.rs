@@ -307,12 +307,12 @@ fn a_script_that_waits_for_memory_does_not_block_smaller_scripts() {
 fn the_memory_of_scripts_follows_the_settings() {
     const ALLOCATES: &str = "local t = {} for i = 1, 40 do t[i] = ('x'):rep(2^20) .. i end return #t";
     for (settings, expected) in [
-        (["memory.max=64MiB", "script.memory_max=16MiB"], "more than 33554432 bytes"),
-        (["memory.max=64MiB", "script.memory_max=64MiB"], "(integer) 40"),
-        (["memory.max=1GiB", "script.memory_max=16MiB"], "(integer) 40"),
-        (["memory.max=1GiB", "script.shared_memory=false"], "more than 16777216 bytes"),
+        (&["--set=memory.max=64MiB"][..], "more than 33554432 bytes"),
+        (&["--set=memory.max=64MiB", "--set=script.memory_max=64MiB"], "(integer) 40"),
+        (&["--set=memory.max=1GiB"], "(integer) 40"),
+        (&["--set=memory.max=1GiB", "--set=script.memory_max=16MiB"], "more than 16777216 bytes"),
     ] {
-        let server = Server::start_with(&["--set", "script.time_max=50s", "--set", settings[0], "--set", settings[1]]);
+        let server = Server::start_with(&[&["--set=script.time_max=50s"], settings].concat());
         let reply = eval(&mut connect(&server), ALLOCATES);
         assert!(reply.contains(expected), "{settings:?}: {reply}");
     }

@@ -7,9 +7,10 @@
 use crate::resp::shared::RUNS_MAX;
 use crate::state::ServerState;
 
-/// The memory that the long scripts share is at most `memory.max` divided by this number, but at least the following size.
+/// The memory that the long scripts share is `memory.max` divided by this number, within the following limits.
 const MEMORY_SHARE: u64 = 16;
 const TOTAL_BYTES_MIN: u64 = 32 << 20;
+const TOTAL_BYTES_MAX: u64 = 256 << 20;
 
 /// The least memory for a long script. It exceeds the memory of a run on a worker thread.
 const FIRST_BYTES_MIN: usize = 4 << 20;
@@ -27,23 +28,20 @@ pub(crate) struct LuaMemory {
 impl LuaMemory {
     /// Returns the memory of a job's first run.
     pub(crate) fn first(server: &ServerState) -> LuaMemory {
-        let script = &server.config.script;
-        if script.shared_memory {
-            LuaMemory::first_shared(script.memory_max, server.memory_settings().current().bytes_max())
-        } else {
-            LuaMemory { shares: 1, has_grown: false, shares_max: 1, share_bytes: script.memory_max }
+        match server.config.script_bytes_max {
+            Some(share_bytes) => LuaMemory { shares: 1, has_grown: false, shares_max: 1, share_bytes },
+            None => LuaMemory::first_shared(server.memory_settings().current().bytes_max()),
         }
     }
 
-    fn first_shared(script_bytes: usize, memory_bytes_max: u64) -> LuaMemory {
-        // One script can always get `script_bytes`, however small the store is.
-        let total_bytes_max = (memory_bytes_max / MEMORY_SHARE).max(TOTAL_BYTES_MIN).max(script_bytes as u64);
-        let share_bytes = (total_bytes_max as usize).div_ceil(RUNS_MAX).min(script_bytes);
+    fn first_shared(memory_bytes_max: u64) -> LuaMemory {
+        let total_bytes = (memory_bytes_max / MEMORY_SHARE).clamp(TOTAL_BYTES_MIN, TOTAL_BYTES_MAX);
+        let share_bytes = total_bytes as usize / RUNS_MAX;
         LuaMemory { shares: FIRST_BYTES_MIN.div_ceil(share_bytes), has_grown: false, shares_max: RUNS_MAX, share_bytes }
     }
 
     pub(crate) fn bytes(self) -> usize {
-        self.shares.saturating_mul(self.share_bytes)
+        self.shares * self.share_bytes
     }
 
     /// Returns the memory for the next run of a script that has run out of this memory, or `None` if there is no more.
@@ -62,9 +60,7 @@ mod tests {
         for (memory_bytes_max, expected_mib) in
             [(u64::MAX, &[16, 32, 64, 128, 256][..]), (1 << 30, &[4, 8, 16, 32, 64]), (1 << 20, &[4, 8, 16, 32])]
         {
-            let runs = std::iter::successors(Some(LuaMemory::first_shared(16 << 20, memory_bytes_max)), |memory| {
-                memory.grown()
-            });
+            let runs = std::iter::successors(Some(LuaMemory::first_shared(memory_bytes_max)), |memory| memory.grown());
             let mib: Vec<_> = runs.map(|memory| memory.bytes() >> 20).collect();
             assert_eq!(mib, expected_mib);
         }
