@@ -1,7 +1,7 @@
-//! The timer that drives all Raft groups of a node. openraft's own timers would wake each group 30 times a second.
+//! The timer that drives all Raft groups of a node. openraft's own timers would wake each group separately, even an idle one.
 //!
-//! A leader's timer stays off, and this task triggers its heartbeats, so those of all groups share packets. A follower's timer
-//! is turned on only when its leader has been silent for an election timeout. openraft then starts an election.
+//! This task triggers the heartbeats of all leaders, so they share packets. A follower may campaign only when its leader has been
+//! silent for an election timeout, because openraft does not see the node heartbeats of a quiescent group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -80,7 +80,17 @@ pub(super) async fn run(host: Weak<Host>) {
 impl Timer {
     fn drive(&mut self, partition: Option<u16>, member: &Cluster) {
         let is_leader = member.raft.server_metrics().borrow_watched().state.is_leader();
-        member.raft.runtime_config().tick(!is_leader && self.is_leader_silent(partition, member));
+        let may_campaign = !is_leader && self.is_leader_silent(partition, member);
+
+        // Setting a switch wakes the group, even if the value is the same.
+        let switches = member.raft.runtime_config();
+        if switches.is_tick_enabled() {
+            switches.tick(false);
+        }
+        if switches.is_elect_enabled() != may_campaign {
+            switches.elect(may_campaign);
+        }
+
         if !is_leader {
             self.leased.remove(&partition);
         } else if self.may_send_heartbeats(partition, member) {

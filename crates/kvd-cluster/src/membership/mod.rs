@@ -175,12 +175,15 @@ impl Cluster {
     }
 
     pub async fn remove(&self, id: u64) -> Result<(), ClusterError> {
-        let change = if self.applier.members().votes(id) {
-            ChangeMembers::RemoveVoters([id].into())
-        } else {
-            ChangeMembers::RemoveNodes([id].into())
-        };
-        self.change(change).await.map(drop)
+        if self.applier.members().votes(id) {
+            return self.remove_voters([id].into()).await;
+        }
+        self.change(ChangeMembers::RemoveNodes([id].into())).await.map(drop)
+    }
+
+    /// Removes voters in one change. openraft uses a joint configuration only if an old and a new quorum could be disjoint.
+    pub async fn remove_voters(&self, ids: BTreeSet<u64>) -> Result<(), ClusterError> {
+        self.change(ChangeMembers::RemoveVoters(ids)).await.map(drop)
     }
 
     /// Completes a membership change that a leader failure or a timeout has left in a joint configuration.

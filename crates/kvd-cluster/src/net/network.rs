@@ -1,9 +1,8 @@
 //! openraft's network. It ignores the timeouts that openraft suggests: they are as short as a heartbeat interval, and a late
 //! response is still useful.
 //!
-//! openraft abandons a heartbeat after one interval, which a long round trip exceeds. So the exchange continues in a task, and
-//! its result answers the next heartbeat. openraft then overestimates how recently it heard from a follower. So no read may rely
-//! on its ReadIndex, and lease reads also check `followers`.
+//! `is_superseded` answers some requests without sending them, so openraft can overestimate how recently it heard from a
+//! follower. No read may therefore rely on its ReadIndex, and lease reads also check `followers`.
 
 use std::future::Future;
 use std::io;
@@ -14,11 +13,10 @@ use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
-use tokio::task::JoinHandle;
 
 use crate::log::Log;
 use crate::net::peers::{Kind, Peers};
@@ -56,13 +54,6 @@ pub(crate) struct Network {
 
 /// openraft's client for one member.
 pub(crate) struct Client {
-    link: Link,
-    /// The heartbeat in flight.
-    heartbeat: Option<JoinHandle<io::Result<AppendEntriesResponse<Types>>>>,
-}
-
-#[derive(Clone)]
-struct Link {
     network: Network,
     to: u64,
     peer: Peer,
@@ -71,7 +62,7 @@ struct Link {
 
 impl Network {
     fn client(&self, to: u64, peer: &Peer, kind: Kind) -> Client {
-        Client { link: Link { network: self.clone(), to, peer: peer.clone(), kind }, heartbeat: None }
+        Client { network: self.clone(), to, peer: peer.clone(), kind }
     }
 
     fn pause(&self) -> Duration {
@@ -79,7 +70,7 @@ impl Network {
     }
 }
 
-impl Link {
+impl Client {
     async fn request(&self, kind: Kind, request: PeerRequest, within: Duration) -> io::Result<ResponseBody> {
         self.network.peers.request((self.to, &self.peer), kind, &request, within).await
     }
@@ -138,7 +129,7 @@ impl Link {
 
     /// Sends entries, but fails as soon as they are to be purged. openraft would otherwise postpone the purge for as long as a
     /// slow follower stays behind. After the error, it sends a snapshot.
-    async fn append_unless_purged(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+    async fn append_unless_purged(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendResult<Types>> {
         let Some(first) = rpc.entries.first().map(|entry| entry.log_id.index()) else { return self.append(rpc).await };
         tokio::select! {
             biased;
@@ -147,7 +138,7 @@ impl Link {
         }
     }
 
-    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendResult<Types>> {
         let Network { peers, applier, election_timeout, .. } = &self.network;
         if let Some(id) = self.outdated_id() {
             return Err(self.request_urgently(PeerRequest::Rejoin(id)).await?.into_error());
@@ -165,7 +156,7 @@ impl Link {
 
         let term = WireVote::from(&rpc.vote).term;
         let previous = rpc.prev_log_id;
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous).map_or(0, |id| id.index());
+        let last = rpc.last_log_id();
         // Determine whether the follower has already acknowledged the previous entry, which is always true for a
         // heartbeat. Check before sending, because an acknowledgement on another connection could arrive before a
         // legitimate conflict response.
@@ -174,38 +165,21 @@ impl Link {
 
         let within = 2 * *election_timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64);
         let sent = Instant::now();
-        let response = self.request(self.kind, PeerRequest::Append(append), within).await?.into_appended()?;
+        let response = self.request(self.kind, PeerRequest::Append(append), within).await?;
+        let response = response.into_appended(previous, last)?;
 
         match &response {
-            AppendEntriesResponse::Success => {
-                peers.followers.with(self.to, |follower| follower.acknowledge(term, last, sent));
+            Ok(accepted) => {
+                let index = accepted.map_or(0, |id| id.index());
+                peers.followers.with(self.to, |follower| follower.acknowledge(term, index, sent));
             }
-            AppendEntriesResponse::Conflict if was_acknowledged => {
+            Err(AppendError::Conflict { .. }) if was_acknowledged => {
                 peers.followers.note_lost_log(self.to);
                 return Err(io::Error::other("the follower has lost entries that it had acknowledged"));
             }
-            _ => {}
+            Err(_) => {}
         }
         Ok(response)
-    }
-}
-
-impl Client {
-    async fn heartbeat(&mut self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
-        let previous = match &mut self.heartbeat {
-            Some(task) => task.await.ok().and_then(Result::ok),
-            None => None,
-        };
-
-        // Always send a new heartbeat, even if openraft is given the response to the previous heartbeat.
-        let link = self.link.clone();
-        let task = self.heartbeat.insert(tokio::spawn(async move { link.append(rpc).await }));
-        if let Some(response) = previous {
-            return Ok(response);
-        }
-        let result = task.await;
-        self.heartbeat = None;
-        result?
     }
 }
 
@@ -236,17 +210,17 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let result = match self.link.kind {
-            Kind::Heartbeat => self.heartbeat(rpc).await,
-            _ if self.link.is_superseded(&rpc).await => Ok(AppendEntriesResponse::Success),
-            _ => self.link.append_unless_purged(rpc).await,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let result = match self.kind {
+            Kind::Heartbeat => self.append(rpc).await,
+            _ if self.is_superseded(&rpc).await => Ok(Ok(rpc.prev_log_id)),
+            _ => self.append_unless_purged(rpc).await,
         };
         result.map_err(|error| unreachable(&error).into())
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let response = self.link.request_urgently(PeerRequest::Vote(Candidate::new(&rpc))).await;
+        let response = self.request_urgently(PeerRequest::Vote(Candidate::new(&rpc))).await;
         response.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
     }
 
@@ -255,13 +229,13 @@ impl RaftNetworkV2<Types> for Client {
         rpc: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        if Instant::now() < self.link.network.campaigns_from {
+        if Instant::now() < self.network.campaigns_from {
             return Err(
                 unreachable(&io::Error::other("this member has just started, and does not campaign yet")).into()
             );
         }
 
-        let response = self.link.request_urgently(PeerRequest::PreVote(Candidate::new(&rpc))).await;
+        let response = self.request_urgently(PeerRequest::PreVote(Candidate::new(&rpc))).await;
         response.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
     }
 
@@ -275,10 +249,10 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let vote = WireVote::from(&vote);
         let needed = snapshot.meta.last_log_id.as_ref().map(LogPosition::from);
-        let request = PeerRequest::Fetch(vote, needed, self.link.network.applier.members().peer(vote.member).cloned());
+        let request = PeerRequest::Fetch(vote, needed, self.network.applier.members().peer(vote.member).cloned());
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            response = self.link.request(Kind::Snapshot, request, SNAPSHOT_TIMEOUT) => match response {
+            response = self.request(Kind::Snapshot, request, SNAPSHOT_TIMEOUT) => match response {
                 Ok(ResponseBody::HigherVote(vote)) => Ok(SnapshotResponse::new(vote.into())),
                 Ok(other) => Err(unreachable(&other.into_error()).into()),
                 Err(error) => Err(unreachable(&error).into()),
@@ -291,7 +265,7 @@ impl RaftNetworkV2<Types> for Client {
         req: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        match self.link.request_urgently(PeerRequest::TransferLeadership(Transfer::new(&req))).await {
+        match self.request_urgently(PeerRequest::TransferLeadership(Transfer::new(&req))).await {
             Ok(ResponseBody::Done) => Ok(Ok(())),
             Ok(other) => Err(unreachable(&other.into_error()).into()),
             Err(error) => Err(unreachable(&error).into()),
@@ -299,6 +273,6 @@ impl RaftNetworkV2<Types> for Client {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(self.link.network.pause())))
+        Some(Backoff::new(std::iter::repeat(self.network.pause())))
     }
 }

@@ -173,8 +173,8 @@ impl Cluster {
     }
 }
 
-/// Steps down if the leader of `term` has not been replaced within `deadline`. openraft cannot cancel a transfer, and refuses all
-/// writes until the term ends.
+/// Steps down if the leader of `term` has not been replaced within `deadline`. openraft refuses all writes until the term ends.
+/// It would campaign by itself, but the followers of a quiescent group do not vote while their leader remains in office.
 ///
 /// The member casts the vote that it would have given to `next`. That only restricts its own later votes, so it is always safe.
 /// As a follower, the member then takes part in an ordinary election.
@@ -187,7 +187,9 @@ async fn end_failed_transfer(raft: Raft, term: u64, next: u64, deadline: Duratio
 
     warn!("member {next} has not taken over the leadership within {deadline:?}, so an election follows");
     let last_log_id = raft.data_metrics().borrow_watched().last_log;
-    let request = VoteRequest { vote: Vote::new(term + 1, next), last_log_id, leadership_transfer: true };
+    let own_vote = raft.server_metrics().borrow_watched().vote;
+    let leadership_transfer_from = (own_vote.leader_id().term == term).then_some(own_vote);
+    let request = VoteRequest { vote: Vote::new(term + 1, next), last_log_id, leadership_transfer_from };
     if let Err(error) = raft.vote(request).await {
         debug!("cannot end the leadership transfer: {error}");
     }

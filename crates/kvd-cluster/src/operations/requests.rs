@@ -1,15 +1,14 @@
 //! Handles the requests of other members.
 
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_journal::Purpose;
 use kvd_types::Effect;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tokio::time::timeout;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
 
 use crate::clock::peer_clocks::wall_ms;
 use crate::cluster::Cluster;
@@ -19,7 +18,7 @@ use crate::net::peers::ANY_MEMBER;
 use crate::protocol::control::{LEVEL, LogPosition, WireVote, from_bytes, to_bytes};
 use crate::protocol::divergence::check_entry;
 use crate::protocol::halt::Halt;
-use crate::protocol::types::{Proposal, Types};
+use crate::protocol::types::{Proposal, Types, Vote};
 use crate::protocol::wire::{AllocatedId, Append, Enter, PeerRequest, PeerResponse, ResponseBody, Status};
 use crate::runtime::offload::{offload, offload_if_large};
 use crate::runtime::throttle::wait_for_snapshots;
@@ -90,10 +89,10 @@ impl Cluster {
                 return Err(io::Error::other("the group has a leader"));
             }
             PeerRequest::Vote(candidate) => {
-                self.raft.vote(candidate.into_request()).await.map_err(io::Error::other)?.into()
+                self.raft.vote(candidate.into_request(self.vote())).await.map_err(io::Error::other)?.into()
             }
             PeerRequest::PreVote(candidate) => {
-                self.raft.pre_vote(candidate.into_request()).await.map_err(io::Error::other)?.into()
+                self.raft.pre_vote(candidate.into_request(self.vote())).await.map_err(io::Error::other)?.into()
             }
             PeerRequest::TransferLeadership(transfer) => {
                 let handled =
@@ -128,8 +127,11 @@ impl Cluster {
         })
     }
 
+    fn vote(&self) -> Vote {
+        self.raft.server_metrics().borrow_watched().vote
+    }
+
     async fn append(&self, append: Append) -> io::Result<ResponseBody> {
-        let is_heartbeat = append.is_heartbeat == Some(true);
         let has_quorum = append.has_quorum == Some(true);
         let mut request = offload_if_large(append.bytes(), || append.into_request())?;
         let has_entries = !request.entries.is_empty();
@@ -143,37 +145,15 @@ impl Cluster {
         self.check_log(WireVote::from(&request.vote), ids.map(LogPosition::from))?;
 
         self.reserve(&mut request).await?;
-        let response =
-            if is_heartbeat { Box::pin(self.heartbeat(request)).await? } else { self.append_entries(request).await? };
+        let response = self.raft.append_entries(request).await.map_err(io::Error::other)?;
 
-        if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
+        if response.is_ok() {
             self.leader_contact.note();
             self.peers.followers.defer_to_leader();
             self.has_followed_leader.send_if_modified(|has_followed| !std::mem::replace(has_followed, true));
             self.download().failure.take_if(|_| has_entries);
         }
         Ok(response.into())
-    }
-
-    async fn append_entries(&self, request: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
-        self.raft.append_entries(request).await.map_err(io::Error::other)
-    }
-
-    /// openraft acknowledges a heartbeat only when all earlier entries are on disk, so a large entry or a slow disk would cost
-    /// the leader its lease. It is enough that openraft has accepted the leader's vote.
-    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
-        let vote = request.vote;
-        let mut response = pin!(self.append_entries(request));
-        if let Ok(response) = timeout(self.election_timeout / 50, &mut response).await {
-            return response;
-        }
-        // openraft handles requests in order, so this call sees the state after the heartbeat.
-        let is_accepted = self.raft.with_raft_state(move |state| *state.vote_ref() == vote);
-        tokio::select! {
-            biased;
-            response = response => response,
-            Ok(true) = is_accepted => Ok(AppendEntriesResponse::Success),
-        }
     }
 
     /// Rejects `leader` if a different leader wrote this member's newest entries in the same term, because the two

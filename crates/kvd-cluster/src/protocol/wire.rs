@@ -7,11 +7,13 @@ use std::io;
 
 use kvd_journal::{Encoded, GatherBuffer};
 use minicbor::{Decode, Encode};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 
 use crate::protocol::control::{LogPosition, Peer, Tokens, WireVote};
 use crate::protocol::entry::{from_encoded, to_log};
-use crate::protocol::types::{Entry, LogId, Types};
+use crate::protocol::types::{Entry, LogId, Types, Vote};
 
 /// A request to another member.
 #[derive(Encode, Decode)]
@@ -361,8 +363,9 @@ impl Append {
 
 impl Candidate {
     pub(crate) fn new(request: &VoteRequest<Types>) -> Candidate {
-        let VoteRequest { vote, last_log_id, leadership_transfer } = request;
-        Candidate { vote: WireVote::from(vote), last: at(last_log_id.as_ref()), is_asked_for: *leadership_transfer }
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        let is_asked_for = leadership_transfer_from.is_some();
+        Candidate { vote: WireVote::from(vote), last: at(last_log_id.as_ref()), is_asked_for }
     }
 
     /// Returns the candidate's member ID.
@@ -375,9 +378,15 @@ impl Candidate {
         self.is_asked_for
     }
 
-    pub(crate) fn into_request(self) -> VoteRequest<Types> {
+    /// Builds the request for a member whose own vote is `current`.
+    ///
+    /// Only the leader of the preceding term can have started a transfer. A delayed transfer therefore cannot end the lease
+    /// of a later leader.
+    pub(crate) fn into_request(self, current: Vote) -> VoteRequest<Types> {
+        let follows_current = self.vote.term.checked_sub(1) == Some(current.leader_id().term);
+
         let mut request = VoteRequest::new(self.vote.into(), self.last.map(LogId::from));
-        request.leadership_transfer = self.is_asked_for;
+        request.leadership_transfer_from = (self.is_asked_for && follows_current).then_some(current);
         request
     }
 }
@@ -395,13 +404,12 @@ impl Transfer {
     }
 }
 
-impl From<AppendEntriesResponse<Types>> for ResponseBody {
-    fn from(response: AppendEntriesResponse<Types>) -> ResponseBody {
-        match response {
-            AppendEntriesResponse::Success => ResponseBody::Done,
-            AppendEntriesResponse::PartialSuccess(last) => ResponseBody::DoneUpTo(at(last.as_ref())),
-            AppendEntriesResponse::Conflict => ResponseBody::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => ResponseBody::HigherVote(WireVote::from(&vote)),
+impl From<AppendResult<Types>> for ResponseBody {
+    fn from(result: AppendResult<Types>) -> ResponseBody {
+        match result {
+            Ok(_) => ResponseBody::Done,
+            Err(AppendError::Conflict { .. }) => ResponseBody::Conflict,
+            Err(AppendError::HigherVote(vote)) => ResponseBody::HigherVote(WireVote::from(&vote)),
         }
     }
 }
@@ -414,14 +422,15 @@ impl From<VoteResponse<Types>> for ResponseBody {
 }
 
 impl ResponseBody {
-    /// Converts to an AppendEntries response. Fails on an error or on any other type of response.
-    pub(crate) fn into_appended(self) -> io::Result<AppendEntriesResponse<Types>> {
-        Ok(match self {
-            ResponseBody::Done => AppendEntriesResponse::Success,
-            ResponseBody::DoneUpTo(last) => AppendEntriesResponse::PartialSuccess(last.map(LogId::from)),
-            ResponseBody::Conflict => AppendEntriesResponse::Conflict,
-            ResponseBody::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-            other => return Err(other.into_error()),
+    /// Converts to the result of appending the entries after `previous`, up to `last`. Fails on an error or on any other type
+    /// of response.
+    pub(crate) fn into_appended(self, previous: Option<LogId>, last: Option<LogId>) -> io::Result<AppendResult<Types>> {
+        Ok(match (self, previous) {
+            (ResponseBody::Done, _) => Ok(last),
+            (ResponseBody::DoneUpTo(accepted), _) => Ok(accepted.map(LogId::from)),
+            (ResponseBody::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            (ResponseBody::HigherVote(vote), _) => Err(AppendError::HigherVote(vote.into())),
+            (other, _) => return Err(other.into_error()),
         })
     }
 

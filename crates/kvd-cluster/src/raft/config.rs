@@ -23,7 +23,6 @@ impl Settings {
 }
 
 /// Builds openraft's configuration. Every field is listed, so that a new openraft option cannot take effect unreviewed.
-#[expect(deprecated, reason = "`send_snapshot_timeout` is unused, but it is a field")]
 pub(crate) fn raft_config(settings: Settings, is_replica: bool) -> Config {
     let timeout_ms = settings.election_timeout.as_millis() as u64;
     // Before starting an election, a follower waits for the leader's lease (`election_timeout_max`) to expire, and then
@@ -65,19 +64,23 @@ pub(crate) fn raft_config(settings: Settings, is_replica: bool) -> Config {
         // Only one batch of commits is in flight at a time, so these queues stay short and lingering would only add
         // latency.
         api_channel_size: Some(4_096),
-        api_batch_capacity: 4_096,
-        api_batch_linger_ms: 0,
+        api_batch_capacity: Some(4_096),
+        api_batch_linger_ms: Some(0),
         notification_channel_size: Some(65_536),
         // Each commit queues a command, and openraft accepts no entries while this queue is full. One slow entry, such as the
         // removal of millions of members, would then stall all writes.
         state_machine_channel_size: Some(65_536),
+        enable_unbounded_state_machine_buffer: Some(false),
         broadcast_submitted_on_append: Some(false),
+
+        // `reads` confirms the leadership itself.
+        enable_local_lease_read: Some(false),
+        enable_relaxed_read: Some(false),
 
         // These have no effect: `network` sets timeouts and backoff, `transfer` sizes the parts of a snapshot, and `membership`
         // waits for learners.
         install_snapshot_timeout: timeout_ms,
-        send_snapshot_timeout: 0,
-        backoff: "200ms".to_owned(),
+        backoff: None,
         snapshot_max_chunk_size: 1 << 20,
         replication_lag_threshold: 0,
         log_stage_capacity: None,

@@ -8,6 +8,7 @@ use futures_util::StreamExt as _;
 use kvd_engine::Engine;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
+use openraft::raft::WriteOption;
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
@@ -168,7 +169,7 @@ impl Proposer {
         let _in_flight = load.begin();
         self.heartbeats.prepare_write().await;
 
-        let mut written = match self.raft.client_write_many(proposals).await {
+        let mut written = match self.raft.client_write_many(proposals, WriteOption::default()).await {
             Ok(written) => written,
             Err(error) => {
                 debug!("a batch was rejected: {error}");

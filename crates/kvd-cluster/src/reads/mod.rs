@@ -118,8 +118,8 @@ impl Reads {
         let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
         let members = applier.members();
 
-        // Check both: openraft tracks leadership transfers, which end a lease, but it treats late heartbeat responses
-        // as recent.
+        // Check both: openraft tracks leadership transfers, which end a lease, but it also counts the requests that
+        // `network` answers without sending them.
         let holds =
             |id: &u64| *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(leadership.term, *lease));
         if !members.is_quorum(&members.ids().filter(holds).collect()) {

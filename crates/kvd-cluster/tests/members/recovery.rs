@@ -187,23 +187,27 @@ async fn three_connected_members_of_five_elect_a_leader_although_one_still_hears
     group.put("afterwards", "1").await;
 }
 
-/// Stops the leader of four members while it removes itself. Returns the group, and the only member with the joint configuration.
-/// Returns `None` if the leader has lost its lease before it could start the change, as it can on a busy machine.
+/// Stops the leader of five members while it removes itself and a follower. Returns the group, and the only remaining member with
+/// the joint configuration. Returns `None` if the leader has lost its lease before it could start the change, as it can on a busy
+/// machine.
 async fn interrupt_removal() -> Option<(Group, Arc<Cluster>)> {
-    let mut group = group_of(4).await;
+    let mut group = group_of(5).await;
     let (leader, followers) = group.roles().await;
 
-    // Only one follower receives the joint configuration, so the change cannot commit and only that follower can win
-    // the next election.
+    // Two of the three remaining members miss the joint configuration, so the change cannot commit. They are no quorum of the
+    // old members, so the next leader has that configuration.
     for follower in &followers[..2] {
         group.network.cut(leader, *follower);
     }
     let cluster = group.running[&leader].cluster.clone();
     let keeper = group.running[&followers[2]].cluster.clone();
-    let removal = tokio::spawn(async move { cluster.remove(cluster.id()).await });
-    until("the joint configuration", async || (keeper.is_joint() || removal.is_finished()).then_some(())).await;
+    let leaver = group.running[&followers[3]].cluster.clone();
+    let removed = [cluster.id(), leaver.id()].into();
+    let removal = tokio::spawn(async move { cluster.remove_voters(removed).await });
+    let has_started = || keeper.is_joint() && leaver.is_joint();
+    until("the joint configuration", async || (has_started() || removal.is_finished()).then_some(())).await;
 
-    let has_started = keeper.is_joint();
+    let has_started = has_started();
     removal.abort();
     group.stop(leader).await;
     has_started.then_some((group, keeper))
@@ -214,8 +218,8 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
     let _alone = INJECTION_LOCK.read().await;
     let (mut group, keeper) = until("an interrupted removal", interrupt_removal).await;
 
+    until("three members", async || (keeper.members().len() == 3 && !keeper.is_joint()).then_some(())).await;
     group.put("afterwards", "1").await;
-    until("three members", async || (keeper.members().len() == 3).then_some(())).await;
     group.become_healthy(3).await;
 }
 

@@ -175,3 +175,16 @@ fn the_purposes_of_connections_keep_their_bytes() {
         (Purpose::Calls, "8204 80"),
     ]);
 }
+
+#[test]
+fn a_transfer_ends_only_the_lease_of_the_preceding_term() {
+    let authorizer = |is_asked_for, term| {
+        let current = Vote::new_committed(term, 1);
+        Candidate { vote: VOTE, last: Some(AT), is_asked_for }.into_request(current).leadership_transfer_from
+    };
+
+    assert_eq!(authorizer(true, VOTE.term - 1), Some(Vote::new_committed(VOTE.term - 1, 1)));
+    assert_eq!(authorizer(true, VOTE.term - 2), None);
+    assert_eq!(authorizer(true, VOTE.term), None);
+    assert_eq!(authorizer(false, VOTE.term - 1), None);
+}
