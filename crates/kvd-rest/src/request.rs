@@ -141,6 +141,8 @@ pub enum RequestKind<'a> {
     Readyz,
     /// `GET /readyz?synced`, the readiness probe for rolling updates.
     Synced,
+    /// `GET /readyz?reads`, which is `Synced` but tolerates a full disk.
+    Readable,
     /// `GET /openapi.json`
     OpenApi,
     /// `OPTIONS *` or `OPTIONS /`

@@ -257,7 +257,9 @@ fn report(line: &str, lines: &[(&str, &str)]) -> Response<Bytes> {
         match operation {
             RequestKind::Stats => response_builder.stats(&stats()),
             RequestKind::Info => response_builder.info(&info()),
-            RequestKind::Healthz | RequestKind::Readyz | RequestKind::Synced => response_builder.probe(None),
+            RequestKind::Healthz | RequestKind::Readyz | RequestKind::Synced | RequestKind::Readable => {
+                response_builder.probe(None)
+            }
             other => panic!("{other:?}"),
         }
     })

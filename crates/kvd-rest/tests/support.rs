@@ -102,7 +102,7 @@ pub(crate) fn operation_name(operation: &RequestKind<'_>) -> &'static str {
         RequestKind::Whoami => "whoami",
         RequestKind::Settings => "settings",
         RequestKind::Healthz => "healthz",
-        RequestKind::Readyz | RequestKind::Synced => "readyz",
+        RequestKind::Readyz | RequestKind::Synced | RequestKind::Readable => "readyz",
         RequestKind::Snapshot { .. } => "snapshot",
         RequestKind::Export(_) => "export",
         RequestKind::Import(..) => "import",

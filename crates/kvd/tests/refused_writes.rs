@@ -16,6 +16,13 @@ fn get(server: &Server, path: &str) -> RawResponse {
     connection.read_response()
 }
 
+fn wait_for_status(server: &Server, path: &str, status: u16) {
+    eventually(|| {
+        let response = get(server, path);
+        if response.status == status { Ok(()) } else { Err(format!("{path}: {}", response.text())) }
+    });
+}
+
 /// Checks whether the metrics and both views of `kvcli status` report `reason`.
 fn check_report(server: &Server, reason: &str, is_refused: bool) -> Result<(), String> {
     let sample = format!("kvd_writes_refused{{reason=\"{reason}\"}} {}", u8::from(is_refused));
@@ -56,7 +63,7 @@ fn check_memory_and_access_mode(server: &Server) {
 
     write_until_reported(server, "memory");
     kvcli(server, &["status", "--wait"]).unwrap();
-    eventually(|| (get(server, "/readyz?synced").status == 200).then_some(()).ok_or("not ready".to_owned()));
+    wait_for_status(server, "/readyz?synced", 200);
 
     assert_eq!(RespConnection::open(server.resp_address()).run_line("FLUSHALL"), "OK");
     wait_for_report(server, "memory", false);
@@ -72,6 +79,8 @@ fn check_disk(server: &mut Server) {
     let Some(mount) = move_to_mount(server, 60) else { return };
     let filler = fill(&mount);
     write_until_reported(server, "disk");
+    wait_for_status(server, "/readyz?synced", 503);
+    wait_for_status(server, "/readyz?reads", 200);
 
     fs::remove_file(filler).unwrap();
     wait_for_report(server, "disk", false);
@@ -97,4 +106,37 @@ fn a_full_disk_is_reported_in_every_mode() {
     check_disk(&mut Server::start());
     check_disk(&mut Nodes::unpartitioned(1)[0]);
     check_disk(&mut Nodes::start(2, 1)[0]);
+}
+
+#[test]
+fn a_member_with_a_full_disk_is_not_ready_for_reads_once_it_is_left_behind() {
+    let mut nodes = Nodes::unpartitioned(3);
+    let Some(mount) = move_to_mount(&mut nodes[2], 60) else { return };
+    wait_for_status(&nodes[2], "/readyz?reads", 200);
+    let filler = fill(&mount);
+
+    let value = "x".repeat(500_000);
+    let mut keys = (0_u32..).map(|number| format!("key{number}"));
+    eventually(|| {
+        // A write can fail while the full member hands over its leadership.
+        for key in keys.by_ref().take(20) {
+            let head =
+                format!("PUT /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", value.len());
+            let mut connection = RawConnection::open(nodes[0].address());
+            connection.send((head + &value).as_bytes());
+
+            let response = connection.read_response();
+            if response.status != 201 {
+                return Err(response.text().to_owned());
+            }
+        }
+
+        let response = get(&nodes[2], "/readyz?reads");
+        if response.status == 503 { Ok(()) } else { Err(response.text().to_owned()) }
+    });
+    wait_for_status(&nodes[0], "/readyz?reads", 200);
+
+    fs::remove_file(filler).unwrap();
+    wait_for_status(&nodes[2], "/readyz?synced", 200);
+    wait_for_status(&nodes[2], "/readyz?reads", 200);
 }

@@ -124,11 +124,17 @@ pub(super) fn healthz<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
 }
 
 pub(super) fn readyz<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
-    match input.query.take("synced").as_deref() {
-        None => Ok(RequestKind::Readyz),
-        Some(b"" | b"true") => Ok(RequestKind::Synced),
-        Some(_) => Err(Problem::new(BAD_QUERY, "`synced` must have no value, or be `true`")),
-    }
+    let mut is_set = |name: &str| match input.query.take(name).as_deref() {
+        None => Ok(false),
+        Some(b"" | b"true") => Ok(true),
+        Some(_) => Err(Problem::new(BAD_QUERY, format!("`{name}` must have no value, or be `true`"))),
+    };
+
+    Ok(match (is_set("synced")?, is_set("reads")?) {
+        (_, true) => RequestKind::Readable,
+        (true, false) => RequestKind::Synced,
+        (false, false) => RequestKind::Readyz,
+    })
 }
 
 pub(super) fn openapi<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {

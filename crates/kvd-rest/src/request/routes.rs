@@ -411,11 +411,11 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/readyz"),
         endpoints: &[
             endpoint(Method::GET, "readyz", "check readiness", admin::readyz)
-                .fields(&["Synced"])
+                .fields(&["Synced", "Reads"])
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
             endpoint(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", admin::readyz)
-                .fields(&["Synced"])
+                .fields(&["Synced", "Reads"])
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
         ],

@@ -10,7 +10,9 @@ use kvd_rest::activity::ActivityRequest;
 use kvd_rest::problem::Problem;
 use kvd_rest::request::RequestKind;
 use kvd_rest::response::ResponseBuilder;
-use kvd_store::{Access, AuthenticatedUser, Principal, create_tokens, list_tokens, locked, revoke_token};
+use kvd_store::{
+    Access, AuthenticatedUser, Backend, Principal, StoreError, create_tokens, list_tokens, locked, revoke_token,
+};
 use kvd_types::{Grant, Limit};
 use tokio::sync::oneshot;
 
@@ -34,8 +36,9 @@ pub(super) async fn serve(
         RequestKind::OpenApi => return Ok(builder.openapi()),
         RequestKind::Options => return Ok(builder.options()),
         RequestKind::Healthz => return Ok(builder.probe(None)),
-        RequestKind::Readyz => return readiness(server, &principal, builder, false).await,
-        RequestKind::Synced => return readiness(server, &principal, builder, true).await,
+        RequestKind::Readyz => return readiness(server, &principal, builder, Probe::Plain).await,
+        RequestKind::Synced => return readiness(server, &principal, builder, Probe::Synced).await,
+        RequestKind::Readable => return readiness(server, &principal, builder, Probe::Reads).await,
         RequestKind::Lead(_) => Access::Control("lead"),
         RequestKind::Remove(_) => Access::Control("remove"),
         RequestKind::CreateTokens => Access::Control("create token"),
@@ -126,19 +129,39 @@ pub(super) async fn serve(
     })
 }
 
+/// The variants of the readiness probe.
+#[derive(Clone, Copy)]
+enum Probe {
+    Plain,
+    Synced,
+    Reads,
+}
+
+impl Probe {
+    async fn check(self, backend: &Backend) -> Result<Option<String>, StoreError> {
+        match self {
+            Probe::Plain => backend.readiness(),
+            Probe::Synced => {
+                backend.check_synced().await?;
+                backend.readiness()
+            }
+            Probe::Reads => {
+                backend.check_synced().await?;
+                backend.readiness_for_reads().await
+            }
+        }
+    }
+}
+
 /// Serves the readiness probe. It needs no token, but only an authenticated client sees the details.
 async fn readiness(
     server: &ServerState,
     principal: &Principal,
     builder: &ResponseBuilder,
-    must_be_synced: bool,
+    probe: Probe,
 ) -> Result<Response<Bytes>, Problem> {
     let readiness = match server.state() {
-        State::Ready => {
-            let backend = server.backend()?;
-            let synced = if must_be_synced { backend.check_synced().await } else { Ok(()) };
-            synced.and_then(|()| backend.readiness()).map_err(Problem::from)
-        }
+        State::Ready => probe.check(server.backend()?).await.map_err(Problem::from),
         State::Loading => Err(server.loading().into()),
         State::Stopping => Err(Problem::stopping()),
     };

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod discovery;
 mod nodes;
 pub(crate) mod open;
+mod readiness;
 pub(crate) mod status;
 
 use std::future::pending;

@@ -1,10 +1,8 @@
-//! A running node's part in managing the cluster: probes, permits to stop, removals, zones and readiness for rolling updates.
+//! A running node's part in managing the cluster: probes, permits to stop, removals and zones.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -15,7 +13,6 @@ use tracing::{debug, info, warn};
 
 use super::Backend;
 use super::addresses::ClientAddresses;
-use crate::error::StoreError;
 use crate::replicated::changes;
 use crate::replicated::formation::{PROCESS_ID, finish_forming};
 use crate::replicated::member::Member;
@@ -27,9 +24,6 @@ const PERIOD: Duration = Duration::from_millis(500);
 
 /// How long an unlisted member must be unreachable before the leader removes it.
 const UNLISTED_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long a readiness probe waits for a member to catch up.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How long a node fails its readiness probe before it is removed.
 const WITHDRAWAL_DELAY: Duration = Duration::from_secs(10);
@@ -138,7 +132,7 @@ impl Backend {
         if since.elapsed() < WITHDRAWAL_DELAY { NodeResponse::Wait(WITHDRAWING.to_owned()) } else { NodeResponse::Done }
     }
 
-    fn withdrawn_since(&self) -> Option<Instant> {
+    pub(super) fn withdrawn_since(&self) -> Option<Instant> {
         locked(&self.withdrawal).as_ref().filter(|period| Instant::now() < period.end).map(|period| period.start)
     }
 
@@ -219,39 +213,6 @@ impl Backend {
                 }
             }
         }
-        Ok(())
-    }
-
-    /// Checks that this node and all replicas assigned to it are voters, and have applied what was committed when it started.
-    /// After the first success, the check fails only while the node is about to be removed.
-    pub async fn check_synced(&self) -> Result<(), StoreError> {
-        if self.withdrawn_since().is_some() {
-            return Err(StoreError::Loading("this node is about to be removed from its cluster".to_owned()));
-        }
-        let Some(member) = &self.member else { return Ok(()) };
-        // Relaxed: the flag guards no other data.
-        if self.is_synced.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-
-        let mut groups = vec![Some(Arc::clone(member.cluster()))];
-        if let Some(node) = &self.node {
-            let assigned =
-                (0..).zip(node.planned_placement()).filter(|(_, node_ids)| node_ids.contains(&member.cluster().id()));
-            groups.extend(assigned.map(|(partition, _)| self.raft_group(Some(partition))));
-        }
-
-        let is_current = async |group: Option<Arc<Cluster>>| match group.filter(|group| group.is_voter()) {
-            Some(group) => {
-                group.is_leader() || matches!(timeout(CATCH_UP_TIMEOUT, group.reads().catch_up()).await, Ok(Ok(())))
-            }
-            None => false,
-        };
-        if join_all(groups.into_iter().map(is_current)).await.contains(&false) {
-            return Err(StoreError::Loading("this node is catching up with the cluster".to_owned()));
-        }
-
-        self.is_synced.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
         Ok(())
     }
 }

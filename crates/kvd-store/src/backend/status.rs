@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvd_cluster::Leader;
 use kvd_engine::MemoryPolicy;
 use kvd_rest::body::{ClusterAnswer, HealthAnswer, PartitionsAnswer, StatsAnswer};
 use kvd_rest::partitions::Revisions;
@@ -18,7 +17,6 @@ use crate::partitioned::capacity::check_removal;
 use crate::partitioned::replica::Replica;
 use crate::replicated::changes;
 use crate::replicated::health::{combine_health, group_health, standalone_health, zone_alarm};
-use crate::replicated::member::Member;
 
 /// Facts about a store that do not depend on its mode.
 pub struct StoreInfo {
@@ -56,25 +54,6 @@ impl Backend {
     /// Returns the statistics of the data on this server. The fields that describe the process are left empty.
     pub fn local_stats(&self) -> StatsAnswer {
         self.node.as_ref().map_or_else(|| self.storage.stats(), |node| node.stats())
-    }
-
-    /// Checks that this server can serve requests. A ready server may still return a warning. Faults of other members are
-    /// ignored, because otherwise one failure would make a load balancer drop the whole cluster.
-    pub fn readiness(&self) -> Result<Option<String>, StoreError> {
-        let check = |storage: &Storage, member: Option<&Arc<Member>>| {
-            let alarm = || Some(StoreError::Unhealthy(member?.cluster().own_alarm()?.detail));
-            storage.journal_problem().or_else(alarm).map_or(Ok(()), Err)
-        };
-
-        check(&self.storage, self.member())?;
-        for replica in self.replicas() {
-            check(&replica.storage, Some(&replica.member)).map_err(|error| error.in_partition(replica.number))?;
-        }
-
-        if self.member().is_some_and(|member| member.leader() == Leader::Unknown) {
-            return Err(StoreError::NoLeader);
-        }
-        Ok(self.storage.clock_behind())
     }
 
     /// Returns the health of the whole store. On a follower this costs one request to the leader.
@@ -190,7 +169,7 @@ impl Backend {
         )
     }
 
-    fn replicas(&self) -> Vec<Arc<Replica>> {
+    pub(super) fn replicas(&self) -> Vec<Arc<Replica>> {
         self.node.as_ref().map(|node| node.replicas()).unwrap_or_default()
     }
 }

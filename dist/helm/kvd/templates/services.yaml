@@ -5,7 +5,7 @@ metadata:
   labels: {{- include "kvd.labels" . | nindent 4 }}
 spec:
   {{- if eq .Values.mode "standalone" }}
-  # A server with a full or failed disk is not ready, but it still serves reads, and no other pod can take over.
+  # A server with a failed disk is not ready, but it still serves reads, and no other pod can take over.
   publishNotReadyAddresses: true
   {{- end }}
   selector: {{- include "kvd.selector" . | nindent 4 }}

@@ -78,8 +78,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # A full disk does not fail this probe, unless the node has fallen behind the others.
           readinessProbe:
-            httpGet: {path: "/readyz?synced", port: http, scheme: {{ $scheme }}}
+            httpGet: {path: "/readyz?reads", port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
