@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::marker::PhantomData;
 use std::ptr;
 
+use kvd_platform::prefetch;
 use tikv_jemalloc_sys::sdallocx;
 
 use crate::is_aligned_by_size;
@@ -99,18 +100,6 @@ pub(crate) fn take(layout: Layout) -> Option<*mut u8> {
         lists.capacity_left.set(lists.capacity_left.get() + words * WORD);
         Some(block)
     })
-}
-
-/// Starts loading the cache line at `address`, so that the next allocation does not wait for it.
-#[inline(always)]
-fn prefetch(address: *const u8) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch never faults, whatever the address.
-    unsafe {
-        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
 }
 
 /// Tries to cache a freed block, and returns whether it did.

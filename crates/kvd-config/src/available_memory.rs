@@ -43,7 +43,12 @@ pub struct AvailableMemory {
 impl AvailableMemory {
     /// Reads the current limits, which can change while the process runs.
     pub fn detect() -> AvailableMemory {
-        AvailableMemory::read(Path::new("/"), physical_bytes())
+        let physical = kvd_platform::physical_memory_bytes().unwrap_or(usize::MAX);
+        if kvd_platform::IS_LINUX {
+            AvailableMemory::read(Path::new("/"), physical)
+        } else {
+            AvailableMemory { bytes: physical, is_cgroup_limit: false }
+        }
     }
 
     /// Reads the memory limits from the /proc and cgroup files under `root`. Files that are missing or contain no
@@ -105,11 +110,6 @@ impl fmt::Display for AvailableMemory {
         let source = if self.is_cgroup_limit { "the cgroup's memory limit" } else { "the machine's memory" };
         write!(f, "{source} is {}", ByteSize(self.bytes as u64))
     }
-}
-
-fn physical_bytes() -> usize {
-    let info = rustix::system::sysinfo();
-    (info.totalram as usize).saturating_mul(info.mem_unit as usize)
 }
 
 /// Returns the lowest limit of the process's cgroup and its ancestors.

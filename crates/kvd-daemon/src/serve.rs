@@ -30,7 +30,8 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
     }
 
     let loaded = kvd_config::load(&args.command_line())?;
-    let log = daemon.then(|| log(&loaded.config));
+    // `kvd start` has opened this file as the daemon's standard error.
+    let log = number.map(|number| Instance::new(&loaded.config.data_dir).numbered(number).log_file());
     let logging = logging::start(&loaded.config.log, log.clone())?;
 
     let dir = std::env::current_dir().context("cannot determine the current directory")?;
@@ -56,13 +57,6 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
 fn read_again(args: &ServeArgs, dir: PathBuf) -> Arc<crate::reload::Read> {
     let args = args.clone();
     Arc::new(move || kvd_config::load(&kvd_config::CommandLine { dir: dir.clone(), ..args.command_line() }))
-}
-
-/// Returns the path of a daemon's log, which `kvd start` opened as its standard error.
-fn log(config: &Config) -> PathBuf {
-    // If /proc is unavailable, assume the log file of the first instance, because there is no other way to identify the
-    // instance.
-    std::fs::read_link("/proc/self/fd/2").unwrap_or_else(|_| Instance::new(&config.data_dir).log_file())
 }
 
 /// Locks the pid file and runs the server. For a daemon, `number` is the instance number, `launch` the launch

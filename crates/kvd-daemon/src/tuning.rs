@@ -23,11 +23,12 @@ struct System {
 
 /// Returns one hint for each recommended change.
 pub(crate) fn hints(config: &Config) -> Vec<String> {
+    let read = |path| fs::read_to_string(kvd_platform::kernel_path(path)?).ok();
     let system = System {
         cores: std::thread::available_parallelism().ok().map(usize::from),
-        huge_pages: fs::read_to_string(HUGE_PAGES).ok(),
+        huge_pages: read(HUGE_PAGES),
         open_files_max: getrlimit(Resource::Nofile).maximum,
-        backlog_max: fs::read_to_string("/proc/sys/net/core/somaxconn").ok().and_then(|text| text.trim().parse().ok()),
+        backlog_max: read("/proc/sys/net/core/somaxconn").and_then(|text| text.trim().parse().ok()),
     };
     hints_for(&system, config.workers, config.limits.connections_max)
 }

@@ -162,7 +162,6 @@ mod index;
 mod large_commit;
 mod memory;
 mod ordering;
-mod prefetch;
 mod rehash;
 mod stats;
 mod store;

@@ -9,7 +9,7 @@ use tempfile::{Builder, NamedTempFile};
 
 use crate::SignalCleanup;
 use crate::directory::{make_dir, parent_of, sync_dir};
-use crate::platform::sync_file_system;
+use kvd_platform::sync_file_system;
 
 /// The default mode of new files, before the umask is applied.
 const NEW_FILE_MODE: u32 = 0o666;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-use crate::platform::sync_open_dir;
+use kvd_platform::sync_directory;
 
 /// Creates a directory and its missing parents with `mode`, minus the umask. Syncs the parent of each new directory,
 /// since a power failure could otherwise lose the directory and the files in it.
@@ -25,7 +25,7 @@ pub fn make_shared_dir(directory: &Path) -> io::Result<()> {
 
 /// Syncs a directory's entries to disk. Without this, a synced file can still disappear after a power failure.
 pub fn sync_dir(directory: &Path) -> io::Result<()> {
-    match sync_open_dir(&File::open(directory)?) {
+    match sync_directory(&File::open(directory)?) {
         // Some network file systems cannot sync a directory. They store the entry on the server when it is created.
         Err(Errno::INVAL | Errno::NOTSUP) => Ok(()),
         synced => Ok(synced?),

@@ -7,7 +7,6 @@
 //! | `atomic_file` | writes files atomically and durably |
 //! | `manual` | generates manual pages |
 //! | `name_service` | makes static binaries resolve names without the system's NSS modules |
-//! | `platform` | hides the differences between Linux and other Unix systems |
 //! | `quoting` | quotes paths for shell commands |
 //! | `signal_cleanup` | removes temporary files and restores the terminal when a signal terminates the process |
 //!
@@ -17,7 +16,6 @@ mod atomic_file;
 mod directory;
 mod manual;
 mod name_service;
-mod platform;
 mod quoting;
 mod signal_cleanup;
 mod tilde;

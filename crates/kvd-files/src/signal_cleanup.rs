@@ -11,7 +11,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::platform::is_signal_ignored;
+use kvd_platform::is_signal_ignored;
 
 /// A guard that registers a path for removal on a fatal signal. Dropping it unregisters the path without removing it.
 #[derive(Debug)]

@@ -3,16 +3,12 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
-use std::num::NonZero;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{
-    Advice, AtFlags, Dir, FallocateFlags, Gid, IFlags, Mode, OFlags, Uid, fadvise, fallocate, fchown, fstatvfs,
-    ioctl_getflags, ioctl_setflags, openat, renameat, unlinkat,
-};
+use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, Uid, fchown, fstatvfs, openat, renameat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::geteuid;
 
@@ -192,14 +188,10 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        // Disable copy-on-write on btrfs, which would otherwise write outside the preallocated space. The flag must be
-        // set while the file is empty. Other file systems neither support nor need it.
-        let _ = ioctl_getflags(&self.0).and_then(|flags| ioctl_setflags(&self.0, flags | IFlags::NOCOW));
-
-        match retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), 0, len)) {
-            // Without fallocate support, preallocate by writing zeros.
-            Err(Errno::OPNOTSUPP) => self.initialize(self.size()?..len),
-            result => Ok(result?),
+        match kvd_platform::preallocate(&self.0, len) {
+            // Writing zeros reserves the space too.
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => self.initialize(self.size()?..len),
+            result => result,
         }
     }
 
@@ -212,17 +204,12 @@ impl DiskFile for RealFile {
     }
 
     fn start_writeback(&self, range: Range<u64>) {
-        // Linux writes the dirty pages in the range, and keeps them cached. A write error is reported by the next fsync.
-        let _ = fadvise(&self.0, range.start, NonZero::new(range.end - range.start), Advice::DontNeed);
+        kvd_platform::start_writeback(&self.0, range);
     }
 
     fn release(&self, offset: u64) -> io::Result<()> {
-        let Some(bytes) = self.size()?.checked_sub(offset).filter(|bytes| *bytes > 0) else { return Ok(()) };
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        match retry_on_intr(|| fallocate(&self.0, flags, offset, bytes)) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
-            result => Ok(result?),
-        }
+        let unused = offset..self.size()?;
+        if unused.is_empty() { Ok(()) } else { kvd_platform::punch_hole(&self.0, unused) }
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {

@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use kvd_engine::MemoryPolicy;
 use kvd_rest::body::{InfoAnswer, InfoLimits, StatsAnswer};
 use kvd_rest::metrics::{Buckets, OperationTimings, Timings};
-use kvd_store::heap::Resident;
 use kvd_store::timing::{Distribution, FSYNCS, RAFT_COMMITS, SNAPSHOTS};
 use kvd_store::{Backend, every};
 
@@ -15,7 +14,7 @@ use crate::state::ServerState;
 
 /// Fills in the fields that describe the process.
 pub(crate) fn with_process(server: &ServerState, mut stats: StatsAnswer) -> StatsAnswer {
-    stats.memory.rss = Resident::measure().map(|resident| resident.bytes);
+    stats.memory.rss = kvd_platform::resident_memory().map(|resident| resident.bytes);
     stats.connections = server.connections_open() as u64;
     stats.auth_failures = server.auth.failures.count();
     stats.certificate_expires_s = server.tls.load().as_ref().map(|tls| tls.expires_s);

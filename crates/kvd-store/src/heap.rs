@@ -11,13 +11,14 @@
 //! The allocator belongs to the process, so the thread runs until the process ends. It also covers stores that are loading.
 
 use std::sync::{LazyLock, Mutex};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use anyhow::Context as _;
 use kvd_alloc::{Relocator, Usage};
 use kvd_config::resident_bytes_max;
 use kvd_engine::{Defragmentation, Heap};
+use kvd_platform::ResidentMemory;
 use tracing::{debug, warn};
 
 use crate::util::locked;
@@ -90,33 +91,12 @@ pub fn change(change: impl FnOnce(&mut HeapSettings)) {
     }
 }
 
-/// The resident memory of the process.
-#[derive(Clone, Copy)]
-pub struct Resident {
-    pub bytes: u64,
-    /// The part of `bytes` that is not backed by a file.
-    anonymous_bytes: u64,
-}
-
-impl Resident {
-    /// Returns `None` if `/proc` cannot be read.
-    pub fn measure() -> Option<Resident> {
-        let statm = fs::read_to_string("/proc/self/statm").ok()?;
-        let page_bytes = rustix::param::page_size() as u64;
-        let field = |index| Some(statm.split(' ').nth(index)?.parse::<u64>().ok()? * page_bytes);
-
-        let bytes = field(1)?;
-        Some(Resident { bytes, anonymous_bytes: bytes.saturating_sub(field(2)?) })
-    }
-}
-
 /// Whether the process may get transparent huge pages, or `None` if kvd must not or cannot change that.
 struct HugePages(Option<bool>);
 
 impl HugePages {
     fn inherited() -> HugePages {
-        let is_enabled = rustix::thread::transparent_huge_pages_are_disabled() == Ok(false);
-        HugePages(is_enabled.then_some(true))
+        HugePages(kvd_platform::are_huge_pages_allowed().then_some(true))
     }
 
     fn allow(&mut self, is_allowed: bool) {
@@ -124,7 +104,7 @@ impl HugePages {
             return;
         }
         self.0 = Some(is_allowed);
-        if let Err(error) = rustix::thread::disable_transparent_huge_pages(!is_allowed) {
+        if let Err(error) = kvd_platform::allow_huge_pages(is_allowed) {
             warn!(%error, "cannot turn transparent huge pages off or on, so kvd can use more memory than documented");
             self.0 = None;
         }
@@ -157,7 +137,8 @@ impl Monitor {
         loop {
             let settings = locked(&SETTINGS).expect("the settings exist before the thread starts");
             let usage = Usage::measure();
-            let resident = Resident::measure().unwrap_or(Resident { bytes: usage.total, anonymous_bytes: usage.total });
+            let estimate = ResidentMemory { bytes: usage.total, anonymous_bytes: usage.total };
+            let resident = kvd_platform::resident_memory().unwrap_or(estimate);
             let bound = resident_bytes_max(settings.memory_bytes_max, settings.is_member);
             let headroom = bound.saturating_sub(resident.bytes);
             let is_near_bound = headroom < settings.memory_bytes_max / MARGIN_SHARE + MARGIN_BYTES;

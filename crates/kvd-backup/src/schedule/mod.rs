@@ -350,10 +350,9 @@ fn copy(chunks: Chunks, mut writer: Writer) -> Result<Manifest, Error> {
     writer.finish()
 }
 
-/// Lets requests take precedence over this thread. Other systems than Linux would change the whole process's priority.
+/// Lets requests take precedence over this thread.
 fn lower_priority() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::nice(10) {
+    if let Err(error) = kvd_platform::lower_thread_priority() {
         warn!("cannot lower the priority of backups: {error}");
     }
 }

@@ -224,7 +224,7 @@ impl Links {
         let socket = SockRef::from(stream.get_ref().0);
         let keepalive = TcpKeepalive::new().with_time(UNACKNOWLEDGED_TIMEOUT).with_interval(UNACKNOWLEDGED_TIMEOUT / 5);
         socket.set_tcp_keepalive(&keepalive)?;
-        socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
+        kvd_platform::set_unacknowledged_timeout(&*socket, UNACKNOWLEDGED_TIMEOUT)?;
         Ok(stream)
     }
 

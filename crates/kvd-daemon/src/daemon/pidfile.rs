@@ -95,12 +95,6 @@ impl Drop for PidFile {
     }
 }
 
-/// Returns whether a process is exiting. The kernel frees a killed process's memory before it releases its locks.
-pub(super) fn is_exiting(pid: Pid) -> bool {
-    // The command line reads as empty once the process has released its address space.
-    fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| line.is_empty())
-}
-
 /// Locks the pid file. The inner error is the process that already holds the lock.
 fn lock(instance: &Instance) -> anyhow::Result<Result<File, Pid>> {
     let path = instance.pid_file();
@@ -146,11 +140,6 @@ fn remove_if_present(path: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
-    use std::process::Stdio;
-
-    use rustix::process::{WaitId, WaitIdOptions, waitid};
-
     use super::*;
 
     #[test]
@@ -172,26 +161,6 @@ mod tests {
         fs::write(instance.ready_file(), "that of this one").unwrap();
         drop(pid_file);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-    }
-
-    #[test]
-    fn killed_process_is_exiting_until_it_is_reaped() {
-        let mut cat = std::process::Command::new("cat");
-        let mut child = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let pid = Pid::from_child(&child);
-
-        // Wait for the echo, because the child may have no command line before that.
-        child.stdin.as_mut().unwrap().write_all(b"x").unwrap();
-        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-        assert!(!is_exiting(pid));
-
-        child.kill().unwrap();
-        // Wait for the child to exit, but leave it a zombie.
-        waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
-        assert!(is_exiting(pid));
-
-        child.wait().unwrap();
-        assert!(!is_exiting(pid));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Finds running servers through the locks on their pid files. Scanning /proc also finds a server whose pid file was deleted or
-//! whose directory is unknown. Only root can see the servers of other users.
+//! Finds running servers through the locks on their pid files. On Linux, scanning /proc also finds a server whose pid file was
+//! deleted or whose directory is unknown. Only root can see the servers of other users.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -57,7 +57,7 @@ struct OpenPidFile {
 /// Lists all open pid files, skipping processes that are inaccessible or exit during the scan.
 fn open_pid_files() -> impl Iterator<Item = OpenPidFile> {
     let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    entries("/proc".into()).flat_map(move |process| {
+    kvd_platform::kernel_path("/proc").into_iter().flat_map(entries).flat_map(move |process| {
         entries(process.join("fd")).filter_map(move |link| {
             let path = fs::read_link(&link).ok()?;
             Instance::of_pid_file(&path)?;
@@ -75,6 +75,11 @@ pub(super) fn holder(instance: &Instance) -> anyhow::Result<Option<Pid>> {
     };
     let named = named.with_context(|| format!("cannot read the pid file {}", describe_path(&path)))?;
     Ok(named.or_else(|| deleted_pid_file_holder(instance)))
+}
+
+/// Returns whether the process `pid` has certainly released the instance's lock.
+pub(super) fn has_released(instance: &Instance, pid: Pid) -> bool {
+    holder(instance).is_ok_and(|holder| holder != Some(pid))
 }
 
 /// Returns the process that has `file` locked, if any.

@@ -10,11 +10,11 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use kvd_config::Loaded;
 use kvd_files::quoted;
+use kvd_platform::Process;
 use kvd_store::has_data;
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::Pid;
 
-use super::stop::wait_for_exit;
-use super::{ANOTHER_DIR, Instance, Launch, Ready, open_log, pidfile, running};
+use super::{ANOTHER_DIR, Instance, Launch, Ready, open_log, running};
 use crate::{note, print_line, progress, tuning};
 
 /// The maximum number of log bytes shown after a failed start.
@@ -63,10 +63,10 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
 
 /// Returns the running server of this instance, if any. First waits for a killed server to finish exiting.
 pub(super) fn running(instance: &Instance) -> anyhow::Result<Option<Pid>> {
-    if let Some(pid) = running::holder(instance)?.filter(|pid| pidfile::is_exiting(*pid))
-        && let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
+    if let Some(pid) = running::holder(instance)?.filter(|pid| kvd_platform::is_exiting(*pid))
+        && let Ok(process) = Process::open(pid)
     {
-        wait_for_exit(&process, EXIT_TIMEOUT)?;
+        process.wait_for_exit(EXIT_TIMEOUT, || running::has_released(instance, pid))?;
     }
     running::holder(instance)
 }

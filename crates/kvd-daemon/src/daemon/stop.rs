@@ -1,15 +1,13 @@
-//! `kvd stop`: stops a server and waits for it to exit. It uses a pidfd, so a recycled process ID cannot cause it to
-//! signal or wait for the wrong process.
+//! `kvd stop`: stops a server and waits for it to exit.
 
-use std::os::fd::OwnedFd;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kvd_config::Config;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::{Errno, retry_on_intr};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use kvd_platform::Process;
+use rustix::io::Errno;
+use rustix::process::Pid;
 
 use super::status::readiness_problem;
 use super::{Instance, Ready, ServerSelector, running};
@@ -45,11 +43,11 @@ pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs)
 
     let Some(pid) = running::holder(instance)? else { return not_running() };
     let number = pid.as_raw_nonzero();
-    let process = match pidfd_open(pid, PidfdFlags::empty()) {
+    let process = match Process::open(pid) {
         Err(Errno::SRCH) => return not_running(),
         opened => opened.with_context(|| format!("cannot open process {number}"))?,
     };
-    // The server may have exited and its process ID been reused before `pidfd_open`, so check again.
+    // The server may have exited and its process ID been reused before it was opened, so check again.
     if running::holder(instance)? != Some(pid) {
         return not_running();
     }
@@ -58,7 +56,7 @@ pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs)
         check_saved(instance, pid)?;
     }
 
-    match pidfd_send_signal(&process, Signal::TERM) {
+    match process.terminate() {
         Err(Errno::SRCH) => return not_running(),
         Err(Errno::PERM) => {
             bail!("process {number} belongs to another user: stop it as that user, or as root (sudo kvd stop ...)")
@@ -66,7 +64,7 @@ pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs)
         sent => sent.with_context(|| format!("cannot signal process {number}"))?,
     }
 
-    if !wait_for_exit(&process, timeout)? {
+    if !process.wait_for_exit(timeout, || running::has_released(instance, pid))? {
         bail!(
             "process {number} did not exit within {}: it is shutting down and finishing in-flight requests. Repeat \
              the command to stop it without waiting for them. If it hangs and its log shows no snapshot in \
@@ -76,14 +74,6 @@ pub(super) fn terminate(instance: &Instance, config: &Config, ending: &StopArgs)
     }
     print_line(&format!("kvd has stopped (pid {number})"))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Waits up to `timeout` for the process to exit, and returns whether it did.
-pub(super) fn wait_for_exit(process: &OwnedFd, timeout: Duration) -> anyhow::Result<bool> {
-    // A pidfd becomes readable when its process exits.
-    let mut ended = [PollFd::new(process, PollFlags::IN)];
-    let limit = Timespec::try_from(timeout).context("the timeout is too long")?;
-    Ok(retry_on_intr(|| poll(&mut ended, Some(&limit)))? > 0)
 }
 
 /// Fails if a clean shutdown would lose data that exists only in the server's memory. The error explains how to save

@@ -10,7 +10,6 @@ use crate::command::paged;
 use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Version};
 use crate::memory::reclaim::Guard;
-use crate::prefetch;
 use crate::store::{EngineState, Worker};
 use crate::txn::pinned::Pinned;
 
@@ -219,12 +218,12 @@ fn prefetch_members(store: &EngineState, commands: &[Command<'_>], hashed: &[Has
         }
 
         let Some(collection) = previous.1 else { continue };
-        collection.prefetch_header(prefetch::prefetch);
+        collection.prefetch_header(kvd_platform::prefetch);
         *target = Some((collection, operation));
     }
 
     for (collection, _) in targets.iter().flatten() {
-        collection.prefetch_top(prefetch::prefetch);
+        collection.prefetch_top(kvd_platform::prefetch);
     }
 
     let mut paths = [None; BATCH_KEYS];
@@ -235,7 +234,9 @@ fn prefetch_members(store: &EngineState, commands: &[Command<'_>], hashed: &[Has
         count += usize::from(paths[count].is_some());
     }
 
-    while paths[..count].iter_mut().flatten().fold(false, |has_more, path| path.step(prefetch::prefetch) | has_more) {}
+    while paths[..count].iter_mut().flatten().fold(false, |has_more, path| path.step(kvd_platform::prefetch) | has_more)
+    {
+    }
 }
 
 pub(crate) fn get(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -> Reply {

@@ -54,9 +54,9 @@ pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Versio
 pub(crate) use word::{Removal, Word};
 
 use crate::memory::reclaim::{Guard, Trash};
-use crate::prefetch::prefetch;
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
 use kvd_failpoints::failpoint;
+use kvd_platform::prefetch;
 use kvd_types::{Database, Revision};
 
 /// The hash index of one database.

@@ -29,8 +29,8 @@ use std::sync::{Arc, Weak};
 
 use kvd_failpoints::failpoint;
 
-use crate::prefetch::prefetch;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, Padded, fence, lock, yield_now};
+use kvd_platform::prefetch;
 
 /// The number of retired objects at which a worker submits them to the collector.
 const BAG_ITEMS: usize = 256;
@@ -467,22 +467,14 @@ impl Drop for Collector {
     }
 }
 
-/// A memory barrier on all threads of the process, using Linux's `membarrier`.
-#[cfg(all(target_os = "linux", not(any(kvd_loom, kvd_shuttle, miri))))]
+/// A memory barrier on all threads of the process.
+#[cfg(not(any(kvd_loom, kvd_shuttle, miri)))]
 mod barrier {
-    use rustix::thread::{MembarrierCommand, membarrier};
-
-    /// Registers the process for `membarrier`, and returns whether `everywhere` can be used.
-    pub(super) fn register() -> bool {
-        membarrier(MembarrierCommand::RegisterPrivateExpedited).is_ok()
-    }
-
-    pub(super) fn everywhere() {
-        membarrier(MembarrierCommand::PrivateExpedited).expect("membarrier cannot fail after registration");
-    }
+    pub(super) use kvd_platform::{barrier_on_all_threads as everywhere, register_barrier as register};
 }
 
-#[cfg(not(all(target_os = "linux", not(any(kvd_loom, kvd_shuttle, miri)))))]
+/// The model checkers do not know that barrier.
+#[cfg(any(kvd_loom, kvd_shuttle, miri))]
 mod barrier {
     pub(super) fn register() -> bool {
         false

@@ -1,18 +1,14 @@
-//! Works around the length limit of Unix socket addresses. A longer path is accessed through an open descriptor of its
-//! directory, under /proc/self/fd.
+//! Works around the length limit of Unix socket addresses. A longer path is accessed through an alias of its directory.
 
-use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-/// The maximum length of a socket path in bytes, excluding the terminating NUL.
-const BYTES_MAX: usize = 107;
+use kvd_platform::{DirectoryAlias, SOCKET_PATH_BYTES_MAX};
 
 /// A path that fits in a socket address. It is valid until this value is dropped.
 pub struct SocketPath {
     path: PathBuf,
-    _dir: Option<File>,
+    _alias: Option<DirectoryAlias>,
 }
 
 impl SocketPath {
@@ -21,18 +17,17 @@ impl SocketPath {
         let Some((dir, name)) = path.parent().zip(path.file_name()) else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"));
         };
-        if path.as_os_str().len() <= BYTES_MAX {
-            return Ok(SocketPath { path: path.to_owned(), _dir: None });
+        if path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
+            return Ok(SocketPath { path: path.to_owned(), _alias: None });
         }
 
-        let dir = File::open(dir)?;
-        let path = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name);
-        Ok(SocketPath { path, _dir: Some(dir) })
+        let alias = DirectoryAlias::new(dir)?;
+        Ok(SocketPath { path: alias.path().join(name), _alias: Some(alias) })
     }
 
     /// Uses `path` unchanged even if it is too long, because clients must be able to connect with the same path.
     pub fn as_written(path: &Path) -> SocketPath {
-        SocketPath { path: path.to_owned(), _dir: None }
+        SocketPath { path: path.to_owned(), _alias: None }
     }
 
     pub fn get(&self) -> &Path {

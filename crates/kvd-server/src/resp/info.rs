@@ -2,9 +2,9 @@
 //! track are 0 or omitted; docs/redis.md lists them.
 
 use std::fmt::{Display, Write};
+use std::process;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
-use std::{fs, process};
 
 use bytesize::ByteSize;
 use kvd_redis::Naming;
@@ -261,16 +261,11 @@ fn replication(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("master_repl_offset", 0);
 }
 
-/// Writes the CPU time in seconds. Only available on Linux.
+/// Writes the CPU time in seconds.
 fn cpu(lines: &mut Lines, _: &InfoSource<'_>) {
-    let Ok(stat) = fs::read_to_string("/proc/self/stat") else { return };
-    // The process name in parentheses can contain any character. User and system time are the 12th and 13th fields
-    // after it.
-    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(11);
-    for name in ["used_cpu_user", "used_cpu_sys"] {
-        let Some(Ok(ticks)) = fields.next().map(str::parse::<u64>) else { return };
-        lines.field(name, format_args!("{:.2}", ticks as f64 / rustix::param::clock_ticks_per_second() as f64));
-    }
+    let Some(time) = kvd_platform::cpu_time() else { return };
+    lines.field("used_cpu_user", format_args!("{:.2}", time.user.as_secs_f64()));
+    lines.field("used_cpu_sys", format_args!("{:.2}", time.system.as_secs_f64()));
 }
 
 /// Returns the error of a partitioned store, if a journal has failed or the key counts are incomplete.

@@ -7,8 +7,8 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use kvd_engine::Engine;
+use kvd_platform::time_since_boot;
 use kvd_types::Now;
-use rustix::time::{ClockId, clock_gettime};
 
 use crate::util::wall_ms;
 
@@ -56,7 +56,7 @@ impl Clock {
 
     /// Returns the system time at startup plus the monotonic time since then, in milliseconds.
     pub fn elapsed_ms(&self) -> u64 {
-        self.elapsed_ms_at(boot_time())
+        self.elapsed_ms_at(time_since_boot())
     }
 
     /// Updates the store's time, unless the store uses the cluster's time.
@@ -107,8 +107,8 @@ impl Clock {
 fn read_both_clocks() -> (Duration, u64) {
     let mut best = (Duration::MAX, (Duration::ZERO, 0));
     for _ in 0..TRIES {
-        let read = (boot_time(), wall_ms());
-        let took = boot_time().saturating_sub(read.0);
+        let read = (time_since_boot(), wall_ms());
+        let took = time_since_boot().saturating_sub(read.0);
         if took < best.0 {
             best = (took, read);
         }
@@ -125,14 +125,6 @@ pub(crate) fn roughly(ms: u64) -> String {
     let whole = units.into_iter().map(|(unit_ms, unit)| (ms / unit_ms, unit)).find(|(count, _)| *count >= 2);
     let (count, unit) = whole.unwrap_or((ms, "ms"));
     format!("{count} {unit}")
-}
-
-/// Returns the time since boot, including time spent suspended.
-fn boot_time() -> Duration {
-    // Outside Linux, the monotonic clock already includes suspend.
-    let clock = if cfg!(target_os = "linux") { ClockId::Boottime } else { ClockId::Monotonic };
-    let time = clock_gettime(clock);
-    Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -22,10 +22,10 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
          reclamation",
     ),
     ("crates/kvd-engine/src/index/word.rs", "implements tagged pointers"),
-    ("crates/kvd-engine/src/prefetch.rs", "issues prefetch instructions"),
     ("crates/kvd-engine/src/memory/reclaim.rs", "frees memory that readers can no longer reach"),
     ("crates/kvd-files/src/name_service.rs", "configures the name lookups of a static glibc"),
-    ("crates/kvd-files/src/platform.rs", "reads a signal's action on systems without /proc"),
+    ("crates/kvd-platform/src/posix.rs", "calls POSIX functions that have no safe wrapper"),
+    ("crates/kvd-platform/src/processor.rs", "issues prefetch instructions"),
 ];
 
 /// The files that may sleep, each with the reason why it cannot wait for an event instead.
@@ -40,6 +40,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("tools/kvd-testkit/src/redis_server.rs", "polls a server that does not announce its readiness"),
     ("crates/kvd-backup/src/schedule/mod.rs", "waits until the next backup is due"),
     ("crates/kvcli/tests/backups/schedule.rs", "polls for backups that a server creates on its own"),
+    ("crates/kvd-platform/src/portable.rs", "POSIX can only poll for the exit of another process"),
     ("crates/kvd-client/src/retry.rs", "backs off between retries"),
     ("crates/kvd-cluster/src/membership/joining.rs", "polls for members that have not started yet"),
     ("crates/kvd-cluster/src/log/mod.rs", "delays writing the commit index until the log is idle"),

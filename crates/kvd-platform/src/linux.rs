@@ -1,0 +1,153 @@
+//! The operations for which Linux has its own system calls, or files in /proc and /sys. `portable` has the same interface.
+
+use std::fs::{self, File};
+use std::io;
+use std::num::NonZero;
+use std::ops::Range;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{Advice, FallocateFlags, IFlags, fadvise, fallocate, ioctl_getflags, ioctl_setflags};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::thread::{MembarrierCommand, membarrier};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::ResidentMemory;
+
+/// Whether Linux's own system calls, /proc and /sys are used.
+pub const IS_LINUX: bool = true;
+
+/// The maximum length of a Unix socket's path in bytes, excluding the terminating NUL.
+pub const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+/// Returns the path of a file in /proc or /sys, or `None` on systems that have no such files.
+pub fn kernel_path(path: impl AsRef<Path>) -> Option<PathBuf> {
+    Some(path.as_ref().to_owned())
+}
+
+/// Flushes the file system that contains `file`.
+pub fn sync_file_system(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(file)?)
+}
+
+/// Reserves disk space for the first `bytes` of a file. Fails with `Unsupported` if the file system cannot do that.
+pub fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
+    // Disable copy-on-write on btrfs, which would otherwise write outside the preallocated space. The flag must be set while the
+    // file is empty. Other file systems neither support nor need it.
+    let _ = ioctl_getflags(file).and_then(|flags| ioctl_setflags(file, flags | IFlags::NOCOW));
+
+    change_allocation(file, FallocateFlags::empty(), 0..bytes)
+}
+
+/// Frees the disk space of a range, which then reads as zeros. Fails with `Unsupported` if the file system cannot do that.
+pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
+    change_allocation(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, range)
+}
+
+fn change_allocation(file: &File, flags: FallocateFlags, range: Range<u64>) -> io::Result<()> {
+    match retry_on_intr(|| fallocate(file, flags, range.start, range.end - range.start)) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
+        result => Ok(result?),
+    }
+}
+
+/// Starts writing a range to the disk, so that the next fsync takes less time. That fsync reports any write error.
+pub fn start_writeback(file: &File, range: Range<u64>) {
+    // Linux writes the dirty pages in the range, and keeps them cached.
+    let _ = fadvise(file, range.start, NonZero::new(range.end - range.start), Advice::DontNeed);
+}
+
+/// A short path to a directory. It is valid until this value is dropped.
+pub struct DirectoryAlias(File);
+
+impl DirectoryAlias {
+    pub fn new(directory: &Path) -> io::Result<DirectoryAlias> {
+        File::open(directory).map(DirectoryAlias)
+    }
+
+    pub fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
+}
+
+/// Closes a TCP connection if data that it has sent remains unacknowledged for `timeout`.
+pub fn set_unacknowledged_timeout(socket: impl AsFd, timeout: Duration) -> io::Result<()> {
+    let timeout_ms = timeout.as_millis().try_into().unwrap_or(u32::MAX);
+    Ok(rustix::net::sockopt::set_tcp_user_timeout(socket, timeout_ms)?)
+}
+
+/// Another process. The handle never refers to a later process that has the same ID.
+pub struct Process(OwnedFd);
+
+impl Process {
+    /// Fails with `Errno::SRCH` if there is no such process.
+    pub fn open(pid: Pid) -> rustix::io::Result<Process> {
+        pidfd_open(pid, PidfdFlags::empty()).map(Process)
+    }
+
+    /// Sends SIGTERM.
+    pub fn terminate(&self) -> rustix::io::Result<()> {
+        pidfd_send_signal(&self.0, Signal::TERM)
+    }
+
+    /// Waits up to `timeout` for the process to exit, and returns whether it did.
+    ///
+    /// Only the fallback calls `_has_finished`, which says whether the process has done the last of its work.
+    pub fn wait_for_exit(&self, timeout: Duration, _has_finished: impl Fn() -> bool) -> io::Result<bool> {
+        let limit = Timespec::try_from(timeout).map_err(|_| io::Error::other("the timeout is too long"))?;
+
+        // A pidfd becomes readable when its process exits.
+        let mut exits = [PollFd::new(&self.0, PollFlags::IN)];
+        Ok(retry_on_intr(|| poll(&mut exits, Some(&limit)))? > 0)
+    }
+}
+
+/// Returns whether a process is known to be exiting. The kernel frees a killed process's memory before it releases its locks.
+pub fn is_exiting(pid: Pid) -> bool {
+    // The command line reads as empty once the process has released its address space.
+    fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| line.is_empty())
+}
+
+/// Lets other threads take precedence over the current thread.
+pub fn lower_thread_priority() -> io::Result<()> {
+    rustix::process::nice(10)?;
+    Ok(())
+}
+
+/// Returns the time since boot, including the time spent suspended.
+pub fn time_since_boot() -> Duration {
+    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
+}
+
+/// Returns the resident memory of the process, or `None` if the system does not report it.
+pub fn resident_memory() -> Option<ResidentMemory> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let page_bytes = rustix::param::page_size() as u64;
+    let field = |index| Some(statm.split(' ').nth(index)?.parse::<u64>().ok()? * page_bytes);
+
+    let bytes = field(1)?;
+    Some(ResidentMemory { bytes, anonymous_bytes: bytes.saturating_sub(field(2)?) })
+}
+
+/// Returns whether the process may get transparent huge pages.
+pub fn are_huge_pages_allowed() -> bool {
+    rustix::thread::transparent_huge_pages_are_disabled() == Ok(false)
+}
+
+/// Decides whether the process may get further transparent huge pages.
+pub fn allow_huge_pages(is_allowed: bool) -> io::Result<()> {
+    Ok(rustix::thread::disable_transparent_huge_pages(!is_allowed)?)
+}
+
+/// Prepares the process for [`barrier_on_all_threads`], and returns whether that function may be called.
+pub fn register_barrier() -> bool {
+    membarrier(MembarrierCommand::RegisterPrivateExpedited).is_ok()
+}
+
+/// Executes a memory barrier on all threads of the process.
+pub fn barrier_on_all_threads() {
+    membarrier(MembarrierCommand::PrivateExpedited).expect("membarrier cannot fail after registration");
+}
