@@ -658,7 +658,9 @@ def main() -> None:
         sys.exit(f"error: {raw_data} does not exist: run a benchmark first")
 
     report = options.output_dir / "tables.md"
-    aims_report.write(report, aims_report.read(raw_data))
+    results = aims_report.read(raw_data)
+    aims_report.write(report, results)
+    print(aims_report.targets_table(results), end="")
     print(f"report: {report}", file=sys.stderr)
 
 

@@ -208,7 +208,7 @@ def table(head: list[str], rows: list[list[str]]) -> str:
     return "".join(lines)
 
 
-def targets_section(benchmarks: dict[str, Results]) -> str:
+def targets_table(benchmarks: dict[str, Results]) -> str:
     """Renders the targets for which results exist."""
     rows = []
     for target in TARGETS:
@@ -223,7 +223,7 @@ def targets_section(benchmarks: dict[str, Results]) -> str:
         spread = f"{short(min(rounds))} to {short(max(rounds))}"
         rows.append([target.title, short(ratio), spread, f"{target.bound} {target.limit:.1f}", "met" if is_met else "missed"])
 
-    return f"\n## Targets\n\n{table(['Work', 'Ratio', 'Range of the rounds', 'Target', 'Result'], rows)}" if rows else ""
+    return table(["Work", "Ratio", "Range of the rounds", "Target", "Result"], rows) if rows else ""
 
 
 def metrics_table(metrics: list[Metric]) -> str:
@@ -247,7 +247,6 @@ def setup_line(results: Results) -> str:
         f"`{results['command']}`",
         f"rounds: {len(results['metrics'][0]['values'])}",
         f"`--keys`: {count(results['keys'])}",
-        f"commit {machine['commit']}",
         *(f"{program} {results['servers'][program]}" for program in programs),
         f"{machine['cpu']}, {machine['cores']} cores",
     ]
@@ -256,7 +255,7 @@ def setup_line(results: Results) -> str:
 
 def write(path: Path, benchmarks: dict[str, Results]) -> None:
     """Replaces the report up to the divider with the sections for which results exist."""
-    text = HEAD + targets_section(benchmarks)
+    text = HEAD
     for name, (title, description) in SECTIONS.items():
         if results := benchmarks.get(name):
             text += f"\n## {title}\n\n{description}\n\n{metrics_table(results['metrics'])}\n{setup_line(results)}\n"

@@ -1,7 +1,9 @@
-"""Prints the results as Markdown tables, and compares them with the targets."""
+"""Prints the results as Markdown tables. The comparison with the targets is not published, so it goes to standard error."""
 
 import statistics
+import sys
 from collections.abc import Iterable
+from contextlib import redirect_stdout
 from dataclasses import dataclass, field
 
 from .subject import Sample
@@ -64,7 +66,8 @@ def print_table(header: list[str], lines: Iterable[list[str]]) -> None:
 
 def print_verdicts(targets: list[tuple[str, float, float]]) -> None:
     lines = [[title, f"{result:.2f}", f"{limit}", "met" if result <= limit else "**missed**"] for title, result, limit in targets]
-    print_table(["Target", "Result", "At most", "Verdict"], lines)
+    with redirect_stdout(sys.stderr):
+        print_table(["Target", "Result", "At most", "Verdict"], lines)
 
 
 def worst_first(rows: dict[str, Row]) -> list[tuple[str, Row]]:
@@ -76,11 +79,10 @@ def print_cases(rows: dict[str, Row], servers: list[str]) -> None:
     for title, row in worst_first(rows):
         cpu = [row.ratios("cpu_us"), *(row.values(server, "cpu_us") for server in servers)]
         disk = [row.ratios("disk_bytes"), row.values("kvd", "disk_bytes"), row.better_peer("disk_bytes")]
-        verdict = "**missed**" if row.has_peers() and row.disk_share() > 1 else ""
-        lines.append([title, *map(median_cell, cpu + disk), verdict])
+        lines.append([title, *map(median_cell, cpu + disk)])
 
     cpu_header = ["CPU / better peer", *(f"{server}, us" for server in servers)]
-    print_table(["Work", *cpu_header, "Disk / better peer", "kvd, B", "Better peer, B", "Disk target"], lines)
+    print_table(["Work", *cpu_header, "Disk / better peer", "kvd, B", "Better peer, B"], lines)
 
     compared = [row for row in rows.values() if row.has_peers()]
     if not compared:

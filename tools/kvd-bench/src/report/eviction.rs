@@ -17,7 +17,6 @@ pub(super) fn section(results: &EvictionResults) -> String {
     let EvictionResults { machine, memory_bytes, keys, requests, value_bytes, ratios, .. } = results;
     let facts = [
         ("machine", format!("{}, {} cores, Linux {}", machine.cpu, machine.cores, machine.kernel)),
-        ("commit", machine.commit.clone()),
         (
             "servers",
             results.servers.iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join("; "),

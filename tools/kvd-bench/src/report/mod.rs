@@ -10,7 +10,7 @@ use std::fs;
 use anyhow::{Context, ensure};
 
 use crate::args::Paths;
-use crate::results::{self, Cell};
+use crate::results::{self, Cell, EngineResults};
 
 const HEAD: &str = "\
 # Tables of all benchmarks
@@ -46,6 +46,11 @@ pub(crate) fn write(paths: &Paths) -> anyhow::Result<()> {
     fs::write(path, format!("{head}{DIVIDER}{text}")).with_context(|| format!("cannot write {}", path.display()))?;
     anstream::eprintln!("report: {}", path.display());
     Ok(())
+}
+
+/// Compares the engine's results with the targets. That table is not part of the report.
+pub(crate) fn verdicts(results: &EngineResults) -> String {
+    tables::verdicts(&targets::verdicts(results)).unwrap_or_default()
 }
 
 /// Formats one result as a progress line.

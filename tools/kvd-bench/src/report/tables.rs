@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::statistics::{self, median, min};
-use super::targets::{self, Verdict};
+use super::targets::Verdict;
 use crate::keys::Dist;
 use crate::machine::Machine;
 use crate::measure::Work;
@@ -31,7 +31,6 @@ pub(super) fn engine(results: &EngineResults) -> String {
         text += &format!("\nLeft out: {left_out}.\n");
     }
 
-    section(&mut text, "Targets", "", verdicts(&targets::verdicts(results)));
     let threads: BTreeSet<usize> = results.cells.iter().map(|cell| cell.workload.threads).collect();
     for threads in threads {
         let workloads_of =
@@ -94,13 +93,12 @@ fn section(text: &mut String, title: &str, words: &str, table: Option<String>) {
 }
 
 fn machine(machine: &Machine, command: &str) -> String {
-    let Machine { cpu, cores, kernel, huge_pages, load_average_before, allocator, commit, versions, .. } = machine;
+    let Machine { cpu, cores, kernel, huge_pages, load_average_before, allocator, versions, .. } = machine;
     let gib = machine.memory_bytes as f64 / f64::from(1 << 30);
     let versions: Vec<String> = versions.iter().map(|(name, version)| format!("{name} {version}")).collect();
     let rows = [
         ("machine", format!("{cpu}, {cores} cores, {gib:.1} GiB, Linux {kernel}, huge pages: {huge_pages}")),
         ("load average before", load_average_before.to_string()),
-        ("commit", commit.clone()),
         ("allocator", allocator.clone()),
         ("versions", versions.join(", ")),
         ("command", format!("`{command}`")),

@@ -65,6 +65,7 @@ pub(crate) fn engine(options: &EngineOptions) -> anyhow::Result<()> {
         memory,
     };
     results::save(&options.paths.engine(), &results)?;
+    anstream::eprint!("{}", report::verdicts(&results));
     report::write(&options.paths)
 }
 
