@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
-# Builds static kvd and kvcli binaries for the target $1, with the compiler flag $2. Further arguments go to cargo. The binaries
-# contain no local paths or build times, so the same toolchain and profile produce identical binaries on any machine.
+# Builds kvd and kvcli for a release. The binaries contain no local paths or build times, so the same toolchain and profile produce
+# identical binaries on any machine. Usage: build.sh TARGET static|dynamic COMPILER_FLAG [CARGO_ARGUMENT..]
 set -euo pipefail
 cargo=${CARGO:-cargo}
 
 "$cargo" fetch --locked --target "$1"
-# Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom.
-flags=(-Ctarget-feature=+crt-static '--cfg=getrandom_backend="linux_getrandom"' "--remap-path-prefix=$PWD=kvd" "$2")
+flags=("--remap-path-prefix=$PWD=kvd" "$3")
+if [ "$2" = static ]; then
+    # Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom.
+    flags+=(-Ctarget-feature=+crt-static '--cfg=getrandom_backend="linux_getrandom"')
+fi
 # If the standard library's source is installed, rustc embeds its local path, so remap that too.
 flags+=("--remap-path-prefix=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')")
 for crates in $("$cargo" metadata --locked --format-version 1 --filter-platform "$1" | grep -o '[^"]*/registry/src/[^/"]*' | sort -u); do
@@ -17,4 +20,4 @@ CARGO_ENCODED_RUSTFLAGS=$(printf '%s\x1f' "${flags[@]}" | head -c -1)
 export CARGO_ENCODED_RUSTFLAGS
 # Fix the time that C compilers see, in case a library embeds its build time.
 export SOURCE_DATE_EPOCH=0
-exec "$cargo" build --release --locked --target "$1" -p kvd -p kvcli "${@:3}"
+exec "$cargo" build --release --locked --target "$1" -p kvd -p kvcli "${@:4}"

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds a Debian and Ubuntu package from a `make dist` archive, in the archive's directory. Usage: deb.sh ARCHIVE
+# Builds a Debian and Ubuntu package from a `make dist` archive and dynamically linked binaries, in the archive's directory.
+# Usage: deb.sh ARCHIVE BIN_DIR
 set -euo pipefail
 umask 022
 packages=$(dirname "$1")
@@ -10,6 +11,7 @@ cp -r dist/debian "$work"
 usr=$work/usr
 mkdir "$usr"
 tar -xzf "$1" -C "$usr" --strip-components=1
+install -s -m 755 -t "$usr/bin" "$2/kvd" "$2/kvcli"
 # debhelper installs these two files, and generates the scripts that create the user and start the service.
 sed 's|/usr/local/bin|/usr/bin|' "$usr/lib/systemd/system/kvd.service" >"$work/debian/kvd.service"
 mv "$usr/lib/sysusers.d/kvd.conf" "$work/debian/kvd.sysusers"
@@ -23,7 +25,7 @@ kvd ($version-1) stable; urgency=medium
 
   * CHANGELOG.md has the changes.
 
- -- the kvd authors <kvd@localhost>  $(date --utc -Rr "$usr/bin/kvd")
+ -- the kvd authors <kvd@localhost>  $(date --utc -Rr "$usr/share/doc/kvd/README.md")
 CHANGELOG
 (cd "$work" && dpkg-buildpackage --build=binary --no-sign)
 mv "$packages"/deb/*.deb "$packages"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that a `make deb` package installs, serves requests, keeps its data in an upgrade, and uninstalls. Usage: try-deb.sh PACKAGE
-# The test boots a Debian system with its own systemd, which is cached in the package's directory.
+# The test boots a Debian 13 system with its own systemd, which is cached in the package's directory.
 set -euo pipefail
 [ "$(id -u)" = 0 ] || {
     echo 'error: this test needs root to start a Debian container; run: sudo make test-release' >&2
@@ -15,10 +15,10 @@ done
 
 lintian --fail-on error,warning "$1"
 
-debian=$(dirname "$1")/debian
+debian=$(dirname "$1")/debian-13
 if [ ! -d "$debian" ]; then
     rm -rf "$debian.new"
-    debootstrap --variant=minbase --include=systemd-sysv stable "$debian.new"
+    debootstrap --variant=minbase --include=systemd-sysv,libnss-myhostname trixie "$debian.new"
     mv "$debian.new" "$debian"
 fi
 
@@ -39,6 +39,11 @@ systemctl is-enabled kvd
 pid=$(systemctl show --property MainPID --value kvd)
 [ "$(stat -c %U "/proc/$pid")" = kvd ]
 kvcli set greeting=hello
+
+# The programs use the system's name services. Only this NSS module can resolve the name.
+echo 'hosts: myhostname' >/etc/nsswitch.conf
+kvcli --url http://localhost:7480 ping
+ldd /usr/bin/kvd | grep libc.so.6
 
 # Reload the configuration and the tokens.
 systemctl reload kvd

@@ -2,8 +2,9 @@
 
 .PHONY: profile dist deb image release test-release test-reproducible test-sources uninstall
 
-# Static binaries run on any Linux. The package and the image are built from their archive.
-STATIC := $(shell uname -m)-unknown-linux-gnu
+# Static binaries run on any Linux. The image is built from their archive. The package has the same files, but its binaries use the
+# system's C library, with its name services and its security updates.
+TRIPLE := $(shell uname -m)-unknown-linux-gnu
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := $(TARGET_DIR)/dist
 PACKED := $(DIST)/kvd-$(VERSION)-$(shell uname -m)-linux
@@ -14,28 +15,34 @@ PGO := $(abspath $(TARGET_DIR)/pgo)
 PROFDATA ?= $(PGO)/kvd.profdata
 
 # llvm-profdata must match the compiler's LLVM. `rustup component add llvm-tools` installs it in the toolchain.
-LLVM_PROFDATA ?= $(firstword $(wildcard $(shell rustc --print sysroot)/lib/rustlib/*/bin/llvm-profdata) llvm-profdata)
+LLVM_MAJOR := $(shell rustc -vV 2>/dev/null | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+LLVM_TOOLS := $(abspath $(TARGET_DIR)/peers/llvm-$(LLVM_MAJOR))
+LLVM_PROFDATA ?= $(firstword $(wildcard $(shell rustc --print sysroot 2>/dev/null)/lib/rustlib/*/bin/llvm-profdata) $(LLVM_TOOLS)/bin/llvm-profdata)
 
-profile: bench-libraries ## Record the profile for `make dist` with an instrumented kvd; needs llvm-profdata
-	@$(LLVM_PROFDATA) --version >/dev/null || { echo "llvm-profdata is missing: run rustup component add llvm-tools, or set LLVM_PROFDATA to its path"; exit 1; }
-	bash dist/build.sh $(STATIC) -Cprofile-generate=$(PGO)/counts --bin kvd
+$(LLVM_TOOLS)/bin/llvm-profdata:
+	@command -v micromamba >/dev/null || { echo "llvm-profdata is missing: run rustup component add llvm-tools, or set LLVM_PROFDATA to its path"; exit 1; }
+	micromamba create --quiet --yes --prefix $(LLVM_TOOLS) --channel conda-forge llvm-tools=$(LLVM_MAJOR)
+
+profile: bench-libraries $(filter $(LLVM_TOOLS)/%,$(LLVM_PROFDATA)) ## Record the profile for `make dist` with an instrumented kvd; installs llvm-profdata
+	$(LLVM_PROFDATA) --version >/dev/null
+	bash dist/build.sh $(TRIPLE) static -Cprofile-generate=$(PGO)/counts --bin kvd
 	rm -rf $(PGO)
-	python3 -B bench/commands.py --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(STATIC)/release --libraries $(LIBRARIES) --work $(PGO)/data >/dev/null
-	python3 -B bench/training.py --bin-dir $(TARGET_DIR)/$(STATIC)/release --work $(PGO)/data
+	python3 -B bench/commands.py --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --libraries $(LIBRARIES) --work $(PGO)/data >/dev/null
+	python3 -B bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
 	$(LLVM_PROFDATA) merge --output $(PGO)/kvd.profdata $(PGO)/counts
 
 dist: $(if $(filter file,$(origin PROFDATA)),profile) ## Build static binaries, and pack them with everything that `make install` installs
 	install -D -m 644 $(PROFDATA) $(PGO)/used.profdata
-	bash dist/build.sh $(STATIC) -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) static -Cprofile-use=$(PGO)/used.profdata
 	rm -rf $(DIST)/kvd[-_]* $(DIST)/SHA256SUMS
 	install -D -m 644 $(PGO)/used.profdata $(PACKED).profdata
-	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(TARGET_DIR)/$(STATIC)/release PREFIX=/usr/local DESTDIR=$(PACKED).root
+	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(TARGET_DIR)/$(TRIPLE)/release PREFIX=/usr/local DESTDIR=$(PACKED).root
 	mv $(PACKED).root/usr/local $(PACKED)
 	rm -r $(PACKED).root
 	install -D -m 644 -t $(PACKED)/share/doc/kvd README.md CHANGELOG.md LICENSE LICENSE-APACHE LICENSE-MIT kvd.example.toml
 	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs docs/*.md docs/*.png docs/*.svg
 	install -D -m 644 -t $(PACKED)/share/kvd/monitoring dist/monitoring/alerts.yml dist/monitoring/dashboard.json
-	$(CARGO) --locked xtask parts --target $(STATIC) $(PACKED)/share/doc/kvd
+	$(CARGO) --locked xtask parts --target $(TRIPLE) $(PACKED)/share/doc/kvd
 	mv $(PACKED)/share/doc/kvd/kvd.cdx.json $(PACKED).cdx.json
 # The archive has no directory entries, so unpacking it does not change the permissions of existing directories.
 	cd $(DIST) && find $(notdir $(PACKED)) -type f | LC_ALL=C sort > files
@@ -45,7 +52,8 @@ dist: $(if $(filter file,$(origin PROFDATA)),profile) ## Build static binaries, 
 	rm -r $(PACKED)
 
 deb: has-dh dist ## Build a package for Debian and Ubuntu; needs debhelper
-	bash dist/deb.sh $(PACKED).tar.gz
+	bash dist/build.sh $(TRIPLE) dynamic -Cprofile-use=$(PGO)/used.profdata
+	bash dist/deb.sh $(PACKED).tar.gz $(TARGET_DIR)/$(TRIPLE)/release
 
 image: has-podman dist ## Build a container image; needs podman
 	bash dist/image.sh $(PACKED).tar.gz
