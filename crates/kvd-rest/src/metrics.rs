@@ -149,7 +149,12 @@ fn text(
     text.one("kvd_loaded_keys", GAUGE, "Number of keys loaded at startup.", durability.loaded_keys);
     text.one("kvd_loaded_bytes", GAUGE, "Size of the keys and values loaded at startup.", durability.loaded_bytes);
     let is_failed = u8::from(durability.error.is_some());
-    text.one("kvd_disk_failed", GAUGE, "1 if the disk has failed or is full, otherwise 0.", is_failed);
+    text.one(
+        "kvd_disk_failed",
+        GAUGE,
+        "1 if the disk has failed or is full, or if the last snapshot failed, otherwise 0.",
+        is_failed,
+    );
 
     text.refusals(refusals);
     text.timings(timings);

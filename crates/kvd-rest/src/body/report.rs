@@ -213,7 +213,7 @@ pub struct DurabilityStats {
     pub loaded_keys: u64,
     /// The number of bytes loaded at startup.
     pub loaded_bytes: u64,
-    /// The reason why writes are being rejected, or `None` if writes are accepted.
+    /// Why writes are being rejected or the last snapshot failed, if either is the case.
     pub error: Option<String>,
 }
 
