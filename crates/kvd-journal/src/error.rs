@@ -254,7 +254,7 @@ impl Error {
     /// Like [`trying`](Error::trying), but reports media errors and file system checksum errors as damage.
     pub(crate) fn reading(action: &'static str, file: &str, offset: u64) -> impl FnOnce(io::Error) -> Error {
         move |cause| match Errno::from_io_error(&cause) {
-            Some(Errno::IO | Errno::NODATA | Errno::BADMSG | Errno::UCLEAN) => {
+            Some(errno) if kvd_platform::DAMAGE_ERRORS.contains(&errno) => {
                 Error::damaged(file, offset, format!("the disk cannot {action} it ({cause})"))
             }
             _ => Error::trying(action, file)(cause),

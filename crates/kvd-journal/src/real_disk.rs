@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, Uid, fchown, fstatvfs, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Dir, Gid, Mode, OFlags, RawMode, Uid, fchown, fstatvfs, openat, renameat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::geteuid;
 
@@ -48,7 +48,7 @@ impl RealDisk {
 
 /// When running as root, creates `path` if it is missing and gives it to the directory's owner, so that the owner's
 /// server can use it later. An existing file is left unchanged, because it could be a link to one of root's files.
-pub fn make_for_owner(path: &Path, mode: u32) -> io::Result<()> {
+pub fn make_for_owner(path: &Path, mode: RawMode) -> io::Result<()> {
     let name = path.file_name();
     let is_root = geteuid().is_root();
     let Some(name) = name else { return Ok(()) };

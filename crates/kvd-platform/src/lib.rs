@@ -23,9 +23,10 @@ use portable as system;
 pub use posix::{CpuTime, cpu_time, is_signal_ignored, physical_memory_bytes, sync_directory};
 pub use processor::prefetch;
 pub use system::{
-    DirectoryAlias, IS_LINUX, Process, SOCKET_PATH_BYTES_MAX, allow_huge_pages, are_huge_pages_allowed,
-    barrier_on_all_threads, is_exiting, kernel_path, lower_thread_priority, preallocate, punch_hole, register_barrier,
-    resident_memory, set_unacknowledged_timeout, start_writeback, sync_file_system, time_since_boot,
+    DAMAGE_ERRORS, DirectoryAlias, IS_LINUX, Process, SOCKET_PATH_BYTES_MAX, allow_huge_pages, are_huge_pages_allowed,
+    barrier_on_all_threads, is_exiting, kernel_path, limit_unsent_bytes, lower_thread_priority, preallocate,
+    punch_hole, register_barrier, resident_memory, set_unacknowledged_timeout, start_writeback, sync_file_system,
+    time_since_boot,
 };
 
 /// The resident memory of the process.

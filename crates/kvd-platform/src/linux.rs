@@ -14,6 +14,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use rustix::thread::{MembarrierCommand, membarrier};
 use rustix::time::{ClockId, clock_gettime};
+use socket2::SockRef;
 
 use crate::ResidentMemory;
 
@@ -22,6 +23,9 @@ pub const IS_LINUX: bool = true;
 
 /// The maximum length of a Unix socket's path in bytes, excluding the terminating NUL.
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+/// The errors with which a read reports damaged media, or a wrong checksum in the file system.
+pub const DAMAGE_ERRORS: &[Errno] = &[Errno::IO, Errno::NODATA, Errno::BADMSG, Errno::UCLEAN];
 
 /// Returns the path of a file in /proc or /sys, or `None` on systems that have no such files.
 pub fn kernel_path(path: impl AsRef<Path>) -> Option<PathBuf> {
@@ -75,8 +79,12 @@ impl DirectoryAlias {
 
 /// Closes a TCP connection if data that it has sent remains unacknowledged for `timeout`.
 pub fn set_unacknowledged_timeout(socket: impl AsFd, timeout: Duration) -> io::Result<()> {
-    let timeout_ms = timeout.as_millis().try_into().unwrap_or(u32::MAX);
-    Ok(rustix::net::sockopt::set_tcp_user_timeout(socket, timeout_ms)?)
+    SockRef::from(&socket).set_tcp_user_timeout(Some(timeout))
+}
+
+/// Limits the data that the kernel buffers for a TCP connection before sending it.
+pub fn limit_unsent_bytes(socket: impl AsFd, bytes: u32) -> io::Result<()> {
+    SockRef::from(&socket).set_tcp_notsent_lowat(bytes)
 }
 
 /// Another process. The handle never refers to a later process that has the same ID.

@@ -19,6 +19,8 @@ pub const IS_LINUX: bool = false;
 /// The limit of macOS and the BSDs.
 pub const SOCKET_PATH_BYTES_MAX: usize = 103;
 
+pub const DAMAGE_ERRORS: &[Errno] = &[Errno::IO, Errno::BADMSG];
+
 /// The interval between checks of whether a process has exited.
 const EXIT_POLL_PERIOD: Duration = Duration::from_millis(5);
 
@@ -61,6 +63,11 @@ impl DirectoryAlias {
 
 /// Keeps the system's own timeout, which can be many minutes.
 pub fn set_unacknowledged_timeout(_socket: impl AsFd, _timeout: Duration) -> io::Result<()> {
+    Ok(())
+}
+
+/// Keeps the system's own limit, which is the size of the send buffer.
+pub fn limit_unsent_bytes(_socket: impl AsFd, _bytes: u32) -> io::Result<()> {
     Ok(())
 }
 

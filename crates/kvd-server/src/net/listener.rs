@@ -13,7 +13,6 @@ use anyhow::Context;
 use futures_util::future::select_all;
 use kvd_config::{Address, Config};
 use kvd_store::RepeatedFailure;
-use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
@@ -193,7 +192,7 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
         socket.set_reuseaddr(true)?;
         // Accepted connections inherit this option. It only saves memory and some sandboxes reject it, so a failure is
         // not fatal.
-        if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+        if let Err(error) = kvd_platform::limit_unsent_bytes(&socket, UNSENT_BYTES_MAX) {
             debug!(%error, "cannot limit the kernel's send buffer for slow clients");
         }
         socket.bind(address)?;
