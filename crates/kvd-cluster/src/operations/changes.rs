@@ -174,7 +174,7 @@ impl Cluster {
 }
 
 /// Steps down if the leader of `term` has not been replaced within `deadline`. openraft refuses all writes until the term ends.
-/// It would campaign by itself, but the followers of a quiescent group do not vote while their leader remains in office.
+/// It usually campaigns by itself before the deadline, but not on a partitioned node, whose timer turns off a leader's elections.
 ///
 /// The member casts the vote that it would have given to `next`. That only restricts its own later votes, so it is always safe.
 /// As a follower, the member then takes part in an ordinary election.
