@@ -218,7 +218,7 @@ impl Context {
 
         Ok(format!(
             "ERR the script needed more than {} bytes of memory and was stopped; it has changed nothing. Process \
-             less data per call, or raise script.memory_max",
+             less data per call, or raise script.memory_max above that size",
             memory.bytes()
         ))
     }
