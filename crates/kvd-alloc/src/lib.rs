@@ -21,10 +21,20 @@ const QUANTUM: usize = 16;
 /// jemalloc's options, as a C string. Each arena and each thread's cache holds unused memory, so there is one arena per core
 /// instead of four, and the caches are smaller but are trimmed less often.
 /// Freed pages return to the operating system after a second instead of ten.
+macro_rules! options {
+    ($further:literal) => {
+        concat!(
+            "narenas_ratio:1,tcache_max:4096,tcache_nslots_small_max:64,tcache_gc_incr_bytes:4194304,dirty_decay_ms:1000",
+            $further,
+            "\0"
+        )
+    };
+}
+
+/// Only Linux has transparent huge pages. Elsewhere, jemalloc would print a warning.
 // SAFETY: jemalloc declares this symbol as a weak pointer to a C string, which programs may define.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &u8 = &b"narenas_ratio:1,tcache_max:4096,tcache_nslots_small_max:64,tcache_gc_incr_bytes:4194304,\
-    dirty_decay_ms:1000,thp:always\0"[0];
+static OPTIONS: &u8 = &if kvd_platform::IS_LINUX { options!(",thp:always") } else { options!("") }.as_bytes()[0];
 
 pub struct Jemalloc;
 

@@ -91,6 +91,14 @@ pub fn change(change: impl FnOnce(&mut HeapSettings)) {
     }
 }
 
+/// Returns the resident memory of the process, or the allocator's estimate if the system does not report it.
+pub fn resident_memory() -> ResidentMemory {
+    kvd_platform::resident_memory().unwrap_or_else(|| {
+        let bytes = Usage::measure().total;
+        ResidentMemory { bytes, anonymous_bytes: bytes }
+    })
+}
+
 /// Whether the process may get transparent huge pages, or `None` if kvd must not or cannot change that.
 struct HugePages(Option<bool>);
 
@@ -137,8 +145,7 @@ impl Monitor {
         loop {
             let settings = locked(&SETTINGS).expect("the settings exist before the thread starts");
             let usage = Usage::measure();
-            let estimate = ResidentMemory { bytes: usage.total, anonymous_bytes: usage.total };
-            let resident = kvd_platform::resident_memory().unwrap_or(estimate);
+            let resident = resident_memory();
             let bound = resident_bytes_max(settings.memory_bytes_max, settings.is_member);
             let headroom = bound.saturating_sub(resident.bytes);
             let is_near_bound = headroom < settings.memory_bytes_max / MARGIN_SHARE + MARGIN_BYTES;
