@@ -128,4 +128,4 @@ help:
 help-all: ## List all commands, including long tests, benchmarks and releases
 	@$(LIST_TARGETS) $(MAKEFILE_LIST)
 
-include mk/verify.mk mk/bench.mk mk/console.mk mk/containers.mk mk/examples.mk mk/release.mk mk/supply.mk mk/switching.mk mk/upstash.mk
+include mk/verify.mk mk/bench.mk mk/console.mk mk/containers.mk mk/examples.mk mk/platforms.mk mk/release.mk mk/supply.mk mk/switching.mk mk/upstash.mk

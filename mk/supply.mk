@@ -22,13 +22,17 @@ check-dependencies: has-git $(CARGO_DENY)/bin/cargo-deny ## Check the licences, 
 		echo "!! NOT TESTED HERE: security advisories, because $(ADVISORY_DATABASE) is not reachable"; \
 	fi
 
-check-workflows: $(ACTIONLINT)/bin/actionlint ## Check the GitHub workflow; installs actionlint
+# The shell scripts that pass shellcheck. Add every new script here.
+CHECKED_SHELL := dist/cc-macos.sh dist/try-arm64.sh
+
+check-workflows: $(ACTIONLINT)/bin/actionlint ## Check the GitHub workflow and the newer shell scripts; installs actionlint and shellcheck
+	$(ACTIONLINT)/bin/shellcheck $(CHECKED_SHELL)
 	$(ACTIONLINT)/bin/actionlint -shellcheck $(ACTIONLINT)/bin/shellcheck $(wildcard .github/workflows/*.yml)
 
 # CI runs in a clone, so that it cannot depend on ignored files or earlier builds. After a failure, the clone keeps the logs.
 FRESH_CLONE := $(TARGET_DIR)/release-check
 
-release-check: has-git has-dh has-podman ## Run CI in a fresh clone and the long tests, then build and test the release; needs root, and takes hours
+release-check: has-git has-dh has-podman has-aarch64-linux-gnu-gcc has-qemu-aarch64 ## Run CI in a fresh clone and the long tests, then build and test the release; needs root, and takes hours
 	@[ -n "$(IS_ROOT)" ] || { echo "make release-check needs root, for make test-chart and make test-release"; exit 1; }
 	@[ -z "$$(git status --porcelain)" ] || { echo "there are uncommitted changes, which the fresh clone would lack: commit or stash them"; exit 1; }
 	rm -rf $(FRESH_CLONE)
@@ -42,5 +46,6 @@ release-check: has-git has-dh has-podman ## Run CI in a fresh clone and the long
 	$(MAKE) loom
 	$(MAKE) test-libraries
 	$(MAKE) test-chart
+	$(MAKE) test-portable check-macos test-arm64
 	$(MAKE) release
 	$(MAKE) test-release
