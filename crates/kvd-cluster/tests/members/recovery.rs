@@ -194,8 +194,8 @@ async fn interrupt_removal() -> Option<(Group, Arc<Cluster>)> {
     let mut group = group_of(5).await;
     let (leader, followers) = group.roles().await;
 
-    // Two of the three remaining members miss the joint configuration, so the change cannot commit. They are no quorum of the
-    // old members, so the next leader has that configuration.
+    // Two of the three remaining members miss the joint configuration, so the change cannot commit. They are too few for a quorum
+    // of the old members, so the next leader has that configuration.
     for follower in &followers[..2] {
         group.network.cut(leader, *follower);
     }
