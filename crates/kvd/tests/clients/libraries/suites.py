@@ -14,11 +14,6 @@ KNOWN = [
         " in [b'barbar'",
         ["test_get_from_given_cache", "test_hash_get_from_given_cache"],
     ),
-    (
-        "a Lua table of a million entries exceeds the default of script.memory_max",
-        "raise script.memory_max",
-        ["test_moving_window_huge_cost"],
-    ),
 ]
 
 
