@@ -5,10 +5,11 @@ set -euo pipefail
 cargo=${CARGO:-cargo}
 
 "$cargo" fetch --locked --target "$1"
-flags=("--remap-path-prefix=$PWD=kvd" "$3")
+# Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom. Both kinds share one profile, so they
+# need the same code.
+flags=('--cfg=getrandom_backend="linux_getrandom"' "--remap-path-prefix=$PWD=kvd" "$3")
 if [ "$2" = static ]; then
-    # Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom.
-    flags+=(-Ctarget-feature=+crt-static '--cfg=getrandom_backend="linux_getrandom"')
+    flags+=(-Ctarget-feature=+crt-static)
 fi
 # If the standard library's source is installed, rustc embeds its local path, so remap that too.
 flags+=("--remap-path-prefix=$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')")
