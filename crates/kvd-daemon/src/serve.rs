@@ -30,8 +30,7 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
     }
 
     let loaded = kvd_config::load(&args.command_line())?;
-    // `kvd start` has opened this file as the daemon's standard error.
-    let log = number.map(|number| Instance::new(&loaded.config.data_dir).numbered(number).log_file());
+    let log = number.map(|number| log_path(&loaded.config, number));
     let logging = logging::start(&loaded.config.log, log.clone())?;
 
     let dir = std::env::current_dir().context("cannot determine the current directory")?;
@@ -51,6 +50,13 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
             ExitCode::FAILURE
         }
     })
+}
+
+/// Returns the path of the file that `kvd start` has opened as the daemon's standard error. Symbolic links are resolved,
+/// because rotation must rename the file and not a link to it.
+fn log_path(config: &Config, number: u32) -> PathBuf {
+    let path = Instance::new(&config.data_dir).numbered(number).log_file();
+    path.canonicalize().unwrap_or(path)
 }
 
 /// Returns a function that reloads the configuration, resolving relative paths against the original directory `dir`.
