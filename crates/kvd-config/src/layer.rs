@@ -70,6 +70,13 @@ impl Layers {
             let Some(span) = error.span() else {
                 return ConfigError::new(format!("{}: {}", path.display(), error.message()));
             };
+            if error.message() == "duplicate key"
+                && let Some(name) = text.get(span.clone())
+            {
+                let advice = "put each setting into the table that already exists, and set it only once";
+                return ConfigError::new(format!("{}: duplicate key `{name}`: {advice}", location(span.start)));
+            }
+
             let key = keys.iter().find(|key| key.value.contains(&span.start));
             let example = key.map(|key| example(&key.name, "")).unwrap_or_default();
             ConfigError::new(format!("{}: {}{example}", location(span.start), error.message()))

@@ -120,7 +120,14 @@ fn file_errors_name_the_line_and_column() {
             "kvd.toml:2:9: unknown variant `loud`, expected one of `trace`, `debug`, `info`, `warn`, `error`; for \
              example: `log.level = \"info\"`",
         ),
-        ("[log]\nlevel = \"info\"\nlevel = \"warn\"\n", "kvd.toml:3:1: duplicate key"),
+        (
+            "[log]\nlevel = \"info\"\nlevel = \"warn\"\n",
+            "kvd.toml:3:1: duplicate key `level`: put each setting into the table that already exists, and set it only once",
+        ),
+        (
+            "[tls]\n[log]\n[tls]\n",
+            "kvd.toml:3:2: duplicate key `tls`: put each setting into the table that already exists, and set it only once",
+        ),
         ("[log\n", "kvd.toml:1:5: unclosed table, expected `]`"),
     ] {
         assert_eq!(Check::new().file("kvd.toml", text).rejected(), error, "{text}");

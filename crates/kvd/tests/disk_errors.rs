@@ -430,6 +430,16 @@ fn second_server_is_rejected_even_without_a_pid_file() {
 }
 
 #[test]
+fn rewind_of_a_missing_directory_asks_for_the_data_directory() {
+    let parent = tempfile::tempdir().unwrap();
+    let mut rewind = Launch::default().command("kvd");
+    rewind.args(["rewind", "--list", "--data-dir"]).arg(parent.path().join("missing"));
+
+    let error = failure(rewind.output().unwrap());
+    assert!(error.contains("missing is not a directory: specify the server's data directory"), "{error}");
+}
+
+#[test]
 fn directory_without_data_fails_check_and_dump() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("notes.txt"), "not kvd's").unwrap();

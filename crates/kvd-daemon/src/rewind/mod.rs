@@ -47,8 +47,11 @@ struct Stores {
 impl Stores {
     /// Finds the stores, and warns if the node lacks some partitions.
     fn find(dir: &Path) -> anyhow::Result<Stores> {
+        let advice = "specify the server's data directory with --data-dir";
+        ensure!(dir.is_dir(), "{} is not a directory: {advice}", dir.display());
         let disk = RealDisk::open(dir)?;
-        ensure!(has_data(dir), "no kvd data in {}: specify the server's data directory with --data-dir", dir.display());
+        ensure!(has_data(dir), "no kvd data in {}: {advice}", dir.display());
+
         let Some(count) = Past::open(&disk)?.partitions() else {
             return Ok(Stores { dir: dir.to_owned(), partitions: vec![None], redo: None });
         };
