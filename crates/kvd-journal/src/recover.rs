@@ -344,6 +344,7 @@ impl Replayed {
 
         let start = Start { epoch, entropy, format, tail, is_replaced, found, last, now_ms };
         let snapshots = Snapshots::new(Arc::clone(&disk), lock, epoch, entropy, report.snapshot, found);
+        snapshots.measure_newest()?;
         Writer::start(disk, snapshots, options, start, hard_state)
     }
 }

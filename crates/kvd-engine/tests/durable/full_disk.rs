@@ -171,6 +171,24 @@ fn disk_a_few_times_the_data_size_accepts_writes_indefinitely() {
     println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 
+#[test]
+fn data_that_grows_between_snapshots_leaves_space_to_purge_the_journal() {
+    const KEYS: usize = 200;
+    const VALUE_BYTES: usize = 50_000;
+    let disk = SimDisk::new();
+    disk.set_capacity((4 * KEYS * VALUE_BYTES) as u64);
+    let mut store = SmallDiskStore::new(&disk, 0, 64 << 20, Policy::Off);
+
+    store.write_with_retries(&set(0, VALUE_BYTES)).unwrap();
+    store.schedule.take_snapshot(&store.engine, &mut store.worker, &|| true, &|| 0).unwrap();
+
+    // The schedule is checked only after a rejected write, so the journal takes all the space that it may.
+    for number in 0..10 * KEYS {
+        let is_written = store.write_with_retries(&set(number % KEYS, VALUE_BYTES)).is_some();
+        assert!(is_written, "write {number} was rejected: {}", store.describe(&disk));
+    }
+}
+
 /// Adds keys until the disk stays full, then enlarges the disk or deletes keys, and checks that writes succeed again.
 /// With history enabled it also clears the store, because deleted versions are retained.
 fn fill_and_delete(seed: u64) -> Result<u64, String> {

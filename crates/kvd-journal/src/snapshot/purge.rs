@@ -61,7 +61,10 @@ impl Snapshots {
         let purged = purge(self, self.disk(), &mut verified, through, keep_after);
         *locked(&self.verified) = verified;
         locked(&self.retained).unpurged_bytes = 0;
-        purged
+
+        let purged = purged?;
+        self.measure_newest()?;
+        Ok(purged)
     }
 
     /// Sets the retention for later purges, and removes the retained files that it no longer covers. Call this

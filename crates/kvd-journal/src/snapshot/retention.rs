@@ -28,6 +28,8 @@ pub(super) struct Retained {
     pub(super) needed: Needed,
     /// The size of the snapshot that is being written or awaits its purge.
     pub(super) unpurged_bytes: u64,
+    /// The size of the newest intact snapshot at the last purge or at startup, or 0 if there was none.
+    pub(super) newest_bytes: u64,
     pub(super) retention: Option<Retention>,
     /// Set while files are kept only for retention: what is needed without it, and the value of
     /// [`Retention::since_ms`] at which the oldest of those files can be removed.

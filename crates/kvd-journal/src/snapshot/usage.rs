@@ -52,6 +52,18 @@ impl Snapshots {
         }
         Ok(usage)
     }
+
+    /// Records the size of the newest verified snapshot for [`needed_bytes`](Snapshots::needed_bytes).
+    pub(crate) fn measure_newest(&self) -> Result<(), Error> {
+        let newest = locked(&self.verified).iter().max().copied();
+        let bytes = match newest {
+            Some(revision) => file_bytes(self.disk(), &snapshot::name(revision))?,
+            None => 0,
+        };
+
+        locked(&self.retained).newest_bytes = bytes;
+        Ok(())
+    }
 }
 
 fn file_bytes(disk: &dyn Disk, name: &str) -> Result<u64, Error> {

@@ -170,12 +170,16 @@ impl Snapshots {
         Ok(writer)
     }
 
-    /// Returns the disk space needed for snapshots before a purge can free any. That is `data_bytes` for each snapshot
-    /// still to be written, plus a margin for writes made in the meantime.
+    /// Returns the free disk space that is needed to write two more snapshots of `data_bytes`, with a margin for writes
+    /// made in the meantime. Only the purge after the second one removes the journal that is being written now.
+    ///
+    /// The purge after the first one removes the files that the newest snapshot has replaced, which are about as large as
+    /// that snapshot or larger. The second one therefore needs additional space only if the data has grown.
     pub(crate) fn needed_bytes(&self, data_bytes: u64) -> u64 {
-        let snapshots = if locked(&self.verified).is_empty() { 2 } else { 1 };
-        let written_bytes = locked(&self.retained).unpurged_bytes.min(data_bytes);
-        snapshots * data_bytes - written_bytes + data_bytes / 8
+        let retained = *locked(&self.retained);
+        let first_bytes = data_bytes.saturating_sub(retained.unpurged_bytes);
+        let growth_bytes = data_bytes.saturating_sub(retained.newest_bytes);
+        first_bytes + growth_bytes + data_bytes / 8
     }
 
     /// Returns the free disk space in bytes, or `u64::MAX` if it is unknown.
