@@ -17,8 +17,8 @@ use crate::time::until;
 /// How long a worker blocks on an empty queue, in seconds.
 const BLOCK_SECONDS: &str = "0.2";
 
-/// Parts of the errors for a list command: from a version without lists, and from a cluster that has such a member.
-const REFUSALS: [&str; 2] = ["kvd has no lists", "only once every member"];
+/// Parts of the errors for a list command: from two versions without lists, and from a cluster that has such a member.
+const REFUSALS: [&str; 3] = ["unknown command 'RPUSH'", "kvd has no lists", "only once every member"];
 
 /// The responses that one producer or worker has received.
 #[derive(Default)]
