@@ -57,6 +57,11 @@ impl Start {
         hard_state: Option<&HardState>,
         size: u64,
     ) -> Result<(Header, Box<dyn DiskFile>), Error> {
+        if self.is_replaced {
+            // The new segment is useless without the received snapshot, whose name a killed process may not have synced.
+            directory.sync_dir("fsync the directory", &disk.location())?;
+        }
+
         let (position, copied) = self.position(hard_state);
         let mut draft = NewSegment::new(disk, position, size)?;
 

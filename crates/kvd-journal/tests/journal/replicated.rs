@@ -55,16 +55,11 @@ impl Model {
 
     /// Checks the entries returned by recovery against the model.
     fn recovered(&mut self, last: usize, found: &[Commit]) -> Result<(), String> {
-        match self.arriving.take() {
-            Some((log, _)) if log.len() == last && found.is_empty() => {
-                self.durable = last;
-                self.committed = last;
-                self.truncating = None;
-                self.log = log;
-                return Ok(());
-            }
+        match &self.arriving {
+            // A killed process may not have synced the snapshot's name, so the snapshot counts only once the log is resumed.
+            Some((log, _)) if log.len() == last && found.is_empty() => return Ok(()),
             Some((_, true)) => return Err(format!("the log ends at {last}, before another member's snapshot")),
-            _ => {}
+            _ => self.arriving = None,
         }
 
         let may_end = self.truncating == Some(last) || (self.durable..=self.log.len()).contains(&last);
@@ -94,6 +89,11 @@ impl Model {
         let is_allowed = vote.map_or(self.vote == 0, |vote| allowed.contains(vote));
         if !is_allowed {
             return Err(format!("the vote is {vote:?}, not of {allowed:?}"));
+        }
+
+        if let Some((log, _)) = self.arriving.take() {
+            self.log = log;
+            self.committed = last;
         }
 
         self.log.truncate(last);
@@ -352,6 +352,35 @@ pub(crate) fn ended(disk: &SimDisk, what: String) -> Ended {
 fn a_log_and_its_vote_survive_every_crash() {
     let summary = sweep("images of a replicated log", "KVD_CRASH_IMAGES", scaled(30_000), workload::<Member>);
     println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
+}
+
+#[test]
+fn member_starts_after_a_kill_while_it_receives_a_snapshot_and_then_a_power_cut() {
+    const CALLS_MAX: u64 = 50;
+
+    for (kill_at, cut_at) in (0..CALLS_MAX).flat_map(|kill_at| (0..CALLS_MAX).map(move |cut_at| (kill_at, cut_at))) {
+        let disk = SimDisk::new();
+        let mut model = Model::default();
+        let mut member: Member = crash::Workload::new(1);
+        let mut writer = member.open(&disk, &disk, &mut model).unwrap();
+
+        disk.cut_power_after(kill_at);
+        let received = member.receive(&mut writer, &mut model);
+        assert!(kill_at < CALLS_MAX - 1 || matches!(received, Err(Error::Closed)), "CALLS_MAX is too low");
+        drop(writer);
+        disk.restart();
+
+        disk.cut_power_after(cut_at);
+        let started = member.open(&disk, &disk, &mut model).map(drop);
+        assert!(matches!(started, Ok(()) | Err(Ended::Dead)), "{started:?}");
+        assert!(cut_at < CALLS_MAX - 1 || started.is_ok(), "CALLS_MAX is too low");
+
+        for seed in 0..16 {
+            let image = disk.after_power_cut(seed);
+            let restarted = member.open(&image, &image, &mut model.clone()).map(drop);
+            assert!(restarted.is_ok(), "killed at call {kill_at}, power cut at call {cut_at}: {restarted:?}");
+        }
+    }
 }
 
 #[test]
