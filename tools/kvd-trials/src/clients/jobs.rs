@@ -37,7 +37,7 @@ pub(crate) struct Jobs {
 
 /// Returns whether the member at `address` accepts a write to a list in the partition with this hash tag.
 pub(crate) fn are_accepted(address: Ipv4Addr, tag: &str) -> Result<bool, String> {
-    let key = format!("probe{tag}");
+    let key = format!("list-probe{tag}");
     until(SETTLE, || {
         let mut client = connect(address, 0);
         match client.command(vec!["RPUSH", &key, "job"]) {
