@@ -62,7 +62,7 @@ pub(super) async fn serve(
 
     let wait = queue::requested_wait(&head.method, &head.uri, &head.headers).map(|wait| PopWait {
         deadline: tokio::time::Instant::now() + wait,
-        interruption: Interruption { server: &service.server, socket },
+        interruption: Interruption { server: &service.server, socket, is_proxied: client.info.is_forwarded },
     });
     let admission = match service.server.member() {
         // A pop that waits takes an admission for each attempt instead.
@@ -192,7 +192,7 @@ async fn answer(
             let origin = Origin { worker: &service.worker, head, connection: Some(connection) };
             let pop =
                 WaitingPop { origin, store, pop: &pop, builder: &request.response_builder, writer: request.writer };
-            Box::pin(pop.serve(connection, &principal)).await
+            Box::pin(pop.serve(connection, &principal, client.info.is_forwarded)).await
         }
         RequestKind::Import(file, database) => {
             connection.timing.count_only();

@@ -18,6 +18,8 @@ const ENDED: &str =
 pub(super) struct Interruption<'a> {
     pub(super) server: &'a ServerState,
     pub(super) socket: &'a Socket,
+    /// Whether a follower has proxied the request to this server.
+    pub(super) is_proxied: bool,
 }
 
 impl Interruption<'_> {
@@ -26,11 +28,14 @@ impl Interruption<'_> {
         // No waker is needed, because the signal to stop makes the connection poll its request.
         let stopping =
             poll_fn(|_| if self.server.state() == State::Stopping { Poll::Ready(()) } else { Poll::Pending });
+        let ended = || Problem::stopping().with_detail(ENDED);
+
         tokio::select! {
-            () = stopping => {}
-            () = self.socket.read_closed() => {}
+            biased;
+            () = self.socket.read_closed() => ended(),
+            // A leader begins to stop before it transfers its leadership. `no-leader` makes the follower wait on the next one.
+            () = stopping => if self.is_proxied { Problem::no_leader() } else { ended() },
         }
-        Problem::stopping().with_detail(ENDED)
     }
 
     /// Fails if the request has already been interrupted.

@@ -78,11 +78,12 @@ impl WaitingPop<'_> {
         &self,
         connection: Connection<'_>,
         principal: &Principal,
+        is_proxied: bool,
     ) -> Result<Response<Bytes>, Problem> {
         let worker = self.origin.worker;
         let server = &*worker.server;
         let deadline = Instant::now() + self.pop.wait.unwrap_or_default();
-        let interruption = Interruption { server, socket: connection.socket };
+        let interruption = Interruption { server, socket: connection.socket, is_proxied };
         let account = connection.timer.account.get(&server.outbound);
 
         let command = lists::pop_command(self.pop);

@@ -189,14 +189,7 @@ fn waits_continue_on_the_next_leader() {
     assert!(nodes[1].stop().success());
     let job = br#"{"type":"list","members":[{"value":"4"}]}"#;
     eventually(|| ask(nodes[0].address(), "POST /v1/add/%7Bq%7Djobs", job).status == 200);
-
-    let mut response = waiting.read_response();
-    // The stopping leader can end the wait first. That error is retryable, and the job must still be there.
-    if response.status == 503 {
-        assert_eq!(code(&response), "closed");
-        response = start_pop(&nodes[2], "").read_response();
-    }
-    assert_eq!(values(&response), ["4"]);
+    assert_eq!(values(&waiting.read_response()), ["4"]);
 }
 
 #[test]
