@@ -70,6 +70,30 @@ fn withheld_memory_stays_unused() {
 }
 
 #[test]
+fn memory_that_is_withheld_for_a_loading_store_counts_once() {
+    let [serving, loading] = open_two(MemoryPolicy::Reject);
+    serving.set_in_service(true);
+    serving.withhold_memory(POOL_BYTES / 2);
+    set(&loading, 0, POOL_BYTES as usize / 4).unwrap();
+    settled_bytes(&loading);
+
+    fill(&serving);
+    assert!(settled_bytes(&serving).abs_diff(POOL_BYTES / 2) < 10_000);
+}
+
+#[test]
+fn a_store_in_service_counts_in_addition_to_the_withheld_memory() {
+    let [engine, other] = open_two(MemoryPolicy::Reject);
+    engine.withhold_memory(POOL_BYTES / 2);
+    set(&other, 0, POOL_BYTES as usize / 4).unwrap();
+    let other_bytes = settled_bytes(&other);
+    other.set_in_service(true);
+
+    fill(&engine);
+    assert!((settled_bytes(&engine) + other_bytes).abs_diff(POOL_BYTES / 2) < 10_000);
+}
+
+#[test]
 fn a_cache_takes_its_share_back_from_a_larger_one() {
     let [large, small] = open_two(MemoryPolicy::Evict);
     for number in 0..5_000 {

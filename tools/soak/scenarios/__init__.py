@@ -50,6 +50,11 @@ SCENARIOS = [
     *in_modes("one-queue-reject", capacity.one_queue, 768, [Mode.PARTITIONS]),
     *in_modes("one-queue-evict", capacity.one_queue, 768, [Mode.PARTITIONS], evict=True),
     *in_modes("competing-queues", capacity.competing_queues, 192, [Mode.PARTITIONS]),
+    Scenario(
+        "reloading-replica-partitions",
+        capacity.reloading_replica,
+        Setup(Mode.PARTITIONS, 48, settings={"cluster.partitions": 8}),
+    ),
     Scenario("shrink-partitions", capacity.shrink, Setup(Mode.PARTITIONS, 100, cluster_size=5)),
     *in_modes("disk-growth", disks.growth, 64),
     *in_modes("disk-shrinkage", disks.shrinkage, 256),

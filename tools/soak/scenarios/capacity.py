@@ -4,12 +4,13 @@ import re
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
-from ..bounds import MIB, mib
+from ..bounds import MIB, disk_bound, mib
 from ..checks import expect
 from ..resp import Command, is_error
 from ..store import Store
-from .writes import fill, pushes, strings, write
+from .writes import fill, pushes, strings, wait_until_writable, write, write_until_error, write_with_retries
 
 
 def concurrent_eviction(store: Store) -> None:
@@ -106,6 +107,32 @@ def competing_queues(store: Store) -> None:
     follower.stop()
     follower.start()
     store.wait_until_synced()
+
+
+def reloading_replica(store: Store) -> None:
+    """Writes to small partitions while a node that leads some of them replaces a large partition with a snapshot."""
+    node = store.leader()
+    follower = store.follower()
+    data = store.memory_max * 7 // 10
+    write(node, strings("{large}", 50_000, data))
+    store.wait_until_synced()
+
+    # Only a node that keeps running loads a replica while it serves others.
+    follower.set_paused(True)
+    wait_until_writable(node)
+    for _ in range(disk_bound(data) // data + 1):
+        write_with_retries(node, strings("{large}", 50_000, data))
+
+    follower.set_paused(False)
+    with ThreadPoolExecutor(1) as pool:
+        syncing = pool.submit(store.wait_until_synced)
+        while not syncing.done():
+            with suppress(ConnectionError):
+                _, error = write_until_error(node, strings("probe", 10, 1000))
+                expect(error is None or not error.startswith("OOM"), f"a write that fits was refused: {error}")
+        syncing.result()
+
+    expect("restarting the replica" in follower.log.read_text(), f"{follower.name} caught up without a snapshot")
 
 
 def shrink(store: Store) -> None:

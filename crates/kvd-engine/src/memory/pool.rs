@@ -25,6 +25,8 @@ struct Shared {
     bytes_max: AtomicU64,
     /// The sum of the published sizes. Concurrent updates can briefly make it negative.
     store_bytes: AtomicI64,
+    /// The part of `store_bytes` that belongs to stores that are out of service.
+    out_of_service_bytes: AtomicI64,
     buffers: Buffers,
     /// See [`MemoryPool::set_other_nodes`].
     remote_buffer_bytes: AtomicU64,
@@ -57,6 +59,10 @@ pub(crate) struct PoolAccount {
     published_bytes: AtomicU64,
     /// See [`Engine::withhold_memory`](crate::Engine::withhold_memory).
     withheld_bytes: AtomicU64,
+    /// See [`Engine::set_in_service`](crate::Engine::set_in_service).
+    is_in_service: AtomicBool,
+    /// What this store has added to the pool's `out_of_service_bytes`.
+    out_of_service_bytes: AtomicI64,
     /// Whether the store is counted in `expiring_stores`.
     is_expiring: AtomicBool,
 }
@@ -67,6 +73,8 @@ impl PoolAccount {
             pool: pool.0,
             published_bytes: AtomicU64::new(0),
             withheld_bytes: AtomicU64::new(0),
+            is_in_service: AtomicBool::new(false),
+            out_of_service_bytes: AtomicI64::new(0),
             is_expiring: AtomicBool::new(false),
         }
     }
@@ -84,7 +92,22 @@ impl PoolAccount {
         if bytes.abs_diff(self.published_bytes()) >= PUBLISHED_STEP_BYTES {
             let before = self.published_bytes.swap(bytes, Ordering::Relaxed); // Relaxed: only a size
             self.pool.store_bytes.fetch_add(bytes as i64 - before as i64, Ordering::Relaxed); // Relaxed: only a size
+
+            // Relaxed: the flag guards no other data.
+            if !self.is_in_service.load(Ordering::Relaxed) {
+                self.publish_out_of_service(bytes);
+            }
         }
+    }
+
+    pub(crate) fn set_in_service(&self, is_in_service: bool) {
+        self.is_in_service.store(is_in_service, Ordering::Relaxed); // Relaxed: the flag guards no other data
+        self.publish_out_of_service(if is_in_service { 0 } else { self.published_bytes() });
+    }
+
+    fn publish_out_of_service(&self, bytes: u64) {
+        let before = self.out_of_service_bytes.swap(bytes as i64, Ordering::Relaxed); // Relaxed: only a size
+        self.pool.out_of_service_bytes.fetch_add(bytes as i64 - before, Ordering::Relaxed); // Relaxed: only a size
     }
 
     /// Publishes whether the store has keys with an expiry.
@@ -106,7 +129,16 @@ impl PoolAccount {
     /// Returns the bytes of the pool that stores use, or that are withheld from this store.
     fn stored_bytes(&self) -> u64 {
         let store_bytes = self.pool.store_bytes.load(Ordering::Relaxed).max(0); // Relaxed: only a size
-        store_bytes as u64 + self.withheld_bytes.load(Ordering::Relaxed) // Relaxed: only a size
+        store_bytes as u64 + self.withheld_bytes()
+    }
+
+    /// Returns the withheld bytes, less those that the pool already counts for other stores that are out of service.
+    fn withheld_bytes(&self) -> u64 {
+        let all_bytes = self.pool.out_of_service_bytes.load(Ordering::Relaxed); // Relaxed: only a size
+        let own_bytes = self.out_of_service_bytes.load(Ordering::Relaxed); // Relaxed: only a size
+        let counted_bytes = (all_bytes - own_bytes).max(0) as u64;
+
+        self.withheld_bytes.load(Ordering::Relaxed).saturating_sub(counted_bytes) // Relaxed: only a size
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
@@ -139,6 +171,7 @@ impl PoolAccount {
 impl Drop for PoolAccount {
     fn drop(&mut self) {
         self.publish_expiring(false);
+        self.publish_out_of_service(0);
         self.pool.store_bytes.fetch_sub(self.published_bytes() as i64, Ordering::Relaxed); // Relaxed: only a size
     }
 }

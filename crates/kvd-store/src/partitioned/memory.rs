@@ -89,13 +89,18 @@ fn update_replicas(node: &Node, nodes: &BTreeMap<String, BTreeSet<u16>>) {
     let withheld = withheld_bytes(&local_partitions, nodes.values(), &partition_sizes(node));
     let share = node.memory_share();
 
-    for replica in replicas {
+    for replica in &replicas {
         let engine = replica.engine();
         engine.withhold_memory(withheld[usize::from(replica.number)]);
         engine.set_memory_policy(node.cluster.engine().memory_policy());
         if engine.memory_limit().map_or(u64::MAX, |(max, _)| max) != share {
             engine.set_memory_limit(share);
         }
+    }
+
+    // A replica that has just been opened enters service only now that no other replica withholds memory for it.
+    for replica in &replicas {
+        replica.engine().set_in_service(!replica.is_closed());
     }
 }
 
