@@ -26,7 +26,7 @@ bench-aims: has-python3 $(if $(BIN_DIR),,build) ## Check REST, durable writes an
 	$(CARGO) build --release --locked -p kvd-bench
 	python3 -B bench/aims.py $(bin-dir-option) $(peers-option) --kvd-bench $(BIN)/kvd-bench $(if $(ONLY),--only $(subst $(comma), ,$(ONLY)))
 
-bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's comparison with the newest Valkey and Redis; takes 8 minutes and a quiet machine
+bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's comparison with the newest Valkey and Redis; takes 10 minutes and a quiet machine
 	$(compare-with-peers) --output docs/bench/redis.json
 
 bench-chart: has-python3 ## Draw the README's chart from the results of bench-aims, bench-redis and bench-commands
