@@ -61,7 +61,7 @@ pub(crate) struct PoolAccount {
     withheld_bytes: AtomicU64,
     /// See [`Engine::set_in_service`](crate::Engine::set_in_service).
     is_in_service: AtomicBool,
-    /// What this store has added to the pool's `out_of_service_bytes`.
+    /// This store's part of the pool's `out_of_service_bytes`.
     out_of_service_bytes: AtomicI64,
     /// Whether the store is counted in `expiring_stores`.
     is_expiring: AtomicBool,
