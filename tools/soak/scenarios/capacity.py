@@ -124,14 +124,18 @@ def reloading_replica(store: Store) -> None:
         write_with_retries(node, strings("{large}", 50_000, data))
 
     follower.set_paused(False)
+    accepted = 0
     with ThreadPoolExecutor(1) as pool:
         syncing = pool.submit(store.wait_until_synced)
         while not syncing.done():
+            # A change of leader can close the connection, or cause other errors.
             with suppress(ConnectionError):
-                _, error = write_until_error(node, strings("probe", 10, 1000))
+                written, error = write_until_error(node, strings("probe", 10, 1000))
+                accepted += written
                 expect(error is None or not error.startswith("OOM"), f"a write that fits was refused: {error}")
         syncing.result()
 
+    expect(accepted > 0, f"no write succeeded while {follower.name} caught up")
     expect("restarting the replica" in follower.log.read_text(), f"{follower.name} caught up without a snapshot")
 
 
