@@ -353,6 +353,12 @@ fn three_members_replicate_and_survive_leader_failure() {
     );
     assert!(output.contains("hello"), "{output}");
 
+    // Its ports are fixed, so it asks the user to stop a server that uses one of them.
+    fifth.run("kvd start --data-dir other");
+    let error = fifth.run_failing("kvd cluster try");
+    assert!(error.contains("kvd stop --data-dir") && !error.contains("choose another"), "{error}");
+    fifth.run("kvd stop --data-dir other && kvd cluster try && kvd cluster try --stop");
+
     // Write more data than the log has preallocated space for.
     for byte in 0..3 {
         next.set("large", vec![byte; 40 << 20]).unwrap();

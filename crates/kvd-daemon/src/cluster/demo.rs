@@ -1,13 +1,17 @@
 //! `kvd cluster try`: runs a three-member demo cluster on this machine, with one server process per member.
 
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, fs};
 
 use anyhow::{Context, bail};
+use kvd_config::Address;
 use kvd_store::{PARTITIONS_DIR, SECRET_FILE};
 use kvd_types::Partitions;
 
+use crate::daemon::address_conflict_hint;
 use crate::{note, print_line};
 
 /// The directory that holds the members' data directories.
@@ -65,6 +69,9 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
         }
 
         if kvd(member, &["status"]).is_err() {
+            for address in [&rest, &resp, &peers] {
+                ensure_unused(address.parse()?)?;
+            }
             kvd(member, &arguments)?;
         }
         print_line(&format!("http://{rest}  redis://{resp}  data in {}", member.dir().display()))?;
@@ -97,6 +104,21 @@ pub(crate) fn stop_demo() -> anyhow::Result<ExitCode> {
     }
     print_line(&format!("the cluster is stopped; its data is in {DIR}"))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if another program listens on `address`. The server's own error would suggest flags that the demo does not have.
+fn ensure_unused(address: SocketAddr) -> anyhow::Result<()> {
+    let is_in_use = TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    if !is_in_use {
+        return Ok(());
+    }
+
+    let conflict = address_conflict_hint(&Address::Tcp(address));
+    let conflict = conflict.unwrap_or_else(|| format!("{address} is in use by another program: stop that program"));
+    bail!(
+        "{conflict}, and then run this command again. The ports of `kvd cluster try` are fixed\n\
+         Stop any running members with `kvd cluster try --stop`"
+    )
 }
 
 /// Runs a `kvd` subcommand on a member's data directory.
