@@ -23,7 +23,7 @@ fn deleted_pid_file_holder(instance: &Instance) -> Option<Pid> {
     // In another container, the same path can refer to a different file, so require the same device or the same mount
     // namespace. The device alone is not enough, because an overlay file system can report several device IDs.
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
-    let current_namespace = namespace(Path::new("/proc/self"));
+    let current_namespace = namespace(&kvd_platform::kernel_path("/proc/self")?);
     let device = fs::metadata(ancestor).ok()?.dev();
     let is_same = |open: &OpenPidFile| {
         namespace(&open.process) == current_namespace || fs::metadata(&open.link).is_ok_and(|file| file.dev() == device)

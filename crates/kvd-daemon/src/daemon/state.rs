@@ -147,7 +147,7 @@ impl Instance {
 /// it.
 pub(crate) fn address_conflict_hint(address: &Address) -> Option<String> {
     // Compare network namespaces, because a server in another container can use the same address without a conflict.
-    let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    let network = |process: &str| fs::read_link(kvd_platform::kernel_path(format!("/proc/{process}/ns/net"))?).ok();
     let is_same = |other: &Address| other == address || other.tcp().is_some_and(|other| Some(other) == address.tcp());
     let (instance, Ready { pid, .. }) = ready_servers().find(|(_, ready)| {
         ready.addresses().any(is_same)
