@@ -19,7 +19,7 @@ use kvd_types::collections::{Damaged, Edit, Section, decode};
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
 use crate::daemon::Instance;
-use crate::print_line;
+use crate::{is_directory, print_line};
 
 /// The maximum number of bytes shown of a key or value.
 const SHOWN_BYTES: usize = 64;
@@ -214,7 +214,7 @@ fn data_files(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 fn open(dir: &Path) -> anyhow::Result<OfflineDir> {
-    if !dir.is_dir() {
+    if !is_directory(dir)? {
         bail!("{} is not a directory", dir.display());
     }
     let partitions = dir.join(PARTITIONS_DIR);

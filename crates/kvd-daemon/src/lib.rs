@@ -164,6 +164,12 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
+/// Returns whether `path` is a directory. Unlike [`Path::is_dir`], it fails if the path cannot be accessed.
+fn is_directory(path: &Path) -> anyhow::Result<bool> {
+    let exists = path.try_exists().with_context(|| format!("cannot access {}", path.display()))?;
+    Ok(exists && path.is_dir())
+}
+
 /// Prints a line to standard output.
 fn print_line(line: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout().lock(), "{line}").context("cannot write to standard output")

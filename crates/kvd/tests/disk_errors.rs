@@ -440,6 +440,19 @@ fn rewind_of_a_missing_directory_asks_for_the_data_directory() {
 }
 
 #[test]
+fn rewind_of_an_inaccessible_directory_reports_the_cause() {
+    // A loop of links makes the directory inaccessible to root too.
+    let parent = tempfile::tempdir().unwrap();
+    let link = parent.path().join("loop");
+    std::os::unix::fs::symlink(&link, &link).unwrap();
+    let mut rewind = Launch::default().command("kvd");
+    rewind.args(["rewind", "--list", "--data-dir"]).arg(link.join("data"));
+
+    let error = failure(rewind.output().unwrap());
+    assert!(error.contains("cannot access") && error.contains("symbolic links"), "{error}");
+}
+
+#[test]
 fn directory_without_data_fails_check_and_dump() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("notes.txt"), "not kvd's").unwrap();

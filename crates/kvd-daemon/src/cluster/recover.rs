@@ -13,14 +13,14 @@ use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 
 use crate::daemon::{Instance, PidFile};
-use crate::{note, print_line};
+use crate::{is_directory, note, print_line};
 
 /// Creates the data directory of the new cluster's first member, which listens at `address`. The data in `old` is kept.
 pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Result<ExitCode> {
     if let Some(why) = member_address_error(address) {
         return Err(ConfigError::new(why).into());
     }
-    ensure!(old.is_dir(), "{} is not a directory", old.display());
+    ensure!(is_directory(old)?, "{} is not a directory", old.display());
     let is_inside = fs::canonicalize(old).is_ok_and(|old| config.data_dir.starts_with(old));
     ensure!(!is_inside, "the new data directory is inside {}: choose another directory with --data-dir", old.display());
 

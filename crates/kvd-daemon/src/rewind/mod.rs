@@ -15,7 +15,7 @@ use kvd_store::{OfflineExport, PARTITIONS_DIR, has_data, is_replica_complete};
 use kvd_types::{Key, Revision};
 
 use crate::flags::RewindArgs;
-use crate::{note, print_line, progress};
+use crate::{is_directory, note, print_line, progress};
 
 /// The minimum time between two updates of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -48,7 +48,7 @@ impl Stores {
     /// Finds the stores, and warns if the node lacks some partitions.
     fn find(dir: &Path) -> anyhow::Result<Stores> {
         let advice = "specify the server's data directory with --data-dir";
-        ensure!(dir.is_dir(), "{} is not a directory: {advice}", dir.display());
+        ensure!(is_directory(dir)?, "{} is not a directory: {advice}", dir.display());
         let disk = RealDisk::open(dir)?;
         ensure!(has_data(dir), "no kvd data in {}: {advice}", dir.display());
 
