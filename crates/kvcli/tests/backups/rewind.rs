@@ -100,6 +100,24 @@ fn partitioned_node_is_rewound() {
 }
 
 #[test]
+fn routine_deletions_do_not_hide_a_large_deletion() {
+    let operator = Operator::new();
+    let server = Server::start_with(&KEEP);
+    let users: Vec<String> = (1..=12).map(|number| format!("user/{number}")).collect();
+    let set_users = format!("MSET {} old", users.join(" old "));
+    let delete_users = format!("DEL {}", users.join(" "));
+
+    let routine = ["MSET job/a 1 job/b 2", "DEL job/a job/b"];
+    run(&server, &routine);
+    run(&server, &[&set_users, &delete_users]);
+    run(&server, &routine);
+
+    let listed = rewind_until(&operator, &server, "--list", "to undo");
+    let expected = r#"12 keys with prefix "user/" in database 0; to undo, use --to-revision 3"#;
+    assert!(listed.contains(expected), "{listed}");
+}
+
+#[test]
 fn uncommitted_write_is_not_replayed() {
     let operator = Operator::new();
     let nodes = Nodes::unpartitioned(2);

@@ -12,8 +12,8 @@ const KEYS_MIN: u64 = 10;
 /// The maximum number of deletions that are listed. The newest are chosen.
 const LISTED_MAX: usize = 50;
 
-/// Commits belong to one deletion if at most this many ms lie between them. The partitions of a store are assumed to
-/// start a deletion within the same time.
+/// Similar commits belong to one deletion if at most this many ms lie between them. The partitions of a store are assumed
+/// to start a deletion within the same time.
 const GAP_MS: u64 = 1_000;
 
 /// A clear, or a series of commits that each delete several keys.
@@ -55,12 +55,22 @@ impl Deletion {
         }
     }
 
-    /// Appends the deletion to `all`, or merges it into the last one if it continues that one.
+    /// Returns whether both are clears, or their prefixes have the same first byte. The commits of one delete by prefix
+    /// always do, although their common prefixes can differ in length.
+    fn is_similar(&self, other: &Deletion) -> bool {
+        match (&self.keys, &other.keys) {
+            (Some((_, prefix)), Some((_, other_prefix))) => prefix.first() == other_prefix.first(),
+            (None, None) => true,
+            _ => false,
+        }
+    }
+
+    /// Appends the deletion to `all`, or merges it into the last similar deletion if it continues that one. An
+    /// application's routine deletions of other keys therefore do not hide a large deletion.
     fn add_to(self, all: &mut Vec<Deletion>) {
-        match all.last_mut() {
-            Some(last) if last.keys.is_some() == self.keys.is_some() && self.first.time_ms <= last.last_ms + GAP_MS => {
-                last.extend(&self);
-            }
+        let similar = all.iter_mut().rfind(|earlier| earlier.is_similar(&self));
+        match similar {
+            Some(earlier) if self.first.time_ms <= earlier.last_ms + GAP_MS => earlier.extend(&self),
             _ => all.push(self),
         }
     }
