@@ -356,7 +356,7 @@ fn three_members_replicate_and_survive_leader_failure() {
     // Its ports are fixed, so it asks the user to stop a server that uses one of them.
     fifth.run("kvd start --data-dir other");
     let error = fifth.run_failing("kvd cluster try");
-    assert!(error.contains("kvd stop --data-dir") && !error.contains("choose another"), "{error}");
+    assert!(error.contains("127.0.0.1:7480 is in use") && !error.contains("choose another"), "{error}");
     fifth.run("kvd stop --data-dir other && kvd cluster try && kvd cluster try --stop");
 
     // Write more data than the log has preallocated space for.

@@ -46,6 +46,10 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
     let first = MEMBERS[0];
     let secret = first.dir().join(SECRET_FILE);
     if !secret.exists() {
+        for member in MEMBERS {
+            ensure_unused_ports(member)?;
+        }
+
         let address = first.peers();
         let split = partitions.map(|partitions| format!("--partitions={}", partitions.count()));
         kvd(first, &["cluster", "init", &address].into_iter().chain(split.as_deref()).collect::<Vec<_>>())?;
@@ -68,11 +72,13 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
             arguments.extend(["--cluster", &peers, "--join", &join]);
         }
 
-        if kvd(member, &["status"]).is_err() {
-            for address in [&rest, &resp, &peers] {
-                ensure_unused(address.parse()?)?;
+        let is_running = kvd(member, &["status"]).is_ok();
+        if !is_running && let Err(error) = kvd(member, &arguments) {
+            // The ports are checked afterwards, because `kvd start` waits for a killed member to release them.
+            if error.to_string().contains("is in use") {
+                ensure_unused_ports(member)?;
             }
-            kvd(member, &arguments)?;
+            return Err(error);
         }
         print_line(&format!("http://{rest}  redis://{resp}  data in {}", member.dir().display()))?;
     }
@@ -106,19 +112,18 @@ pub(crate) fn stop_demo() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if another program listens on `address`. The server's own error would suggest flags that the demo does not have.
-fn ensure_unused(address: SocketAddr) -> anyhow::Result<()> {
-    let is_in_use = TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-    if !is_in_use {
-        return Ok(());
+/// Fails if another program listens on a port of `member`. The server's own error suggests flags that the demo lacks.
+fn ensure_unused_ports(member: Member) -> anyhow::Result<()> {
+    for address in [member.rest(), member.resp(), member.peers()] {
+        let address: SocketAddr = address.parse()?;
+        let is_in_use = TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+        if is_in_use {
+            let conflict = address_conflict_hint(&Address::Tcp(address));
+            let conflict = conflict.unwrap_or_else(|| format!("{address} is in use by another program: stop it"));
+            bail!("{conflict}, and then run this command again. The ports of `kvd cluster try` are fixed");
+        }
     }
-
-    let conflict = address_conflict_hint(&Address::Tcp(address));
-    let conflict = conflict.unwrap_or_else(|| format!("{address} is in use by another program: stop that program"));
-    bail!(
-        "{conflict}, and then run this command again. The ports of `kvd cluster try` are fixed\n\
-         Stop any running members with `kvd cluster try --stop`"
-    )
+    Ok(())
 }
 
 /// Runs a `kvd` subcommand on a member's data directory.

@@ -83,8 +83,8 @@ Example:
     },
     /// Start a three-member demo cluster on this machine
     ///
-    /// The members listen on 127.0.0.1, on ports 7480-7482 for REST and 6679-6681 for Redis. Their data is in
-    /// ./kvd-try.
+    /// The members listen on 127.0.0.1, on ports 7480-7482 for REST, 6679-6681 for Redis and 7490-7492 for each
+    /// other. Their data is in ./kvd-try.
     #[command(after_help = "\
 Examples:
   kvd cluster try
