@@ -32,16 +32,22 @@ class Part:
     environment: dict = field(default_factory=dict)
 
 
-def pytest_command(work, *arguments):
+PYTEST = ("-m", "pytest")
+# Python waits for its child processes when it exits, so a failed test that leaves a worker running would make pytest hang.
+PYTEST_WITHOUT_WAITING = ("-u", "-c", "import os, pytest; os._exit(pytest.main())")
+
+
+def pytest_command(work, *arguments, launcher=PYTEST):
     plugins = ["pytest_asyncio.plugin", "pytest_mock", "pytest_timeout"]
     options = ["-oaddopts=", "-ocache_dir={report}.cache", "-ofilterwarnings=ignore", "--timeout=60", "--tb=short"]
     options += [f"-p{plugin}" for plugin in plugins]
-    return [install.python(work), "-m", "pytest", "--junitxml={report}", *options, *arguments]
+    return [install.python(work), *launcher, "--junitxml={report}", *options, *arguments]
 
 
-def pytest(work, package, name, *arguments, fixtures="", **more):
+def pytest(work, package, name, *arguments, fixtures="", launcher=PYTEST, **more):
     directory = install.python_source(work, package, fixtures)
-    return Part(name, install.python_version(package), "pytest", directory, pytest_command(work, *arguments), **more)
+    command = pytest_command(work, *arguments, launcher=launcher)
+    return Part(name, install.python_version(package), "pytest", directory, command, **more)
 
 
 def python_scenarios(work, package, group):
@@ -139,7 +145,7 @@ def rq(work):
     # The tests start `rq` as a program.
     environment = {"PATH": f"{install.python(work).parent}:{os.environ['PATH']}"}
     workers = ["tests/test_worker.py", "tests/test_worker_pool.py", "tests/test_spawn_worker.py"]
-    yield pytest(work, "rq", "workers", *workers, environment=environment)
+    yield pytest(work, "rq", "workers", *workers, launcher=PYTEST_WITHOUT_WAITING, environment=environment)
     yield pytest(work, "rq", "queues", "tests", *(f"--ignore={file}" for file in workers), environment=environment)
 
 
