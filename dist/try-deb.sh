@@ -26,6 +26,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 touch "$work/log"
 cp "$1" "$work/kvd.deb"
+cp dist/churn.sh "$work"
 # Simulate the next release by changing this package's version number.
 dpkg-deb --raw-extract "$1" "$work/next"
 sed -i 's/^Version: .*/&+next/' "$work/next/DEBIAN/control"
@@ -39,6 +40,18 @@ systemctl is-enabled kvd
 pid=$(systemctl show --property MainPID --value kvd)
 [ "$(stat -c %U "/proc/$pid")" = kvd ]
 kvcli set greeting=hello
+
+# Deletes and expiry must not abort the server, even under a copy of the unit that hides /proc/sys.
+bash /try/churn.sh "$pid" kvcli
+mkdir /run/systemd/system/kvd.service.d
+printf '[Service]\nProcSubset=pid\n' >/run/systemd/system/kvd.service.d/hidden.conf
+systemctl daemon-reload
+systemctl restart kvd
+pid=$(systemctl show --property MainPID --value kvd)
+[ ! -e "/proc/$pid/root/proc/sys" ]
+bash /try/churn.sh "$pid" kvcli
+rm -r /run/systemd/system/kvd.service.d
+systemctl daemon-reload
 
 # The programs use the system's name services. Only this NSS module can resolve the name.
 echo 'hosts: myhostname' >/etc/nsswitch.conf

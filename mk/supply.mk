@@ -23,7 +23,7 @@ check-dependencies: has-git $(CARGO_DENY)/bin/cargo-deny ## Check the licences, 
 	fi
 
 # The shell scripts that pass shellcheck. Add every new script here.
-CHECKED_SHELL := dist/cc-macos.sh dist/try-arm64.sh
+CHECKED_SHELL := dist/cc-macos.sh dist/churn.sh dist/try-arm64.sh
 
 check-workflows: $(ACTIONLINT)/bin/actionlint ## Check the GitHub workflow and the newer shell scripts; installs actionlint and shellcheck
 	$(ACTIONLINT)/bin/shellcheck $(CHECKED_SHELL)

@@ -11,7 +11,7 @@ use tikv_jemalloc_sys::{mallctlbymib, mallctlnametomib};
 const FREE_SHARE: usize = 32;
 
 /// One of jemalloc's controls, which takes an `Input` and returns an `Output`. Either can be `()`.
-struct Control<Input, Output> {
+pub(crate) struct Control<Input, Output> {
     path: [usize; 4],
     path_len: usize,
     types: PhantomData<fn(Input) -> Output>,
@@ -19,7 +19,7 @@ struct Control<Input, Output> {
 
 impl<Input, Output: Default> Control<Input, Output> {
     /// Looks up a control. In a name, the arena number 4096 means all arenas.
-    fn named(name: &CStr) -> Self {
+    pub(crate) fn named(name: &CStr) -> Self {
         let mut path = [0; 4];
         let mut path_len = path.len();
         // SAFETY: the name is a C string, and `path` has `path_len` elements.
@@ -37,20 +37,20 @@ impl<Input, Output: Default> Control<Input, Output> {
         let output_pointer = if output_len == 0 { ptr::null_mut() } else { (&raw mut output).cast() };
         let len_pointer = if output_len == 0 { ptr::null_mut() } else { &raw mut output_len };
 
-        // SAFETY: jemalloc checks both lengths against the control's types. This module reads only integers, and passes only the
-        // addresses of live objects.
+        // SAFETY: jemalloc checks both lengths against the control's types. This crate reads only integers and addresses, and
+        // passes only the addresses of live objects.
         let status = unsafe {
             mallctlbymib(self.path.as_ptr(), self.path_len, output_pointer, len_pointer, input_pointer, input_len)
         };
         (status == 0).then_some(output)
     }
 
-    fn call(&self, input: Input) -> Output {
+    pub(crate) fn call(&self, input: Input) -> Output {
         self.try_call(input).expect("the control accepts all values of its types")
     }
 }
 
-fn read(name: &CStr) -> u64 {
+pub(crate) fn read(name: &CStr) -> u64 {
     Control::<(), usize>::named(name).call(()) as u64
 }
 

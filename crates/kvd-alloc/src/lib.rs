@@ -4,6 +4,7 @@
 //! of its blocks are. [`Usage`] shows how much memory that wastes, and [`Relocator`] finds the blocks that should move.
 
 mod control;
+mod mappings;
 mod recent;
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -12,6 +13,7 @@ use std::ffi::c_int;
 use tikv_jemalloc_sys::{MALLOCX_ALIGN, MALLOCX_ZERO, malloc, mallocx, rallocx, sdallocx};
 
 pub use control::{Relocator, Usage, flush_thread_cache, release_all_unused, release_long_unused};
+pub use mappings::keep_pages_mapped;
 pub use recent::Reuse;
 
 /// The alignment in bytes that jemalloc guarantees for blocks of any size, and for those of at least `QUANTUM` bytes.

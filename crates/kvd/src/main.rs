@@ -5,5 +5,6 @@
 static ALLOCATOR: kvd_alloc::Jemalloc = kvd_alloc::Jemalloc;
 
 fn main() -> std::process::ExitCode {
+    kvd_alloc::keep_pages_mapped();
     kvd::main()
 }

@@ -16,6 +16,7 @@ mod memory_limits;
 mod monitoring;
 mod mounts;
 mod ordered_index;
+mod overcommit;
 mod partitions;
 mod process;
 mod refused_writes;

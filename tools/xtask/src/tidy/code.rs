@@ -7,6 +7,7 @@ use super::{Tree, Violation};
 const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-alloc/src/control.rs", "calls jemalloc's control interface"),
     ("crates/kvd-alloc/src/lib.rs", "implements an allocator"),
+    ("crates/kvd-alloc/src/mappings.rs", "installs jemalloc's extent hooks"),
     ("crates/kvd-alloc/src/recent.rs", "freed blocks are linked through their own memory"),
     ("crates/kvd-engine/src/index/bucket.rs", "threads that wait for a bucket's lock park on its address"),
     ("crates/kvd-engine/src/index/mod.rs", "the index frees its root when it is dropped"),
