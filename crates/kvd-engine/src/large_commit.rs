@@ -13,7 +13,7 @@ use crate::command::current::Current;
 use crate::store::Worker;
 
 /// The largest number of keys for which a commit may retry without limit.
-const SMALL_KEYS_MAX: usize = 10_000;
+pub(crate) const SMALL_KEYS_MAX: usize = 10_000;
 
 const TRIES_MAX: u32 = 8;
 

@@ -66,7 +66,8 @@ fn mass_expiry_uses_short_commits_interleaved_with_requests() {
         let to_rewrite = (0..KEYS).rev().step_by(1_009).nth(rewritten).filter(|number| !removed.contains(number));
         if let Some(number) = to_rewrite {
             engine.execute(&mut client, &Command::Set(Set::new(key(number), "new"))).unwrap();
-            engine.seal();
+            let (_, batches) = engine.seal();
+            assert_eq!(batches[0].effects(), [Effect::Delete { key: key(number), reason: Reason::Expired }]);
             rewritten += 1;
         }
     }
@@ -74,7 +75,7 @@ fn mass_expiry_uses_short_commits_interleaved_with_requests() {
     assert_eq!(lag_ms, 500);
     assert!(rewritten > 10, "{rewritten} keys were set again before they were removed");
     let stats = engine.stats();
-    assert_eq!(stats.operations.expired, removed.len() as u64);
+    assert_eq!(stats.operations.expired, u64::from(KEYS));
     assert_eq!((stats.totals.keys, stats.totals.key_bytes), (1 + rewritten as u64, 4 * (1 + rewritten as u64)));
     assert_eq!(stats.totals.value_bytes, 5 + 3 * rewritten as u64);
     assert_eq!(engine.sweep(&mut sweeper, usize::MAX), 0, "nothing is left to be removed");

@@ -129,6 +129,19 @@ impl World {
         self.state.insert(key.as_bytes().to_vec(), Stored { value, expires_at_ms, revision: self.revision() });
     }
 
+    /// Makes the commit that precedes a write of `keys` if some of them have expired.
+    fn remove_expired(&mut self, keys: &[Key<'_>]) {
+        let before = self.state.len();
+        for key in keys {
+            if alive(&self.state, self.now_ms, key).is_none() {
+                self.state.remove(key.as_bytes());
+            }
+        }
+        if self.state.len() < before {
+            self.committed();
+        }
+    }
+
     /// Deletes those of `keys` that exist and have not expired, and returns their number.
     fn remove(&mut self, keys: &[Key<'_>]) -> usize {
         let before = self.state.len();
@@ -148,6 +161,7 @@ impl World {
                 let existed = alive(&self.state, self.now_ms, &key).is_some();
                 let set = Set { ttl: *ttl, ..Set::new(key.clone(), value.clone()) };
                 let reply = self.engine.execute(&mut self.worker, &Command::Set(set)).unwrap();
+                self.remove_expired(std::slice::from_ref(&key));
                 assert_eq!(reply, Reply::Set { revision: Revision(self.revision()), created: !existed });
                 self.put(&key, value, *ttl);
                 self.committed();
@@ -157,6 +171,7 @@ impl World {
                 let set = |number: &u8| Set { ttl: *ttl, ..Set::new(key(*number), value.clone()) };
                 let sets: Vec<_> = keys.iter().map(set).collect();
                 self.engine.execute(&mut self.worker, &Command::MultiSet { sets }).unwrap();
+                self.remove_expired(&Vec::from_iter(keys.iter().copied().map(key)));
                 for number in keys {
                     self.put(&key(*number), value.clone(), *ttl);
                 }
@@ -256,6 +271,7 @@ impl World {
                 let committed = update.commit(&self.engine, &mut self.worker);
                 assert_eq!(committed.is_ok(), unchanged, "{committed:?} after {reads:?}");
                 if unchanged {
+                    self.remove_expired(std::slice::from_ref(&key));
                     self.put(&key, Bytes::from_static(b"u"), Ttl::None);
                     self.committed();
                 }

@@ -26,7 +26,7 @@ pub(crate) fn clear(store: &EngineState, worker: &mut Worker, databases: Databas
             Ok(cleared) => break cleared,
             Err(CommitAbort::Retry) => {}
             Err(CommitAbort::Rejected(error)) => return Err(error),
-            Err(CommitAbort::NeedsCapacity(_)) => unreachable!("a clear needs no memory"),
+            Err(CommitAbort::NeedsCapacity(_) | CommitAbort::Expired(_)) => unreachable!("a clear writes no value"),
         }
     };
 

@@ -72,6 +72,12 @@ impl<'g> Current<'g> {
         collection.is_some_and(|collection| collection.kind() == Kind::Stream)
     }
 
+    /// Returns whether the key has expired, but has not been removed yet.
+    #[inline]
+    pub(crate) fn has_expired(&self) -> bool {
+        self.newest.is_some() && self.alive.is_none()
+    }
+
     /// Returns the version that the next write frees, or `None` if history retains it.
     pub(crate) fn freed_version(&self, store: &EngineState) -> Option<Version<'g>> {
         if store.keeps_history() { None } else { self.alive }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_types::{Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule, Set, Ttl};
+use kvd_types::{Delete, Entry, Error, Modify, Reason, Reply, Revision, Rule, Set, Ttl};
 
 use crate::command::current::Current;
 use crate::command::decide::{Deletes, Sets};
@@ -14,7 +14,6 @@ use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide, read};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol;
-use crate::commit::sequencer::Writer;
 use crate::index::Version;
 use crate::memory::admit;
 use crate::store::{EngineState, Worker};
@@ -75,20 +74,6 @@ pub(crate) fn multi_delete(
     let missing = deletes.len() - deleted;
     worker.counters.deletes(deletes.len(), missing);
     Ok(Reply::MultiDeleted { revision: committed.revision, deleted, missing })
-}
-
-/// Removes those of `keys` that are still expired, and returns their number.
-pub(crate) fn expire(store: &EngineState, worker: &mut Worker, keys: &[&Key<'_>]) -> Result<usize, Error> {
-    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
-    let committed = worker.as_writer(Writer::Store, |worker| {
-        admit::many(store, worker, keys, demand, |current, _, _| {
-            let has_expired =
-                |(_, current): &(usize, &Current<'_>)| current.newest.is_some() && current.alive.is_none();
-            let expired = current.iter().enumerate().filter(has_expired);
-            Ok(expired.map(|(at, _)| (at, Mutation::Delete(Reason::Expired))).collect())
-        })
-    })?;
-    Ok(committed.changed)
 }
 
 /// Applies a rule to the key's newest version under its bucket lock, so the update never conflicts with another write.

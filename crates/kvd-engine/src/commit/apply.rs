@@ -115,7 +115,7 @@ fn apply(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Re
     match outcome {
         Ok(_) if has_diverged => Err(NotApplied::Diverged),
         Ok(Outcome::Done(_)) => Ok(()),
-        Ok(Outcome::NeedsCapacity(_)) => unreachable!("a replicated commit reserves its exact size"),
+        Ok(Outcome::NeedsCapacity(_) | Outcome::Expired(_)) => unreachable!("a replicated commit is never postponed"),
         Err(error) => Err(NotApplied::Refused(error)),
     }
 }

@@ -200,6 +200,12 @@ pub(crate) struct CapacityDemand {
     pub(crate) puts: usize,
 }
 
+impl Default for CapacityDemand {
+    fn default() -> CapacityDemand {
+        CapacityDemand::NONE
+    }
+}
+
 impl CapacityDemand {
     pub(crate) const NONE: CapacityDemand =
         CapacityDemand { memory_bytes: 0, journal: BatchSize::EMPTY, purpose: Purpose::Delete, puts: 0 };

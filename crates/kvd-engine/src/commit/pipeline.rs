@@ -127,8 +127,8 @@ fn try_pass(
         if store.limits.check(command).is_err() || current.target.is_some_and(|target| !target.is_plain()) {
             break;
         }
-        // A pass wakes no clients.
-        if current.is_stream() {
+        // A pass wakes no clients, and removes no expired keys.
+        if current.is_stream() || current.has_expired() {
             break;
         }
 

@@ -1,7 +1,7 @@
 //! The assumptions that a commit checks under the sequencer lock, and the ways in which a commit can end.
 
 use kvd_failpoints::failpoint;
-use kvd_types::{Database, Databases, Error, Now, Revision};
+use kvd_types::{Database, Databases, Error, Key, Now, Revision};
 
 use crate::command::current::EarliestExpiry;
 use crate::commit::mutation::CapacityDemand;
@@ -26,6 +26,8 @@ pub(crate) enum CommitAbort {
     Retry,
     /// The commit must be retried with this larger reservation.
     NeedsCapacity(CapacityDemand),
+    /// The commit must be retried after these expired keys have been removed.
+    Expired(Vec<Key<'static>>),
     Rejected(Error),
 }
 

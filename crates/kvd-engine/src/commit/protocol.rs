@@ -5,7 +5,7 @@
 //! |---|---|
 //! | Reserve memory and journal space | Reject; nothing has changed |
 //! | Lock the home buckets of all keys read or written, by database and address | Cannot fail |
-//! | Call `decide` on the newest versions, at NOW | Reject, finish without changes, or unlock and reserve more |
+//! | Call `decide` on the newest versions, at NOW | Reject, finish without changes, reserve more, or remove expired keys |
 //! | Build the records, find the slots, install version nodes | Cannot fail |
 //! | In SEQ: check that no key read has expired, and that there was no clock change or clear | Undo the nodes; retry or reject |
 //! | In SEQ: check that the store is not a follower, and that its access mode admits the writer | Undo the nodes; reject |
@@ -49,6 +49,13 @@ pub(crate) fn check_capacity(granted: &CapacityDemand, needed: CapacityDemand) -
     }
 }
 
+/// Returns whether `mutation` overwrites a key that has expired. Such a key must first be removed in a commit of its own, or
+/// watches and notifications would miss its expiry.
+#[inline]
+pub(crate) fn overwrites_expired(current: &Current<'_>, mutation: &Mutation<'_>) -> bool {
+    current.has_expired() && !matches!(mutation, Mutation::Delete(_))
+}
+
 /// The mutations of a commit, each with the index of its key in the key list.
 pub(crate) type Mutations<'c> = Vec<(usize, Mutation<'c>)>;
 
@@ -56,6 +63,8 @@ pub(crate) enum Outcome {
     Done(Committed),
     /// Nothing has changed, because the commit needs this larger reservation.
     NeedsCapacity(CapacityDemand),
+    /// Nothing has changed, because these expired keys must be removed first.
+    Expired(Vec<Key<'static>>),
 }
 
 /// Commits a change to a single key. `decide` is called once per attempt, with the key's home bucket locked.
@@ -177,6 +186,7 @@ fn attempt(
             }
             Err(CommitAbort::Retry) => {}
             Err(CommitAbort::NeedsCapacity(needed)) => return Ok(Outcome::NeedsCapacity(needed)),
+            Err(CommitAbort::Expired(keys)) => return Ok(Outcome::Expired(keys)),
             Err(CommitAbort::Rejected(error)) => {
                 // These errors reveal no data, and must not wait for commits that will never become visible.
                 let reveals_no_data = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);

@@ -3,19 +3,24 @@
 //!
 //! When memory is full, a commit is still evaluated, and is admitted if it frees more than it uses. A commit that
 //! consumes a queue needs no memory. It can still create a key or add pending entries to a stream, so it has an [`Overdraft`].
+//! A change of an expiry may use the overdraft too.
+//!
+//! A commit that would overwrite an expired key first removes that key in a separate commit.
 
 use std::sync::atomic::Ordering;
 
-use kvd_types::{Error, Key};
+use kvd_types::{Error, Key, Reason};
 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::commit::mutation::{CapacityDemand, Mutation, nominal_bytes};
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch, nominal_bytes};
 use crate::commit::protocol::{self, CommitAbort, Committed, Mutations, Outcome};
+use crate::commit::sequencer::Writer;
 use crate::durability::flusher;
 use crate::index::Version;
-use crate::memory::limit;
+use crate::large_commit::SMALL_KEYS_MAX;
 use crate::memory::usage::Memory;
+use crate::memory::{expiry_change, limit};
 use crate::store::{EngineState, Worker};
 
 /// Above the memory limit, writers wait for the journal when its queue exceeds this fraction of the limit.
@@ -38,21 +43,12 @@ pub(crate) fn one<'c>(
     demand: CapacityDemand,
     mut decide: impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Committed, Error> {
-    admit(store, worker, demand, |worker, demand, memory_error, overdraft| {
+    admit(store, worker, 1, demand, |worker, demand, admission| {
         protocol::commit_one(store, worker, key, demand, &mut |current, moment, demand| {
-            let mutation = decide(current, moment, demand)?;
-
-            if let Some(memory_error) = memory_error
-                && let Some(mutation) = &mutation
-            {
-                check_frees(net_freed(store, key, current, mutation), memory_error)?;
+            let mut mutation = decide(current, moment, demand)?;
+            if let Some(mutation) = &mut mutation {
+                admission.check(store, demand, std::iter::once((key, current, mutation)))?;
             }
-            if let Some(overdraft) = overdraft
-                && let Some(mutation) = &mutation
-            {
-                overdraft.check(store, growth(key, current, mutation))?;
-            }
-
             Ok(mutation)
         })
     })
@@ -66,34 +62,49 @@ pub(crate) fn many<'c>(
     demand: CapacityDemand,
     mut decide: impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Committed, Error> {
-    admit(store, worker, demand, |worker, demand, memory_error, overdraft| {
+    admit(store, worker, keys.len(), demand, |worker, demand, admission| {
         protocol::commit_many(store, worker, keys, demand, &mut |current, moment, demand| {
-            let mutations = decide(current, moment, demand)?;
-
-            if let Some(memory_error) = memory_error
-                && !mutations.is_empty()
-            {
-                let freed = mutations.iter().map(|(at, mutation)| net_freed(store, keys[*at], &current[*at], mutation));
-                check_frees(freed.sum(), memory_error)?;
+            let mut mutations = decide(current, moment, demand)?;
+            if !mutations.is_empty() {
+                let changes = mutations.iter_mut().map(|(at, mutation)| (keys[*at], &current[*at], mutation));
+                admission.check(store, demand, changes)?;
             }
-            if let Some(overdraft) = overdraft {
-                let grown = mutations.iter().map(|(at, mutation)| growth(keys[*at], &current[*at], mutation));
-                overdraft.check(store, grown.sum())?;
-            }
-
             Ok(mutations)
         })
     })
 }
 
-/// Makes memory available and runs `commit`, retrying if the commit needs more. If memory is full, `commit` receives
-/// the out-of-memory error, and must return it unless the commit frees memory overall.
+/// Removes those of `keys` that are still expired. The commit is independent of any write that `worker` is making.
+pub(crate) fn remove_expired(store: &EngineState, worker: &mut Worker, keys: &[Key<'_>]) -> Result<(), Error> {
+    let mark = worker.mark.take();
+    let expired_meanwhile = worker.expired_meanwhile.take();
+
+    let keys = Vec::from_iter(keys);
+    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
+    let committed = worker.as_writer(Writer::Store, |worker| {
+        many(store, worker, &keys, demand, |current, _, _| {
+            let expired = (0..keys.len()).filter(|at| current[*at].has_expired());
+            Ok(expired.map(|at| (at, Mutation::Delete(Reason::Expired))).collect())
+        })
+    });
+    worker.mark = mark;
+    worker.expired_meanwhile = expired_meanwhile;
+
+    worker.counters.expired(committed?.changed);
+    Ok(())
+}
+
+/// Makes memory available and runs `commit`, which must check its mutations with the [`Admission`]. Retries if the commit needs
+/// more memory or has found expired keys.
 fn admit(
     store: &EngineState,
     worker: &mut Worker,
+    key_count: usize,
     mut demand: CapacityDemand,
-    mut commit: impl FnMut(&mut Worker, &CapacityDemand, Option<&Error>, Option<Overdraft>) -> Result<Outcome, Error>,
+    mut commit: impl FnMut(&mut Worker, &CapacityDemand, &Admission) -> Result<Outcome, Error>,
 ) -> Result<Committed, Error> {
+    // A commit that depends on whole databases, such as a swap, would conflict with its own removal of expired keys.
+    let mut checks_expiry = worker.unchanged.is_none();
     let mut has_retried = false;
     loop {
         let mut granted = demand;
@@ -111,15 +122,106 @@ fn admit(
             Err(error) => return Err(error),
         };
 
-        let overdraft = if demand.memory_bytes == 0 { Overdraft::of(store, worker) } else { None };
-        match commit(worker, &granted, memory_error.as_ref(), overdraft)? {
+        let is_unreserved = demand.memory_bytes == 0 || memory_error.is_some();
+        let overdraft = if is_unreserved { Overdraft::of(store, worker) } else { None };
+        match commit(worker, &granted, &Admission { checks_expiry, memory_error, overdraft })? {
             Outcome::Done(committed) => return Ok(committed),
             // A result that depends on growing data would always exceed the size of the previous attempt's result.
             Outcome::NeedsCapacity(needed) if std::mem::replace(&mut has_retried, true) => {
                 demand = needed.with_headroom()
             }
             Outcome::NeedsCapacity(needed) => demand = needed,
+            Outcome::Expired(keys) => {
+                remove_expired(store, worker, &keys)?;
+                // Further keys of a large commit could expire during every attempt.
+                checks_expiry = key_count <= SMALL_KEYS_MAX;
+            }
         }
+    }
+}
+
+/// The conditions under which one attempt may commit.
+struct Admission {
+    /// Whether the commit must not overwrite an expired key.
+    checks_expiry: bool,
+    /// The error for a commit that adds data, if memory is full.
+    memory_error: Option<Error>,
+    /// The bound for a commit that has reserved no memory.
+    overdraft: Option<Overdraft>,
+}
+
+impl Admission {
+    /// Checks the mutations of a commit, while their keys are locked.
+    #[inline]
+    fn check<'a, 'c: 'a>(
+        &self,
+        store: &EngineState,
+        granted: &CapacityDemand,
+        changes: impl Iterator<Item = (&'a Key<'a>, &'a Current<'a>, &'a mut Mutation<'c>)>,
+    ) -> Result<(), CommitAbort> {
+        let mut full = FullStoreCommit::default();
+        let mut grown_bytes = 0;
+        let mut expired = Vec::new();
+        for (key, current, mutation) in changes {
+            if self.checks_expiry && protocol::overwrites_expired(current, mutation) {
+                expired.push(key.borrow().into_owned());
+            }
+            if self.memory_error.is_some() {
+                grown_bytes += full.add(store, key, current, mutation);
+            } else if self.overdraft.is_some() {
+                grown_bytes += growth(key, current, mutation);
+            }
+        }
+
+        if !expired.is_empty() {
+            return Err(CommitAbort::Expired(expired));
+        }
+        if let Some(memory_error) = &self.memory_error {
+            if full.has_unshared_value {
+                protocol::check_capacity(granted, full.needed)?;
+            }
+            if full.freed_bytes > 0 {
+                return Ok(());
+            }
+            if full.adds_data {
+                return Err(memory_error.clone().into());
+            }
+        }
+        self.overdraft.map_or(Ok(()), |overdraft| overdraft.check(store, grown_bytes))
+    }
+}
+
+/// The totals that decide whether a full store admits a commit.
+#[derive(Default)]
+struct FullStoreCommit {
+    /// The bytes that the commit frees, minus the bytes that it uses.
+    freed_bytes: i64,
+    adds_data: bool,
+    /// Whether a delta has been replaced by the whole value, which needs more space in the journal.
+    has_unshared_value: bool,
+    needed: CapacityDemand,
+}
+
+impl FullStoreCommit {
+    /// Adds a mutation, and returns the bytes that it takes from the overdraft.
+    #[cold]
+    fn add(&mut self, store: &EngineState, key: &Key<'_>, current: &Current<'_>, mutation: &mut Mutation<'_>) -> i64 {
+        self.freed_bytes += net_freed(store, key, current, mutation);
+
+        let grown_bytes = match current.alive.filter(|version| expiry_change::is_only_change(version.record, mutation))
+        {
+            Some(Version { record, .. }) => {
+                self.has_unshared_value |= expiry_change::keep_unshared(record, mutation);
+                expiry_change::growth(store, record, mutation)
+            }
+            None => {
+                self.adds_data |=
+                    !matches!(mutation, Mutation::Delete(_) | Mutation::Patch(Patch { adds_data: false, .. }));
+                growth(key, current, mutation)
+            }
+        };
+        self.needed = self.needed.mutation(key, mutation, current.freed_version(store));
+        grown_bytes
     }
 }
 
@@ -165,10 +267,6 @@ fn growth(key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 
     };
     let after = if let Mutation::Patch(patch) = mutation { bytes(patch.collection.member_bytes(), true) } else { 0 };
     after - current.newest.map_or(0, |Version { record, .. }| bytes(record.value_size(), record.collection().is_some()))
-}
-
-fn check_frees(net_freed: i64, memory_error: &Error) -> Result<(), CommitAbort> {
-    if net_freed > 0 { Ok(()) } else { Err(memory_error.clone().into()) }
 }
 
 /// Returns the bytes that a mutation frees minus the bytes that it uses.

@@ -266,12 +266,20 @@ fn remove(store: &EngineState, worker: &mut Worker, victims: &[Victim]) -> Resul
     let unchanged = worker.unchanged.take();
     let expired = worker.expired_meanwhile.take();
 
+    let mut expired_count = 0;
     let decide = &mut |current: &[Current<'_>], _, _: &_| {
         let is_unchanged = |(at, current): &(usize, &Current<'_>)| {
             current.newest.is_some_and(|newest| newest.revision == victims[*at].revision)
         };
         let evictable = current.iter().enumerate().filter(is_unchanged);
-        Ok(evictable.map(|(at, _)| (at, Mutation::Delete(Reason::Evicted))).collect())
+        let mut mutations = Vec::new();
+        expired_count = 0;
+        for (at, current) in evictable {
+            expired_count += usize::from(current.has_expired());
+            mutations
+                .push((at, Mutation::Delete(if current.has_expired() { Reason::Expired } else { Reason::Evicted })));
+        }
+        Ok(mutations)
     };
     let outcome =
         worker.as_writer(Writer::Store, |worker| protocol::commit_many(store, worker, &keys, &demand, decide));
@@ -280,7 +288,8 @@ fn remove(store: &EngineState, worker: &mut Worker, victims: &[Victim]) -> Resul
     worker.expired_meanwhile = expired;
 
     let Outcome::Done(committed) = outcome? else { unreachable!("a delete needs no memory") };
-    worker.counters.evicted(committed.changed);
+    worker.counters.expired(expired_count);
+    worker.counters.evicted(committed.changed - expired_count);
     Ok(())
 }
 

@@ -3,10 +3,11 @@
 
 use kvd_types::{Database, Error, Key, Kind, Operands, OperationKey};
 
-use crate::command::{operation, write};
+use crate::command::operation;
 use crate::commit::mutation::CapacityDemand;
 use crate::commit::sequencer::Writer;
 use crate::index::{Expired, Index};
+use crate::memory::admit;
 use crate::store::{EngineState, Worker};
 
 /// The maximum number of fields that one commit removes.
@@ -55,12 +56,9 @@ pub(crate) fn sweep(store: &EngineState, worker: &mut Worker, segments: usize) -
 fn remove(store: &EngineState, worker: &mut Worker, database: Database, expired: Vec<Vec<u8>>) {
     let keys: Vec<Key<'_>> =
         expired.into_iter().filter_map(|key| Some(Key::new(key).ok()?.in_database(database))).collect();
-    let keys: Vec<&Key<'_>> = keys.iter().collect();
     // This fails if the store is closed or its disk is full or failed. The keys then stay hidden until a later sweep
     // removes them.
-    if let Ok(removed) = write::expire(store, worker, &keys) {
-        worker.counters.expired(removed);
-    }
+    let _ = admit::remove_expired(store, worker, &keys);
 }
 
 /// Removes expired fields from a hash. If any remain, or if a commit fails as in `remove`, the next pass finds the hash again.

@@ -5,6 +5,7 @@ pub(crate) mod admit;
 pub(crate) mod buffers;
 pub(crate) mod evict;
 pub(crate) mod expire;
+mod expiry_change;
 pub(crate) mod frequency_sketch;
 pub(crate) mod heap;
 pub(crate) mod limit;

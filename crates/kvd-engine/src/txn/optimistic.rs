@@ -177,6 +177,11 @@ impl OptimisticTxn {
         index.prefetch_buckets(&[index.hash(key)], &self.worker.reader.pin());
     }
 
+    /// Returns the newest revision when the transaction started. Its commit has no lower revision.
+    pub fn start_revision(&self) -> Revision {
+        self.start_position.revision()
+    }
+
     /// Returns the time that the transaction uses for expiry.
     pub fn now(&self) -> Now {
         self.now

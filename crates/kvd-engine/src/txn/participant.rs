@@ -12,13 +12,14 @@ use crate::command::{clear, read};
 use crate::commit::apply;
 use crate::commit::mutation::{Mutation, Patch};
 use crate::commit::position::Position;
-use crate::commit::protocol::{self, Outcome};
+use crate::commit::protocol::{self, CommitAbort, Outcome};
 use crate::commit::sequencer::Visible;
 use crate::commit::sequencer::Writer;
 use crate::durability::space;
 use crate::index::{Newest, Version};
-use crate::memory::limit;
+use crate::large_commit::SMALL_KEYS_MAX;
 use crate::memory::usage::Memory;
+use crate::memory::{admit, limit};
 use crate::store::{Engine, EngineState, Worker};
 
 /// For a cross-partition write, a store may exceed its memory limit by the limit divided by this number. Recovery
@@ -123,18 +124,28 @@ fn change(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> R
             let mut demand = apply::demand(effects);
             demand.purpose = Purpose::Delete;
 
-            let outcome =
-                protocol::commit_many(store, worker, &keys, &demand, &mut |current: &[Current<'_>], _, _: &_| {
-                    let change = |(at, effect): (usize, _)| Some((at, mutation(store, effect, current[at].alive)?));
-                    Ok(effects.iter().enumerate().filter_map(change).collect())
-                })?;
-            let Outcome::Done(committed) = outcome else {
-                unreachable!(
-                    "the commit needs no more capacity than it \
-                 requested"
-                )
-            };
-            Ok((committed.changed > 0).then_some(0))
+            let mut checks_expiry = true;
+            loop {
+                let decide = &mut |current: &[Current<'_>], _, _: &_| {
+                    let mut mutations = Vec::new();
+                    let mut expired = Vec::new();
+                    for (at, effect) in effects.iter().enumerate() {
+                        let Some(mutation) = mutation(store, effect, current[at].alive) else { continue };
+                        if checks_expiry && protocol::overwrites_expired(&current[at], &mutation) {
+                            expired.push(keys[at].borrow().into_owned());
+                        }
+                        mutations.push((at, mutation));
+                    }
+                    if expired.is_empty() { Ok(mutations) } else { Err(CommitAbort::Expired(expired)) }
+                };
+
+                match protocol::commit_many(store, worker, &keys, &demand, decide)? {
+                    Outcome::Done(committed) => return Ok((committed.changed > 0).then_some(0)),
+                    Outcome::NeedsCapacity(_) => unreachable!("the commit needs no more capacity than it requested"),
+                    Outcome::Expired(expired) => admit::remove_expired(store, worker, &expired)?,
+                }
+                checks_expiry = keys.len() <= SMALL_KEYS_MAX;
+            }
         }
     }
 }

@@ -298,6 +298,9 @@ impl StoreRun<'_> {
         let revealed = self.model.revealed_revision(command);
 
         let result = self.engine.execute(&mut self.worker, command);
+        if let Expected::Effects(effects) = &expected {
+            self.note_expired(effects)?;
+        }
         let revision = match &result {
             Ok(
                 Reply::Set { revision, .. }
@@ -329,6 +332,17 @@ impl StoreRun<'_> {
         self.note(revision, effects)?;
         self.responses.push((self.worker.position().revision(), revision));
         Ok(())
+    }
+
+    /// Records the commit that removes the expired keys which `effects` overwrite, unless the store has refused it.
+    fn note_expired(&mut self, effects: &[Effect<'static>]) -> Result<(), Ended> {
+        let puts = effects.iter().filter(|effect| matches!(effect, Effect::Put { .. }));
+        let sweep = self.model.expect_sweep(self.now_ms);
+        let removals =
+            Vec::from_iter(puts.filter_map(|put| sweep.iter().find(|removal| removal.key() == put.key()).cloned()));
+
+        let next = Revision(self.model.last().0 + 1);
+        if removals.is_empty() || self.engine.stats().revision < next { Ok(()) } else { self.note(next, removals) }
     }
 
     /// Records a commit in the model without queueing a response for it.
@@ -388,7 +402,9 @@ impl StoreRun<'_> {
         let Expected::Effects(effects) = self.model.expect(&Command::Set(set), self.now_ms) else {
             panic!("no condition");
         };
-        match update.commit(&self.engine, &mut self.worker) {
+        let committed = update.commit(&self.engine, &mut self.worker);
+        self.note_expired(&effects)?;
+        match committed {
             Ok(revision) => self.committed(revision, effects),
             Err(error) => self.refused(&error),
         }

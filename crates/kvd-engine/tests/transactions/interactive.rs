@@ -78,6 +78,7 @@ proptest! {
             model.operations.misses += misses;
         } else {
             prop_assert!(committed.is_ok(), "{committed:?}");
+            model.operations.expired += model.expired_among(&run.writes);
             model.count(run.counted);
         }
 

@@ -130,14 +130,23 @@ impl Model {
         Ok(Reply::Transaction { revision: Revision(revision), failed_checks, replies })
     }
 
-    /// Returns the next revision if `execute` changes anything, and the current revision otherwise.
+    /// Returns the next revision if `execute` changes anything, and the current revision otherwise. Overwriting expired keys
+    /// takes a further revision, for their removal.
     fn revision_of(&self, execute: impl Fn(&mut Run<'_>)) -> u64 {
         let mut run = self.run(0);
         execute(&mut run);
-        self.revision + u64::from(run.writes.iter().any(|(key, entry)| entry.is_some() || self.alive(key).is_some()))
+        let changes = run.writes.iter().any(|(key, entry)| entry.is_some() || self.alive(key).is_some());
+        self.revision + u64::from(changes) + self.expired_among(&run.writes).min(1)
+    }
+
+    /// Returns how many expired keys `writes` overwrite.
+    pub(crate) fn expired_among(&self, writes: &BTreeMap<Vec<u8>, Option<Entry>>) -> u64 {
+        let has_expired = |key: &Vec<u8>| self.state.contains_key(key) && self.alive(key).is_none();
+        writes.iter().filter(|(key, entry)| entry.is_some() && has_expired(key)).count() as u64
     }
 
     pub(crate) fn commit(&mut self, writes: BTreeMap<Vec<u8>, Option<Entry>>, revision: u64) {
+        self.operations.expired += self.expired_among(&writes);
         for (key, entry) in writes {
             match entry {
                 Some(entry) => drop(self.state.insert(key, entry)),

@@ -5,6 +5,7 @@ mod collections;
 pub(crate) mod deployments;
 mod durable;
 mod every_command;
+mod expiry;
 mod hostile;
 mod large;
 mod leader_changes;

@@ -70,10 +70,16 @@ impl StoreRun<'_> {
         let last = self.model.last();
         let to = Revision(last.0.saturating_sub(self.random.random_range(0..10)));
         let rollback = Command::Rollback(Rollback { key: key.clone(), to, condition: Condition::Always });
-        let old = self.history_model.at(&key, to, depth(self.history), last);
         let revealed = self.model.revealed_revision(&rollback);
 
-        match (self.engine.execute(&mut self.worker, &rollback), old) {
+        // Removing an expired key adds a version to its history.
+        let result = self.engine.execute(&mut self.worker, &rollback);
+        let any_put =
+            Effect::Put { key: key.clone(), value: Default::default(), content_type: None, expires_at_ms: None };
+        self.note_expired(&[any_put])?;
+        let old = self.history_model.at(&key, to, depth(self.history), self.model.last());
+
+        match (result, old) {
             (Ok(Reply::RolledBack { revision }), Ok(Some(Entry { value, content_type, .. }))) => {
                 self.committed(revision, vec![Effect::Put { key, value, content_type, expires_at_ms: None }])
             }

@@ -1,0 +1,133 @@
+//! Tests, in every mode, that a full store changes expiries, and that an overwritten key still reports its expiry.
+
+use std::collections::BTreeMap;
+
+use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
+
+use super::deployments::{eventually, expect, open};
+
+const ONE: &str = "(integer) 1";
+
+/// Stores values of several sizes and types, and then fills the memory. Returns the keys of the values.
+fn fill(client: &mut RespConnection) -> Vec<String> {
+    let mut keys = Vec::new();
+    for bytes in [1, 100, 300, 5_000, 20_000] {
+        for number in 0..20 {
+            keys.push(format!("{{k}}{bytes}:{number}"));
+            assert_eq!(client.command(&["SET", &keys[keys.len() - 1], &"v".repeat(bytes)]).to_string(), "OK");
+        }
+    }
+    expect(client, "HSET {k}hash f v; RPUSH {k}list a; SETBIT {k}pages 400000 1", &[ONE, ONE, "(integer) 0"]);
+    keys.extend(["{k}hash", "{k}list", "{k}pages"].map(str::to_owned));
+
+    let mut numbers = 0..;
+    for bytes in [50_000, 2_000, 50] {
+        let value = "v".repeat(bytes);
+        let mut set = || client.command(&["SET", &format!("{{k}}filler{}", numbers.next().unwrap()), &value]);
+        eventually(|| set().to_string().starts_with("(error) OOM"));
+    }
+    keys
+}
+
+fn check_full_store(server: &Server) {
+    let client = &mut open(server);
+    let keys = fill(client);
+
+    for key in &keys {
+        expect(client, &format!("EXPIRE {key} 2000; EXPIRE {key} 3000; EXPIRE {key} 1000 LT"), &[ONE; 3]);
+        expect(
+            client,
+            &format!("PERSIST {key}; MULTI; EXPIRE {key} 900; EXEC"),
+            &[ONE, "OK", "QUEUED", "[(integer) 1]"],
+        );
+        assert_eq!(client.command(&["EVAL", "return redis.call('EXPIRE', KEYS[1], 800)", "1", key]).to_string(), ONE);
+        assert!(matches!(client.command(&["TTL", key]), RespReply::Integer(700..=800)));
+    }
+    expect(client, "GETEX {k}1:0 EX 100; HEXPIRE {k}hash 100 FIELDS 1 f", &["\"v\"", "[(integer) 1]"]);
+    assert!(
+        client.command(&["SET", "{k}new", &"v".repeat(100_000), "EX", "100"]).to_string().starts_with("(error) OOM")
+    );
+}
+
+#[test]
+fn full_standalone_server_changes_expiries() {
+    check_full_store(&Server::start_with(&["--max-memory", "8MiB"]));
+    check_full_store(&Server::start_with(&["--max-memory", "8MiB", "--in-memory"]));
+}
+
+#[test]
+fn full_cluster_changes_expiries() {
+    check_full_store(&Nodes::unpartitioned_with(3, &["--max-memory", "8MiB"])[1]);
+}
+
+#[test]
+fn full_partitions_change_expiries() {
+    check_full_store(&Nodes::start_with(2, 3, &["--max-memory", "16MiB"])[1]);
+}
+
+#[test]
+fn an_expiry_makes_a_key_of_a_full_volatile_store_evictable() {
+    let server = Server::start_with(&["--max-memory", "8MiB", "--set", "memory.policy=volatile"]);
+    let client = &mut open(&server);
+    for key in fill(client) {
+        expect(client, &format!("EXPIRE {key} 1000"), &[ONE]);
+    }
+    eventually(|| client.run_line("SET new value") == "OK");
+}
+
+/// Overwrites keys just after they have expired, with each kind of write, and checks their events.
+fn check_events(server: &Server) {
+    let client = &mut open(server);
+    expect(client, "CONFIG SET notify-keyspace-events KA", &["OK"]);
+    let writes = [
+        ("SET @ 1", "set"),
+        ("INCR @", "set"),
+        ("SETBIT @ 1 1", "set"),
+        ("RPUSH @ a", "rpush"),
+        ("MSET @ 1 other 1", "set"),
+        ("MULTI; SET @ 1; EXEC", "set"),
+        (r#"EVAL "redis.call('SET', KEYS[1], 1)" 1 @"#, "set"),
+    ];
+
+    for (kind, (write, event)) in writes.into_iter().enumerate() {
+        let mut subscriber = open(server);
+        subscriber.run_line(&format!("PSUBSCRIBE __keyspace@0__:{kind}:*"));
+        let keys = Vec::from_iter((0..30).map(|number| format!("{kind}:{number}")));
+
+        client.send(&Vec::from_iter(keys.iter().flat_map(|key| resp_request(&["SET", key, "0", "PX", "20"]))));
+        for _ in &keys {
+            assert_eq!(client.read().to_string(), "OK");
+        }
+        eventually(|| keys.iter().rev().all(|key| client.command(&["EXISTS", key]) == RespReply::Integer(0)));
+        let pipeline = Vec::from_iter(keys.iter().map(|key| write.replace('@', key))).join("; ");
+        expect(client, &pipeline, &[]);
+        for _ in pipeline.split("; ") {
+            assert!(!matches!(client.read(), RespReply::Error(_)));
+        }
+
+        let mut events = BTreeMap::<_, Vec<_>>::new();
+        while events.values().filter(|events| events.len() > 1 && events.last().unwrap() == event).count() < keys.len()
+        {
+            let RespReply::Array(parts) = subscriber.read() else { panic!("expected a message") };
+            events.entry(parts[2].to_string()).or_default().push(parts[3].to_string().replace('"', ""));
+        }
+        for (channel, events) in events {
+            assert_eq!(events, ["set", "expired", event], "{write} in {channel}");
+        }
+    }
+}
+
+#[test]
+fn overwritten_keys_report_their_expiry_on_a_standalone_server() {
+    check_events(&Server::start());
+}
+
+#[test]
+fn overwritten_keys_report_their_expiry_in_a_cluster() {
+    check_events(&Nodes::unpartitioned(3)[1]);
+}
+
+#[test]
+fn overwritten_keys_report_their_expiry_with_partitions() {
+    check_events(&Nodes::start(2, 3)[1]);
+}
