@@ -1,10 +1,16 @@
 //! Computes the longest common subsequence of two values for the LCS command. Ties are broken in the same way as in
 //! Redis.
 
+use bytes::Bytes;
 use kvd_resp::encode::Output;
+use kvd_types::Entry;
+
+use crate::reply;
 
 /// The maximum size of the dynamic programming table, in bytes.
 pub const TABLE_BYTES_MAX: usize = 64 << 20;
+
+pub const TOO_LARGE: &str = "ERR Insufficient memory, transient memory for LCS exceeds 64 MiB";
 
 /// The options of the LCS command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +39,16 @@ struct Piece {
     /// The start offset in each of the two values.
     begins: [usize; 2],
     len: usize,
+}
+
+/// Returns the values of the two keys that LCS has read. A missing key counts as an empty string.
+pub fn strings(entries: Vec<Option<Entry>>) -> Result<[Bytes; 2], &'static str> {
+    let mut strings = [Bytes::new(), Bytes::new()];
+    for (string, entry) in strings.iter_mut().zip(entries) {
+        *string =
+            reply::string(entry).map_err(|_| "ERR The specified keys must contain string values")?.unwrap_or_default();
+    }
+    Ok(strings)
 }
 
 /// Returns a bound on the bytes of the table needed to compare two values, or `None` if it exceeds the limit.

@@ -14,6 +14,7 @@ use kvd_engine::Buffers;
 use kvd_redis::Naming;
 use kvd_redis::glob;
 use kvd_resp::encode::Push;
+use kvd_resp::error::RespError;
 use kvd_resp::events::{self, Events};
 use kvd_store::{Principal, locked};
 use kvd_types::Effect;
@@ -27,6 +28,9 @@ pub(crate) const NOTIFY_ENTRY: &str = "setting:resp.notify";
 
 /// The number of independently locked tables for each kind of channel.
 const STRIPES: usize = 64;
+
+/// The maximum pattern length in bytes, which bounds the time needed for matching.
+const PATTERN_BYTES_MAX: usize = 1_024;
 
 /// A connection that receives push messages, and its permissions. The connection is closed if they change.
 pub(crate) struct Receiver {
@@ -56,6 +60,14 @@ pub(crate) struct Channels {
 pub(crate) fn receives_keyspace_events(naming: Naming, name: &[u8]) -> bool {
     naming != Naming::Shard && name.starts_with(events::CHANNEL_PREFIX)
         || naming == Naming::Pattern && events::CHANNEL_PREFIX.starts_with(glob::literal_prefix(name))
+}
+
+pub(crate) fn check_pattern(pattern: &[u8]) -> Result<(), RespError> {
+    if pattern.len() <= PATTERN_BYTES_MAX {
+        return Ok(());
+    }
+    Err(format!("ERR a channel pattern can have at most {PATTERN_BYTES_MAX} bytes, but this one has {}", pattern.len())
+        .into())
 }
 
 impl Channels {

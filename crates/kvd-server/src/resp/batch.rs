@@ -1,7 +1,9 @@
 //! Runs a batch of requests that a node has routed to a store: a replica of a partition, the node group, or the node's own store
 //! if the keys are in several partitions. The batch gets a session of its own, and uses the same request loop as a connection.
 
+use bytes::Bytes;
 use kvd_redis::Plan;
+use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
 use kvd_store::outbound;
@@ -10,6 +12,8 @@ use kvd_types::Wait;
 
 use super::commands::sizes::Sizes;
 use super::commands::{blocking, transaction};
+use super::forward::messages::publish_in_order;
+use super::forward::parts::SubscriberCounts;
 use super::jobs::commands::plan;
 use super::pipeline::{Pause, Pipeline};
 use super::route::needs_clock;
@@ -55,7 +59,7 @@ pub(crate) async fn run(
         return None;
     }
 
-    let answers = session.output.take_all();
+    let mut answers = session.output.take_all();
     session.release_buffers(buffers);
     match store.barrier(session.receipt).await {
         Ok(()) => {}
@@ -67,14 +71,19 @@ pub(crate) async fn run(
         Err(_) => return None,
     }
 
-    if store.has_keys() && !store.is_replica() {
+    if !session.outbox.is_empty() && store.has_keys() && store.is_replica() {
+        let counts = Box::pin(publish_in_order(&mut session)).await;
+        if batch.watched.is_some() {
+            answers = with_subscriber_counts(batch, answers, &counts);
+        }
+    } else if store.has_keys() && !store.is_replica() {
         // Deliver the published messages here, because this server leads the node group and so serves all subscribers.
         Box::pin(session.release(true)).await;
     }
 
     let messages = session.outbox.drain(..).filter_map(|(notification, _)| match notification {
         Notification::Message(message) => Some(message),
-        Notification::Changed(..) | Notification::Cleared(..) => None,
+        Notification::Turn(..) | Notification::Changed(..) | Notification::Cleared(..) => None,
     });
     let messages = messages.collect();
     Some(BatchResponse {
@@ -84,6 +93,21 @@ pub(crate) async fn run(
         messages,
         wait: wait.map(Into::into),
     })
+}
+
+/// Returns the response to a transaction, with the right counts in the replies to PUBLISH.
+fn with_subscriber_counts(batch: &RespBatch, response: Bytes, counts: &SubscriberCounts) -> Bytes {
+    let mut rest = response.clone();
+    if answers::open(&mut rest).is_none() {
+        return response;
+    }
+
+    let mut corrected = response[..response.len() - rest.len()].to_vec();
+    for request in batch.requests.iter() {
+        let spec = kvd_redis::find(&request).expect("the transaction has run");
+        corrected.extend_from_slice(&counts.correct(spec, &request, answers::take(&mut rest)));
+    }
+    corrected.into()
 }
 
 /// Executes the requests, and returns how many ran. Stops when the output is full, when the response budget refuses a

@@ -182,6 +182,13 @@ fn needs_lane(session: &Session<'_>, commands: &[Command<'_>]) -> bool {
     session.server.contention.must_wait(commands)
 }
 
+/// Waits for the jobs that have priority on the keys that `command` writes.
+pub(crate) async fn wait_for_lanes(session: &Session<'_>, command: &Command<'_>) {
+    if needs_lane(session, slice::from_ref(command)) {
+        drop(Box::pin(session.server.contention.turn(slice::from_ref(command))).await);
+    }
+}
+
 /// Returns whether GETs may read the visible data, because that cannot miss this client's own writes.
 #[inline]
 pub(crate) fn can_read_visible(session: &Session<'_>, store: &Store) -> bool {
@@ -335,9 +342,7 @@ pub(crate) async fn execute(
     is_long: bool,
     needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
-    if needs_lane(session, slice::from_ref(&command)) {
-        drop(Box::pin(session.server.contention.turn(slice::from_ref(&command))).await);
-    }
+    wait_for_lanes(session, &command).await;
 
     let long_run = LongRun::new(&session.service.shared, session.store, session.lazy_account());
     let (brief, long);

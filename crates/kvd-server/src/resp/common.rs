@@ -2,22 +2,25 @@
 
 use std::time::Duration;
 
-use kvd_redis::{Action, docs};
+use kvd_redis::{Action, Diagnostics, Messages, Naming, docs, glob};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
 use kvd_rest::body::StatsAnswer;
-use kvd_store::{Access, Backend, Published};
+use kvd_store::{Access, Backend, Principal, Published};
 use kvd_types::Database;
 
 use super::access::publishing;
-use super::info;
 use super::shared::Shared;
+use super::{info, slow_log};
+use crate::pubsub::channels::{Channels, check_pattern};
 
 /// A connection or a job. A job can be abandoned and run again, so it defers its side effects until it commits.
 pub(crate) trait Caller {
     type Error: From<RespError>;
 
     fn output(&mut self) -> &mut Output;
+
+    fn principal_and_output(&mut self) -> (&Principal, &mut Output);
 
     fn authorize(&self, access: &Access<'_>) -> Result<(), RespError>;
 
@@ -81,8 +84,66 @@ pub(crate) async fn answer<C: Caller>(caller: &mut C, shared: &Shared, action: &
             caller.output().ok();
         }
         Action::CommandList(filter) => docs::list(caller.output(), *filter),
+        Action::CommandInfo(names) => docs::info(caller.output(), names.as_deref()),
+        Action::CommandCount => docs::count(caller.output()),
+        Action::CommandDocs(names) => docs::docs(caller.output(), names.as_deref()),
+        Action::CommandKeys(keys) => {
+            caller.output().array(keys.len());
+            for key in keys {
+                caller.output().bulk(key);
+            }
+        }
+        Action::Help(container) => docs::help(caller.output(), container),
+        Action::LastSave => {
+            caller.authorize(&Access::Stats)?;
+            let (last, _) = info::last_snapshot(&shared.server);
+            caller.output().integer((last.made_ms / 1_000) as i64);
+        }
+        Action::Messages(command) => {
+            caller.authorize(&Access::Stats)?;
+            let (principal, output) = caller.principal_and_output();
+            write_pubsub(output, &shared.server.channels, principal, command)?;
+        }
+        Action::Diagnostics(
+            command @ (Diagnostics::SlowLogGet(_) | Diagnostics::SlowLogLen | Diagnostics::SlowLogReset),
+        ) => {
+            caller.authorize(&Access::Stats)?;
+            let (principal, output) = caller.principal_and_output();
+            slow_log::answer(output, &shared.server, principal, command);
+        }
         Action::Wait(_) => caller.output().count(shared.server.backend.get().map_or(0, Backend::guaranteed_followers)),
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// Executes PUBSUB.
+fn write_pubsub(
+    output: &mut Output,
+    channels: &Channels,
+    principal: &Principal,
+    command: &Messages<'_>,
+) -> Result<(), RespError> {
+    match command {
+        Messages::Channels(naming, pattern) => {
+            check_pattern(pattern)?;
+            let names = channels.names(*naming, |name| principal.sees_channel(name) && glob::matches(pattern, name));
+            output.array(names.len());
+            for name in &names {
+                output.bulk(name);
+            }
+        }
+        Messages::CountSubscribers(naming, names) => {
+            output.array(2 * names.len());
+            for name in names {
+                output.bulk(name);
+                output.count(if principal.sees_channel(name) { channels.subscribers(*naming, name) } else { 0 });
+            }
+        }
+        Messages::CountPatterns => output.count(channels.count(Naming::Pattern)),
+        Messages::Subscribe(..) | Messages::Unsubscribe(..) => {
+            unreachable!("only a connection subscribes, and never inside MULTI")
+        }
+    }
+    Ok(())
 }

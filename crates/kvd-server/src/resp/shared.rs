@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, Weak};
 
 use kvd_redis::lcs::TABLE_BYTES_MAX;
-use kvd_store::ScriptCommand;
+use kvd_store::{Partition, ScriptCommand};
+use kvd_types::{Partitions, Revision};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::clients::Clients;
@@ -11,6 +12,7 @@ use super::monitor::Monitors;
 use super::scripts::Scripts;
 use super::statistics::Baseline;
 use crate::pubsub::feed::Feed;
+use crate::pubsub::order::{PublishOrder, Turn};
 use crate::pubsub::relay::Relay;
 use crate::state::ServerState;
 
@@ -30,6 +32,8 @@ pub(crate) struct Shared {
     pub(crate) feed: Mutex<Weak<Feed>>,
     /// The relay, which replaces `feed` on a partitioned node. The lock is held while the relay starts.
     pub(crate) relay: tokio::sync::Mutex<Weak<Relay>>,
+    /// The order of the messages of each partition's commits, and lastly that of a store that is not a partition.
+    publish_orders: Vec<Arc<PublishOrder>>,
 }
 
 impl Shared {
@@ -45,7 +49,14 @@ impl Shared {
             comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
             feed: Mutex::default(),
             relay: tokio::sync::Mutex::default(),
+            publish_orders: (0..=Partitions::MAX).map(|_| Arc::default()).collect(),
         }
+    }
+
+    /// Takes a turn for the messages of an upcoming commit in a store that has already reached `revision`.
+    pub(crate) fn take_turn(&self, partition: Option<Partition>, revision: Revision) -> Turn {
+        let index = partition.map_or(Partitions::MAX, |partition| partition.number);
+        self.publish_orders[usize::from(index)].take_turn(revision)
     }
 
     /// Runs SCRIPT FLUSH or SCRIPT KILL on this server, and returns whether it had any effect.

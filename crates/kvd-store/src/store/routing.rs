@@ -15,6 +15,7 @@ use crate::auth::authorize::Principal;
 use crate::budget::counted::{COUNTED_BYTES_MIN, counted_bytes};
 use crate::context::Context;
 use crate::error::StoreError;
+use crate::local::storage::Partition;
 use crate::local::tickets::Tickets;
 use crate::partitioned::access::{GetAccess, SetAccess};
 use crate::partitioned::admission::Weight;
@@ -105,7 +106,12 @@ impl Store {
 
     /// Returns whether this store is a replica of a partition.
     pub fn is_replica(&self) -> bool {
-        self.local().storage.partition.is_some()
+        self.partition().is_some()
+    }
+
+    /// Returns the partition of which this store is a replica.
+    pub fn partition(&self) -> Option<Partition> {
+        self.local().storage.partition
     }
 
     /// Returns the member that replicates this store's keys, or `None` unless exactly one Raft group does.

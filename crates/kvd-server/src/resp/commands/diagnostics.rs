@@ -1,4 +1,4 @@
-//! SLOWLOG, LATENCY and CONFIG RESETSTAT.
+//! LATENCY and CONFIG RESETSTAT.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,9 @@ use futures_util::future::OptionFuture;
 use kvd_redis::{Diagnostics, lookup};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
-use kvd_rest::activity::SlowEntry;
 use kvd_store::{Access, Store};
 
-use crate::activity::{OperationTotals, Protocol, Spikes};
+use crate::activity::{OperationTotals, Spikes};
 use crate::resp::session::Session;
 use crate::resp::statistics::Statistics;
 
@@ -30,22 +29,8 @@ pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>)
     let slow_log = &server.activity.slow_log;
 
     match command {
-        Diagnostics::SlowLogGet(count) => {
-            let entries = slow_log.report(&session.login.principal, *count).entries;
-            output.array(entries.len());
-            for entry in &entries {
-                write_entry(output, entry);
-            }
-        }
-        Diagnostics::SlowLogLen => output.count(slow_log.len()),
-        Diagnostics::SlowLogReset => {
-            let principal = &session.login.principal;
-            if principal.authorize(&Access::Control("reset slow log")).is_ok() {
-                slow_log.clear();
-            } else {
-                slow_log.clear_readable(principal);
-            }
-            output.simple("OK");
+        Diagnostics::SlowLogGet(_) | Diagnostics::SlowLogLen | Diagnostics::SlowLogReset => {
+            unreachable!("SLOWLOG is one of the common commands")
         }
         Diagnostics::LatencyLatest => {
             let Spikes { history, longest_ms } = slow_log.spikes();
@@ -103,30 +88,6 @@ fn write_integers(output: &mut Output, numbers: impl IntoIterator<Item = u64>) {
     for number in numbers {
         output.integer(number as i64);
     }
-}
-
-/// Writes an entry of the slow log. Its arguments are the command's name and its keys. The name of a REST request is `HTTP` and
-/// its operation.
-fn write_entry(output: &mut Output, entry: &SlowEntry) {
-    let mut words: Vec<Vec<u8>> = if entry.protocol == Protocol::Http.name() {
-        vec![b"HTTP".into(), entry.operation.as_bytes().into()]
-    } else {
-        entry.operation.split('|').map(|word| word.as_bytes().to_ascii_uppercase()).collect()
-    };
-    words.extend(entry.keys.iter().map(|key| [&key.bytes[..], if key.truncated { b"..." } else { b"" }].concat()));
-    if entry.keys_omitted > 0 {
-        words.push(format!("... ({} more keys)", entry.keys_omitted).into_bytes());
-    }
-
-    output.array(6);
-    write_integers(output, [entry.id, entry.time_ms / 1_000, entry.duration_us]);
-    output.array(words.len());
-    for word in &words {
-        output.bulk(word);
-    }
-    output.bulk(entry.client.as_bytes());
-    // The log does not keep the client's name.
-    output.bulk(b"");
 }
 
 /// Writes a command's cumulative histogram. As in Redis, the buckets are powers of two, and empty buckets are left out.

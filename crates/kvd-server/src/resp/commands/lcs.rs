@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use kvd_redis::lcs::{self, Lcs};
-use kvd_redis::reply;
 use kvd_resp::error::refusal;
 use kvd_store::Counted;
 use kvd_store::blocking;
@@ -30,17 +29,15 @@ pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], optio
     else {
         return;
     };
-    let Ok(values) = entries.into_iter().map(reply::string).collect::<Result<Vec<_>, _>>() else {
-        return session.output.error("ERR The specified keys must contain string values");
+    let [first, second] = match lcs::strings(entries) {
+        Ok(strings) => strings,
+        Err(error) => return session.output.error(error),
     };
-    let mut values = values.into_iter().map(Option::unwrap_or_default);
-    let first = values.next().unwrap_or_default();
-    let second = values.next().unwrap_or_default();
 
     let Some(bytes) =
         lcs::table_bytes(&first, &second).filter(|bytes| !session.server.inbound.never_fits(*bytes as u64))
     else {
-        return session.output.error("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");
+        return session.output.error(lcs::TOO_LARGE);
     };
     if bytes <= BRIEF_TABLE_BYTES_MAX {
         return options.write_reply(&mut session.output, &lcs::compare(&first, &second));

@@ -1,17 +1,23 @@
 //! Runs the commands whose writes depend on what they read, such as scripts, as jobs. The job's replies become the session's.
 
+use futures_util::future::OptionFuture;
 use kvd_engine::Scope;
 use kvd_redis::{Action, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
 use kvd_store::outbound;
-use kvd_store::{Access, Claims, Store};
+use kvd_store::{Access, Claims, Group, Store, StoreError};
 use kvd_types::Check;
+use tokio::sync::mpsc;
 
 use super::server;
 use crate::resp::jobs;
-use crate::resp::jobs::types::{ClientContext, JobResult};
+use crate::resp::jobs::types::{ClientContext, JobResult, Question};
+use crate::resp::service::Service;
 use crate::resp::session::Session;
+
+/// The largest reply that a script can get from another node, in bytes.
+const REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// Returns whether a command must run as a job. Inside EXEC, it makes the whole transaction a job.
 pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
@@ -109,6 +115,9 @@ fn end_response(session: &mut Session<'_>, mut done: JobResult) {
     for message in done.messages {
         session.publish_later(message);
     }
+    if let Some(turn) = done.turn {
+        session.publish_in_turn(turn);
+    }
     session.service.jobs.reuse(done.output);
 }
 
@@ -120,6 +129,7 @@ fn client_context(session: &Session<'_>) -> ClientContext {
         is_tracking: session.tracking().is_some(),
         tracker: session.tracker(),
         claims: Claims::current(),
+        questions: None,
     }
 }
 
@@ -133,12 +143,34 @@ async fn finish(
     let service = session.service;
     let store = session.store()?;
 
-    let client = || client_context(session);
+    let is_partitioned = store.is_replica() || !store.has_keys();
     let run = async |supplied| {
-        let mut result =
-            service.jobs.finish((&service.shared, store), client, (requests, parts), (checks, scope), supplied).await;
+        let (questions, asked) = is_partitioned.then(mpsc::unbounded_channel).unzip();
+        let client = || ClientContext { questions: questions.clone(), ..client_context(session) };
+        let job = service.jobs.finish((&service.shared, store), client, (requests, parts), (checks, scope), supplied);
+        let mut result = tokio::select! {
+            biased;
+            result = job => result,
+            Some(()) = OptionFuture::from(asked.map(|asked| Box::pin(forward_questions(service, asked)))) => {
+                unreachable!("the questions end only after the job")
+            }
+        };
+
         let write_set = result.as_mut().ok().and_then(|done| done.write_set.take());
         (result, write_set)
     };
     store.run_procedure(&session.context(), parts, run).await.map_err(|error| session.error(error))?
+}
+
+/// Sends a job's questions to the leader of the node group, and returns the replies to the job.
+async fn forward_questions(service: &Service, mut asked: mpsc::UnboundedReceiver<Question>) {
+    while let Some(Question { batch, reply_to }) = asked.recv().await {
+        let node_store = service.worker.store().expect("only a loaded store runs jobs");
+        let local = async |store: &Store| (service.run_batch)(service, store, &batch, &[]).await;
+        let forwarding = Box::pin(node_store.forward(Group::Nodes, &batch, local));
+
+        let response = outbound::within(REPLY_BYTES_MAX, forwarding).await.unwrap_or(Err(StoreError::NoResponseMemory));
+        // Sending fails only if the job has been stopped meanwhile.
+        let _ = reply_to.send(response.map(|response| response.answers).map_err(|error| error.to_resp("pubsub")));
+    }
 }

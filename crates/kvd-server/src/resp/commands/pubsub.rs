@@ -1,17 +1,14 @@
-//! SUBSCRIBE, UNSUBSCRIBE, PUBLISH and PUBSUB.
+//! SUBSCRIBE and UNSUBSCRIBE, in all their forms.
 
 use kvd_engine::Position;
-use kvd_redis::glob;
-use kvd_redis::{Messages, Naming};
+use kvd_redis::Naming;
 use kvd_resp::error::RespError;
-use kvd_store::Access;
 
 use crate::pubsub::channels::receives_keyspace_events;
 use crate::pubsub::feed::Feed;
 use crate::resp::access::subscribing;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
-use crate::resp::session::subscriptions::check_pattern;
 
 /// Subscribes to all of these names, or to none if any check fails.
 pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) {
@@ -57,40 +54,6 @@ fn confirm(session: &mut Session<'_>, naming: Naming, word: &str, name: Option<&
         None => session.output.null(),
     }
     session.output.count(total);
-}
-
-/// Executes PUBSUB. The caller must have called `begin_response`.
-pub(crate) fn write_pubsub(session: &mut Session<'_>, command: &Messages<'_>) -> Result<(), RespError> {
-    session.authorize(&Access::Stats)?;
-    let channels = &session.server.channels;
-    let principal = &session.login.principal;
-
-    match command {
-        Messages::Channels(naming, pattern) => {
-            check_pattern(pattern)?;
-            let names = channels.names(*naming, |name| principal.sees_channel(name) && glob::matches(pattern, name));
-            session.output.array(names.len());
-            for name in &names {
-                session.output.bulk(name);
-            }
-        }
-        Messages::CountSubscribers(naming, names) => {
-            session.output.array(2 * names.len());
-            for name in names {
-                session.output.bulk(name);
-                session.output.count(if principal.sees_channel(name) {
-                    channels.subscribers(*naming, name)
-                } else {
-                    0
-                });
-            }
-        }
-        Messages::CountPatterns => session.output.count(channels.count(Naming::Pattern)),
-        Messages::Subscribe(..) | Messages::Unsubscribe(..) => {
-            unreachable!("handled by `act` and never queued")
-        }
-    }
-    Ok(())
 }
 
 pub(crate) async fn unsubscribe<'s>(session: &mut Session<'s>, naming: Naming, names: &[&[u8]]) -> Option<Blocked<'s>> {

@@ -2,15 +2,14 @@
 
 use std::time::{Duration, SystemTime};
 
-use kvd_redis::docs;
 use kvd_redis::{Action, ClientAttribute, Hello, Kill};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_rest::body::StatsAnswer;
-use kvd_store::{Access, Backend, Published, RequestedSnapshots, ScriptCommand};
+use kvd_store::{Access, Backend, Principal, Published, RequestedSnapshots, ScriptCommand};
 use kvd_types::Database;
 
-use super::{configure, diagnostics, pubsub, tracking};
+use super::{configure, diagnostics, tracking};
 use crate::resp::common::{self, Caller};
 use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
 use crate::resp::{info, settings};
@@ -59,6 +58,10 @@ impl Caller for Session<'_> {
 
     fn output(&mut self) -> &mut Output {
         &mut self.output
+    }
+
+    fn principal_and_output(&mut self) -> (&Principal, &mut Output) {
+        (&self.login.principal, &mut self.output)
     }
 
     fn authorize(&self, access: &Access<'_>) -> Result<(), RespError> {
@@ -151,18 +154,7 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             session.output.verbatim(&shared.clients.list(Some(&ids), now));
         }
         Action::Tracking(command) => tracking::track(session, command)?,
-        Action::Messages(command) => pubsub::write_pubsub(session, command)?,
-        Action::CommandInfo(names) => docs::info(&mut session.output, names.as_deref()),
-        Action::CommandCount => docs::count(&mut session.output),
         Action::ModuleList => session.output.array(0),
-        Action::CommandDocs(names) => docs::docs(&mut session.output, names.as_deref()),
-        Action::CommandKeys(keys) => {
-            session.output.array(keys.len());
-            for key in keys {
-                session.output.bulk(key);
-            }
-        }
-        Action::Help(container) => docs::help(&mut session.output, container),
         Action::ConfigGet(patterns) => {
             session.authorize(&Access::Settings)?;
             settings::get(&mut session.output, server, patterns);
@@ -177,11 +169,6 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             session.output.array(0);
         }
         Action::Diagnostics(command) => diagnostics::answer(session, command).await?,
-        Action::LastSave => {
-            session.authorize(&Access::Stats)?;
-            let (last, _) = info::last_snapshot(server);
-            session.output.integer((last.made_ms / 1_000) as i64);
-        }
         Action::BgSave => {
             request_snapshots(session)?;
             session.output.simple("Background saving started");

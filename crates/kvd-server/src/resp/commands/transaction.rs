@@ -287,6 +287,13 @@ pub(crate) async fn run_queued(
     } else {
         Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
     };
+    let publishes = actions().any(|(action, _)| matches!(action, Action::Publish { .. }));
+    let mut turn = None;
+    if let Some(store) = session.store.filter(|store| publishes && store.has_keys()) {
+        // A turn delays the messages of other clients, so wait for slow scripts before taking it.
+        chunk::wait_for_lanes(session, &command).await;
+        turn = Some(session.service.shared.take_turn(store.partition(), store.revision()));
+    }
     let Some((result, position, now)) =
         chunk::execute(session, command, is_long, &|index| only_counts.get(index) != Some(&true)).await
     else {
@@ -318,5 +325,8 @@ pub(crate) async fn run_queued(
             Element::Action(action, _) => Box::pin(server::answer_queued(session, &action, &mut action_bytes)).await,
             Element::Refused(error) => session.output.error(&error),
         }
+    }
+    if let Some(turn) = turn {
+        session.publish_in_turn(turn);
     }
 }

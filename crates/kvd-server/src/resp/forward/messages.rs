@@ -1,6 +1,8 @@
 //! Pub/sub in a partitioned store. The leader of the node group serves all subscribers. Other nodes proxy subscriber
-//! connections to it, and forward PUBLISH as an RPC.
+//! connections to it, and forward PUBLISH as an RPC. The leader of a partition forwards the messages of its commits, in their order.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use kvd_cluster::Leader;
@@ -9,12 +11,12 @@ use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
 use kvd_store::{Access, Group};
 
-use super::parts::{Part, pass, store_of};
+use super::parts::{Part, SubscriberCounts, pass, publish_all, store_of};
 use crate::pubsub::channels::receives_keyspace_events;
 use crate::pubsub::relay::Relay;
 use crate::resp::access::subscribing;
 use crate::resp::commands::pubsub;
-use crate::resp::session::Session;
+use crate::resp::session::{Notification, Session};
 
 /// Subscribing may proxy the connection to another node, which would lose its WATCH state.
 const WATCHES: &str = "ERR cannot subscribe while watching keys in a partitioned store; send UNWATCH first";
@@ -25,6 +27,39 @@ pub(crate) async fn ask_nodes_leader(session: &mut Session<'_>, request: &Reques
         Part::of(session, Group::Nodes, request, &Access::Settings).answer(session.service, store_of(session)).await?;
     pass(session, answer);
     Ok(())
+}
+
+/// Forwards the messages of a batch that has run on a replica, each after those of the partition's earlier commits. Returns the
+/// subscriber counts for the last commit.
+///
+/// While the node group has no leader, there are no subscribers whose order matters. The messages then stay in the outbox, so that
+/// the clients' nodes wait for the next leader concurrently.
+pub(crate) async fn publish_in_order(session: &mut Session<'_>) -> SubscriberCounts {
+    let mut commits = VecDeque::new();
+    let mut messages = Vec::new();
+    for (notification, _) in std::mem::take(&mut session.outbox) {
+        match notification {
+            Notification::Message(message) => messages.push(message),
+            Notification::Turn(turn, _) => commits.push_back((turn, std::mem::take(&mut messages))),
+            Notification::Changed(..) | Notification::Cleared(..) => {}
+        }
+    }
+
+    let mut counts = SubscriberCounts::default();
+    while let Some((turn, mut messages)) = commits.pop_front() {
+        poll_fn(|context| turn.poll_first(context)).await;
+        while let Some((_, later_messages)) = commits.pop_front_if(|(later, _)| turn.is_only_before(later)) {
+            messages.extend(later_messages);
+        }
+
+        let has_leader = session.server.member().is_some_and(|member| member.leader() != Leader::Unknown);
+        if has_leader && session.outbox.is_empty() {
+            counts = publish_all(session, &messages).await;
+        } else {
+            session.outbox.extend(messages.into_iter().map(|message| (Notification::Message(message), false)));
+        }
+    }
+    counts
 }
 
 /// Subscribes if this node leads the node group. Returns `false` if the connection must be proxied to the leader instead.

@@ -13,7 +13,7 @@
 mod blocking;
 mod keyspace;
 mod layout;
-mod messages;
+pub(crate) mod messages;
 pub(crate) mod parts;
 mod transaction;
 mod wait;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvd_redis::{Action, Naming, Plan};
+use kvd_redis::{Action, CommandSpec, Flags, Naming, Plan};
 use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::RespError;
@@ -85,29 +85,42 @@ pub(crate) fn cache_script(session: &Session<'_>, plan: &Plan<'_>) -> Result<(),
     session.service.jobs.cache_script(&session.service.shared, text, is_loaded).map(drop)
 }
 
-/// Sends the messages of a commit to the leader of the node group. Returns the reply for each command name and channel.
-pub(crate) async fn publish_all(
-    session: &Session<'_>,
-    messages: &[Published],
-) -> HashMap<(&'static str, Bytes), Bytes> {
+/// The replies of the leader of the node group to the messages of a commit, by command name and channel.
+#[derive(Default)]
+pub(crate) struct SubscriberCounts(HashMap<(&'static str, Bytes), Bytes>);
+
+impl SubscriberCounts {
+    /// Returns the reply to a request in a transaction. Only the leader of the node group has subscribers, so its count replaces
+    /// the `answer` that a partition has given to PUBLISH.
+    pub(crate) fn correct(&self, spec: &CommandSpec, request: &Request<'_>, answer: Bytes) -> Bytes {
+        if !spec.flags.has(Flags::PUBLISHES) || answers::refusal(&answer).is_some() {
+            return answer;
+        }
+        self.0.get(&(spec.name, request.value(1))).cloned().unwrap_or(answer)
+    }
+}
+
+/// Sends the messages of commits to the leader of the node group.
+pub(crate) async fn publish_all(session: &Session<'_>, messages: &[Published]) -> SubscriberCounts {
+    let store = session.service.worker.store().expect("only a loaded store commits");
     let mut part = Part::new(session, Destination::Group(Group::Nodes));
-    let mut published = HashMap::new();
     let command = |message: &Published| if message.naming() == Naming::Shard { "spublish" } else { "publish" };
     for message in messages {
         let arguments = [command(message).as_bytes(), &message.channel, &message.text];
         part.batch.push(&Requests::default().only(&arguments), &publishing(&message.channel));
     }
 
+    let mut counts = HashMap::new();
     for message in messages {
-        Box::pin(part.ask(session.service, store_of(session))).await;
-        published.insert((command(message), message.channel.clone()), answers::take(&mut part.done.answers));
+        Box::pin(part.ask(session.service, store)).await;
+        counts.insert((command(message), message.channel.clone()), answers::take(&mut part.done.answers));
     }
 
     // Only log the failure, because a script's response cannot report it.
-    if let Some(reason) = published.values().find_map(|answer| answers::refusal(answer)) {
+    if let Some(reason) = counts.values().find_map(|answer| answers::refusal(answer)) {
         warn!("a transaction committed, but its messages may not have been published: {reason}");
     }
-    published
+    SubscriberCounts(counts)
 }
 
 impl Part<'_> {
@@ -115,7 +128,8 @@ impl Part<'_> {
     pub(crate) fn new(session: &Session<'_>, destination: Destination) -> Self {
         let is_resp3 = session.output.protocol() == Protocol::Resp3;
         let batch = RespBatch::new(&session.login.principal, session.database, is_resp3, session.receipt.reads);
-        let account = Arc::clone(session.account().expect("a forwarded batch is not forwarded again"));
+        // The session of a forwarded batch has no account. It forwards only the messages of its commits.
+        let account = session.account().map_or_else(|| session.server.outbound.account(), Arc::clone);
         Part { destination, batch, plans: Vec::new(), done: BatchResponse::default(), account }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use futures_util::future::try_join_all;
-use kvd_redis::{Action, CommandSpec, Flags, Plan};
+use kvd_redis::{Action, CommandSpec, Plan};
 use kvd_resp::answers;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
@@ -86,7 +86,7 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
         return Ok(());
     }
 
-    let published = parts::publish_all(session, &part.done.messages).await;
+    let counts = parts::publish_all(session, &part.done.messages).await;
     session.output.array(queue.specs.len());
     let mut action_bytes = 0;
     for ((spec, request), (plan, is_forwarded)) in queue.queued().zip(plans) {
@@ -100,11 +100,7 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
         if has_run && let Ok(Plan::Action(Action::Select(database))) = plan {
             session.select(database);
         }
-        // Use the subscriber count from publishing, because only the leader of the node group has subscribers.
-        let counted = (has_run && spec.flags.has(Flags::PUBLISHES))
-            .then(|| published.get(&(spec.name, request.value(1))))
-            .flatten();
-        pass(session, counted.cloned().unwrap_or(answer));
+        pass(session, counts.correct(spec, &request, answer));
     }
     Ok(())
 }

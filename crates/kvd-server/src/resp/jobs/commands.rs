@@ -3,26 +3,28 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::BufMut;
 use futures_util::FutureExt as _;
 use kvd_engine::{Abort, Position, Scope};
+use kvd_redis::lcs::{self, Lcs};
 use kvd_redis::reply::{self, ReplyFormat};
-use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
+use kvd_redis::{Action, Cluster, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::{self, RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
 use kvd_rest::body::StatsAnswer;
+use kvd_rest::reads::Reads;
 use kvd_script::{Halt, Host};
-use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, StoreError};
-use kvd_types::{Command, Database, Error, Reply};
+use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, RespBatch, StoreError};
+use kvd_types::{Command, Database, Error, Key, Reply};
 use tracing::{debug, info, warn};
 
 use super::memory::LuaMemory;
-use super::types::{ClientContext, Job, Stop};
+use super::types::{ClientContext, Job, Question, Stop};
 use crate::resp::access::{access_of, check_call};
 use crate::resp::common::{self, Caller};
 use crate::resp::cursors::Cursors;
@@ -131,6 +133,7 @@ impl Context {
                 tracker: None,
                 is_tracking: false,
                 claims: None,
+                questions: None,
             },
             limit: Limit { deadline: Instant::now(), stop: None, lua_memory: None },
             messages: Vec::new(),
@@ -183,6 +186,7 @@ impl Context {
         self.time = None;
         self.client.tracker = None;
         self.client.claims = None;
+        self.client.questions = None;
     }
 
     /// Frees the buffers that runs reuse.
@@ -278,13 +282,80 @@ impl Context {
             }
             Action::Sort(sort) => self.answer(&sort.command, ReplyFormat::Answer, output)?,
             Action::Keys(_) | Action::Scan(_) | Action::RandomKey => self.scan(&action, output)?,
+            Action::Lcs(keys, options) => self.compare(keys, options, output)?,
+            // A script always reads on the leader.
+            Action::ReadOnly | Action::ReadWrite => output.ok(),
+            Action::Cluster(Cluster::Asking) if self.transaction.is_partial() => output.ok(),
+            Action::Cluster(Cluster::KeySlot(slot)) if self.transaction.is_partial() => output.integer(slot.into()),
             _ => {
                 let shared = Arc::clone(&self.shared);
                 let mut caller = JobCaller { context: self, output };
-                return common::answer(&mut caller, &shared, &action).now_or_never().expect("a job never waits");
+                match common::answer(&mut caller, &shared, &action).now_or_never().expect("a job never waits") {
+                    Ok(is_answered) => return Ok(is_answered),
+                    Err(CallError::Reply(error)) => output.error(&error),
+                    Err(CallError::Stop(stop)) => return Err(stop),
+                }
             }
         }
         Ok(true)
+    }
+
+    /// Executes LCS. Its table counts as the script's memory.
+    fn compare(&mut self, keys: [Key<'_>; 2], options: Lcs, output: &mut Output) -> Result<(), Stop> {
+        let strings = match self.execute(&Command::MultiGet { keys: keys.into(), require_all: false })? {
+            Ok(Reply::MultiGot { entries, .. }) => lcs::strings(entries).map_err(RespError::from),
+            Ok(_) => unreachable!("a multi-get returns entries"),
+            Err(error) => Err(refusal(&error)),
+        };
+        let sized = strings.and_then(|[first, second]| {
+            let table_bytes = lcs::table_bytes(&first, &second).ok_or(lcs::TOO_LARGE)?;
+            Ok((first, second, table_bytes))
+        });
+
+        match sized {
+            Ok((first, second, table_bytes)) => {
+                self.check_memory(table_bytes)?;
+                options.write_reply(output, &lcs::compare(&first, &second));
+            }
+            Err(error) => output.error(&error),
+        }
+        Ok(())
+    }
+
+    /// Checks that a script's command may use `bytes` bytes.
+    fn check_memory(&self, bytes: usize) -> Result<(), Stop> {
+        self.transaction.check_work(bytes)?;
+        if self.limit.lua_memory.is_some_and(|memory| bytes > memory.bytes()) {
+            return Err(Stop::Refused(self.out_of_memory()?.into()));
+        }
+        Ok(())
+    }
+
+    /// Has the leader of the node group answer PUBSUB, because it serves all subscribers of a partitioned store. This blocks the
+    /// thread.
+    fn ask_about_subscribers(&self, request: &Request<'_>, output: &mut Output) -> Result<(), Stop> {
+        self.transaction.check_long()?;
+
+        let ClientContext { principal, database, questions, .. } = &self.client;
+        let mut batch = RespBatch::new(principal, *database, output.protocol() == Protocol::Resp3, Reads::Linearizable);
+        batch.push(request, &Access::Settings);
+        let (reply_to, reply) = mpsc::channel();
+        let questions = questions.as_ref().expect("a long job of a partitioned store can ask questions");
+
+        // Both steps fail only if the connection has given up the job.
+        questions.send(Question { batch, reply_to }).map_err(|_| Stop::Time)?;
+        output.extend(&reply.recv().map_err(|_| Stop::Time)??);
+        Ok(())
+    }
+
+    /// Keeps a message of `bytes` bytes until the commit.
+    fn queue_message(&mut self, message: Published, bytes: usize) -> Result<(), Stop> {
+        self.messages_bytes += bytes + MESSAGE_BYTES;
+        self.transaction.check_work(self.messages_bytes)?;
+        self.shared.server.config.limits.check_batch_bytes(self.messages_bytes).map_err(Error::from)?;
+
+        self.messages.push(message);
+        Ok(())
     }
 
     /// Executes KEYS, SCAN or RANDOMKEY.
@@ -344,17 +415,16 @@ impl Context {
                 if let Some(tracker) = &self.client.tracker {
                     tracker.note_request(spec, request);
                 }
-                if !self.run(plan, output)? {
+                if self.transaction.is_partial() && matches!(plan, Plan::Action(Action::Messages(_))) {
+                    self.ask_about_subscribers(request, output)?;
+                } else if !self.run(plan, output)? {
                     output.error(error::NOT_IN_SCRIPT);
                 }
             }
             Err(refusal) => output.error(&refusal),
         }
 
-        self.transaction.check_work(output.len())?;
-        if self.limit.lua_memory.is_some_and(|memory| output.len() > memory.bytes()) {
-            return Err(Stop::Refused(self.out_of_memory()?.into()));
-        }
+        self.check_memory(output.len())?;
         self.reserve_copies(output.len())
     }
 }
@@ -365,16 +435,34 @@ struct JobCaller<'a> {
     output: &'a mut Output,
 }
 
+/// The failure of such a command.
+enum CallError {
+    /// The command has an error reply.
+    Reply(RespError),
+    /// The whole run ends.
+    Stop(Stop),
+}
+
+impl From<RespError> for CallError {
+    fn from(error: RespError) -> CallError {
+        CallError::Reply(error)
+    }
+}
+
 impl Caller for JobCaller<'_> {
-    type Error = Stop;
+    type Error = CallError;
 
     fn output(&mut self) -> &mut Output {
         self.output
     }
 
-    /// A job has authorized each command before it runs.
-    fn authorize(&self, _: &Access<'_>) -> Result<(), RespError> {
-        Ok(())
+    fn principal_and_output(&mut self) -> (&Principal, &mut Output) {
+        (&self.context.client.principal, self.output)
+    }
+
+    /// Checks the permission without writing to the audit log, because a job can run several times.
+    fn authorize(&self, access: &Access<'_>) -> Result<(), RespError> {
+        self.context.client.principal.check_permission(access).map_err(|denied| StoreError::from(denied).to_resp(""))
     }
 
     fn time(&mut self) -> Duration {
@@ -393,14 +481,8 @@ impl Caller for JobCaller<'_> {
         Ok(self.context.transaction.size(self.context.client.database))
     }
 
-    fn publish(&mut self, message: Published, bytes: usize) -> Result<(), Stop> {
-        let context = &mut *self.context;
-        context.messages_bytes += bytes + MESSAGE_BYTES;
-        context.transaction.check_work(context.messages_bytes)?;
-        context.shared.server.config.limits.check_batch_bytes(context.messages_bytes).map_err(Error::from)?;
-
-        context.messages.push(message);
-        Ok(())
+    fn publish(&mut self, message: Published, bytes: usize) -> Result<(), CallError> {
+        self.context.queue_message(message, bytes).map_err(CallError::Stop)
     }
 
     fn has_script(&self, digest: &[u8]) -> bool {

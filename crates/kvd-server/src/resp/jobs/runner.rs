@@ -166,6 +166,9 @@ impl Runner {
         let mut context = self.context.borrow_mut();
         let is_tracking = context.client.is_tracking;
         let written = if is_tracking { context.transaction.written().cloned().collect() } else { Vec::new() };
+        let needs_turn = !context.messages.is_empty() && job.supplied.is_none();
+        let turn = needs_turn
+            .then(|| self.shared.take_turn(context.transaction.partition(), context.transaction.start_revision()));
         let (position, write_set) = match job.supplied {
             Some(_) => (Position::NONE, Some(context.transaction.take_write_set()?)),
             // Validate the reads of a tracking client. A key that changed after it was read but before it was tracked would
@@ -184,6 +187,7 @@ impl Runner {
             output,
             deferred,
             messages,
+            turn,
             scripts_after_flush,
             database,
         })

@@ -1,19 +1,22 @@
 //! The input and the result of a job.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
+use bytes::Bytes;
 use kvd_engine::{Abort, Position, SuppliedKeys, WriteSet};
 use kvd_redis::{Group, find};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
-use kvd_store::{Claims, Principal, Published};
+use kvd_store::{Claims, Principal, Published, RespBatch};
 use kvd_types::{Check, Database, Error, Key};
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::memory::LuaMemory;
 use crate::contention::Lanes;
 use crate::pubsub::feed::Tracker;
+use crate::pubsub::order::Turn;
 use crate::resp::scripts::CachedScript;
 
 /// Requests that commit atomically if the preconditions in `checks` hold.
@@ -37,6 +40,14 @@ pub(crate) struct ClientContext {
     pub(crate) tracker: Option<Tracker>,
     /// The request's share of the response budget.
     pub(crate) claims: Option<Arc<Claims>>,
+    /// The way to the job's connection, with partitions.
+    pub(crate) questions: Option<UnboundedSender<Question>>,
+}
+
+/// A request that a script's thread has its connection forward to the leader of the node group. The thread waits for the reply.
+pub(crate) struct Question {
+    pub(crate) batch: RespBatch,
+    pub(crate) reply_to: mpsc::Sender<Result<Bytes, RespError>>,
 }
 
 /// The result of a successful job.
@@ -54,6 +65,8 @@ pub(crate) struct JobResult {
     pub(crate) deferred: Vec<(usize, usize)>,
     /// The messages to publish after the commit.
     pub(crate) messages: Vec<Published>,
+    /// The turn of those messages, if there are any and the job has committed in one store.
+    pub(crate) turn: Option<Turn>,
     /// The scripts that replace the cache, if the job has run SCRIPT FLUSH.
     pub(crate) scripts_after_flush: Option<Vec<CachedScript>>,
     /// The database that is selected after the job.

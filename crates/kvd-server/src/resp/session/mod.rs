@@ -40,6 +40,7 @@ use super::clients::Registered;
 use super::long_run::LongRun;
 use super::service::{IoBuffers, Service};
 use crate::net::connection_info::ConnectionInfo;
+use crate::pubsub::order::Turn;
 use crate::state::ServerState;
 
 /// The amount of unsent output, in bytes, at which execution pauses until the client reads its responses.
@@ -101,6 +102,9 @@ pub(crate) struct Session<'s> {
 /// A message or cache invalidation to deliver to other connections.
 pub(crate) enum Notification {
     Message(Published),
+    /// The turn of a commit with messages. On a replica, the messages precede it in the outbox. Elsewhere, the turn has them,
+    /// and the number says how many of the first ones are published even if the commit fails.
+    Turn(Turn, usize),
     Changed(Key<'static>, Revision),
     Cleared(Database, Revision),
 }

@@ -1,6 +1,8 @@
 //! Orders push messages relative to responses. Messages that a connection publishes wait for the same commit as its
 //! response, and messages that it receives are sent after its pending responses.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
 
 use kvd_engine::Position;
@@ -14,8 +16,9 @@ use tokio::task::JoinSet;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 use super::{Notification, Session};
-use crate::pubsub::channels::Receiver;
-use crate::pubsub::mailbox::{Content, Mailbox, PushMessage};
+use crate::pubsub::channels::{Channels, Receiver};
+use crate::pubsub::mailbox::{Content, Mailbox, PushMessage, PushSender};
+use crate::pubsub::order::Turn;
 use crate::pubsub::relay::Relay;
 use crate::resp::clients::Listening;
 use crate::resp::monitor::Monitor;
@@ -166,6 +169,29 @@ impl<'s> Session<'s> {
         self.outbox.push((Notification::Message(message), self.is_waiting()));
     }
 
+    /// Orders the queued messages with those of other connections, by the commit of the latest response. The client's earlier
+    /// messages join the turn, so that they cannot be overtaken.
+    pub(crate) fn publish_in_turn(&mut self, mut turn: Turn) {
+        let mut messages = None;
+        let mut unconditional = 0;
+        if self.store.is_some_and(|store| !store.is_replica()) {
+            let is_turn = |(notification, _): &(Notification, bool)| matches!(notification, Notification::Turn(..));
+            let start = self.outbox.iter().rposition(is_turn).unwrap_or(0);
+            let messages = messages.insert(VecDeque::new());
+            for (notification, has_waited) in self.outbox.split_off(start) {
+                if let Notification::Message(message) = notification {
+                    unconditional += usize::from(!has_waited);
+                    messages.push_back(message);
+                } else {
+                    self.outbox.push((notification, has_waited));
+                }
+            }
+        }
+
+        turn.commit(self.receipt.position, messages);
+        self.outbox.push((Notification::Turn(turn, unconditional), self.is_waiting()));
+    }
+
     /// Writes push messages that were taken from the mailbox. Every tracked read must already have its response in the output.
     pub(crate) fn write_pushes(&mut self, mailbox: &Mailbox, messages: &[Arc<PushMessage>]) {
         // Check the client's token after dequeuing, so that the check sees every revocation that precedes the messages.
@@ -190,14 +216,20 @@ impl<'s> Session<'s> {
         let mut sender = channels.sender();
         let keys = self.tracking().map(Tracking::keys);
 
-        for (notification, _) in outbox.into_iter().filter(|(_, has_waited)| is_reached || !has_waited) {
+        for (notification, has_waited) in outbox {
+            let has_failed = has_waited && !is_reached;
             match (notification, keys) {
-                (Notification::Message(message), _) => {
-                    let Published { channel, text, .. } = &message;
-                    channels.publish(&mut sender, message.naming(), channel, text, |principal| {
-                        principal.sees_channel(channel)
-                    });
+                (Notification::Turn(turn, unconditional), _) if has_failed => {
+                    for message in turn.withdraw().iter().take(unconditional) {
+                        publish(channels, &mut sender, message);
+                    }
                 }
+                _ if has_failed => {}
+                (Notification::Turn(turn, _), _) => {
+                    let is_visible = |position| self.store.is_some_and(|store| store.is_visible(position));
+                    Box::pin(publish_turn(channels, &mut sender, turn, is_visible)).await;
+                }
+                (Notification::Message(message), _) => publish(channels, &mut sender, &message),
                 (Notification::Changed(key, revision), Some(keys)) => keys.changed(&mut sender, &key, revision),
                 (Notification::Cleared(database, revision), Some(keys)) => {
                     keys.flush(&mut sender, Some(database), revision)
@@ -206,12 +238,42 @@ impl<'s> Session<'s> {
                 // connections.
                 (_, None) => {}
             }
-
-            // Yield, so that a subscriber is not disconnected as slow only because it could not run.
-            if std::mem::take(&mut sender.backlog_bytes) > WRITE_BYTES {
-                sender.wake();
-                tokio::task::yield_now().await;
-            }
+            let_subscribers_run(&mut sender).await;
         }
+    }
+}
+
+fn publish(channels: &Channels, sender: &mut PushSender<'_>, message: &Published) {
+    let Published { channel, text, .. } = message;
+    channels.publish(sender, message.naming(), channel, text, |principal| principal.sees_channel(channel));
+}
+
+/// Publishes the messages of `turn`, and those of earlier turns that have not been published yet.
+async fn publish_turn(
+    channels: &Channels,
+    sender: &mut PushSender<'_>,
+    turn: Turn,
+    is_visible: impl Fn(Position) -> bool,
+) {
+    loop {
+        let next = poll_fn(|context| {
+            let polled = turn.poll_publish(context, &is_visible, |message| publish(channels, sender, message));
+            if polled.is_pending() {
+                sender.wake();
+            }
+            polled
+        });
+        if !next.await {
+            return;
+        }
+        let_subscribers_run(sender).await;
+    }
+}
+
+/// Yields after many messages, so that a subscriber is not disconnected as slow only because it could not run.
+async fn let_subscribers_run(sender: &mut PushSender<'_>) {
+    if std::mem::take(&mut sender.backlog_bytes) > WRITE_BYTES {
+        sender.wake();
+        tokio::task::yield_now().await;
     }
 }

@@ -7,7 +7,7 @@ use kvd_redis::Naming;
 use kvd_resp::error::RespError;
 use kvd_store::Counted;
 
-use crate::pubsub::channels::{Channels, Receiver};
+use crate::pubsub::channels::{Channels, Receiver, check_pattern};
 use crate::pubsub::feed::Feed;
 
 /// The maximum number of channels per connection. It is high because Celery subscribes to one channel per pending
@@ -16,9 +16,6 @@ const CHANNELS_MAX: usize = 100_000;
 
 /// The maximum number of patterns per connection. Every message is matched against each pattern.
 const PATTERNS_MAX: usize = 10_000;
-
-/// The maximum pattern length in bytes, which bounds the time needed for matching.
-const PATTERN_BYTES_MAX: usize = 1_024;
 
 /// The approximate memory overhead of a subscription in bytes, excluding the two copies of its name.
 const SUBSCRIPTION_BYTES: usize = 160;
@@ -145,12 +142,4 @@ impl Drop for Subscriptions<'_> {
             }
         }
     }
-}
-
-pub(crate) fn check_pattern(pattern: &[u8]) -> Result<(), RespError> {
-    if pattern.len() <= PATTERN_BYTES_MAX {
-        return Ok(());
-    }
-    Err(format!("ERR a channel pattern can have at most {PATTERN_BYTES_MAX} bytes, but this one has {}", pattern.len())
-        .into())
 }

@@ -1,0 +1,59 @@
+//! SLOWLOG.
+
+use kvd_redis::Diagnostics;
+use kvd_resp::encode::Output;
+use kvd_rest::activity::SlowEntry;
+use kvd_store::{Access, Principal};
+
+use crate::activity::Protocol;
+use crate::state::ServerState;
+
+/// Executes a subcommand of SLOWLOG, and writes its reply.
+pub(crate) fn answer(output: &mut Output, server: &ServerState, principal: &Principal, command: &Diagnostics<'_>) {
+    let slow_log = &server.activity.slow_log;
+    match command {
+        Diagnostics::SlowLogGet(count) => {
+            let entries = slow_log.report(principal, *count).entries;
+            output.array(entries.len());
+            for entry in &entries {
+                write_entry(output, entry);
+            }
+        }
+        Diagnostics::SlowLogLen => output.count(slow_log.len()),
+        Diagnostics::SlowLogReset => {
+            if principal.authorize(&Access::Control("reset slow log")).is_ok() {
+                slow_log.clear();
+            } else {
+                slow_log.clear_readable(principal);
+            }
+            output.simple("OK");
+        }
+        other => unreachable!("not a subcommand of SLOWLOG: {other:?}"),
+    }
+}
+
+/// Writes an entry of the slow log. Its arguments are the command's name and its keys. The name of a REST request is `HTTP` and
+/// its operation.
+fn write_entry(output: &mut Output, entry: &SlowEntry) {
+    let mut words: Vec<Vec<u8>> = if entry.protocol == Protocol::Http.name() {
+        vec![b"HTTP".into(), entry.operation.as_bytes().into()]
+    } else {
+        entry.operation.split('|').map(|word| word.as_bytes().to_ascii_uppercase()).collect()
+    };
+    words.extend(entry.keys.iter().map(|key| [&key.bytes[..], if key.truncated { b"..." } else { b"" }].concat()));
+    if entry.keys_omitted > 0 {
+        words.push(format!("... ({} more keys)", entry.keys_omitted).into_bytes());
+    }
+
+    output.array(6);
+    for number in [entry.id, entry.time_ms / 1_000, entry.duration_us] {
+        output.integer(number as i64);
+    }
+    output.array(words.len());
+    for word in &words {
+        output.bulk(word);
+    }
+    output.bulk(entry.client.as_bytes());
+    // The log does not keep the client's name.
+    output.bulk(b"");
+}
