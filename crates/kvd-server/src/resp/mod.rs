@@ -54,7 +54,7 @@ use std::sync::Arc;
 pub(crate) use self::connection::{OVER_BUDGET, serve};
 pub(crate) use self::info::REDIS_VERSION;
 pub(crate) use self::service::Service;
-pub(crate) use self::session::login::Login;
+pub(crate) use self::session::login::{Login, client_credentials};
 pub(crate) use self::shared::Shared;
 use crate::state::WorkerState;
 

@@ -62,6 +62,15 @@ impl Reports<'_> {
         Ok(())
     }
 
+    /// Fails with LOADING if this member cannot name a leader at the moment, whereas another member may.
+    pub(super) async fn check_leader(&self) -> Result<(), RespError> {
+        match self.discovery()?.leader().await {
+            // The client learns about a wrong setting when it asks for the address.
+            Ok(_) | Err(DiscoveryError::Unreachable) => Ok(()),
+            Err(error) => Err(error_reply(&error)),
+        }
+    }
+
     /// Executes ROLE.
     pub(super) fn role(&self, output: &mut Output) {
         output.array(2);

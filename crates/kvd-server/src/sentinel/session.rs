@@ -1,4 +1,11 @@
 //! The state of a Sentinel client, and the dispatch of its commands. `kvd-redis` parses the commands that the Redis port has too.
+//!
+//! Lettuce and Redisson ask only the first Sentinel whose handshake succeeds. A member that cannot name a leader therefore fails
+//! the handshake, in the one way that all clients take for an unreachable Sentinel:
+//!
+//! - The connection is closed, because Redisson repeats a handshake that has failed with LOADING for as long as it can.
+//! - HELLO and PING first get a LOADING error, because redis-py gives up after an error that it does not know.
+//! - AUTH gets no reply, because redis-rb 4 gives up after any error.
 
 use std::future::pending;
 use std::io;
@@ -14,7 +21,7 @@ use super::reports::Reports;
 use super::subscriptions::Subscriptions;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::timeouts::ConnectionTimer;
-use crate::resp::{Login, REDIS_VERSION};
+use crate::resp::{Login, REDIS_VERSION, client_credentials};
 use crate::state::{State, WorkerState};
 
 /// The commands that the Sentinel port shares with the Redis port.
@@ -44,6 +51,9 @@ pub(super) struct Session<'a> {
     subscriptions: Subscriptions,
     /// The leader as of the first subscription or the latest message, if there was one.
     known_leader: Option<Located>,
+    /// Whether the client has passed the handshake, sent SENTINEL or subscribed. Its PING then always succeeds, so that a
+    /// subscriber that checks its connection during an election still learns the result.
+    is_established: bool,
     pub(super) output: Output,
     pub(super) should_close: bool,
 }
@@ -72,6 +82,7 @@ impl<'a> Session<'a> {
             principal: login.principal,
             subscriptions: Subscriptions::default(),
             known_leader: None,
+            is_established: false,
             output: Output::default(),
             should_close: false,
         })
@@ -113,6 +124,7 @@ impl<'a> Session<'a> {
     async fn dispatch(&mut self, request: &Request<'_>) -> Result<(), RespError> {
         if request.get(0).eq_ignore_ascii_case(b"sentinel") {
             self.admit(Flags::NONE)?;
+            self.is_established = true;
             return self.reports().sentinel(request, &mut self.output).await;
         }
 
@@ -122,10 +134,15 @@ impl<'a> Session<'a> {
         match spec.plan(request)? {
             Plan::Action(Action::Auth(credentials)) => {
                 self.authenticate(credentials)?;
-                self.output.ok();
+                if self.check_handshake().await.is_ok() {
+                    self.output.ok();
+                }
             }
-            Plan::Action(Action::Hello(hello)) => self.greet(&hello)?,
-            Plan::Action(Action::Ping(message)) => self.pong(message),
+            Plan::Action(Action::Hello(hello)) => self.greet(&hello).await?,
+            Plan::Action(Action::Ping(message)) => {
+                self.check_handshake().await?;
+                self.pong(message);
+            }
             // The attributes are not stored, because no command on this port shows them.
             Plan::Action(Action::ClientSetName(_) | Action::ClientSetInfo(..)) => self.output.ok(),
             Plan::Action(Action::Quit) => {
@@ -154,6 +171,15 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Fails and closes a new connection if this member cannot name a leader.
+    async fn check_handshake(&mut self) -> Result<(), RespError> {
+        if !self.is_established {
+            self.reports().check_leader().await.inspect_err(|_| self.should_close = true)?;
+            self.is_established = true;
+        }
+        Ok(())
+    }
+
     /// Returns whether the client needs no token, or has one that is still valid.
     fn is_authorized(&self) -> bool {
         !self.worker.server.config.sentinel.auth
@@ -172,7 +198,18 @@ impl<'a> Session<'a> {
         Reports { names: &server.config.sentinel.names, port: self.origin.listener.port(), discovery }
     }
 
+    /// Checks credentials if `sentinel.auth` is set. Otherwise it accepts any, such as the password of a former Redis Sentinel.
     fn authenticate(&mut self, credentials: Credentials<'_>) -> Result<(), RespError> {
+        if !self.worker.server.config.sentinel.auth {
+            // A valid token still exempts the connection from the limit on unauthenticated clients.
+            let claim = client_credentials(credentials);
+            let address = Some(self.origin.client);
+            if self.worker.auth.read(|authenticator| authenticator.find(&claim, address, self.timer.now())).is_some() {
+                self.timer.set_authenticated();
+            }
+            return Ok(());
+        }
+
         if let Some(login) = Login::verify(self.worker, credentials, Some(self.origin.client), self.timer.now())? {
             self.principal = login.principal;
             self.timer.set_authenticated();
@@ -180,12 +217,13 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn greet(&mut self, hello: &Hello<'_>) -> Result<(), RespError> {
+    async fn greet(&mut self, hello: &Hello<'_>) -> Result<(), RespError> {
         match hello.credentials {
             Some(credentials) => self.authenticate(credentials)?,
             None if !self.is_authorized() => return Err(error::HELLO_WITHOUT_AUTH.into()),
             None => {}
         }
+        self.check_handshake().await?;
 
         let output = &mut self.output;
         if let Some(protocol) = hello.protocol {
@@ -224,6 +262,7 @@ impl<'a> Session<'a> {
     }
 
     fn subscribe(&mut self, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
+        self.is_established = true;
         if self.subscriptions.is_empty() {
             self.known_leader = self.reports().discovery.and_then(|discovery| discovery.presumed_leader().ok());
         }

@@ -43,6 +43,31 @@ fn find_leader(nodes: &[Server], asked: usize) -> usize {
     leader.unwrap()
 }
 
+/// Opens a connection whose handshake has succeeded. A busy machine can delay the confirmation that the handshake needs.
+fn open_with_hello(server: &Server) -> RespConnection {
+    let mut sentinel = open_sentinel(server);
+    eventually(|| {
+        sentinel = open_sentinel(server);
+        sentinel.run_line("HELLO 3").starts_with('{')
+    });
+    sentinel
+}
+
+/// Checks that the handshakes of the known clients fail at a member that has no leader.
+fn check_handshakes_fail(server: &Server) {
+    for (commands, replies) in [
+        ("HELLO 3", &[NO_LEADER][..]),
+        ("HELLO 3 AUTH default old SETNAME app", &[NO_LEADER]),
+        ("PING", &[NO_LEADER]),
+        ("CLIENT SETNAME app; PING", &["OK", NO_LEADER]),
+        ("AUTH old", &[]),
+    ] {
+        let mut sentinel = open_sentinel(server);
+        expect(&mut sentinel, commands, replies);
+        assert!(sentinel.is_closed(), "{commands}");
+    }
+}
+
 /// Makes the member `target` the leader, and returns whether that has succeeded.
 fn transfer_leadership(nodes: &Nodes, target: usize) -> bool {
     let client = client(&nodes[target]);
@@ -235,8 +260,7 @@ fn subscribers_follow_a_transferred_and_a_killed_leader() {
 
     let mut subscribers = subscribe_at_all(&nodes);
     // These are two of the patterns of node-redis, none of which matches `+switch-master`.
-    let mut pattern_subscriber = open_sentinel(&nodes[0]);
-    pattern_subscriber.run_line("HELLO 3");
+    let mut pattern_subscriber = open_with_hello(&nodes[0]);
     pattern_subscriber.run_line("PSUBSCRIBE switch-master");
     pattern_subscriber.run_line("PSUBSCRIBE +slave");
 
@@ -287,12 +311,19 @@ fn a_member_without_a_quorum_names_no_leader() {
         let isolated = (find_leader(&nodes, 0) + offset) % 3;
         find_leader(&nodes, isolated);
         let others = [&nodes[(isolated + 1) % 3], &nodes[(isolated + 2) % 3]];
+        let mut established = open_with_hello(&nodes[isolated]);
 
         for other in others {
             other.signal(Signal::STOP);
         }
         let commands = format!("{GET_ADDRESS}; SENTINEL MASTERS; SENTINEL MASTER mymaster; PING");
         expect(&mut open_sentinel(&nodes[isolated]), &commands, &["(nil)", NO_LEADER, NO_LEADER, "PONG"]);
+        check_handshakes_fail(&nodes[isolated]);
+
+        // Subscribers stay connected, so that they learn about the next leader.
+        assert_eq!(established.run_line("PING"), "PONG");
+        let replies = [r#"["subscribe", "a", (integer) 1]"#, r#"["pong", ""]"#];
+        expect(&mut open_sentinel(&nodes[isolated]), "SUBSCRIBE a; PING", &replies);
 
         for other in others {
             other.signal(Signal::CONT);
@@ -315,6 +346,7 @@ fn partitions_report_the_leader_of_the_node_group() {
     }
     assert!(connection.is_closed());
     assert_eq!(open_sentinel(&nodes[isolated]).run_line("SENTINEL MASTERS"), NO_LEADER);
+    check_handshakes_fail(&nodes[isolated]);
     for other in others {
         nodes[other].signal(Signal::CONT);
     }
@@ -361,14 +393,24 @@ fn a_wildcard_is_reported_as_the_address_that_the_client_used() {
 }
 
 #[test]
-fn a_token_is_optional_but_must_be_valid() {
+fn any_password_is_accepted_without_sentinel_auth() {
     let guarded = AuthServer::start("", &SENTINEL);
-    let mut sentinel = open_sentinel(&guarded.server);
+    let without_tokens = Server::start_with(&SENTINEL);
+    let with_token = format!("AUTH {}", guarded.admin);
 
-    assert_eq!(sentinel.run_line(GET_ADDRESS), address_reply(&guarded.server));
-    assert!(sentinel.run_line("AUTH wrong").starts_with("(error) WRONGPASS"));
-    assert_eq!(sentinel.run_line(&format!("AUTH {}", guarded.admin)), "OK");
-    assert!(guarded.server.log().contains("authentication failed"));
+    for server in [&guarded.server, &without_tokens] {
+        for handshake in
+            ["PING", "AUTH old", "AUTH user old", "HELLO 3 AUTH default old", "HELLO 2 AUTH user old", &with_token]
+        {
+            let mut sentinel = open_sentinel(server);
+            let reply = sentinel.run_line(handshake);
+            assert!(!reply.starts_with("(error)"), "{handshake}: {reply}");
+            assert_eq!(sentinel.run_line(GET_ADDRESS), address_reply(server));
+        }
+    }
+
+    assert!(!guarded.server.log().contains("authentication failed"));
+    assert!(open(&guarded.server).run_line("AUTH old").starts_with("(error) WRONGPASS"));
 }
 
 #[test]
@@ -460,14 +502,18 @@ fn requests_and_subscriptions_are_limited() {
 fn clients_without_a_token_cannot_take_all_connections() {
     let guarded = AuthServer::start("limits.connections_max = 8", &["--sentinel", "127.0.0.1:0", "--workers", "1"]);
 
+    let mut with_token = open_sentinel(&guarded.server);
+    assert_eq!(with_token.run_line(&format!("AUTH {}", guarded.admin)), "OK");
+
     let mut connections = Vec::new();
     for _ in 0..16 {
         let mut sentinel = open_sentinel(&guarded.server);
-        assert_eq!(sentinel.run_line("PING"), "PONG");
+        expect(&mut sentinel, "AUTH old; PING", &["OK", "PONG"]);
         connections.push(sentinel);
     }
 
     assert!(connections[0].is_closed());
+    assert_eq!(with_token.run_line("PING"), "PONG");
     assert_eq!(guarded.resp(&guarded.admin).run_line("PING"), "PONG");
 }
 
