@@ -10,6 +10,7 @@
 //! | `replicated` | One Raft group: a local store whose responses wait for a quorum |
 //! | `local` | One engine, its open transactions and its background threads |
 //! | `backend` | The state that all threads share: opening, status, Sentinel discovery and shutdown |
+//! | `waiting` | The queueing of clients that wait for members |
 //! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
 //! | `auth`, `token_admin`, `watch_guard` | Tokens and permissions |
 //! | `budget` | Memory budgets for requests and responses |
@@ -39,6 +40,7 @@ mod store;
 pub mod timing;
 mod token_admin;
 mod util;
+mod waiting;
 mod watch_guard;
 
 pub use self::access::{Access, Route};
@@ -92,4 +94,5 @@ pub use self::store::bulk::{Exporting, Importing, Watching};
 pub use self::store::routing::Protocols;
 pub use self::token_admin::{check_token_file, create_tokens, list_tokens, revoke_token};
 pub use self::util::{every, locked};
+pub use self::waiting::{AttemptSite, Turn, Waiter};
 pub use self::watch_guard::{Guard, Guards, STOPPING};

@@ -12,16 +12,16 @@ impl Engine {
         self.0.blocked.join(keys, kind, group)
     }
 
-    /// Returns how a blocking operation must wait if it should not run yet, because other clients have been woken for its first
-    /// `awaited_keys` keys.
-    pub fn wait_behind_others(&self, operation: &Operation<'_>, awaited_keys: usize, kind: Kind) -> Option<Wait> {
-        let store = &*self.0;
-        let keys = operation.keys.iter().take(awaited_keys).map(|operand| &operand.key);
-        if !store.blocked.are_contested(keys, kind) {
-            return None;
-        }
+    /// Returns whether a new client must wait without running its command, because other clients have been woken for its keys.
+    pub fn are_contested<'k>(&self, keys: impl Iterator<Item = &'k Key<'k>>, kind: Kind) -> bool {
+        self.0.blocked.are_contested(keys, kind)
+    }
 
-        // On missing keys, the operation only parses its arguments. If they are invalid, the real run reports the error.
+    /// Returns how a blocking operation waits when it finds nothing, or `None` if its arguments are invalid.
+    pub fn wait_of(&self, operation: &Operation<'_>) -> Option<Wait> {
+        let store = &*self.0;
+
+        // On missing keys, the operation only parses its arguments.
         let environment =
             Environment { now_ms: self.now().wall_ms(), seed: 0, budget: usize::MAX, account: &store.account };
         let mut operands = Operands::new(&operation.keys, |_| None, environment);

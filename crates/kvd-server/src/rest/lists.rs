@@ -13,6 +13,15 @@ use kvd_types::{Answer, Call, Command, Error, Item, Key, Kind, Operation, Operat
 
 /// Builds the command that pops or moves elements, without waiting.
 pub(super) fn pop_command(pop: &ListPop) -> Command<'static> {
+    pop_at_most(pop, pop.count)
+}
+
+/// Builds a command that needs the same permissions as the pop and has the same kind of response, but takes no element.
+pub(super) fn empty_pop_command(pop: &ListPop) -> Command<'static> {
+    pop_at_most(pop, 0)
+}
+
+fn pop_at_most(pop: &ListPop, count: usize) -> Command<'static> {
     let side = |end: End| -> &[u8] { if end == End::Front { b"left" } else { b"right" } };
     let source = pop.key.as_bytes();
     let arguments: &[&[u8]] = match &pop.destination {
@@ -22,7 +31,7 @@ pub(super) fn pop_command(pop: &ListPop) -> Command<'static> {
     };
 
     let mut operation = operation(pop_elements, arguments, &pop.key);
-    operation.arguments.push(pop.count.to_le_bytes().to_vec().into());
+    operation.arguments.push(count.to_le_bytes().to_vec().into());
     if_met(pop.key.clone(), pop.condition.clone(), Command::Operation(operation))
 }
 
@@ -56,8 +65,8 @@ fn run(call: &mut Call, arguments: &[Cow<'_, [u8]>]) -> Result<Answer, Error> {
 
 /// Repeats a Redis command that takes one element. The arguments are that command, and then the maximum number of elements.
 fn pop_elements(call: &mut Call) -> Result<(), Error> {
-    let (count, command) = call.arguments.split_last().expect("`pop_command` passes a count");
-    let count = usize::from_le_bytes((**count).try_into().expect("`pop_command` passes a number"));
+    let (count, command) = call.arguments.split_last().expect("`pop_at_most` passes a count");
+    let count = usize::from_le_bytes((**count).try_into().expect("`pop_at_most` passes a number"));
     let length = call.keys.get(0, Kind::List)?.map_or(0, |list| list.len());
     call.keys.charge(count.min(length))?;
 

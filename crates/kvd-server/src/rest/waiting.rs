@@ -1,4 +1,4 @@
-//! Serves a pop with `wait`. It joins the same queues as BLPOP and BLMOVE, and runs its command again in each turn.
+//! Serves a pop with `wait`. Like BLPOP and BLMOVE, it queues up with a [`Waiter`], and runs its command again in each turn.
 //!
 //! - **A standalone server or a cluster's leader** queues the request in its engine. If the leadership ends, the request fails
 //!   with `no-leader`, and `proxy` sends it to the next leader.
@@ -9,17 +9,18 @@
 
 use std::cell::Cell;
 use std::future::{pending, poll_fn};
-use std::slice;
 use std::task::Poll;
+use std::{iter, slice};
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response};
 use kvd_cluster::Leader;
-use kvd_engine::BlockedClient;
 use kvd_rest::problem::Problem;
 use kvd_rest::queue::ListPop;
 use kvd_rest::response::ResponseBuilder;
-use kvd_store::{Access, CommandRef, Context, Forwarded, Group, Principal, Route, Store, StoreError, Ticket};
+use kvd_store::{
+    Access, AttemptSite, CommandRef, Context, Forwarded, Group, Principal, Route, Store, Ticket, Turn, Waiter,
+};
 use kvd_types::{Command, Kind, ReadOnly, Reply};
 use tokio::time::{Instant, timeout_at};
 
@@ -41,13 +42,6 @@ pub(super) struct WaitingPop<'a> {
     pub(super) pop: &'a ListPop,
     pub(super) builder: &'a ResponseBuilder,
     pub(super) writer: Option<&'a str>,
-}
-
-/// A request's place in the queue of its list. Dropping it passes the turn on.
-enum Place {
-    /// The place in this server's engine, or `None` until the first attempt has found nothing.
-    Local(Option<BlockedClient>),
-    Partition(Ticket),
 }
 
 /// The result of running the command once.
@@ -88,10 +82,10 @@ impl WaitingPop<'_> {
 
         let command = lists::pop_command(self.pop);
         let _timed = connection.timing.of_command(&command);
-        let mut place = self.place(principal, &command)?;
+        let mut waiter = self.waiter(principal, &command)?;
 
         loop {
-            let attempt = async || self.attempt(principal, &command, &place, interruption).await;
+            let attempt = async || self.attempt(principal, &command, &waiter, interruption).await;
             let (attempt, claims) = account.bounded(attempt).await;
             let Attempt { response, is_empty } = attempt?;
             if !is_empty || Instant::now() >= deadline {
@@ -100,10 +94,18 @@ impl WaitingPop<'_> {
             drop(claims);
 
             let start = std::time::Instant::now();
+            let queueing = async {
+                if !waiter.join().await? {
+                    let _counted = Counted::new(&server.waiting_pops);
+                    waiter.wait_for_turn().await?;
+                }
+                Ok(())
+            };
             let turn = tokio::select! {
                 biased;
                 problem = interruption.wait() => Ok(Err(problem)),
-                turn = timeout_at(deadline, self.wait_for_turn(&mut place, principal, &command)) => turn,
+                () = self.leadership_ends() => Ok(Err(Problem::no_leader())),
+                turn = timeout_at(deadline, queueing) => turn,
             };
             connection.timing.exclude_since(start);
 
@@ -126,51 +128,21 @@ impl WaitingPop<'_> {
     }
 
     /// Decides where the request waits, without joining a queue yet.
-    fn place(&self, principal: &Principal, command: &Command<'_>) -> Result<Place, Problem> {
+    fn waiter(&self, principal: &Principal, command: &Command<'_>) -> Result<Waiter<'_>, Problem> {
         let route = self.store.route(&self.context(principal), &Access::Commands(slice::from_ref(command)));
-        Ok(match route.map_err(|error| keys::problem(error, command, self.builder))? {
-            Route::Partition { number, .. } => {
-                Place::Partition(self.store.ticket(number, vec![self.pop.key.clone()], Kind::List, None))
-            }
+        let partition = match route.map_err(|error| keys::problem(error, command, self.builder))? {
+            Route::Partition { number, .. } => Some(number),
             // If the keys are in several partitions, the store refuses the first attempt.
-            _ => Place::Local(None),
-        })
+            _ => None,
+        };
+        Ok(Waiter::new(self.store, partition, vec![self.pop.key.clone()], Kind::List, None))
     }
 
-    async fn wait_for_turn(
-        &self,
-        place: &mut Place,
-        principal: &Principal,
-        command: &Command<'_>,
-    ) -> Result<(), Problem> {
-        let waiting_pops = &self.origin.worker.server.waiting_pops;
-        let queued = match place {
-            Place::Partition(ticket) => {
-                if !ticket.join().await? {
-                    let _counted = Counted::new(waiting_pops);
-                    ticket.turn().await?;
-                }
-                return Ok(());
-            }
-            Place::Local(Some(queued)) => queued,
-            Place::Local(place) => {
-                let engine = self.store.engine(principal, &Access::Commands(slice::from_ref(command)));
-                place.insert(engine.map_err(StoreError::from)?.block(vec![self.pop.key.clone()], Kind::List, None))
-            }
-        };
-
-        let _counted = Counted::new(waiting_pops);
-        // The commits of another leader wake nobody here.
-        let leadership_ends = async {
-            match self.store.member() {
-                Some(member) => member.wait_leader_change(None).await,
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            () = leadership_ends => Err(Problem::no_leader()),
-            () = poll_fn(|context| queued.poll_turn(context)) => Ok(()),
+    /// Waits until this server, if it leads a cluster, loses the leadership. The commits of another leader wake nobody here.
+    async fn leadership_ends(&self) {
+        match self.store.member() {
+            Some(member) => member.wait_leader_change(None).await,
+            None => pending().await,
         }
     }
 
@@ -179,7 +151,7 @@ impl WaitingPop<'_> {
         &self,
         principal: &Principal,
         command: &Command<'_>,
-        place: &Place,
+        waiter: &Waiter<'_>,
         interruption: Interruption<'_>,
     ) -> Result<Attempt, Problem> {
         let worker = self.origin.worker;
@@ -201,16 +173,9 @@ impl WaitingPop<'_> {
         let principal = worker.auth.refresh(principal).ok_or_else(Problem::wrong_token)?;
         let cx = self.context(&principal);
 
-        match place {
-            Place::Partition(ticket) => self.forward(&cx, command, ticket, interruption).await,
-            Place::Local(queued) => {
-                let end_turn = |is_empty| match queued {
-                    Some(queued) if is_empty => queued.found_nothing(),
-                    Some(queued) => queued.leave(true),
-                    None => {}
-                };
-                self.execute(self.store, &cx, command, end_turn).await
-            }
+        match waiter.site() {
+            AttemptSite::Local(turn) => self.execute(self.store, &cx, command, &turn).await,
+            AttemptSite::Partition(ticket) => self.forward(&cx, command, ticket, interruption).await,
         }
     }
 
@@ -260,31 +225,35 @@ impl WaitingPop<'_> {
         command: &Command<'_>,
         ticket: u64,
     ) -> Result<Response<Bytes>, Problem> {
-        let tickets = replica.tickets();
-        let end_turn = |is_empty| if is_empty { tickets.found_nothing(ticket) } else { tickets.leave(ticket, true) };
-
-        let Attempt { mut response, is_empty } = self.execute(replica, cx, command, end_turn).await?;
+        let turn = Turn::of_ticket(replica, ticket);
+        let Attempt { mut response, is_empty } = self.execute(replica, cx, command, &turn).await?;
         if is_empty {
             response.headers_mut().insert(EMPTY_HEADER, HeaderValue::from_static("true"));
         }
         Ok(response)
     }
 
-    /// Executes the command in `store`. Calls `end_turn` with whether the list was empty, and does so before the barrier, so that
-    /// the next client does not wait for the disk.
+    /// Executes the command in `store`, unless the elements belong to clients that were already waiting. Ends the turn before the
+    /// barrier, so that the next client does not wait for the disk.
     async fn execute(
         &self,
         store: &Store,
         cx: &Context<'_>,
         command: &Command<'_>,
-        end_turn: impl FnOnce(bool),
+        turn: &Turn<'_>,
     ) -> Result<Attempt, Problem> {
-        let command = CommandRef::Brief(command);
+        // A request that is behind others still needs the response for its timeout, and the errors of its command.
+        let is_behind = store.has_keys() && turn.is_behind_others(iter::once(&self.pop.key), Kind::List);
+        let empty_pop = is_behind.then(|| lists::empty_pop_command(self.pop));
+        let command = CommandRef::Brief(empty_pop.as_ref().unwrap_or(command));
+
         let executed =
             store.execute(cx, command).await.map_err(|error| keys::problem(error, &command, self.builder))?;
         let is_empty = matches!(executed.result, Ok(Reply::Answered { changed: false, .. }));
-        if executed.result.is_ok() {
-            end_turn(is_empty);
+        if is_empty {
+            turn.found_nothing();
+        } else if executed.result.is_ok() {
+            turn.leave(true);
         }
 
         if is_empty {

@@ -14,7 +14,7 @@ use crate::util::locked;
 const LEASE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub struct Tickets(Mutex<TicketTable>);
+pub(crate) struct Tickets(Mutex<TicketTable>);
 
 #[derive(Default)]
 struct TicketTable {
@@ -30,6 +30,20 @@ struct TicketEntry {
     renewed: Instant,
 }
 
+impl TicketTable {
+    /// Removes the places that `is_stale` selects, and passes their turns on.
+    fn sweep(&mut self, now: Instant, is_stale: impl Fn(&TicketEntry) -> bool) {
+        self.swept = Some(now);
+        for (_, entry) in self.by_ticket.extract_if(|_, entry| is_stale(entry)) {
+            entry.queued.leave(false);
+        }
+    }
+
+    fn is_sweep_due(&self, now: Instant) -> bool {
+        self.swept.is_none_or(|swept| now - swept > LEASE / 4)
+    }
+}
+
 impl Tickets {
     /// Renews a ticket's lease, and returns its client. Calls `block` to queue a client that has no place.
     pub(crate) fn renew(
@@ -41,14 +55,10 @@ impl Tickets {
         let mut table = locked(&self.0);
         let now = Instant::now();
 
-        // An expired place can only hold up clients that poll, so they remove it.
+        // An expired place holds up only other clients, so they remove it.
         let is_stale = |entry: &TicketEntry| entry.leadership != leadership || now - entry.renewed > LEASE;
-        if table.swept.is_none_or(|swept| now - swept > LEASE / 4) || table.by_ticket.get(&ticket).is_some_and(is_stale)
-        {
-            table.swept = Some(now);
-            for (_, entry) in table.by_ticket.extract_if(|_, entry| is_stale(entry)) {
-                entry.queued.leave(false);
-            }
+        if table.is_sweep_due(now) || table.by_ticket.get(&ticket).is_some_and(is_stale) {
+            table.sweep(now, is_stale);
         }
 
         let entry = table.by_ticket.entry(ticket).or_insert_with(|| TicketEntry {
@@ -60,15 +70,28 @@ impl Tickets {
         Arc::clone(&entry.queued)
     }
 
+    /// Removes the places whose leases have expired, unless that was done recently.
+    pub(crate) fn remove_expired(&self) {
+        let mut table = locked(&self.0);
+        let now = Instant::now();
+        if table.is_sweep_due(now) {
+            table.sweep(now, |entry| now - entry.renewed > LEASE);
+        }
+    }
+
+    pub(crate) fn has_place(&self, ticket: u64) -> bool {
+        locked(&self.0).by_ticket.contains_key(&ticket)
+    }
+
     /// Ends a client's turn, in which its command has found nothing.
-    pub fn found_nothing(&self, ticket: u64) {
+    pub(crate) fn found_nothing(&self, ticket: u64) {
         if let Some(entry) = locked(&self.0).by_ticket.get(&ticket) {
             entry.queued.found_nothing();
         }
     }
 
     /// Removes a client from the queues. `is_served` says whether its command has succeeded.
-    pub fn leave(&self, ticket: u64, is_served: bool) {
+    pub(crate) fn leave(&self, ticket: u64, is_served: bool) {
         if let Some(entry) = locked(&self.0).by_ticket.remove(&ticket) {
             entry.queued.leave(is_served);
         }

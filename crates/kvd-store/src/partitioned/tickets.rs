@@ -98,18 +98,18 @@ impl Ticket {
     }
 
     /// Joins the queues, unless the client has already done so. Returns whether it is known to be the client's turn.
-    pub async fn join(&self) -> Result<bool, StoreError> {
+    pub(crate) async fn join(&self) -> Result<bool, StoreError> {
         if self.is_queued.get() { Ok(false) } else { self.poll(0).await }
     }
 
     /// Waits for the client's turn. Fails if the partition has no leader for too long.
-    pub async fn turn(&self) -> Result<(), StoreError> {
+    pub(crate) async fn turn(&self) -> Result<(), StoreError> {
         while !self.poll(POLL_TIMEOUT_MS).await? {}
         Ok(())
     }
 
     /// Returns a new ticket for the same keys, which has no place in the queues yet.
-    pub fn renewed(&self) -> Ticket {
+    pub(crate) fn renewed(&self) -> Ticket {
         Ticket::new(&self.store, self.partition, self.keys.clone(), self.kind, self.group.clone())
     }
 

@@ -16,7 +16,6 @@ use crate::budget::counted::{COUNTED_BYTES_MIN, counted_bytes};
 use crate::context::Context;
 use crate::error::StoreError;
 use crate::local::storage::Partition;
-use crate::local::tickets::Tickets;
 use crate::partitioned::access::{GetAccess, SetAccess};
 use crate::partitioned::admission::Weight;
 use crate::partitioned::changes::{Changes, NextChanges};
@@ -170,7 +169,7 @@ impl Store {
     }
 
     /// Creates the ticket with which a client of this node can wait for members of these keys.
-    pub fn ticket(
+    pub(crate) fn ticket(
         &self,
         partition: u16,
         keys: Vec<Key<'static>>,
@@ -178,11 +177,6 @@ impl Store {
         group: Option<Vec<u8>>,
     ) -> Ticket {
         Ticket::new(self.partitioned(), partition, keys, kind, group)
-    }
-
-    /// Returns the tickets of the clients that wait for keys of this replica.
-    pub fn tickets(&self) -> &Tickets {
-        &self.local().storage.tickets
     }
 
     /// Waits until every reachable node has applied the latest token and setting changes.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kvd_client::{AccessMode, Client, Member, PopOptions, blocking};
 use kvd_testkit::{Nodes, RawConnection, RawResponse, Server};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::support::{ask, begin, client, code, json, request};
 use crate::resp::deployments::{eventually, expect, open};
@@ -16,6 +16,8 @@ const TO_ACTIVE: &str = "to=%7Bq%7Dactive";
 
 /// A long election timeout keeps a slow machine from changing the leader by itself.
 const LONG_ELECTION_TIMEOUT: &[&str] = &["--set", "cluster.election_timeout=3s"];
+
+const ONE_WORKER: &[&str] = &["--workers", "1"];
 
 fn redis(server: &Server, line: &str) -> String {
     open(server).run_line(line)
@@ -101,6 +103,48 @@ fn check_order(server: &Server, queuing: &Server) {
     assert_eq!(redis(server, "LPOP {q}active 9"), r#"["1"]"#);
 }
 
+/// Lets `count` pops wait, and then calls `newcomer`, which must add their elements. Checks that each pop gets one.
+fn with_waiting_pops(queuing: &Server, count: usize, newcomer: impl FnOnce()) {
+    await_waiting(queuing, 0);
+    let waiting = Vec::from_iter((0..count).map(|_| start_pop(queuing, "")));
+    await_waiting(queuing, count);
+
+    newcomer();
+    for mut connection in waiting {
+        assert_eq!(values(&connection.read_response()), ["job"]);
+    }
+}
+
+/// Checks that a client that pipelines an add and a pop gets only the elements that the waiting clients leave. They take
+/// their turns one after another, and `count` of them must keep the queue busy until the new pop arrives.
+fn check_new_clients_wait_behind(server: &Server, queuing: &Server, count: usize) {
+    wait_for_collections(server);
+    let add_and_pop = |elements: &[&str], pop: &str| {
+        let members = Vec::from_iter(elements.iter().map(|element| json!({"value": element})));
+        let body = json!({"type": "list", "members": members}).to_string();
+        let mut connection = RawConnection::open(server.address());
+        connection.send(&[request("POST /v1/add/%7Bq%7Djobs", body.as_bytes()), request(pop, b"")].concat());
+
+        assert!(connection.read_response().status < 300);
+        values(&connection.read_response())
+    };
+
+    // `e3F9am9icw` is the same key in base64url.
+    for pop in [format!("{POP}?"), format!("{POP}?{TO_ACTIVE}&"), "POST /v1/pop64/e3F9am9icw?end=back&".to_owned()] {
+        with_waiting_pops(queuing, count, || {
+            assert_eq!(add_and_pop(&vec!["job"; count], &format!("{pop}wait=100ms")), [""; 0], "{pop}");
+        });
+    }
+    with_waiting_pops(queuing, count, || {
+        let elements = [vec!["job"; count], vec!["last"]].concat();
+        assert_eq!(add_and_pop(&elements, &format!("{POP}?wait=1h&count=5")), ["last"]);
+    });
+    with_waiting_pops(queuing, count, || {
+        let commands = format!("RPUSH {{q}}jobs {}last; BLPOP {{q}}jobs 0", "job ".repeat(count));
+        expect(&mut open(server), &commands, &[&format!("(integer) {}", count + 1), r#"["{q}jobs", "last"]"#]);
+    });
+}
+
 fn check_gone_clients(server: &Server, queuing: &Server) {
     await_waiting(queuing, 0);
     let mut remaining = start_pop(server, "");
@@ -143,6 +187,50 @@ fn a_queue_works_on_a_standalone_server() {
     let mut server = [Server::start()];
     check_queue(&server[0], &server[0]);
     check_stop(&mut server, 0, 0);
+}
+
+#[test]
+fn a_new_pop_does_not_overtake_on_a_standalone_server() {
+    let server = Server::start_with(ONE_WORKER);
+    check_new_clients_wait_behind(&server, &server, 1);
+}
+
+#[test]
+fn a_new_pop_does_not_overtake_through_a_follower() {
+    let nodes = Nodes::unpartitioned_with(2, &[ONE_WORKER, LONG_ELECTION_TIMEOUT].concat());
+    check_new_clients_wait_behind(&nodes[1], &nodes[0], 400);
+}
+
+/// One of the two nodes leads the list's partition, and the other forwards the attempts.
+#[test]
+fn a_new_pop_does_not_overtake_with_partitions() {
+    let nodes = Nodes::start_with(2, 2, &[ONE_WORKER, LONG_ELECTION_TIMEOUT].concat());
+    nodes.settle();
+    for node in nodes.iter() {
+        check_new_clients_wait_behind(node, node, 50);
+    }
+}
+
+/// The failed node's client keeps its place until its lease expires.
+#[test]
+fn a_failed_node_does_not_hold_up_the_pops_of_other_nodes() {
+    let mut nodes = Nodes::start_with(2, 3, LONG_ELECTION_TIMEOUT);
+    let layout = nodes.settle();
+    // One of the three nodes is a follower in both partitions, so its failure causes no election for the list.
+    let leads =
+        |node: &Value| layout["partitions"].as_array().unwrap().iter().any(|place| place["leader"] == node["id"]);
+    let failing = layout["nodes"].as_array().unwrap().iter().position(|node| !leads(node)).unwrap();
+    let survivor = (failing + 1) % 3;
+
+    wait_for_collections(&nodes[survivor]);
+    let _waiting = start_pop(&nodes[failing], "");
+    await_waiting(&nodes[failing], 1);
+    nodes[failing].kill();
+
+    // A blocking command over HTTP never joins the queue.
+    let run = |command: Value| ask(nodes[survivor].address(), "POST /v1/redis", command.to_string().as_bytes());
+    eventually(|| run(json!(["rpush", "{q}jobs", "job"])).status == 200);
+    eventually(|| run(json!(["blpop", "{q}jobs", 0])).text() == r#"{"result":["{q}jobs","job"]}"#);
 }
 
 #[test]

@@ -1,18 +1,18 @@
 //! Commands that wait for members, such as BLPOP and XREAD with BLOCK.
 //!
-//! The operation itself never waits. If it finds nothing, the client joins the engine's queue for each key, and runs the
-//! operation again whenever it is woken. See [`BlockedClient`] for the protocol.
+//! The operation itself never waits. If it finds nothing, the client joins the queue of each key with a [`Waiter`], and runs the
+//! operation again in each turn.
 
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::slice;
 use std::sync::Arc;
 
-use kvd_engine::{BlockedClient, Engine, Position};
+use kvd_engine::Position;
 use kvd_redis::{Action, BlockingCommand, Plan, Unblock};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
-use kvd_store::{Access, Store, StoreError};
-use kvd_types::{Answer, Command, Error, Key, Kind, OnFailure, ReadOnly, Reply, Transaction, Wait};
+use kvd_store::{Access, AttemptSite, Store, StoreError, Turn, Waiter};
+use kvd_types::{Answer, Command, Error, OnFailure, ReadOnly, Reply, Transaction, Wait};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -137,64 +137,86 @@ async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
     }
 }
 
-/// A client's place in the queues of its keys.
-pub(crate) trait Waiter {
-    /// Joins the queues, unless the client is in them. Returns whether it is known to be the client's turn.
-    async fn join(&mut self) -> Result<bool, StoreError>;
+/// Returns how a new client must wait if the members of its keys belong to clients that were already waiting. Returns `None` if
+/// the command should run, which includes a command with invalid arguments.
+fn wait_behind_others(
+    session: &Session<'_>,
+    turn: &Turn<'_>,
+    blocking: &BlockingCommand<'_>,
+) -> Result<Option<Wait>, RespError> {
+    let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
+    let keys = operation.keys.iter().take(blocking.awaited_keys).map(|operand| &operand.key);
+    if !turn.is_behind_others(keys, blocking.kind) {
+        return Ok(None);
+    }
 
-    async fn wait_for_turn(&self) -> Result<(), StoreError>;
+    let engine = session.engine(&Access::Commands(slice::from_ref(&blocking.command)))?;
+    Ok(engine.wait_of(operation))
+}
 
-    /// Leaves the queues, which passes the turn to the next client.
-    fn leave(&mut self);
-
+/// Runs the attempts of a blocking command where its keys are.
+pub(crate) trait Executor {
     /// Runs the command once. Writes its reply, unless it has found nothing and should wait.
-    async fn attempt(&self, session: &mut Session<'_>, command: &Command<'_>) -> Result<Option<Wait>, RespError>;
+    async fn attempt(
+        &self,
+        session: &mut Session<'_>,
+        waiter: &Waiter<'_>,
+        command: &Command<'_>,
+    ) -> Result<Option<Wait>, RespError>;
 }
 
-/// A waiter on a standalone server or on the leader of a cluster.
-struct LocalWaiter<'s> {
-    engine: &'s Engine,
-    keys: Vec<Key<'static>>,
-    kind: Kind,
-    group: Option<Vec<u8>>,
-    queued: Option<BlockedClient>,
+/// The executor of a standalone server or of the leader of a cluster.
+struct LocalExecutor;
+
+impl Executor for LocalExecutor {
+    async fn attempt(
+        &self,
+        session: &mut Session<'_>,
+        waiter: &Waiter<'_>,
+        command: &Command<'_>,
+    ) -> Result<Option<Wait>, RespError> {
+        let attempted = attempt(session, command).await;
+        end_turn(session, &local_turn(waiter), attempted).await
+    }
 }
 
-impl Waiter for LocalWaiter<'_> {
-    async fn join(&mut self) -> Result<bool, StoreError> {
-        self.queued.get_or_insert_with(|| self.engine.block(self.keys.clone(), self.kind, self.group.clone()));
-        Ok(false)
-    }
+fn local_turn<'w>(waiter: &'w Waiter<'_>) -> Turn<'w> {
+    let AttemptSite::Local(turn) = waiter.site() else { unreachable!("the waiter has no partition") };
+    turn
+}
 
-    async fn wait_for_turn(&self) -> Result<(), StoreError> {
-        let queued = self.queued.as_ref().expect("the client has joined the queues");
-        poll_fn(|context| queued.poll_turn(context)).await;
-        Ok(())
-    }
-
-    fn leave(&mut self) {
-        self.queued = None;
-    }
-
-    async fn attempt(&self, session: &mut Session<'_>, command: &Command<'_>) -> Result<Option<Wait>, RespError> {
-        match attempt(session, command).await {
-            Attempt::Empty(wait) => {
-                if let Some(queued) = &self.queued {
-                    queued.found_nothing();
-                }
-                return Ok(Some(wait));
-            }
-            Attempt::Served(answer) => {
-                if let Some(queued) = &self.queued {
-                    queued.leave(true);
-                }
-                chunk::write_answer(session, answer).await;
-            }
-            Attempt::ReadOnly(error) => return Err(refusal(&error)),
-            Attempt::Failed => {}
+/// Ends the turn of an attempt, and writes the result if there is one. Returns how to wait if the attempt has found nothing.
+async fn end_turn(session: &mut Session<'_>, turn: &Turn<'_>, attempted: Attempt) -> Result<Option<Wait>, RespError> {
+    match attempted {
+        Attempt::Empty(wait) => {
+            turn.found_nothing();
+            return Ok(Some(wait));
         }
-        Ok(None)
+        Attempt::Served(answer) => {
+            turn.leave(true);
+            chunk::write_answer(session, answer).await;
+        }
+        Attempt::ReadOnly(error) => {
+            turn.leave(false);
+            return Err(refusal(&error));
+        }
+        Attempt::Failed => turn.leave(false),
     }
+    Ok(None)
+}
+
+/// Runs a command that may be new to the queues, unless it must wait behind other clients.
+async fn attempt_in_order(
+    session: &mut Session<'_>,
+    turn: &Turn<'_>,
+    blocking: &BlockingCommand<'_>,
+) -> Result<Option<Wait>, RespError> {
+    if let Some(wait) = wait_behind_others(session, turn, blocking)? {
+        return Ok(Some(wait));
+    }
+
+    let attempted = attempt(session, &blocking.command).await;
+    end_turn(session, turn, attempted).await
 }
 
 /// Runs a blocking command on a standalone server or on the leader of a cluster.
@@ -202,23 +224,16 @@ pub(crate) async fn start<'s>(
     session: &mut Session<'s>,
     blocking: BlockingCommand<'_>,
 ) -> Result<Option<Blocked<'s>>, RespError> {
-    let engine = session.engine(&Access::Commands(slice::from_ref(&blocking.command)))?;
-    let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
-    let waiter =
-        LocalWaiter { engine, keys: blocking.keys(), kind: blocking.kind, group: blocking.group.clone(), queued: None };
-
-    // Members that have just arrived belong to the clients that were already waiting.
-    let wait = match engine.wait_behind_others(operation, blocking.awaited_keys, blocking.kind) {
-        Some(wait) => Some(wait),
-        None => waiter.attempt(session, &blocking.command).await?,
-    };
-    Ok(wait.map(|wait| block(session, waiter, blocking, wait)))
+    let waiter = Waiter::new(session.store()?, None, blocking.keys(), blocking.kind, blocking.group.clone());
+    let wait = attempt_in_order(session, &local_turn(&waiter), &blocking).await?;
+    Ok(wait.map(|wait| block(session, waiter, LocalExecutor, blocking, wait)))
 }
 
 /// Blocks a client whose command has found nothing.
 pub(crate) fn block<'s>(
     session: &mut Session<'s>,
-    waiter: impl Waiter + 's,
+    waiter: Waiter<'s>,
+    executor: impl Executor + 's,
     blocking: BlockingCommand<'_>,
     wait: Wait,
 ) -> Blocked<'s> {
@@ -238,55 +253,60 @@ pub(crate) fn block<'s>(
         Box::new(MovableRequest { arguments, timeout_argument: blocking.timeout_argument, deadline: timeout.deadline })
     });
 
-    Blocked { movable, ..queue_up(waiter, command, timeout) }
+    Blocked { movable, ..queue_up(waiter, executor, command, timeout) }
 }
 
 /// The end of a wait for the client's turn.
-enum Turn {
-    Run,
+enum WaitEnd {
+    Turn,
     /// The client was not reading its push messages, so it has passed its turn on.
     Passed,
     GiveUp(Unblock),
     Failed(StoreError),
 }
 
-async fn await_turn(waiter: &mut impl Waiter, timeout: &mut Timeout) -> Turn {
+async fn await_turn(waiter: &mut Waiter<'_>, timeout: &mut Timeout) -> WaitEnd {
     let mut result = timeout.wait(waiter.join()).await;
     timeout.announce();
     if matches!(result, Ok(Ok(false))) {
         result = timeout.wait(async { waiter.wait_for_turn().await.map(|()| true) }).await;
     }
 
-    let turn = match result {
-        Ok(Ok(_)) if !timeout.client.is_delivering() => return Turn::Run,
-        Ok(Ok(_)) => Turn::Passed,
-        Ok(Err(error)) => Turn::Failed(error),
-        Err(reply) => Turn::GiveUp(reply),
+    let end = match result {
+        Ok(Ok(_)) if !timeout.client.is_delivering() => return WaitEnd::Turn,
+        Ok(Ok(_)) => WaitEnd::Passed,
+        Ok(Err(error)) => WaitEnd::Failed(error),
+        Err(reply) => WaitEnd::GiveUp(reply),
     };
     waiter.leave();
-    turn
+    end
 }
 
 /// Waits for the client's turn, and then runs the command again. The client joins the queues only after the connection has sent
 /// the earlier responses, so a client that reads them slowly does not hold up the others.
-fn queue_up<'s>(mut waiter: impl Waiter + 's, command: Command<'static>, mut timeout: Timeout) -> Blocked<'s> {
+fn queue_up<'s>(
+    mut waiter: Waiter<'s>,
+    executor: impl Executor + 's,
+    command: Command<'static>,
+    mut timeout: Timeout,
+) -> Blocked<'s> {
     let waiting = async move { (await_turn(&mut waiter, &mut timeout).await, waiter, timeout) };
 
-    Blocked::idle(waiting, async move |session, (turn, waiter, timeout)| {
-        match turn {
-            Turn::Run => {
+    Blocked::idle(waiting, async move |session, (end, waiter, timeout)| {
+        match end {
+            WaitEnd::Turn => {
                 // The client's permissions may have changed while it waited.
                 session.refresh_auth();
-                match waiter.attempt(session, &command).await {
-                    Ok(Some(_)) => return Some(queue_up(waiter, command, timeout)),
+                match executor.attempt(session, &waiter, &command).await {
+                    Ok(Some(_)) => return Some(queue_up(waiter, executor, command, timeout)),
                     Ok(None) => {}
                     Err(error) if error.starts_with("READONLY") => session.write_error(NOW_READ_ONLY),
                     Err(error) => session.write_error(&error),
                 }
             }
-            Turn::Passed => return Some(queue_up(waiter, command, timeout)),
-            Turn::GiveUp(reply) => give_up(session, reply),
-            Turn::Failed(error) => session.write_error(&error.to_resp("")),
+            WaitEnd::Passed => return Some(queue_up(waiter, executor, command, timeout)),
+            WaitEnd::GiveUp(reply) => give_up(session, reply),
+            WaitEnd::Failed(error) => session.write_error(&error.to_resp("")),
         }
         None
     })
@@ -301,23 +321,9 @@ pub(crate) async fn attempt_for_node(session: &mut Session<'_>, request: &Reques
     });
     let blocking = planned.inspect_err(|error| session.write_error(error)).ok()?;
 
-    let attempted = attempt(session, &blocking.command).await;
-    let tickets = session.store?.tickets();
-    match attempted {
-        Attempt::Empty(wait) => {
-            tickets.found_nothing(ticket);
-            give_up(session, Unblock::Timeout);
-            return Some(wait);
-        }
-        Attempt::Served(answer) => {
-            tickets.leave(ticket, true);
-            chunk::write_answer(session, answer).await;
-        }
-        Attempt::ReadOnly(error) => {
-            tickets.leave(ticket, false);
-            session.write_error(&refusal(&error));
-        }
-        Attempt::Failed => tickets.leave(ticket, false),
-    }
-    None
+    let turn = Turn::of_ticket(session.store?, ticket);
+    let attempted = attempt_in_order(session, &turn, &blocking).await;
+    let wait = attempted.inspect_err(|error| session.write_error(error)).ok()??;
+    give_up(session, Unblock::Timeout);
+    Some(wait)
 }

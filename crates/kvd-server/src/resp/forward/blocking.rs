@@ -7,12 +7,12 @@ use std::slice;
 use kvd_redis::{BlockingCommand, CommandSpec};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Requests;
-use kvd_store::{Access, Group, Route, StoreError, Ticket};
+use kvd_store::{Access, AttemptSite, Group, Route, Waiter};
 use kvd_types::{Command, Wait};
 
 use super::layout;
 use super::parts::{Part, note_writes, pass, store_of};
-use crate::resp::commands::blocking::{Waiter, block};
+use crate::resp::commands::blocking::{Executor, block};
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
 
@@ -35,38 +35,35 @@ pub(crate) async fn start<'s>(
     layout::destination_of(session, route, spec, false)?;
     note_writes(session, &access, route);
 
-    let ticket = store.ticket(number, blocking.keys(), blocking.kind, blocking.group.clone());
-    let wait = ticket.attempt(session, &blocking.command).await?;
-    Ok(wait.map(|wait| block(session, ticket, blocking.clone(), wait)))
+    let waiter = Waiter::new(store, Some(number), blocking.keys(), blocking.kind, blocking.group.clone());
+    let wait = PartitionExecutor.attempt(session, &waiter, &blocking.command).await?;
+    Ok(wait.map(|wait| block(session, waiter, PartitionExecutor, blocking.clone(), wait)))
 }
 
-impl Waiter for Ticket {
-    async fn join(&mut self) -> Result<bool, StoreError> {
-        Ticket::join(self).await
-    }
+/// Forwards each attempt to the leader of the keys' partition.
+struct PartitionExecutor;
 
-    async fn wait_for_turn(&self) -> Result<(), StoreError> {
-        self.turn().await
-    }
-
-    fn leave(&mut self) {
-        *self = self.renewed();
-    }
-
-    async fn attempt(&self, session: &mut Session<'_>, command: &Command<'_>) -> Result<Option<Wait>, RespError> {
+impl Executor for PartitionExecutor {
+    async fn attempt(
+        &self,
+        session: &mut Session<'_>,
+        waiter: &Waiter<'_>,
+        command: &Command<'_>,
+    ) -> Result<Option<Wait>, RespError> {
+        let AttemptSite::Partition(ticket) = waiter.site() else { unreachable!("the waiter has a partition") };
         let Command::Operation(operation) = command else { unreachable!("a blocking command is an operation") };
         let arguments: Vec<&[u8]> = operation.arguments.iter().map(|argument| &**argument).collect();
         let mut requests = Requests::default();
         let request = requests.only(&arguments).in_database(session.database);
 
         let access = Access::Commands(slice::from_ref(command));
-        let mut part = Part::of(session, Group::Partition(self.partition), &request, &access);
-        part.batch.set_ticket(self.id);
+        let mut part = Part::of(session, Group::Partition(ticket.partition), &request, &access);
+        part.batch.set_ticket(ticket.id);
         let answer = part.answer(session.service, store_of(session)).await?;
 
         let wait = part.done.wait.map(Wait::from);
         if wait.is_none() {
-            self.mark_served();
+            ticket.mark_served();
             pass(session, answer);
         }
         Ok(wait)
