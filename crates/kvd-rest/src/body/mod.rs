@@ -57,7 +57,7 @@ pub use history::{HistoryAnswer, encode_rollback};
 pub use member_write::{encode_add, encode_increment, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
 pub use patch::TypedCommit;
-pub use plain::commands::{Commands, Shape};
+pub use plain::commands::{Commands, InvalidCommand, Shape};
 pub use record::ImportAnswer;
 pub(crate) use report::StatsWithBackup;
 pub use report::{

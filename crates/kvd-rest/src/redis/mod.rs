@@ -14,7 +14,7 @@ use kvd_types::Database;
 pub use self::client::{RedisReply, bytes_to_json, decode_reply, encode_command};
 pub use self::encoder::{Outcome, ReplyEncoder};
 use crate::body::Format;
-pub use crate::body::{Commands, Shape};
+pub use crate::body::{Commands, InvalidCommand, Shape};
 
 /// The path of a single command. The other two routes are below it.
 pub const PATH: &str = "/v1/redis";

@@ -10,7 +10,7 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{RespError, exec_abort, is_unknown_outcome};
 use kvd_resp::parse::{Request, Requests};
 use kvd_rest::problem::Problem;
-use kvd_rest::redis::{Outcome, RedisRequest, ReplyEncoder, Shape};
+use kvd_rest::redis::{InvalidCommand, Outcome, RedisRequest, ReplyEncoder, Shape};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::outbound::{FREE_BYTES, Reservation, encoded_bytes};
 use kvd_store::{LazyAccount, NO_LEADER, Principal};
@@ -43,6 +43,7 @@ struct Execution<'s, 'r> {
     session: Session<'s>,
     account: &'s LazyAccount,
     requests: &'r Requests,
+    invalid: &'r [InvalidCommand],
     is_transaction: bool,
     pipeline: Pipeline<'r>,
     /// `None` only while a blocking thread uses the encoder.
@@ -53,12 +54,13 @@ struct Execution<'s, 'r> {
     stopped: Option<&'static str>,
 }
 
-/// Executes `requests`, and returns the JSON of the response.
+/// Executes `requests`, and returns the JSON of the response. The requests in `invalid` only get their errors.
 pub(crate) async fn run(
     service: &Service,
     client: HttpClient<'_>,
     request: RedisRequest,
     requests: &Requests,
+    invalid: &[InvalidCommand],
 ) -> Result<Bytes, Problem> {
     let now = service.worker.clock.get();
     let origin = Origin { info: client.info, account: client.account, is_http: true };
@@ -81,6 +83,7 @@ pub(crate) async fn run(
         session,
         account: client.account,
         requests,
+        invalid,
         is_transaction: request.shape == Shape::Transaction,
         pipeline: Pipeline::new(requests, Some(Instant::now())),
         encoder: Some(encoder),
@@ -170,6 +173,10 @@ impl<'s> Execution<'s, '_> {
     }
 
     fn refusal_at(&self, index: usize) -> Option<RespError> {
+        if let Ok(position) = self.invalid.binary_search_by_key(&index, |command| command.index) {
+            return Some(self.invalid[position].error().into());
+        }
+
         // The MULTI and EXEC around a transaction do not come from the client.
         let is_own = self.is_transaction && (index == 0 || index + 1 == self.requests.len());
         if is_own { None } else { refusal(&self.requests.get(index)) }

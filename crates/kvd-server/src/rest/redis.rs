@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::Response;
 use kvd_resp::parse::Requests;
 use kvd_rest::problem::Problem;
-use kvd_rest::redis::{self, Commands, RedisRequest, Shape};
+use kvd_rest::redis::{self, Commands, InvalidCommand, RedisRequest, Shape};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::{Principal, Reserved};
 use kvd_types::Limits;
@@ -32,7 +32,7 @@ pub(super) async fn serve(
     let limits = &service.server.config.limits;
 
     let _reserved = if body.len() < COUNTED_BODY_BYTES_MIN { None } else { Some(reserve(service, &body).await?) };
-    let requests = if body.len() < LONG_WORK_BYTES {
+    let (requests, invalid) = if body.len() < LONG_WORK_BYTES {
         parse(request.shape, &body, limits)?
     } else {
         let limits = limits.clone();
@@ -42,7 +42,7 @@ pub(super) async fn serve(
     // Each command is recorded under its own name instead.
     connection.timing.discard();
     let client = HttpClient { info: &client.info, account: &connection.timer.account, principal, auth_version };
-    commands::run(&service.resp, client, request, &requests).await.map(redis::respond)
+    commands::run(&service.resp, client, request, &requests, &invalid).await.map(redis::respond)
 }
 
 /// Counts the arguments of a body against the inbound budget. Short arguments need far more memory than their JSON.
@@ -66,11 +66,11 @@ async fn reserve<'s>(service: &'s Service, body: &Bytes) -> Result<Reserved<'s>,
     Ok(reserved)
 }
 
-fn parse(shape: Shape, body: &[u8], limits: &Limits) -> Result<Requests, Problem> {
+fn parse(shape: Shape, body: &[u8], limits: &Limits) -> Result<(Requests, Vec<InvalidCommand>), Problem> {
     let commands = Commands::parse(shape, body, limits)?;
     let arguments: Vec<&[u8]> = commands.arguments.iter().map(|argument| &**argument).collect();
 
     let mut requests = Requests::default();
     requests.copy(&arguments, &commands.ends);
-    Ok(requests)
+    Ok((requests, commands.invalid))
 }

@@ -20,10 +20,11 @@ const LIMITS: [&str; 6] = [
 /// With a shorter timeout, a busy machine causes elections, during which commands fail.
 const NO_ELECTIONS: [&str; 2] = ["--set", "cluster.election_timeout=5s"];
 
-const CHECKS: [fn(&Server); 13] = [
+const CHECKS: [fn(&Server); 14] = [
     results_have_the_shapes_of_resp2,
     arguments_keep_their_bytes,
     a_pipeline_continues_after_errors,
+    an_invalid_command_fails_alone_in_a_pipeline,
     a_transaction_is_all_or_nothing,
     connection_commands_are_rejected,
     waiting_commands_return_at_once,
@@ -153,6 +154,35 @@ fn a_pipeline_continues_after_errors(server: &Server) {
     assert_eq!(results, (0..1_100).map(|number| json!({"result": number / 10 + 1})).collect::<Vec<_>>());
 }
 
+fn an_invalid_command_fails_alone_in_a_pipeline(server: &Server) {
+    let long_value = format!(r#"["set","b","{}"]"#, "x".repeat((1 << 20) + 1));
+    let deeply_nested = format!(r#"["set","b",{}{}]"#, "[".repeat(10_000), "]".repeat(10_000));
+
+    for (command, detail) in [
+        (r#"["set","b",null]"#, "(at #/1/2)"),
+        (r#"["set","b","half \ud83d"]"#, "(at #/1/2)"),
+        (r#"["set","\ude00]\"","1"]"#, "(at #/1/1)"),
+        (r#"[null,"b"]"#, "(at #/1/0)"),
+        (r#"["set","b",["1"],"nx"]"#, "(at #/1/2)"),
+        (r#"["set","b",{"\ud83d":"]"}]"#, "(at #/1/2)"),
+        (r#"["set","b",{"base64":"!"}]"#, "(at #/1/2)"),
+        (&deeply_nested, "(at #/1/2)"),
+        (&long_value, "value_bytes_max"),
+        ("[]", "starts with its name"),
+        ("null", "starts with its name"),
+        (" 12 ", "starts with its name"),
+        (r#""ping""#, "starts with its name"),
+    ] {
+        let results = json(&post(server, "/pipeline", format!(r#"[["set","a",1],{command},["incr","a"],null]"#)));
+        assert_eq!([&results[0]["result"], &results[2]["result"]], [&json!("OK"), &json!(2)], "{command:.80}");
+
+        let [first, last] = [1, 3].map(|index| results[index]["error"].as_str().unwrap());
+        assert!(first.starts_with("ERR ") && first.contains(detail), "{command:.80}: {first}");
+        assert!(last.contains("(at #/3)"), "{command:.80}: {last}");
+    }
+    assert_eq!(run(server, json!(["dbsize"])), 1);
+}
+
 fn a_transaction_is_all_or_nothing(server: &Server) {
     assert_eq!(json(&post(server, "/multi-exec", "[]")), json!([]));
 
@@ -229,6 +259,7 @@ fn messages_are_delivered(server: &Server) {
 fn invalid_requests_change_nothing(server: &Server) {
     let long_value = format!(r#"[["incr","a"],["set","b","{}"]]"#, "x".repeat((1 << 20) + 1));
     let too_many = Value::Array(vec![json!(["incr", "a"]); 3_001]).to_string();
+    let too_many_invalid = Value::Array(vec![Value::Null; 3_001]).to_string();
 
     for (rest, body, status, detail) in [
         ("", "", 400, "not application/json"),
@@ -242,11 +273,16 @@ fn invalid_requests_change_nothing(server: &Server) {
         ("", r#"["set","a",{"base64":"!"}]"#, 422, "(at #/2)"),
         ("", r#"["set","a",{"base64":"","other":""}]"#, 422, "(at #/2)"),
         ("/pipeline", "{}", 422, "an array of commands"),
-        ("/pipeline", r#"["incr","a"]"#, 422, "(at #/0)"),
-        ("/pipeline", r#"[["incr","a"],[]]"#, 422, "(at #/1)"),
+        ("/pipeline", r#"[["incr","a"],[null],["get","a"]"#, 400, "not application/json"),
+        ("/pipeline", r#"[["incr","a"],["get",nul]]"#, 400, "not application/json"),
+        ("/multi-exec", r#"["incr","a"]"#, 422, "(at #/0)"),
+        ("/multi-exec", r#"[["incr","a"],[]]"#, 422, "(at #/1)"),
+        ("/multi-exec", r#"[["incr","a"],["get",null]]"#, 422, "(at #/1/1)"),
+        ("/multi-exec", r#"[["incr","a"],["get","\ud83d"]]"#, 422, "lone surrogates"),
         ("/multi-exec", r#"[["incr","a"],["get",["a"]]]"#, 422, "(at #/1/1)"),
-        ("/pipeline", &long_value, 413, "value_bytes_max"),
+        ("/multi-exec", &long_value, 413, "value_bytes_max"),
         ("/pipeline", &too_many, 413, "batch_items_max"),
+        ("/pipeline", &too_many_invalid, 413, "batch_items_max"),
     ] {
         let message = error(&post(server, rest, body), status);
         assert!(message.contains(detail), "{body:.80}: {message}");

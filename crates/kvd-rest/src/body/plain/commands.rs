@@ -32,6 +32,42 @@ pub struct Commands<'b> {
     pub arguments: Vec<Cow<'b, [u8]>>,
     /// The index in `arguments` at which each command ends.
     pub ends: Vec<usize>,
+    /// The invalid commands of a pipeline, in order. Each has a placeholder in `arguments`, which must not be executed.
+    pub invalid: Vec<InvalidCommand>,
+}
+
+/// An element of a body that is well-formed JSON, but not a command.
+#[derive(Debug)]
+pub struct InvalidCommand {
+    /// The command's position in the body.
+    pub index: usize,
+    fault: Fault,
+}
+
+#[derive(Debug)]
+enum Fault {
+    /// The element is not an array, or is an empty one.
+    NoName,
+    /// The argument at this index has the wrong type, or cannot be decoded.
+    Argument(usize),
+    Exceeded(LimitExceeded),
+}
+
+const COMMAND: &str = r#"a command as an array that starts with its name, such as ["get","a"]"#;
+
+const ARGUMENT: &str = r#"a string without lone surrogates, a number, a boolean or {"base64":"..."} with valid base64"#;
+
+impl InvalidCommand {
+    /// Returns the Redis error that takes the place of the command's result.
+    pub fn error(&self) -> String {
+        let index = self.index;
+        let reason = match &self.fault {
+            Fault::NoName => format!("expected {COMMAND} (at #/{index})"),
+            Fault::Argument(argument) => format!("expected {ARGUMENT} (at #/{index}/{argument})"),
+            Fault::Exceeded(exceeded) => format!("{exceeded} (at #/{index})"),
+        };
+        format!("ERR {reason}; this command was not executed")
+    }
 }
 
 struct Parser<'b, 'l> {
@@ -61,10 +97,15 @@ impl<'b> Commands<'b> {
         count
     }
 
-    /// Parses a body. Fails with 400 if it is not JSON, 422 if it does not hold commands, and 413 if it exceeds a limit.
+    /// Parses a body. Fails with 400 if it is not JSON, 422 if it does not hold commands, and 413 if it exceeds a limit. A fault
+    /// in one command of a pipeline does not fail the body, because clients merge unrelated commands into one pipeline.
     pub fn parse(shape: Shape, body: &'b [u8], limits: &Limits) -> Result<Commands<'b>, Problem> {
         let capacity = if shape == Shape::Single { 1 } else { ITEMS_AT_FIRST };
-        let commands = Commands { arguments: Vec::with_capacity(4 * capacity), ends: Vec::with_capacity(capacity) };
+        let commands = Commands {
+            arguments: Vec::with_capacity(4 * capacity),
+            ends: Vec::with_capacity(capacity),
+            invalid: Vec::new(),
+        };
         let mut parser = Parser { commands, limits, parsed: 0, argument: None, exceeded: None };
 
         if parser.body(shape, body).is_some() {
@@ -88,7 +129,7 @@ impl<'b> Parser<'b, '_> {
         let mut json = Json::new(text::strip_bom(body).ok()?)?;
         match shape {
             Shape::Single => self.command(&mut json)?,
-            Shape::Pipeline => json.array(|json| self.command(json))?,
+            Shape::Pipeline => json.array(|json| self.independent_command(json))?,
             Shape::Transaction => {
                 self.commands.push_word("multi");
                 json.array(|json| self.command(json))?;
@@ -96,6 +137,32 @@ impl<'b> Parser<'b, '_> {
             }
         }
         json.is_at_end().then_some(())
+    }
+
+    /// Parses a command of a pipeline. Records and skips an invalid one, as long as it is well-formed JSON.
+    fn independent_command(&mut self, json: &mut Json<'b>) -> Option<()> {
+        let start = *json;
+        let first = self.commands.arguments.len();
+        if self.command(json).is_some() {
+            return Some(());
+        }
+        if self.parsed == self.limits.batch_items_max {
+            return None;
+        }
+
+        let argument = self.argument.take();
+        let fault = match self.exceeded.take() {
+            Some(exceeded) => Fault::Exceeded(exceeded),
+            None => argument.map_or(Fault::NoName, Fault::Argument),
+        };
+        *json = start;
+        json.skip_value()?;
+
+        self.commands.arguments.truncate(first);
+        self.commands.push_word("");
+        self.commands.invalid.push(InvalidCommand { index: self.parsed, fault });
+        self.parsed += 1;
+        Some(())
     }
 
     fn command(&mut self, json: &mut Json<'b>) -> Option<()> {
@@ -129,14 +196,11 @@ impl<'b> Parser<'b, '_> {
 
     /// Returns the error for well-formed JSON at which the parser has stopped.
     fn invalid(&self, shape: Shape, body: &[u8]) -> Problem {
-        const COMMAND: &str = r#"a command as an array that starts with its name, such as ["get","a"]"#;
         let command = if shape == Shape::Single { "#".to_owned() } else { format!("#/{}", self.parsed) };
         let is_array = text::strip_bom(body).is_ok_and(|body| body.trim_ascii_start().starts_with(b"["));
 
         let (pointer, expected) = match self.argument {
-            Some(index) => {
-                (format!("{command}/{index}"), r#"a string, a number, a boolean or {"base64":"..."} with valid base64"#)
-            }
+            Some(index) => (format!("{command}/{index}"), ARGUMENT),
             None if shape == Shape::Single || is_array => (command, COMMAND),
             None => ("#".to_owned(), r#"an array of commands, such as [["get","a"],["get","b"]]"#),
         };

@@ -8,6 +8,7 @@ use serde::de::IgnoredAny;
 use super::Syntax;
 
 /// The unread remainder of a body that is known to be valid UTF-8.
+#[derive(Clone, Copy)]
 pub(super) struct Json<'b>(&'b [u8]);
 
 impl<'b> Json<'b> {
@@ -73,6 +74,14 @@ impl<'b> Json<'b> {
         serde_json::from_slice::<IgnoredAny>(text).ok()?;
         self.0 = rest;
         Some(text)
+    }
+
+    /// Skips a value of any type. Its strings may have lone surrogates.
+    pub(super) fn skip_value(&mut self) -> Option<()> {
+        let mut values = serde_json::Deserializer::from_slice(self.0).into_iter::<IgnoredAny>();
+        values.next()?.ok()?;
+        self.0 = &self.0[values.byte_offset()..];
+        Some(())
     }
 
     #[inline(never)]
