@@ -41,7 +41,7 @@ impl<'h> Head<'h> {
                 "content-type" => once(&mut head.content_type, value, "Content-Type")?,
                 "content-encoding" => head.is_encoded |= codings(value).any(|coding| !is_identity(coding)),
                 "content-range" => head.content_range = Some(value),
-                "content-length" => head.has_body |= value != "0",
+                "content-length" => head.has_body |= value.as_bytes().iter().any(|digit| *digit != b'0'),
                 "transfer-encoding" => {
                     head.has_body = true;
                     transfer_codings += codings(value).filter(|coding| !is_identity(coding)).count();

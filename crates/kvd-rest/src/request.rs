@@ -11,7 +11,7 @@ use http::{HeaderMap, Method, Uri};
 use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Ttl};
 
 pub use pending::{Batch, Begin, Put};
-pub use scope::{is_about_keys, is_local, is_public, operation_index, operations};
+pub use scope::{is_about_keys, is_local, is_public, operation_index, operations, takes_no_body};
 
 use self::endpoint::Body;
 use self::routes::Route;

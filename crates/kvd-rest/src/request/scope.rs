@@ -3,7 +3,7 @@
 use http::{Method, Request, Uri};
 use kvd_types::Database;
 
-use super::endpoint::Endpoint;
+use super::endpoint::{Body, Endpoint};
 use super::routes::{ROUTES, Route};
 use crate::database::{self, DbField, Selection};
 use crate::query;
@@ -24,6 +24,12 @@ pub fn is_local(method: &Method, uri: &Uri) -> bool {
 pub fn is_about_keys(method: &Method, uri: &Uri) -> bool {
     let endpoint = Route::find(uri.path()).and_then(|(route, _)| route.endpoint(method));
     endpoint.is_some_and(accesses_keys)
+}
+
+/// Returns whether a request has no use for a body, not even for an empty object.
+pub fn takes_no_body(method: &Method, uri: &Uri) -> bool {
+    let endpoint = Route::find(uri.path()).and_then(|(route, _)| route.endpoint(method));
+    endpoint.map_or(method == Method::OPTIONS, |endpoint| endpoint.body == Body::Nothing)
 }
 
 fn accesses_keys(endpoint: &Endpoint) -> bool {

@@ -6,17 +6,58 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::Method;
+use http::header::TRANSFER_ENCODING;
+use http::{Method, Request};
 use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use kvd_engine::Buffers;
 use kvd_rest::problem::Problem;
+use kvd_rest::request::takes_no_body;
 use kvd_store::{Allowance, Budget, COUNTED_BYTES_MIN, Reserved, counted_bytes};
 use kvd_types::{Limit, LimitExceeded, Limits};
 use tokio::time::timeout;
 
 /// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+/// The state of a request's body before the request is routed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Inspected {
+    /// Nothing has been read. The headers describe the body.
+    Unread,
+    /// An empty chunked body has been read, and the request's headers no longer announce it.
+    Empty,
+    /// The route takes no body, but the client has not sent an empty one. A part of the body may have been read.
+    Unexpected,
+}
+
+impl Inspected {
+    /// Returns whether nothing remains to be read from `body`.
+    pub(super) fn is_read(self, body: &Incoming) -> bool {
+        self == Inspected::Empty || body.is_end_stream()
+    }
+}
+
+/// Turns a request with an empty chunked body into one without a body, if its route takes none. Proxies that stream requests
+/// send such bodies, and only the first chunk shows that they are empty.
+pub(super) async fn inspect(request: &mut Request<Incoming>, limits: &Limits) -> Inspected {
+    if request.body().size_hint().exact().is_some() || !takes_no_body(request.method(), request.uri()) {
+        return Inspected::Unread;
+    }
+    // The parser reports other transfer codings.
+    let mut codings = request.headers().get_all(TRANSFER_ENCODING).iter();
+    let is_chunked = codings.next().is_some_and(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"));
+    if !is_chunked || codings.next().is_some() {
+        return Inspected::Unread;
+    }
+
+    // Boxed, because this future is copied for every request.
+    if Box::pin(read_short(request.body_mut(), 0, limits)).await.is_err() {
+        return Inspected::Unexpected;
+    }
+    request.headers_mut().remove(TRANSFER_ENCODING);
+    Inspected::Empty
+}
 
 /// Reads an entire request body, up to `limit`.
 ///

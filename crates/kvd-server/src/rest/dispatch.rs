@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::header::CONNECTION;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, Version};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use kvd_engine::SHARED_BYTES;
 use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
@@ -21,7 +21,7 @@ use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
 use kvd_types::Limit;
 
 use super::activity::Caller;
-use super::body::{self, Outgoing, streamed};
+use super::body::{self, Inspected, Outgoing, streamed};
 use super::client::HttpClientState;
 use super::interruption::Interruption;
 use super::keys::{self, Connection, Origin};
@@ -38,6 +38,7 @@ use crate::net::timeouts::ConnectionTimer;
 pub(super) async fn serve(
     service: &Service,
     request: Request<Incoming>,
+    inspected: Inspected,
     socket: &Socket,
     client: &HttpClientState,
     timer: &Rc<ConnectionTimer>,
@@ -70,7 +71,9 @@ pub(super) async fn serve(
         _ => None,
     };
     // A wait is never proxied twice, because the first follower drops its connection to a former leader.
-    let route = if wait.is_some() && client.info.is_forwarded {
+    let is_proxied_wait = wait.is_some() && client.info.is_forwarded;
+    // The leader would not see the part of an unexpected body that has been read, so this server rejects the request.
+    let route = if is_proxied_wait || inspected == Inspected::Unexpected {
         Ok(RequestRoute::Here { is_newest: false })
     } else {
         proxy::route(service, &head, client, timer).await
@@ -85,21 +88,22 @@ pub(super) async fn serve(
                         && proxy::may_retry(service, &head, client) =>
                 {
                     let response = Box::pin(proxy::proxy(service, head, None, None, wait, client, timer)).await;
-                    return (relayed(response), body.is_end_stream());
+                    return (relayed(response), inspected.is_read(&body));
                 }
                 response => response,
             }
         }
         Ok(RequestRoute::There(leader)) => {
             drop(admission);
-            let is_read = body.is_end_stream();
-            let response = Box::pin(proxy::proxy(service, head, Some(body), Some(leader), wait, client, timer)).await;
+            let is_read = inspected.is_read(&body);
+            let body = (inspected != Inspected::Empty).then_some(body);
+            let response = Box::pin(proxy::proxy(service, head, body, Some(leader), wait, client, timer)).await;
             return (relayed(response), is_read);
         }
         Err(problem) => Err(problem),
     };
 
-    let is_read = body.is_end_stream();
+    let is_read = inspected.is_read(&body);
     let mut response = response.unwrap_or_else(|problem| {
         let is_no_leader = problem.is_no_leader();
         let mut response = respond(problem);

@@ -1,16 +1,16 @@
-//! The steps of a REST request that belong to the server to which the client is connected: the encoding of the query, CORS,
-//! and the charset of a watch. This server's settings decide, even if another node executes the request.
+//! The steps of a REST request that belong to the server to which the client is connected: the encoding of the query, empty
+//! chunked bodies, CORS, and the charset of a watch. This server's settings decide, even if another node executes the request.
 //!
-//! The fast paths need none of these steps, because they serve no request that has a query or an `Origin` header.
+//! The fast paths need none of these steps, because they serve no request with a query, a chunked body or an `Origin` header.
 
 use std::rc::Rc;
 
 use http::{HeaderValue, Request, Response};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use kvd_rest::query_encoding::{self, QueryEncoding};
 use kvd_rest::{cors, watch};
 
-use super::body::Outgoing;
+use super::body::{self, Outgoing};
 use super::client::HttpClientState;
 use super::dispatch;
 use super::service::Service;
@@ -33,12 +33,15 @@ pub(super) async fn serve(
     // A follower of an earlier version recognizes a watch only by the exact media type.
     let declares_charset = !is_forwarded && request.uri().path() == "/v1/watch";
 
-    let (mut response, is_read) = if origin.is_some() && is_valid_preflight(service, &request) {
+    let inspected = body::inspect(&mut request, &service.server.config.limits).await;
+    let is_read = inspected.is_read(request.body());
+
+    let (mut response, is_read) = if origin.is_some() && is_read && is_valid_preflight(service, &request) {
         (service.buffered(cors::preflight(request.headers())), true)
     } else if let Err(problem) = &plus_reading {
-        (service.buffered(problem.respond(&service.worker.next_problem_id())), request.body().is_end_stream())
+        (service.buffered(problem.respond(&service.worker.next_problem_id())), is_read)
     } else {
-        dispatch::serve(service, request, socket, client, timer).await
+        dispatch::serve(service, request, inspected, socket, client, timer).await
     };
 
     if let Ok(Some(plus_reading)) = plus_reading {
@@ -58,11 +61,10 @@ fn listed_origin(service: &Service, request: &Request<Incoming>) -> Option<Heade
     service.worker.auth.read(|authenticator| authenticator.hosts.listed_origin(request.headers()).cloned())
 }
 
-/// Returns whether a request is a preflight that has no body and passes the host check. A preflight never has a token.
+/// Returns whether a request is a preflight that passes the host check. A preflight never has a token.
 /// `dispatch` reports the error for an invalid preflight.
 fn is_valid_preflight(service: &Service, request: &Request<Incoming>) -> bool {
     cors::is_preflight(request.method(), request.headers())
-        && request.body().is_end_stream()
         && service.worker.auth.read(|authenticator| {
             authenticator.hosts.check(request.version(), request.method(), request.uri(), request.headers()).is_ok()
         })

@@ -14,6 +14,7 @@ mod counters;
 mod databases;
 mod deleting;
 mod documented;
+mod empty_bodies;
 mod expiry;
 mod files;
 mod folders;
