@@ -26,8 +26,17 @@ pub use system::{
     DAMAGE_ERRORS, DirectoryAlias, IS_LINUX, Process, SOCKET_PATH_BYTES_MAX, allow_huge_pages, are_huge_pages_allowed,
     barrier_on_all_threads, is_exiting, kernel_path, limit_unsent_bytes, lower_thread_priority, preallocate,
     punch_hole, register_barrier, resident_memory, set_unacknowledged_timeout, start_writeback, sync_file_system,
-    time_since_boot,
+    time_since_boot, unanswered,
 };
+
+/// The attempts of a TCP connection to reach its remote host that have had no response.
+#[derive(Clone, Copy, Debug)]
+pub struct Unanswered {
+    /// The number of consecutive retransmissions or probes.
+    pub attempts: u8,
+    /// The time since the remote host last sent data or an acknowledgement.
+    pub silence: std::time::Duration,
+}
 
 /// The resident memory of the process.
 #[derive(Clone, Copy, Debug)]

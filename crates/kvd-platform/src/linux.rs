@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::num::NonZero;
 use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use rustix::thread::{MembarrierCommand, membarrier};
 use rustix::time::{ClockId, clock_gettime};
 use socket2::SockRef;
 
-use crate::ResidentMemory;
+use crate::{ResidentMemory, Unanswered};
 
 /// Whether Linux's own system calls, /proc and /sys are used.
 pub const IS_LINUX: bool = true;
@@ -80,6 +80,22 @@ impl DirectoryAlias {
 /// Closes a TCP connection if data that it has sent remains unacknowledged for `timeout`.
 pub fn set_unacknowledged_timeout(socket: impl AsFd, timeout: Duration) -> io::Result<()> {
     SockRef::from(&socket).set_tcp_user_timeout(Some(timeout))
+}
+
+/// Returns the unanswered attempts of a TCP connection, or `None` if `socket` is not one. The call has no effect on the
+/// descriptor, which may therefore have been closed.
+pub fn unanswered(socket: RawFd) -> Option<Unanswered> {
+    // SAFETY: `tcp_info` is a C struct for which all-zero bytes are a valid value.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut length = size_of_val(&info) as libc::socklen_t;
+    // SAFETY: the call writes at most `length` bytes to `info`, and fails for an invalid descriptor.
+    let status =
+        unsafe { libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length) };
+
+    (status == 0).then(|| Unanswered {
+        attempts: info.tcpi_retransmits.max(info.tcpi_probes),
+        silence: Duration::from_millis(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into()),
+    })
 }
 
 /// Limits the data that the kernel buffers for a TCP connection before sending it.

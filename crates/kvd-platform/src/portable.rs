@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use rustix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
-use crate::ResidentMemory;
+use crate::{ResidentMemory, Unanswered};
 
 pub const IS_LINUX: bool = false;
 
@@ -64,6 +64,11 @@ impl DirectoryAlias {
 /// Keeps the system's own timeout, which can be many minutes.
 pub fn set_unacknowledged_timeout(_socket: impl AsFd, _timeout: Duration) -> io::Result<()> {
     Ok(())
+}
+
+/// Reports nothing, so the system's own timeout for retransmissions applies.
+pub fn unanswered(_socket: RawFd) -> Option<Unanswered> {
+    None
 }
 
 /// Keeps the system's own limit, which is the size of the send buffer.

@@ -4,23 +4,19 @@ use std::io::{self, ErrorKind};
 use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvd_cluster::{Incoming, NodeRequest, Purpose, no_replica, receive, rpc, send};
 use kvd_store::{BatchResponse, Forwarded, ForwardedResponse, Protocols, RespBatch, ScriptCommand, Store};
-use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::state::ServerState;
 use crate::net::connection_info::ConnectionInfo;
+use crate::net::liveness::SILENCE_MAX;
 use crate::net::stream::{Accepted, Stream};
 use crate::net::timeouts::ConnectionTimer;
 use crate::{resp, rest};
-
-/// The idle time before TCP keepalive probes start, and the interval between them.
-const SILENCE: Duration = Duration::from_secs(30);
 
 /// One worker's services for both protocols.
 pub(crate) struct Services {
@@ -55,13 +51,15 @@ pub(crate) async fn serve(
     let Accepted::Tcp(socket) = socket else { return Ok(()) };
     let Some(member) = server.member() else { return Ok(()) };
 
-    SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
     let (purpose, incoming) = member.links().accept(TcpStream::from_std(socket)?).await?;
 
     if let Purpose::Members | Purpose::Replicas(_) | Purpose::Groups = purpose {
         timer.set_authenticated();
         // Exempt the connection from the idle timeout.
         timer.request_begins();
+        // `serve_raft` replaces the descriptor, so the kernel must detect a vanished member. A live one always reads.
+        timer.set_tcp_descriptor(None);
+        kvd_platform::set_unacknowledged_timeout(incoming.get_ref().0, SILENCE_MAX)?;
         // Dropping the set aborts the task.
         let mut task = JoinSet::new();
         task.spawn_on(serve_raft(Arc::clone(server), purpose, incoming), member.runtime());

@@ -178,6 +178,7 @@ impl Dispatcher {
         let NewConnection { socket, protocol, permit } = incoming;
         let ended = Ended { server: Arc::clone(&self.worker.server), index: self.worker.index, _permit: permit };
         let timer = timeouts.begin();
+        timer.set_tcp_descriptor(socket.tcp_descriptor());
         if protocol != Protocol::Private && self.worker.auth.requires_auth() {
             timeouts.require_auth(&timer);
         }

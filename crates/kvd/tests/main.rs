@@ -27,3 +27,4 @@ mod service;
 mod stalled_clients;
 mod switching;
 mod unix_socket;
+mod vanished_clients;

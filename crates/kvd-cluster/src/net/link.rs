@@ -44,6 +44,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long sent data may remain unacknowledged by the remote host before a pooled connection is closed.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The TCP keepalive of a connection that is not pooled. A proxied subscriber or watch can be idle for any time.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
+
 /// The most Raft connections that are being opened to one member at a time. During an upgrade, 64 partitions need about 200.
 const HANDSHAKES_MAX: usize = 32;
 
@@ -215,10 +219,11 @@ impl Links {
     pub async fn connect(&self, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
         let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| ErrorKind::TimedOut)??;
         socket.set_nodelay(true)?;
+        SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
         timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await.map_err(|_| ErrorKind::TimedOut)?
     }
 
-    /// Opens a connection for a pool. TCP keepalive closes it if the remote host becomes unreachable.
+    /// Opens a connection for a pool. It is closed within seconds if the remote host becomes unreachable.
     pub(crate) async fn connect_with_keepalive(&self, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
         let stream = self.connect(address, purpose).await?;
         let socket = SockRef::from(stream.get_ref().0);

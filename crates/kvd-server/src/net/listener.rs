@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
 
+use super::liveness;
 use super::socket_path::SocketPath;
 use super::stream::{Accepted, Protocol};
 use super::unix_socket;
@@ -194,6 +195,9 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
         // not fatal.
         if let Err(error) = kvd_platform::limit_unsent_bytes(&socket, UNSENT_BYTES_MAX) {
             debug!(%error, "cannot limit the kernel's send buffer for slow clients");
+        }
+        if let Err(error) = liveness::enable_keepalive(&socket) {
+            warn!(%error, %address, "cannot turn on TCP keepalive: the connections of vanished clients can stay open");
         }
         socket.bind(address)?;
         socket.listen(BACKLOG)

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
@@ -37,6 +38,16 @@ pub(crate) enum Accepted {
     /// A TLS connection before its handshake.
     Tls(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
+}
+
+impl Accepted {
+    /// Returns the descriptor of a TCP connection, or `None` for a Unix socket.
+    pub(crate) fn tcp_descriptor(&self) -> Option<RawFd> {
+        match self {
+            Accepted::Tcp(socket) | Accepted::Tls(socket) => Some(socket.as_raw_fd()),
+            Accepted::Unix(_) => None,
+        }
+    }
 }
 
 /// A connection that is registered with a worker's runtime.

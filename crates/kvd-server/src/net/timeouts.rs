@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
+use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -13,6 +14,8 @@ use kvd_types::Limits;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Interval};
 use tracing::debug;
+
+use super::liveness;
 
 /// How often slow work checks whether its client is still connected.
 pub(crate) const DISCONNECT_CHECK_PERIOD: Duration = Duration::from_millis(500);
@@ -28,6 +31,9 @@ const UNAUTHENTICATED_SHARE: usize = 4;
 
 /// Each worker allows at least this many unauthenticated connections.
 const UNAUTHENTICATED_MIN: usize = 4;
+
+/// Each sweep checks the TCP state of one in this many connections, which spreads out the system calls.
+const LIVENESS_SWEEPS: RawFd = 16;
 
 /// The state of a connection, which determines its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +70,8 @@ pub(crate) struct ConnectionTimer {
     unauthenticated_since: Cell<Option<Instant>>,
     /// Whether the client may stay unauthenticated. Its connection still counts towards the share of unauthenticated clients.
     is_auth_optional: Cell<bool>,
+    /// The TCP socket, for as long as the sweep should check that its remote host responds.
+    tcp_descriptor: Cell<Option<RawFd>>,
     /// The connection's account in the response budget.
     pub(crate) account: LazyAccount,
 }
@@ -83,6 +91,7 @@ impl ConnectionTimer {
             abort_handle: OnceCell::new(),
             unauthenticated_since: Cell::new(None),
             is_auth_optional: Cell::new(false),
+            tcp_descriptor: Cell::new(None),
             account: LazyAccount::default(),
         })
     }
@@ -141,6 +150,11 @@ impl ConnectionTimer {
     /// Lifts the authentication deadline.
     pub(crate) fn allow_unauthenticated(&self) {
         self.is_auth_optional.set(true);
+    }
+
+    /// Sets the socket whose remote host must respond. A connection that outlives the descriptor must clear it.
+    pub(crate) fn set_tcp_descriptor(&self, descriptor: Option<RawFd>) {
+        self.tcp_descriptor.set(descriptor);
     }
 
     /// Returns a handle that aborts the connection.
@@ -223,6 +237,8 @@ pub(crate) struct Timeouts {
     /// The unauthenticated connections, oldest first.
     unauthenticated: VecDeque<Weak<ConnectionTimer>>,
     unauthenticated_max: usize,
+    /// Selects the descriptors whose TCP state the current sweep checks. It is below [`LIVENESS_SWEEPS`].
+    liveness_round: RawFd,
 }
 
 impl Timeouts {
@@ -246,6 +262,7 @@ impl Timeouts {
             connections: Vec::new(),
             unauthenticated: VecDeque::new(),
             unauthenticated_max: (limits.connections_max / UNAUTHENTICATED_SHARE / workers).max(UNAUTHENTICATED_MIN),
+            liveness_round: 0,
         }
     }
 
@@ -280,12 +297,21 @@ impl Timeouts {
     pub(crate) async fn sweep(&mut self) -> Instant {
         let now = self.ticks.tick().await;
         self.clock.set(now);
+        self.liveness_round = (self.liveness_round + 1) % LIVENESS_SWEEPS;
 
         self.connections.retain(|timer| {
             let Some(timer) = timer.upgrade() else { return false };
             let is_late = |since| now.saturating_duration_since(since) > AUTH_TIMEOUT;
             if timer.unauthenticated_since.get().is_some_and(is_late) && !timer.is_auth_optional.get() {
                 debug!("closed a connection that did not authenticate in time");
+                timer.abort();
+                return false;
+            }
+
+            let checked =
+                timer.tcp_descriptor.get().filter(|descriptor| descriptor % LIVENESS_SWEEPS == self.liveness_round);
+            if checked.is_some_and(liveness::has_vanished) {
+                debug!("closed a connection whose remote host does not respond");
                 timer.abort();
                 return false;
             }
