@@ -147,6 +147,7 @@ declare namespace Api {
     write: string[];
     read_b64?: string[];
     write_b64?: string[];
+    no_clear?: boolean;
     databases?: number[];
     expires_at_ms?: number | null;
   }

@@ -39,7 +39,7 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
   const newKey = canWriteHere ? prefix : access.databases.includes(db) && access.writable.find((key) => startsWith(key, prefix));
   // A filter would hide some of the keys that deleting the folder removes.
   const showsWholeFolder = folder.length === prefix.length && !isFiltered(route);
-  const canDelete = canWriteHere && folder.length > 0 && showsWholeFolder && Boolean(entries?.length);
+  const canDelete = canWriteHere && access.canClear && folder.length > 0 && showsWholeFolder && Boolean(entries?.length);
   useShortcuts({ n: () => newKey && setDialog("new"), ArrowDown: focusRows });
 
   const keyCount = (/** @type {number} */ number) => stats && databaseSize(stats, number).keys;

@@ -9,6 +9,7 @@ export class Access {
   constructor(whoami) {
     this.whoami = whoami;
     this.isAdmin = whoami?.admin ?? false;
+    this.canClear = !whoami?.no_clear;
     this.databases = (!this.isAdmin && whoami?.databases) || DATABASES;
     this.writable = this.isAdmin ? [EMPTY] : joinLists(whoami?.write, whoami?.write_b64);
     this.readable = [...joinLists(whoami?.read, whoami?.read_b64), ...this.writable];

@@ -82,6 +82,7 @@ function Permissions({ access }) {
     Read: prefixes(access.readable),
     Write: prefixes(access.writable),
     Databases: access.whoami?.databases?.join(", ") ?? "all",
+    "Delete by prefix": access.canClear ? undefined : "no",
     Administration: access.isAdmin ? "yes" : "no",
     "Expires in": expiry ? milliseconds(expiry - Date.now()) : undefined,
   };

@@ -23,7 +23,7 @@ use futures_util::future::{Either, select};
 use kvd_rest::body::{
     BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HealthAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta,
     ListAnswer, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
-    TransactionAnswer, TtlAnswer, WhoamiAnswer,
+    TransactionAnswer, TtlAnswer, WhoamiAnswer, WhoamiDetails,
 };
 use kvd_rest::transaction::Mode;
 use kvd_types::{Delete, Revision, Set, UnknownDatabase};
@@ -424,6 +424,11 @@ impl Client {
     /// See [`crate::Client::whoami`].
     pub fn whoami(&self) -> Result<WhoamiAnswer, Error> {
         self.read(self.client.whoami())
+    }
+
+    /// See [`crate::Client::whoami_details`].
+    pub fn whoami_details(&self) -> Result<WhoamiDetails, Error> {
+        self.read(self.client.whoami_details())
     }
 
     /// See [`crate::Client::snapshot`].

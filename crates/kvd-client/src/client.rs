@@ -12,7 +12,7 @@ use hyper::body;
 use kvd_rest::access::KVD_WRITER;
 use kvd_rest::body::{
     ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Message, MultiDeleteAnswer,
-    MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, decode_revisions,
+    MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, WhoamiDetails, decode_revisions,
 };
 use kvd_rest::database::Selection;
 use kvd_rest::reads::Reads;
@@ -220,6 +220,11 @@ impl Client {
 
     /// Returns this client's identity and permissions on the server.
     pub async fn whoami(&self) -> Result<WhoamiAnswer, Error> {
+        self.unscoped(request::report(Uri::from_static("/v1/whoami")), answer::document).await
+    }
+
+    /// Like [`whoami`](Self::whoami), but also returns the token's restrictions on clearing and on channels.
+    pub async fn whoami_details(&self) -> Result<WhoamiDetails, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/whoami")), answer::document).await
     }
 

@@ -152,8 +152,9 @@ pub use kvd_rest::body::{
     BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,
     Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
     ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
-    OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
-    TtlAnswer, TypedCommit, TypedResult, TypedTransactionAnswer, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
+    OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, Restrictions, SetItem, StatsAnswer,
+    TransactionAnswer, TtlAnswer, TypedCommit, TypedResult, TypedTransactionAnswer, WatchCommit, WatchEvent,
+    WatchLagged, WhoamiAnswer, WhoamiDetails,
 };
 pub use kvd_rest::collections::{Amount, End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
 pub use kvd_rest::import::{Import, ImportMode};

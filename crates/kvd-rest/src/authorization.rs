@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Response;
 use kvd_types::{Database, Grant, Revision};
 
-use super::body::WhoamiAnswer;
+use super::body::{Restrictions, WhoamiAnswer, WhoamiDetails};
 use super::problem::Problem;
 use super::response::ResponseBuilder;
 
@@ -73,16 +73,26 @@ impl ResponseBuilder {
         grant: &Grant,
         expires_at_ms: Option<u64>,
     ) -> Response<Bytes> {
+        self.whoami_with_restrictions(revision, name, grant, Restrictions::default(), expires_at_ms)
+    }
+
+    /// Like [`whoami`](Self::whoami), for a token that may have restrictions.
+    pub fn whoami_with_restrictions(
+        &self,
+        revision: Revision,
+        name: Option<&str>,
+        grant: &Grant,
+        restrictions: Restrictions,
+        expires_at_ms: Option<u64>,
+    ) -> Response<Bytes> {
         let (read, read_b64) = texts(&grant.reads);
         let (write, write_b64) = texts(&grant.writes);
         let name = name.map(str::to_owned);
         let admin = grant.is_admin;
         let databases = grant.databases.map(|databases| databases.iter().map(Database::number).collect());
 
-        self.message(
-            revision,
-            &WhoamiAnswer { name, read, read_b64, write, write_b64, databases, admin, expires_at_ms },
-        )
+        let whoami = WhoamiAnswer { name, read, read_b64, write, write_b64, databases, admin, expires_at_ms };
+        self.message(revision, &WhoamiDetails { whoami, restrictions })
     }
 }
 

@@ -44,9 +44,10 @@ pub enum Access<'a> {
         channel: &'a [u8],
         is_reserved: bool,
     },
-    /// Subscribe to the channels with this prefix. Each message is authorized again before delivery.
+    /// Subscribe to a channel or a pattern. Each message is authorized again before delivery.
     Subscribe {
-        prefix: &'a [u8],
+        name: &'a [u8],
+        is_pattern: bool,
         is_reserved: bool,
     },
     /// Read counters, sizes and limits.

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use kvd_client::{StatsAnswer, WhoamiAnswer};
+use kvd_client::{StatsAnswer, WhoamiAnswer, WhoamiDetails};
 use kvd_rest::body::{Format, Message};
 
 use super::{Connection, print_document};
@@ -93,7 +93,7 @@ pub(super) fn change_member(
 }
 
 pub(super) fn whoami(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {
-    let whoami = client.whoami()?;
+    let whoami = client.whoami_details()?;
     if output.view.is_human_readable() {
         writeln!(output.out, "{}", whoami_line(&whoami))?;
         return Ok(Exit::Ok);
@@ -102,15 +102,15 @@ pub(super) fn whoami(client: &Connection, output: &mut Output) -> Result<Exit, F
 }
 
 /// Describes the user's identity and permissions in one line.
-pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
+pub(super) fn whoami_line(details: &WhoamiDetails) -> String {
     let keys = |prefixes: &[String]| {
         let keys = prefixes.iter().map(|prefix| if prefix.is_empty() { "every key" } else { prefix }.to_owned());
         keys.collect::<Vec<_>>().join(", ")
     };
 
-    let WhoamiAnswer { name, read, write, admin, databases, .. } = whoami;
+    let WhoamiAnswer { name, read, write, admin, databases, .. } = &details.whoami;
     let name = name.as_deref().unwrap_or("anonymous (the server requires no token)");
-    let rights = match (admin, read.is_empty(), write.is_empty()) {
+    let mut line = match (admin, read.is_empty(), write.is_empty()) {
         (true, _, _) => format!("you are {name}, with full access"),
         (false, true, true) => format!("you are {name}, and may only view server statistics"),
         (false, false, true) => format!("you are {name}, and may read {}", keys(read)),
@@ -118,9 +118,23 @@ pub(super) fn whoami_line(whoami: &WhoamiAnswer) -> String {
         (false, false, false) => format!("you are {name}, and may read {}, and write {}", keys(read), keys(write)),
     };
 
-    let Some(databases) = databases else { return rights };
-    let numbers: Vec<String> = databases.iter().map(u8::to_string).collect();
-    format!("{rights}, only in database {}", numbers.join(" or "))
+    if let Some(databases) = databases {
+        let numbers: Vec<String> = databases.iter().map(u8::to_string).collect();
+        line += &format!(", only in database {}", numbers.join(" or "));
+    }
+
+    let restrictions = &details.restrictions;
+    if restrictions.no_clear {
+        line += "; you may not clear a database or delete by prefix";
+    }
+    for (verb, patterns) in [("publish", &restrictions.publish), ("subscribe", &restrictions.subscribe)] {
+        match patterns.as_deref() {
+            Some([]) => line += &format!("; you may not {verb}"),
+            Some(patterns) => line += &format!("; you may {verb} to {}", patterns.join(", ")),
+            None => {}
+        }
+    }
+    line
 }
 
 pub(super) fn snapshot(client: &Connection, output: &mut Output) -> Result<Exit, Failure> {

@@ -147,3 +147,22 @@ fn cutover_copies_the_tokens() {
     assert!(ops.command().args(&cutover).status().unwrap().success());
     assert_eq!(app.ok(&nodes[0].url(), "get a"), "1");
 }
+
+#[test]
+fn token_that_cannot_clear_restores_only_without_replacing() {
+    let Team { setting, members: [ops, app] } = Team::new(["ops", "app"], &["--write", "--no-clear"]);
+    let server = Server::start_with(&[&setting]);
+    let url = server.url();
+    app.ok(&url, "set a=1");
+    app.ok(&url, "backup create saved --no-tokens");
+
+    for flags in ["--yes", "--yes --prefix a"] {
+        app.fails(&url, &format!("backup restore saved --replace {flags}"), 6, "--replace needs a token");
+    }
+    app.fails(&url, "delete --all --yes", 6, "may not clear a database");
+    assert_eq!(app.ok(&url, "get a"), "1");
+
+    ops.ok(&url, "delete --all --yes");
+    app.ok(&url, "backup restore saved");
+    assert_eq!(app.ok(&url, "get a"), "1");
+}

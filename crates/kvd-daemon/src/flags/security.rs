@@ -22,6 +22,7 @@ Examples:
   kvd token create worker --read=config/ --write=jobs/ --ttl 90d
   kvd token create reader --read          every key
   kvd token create cache --write --db 1,2
+  kvd token create app --write --no-clear
   kvd token create prometheus > /etc/prometheus/kvd.token")]
     Create {
         #[command(flatten)]
@@ -31,8 +32,8 @@ Examples:
     },
     /// Import the passwords and ACL users of Redis or Valkey as tokens
     ///
-    /// Each user becomes a token with the same name, password and key prefixes. The default user becomes the token
-    /// redis-default. If any user has no equivalent token, nothing is imported. Tokens that already exist are left
+    /// Each user becomes a token with the same name, password, key prefixes and channels. The default user becomes the
+    /// token redis-default. If any user has no equivalent token, nothing is imported. Tokens that already exist are left
     /// unchanged, so the command can be repeated.
     #[command(after_help = "\
 Examples:
@@ -129,6 +130,15 @@ pub(crate) struct NewToken {
     /// Restrict --read and --write to these databases, such as 1,2 [default: all]
     #[arg(long, value_name = "N", value_delimiter = ',', conflicts_with = "admin")]
     pub(crate) db: Vec<Database>,
+    /// Forbid clearing or swapping databases and deleting by prefix, so that the token deletes only keys that it names
+    #[arg(long, requires = "write", conflicts_with = "admin")]
+    pub(crate) no_clear: bool,
+    /// Allow publishing only to the channels that match this glob pattern. Repeatable [default: the prefixes of --write]
+    #[arg(long, value_name = "PATTERN", conflicts_with = "admin")]
+    pub(crate) publish: Vec<String>,
+    /// Allow subscribing only to the channels that match this glob pattern. Repeatable [default: the readable prefixes]
+    #[arg(long, value_name = "PATTERN", conflicts_with = "admin")]
+    pub(crate) subscribe: Vec<String>,
     /// Allow everything, including clearing the store, reading settings and stopping the server
     #[arg(long)]
     pub(crate) admin: bool,

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use anyhow::{Context, bail};
 use kvd_config::{Config, Loaded};
 use kvd_files::{expand, quoted};
+use kvd_rest::body::Restrictions;
 use kvd_store::tokens::copy::stale_file_warning;
 use kvd_store::tokens::file::{check_name, contents, date};
 use kvd_store::tokens::redis::Conversion;
@@ -17,7 +18,7 @@ use kvd_store::tokens::{ADMIN, Token};
 use kvd_types::Grant;
 
 use super::file_access::{restrict_stdout, save_tokens};
-use super::import::{ADVICE, leftover_warnings, new_tokens, read_users};
+use super::import::{ADVICE, is_outdated, leftover_warnings, new_tokens, read_users};
 use super::storage::{Access, Listing, TokenStorage, Usage, update_file};
 use crate::daemon::{ServerSelector, reload_running};
 use crate::flags::{NewToken, TokenCommand};
@@ -122,22 +123,33 @@ fn import(storage: &TokenStorage, listing: Listing, conversion: &Conversion, con
     let existing = listing.confirmed()?;
     let has_admin_file = config.admin_token_file.is_some();
     let new_tokens = new_tokens(&conversion.tokens, &existing, has_admin_file).context("nothing was imported")?;
-    let warnings = leftover_warnings(conversion, &existing);
+    let mut warnings = leftover_warnings(conversion, &existing);
+
+    let mut lines = Vec::new();
+    for token in &conversion.tokens {
+        let name = &token.name;
+        let outdated = existing.iter().find(|other| other.name == *name && is_outdated(other));
+        lines.push(describe(outdated.unwrap_or(token)));
+        if outdated.is_some() {
+            warnings.push(format!(
+                "warning: the token {name} keeps the permissions that kvd 0.2.0 gave it. To replace it, run `kvd token revoke \
+                 {name}` and import again. The new token needs its password even with a client certificate, and {}",
+                permissions(token)
+            ));
+        }
+    }
 
     let new_count = new_tokens.len();
     if new_count > 0 {
         storage.add(existing, new_tokens, config).context("cannot import the tokens; the command is safe to repeat")?;
     }
 
-    for token in &conversion.tokens {
-        print_line(&describe(token))?;
+    for line in &lines {
+        print_line(line)?;
     }
     note(&format!("tokens imported: {new_count}; already present: {}", conversion.tokens.len() - new_count));
     for message in conversion.notes.iter().chain(&warnings) {
         note(message);
-    }
-    if config.tls.client_ca.is_some() {
-        note("tls.client_ca is set, so a client certificate with the name of one of these tokens needs no password");
     }
     note(ADVICE);
     Ok(())
@@ -210,11 +222,14 @@ impl NewToken {
             bail!("--db grants no permission on its own: add --read or --write");
         }
 
+        let patterns = |patterns: &[String]| (!patterns.is_empty()).then(|| patterns.to_vec());
+        let restrictions = Restrictions::new(self.no_clear, patterns(&self.publish), patterns(&self.subscribe));
+
         let now = SystemTime::UNIX_EPOCH.elapsed().context("the system clock is before 1970")?;
         let expires = self.ttl.map(|ttl| now.checked_add(ttl).context("--ttl is too long")).transpose()?;
         // Round down to whole seconds, the precision of the token file.
         let expires_ms = expires.map(|expires| expires.as_secs() * 1_000);
-        Ok(Token::new(self.name.clone(), hash, grant, expires_ms))
+        Ok(Token::restricted(self.name.clone(), hash, grant, restrictions, expires_ms))
     }
 }
 
@@ -262,6 +277,14 @@ fn list(storage: &TokenStorage, listing: Listing, admin_file: Option<&Path>) -> 
             "imported passwords can be guessed: replace each with a token from `kvd token create`, and then revoke it",
         );
     }
+    let outdated: Vec<&str> = tokens.iter().filter(|token| is_outdated(token)).map(|token| &*token.name).collect();
+    if !outdated.is_empty() {
+        note(&format!(
+            "warning: kvd 0.2.0 imported these tokens, which can permit more than their users in Redis: {}. To review them, \
+             run `kvd token import` again",
+            outdated.join(", ")
+        ));
+    }
     if tokens.is_empty() && admin_file.is_none() {
         note("there are no tokens; create one with `kvd token create NAME --admin`");
     }
@@ -276,7 +299,7 @@ fn describe(token: &Token) -> String {
 
 /// Describes what a token may do, in which databases, and until when.
 fn permissions(token: &Token) -> String {
-    let Token { grant, expires_ms, .. } = token;
+    let Token { grant, restrictions, expires_ms, .. } = token;
     let keys = |prefixes: &[Vec<u8>]| {
         let names: Vec<_> = prefixes.iter().map(|prefix| format!("\"{}\"", prefix.escape_ascii())).collect();
         if prefixes.iter().any(Vec::is_empty) {
@@ -300,11 +323,20 @@ fn permissions(token: &Token) -> String {
         format!("; only in database {}", numbers.join(" or "))
     });
 
+    let clearing = if restrictions.no_clear { "; may not clear a database or delete by prefix" } else { "" };
+    let channels = |verb: &str, patterns: &Option<Vec<String>>| {
+        let names: Vec<_> =
+            patterns.iter().flatten().map(|pattern| format!("\"{}\"", pattern.escape_debug())).collect();
+        if names.is_empty() { String::new() } else { format!("; may {verb} to {}", names.join(" or ")) }
+    };
+    let publishing = channels("publish", &restrictions.publish);
+    let subscribing = channels("subscribe", &restrictions.subscribe);
+
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let end = match (expires_ms, token.left_ms(now_ms)) {
         (Some(expires_ms), Some(0)) => format!("; expired {}", date(*expires_ms)),
         (Some(expires_ms), _) => format!("; until {}", date(*expires_ms)),
         (None, _) => String::new(),
     };
-    format!("{rights}{databases}{end}")
+    format!("{rights}{databases}{clearing}{publishing}{subscribing}{end}")
 }

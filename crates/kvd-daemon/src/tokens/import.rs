@@ -10,14 +10,15 @@ use kvd_files::expand;
 use kvd_store::tokens::file::to_text;
 use kvd_store::tokens::redis::{Conversion, convert};
 use kvd_store::tokens::{ADMIN, Token};
+use kvd_types::Grant;
 
 /// The size limit of the input. The annotated redis.conf has about 100 KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The differences from Redis that apply to every import.
 pub(super) const ADVICE: &str = "\
-Rules on channels are not imported: a token may subscribe to the channels that begin with its readable prefixes, and publish \
-to those that begin with its writable prefixes. Every token may read statistics, and use transactions and scripts on its keys.
+Whatever its user's rules, every token may read the statistics of all databases, and use transactions, scripts and the REST \
+API on its keys, which includes watching them and reading their history.
 While tokens are required, clients without a password are rejected, even on this machine.
 Passwords can be guessed. After the switch, replace each with a token from `kvd token create`, and revoke the imported token";
 
@@ -57,7 +58,7 @@ pub(super) fn new_tokens(imported: &[Token], existing: &[Token], has_admin_file:
 
         match (by_name.get(name), by_hash.get(&token.hash)) {
             (None, None) => new_tokens.push(token.clone()),
-            (Some(other), _) if is_same(other, token) => {}
+            (Some(other), _) if is_same(other, token) || is_outdated_import_of(other, token) => {}
             (Some(_), _) => bail!(
                 "a token named {name} already exists, with another secret or other permissions; run `kvd token revoke \
                  {name}` first, or remove the user from the file"
@@ -74,6 +75,20 @@ pub(super) fn new_tokens(imported: &[Token], existing: &[Token], has_admin_file:
 /// Compares two tokens as the token file stores them. That file moves prefixes that are not UTF-8 to the end.
 fn is_same(left: &Token, right: &Token) -> bool {
     to_text([left]) == to_text([right])
+}
+
+/// Returns whether version 0.2.0 imported a token. That version ignored the rules on channels, SELECT and clearing.
+pub(super) fn is_outdated(token: &Token) -> bool {
+    token.is_imported && !token.needs_password
+}
+
+/// Returns whether `existing` is the token that version 0.2.0 imported for the same user as `token`.
+fn is_outdated_import_of(existing: &Token, token: &Token) -> bool {
+    let prefixes_of = |Token { name, hash, grant, .. }: &Token| {
+        let writes = if grant.is_admin { vec![Vec::new()] } else { grant.writes.clone() };
+        Token::new(name.clone(), *hash, Grant { reads: grant.reads.clone(), writes, ..Grant::default() }, None)
+    };
+    is_outdated(existing) && is_same(&prefixes_of(existing), &prefixes_of(token))
 }
 
 /// Returns a warning for each existing token that was imported for a user who can no longer log in to Redis.

@@ -62,7 +62,7 @@ pub use record::ImportAnswer;
 pub(crate) use report::StatsWithBackup;
 pub use report::{
     BackupStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits,
-    MemoryStats, OperationStats, ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,
+    MemoryStats, OperationStats, ReloadAnswer, Restrictions, StatsAnswer, WatchStats, WhoamiAnswer, WhoamiDetails,
 };
 pub use request::{BatchRequest, encode_request};
 pub use transaction::{encode_begin, encode_transaction};

@@ -87,21 +87,8 @@ pub(crate) struct StatsWithBackup {
 }
 
 impl Message for StatsWithBackup {
-    /// Appends the field to the encoded statistics. `serde(flatten)` would write a CBOR map of indefinite length, which
-    /// clients reject.
     fn encode(&self, format: Format, _: bool) -> Vec<u8> {
-        let stats = encode(format, &self.stats);
-        let backup = encode(format, &self.backup);
-        match format {
-            Format::Json => [&stats[..stats.len() - 1], br#","backup":"#, &backup, b"}"].concat(),
-            Format::Cbor => {
-                let mut decoder = minicbor::Decoder::new(&stats);
-                let fields = decoder.map().ok().flatten().expect("a struct is a map of definite length");
-                let mut head = minicbor::Encoder::new(Vec::new());
-                head.map(fields + 1).expect("writing to a Vec cannot fail");
-                [head.writer().as_slice(), &stats[decoder.position()..], &encode(format, &"backup"), &backup].concat()
-            }
-        }
+        encode_merged(format, &self.stats, &BTreeMap::from([("backup", &self.backup)]))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
@@ -112,6 +99,30 @@ impl Message for StatsWithBackup {
 
         let Added { backup } = decode_response(format, body)?;
         Ok(StatsWithBackup { stats: decode_response(format, body)?, backup })
+    }
+}
+
+/// Encodes the fields of two structs as one map. `first` must have a field. `serde(flatten)` would write a CBOR map of
+/// indefinite length, which clients reject.
+fn encode_merged(format: Format, first: &impl Serialize, second: &impl Serialize) -> Vec<u8> {
+    let first = encode(format, first);
+    let second = encode(format, second);
+    match format {
+        Format::Json if second == b"{}" => first,
+        Format::Json => [&first[..first.len() - 1], b",", &second[1..]].concat(),
+        Format::Cbor => {
+            let mut field_count = 0;
+            let mut fields = Vec::new();
+            for map in [first, second] {
+                let mut decoder = minicbor::Decoder::new(&map);
+                field_count += decoder.map().ok().flatten().expect("a struct is a map of definite length");
+                fields.extend_from_slice(&map[decoder.position()..]);
+            }
+
+            let mut head = minicbor::Encoder::new(Vec::new());
+            head.map(field_count).expect("writing to a Vec cannot fail");
+            [head.into_writer(), fields].concat()
+        }
     }
 }
 
@@ -269,6 +280,48 @@ pub struct WhoamiAnswer {
     pub admin: bool,
     /// The token's expiry time in Unix milliseconds, or `None` if it does not expire.
     pub expires_at_ms: Option<u64>,
+}
+
+/// The response to `GET /v1/whoami` with the fields that [`WhoamiAnswer`] lacks. Adding them there would break its users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WhoamiDetails {
+    /// The client's name, and its permissions on keys.
+    pub whoami: WhoamiAnswer,
+    /// The limits that apply in addition to the key prefixes.
+    pub restrictions: Restrictions,
+}
+
+/// The limits of a token that its key prefixes do not express.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Restrictions {
+    /// Whether the client cannot clear or swap databases, or delete by prefix.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_clear: bool,
+    /// The glob patterns of the channels to which the client may publish, or `None` if its writable prefixes apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub publish: Option<Vec<String>>,
+    /// The glob patterns of the channels to which the client may subscribe, or `None` if its readable prefixes apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subscribe: Option<Vec<String>>,
+}
+
+impl Restrictions {
+    /// Creates restrictions with these values of the fields.
+    pub fn new(no_clear: bool, publish: Option<Vec<String>>, subscribe: Option<Vec<String>>) -> Restrictions {
+        Restrictions { no_clear, publish, subscribe }
+    }
+}
+
+impl Message for WhoamiDetails {
+    fn encode(&self, format: Format, _: bool) -> Vec<u8> {
+        encode_merged(format, &self.whoami, &self.restrictions)
+    }
+
+    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
+        Ok(WhoamiDetails { whoami: decode_response(format, body)?, restrictions: decode_response(format, body)? })
+    }
 }
 
 /// The response to `POST /v1/admin/reload` when some changes need a restart.

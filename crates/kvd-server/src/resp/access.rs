@@ -47,7 +47,7 @@ pub(crate) fn publishing(channel: &[u8]) -> Access<'_> {
 pub(crate) fn subscribing(naming: Naming, name: &[u8]) -> Access<'_> {
     let is_reserved =
         naming != Naming::Shard && (name.starts_with(events::CHANNEL_PREFIX) || name == events::INVALIDATE_CHANNEL);
-    Access::Subscribe { prefix: if naming == Naming::Pattern { glob::literal_prefix(name) } else { name }, is_reserved }
+    Access::Subscribe { name, is_pattern: naming == Naming::Pattern, is_reserved }
 }
 
 /// Rejects a command that needs the whole keyspace inside MULTI or a script of a partitioned store.

@@ -95,7 +95,14 @@ pub(super) async fn serve(
         }
         RequestKind::Whoami => match &*principal {
             Principal::Authenticated(AuthenticatedUser { token, .. }) => {
-                builder.whoami(revision, Some(&token.name), &token.grant, token.expires_ms)
+                let restrictions = token.restrictions.clone();
+                builder.whoami_with_restrictions(
+                    revision,
+                    Some(&token.name),
+                    &token.grant,
+                    restrictions,
+                    token.expires_ms,
+                )
             }
             _ => builder.whoami(revision, None, &Grant::all(), None),
         },

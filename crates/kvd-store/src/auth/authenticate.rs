@@ -185,10 +185,11 @@ impl Authenticator {
         self.find_by_hash(hash, now).filter(|found| user.is_none_or(|user| found.token.accepts_user(user)))
     }
 
-    /// Authenticates a client whose certificate contains the name of a token.
+    /// Authenticates a client whose certificate contains the name of a token, unless that token needs its password.
     pub fn find_by_certificate(&self, names: &[String], now: Instant) -> Option<Authentication> {
         let tokens = self.tokens.as_ref()?;
-        names.iter().find_map(|name| self.find_by_hash(&tokens.named(name)?.hash, now))
+        let named = names.iter().filter_map(|name| tokens.named(name));
+        named.filter(|token| !token.needs_password).find_map(|token| self.find_by_hash(&token.hash, now))
     }
 
     /// Looks up a token by its hash. Returns `None` if it was revoked or has expired.

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kvd_redis::glob;
 use kvd_types::{Command, Database, Databases, Forbidden, Grant, Key, Part};
 use tracing::info;
 
@@ -48,6 +49,8 @@ struct Reason {
     /// The part of the request that the token does not permit. `None` if the request needs an admin token.
     forbidden: Option<Forbidden>,
     subject: Subject,
+    /// Whether the request deletes keys without naming them.
+    is_clear: bool,
 }
 
 /// The kind of thing to which access was denied.
@@ -86,13 +89,15 @@ impl Principal {
     /// [`Principal::authorize`].
     #[inline]
     pub fn check_permission(&self, access: &Access<'_>) -> Result<(), Denied> {
-        let deny = |token, forbidden| Denied(Box::new(Reason { token, forbidden, subject: Subject::of(access) }));
+        let deny = |token, forbidden| {
+            Denied(Box::new(Reason { token, forbidden, subject: Subject::of(access), is_clear: is_clear(access) }))
+        };
         match self {
             Principal::Anyone | Principal::Owner => Ok(()),
             Principal::Unauthenticated if matches!(access, Access::Connection) => Ok(()),
             Principal::Unauthenticated => Err(deny(None, None)),
             Principal::Authenticated(AuthenticatedUser { token, .. }) => {
-                allows(&token.grant, access).map_err(|forbidden| deny(Some(Arc::clone(token)), forbidden))
+                allows(token, access).map_err(|forbidden| deny(Some(Arc::clone(token)), forbidden))
             }
         }
     }
@@ -109,7 +114,10 @@ impl Principal {
 
     /// Returns whether the client may see this channel and its messages.
     pub fn sees_channel(&self, channel: &[u8]) -> bool {
-        self.has(|grant| grant.reads(channel))
+        match self {
+            Principal::Authenticated(user) => may_subscribe(&user.token, channel, false),
+            other => matches!(other, Principal::Anyone | Principal::Owner),
+        }
     }
 
     fn has(&self, right: impl FnOnce(&Grant) -> bool) -> bool {
@@ -144,13 +152,15 @@ pub struct Owner(Option<Hash>);
 
 /// Checks a token's permissions. The error holds the forbidden part of the request, or `None` if the request needs an
 /// admin token.
-fn allows(grant: &Grant, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
+fn allows(token: &Token, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
+    let Token { grant, restrictions, .. } = token;
     let require =
         |is_allowed, is_write| if is_allowed { Ok(()) } else { Err(Some(Forbidden { is_write, part: Part::Whole })) };
     let reads = |database, prefix: &[u8]| require(grant.covers(database) && grant.reads(prefix), false);
     let writes = |key: &Key<'_>| require(grant.covers(key.database()) && grant.writes(key.as_bytes()), true);
 
     match *access {
+        _ if restrictions.no_clear && is_clear(access) => require(false, true),
         Access::Connection | Access::Stats | Access::Count => Ok(()),
         Access::Get(database, keys) | Access::Script { database, keys, .. } => {
             keys.iter().try_for_each(|key| reads(database, key))
@@ -171,23 +181,54 @@ fn allows(grant: &Grant, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
         Access::DeletePrefix(prefix) => writes(prefix),
         Access::Swap(databases) => grant.allows(&Command::ClearDatabases(databases)).map_err(Some),
         // Subscribers trust the reserved channels to carry notifications for any database, so only admins may publish there.
-        Access::Publish { channel, is_reserved } => {
-            require(if is_reserved { grant.is_admin } else { grant.writes(channel) }, true)
+        Access::Publish { is_reserved: true, .. } => require(grant.is_admin, true),
+        Access::Publish { channel, .. } => match &restrictions.publish {
+            Some(patterns) => require(matches_any(patterns, channel), true),
+            None => require(grant.writes(channel), true),
+        },
+        // Without patterns, the reserved channels are open to all readers, because each notification is authorized by its key.
+        Access::Subscribe { is_reserved: true, .. } if restrictions.subscribe.is_none() => {
+            require(grant.reads_any(), false)
         }
-        Access::Subscribe { prefix, is_reserved } => {
-            require(grant.reads(prefix) || is_reserved && grant.reads_any(), false)
-        }
+        Access::Subscribe { name, is_pattern, .. } => require(may_subscribe(token, name, is_pattern), false),
         Access::Settings | Access::Control(_) => grant.is_admin.then_some(()).ok_or(None),
+    }
+}
+
+fn may_subscribe(token: &Token, name: &[u8], is_pattern: bool) -> bool {
+    match &token.restrictions.subscribe {
+        // As in Redis, a pattern must equal a granted pattern, unless all channels are granted.
+        Some(patterns) if is_pattern => patterns.iter().any(|pattern| pattern == "*" || pattern.as_bytes() == name),
+        Some(patterns) => matches_any(patterns, name),
+        None => token.grant.reads(if is_pattern { glob::literal_prefix(name) } else { name }),
+    }
+}
+
+fn matches_any(patterns: &[String], channel: &[u8]) -> bool {
+    patterns.iter().any(|pattern| glob::matches(pattern.as_bytes(), channel))
+}
+
+/// Returns whether a request deletes keys without naming them. Any prefix counts, because it can cover a whole database.
+fn is_clear(access: &Access<'_>) -> bool {
+    match access {
+        Access::Commands(commands) => commands.iter().any(clears),
+        other => matches!(other, Access::DeletePrefix(_) | Access::Swap(_)),
+    }
+}
+
+fn clears(command: &Command<'_>) -> bool {
+    match command {
+        Command::Transaction(transaction) => {
+            transaction.commands.iter().chain(transaction.otherwise.iter().flatten()).any(clears)
+        }
+        other => matches!(other, Command::Clear | Command::ClearDatabases(_)),
     }
 }
 
 /// Returns a request's name in the audit log. Only administrative actions and bulk changes are audited.
 fn audited_action(access: &Access<'_>) -> Option<&'static str> {
     match access {
-        Access::Commands(commands) => commands
-            .iter()
-            .any(|command| matches!(command, Command::Clear | Command::ClearDatabases(_)))
-            .then_some("clear"),
+        Access::Commands(_) => is_clear(access).then_some("clear"),
         Access::DeletePrefix(_) => Some("delete prefix"),
         Access::Swap(_) => Some("swap databases"),
         Access::Import => Some("import"),
@@ -234,6 +275,13 @@ impl Denied {
         let Some(token) = &self.0.token else { return "authentication is required".to_owned() };
         let name = &token.name;
         let grant = &token.grant;
+
+        if token.restrictions.no_clear && self.0.is_clear {
+            return format!(
+                "the token {name} may not clear a database or delete by prefix: name the keys to delete, or use a token \
+                 created without --no-clear"
+            );
+        }
 
         let (verb, granted) = match self.0.forbidden {
             None => {

@@ -219,3 +219,31 @@ fn client_certificates_authenticate_and_reload_renews_the_server_certificate() {
          certificate: {response}"
     );
 }
+
+#[test]
+fn a_client_certificate_does_not_replace_an_imported_password() {
+    let served = serve(true);
+    let guarded = &served.guarded;
+    let dir = served.guarded.dir.path();
+    std::fs::write(guarded.path("users.acl"), "user worker on >s3cret ~* +@all").unwrap();
+    guarded.token(&["import", "--redis", "users.acl"]);
+
+    let first_line = |address, request: &str| {
+        let mut connection = connect(address, dir, &rustls::version::TLS13, Some("worker"));
+        connection.write_all(request.as_bytes()).unwrap();
+        read_line(&mut connection)
+    };
+    let whoami =
+        |header: &str| first_line(served.rest, &format!("GET /v1/whoami HTTP/1.1\r\nHost: localhost\r\n{header}\r\n"));
+
+    assert!(first_line(served.resp, "SET a 1\r\n").starts_with("-NOAUTH"));
+    assert_eq!(whoami(""), "HTTP/1.1 401 Unauthorized");
+    assert_eq!(first_line(served.resp, "AUTH worker s3cret\r\n"), "+OK");
+    assert_eq!(whoami("Authorization: Bearer s3cret\r\n"), "HTTP/1.1 200 OK");
+
+    // A token that version 0.2.0 has imported lacks this field, and keeps accepting the certificate.
+    let file = std::fs::read_to_string(guarded.path("tokens.toml")).unwrap();
+    std::fs::write(guarded.path("tokens.toml"), file.replace("needs_password = true", "")).unwrap();
+    assert_eq!(guarded.request(&bearer(&guarded.admin), "POST /v1/admin/reload", "").status, 204);
+    assert_eq!(whoami(""), "HTTP/1.1 200 OK");
+}

@@ -21,7 +21,7 @@ use kvd_rest::import;
 use kvd_types::{Database, Databases};
 use serde::Serialize;
 
-use super::restore::{access_mode, age, select};
+use super::restore::{access_mode, age, require_clearing, select};
 use super::{advised, capacity, catalog};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
@@ -115,6 +115,7 @@ fn prepare(
     scope: &Scope,
 ) -> Result<Option<Extract>, Failure> {
     require_permission(client, scope)?;
+    require_clearing(client, arguments)?;
     require_writable(client, scope)?;
     let limits = client.info()?.limits;
     if let Some(policy @ ("evict" | "volatile")) = limits.memory_policy.as_deref() {

@@ -142,6 +142,7 @@ fn prepare(
     if !caller.admin && (caller.databases.is_some() || !caller.write.contains(&String::new())) {
         return Err(Failure::new(Exit::NotAuthorised, anyhow!("a restore needs a token that may write all keys")));
     }
+    require_clearing(client, arguments)?;
 
     let tokens = if arguments.no_tokens { None } else { manifest.origin.tokens.clone().map(Tokens::parse) };
     let invalid = || Failure::new(Exit::BadFile, anyhow!("the tokens in backup {} are invalid", manifest.id));
@@ -191,6 +192,15 @@ fn prepare(
         output.note(format_args!("saved the tokens in {}; to use them, {advice}", path.display()))?;
     }
     Ok(Some(changes))
+}
+
+/// Fails if the restore would delete keys with a token that may not.
+pub(super) fn require_clearing(client: &Client, arguments: &RestoreBackup) -> Result<(), Failure> {
+    if arguments.replace && client.whoami_details()?.restrictions.no_clear {
+        let error = anyhow!("--replace needs a token that may clear a database and delete by prefix");
+        return Err(Failure::new(Exit::NotAuthorised, error).hint("use a token created without --no-clear"));
+    }
+    Ok(())
 }
 
 /// Returns a backup's age, to the minute once it is older than one.

@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvd_files::{AtomicFile, make_shared_dir};
+use kvd_rest::body::Restrictions;
 use kvd_types::text::decode_utf8;
 use kvd_types::{Database, Databases, Grant, UnknownDatabase};
 use rustix::process::geteuid;
@@ -37,6 +38,7 @@ struct File {
     token: BTreeMap<String, Entry>,
 }
 
+/// A token's table. Every version rejects unknown fields, so an older version cannot ignore a newer restriction.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
@@ -50,10 +52,15 @@ struct Entry {
     write: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     write_b64: Vec<String>,
-    /// The databases that the token may access, or `None` for all. Older kvd versions without multiple databases reject
-    /// this field, so they cannot ignore the restriction and grant wider access.
+    /// The databases that the token may access, or `None` for all.
     #[serde(skip_serializing_if = "Option::is_none")]
     databases: Option<Vec<u8>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    no_clear: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    publish: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subscribe: Option<Vec<String>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     admin: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -61,6 +68,8 @@ struct Entry {
     /// Whether the secret is a password from Redis. Older kvd versions, which do not limit guesses, reject this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     imported: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    needs_password: bool,
 }
 
 /// Reads all tokens, sorted by name.
@@ -153,9 +162,13 @@ impl Entry {
             write,
             write_b64,
             databases: token.grant.databases.map(|databases| databases.iter().map(Database::number).collect()),
+            no_clear: token.restrictions.no_clear,
+            publish: token.restrictions.publish.clone(),
+            subscribe: token.restrictions.subscribe.clone(),
             admin: token.grant.is_admin,
             expires: token.expires_ms.map(|expires_ms| date(expires_ms).parse().expect("an RFC 3339 date")),
             imported: token.is_imported,
+            needs_password: token.needs_password,
         }
     }
 
@@ -169,13 +182,20 @@ impl Entry {
             "an admin token can use every database: remove admin or databases from the token's entry"
         );
 
+        let restrictions = Restrictions::new(self.no_clear, self.publish, self.subscribe);
+        ensure!(
+            !self.admin || restrictions == Restrictions::default(),
+            "an admin token can do everything: remove admin, or remove no_clear, publish and subscribe from the token's entry"
+        );
+
         let grant = Grant { reads, writes, is_admin: self.admin, databases };
         let expires_ms = self.expires.map(|expires| {
             let time = humantime::parse_rfc3339(&expires.to_string());
             let time = time.context("expires must be a UTC time, such as 2027-06-30T00:00:00Z")?;
             anyhow::Ok(time.duration_since(SystemTime::UNIX_EPOCH)?.as_millis() as u64)
         });
-        Ok(Token { is_imported: self.imported, ..Token::new(name, hash, grant, expires_ms.transpose()?) })
+        let token = Token::restricted(name, hash, grant, restrictions, expires_ms.transpose()?);
+        Ok(Token { is_imported: self.imported, needs_password: self.needs_password, ..token })
     }
 }
 
@@ -263,6 +283,7 @@ mod tests {
             (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = [16]"), "databases: a database is a number"),
             (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = []"), "list at least one"),
             (&format!("[token.a]\nsha256 = '{sha256}'\ndatabases = [1]\nadmin = true"), "remove admin or"),
+            (&format!("[token.a]\nsha256 = '{sha256}'\nno_clear = true\nadmin = true"), "remove admin, or"),
             ("[tokens.a]", "tokens"),
         ] {
             let error = format!("{:#}", parse_tokens(text).unwrap_err());

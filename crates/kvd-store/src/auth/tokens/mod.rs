@@ -20,6 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use kvd_rest::body::Restrictions;
 use kvd_types::Grant;
 use kvd_types::text::decode_utf8;
 
@@ -43,10 +44,15 @@ pub struct Token {
     /// A fingerprint of the secret and the permissions, which changes when either does.
     pub id: Hash,
     pub grant: Grant,
+    /// The limits on clearing and on channels. An admin token has none.
+    pub restrictions: Restrictions,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
     /// Whether the secret is a password from Redis, which may be guessable.
     pub is_imported: bool,
+    /// Whether a client certificate with the token's name is not enough to authenticate. Every import sets this flag, so an
+    /// imported token without it comes from version 0.2.0.
+    pub needs_password: bool,
 }
 
 /// A set of tokens, indexed by the hash of their secrets.
@@ -101,8 +107,18 @@ impl Tokens {
 
 impl Token {
     pub fn new(name: String, hash: Hash, grant: Grant, expires_ms: Option<u64>) -> Token {
-        let id = hash_secret(format!("{hash:?}{grant:?}").as_bytes());
-        Token { name, hash, id, grant, expires_ms, is_imported: false }
+        Token::restricted(name, hash, grant, Restrictions::default(), expires_ms)
+    }
+
+    pub fn restricted(
+        name: String,
+        hash: Hash,
+        grant: Grant,
+        restrictions: Restrictions,
+        expires_ms: Option<u64>,
+    ) -> Token {
+        let id = hash_secret(format!("{hash:?}{grant:?}{restrictions:?}").as_bytes());
+        Token { name, hash, id, grant, restrictions, expires_ms, is_imported: false, needs_password: false }
     }
 
     /// Returns whether a client may send this user name with the token's secret. As in Redis, an imported password belongs

@@ -10,6 +10,7 @@ use super::file::{parse_tokens, to_text};
 use super::{Token, Tokens};
 
 /// The first line of an imported token's replicated text. It is a comment because older members reject unknown fields.
+/// Restrictions must be fields instead, so that an older member ignores the whole token.
 const IMPORTED: &str = "# imported\n";
 
 impl Tokens {
@@ -46,6 +47,7 @@ pub fn revoked(name: &str) -> Agreed {
 
 #[cfg(test)]
 mod tests {
+    use kvd_rest::body::Restrictions;
     use kvd_types::Grant;
 
     use super::*;
@@ -70,6 +72,18 @@ mod tests {
         agreed.extend(revoked("c"));
         agreed.extend(revoked("b"));
         assert_eq!(in_force(&agreed), "a3");
+    }
+
+    #[test]
+    fn restrictions_are_fields_and_a_token_with_an_unknown_field_is_ignored() {
+        let grant = Grant { writes: vec![Vec::new()], ..Grant::default() };
+        let token = Token::restricted("a".to_owned(), [1; 32], grant, Restrictions::new(true, None, None), None);
+        let text = replicated_text(&token);
+        assert!(text.lines().any(|line| line == "no_clear = true"), "{text}");
+
+        let file = Tokens([(token.hash, Arc::new(token))].into());
+        let agreed = Agreed::from([("a".to_owned(), Some(text.replace("no_clear", "unknown")))]);
+        assert_eq!(file.effective(&agreed).all().count(), 0);
     }
 
     #[test]

@@ -134,3 +134,43 @@ fn valkeys_database_rules_are_kept() {
     let listed = acl_list(Flavor::Valkey, &valkey, "s3cret", "--raw");
     assert_agreement(&valkey, &listed, &["s3cret-jobs", "s3cret-all"], &["0", "1", "2", "3"]);
 }
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn databases_channels_and_clearing_are_permitted_as_in_redis() {
+    const RULES: [&str; 9] = [
+        "~* +@read",
+        "~* &* +@read +select",
+        "~* &* +@all -@dangerous",
+        "~* &* +@read +@write +@connection -@dangerous",
+        "~* &a* +@all -@pubsub",
+        "~* +@all -flushall -flushdb -swapdb",
+        "&a* &b &c?[de] +@pubsub",
+        "~* &a* +@all -publish -spublish",
+        "~* &* resetchannels &b +@all -@admin",
+    ];
+    const LINES: &str = "GET a, SELECT 1 then GET a, SELECT 1 then SET a 1, FLUSHDB, FLUSHALL, SWAPDB 0 1, PUBLISH a1 x, \
+        PUBLISH b x, PUBLISH b1 x, SPUBLISH c1d x, SUBSCRIBE a1, SUBSCRIBE c1f, SSUBSCRIBE b, PSUBSCRIBE a*, PSUBSCRIBE a1*, \
+        PSUBSCRIBE *, SUBSCRIBE __keyevent@0__:set, SUBSCRIBE __redis__:invalidate";
+
+    let users: Vec<_> =
+        (0..).zip(RULES).map(|(number, rules)| format!("user u{number} on >s3cret{number} {rules}")).collect();
+    let setup = Setup::new();
+    succeeded(&setup.import(users.join("\n"), &[]));
+    let server = setup.start();
+
+    let is_denied = |address, number: usize, lines: &str| {
+        let mut connection = RespConnection::open(address);
+        assert_eq!(connection.run_line(&format!("AUTH u{number} s3cret{number}")), "OK");
+        lines.split(" then ").any(|line| connection.run_line(line).contains("NOPERM"))
+    };
+    for flavor in Flavor::ALL {
+        let redis = RedisServer::start(flavor, &users.join("\n"));
+        for (number, rules) in RULES.iter().enumerate() {
+            for lines in LINES.split(", ") {
+                let expected = is_denied(redis.address(), number, lines);
+                assert_eq!(is_denied(server.resp_address(), number, lines), expected, "{flavor:?}: {rules}: {lines}");
+            }
+        }
+    }
+}

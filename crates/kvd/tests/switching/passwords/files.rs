@@ -14,6 +14,8 @@ const LISTED: &str = "\
 redis-default  may do everything; imported from Redis
 worker  may read keys that begin with \"config:\"; may write keys that begin with \"jobs:\"; imported from Redis";
 
+const NO_CLEAR: &str = "may not clear a database or delete by prefix";
+
 /// Asserts that an import fails with this message, reveals no password, and leaves the token file unchanged.
 #[track_caller]
 fn assert_refused(setup: &Setup, users: &str, flags: &[&str], expected: &str) {
@@ -30,24 +32,29 @@ fn assert_refused(setup: &Setup, users: &str, flags: &[&str], expected: &str) {
 #[test]
 fn rules_that_a_token_cannot_enforce_need_widen() {
     for (rules, named, nearest) in [
-        ("~* +@all -@dangerous", "-@dangerous", "may write every key"),
+        ("~* +@all -flushall", "-flushall", "may write every key"),
+        ("~* +@all -@dangerous +flushdb", "-@dangerous", "may write every key"),
+        ("~* +@all -flushall -flushdb -keys", "-keys", &format!("may write every key; {NO_CLEAR}")),
+        ("~* +@read +select|1", "+select|1", "may read every key"),
+        ("&a +publish", "+publish without +spublish", "may read the server's metrics; may publish to \"a\""),
+        ("~* +@all\nrename-command KEYS ''", "rename-command KEYS", "may do everything"),
         ("~a:* +@all -@write", "-@write", "may read keys that begin with \"a:\""),
         ("~a:*:b +@all", "~a:*:b", "may write keys that begin with \"a:\""),
-        ("~exact +@read", "~exact", "may read keys that begin with \"exact\""),
-        ("~a[bc]* +@read", "~a[bc]*", "may read keys that begin with \"a\""),
+        ("~exact +@read", "~exact", "may read keys that begin with \"exact\"; only in database 0"),
+        ("~a[bc]* +@read", "~a[bc]*", "may read keys that begin with \"a\"; only in database 0"),
         ("~?* +@all", "~?*", "may write every key"),
         ("%W~a* +@all", "%W~a*", "may write keys that begin with \"a\""),
-        ("~a* +@write", "+@write without +@read", "may write keys that begin with \"a\""),
-        ("~a* +GET +xinfo", "+get`, `+xinfo", "may read keys that begin with \"a\""),
-        ("~a* +@read +set", "+set", "may write keys that begin with \"a\""),
-        ("~a* +@hash", "+@hash", "may write keys that begin with \"a\""),
+        ("~a* +@write", "+@write without +@read", "may write keys that begin with \"a\"; only in database 0"),
+        ("~a* +GET +xinfo", "+get`, `+xinfo", "may read keys that begin with \"a\"; only in database 0"),
+        ("~a* +@read +set", "+set", &format!("may write keys that begin with \"a\"; only in database 0; {NO_CLEAR}")),
+        ("~a* +@hash", "+@hash", &format!("may write keys that begin with \"a\"; only in database 0; {NO_CLEAR}")),
         ("~* +info", "+info", "may read the server's metrics"),
         (
             "~a* +@read db=1 (~b* +@all db=2)",
             "(~b* +@all db=2)",
             "may read keys that begin with \"a\"; may write keys that begin with \"b\"; only in database 1 or 2",
         ),
-        ("~a* +@all\nrename-command FLUSHALL ''", "rename-command", "may write keys that begin with \"a\""),
+        ("~a* +@all\nrename-command FLUSHALL ''", "rename-command FLUSHALL", "may write keys that begin with \"a\""),
     ] {
         let setup = Setup::new();
         let users = format!("user app on >s3cret {rules}\n");
@@ -57,6 +64,59 @@ fn rules_that_a_token_cannot_enforce_need_widen() {
         assert_eq!(succeeded(&output), format!("app  {nearest}; imported from Redis"));
         assert!(stderr(&output).contains("widened user app"), "{output:?}");
     }
+}
+
+#[test]
+fn rules_that_a_token_can_enforce_give_the_same_token_with_and_without_widen() {
+    let careful = format!("may write every key; {NO_CLEAR}");
+    let channels = "may read the server's metrics; may publish to \"a*\" or \"b\"; may subscribe to \"a*\" or \"b\"";
+    for (rules, token, note) in [
+        ("~* +@all -@dangerous", &*careful, "may still run KEYS and SORT"),
+        ("~* +@all -@admin -@dangerous +info", &careful, "does not show the commands that rename-command disables"),
+        ("~* +@all -flushall -flushdb -config -debug", &careful, "no rule permits a channel"),
+        ("~* +@all\nrename-command FLUSHALL \"\"\nrename-command flushdb s3cret", &careful, "is not an admin"),
+        ("~* &* +@all -@pubsub -@dangerous +@write", "may write every key", ""),
+        ("~* &* +@read", "may read every key; only in database 0", "SELECT is not permitted"),
+        ("~* +@read +select", "may read every key", ""),
+        ("~* +@read db=1", "may read the server's metrics", ""),
+        ("~* +@all -select", "may write every key; only in database 0", ""),
+        ("&b &a* +@pubsub", channels, ""),
+        ("&* resetchannels +@pubsub", "may read the server's metrics", ""),
+        (
+            "+publish +spublish\nacl-pubsub-default allchannels",
+            "may read the server's metrics; may publish to \"*\"",
+            "",
+        ),
+    ] {
+        for flags in [&[][..], &["--widen=app"]] {
+            let output = Setup::new().import(format!("user app on >s3cret {rules}\n"), flags);
+            assert_eq!(succeeded(&output), format!("app  {token}; imported from Redis"), "{rules}");
+            assert!(stderr(&output).contains(note) && !stderr(&output).contains("widened"), "{rules}: {output:?}");
+        }
+    }
+}
+
+#[test]
+fn tokens_from_version_0_2_0_keep_their_rights_and_are_reported() {
+    const USER: &str = "user app on >s3cret ~* +@all -@dangerous";
+    let setup = Setup::new();
+    succeeded(&setup.import(USER, &[]));
+
+    // Older versions reject a token with unknown fields, so the restrictions must be fields.
+    let file = fs::read_to_string(setup.path("tokens.toml")).unwrap();
+    let old_file =
+        file.replace("no_clear = true\npublish = []\nsubscribe = []\n", "").replace("needs_password = true\n", "");
+    fs::write(setup.path("tokens.toml"), &old_file).unwrap();
+
+    let output = setup.import(USER, &["--widen=app"]);
+    assert_eq!(succeeded(&output), "app  may write every key; imported from Redis");
+    assert!(stderr(&output).contains("`kvd token revoke app`") && stderr(&output).contains(NO_CLEAR), "{output:?}");
+    assert!(stderr(&setup.token(&["list"])).contains("more than their users in Redis: app"));
+    assert_refused(&setup, "user app on >s3cret ~a* +@all", &[], "already exists");
+    assert_eq!(fs::read_to_string(setup.path("tokens.toml")).unwrap(), old_file);
+
+    let server = setup.start();
+    assert_eq!(rest_status(1, &server, "DELETE /v1/keys?all=true", "s3cret"), 200);
 }
 
 #[test]
@@ -81,6 +141,7 @@ fn unusable_users_and_files_are_refused_even_with_widen() {
         ("requirepass s3cret s3cret", "expected one password"),
         ("2) \"user a on >s3cret ~*", "the quotes are unbalanced"),
         ("user a on >s3cret ~* +@all\n-@dangerous", "line 3: expected a directive"),
+        ("rename-command FLUSHALL", "expected a command and its new name"),
         ("aclfile users.acl", "import the aclfile"),
         ("include other.conf", "the included file can change users"),
     ] {
@@ -136,7 +197,7 @@ fn a_running_server_accepts_the_passwords_once_it_requires_tokens() {
 
     let output = setup.import_into(&server, USERS);
     succeeded(&output);
-    for advice in ["to require tokens, add these lines", "clients without a password are rejected", "channels"] {
+    for advice in ["to require tokens, add these lines", "clients without a password are rejected", "statistics"] {
         assert!(stderr(&output).contains(advice), "{output:?}");
     }
     assert_eq!(anonymous.run_line("SET a 1"), "OK");

@@ -4,6 +4,7 @@ mod agreement;
 mod clusters;
 mod files;
 mod rate_limit;
+mod rights;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

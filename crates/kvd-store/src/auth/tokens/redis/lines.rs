@@ -3,7 +3,7 @@
 //! Only redis.conf has quoting rules. In an ACL file, and in what `redis-cli` writes to a pipe, quotes and backslashes are
 //! ordinary characters. On a terminal, `redis-cli` numbers such lines and quotes each as a whole.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
 use kvd_resp::inline;
@@ -18,8 +18,12 @@ pub(super) struct Definitions {
     pub(super) users: Vec<UserLine>,
     /// Whether a `user default` line overrides `requirepass`.
     pub(super) ignores_requirepass: bool,
-    /// Whether `rename-command` hides a command from all users.
-    pub(super) renames_commands: bool,
+    /// The commands that `rename-command` disables or renames for all users, in lower case.
+    pub(super) hidden_commands: BTreeSet<Vec<u8>>,
+    /// Whether `acl-pubsub-default` gives all channels to a user without rules on channels.
+    pub(super) has_all_channels_by_default: bool,
+    /// Whether the file has only users, so that it does not show the server's `rename-command` lines.
+    pub(super) has_only_users: bool,
 }
 
 /// A user's name and rules. It does not implement `Debug`, because the rules contain passwords.
@@ -36,13 +40,17 @@ pub(super) fn parse(file: &[u8]) -> anyhow::Result<Definitions> {
 
     let lines = (1..).zip(text::lines(&text).map(<[u8]>::trim_ascii));
     let lines: Vec<(usize, &[u8])> = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#")).collect();
-    let is_configuration = lines.iter().any(|(_, line)| !line.starts_with(b"user ") && !line[0].is_ascii_digit());
+    let is_user = |line: &[u8]| line.starts_with(b"user ") || line[0].is_ascii_digit();
+    // The manual advises appending the `rename-command` lines to the output of ACL LIST, which must not change its quoting.
+    let is_rename = |line: &[u8]| line.starts_with(b"rename-command ");
+    let is_configuration = lines.iter().any(|(_, line)| !is_user(line) && !is_rename(line));
 
-    let mut definitions = Definitions::default();
+    let has_only_users = lines.iter().all(|(_, line)| is_user(line));
+    let mut definitions = Definitions { has_only_users, ..Definitions::default() };
     let mut requirepass = None;
     let mut names = HashSet::new();
     for (number, line) in lines {
-        let words = split(line, is_configuration).with_context(|| format!("line {number}"))?;
+        let words = split(line, is_configuration || is_rename(line)).with_context(|| format!("line {number}"))?;
         let Some((directive, arguments)) = words.split_first() else { continue };
 
         match (&directive.to_ascii_lowercase()[..], arguments) {
@@ -68,7 +76,15 @@ pub(super) fn parse(file: &[u8]) -> anyhow::Result<Definitions> {
             (b"noauth" | b"noperm" | b"wrongpass", _) => {
                 bail!("line {number}: Redis has refused ACL LIST; set REDISCLI_AUTH to the password of an admin")
             }
-            (b"rename-command", _) => definitions.renames_commands = true,
+            (b"rename-command", [command, _]) => {
+                definitions.hidden_commands.insert(command.to_ascii_lowercase());
+            }
+            (b"rename-command", _) => {
+                bail!("line {number}: expected a command and its new name or \"\" after rename-command")
+            }
+            (b"acl-pubsub-default", [value]) => {
+                definitions.has_all_channels_by_default = value.eq_ignore_ascii_case(b"allchannels");
+            }
             // Ignoring the rest of a wrapped line could drop a user's restrictions.
             (directive, _) => ensure!(
                 is_other_directive(directive),
@@ -124,7 +140,7 @@ fn is_other_directive(word: &[u8]) -> bool {
 
 /// Returns the user that `requirepass` defines.
 fn default_user(number: usize, password: &[u8]) -> UserLine {
-    let mut rules = literal_words(b"on ~* +@all");
+    let mut rules = literal_words(b"on ~* &* +@all");
     rules.push([b">", password].concat());
     UserLine { number, name: DEFAULT_USER.into(), rules }
 }

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `lines` | finding the users in redis.conf, an ACL file or the output of ACL LIST |
 //! | `user` | applying a user's rules on passwords and selectors |
-//! | `permissions` | applying rules on keys, commands and databases |
+//! | `permissions` | applying rules on keys, channels and databases |
+//! | `commands` | applying rules on commands |
 //!
 //! Errors and notes never quote input that may be a password. They give its line number instead.
 
+mod commands;
 mod lines;
 mod permissions;
 mod user;
@@ -15,9 +17,10 @@ mod user;
 use std::collections::{HashMap, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
+use kvd_types::Grant;
 
 use self::lines::{Definitions, UserLine};
-use self::user::User;
+use self::user::{User, rename_rule};
 use super::file::check_name;
 use super::secret::hash_secret;
 use super::{REDIS_DEFAULT, Token};
@@ -27,6 +30,15 @@ const DEFAULT_USER: &str = "default";
 
 /// The maximum number of problems that one error lists.
 const PROBLEMS_MAX: usize = 20;
+
+const NO_ADMIN: &str = "\
+    the token is not an admin, because an admin could run the commands that rename-command hides; for administration, run \
+    `kvd token create NAME --admin`";
+
+const UNSEEN_RENAMES: &str = "\
+    warning: a list of users does not show the commands that rename-command disables, such as FLUSHALL, so these tokens may \
+    run them. `kvcli mirror check` lists such commands. If there are any, revoke the tokens, append the rename-command lines \
+    to the list, and import it again";
 
 /// The tokens for the users in a file.
 #[derive(Debug, Default)]
@@ -73,6 +85,9 @@ pub fn convert(file: &[u8], widened: &[String]) -> anyhow::Result<Conversion> {
     if definitions.ignores_requirepass {
         conversion.notes.push("ignored requirepass, as Redis does when the file defines the user default".to_owned());
     }
+    if definitions.has_only_users && conversion.tokens.iter().any(|token| token.grant.reads_any()) {
+        conversion.notes.push(UNSEEN_RENAMES.to_owned());
+    }
     Ok(conversion)
 }
 
@@ -80,7 +95,7 @@ impl Conversion {
     fn add(&mut self, line: &UserLine, definitions: &Definitions, widened: &HashSet<&str>) -> anyhow::Result<()> {
         let user_name = str::from_utf8(&line.name).ok().filter(|name| check_name(token_name(name)).is_ok());
         let shown_name = user_name.map_or("the user".to_owned(), |name| format!("user {name}"));
-        let user = User::parse(&line.rules).with_context(|| shown_name.clone())?;
+        let mut user = User::parse(&line.rules).with_context(|| shown_name.clone())?;
 
         if !user.can_log_in() {
             self.notes.push(format!("skipped {shown_name} in line {}, who is off or has no password", line.number));
@@ -104,13 +119,33 @@ impl Conversion {
                 "user {user_name} has several passwords, but a token has one; keep only the password that clients use"
             );
         };
-
-        let (mut grant, mut unsupported) = user.nearest_grant();
-        if definitions.renames_commands {
-            unsupported.push("rename-command".to_owned());
-        }
-
+        let hash = *hash;
         let name = token_name(user_name);
+
+        let is_admin_in_acl = user.nearest_grant().0.is_admin;
+        if definitions.has_all_channels_by_default {
+            user.default_to_all_channels();
+        }
+        for command in &definitions.hidden_commands {
+            user.hide(command);
+        }
+        let (mut grant, mut unsupported) = user.nearest_grant();
+
+        // An admin token may run every command, so hidden commands take that status away. `--widen` keeps it, unless the
+        // token could then clear a database that the user cannot.
+        let mut remarks = Vec::new();
+        if is_admin_in_acl && !grant.is_admin {
+            if widened.contains(name) && !user.restrictions(&grant).no_clear {
+                grant = Grant::all();
+                unsupported.extend(definitions.hidden_commands.iter().map(|command| rename_rule(command)));
+                unsupported.sort();
+                unsupported.dedup();
+            } else {
+                remarks.push(NO_ADMIN.to_owned());
+            }
+        }
+        remarks.extend(user.remarks(&grant));
+
         if !unsupported.is_empty() {
             let rules = unsupported.join("`, `");
             ensure!(
@@ -120,9 +155,12 @@ impl Conversion {
             );
             self.notes.push(format!("widened user {user_name}: the token {name} does not enforce `{rules}`"));
         }
+        self.notes.extend(remarks.iter().map(|remark| format!("user {user_name}: {remark}")));
 
         permissions::simplify(&mut grant);
-        self.tokens.push(Token { is_imported: true, ..Token::new(name.to_owned(), *hash, grant, None) });
+        let restrictions = user.restrictions(&grant);
+        let token = Token::restricted(name.to_owned(), hash, grant, restrictions, None);
+        self.tokens.push(Token { is_imported: true, needs_password: true, ..token });
         Ok(())
     }
 }

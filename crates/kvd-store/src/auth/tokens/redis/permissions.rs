@@ -1,15 +1,17 @@
-//! Applies Redis's ACL rules on keys, commands and databases, and finds the nearest grant. Rules on channels have no effect,
-//! because a token's key prefixes also apply to channels.
+//! Applies Redis's ACL rules on keys, channels and databases, and finds the nearest grant.
 
 use anyhow::{Context as _, bail, ensure};
-use kvd_redis::{COMMANDS, CommandSpec, Flags};
 use kvd_types::{Database, Databases, Grant};
+
+use super::commands::Commands;
 
 /// The permissions of a Redis user, or of one of its selectors.
 #[derive(Default)]
 pub(super) struct Permissions {
     patterns: Vec<KeyPattern>,
-    commands: Commands,
+    /// The glob patterns of the permitted channels, or `None` if no rule is about channels.
+    channels: Option<Vec<Vec<u8>>>,
+    pub(super) commands: Commands,
     /// The databases that Valkey's rule `db=` permits, or `None` for all.
     databases: Option<Databases>,
 }
@@ -26,19 +28,6 @@ struct KeyPattern {
     writes: bool,
 }
 
-/// The effect of the rules on commands.
-#[derive(Default)]
-struct Commands {
-    /// Whether every command is permitted.
-    is_all: bool,
-    /// Whether any permitted command reads keys.
-    reads: bool,
-    /// Whether any permitted command writes keys.
-    writes: bool,
-    /// The rules that a token cannot enforce, escaped for display.
-    unsupported: Vec<String>,
-}
-
 impl Permissions {
     /// Applies one rule. An error does not quote the rule, which may be a mistyped password.
     pub(super) fn apply(&mut self, rule: &[u8]) -> anyhow::Result<()> {
@@ -47,29 +36,42 @@ impl Permissions {
             b"resetkeys" => self.patterns.clear(),
             [b'~' | b'%', ..] => self.patterns.push(KeyPattern::parse(rule)?),
 
-            b"allcommands" | b"+@all" => {
-                self.commands = Commands { is_all: true, reads: true, writes: true, unsupported: Vec::new() };
-            }
+            b"allcommands" | b"+@all" => self.commands = Commands::all(),
             b"nocommands" | b"-@all" => self.commands = Commands::default(),
             [b'+', name @ ..] => self.commands.allow(name),
-            [b'-', name @ ..] => self.commands.deny(name),
+            [b'-', name @ ..] => self.commands.deny(name, &format!("-{}", name.escape_ascii())),
 
             b"alldbs" => self.databases = None,
             b"resetdbs" => self.databases = Some(Databases::from_iter([])),
             [b'd', b'b', b'=', numbers @ ..] => self.databases = Some(parse_databases(numbers)?),
 
-            b"allchannels" | b"resetchannels" | [b'&', ..] => {}
+            b"allchannels" | b"&*" => self.channels = Some(vec![b"*".to_vec()]),
+            b"resetchannels" => self.channels = Some(Vec::new()),
+            [b'&', ..] => self.channels.get_or_insert_default().push(rule[1..].to_vec()),
             _ => bail!("expected an ACL rule, such as on, >PASSWORD, ~PREFIX* or +@read"),
         }
         Ok(())
     }
 
-    /// Returns the narrowest grant that covers all permitted reads and writes of keys.
-    pub(super) fn nearest_grant(&self) -> Grant {
+    /// Permits all channels, unless a rule is about channels.
+    pub(super) fn default_to_all_channels(&mut self) {
+        self.channels.get_or_insert_with(|| vec![b"*".to_vec()]);
+    }
+
+    /// Returns the narrowest grant that covers all permitted reads and writes of keys. `selects` says whether the user may
+    /// run SELECT, without which a connection stays in database 0.
+    pub(super) fn nearest_grant(&self, selects: bool) -> Grant {
+        // Such a user can lift its own restrictions on channels with ACL SETUSER, so they do not count.
         let has_all_keys = self.patterns.iter().any(KeyPattern::permits_everything);
         if has_all_keys && self.commands.is_all && self.databases.is_none() {
             return Grant::all();
         }
+
+        let databases = match self.databases {
+            databases if selects => databases,
+            Some(databases) if !databases.contains(Database::ZERO) => return Grant::default(),
+            _ => Some(Database::ZERO.into()),
+        };
 
         let mut grant = Grant::default();
         for pattern in &self.patterns {
@@ -80,8 +82,30 @@ impl Permissions {
             }
         }
 
-        let has_database = self.databases.is_none_or(|databases| databases.iter().next().is_some());
-        if has_database && grant.reads_any() { Grant { databases: self.databases, ..grant } } else { Grant::default() }
+        let has_database = databases.is_none_or(|databases| databases.iter().next().is_some());
+        if has_database && grant.reads_any() { Grant { databases, ..grant } } else { Grant::default() }
+    }
+
+    /// Returns the patterns of the permitted channels that a token can store.
+    pub(super) fn channels(&self) -> impl Iterator<Item = String> {
+        self.channels.iter().flatten().filter_map(|pattern| String::from_utf8(pattern.clone()).ok())
+    }
+
+    /// Returns the ways in which a token that is not an admin may surprise, although it gives no further access.
+    pub(super) fn remarks(&self) -> Vec<String> {
+        let mut remarks = Vec::new();
+        if let Some(commands) = self.commands.tolerated {
+            remarks.push(format!("the token may still run {commands}"));
+        }
+
+        if self.channels.is_none() && (self.commands.publishes() || self.commands.subscribes()) {
+            remarks
+                .push("no rule permits a channel, so the token has none, as in Redis 7; `&*` permits all".to_owned());
+        }
+        if self.channels.iter().flatten().any(|pattern| str::from_utf8(pattern).is_err()) {
+            remarks.push("skipped the channel patterns that are not valid UTF-8".to_owned());
+        }
+        remarks
     }
 
     /// Returns the rules that the nearest grant does not enforce.
@@ -90,10 +114,7 @@ impl Permissions {
         let patterns = self.patterns.iter().filter(|pattern| !pattern.is_prefix || !pattern.reads);
         let mut rules: Vec<String> = patterns.map(|pattern| pattern.rule.clone()).collect();
 
-        rules.extend(self.commands.unsupported.iter().cloned());
-        if self.commands.unsupported.is_empty() && self.commands.writes && !self.commands.reads {
-            rules.push("+@write without +@read".to_owned());
-        }
+        rules.extend(self.commands.unsupported_rules());
         rules
     }
 }
@@ -127,49 +148,6 @@ impl KeyPattern {
 
     fn permits_everything(&self) -> bool {
         self.is_prefix && self.prefix.is_empty() && self.reads && self.writes
-    }
-}
-
-impl Commands {
-    /// Applies `+NAME`, where the name is a command or a category in lower case.
-    fn allow(&mut self, name: &[u8]) {
-        match name {
-            _ if self.is_all => {}
-            b"@connection" => {}
-            b"@read" => self.reads = true,
-            b"@write" => self.writes = true,
-            _ => {
-                let (reads, writes) = key_access(name);
-                self.reads |= reads;
-                self.writes |= writes;
-                self.unsupported.push(format!("+{}", name.escape_ascii()));
-            }
-        }
-    }
-
-    /// Applies `-NAME`, where the name is a command or a category in lower case.
-    fn deny(&mut self, name: &[u8]) {
-        self.is_all = false;
-        self.reads &= name != b"@read";
-        self.writes &= name != b"@write";
-        self.unsupported.push(format!("-{}", name.escape_ascii()));
-    }
-}
-
-/// Returns whether a command or category can read keys, and whether it can write them.
-fn key_access(name: &[u8]) -> (bool, bool) {
-    match name {
-        // Redis checks each command of a script or transaction on its own.
-        b"@admin" | b"@pubsub" | b"@scripting" | b"@transaction" => (false, false),
-        [b'@', ..] => (true, true),
-        _ => {
-            // A command's name also stands for its subcommands.
-            let is_named = |command: &&CommandSpec| {
-                command.name.as_bytes().strip_prefix(name).is_some_and(|rest| matches!(rest, [] | [b'|', ..]))
-            };
-            let has_flag = |flag| COMMANDS.iter().filter(is_named).any(|command| command.flags.has(flag));
-            (has_flag(Flags::READ), has_flag(Flags::WRITE))
-        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
+use kvd_rest::body::Restrictions;
 use kvd_types::Grant;
 
 use super::lines::literal_words;
@@ -81,17 +82,82 @@ impl User {
         self.is_on && (self.accepts_any_password || !self.passwords.is_empty())
     }
 
-    /// Returns the narrowest grant that covers the user's access to keys, and the rules that this grant does not enforce.
+    fn permission_sets(&self) -> impl Iterator<Item = &Permissions> {
+        self.selectors.iter().map(|(_, permissions)| permissions).chain([&self.permissions])
+    }
+
+    fn permission_sets_mut(&mut self) -> impl Iterator<Item = &mut Permissions> {
+        self.selectors.iter_mut().map(|(_, permissions)| permissions).chain([&mut self.permissions])
+    }
+
+    /// Applies `acl-pubsub-default allchannels`.
+    pub(super) fn default_to_all_channels(&mut self) {
+        for permissions in self.permission_sets_mut() {
+            permissions.default_to_all_channels();
+        }
+    }
+
+    /// Excludes a command that `rename-command` hides. The name is in lower case.
+    pub(super) fn hide(&mut self, command: &[u8]) {
+        for permissions in self.permission_sets_mut() {
+            permissions.commands.deny(command, &rename_rule(command));
+        }
+    }
+
+    /// Returns whether the user may run SELECT.
+    fn selects(&self) -> bool {
+        self.permission_sets().any(|permissions| permissions.commands.selects())
+    }
+
+    /// Returns the narrowest grant that covers the user's access to keys, and the rules that its token does not enforce.
     pub(super) fn nearest_grant(&self) -> (Grant, Vec<String>) {
-        let mut grant = self.permissions.nearest_grant();
+        let selects = self.selects();
+        let mut grant = self.permissions.nearest_grant(selects);
         let mut unsupported = self.permissions.unsupported_rules();
 
         for (text, permissions) in &self.selectors {
             unsupported.push(text.clone());
-            grant = union(grant, permissions.nearest_grant());
+            grant = union(grant, permissions.nearest_grant(selects));
         }
         (grant, unsupported)
     }
+
+    /// Returns the restrictions that belong to the user's grant.
+    pub(super) fn restrictions(&self, grant: &Grant) -> Restrictions {
+        if grant.is_admin {
+            return Restrictions::default();
+        }
+
+        let mut clears = false;
+        let mut publish = BTreeSet::new();
+        let mut subscribe = BTreeSet::new();
+        for permissions in self.permission_sets() {
+            clears |= permissions.commands.clears();
+            if permissions.commands.publishes() {
+                publish.extend(permissions.channels());
+            }
+            if permissions.commands.subscribes() {
+                subscribe.extend(permissions.channels());
+            }
+        }
+
+        let no_clear = grant.writes_any() && !clears;
+        Restrictions::new(no_clear, Some(Vec::from_iter(publish)), Some(Vec::from_iter(subscribe)))
+    }
+
+    /// Returns the ways in which the user's grant may surprise, although it gives no further access.
+    pub(super) fn remarks(&self, grant: &Grant) -> Vec<String> {
+        let mut remarks = if grant.is_admin { Vec::new() } else { self.permissions.remarks() };
+        if !grant.is_admin && grant.reads_any() && !self.selects() {
+            remarks.push("SELECT is not permitted, so the token has only database 0; `+select` permits all".to_owned());
+        }
+        remarks
+    }
+}
+
+/// Returns the directive that hides a command, for display. It omits the command's new name, which is a secret.
+pub(super) fn rename_rule(command: &[u8]) -> String {
+    format!("rename-command {}", command.to_ascii_uppercase().escape_ascii())
 }
 
 fn parse_hash(hex: &[u8]) -> anyhow::Result<Hash> {
