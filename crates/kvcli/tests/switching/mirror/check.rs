@@ -69,6 +69,22 @@ fn unsuitable_stores_are_refused_and_stay_writable() {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn check_reports_disabled_and_renamed_commands() {
+    let target = Server::start();
+    for flavor in Flavor::ALL {
+        let report = |configuration| {
+            let source = start_source(flavor, configuration);
+            mirror(&format!("check {}", stores(&source.url(), &target.url())), 0, "")
+        };
+        assert!(!report("").contains("renamed"), "{}", report(""));
+
+        let text = report("rename-command FLUSHALL ''\nrename-command KEYS s3cret");
+        assert!(text.contains("disabled or renamed FLUSHALL, KEYS, but") && !text.contains("s3cret"), "{text}");
+    }
+}
+
+#[test]
 fn options_that_do_not_apply_to_a_source_are_refused() {
     for (line, message) in [
         ("verify --from redis://127.0.0.1:0", "cannot compare a Redis source"),

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::USE_IMPORT;
 use super::address::Address;
 use super::fence;
+use super::hidden_commands;
 use super::session::require_primary;
 use super::source::{Info, Source, part};
 use crate::exit::{Exit, Failure};
@@ -124,6 +125,7 @@ impl Report {
         let data_bytes = info.number("used_memory_dataset").unwrap_or(0);
         let mut report = Report { server, keys, data_bytes, ..Report::default() };
 
+        report.notes.extend(hidden_commands::note(&mut source, target.client()).await?);
         report.check_source(&mut source).await?;
         report.check_databases(&info);
         report.add_obstacle(require_no_eviction(target.client()).await)?;

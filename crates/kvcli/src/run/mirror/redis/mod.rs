@@ -7,6 +7,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `check` | Reports what would not work or fit in the target |
+//! | `hidden_commands` | Finds the commands that the source has disabled or renamed |
 //! | `session` | Copies the source and then its changed keys, until the first error |
 //! | `cutover`, `fence` | Move the right to write to the target, and make the source refuse writes |
 //! | `large_keys` | Limits how often a large key is copied |
@@ -22,6 +23,7 @@ mod commands;
 mod connection;
 mod cutover;
 mod fence;
+mod hidden_commands;
 mod import;
 mod large_keys;
 mod reader;
