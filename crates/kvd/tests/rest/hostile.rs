@@ -57,6 +57,27 @@ fn conflicting_framing_headers_cannot_smuggle_a_request() {
 }
 
 #[test]
+fn request_heads_have_the_documented_limits() {
+    let status = |server: &Server, head_bytes: usize, headers: usize| {
+        let mut head = format!("GET /healthz HTTP/1.1\r\nHost: localhost\r\n{}x: ", "a: 1\r\n".repeat(headers - 2));
+        head += &"y".repeat(head_bytes - head.len() - 4);
+        let mut connection = RawConnection::open(server.address());
+        // The server may close the connection before the request is fully sent.
+        drop(connection.try_send(format!("{head}\r\n\r\n").as_bytes()));
+        connection.read_response().status
+    };
+
+    for (setting, bytes_max) in [("64KiB", 240_332), ("8KiB", 8_192 + 174_796)] {
+        let server = Server::start_with(&["--set", &format!("limits.header_bytes_max={setting}")]);
+        assert_eq!([status(&server, bytes_max, 2), status(&server, bytes_max + 1, 2)], [200, 431], "{setting}");
+        assert_eq!([status(&server, 1_000, 100), status(&server, 1_000, 101)], [200, 431]);
+    }
+
+    let server = Server::start_with(&["--set", "limits.header_bytes_max=8MiB"]);
+    assert_eq!([status(&server, 417_792, 2), status(&server, 1 << 20, 2)], [200, 431]);
+}
+
+#[test]
 fn oversized_request_heads_are_rejected() {
     let server = Server::start();
     let many: String = (0..200).map(|n| format!("x-{n}: 1\r\n")).collect();
