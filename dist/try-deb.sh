@@ -48,7 +48,7 @@ printf '[Service]\nProcSubset=pid\n' >/run/systemd/system/kvd.service.d/hidden.c
 systemctl daemon-reload
 systemctl restart kvd
 pid=$(systemctl show --property MainPID --value kvd)
-[ ! -e "/proc/$pid/root/proc/sys" ]
+grep -q subset=pid "/proc/$pid/mountinfo"
 bash /try/churn.sh "$pid" kvcli
 rm -r /run/systemd/system/kvd.service.d
 systemctl daemon-reload

@@ -57,6 +57,7 @@ fn install_hooks() {
 }
 
 /// Maps memory as jemalloc's own hook does, but makes all of it accessible at once.
+// SAFETY: only jemalloc calls this function, with the arguments of an allocation hook.
 unsafe extern "C" fn map_accessible(
     hooks: *mut extent_hooks_t,
     address: *mut c_void,

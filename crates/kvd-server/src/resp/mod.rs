@@ -15,7 +15,7 @@
 //! | `session` | A client's state and its buffered replies, without I/O |
 //! | `service`, `jobs` | The state of a worker, and scripts and other procedures |
 //! | `common` | The server commands that connections and jobs share |
-//! | `info`, `settings`, `slow_log`, `pages`, `cursors`, `access` | INFO, CONFIG, SLOWLOG, scanning, and what a command accesses |
+//! | `info`, `settings`, `slow_log`, `pages`, `cursors`, `access` | INFO, CONFIG, SLOWLOG, scans, and what a command accesses |
 //! | `long_run` | Admitting a command to a blocking thread |
 //! | `shared`, `clients`, `monitor`, `traffic`, `statistics`, `scripts` | The state that all threads share |
 

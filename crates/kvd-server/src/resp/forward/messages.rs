@@ -1,5 +1,5 @@
 //! Pub/sub in a partitioned store. The leader of the node group serves all subscribers. Other nodes proxy subscriber
-//! connections to it, and forward PUBLISH as an RPC. The leader of a partition forwards the messages of its commits, in their order.
+//! connections to it, and forward PUBLISH as an RPC. The leader of a partition forwards the messages of its commits in order.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -32,8 +32,8 @@ pub(crate) async fn ask_nodes_leader(session: &mut Session<'_>, request: &Reques
 /// Forwards the messages of a batch that has run on a replica, each after those of the partition's earlier commits. Returns the
 /// subscriber counts for the last commit.
 ///
-/// While the node group has no leader, there are no subscribers whose order matters. The messages then stay in the outbox, so that
-/// the clients' nodes wait for the next leader concurrently.
+/// While the node group has no leader, there are no subscribers. The messages then stay in the outbox, so that the clients' nodes
+/// wait for the next leader concurrently.
 pub(crate) async fn publish_in_order(session: &mut Session<'_>) -> SubscriberCounts {
     let mut commits = VecDeque::new();
     let mut messages = Vec::new();
