@@ -75,6 +75,7 @@ pub struct Replayed {
     disk: Arc<dyn Disk>,
     lock: Arc<dyn DiskLock>,
     options: Options,
+    names: Vec<String>,
     epoch: Epoch,
     /// The last segment and the state of its end.
     tail: Option<(Header, SegmentEnd)>,
@@ -305,8 +306,8 @@ impl Recovery {
             bytes: end.cut_bytes,
         });
 
-        let Recovery { disk, lock, options, report, format, .. } = self;
-        Ok(Replayed { disk, lock, options, epoch, tail, is_replaced, report, format, hard_state })
+        let Recovery { disk, lock, options, names, report, format, .. } = self;
+        Ok(Replayed { disk, lock, options, names, epoch, tail, is_replaced, report, format, hard_state })
     }
 }
 
@@ -332,7 +333,7 @@ impl Replayed {
     /// If there is no space for the segment, the data can be read, but writes are rejected until [`Writer::ensure_space`]
     /// succeeds. In a new directory, a lack of space is an error. After an error, the directory is still recoverable.
     pub fn resume(self, now_ms: u64) -> Result<Writer, Error> {
-        let Replayed { disk, lock, options, epoch, tail, is_replaced, report, format, hard_state } = self;
+        let Replayed { disk, lock, options, names, epoch, tail, is_replaced, report, format, hard_state } = self;
         let was_replicated = tail.is_some_and(|(header, _)| header.format >= crate::FORMAT_REPLICATED);
         snapshot::remove_leftover(&*disk)?;
 
@@ -344,6 +345,7 @@ impl Replayed {
 
         let start = Start { epoch, entropy, format, tail, is_replaced, found, last, now_ms };
         let snapshots = Snapshots::new(Arc::clone(&disk), lock, epoch, entropy, report.snapshot, found);
+        snapshots.finish_receiving(&names, report.snapshot.filter(|_| is_replaced))?;
         snapshots.measure_newest()?;
         Writer::start(disk, snapshots, options, start, hard_state)
     }

@@ -58,7 +58,8 @@ impl Start {
         size: u64,
     ) -> Result<(Header, Box<dyn DiskFile>), Error> {
         if self.is_replaced {
-            // The new segment is useless without the received snapshot, whose name a killed process may not have synced.
+            // The new segment is useless without the received snapshot. An older version left no marker if it was killed before
+            // it had synced the snapshot's name.
             directory.sync_dir("fsync the directory", &disk.location())?;
         }
 

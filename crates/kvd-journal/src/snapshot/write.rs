@@ -221,8 +221,8 @@ impl Snapshots {
     }
 
     /// Makes the directory entry of an earlier process's snapshot durable, by renaming the file to a temporary name and
-    /// back and then fsyncing the directory. A power failure between the renames loses the snapshot, so a newer one
-    /// must exist.
+    /// back and then fsyncing the directory. A power failure between the renames loses the snapshot, so recovery must
+    /// be able to do without it.
     ///
     /// Errors are fatal unless they are [transient](Error::is_transient).
     pub(crate) fn rewrite_name(&self, snapshot: Revision) -> Result<(), Error> {

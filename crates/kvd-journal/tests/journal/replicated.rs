@@ -1,6 +1,7 @@
 //! Tests the journal as a Raft log, with terms, suffix truncation and a persistent vote, under power cuts, full disks
 //! and I/O errors. The recovered log must match the model either before or after the interrupted operation.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use kvd_journal::{
     SharedState, Writer, between, check, inspect, read_member,
 };
 use kvd_testkit::crash::{self, Ended, workload};
-use kvd_testkit::disk::{Geometry, SimDisk};
+use kvd_testkit::disk::{Call, Geometry, SimDisk};
 use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use kvd_types::{Effect, Revision};
@@ -59,7 +60,7 @@ impl Model {
             // A killed process may not have synced the snapshot's name, so the snapshot counts only once the log is resumed.
             Some((log, _)) if log.len() == last && found.is_empty() => return Ok(()),
             Some((_, true)) => return Err(format!("the log ends at {last}, before another member's snapshot")),
-            _ => self.arriving = None,
+            _ => {}
         }
 
         let may_end = self.truncating == Some(last) || (self.durable..=self.log.len()).contains(&last);
@@ -91,7 +92,7 @@ impl Model {
             return Err(format!("the vote is {vote:?}, not of {allowed:?}"));
         }
 
-        if let Some((log, _)) = self.arriving.take() {
+        if let Some((log, _)) = self.arriving.take().filter(|(log, _)| log.len() == last) {
             self.log = log;
             self.committed = last;
         }
@@ -380,6 +381,59 @@ fn member_starts_after_a_kill_while_it_receives_a_snapshot_and_then_a_power_cut(
             let restarted = member.open(&image, &image, &mut model.clone()).map(drop);
             assert!(restarted.is_ok(), "killed at call {kill_at}, power cut at call {cut_at}: {restarted:?}");
         }
+    }
+}
+
+#[test]
+fn member_starts_after_a_failed_directory_fsync_of_a_received_snapshot_and_then_a_power_cut() {
+    const CALLS_MAX: u64 = 60;
+
+    for failed_starts in 0..2 {
+        for cut_at in 0..CALLS_MAX {
+            let disk = SimDisk::new();
+            let mut model = Model::default();
+            let mut member: Member = crash::Workload::new(1);
+            let mut writer = member.open(&disk, &disk, &mut model).unwrap();
+
+            disk.fail(Call::SyncDir, 0, ErrorKind::Other);
+            let error = member.receive(&mut writer, &mut model).unwrap_err();
+            assert!(error.to_string().contains("fsync the directory entry"), "{error}");
+            drop(writer);
+            disk.restart();
+
+            for _ in 0..failed_starts {
+                disk.fail(Call::SyncDir, 0, ErrorKind::Other);
+                assert!(matches!(member.open(&disk, &disk, &mut model).map(drop), Err(Ended::Dead)));
+                disk.restart();
+            }
+
+            disk.cut_power_after(cut_at);
+            let started = member.open(&disk, &disk, &mut model).map(drop);
+            assert!(cut_at < CALLS_MAX - 1 || started.is_ok(), "CALLS_MAX is too low");
+
+            for seed in 0..16 {
+                let image = disk.after_power_cut(seed);
+                let restarted = member.open(&image, &image, &mut model.clone()).map(drop);
+                assert!(restarted.is_ok(), "power cut at call {cut_at}: {restarted:?}");
+                assert!(image.names().iter().all(|name| !name.ends_with(".unsynced")), "{:?}", image.names());
+            }
+        }
+    }
+}
+
+#[test]
+fn received_snapshot_is_not_renamed_once_the_files_before_it_may_be_purged() {
+    let disk = SimDisk::new();
+    let mut model = Model::default();
+    let mut member: Member = crash::Workload::new(1);
+    let mut writer = member.open(&disk, &disk, &mut model).unwrap();
+    assert!(matches!(member.receive(&mut writer, &mut model), Err(Error::Closed)));
+
+    for seed in 0..16 {
+        let image = disk.after_power_cut(seed);
+        // The only rename is that of the new segment.
+        image.fail(Call::Rename, 1, ErrorKind::Other);
+        member.open(&image, &image, &mut model.clone()).unwrap();
     }
 }
 
