@@ -71,6 +71,74 @@ fn archived_backup_is_kept_and_does_not_stop_the_schedule() {
 }
 
 #[test]
+fn interrupted_backup_does_not_stop_the_schedule_if_access_to_missing_objects_is_denied() {
+    let bucket = Bucket::default();
+    let part = format!("kvd/{OLD_ID}/000000.zst");
+    bucket.objects().insert(part.clone(), Vec::new());
+    let objects = bucket.clone();
+    let s3 = bucket.serve_with(move |request| {
+        let is_allowed = match request.parameter("list-type") {
+            Some(_) => request.parameter("prefix").is_some_and(|prefix| prefix.starts_with("kvd/")),
+            None => request.method == "PUT" || objects.objects().contains_key(&request.target["/backups/".len()..]),
+        };
+        (!is_allowed).then(|| s3_error(403, "AccessDenied"))
+    });
+    let operator = s3.operator();
+    assert!(operator.ok(NO_SERVER, "backup list s3://backups/kvd").contains("incomplete"));
+
+    let server = s3.scheduled_server(&["--set=backup.every=1s"]);
+    operator.ok(&server.url(), "set a=1");
+    wait_for_new_backup(&server);
+    wait_until(|| !bucket.objects().contains_key(&part));
+}
+
+#[test]
+fn backup_that_may_not_be_read_is_not_pruned_as_incomplete() {
+    for may_list_objects in [true, false] {
+        let bucket = Bucket::default();
+        bucket.objects().insert(format!("kvd/{OLD_ID}/manifest.json"), Vec::new());
+        let s3 = bucket.serve_with(move |request| {
+            let is_allowed = may_list_objects && request.parameter("list-type").is_some();
+            (request.target.contains(OLD_ID) && !is_allowed).then(|| s3_error(403, "AccessDenied"))
+        });
+
+        s3.operator().fails(NO_SERVER, "backup prune s3://backups/kvd --keep 1", 6, "cannot read");
+        assert_eq!(bucket.objects().len(), 1);
+    }
+}
+
+#[test]
+fn credential_errors_with_status_400_get_advice_about_the_credentials() {
+    for (code, exit_code, advice) in [
+        ("ExpiredToken", 6, "renew the credentials"),
+        ("TokenRefreshRequired", 6, "renew the credentials"),
+        ("InvalidToken", 6, "check the credentials"),
+        ("AuthorizationHeaderMalformed", 8, "the access key ID"),
+    ] {
+        let s3 = Mock::start(None, move |_| s3_error(400, code));
+        let error = s3.operator().fails(NO_SERVER, "backup list s3://backups", exit_code, advice);
+        assert!(error.contains(code) && !error.contains("AWS_ENDPOINT_URL"), "{error}");
+    }
+}
+
+#[test]
+fn checksum_header_is_sent_only_to_a_bucket_that_requires_it() {
+    let source = Server::start();
+    let has_checksum = |request: &Request| !request.header("x-amz-checksum-sha256").is_empty();
+
+    for (needs_checksum, code, refusals) in
+        [(true, "InvalidRequest", 1), (true, "MissingContentMD5", 1), (false, "InvalidArgument", 0)]
+    {
+        let is_refused = move |request: &Request| request.method == "PUT" && has_checksum(request) != needs_checksum;
+        let s3 = Bucket::default().serve_with(move |request| is_refused(request).then(|| s3_error(400, code)));
+
+        s3.operator().ok(&source.url(), "backup create s3://backups");
+        s3.operator().ok(NO_SERVER, "backup verify s3://backups");
+        assert_eq!(s3.requests().into_iter().filter(is_refused).count(), refusals, "{code}");
+    }
+}
+
+#[test]
 fn schedule_lists_no_parts_and_reads_each_manifest_once() {
     let bucket = Bucket::default();
     let s3 = bucket.serve(None);

@@ -127,6 +127,10 @@ impl Failure {
     pub(super) fn has_code(&self, expected: &str) -> bool {
         matches!(self, Failure::Status { code, .. } if code == expected)
     }
+
+    pub(super) fn has_any_code(&self, expected: &[&str]) -> bool {
+        expected.iter().any(|code| self.has_code(code))
+    }
 }
 
 impl fmt::Display for Failure {

@@ -11,11 +11,12 @@ mod http;
 mod settings;
 
 use std::ffi::OsString;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use object_store::aws::AmazonS3;
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{BackoffConfig, ObjectStore as _, ObjectStoreExt as _, RetryConfig};
@@ -43,11 +44,33 @@ const NO_SUCH_KEY: &str = "NoSuchKey";
 /// The code of an object in an archive storage class.
 const ARCHIVED: &str = "InvalidObjectState";
 
+/// The code of a request that the policy forbids.
+const ACCESS_DENIED: &str = "AccessDenied";
+
+/// The codes of an expired session token. Like those of invalid credentials, they usually have status 400.
+const EXPIRED_CREDENTIALS: [&str; 3] = ["ExpiredToken", "ExpiredTokenException", "TokenRefreshRequired"];
+
+const INVALID_CREDENTIALS: [&str; 5] =
+    ["InvalidAccessKeyId", "InvalidSecurity", "InvalidToken", "InvalidTokenId", "SignatureDoesNotMatch"];
+
+/// The code of a signature that names the wrong region or a malformed access key.
+const MALFORMED_SIGNATURE: &str = "AuthorizationHeaderMalformed";
+
+/// The codes with which a bucket with Object Lock refuses an upload that has no checksum header.
+const CHECKSUM_REQUIRED: [&str; 2] = ["InvalidRequest", "MissingContentMD5"];
+
 pub(crate) struct S3 {
     settings: Settings,
     credentials: Credentials,
+    builder: AmazonS3Builder,
     bucket: AmazonS3,
+    /// A client whose uploads have a checksum header. It exists once the bucket has asked for that header.
+    checksummed: OnceLock<AmazonS3>,
     runtime: Runtime,
+}
+
+fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
+    builder.build().map_err(|error| Error::Settings(format!("cannot create an S3 client: {error}")))
 }
 
 impl S3 {
@@ -59,12 +82,11 @@ impl S3 {
 
         let builder = settings.builder(&variables, credentials.uses_tls()).map_err(Error::Settings)?;
         let builder = credentials.configure(builder).with_retry(RETRIES).with_http_connector(Connector);
-        let bucket =
-            builder.build().map_err(|error| Error::Settings(format!("cannot create an S3 client: {error}")))?;
+        let bucket = build(builder.clone())?;
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Error::Settings(format!("cannot create a runtime: {error}")))?;
-        Ok(S3 { settings, credentials, bucket, runtime })
+        Ok(S3 { settings, credentials, builder, bucket, checksummed: OnceLock::new(), runtime })
     }
 
     fn directory(&self, id: &Id) -> Path {
@@ -102,9 +124,28 @@ impl S3 {
         }
     }
 
+    /// Returns whether a request has failed because the object does not exist.
+    ///
+    /// Some servers, such as older versions of Ceph, deny access to a missing object if the policy permits only the listing of a
+    /// prefix. Only a successful listing can tell that from a missing permission.
+    fn is_missing(&self, path: &Path, failure: &Failure) -> Result<bool, Error> {
+        if !failure.has_code(ACCESS_DENIED) {
+            return Ok(failure.has_code(NO_SUCH_KEY));
+        }
+
+        // A name is sorted before all longer names that start with it, so the first page is sufficient.
+        match self.run(self.bucket.list_paginated(Some(path.as_ref()), PaginatedListOptions::default()))? {
+            Ok(page) if page.result.objects.is_empty() => Ok(page.page_token.is_none_or(|token| token.is_empty())),
+            Ok(page) => Ok(page.result.objects.iter().all(|object| object.location != *path)),
+            Err(failure) if failure.is_temporary() => Err(self.explain("list", path, &failure)),
+            // The caller reports the original failure.
+            Err(_) => Ok(false),
+        }
+    }
+
     fn delete(&self, path: &Path) -> Result<(), Error> {
         match self.run(self.bucket.delete(path))? {
-            Err(failure) if !failure.has_code(NO_SUCH_KEY) => Err(self.explain("delete", path, &failure)),
+            Err(failure) if !self.is_missing(path, &failure)? => Err(self.explain("delete", path, &failure)),
             _ => Ok(()),
         }
     }
@@ -119,7 +160,9 @@ impl S3 {
                 Error::Settings(format!("cannot get credentials from {source}: check its token file and URL"))
             }
             failure if failure.is_temporary() => Error::Unavailable(format!("cannot reach {source}: {failure}")),
-            failure => Error::Denied(format!("{source} has refused to issue credentials: {failure}; check the role")),
+            failure => Error::Denied(format!(
+                "{source} has refused to issue credentials: {failure}; check the role, and that its token is valid"
+            )),
         }
     }
 
@@ -136,7 +179,15 @@ impl S3 {
             _ if failure.has_code("NoSuchBucket") => {
                 Error::Settings(format!("{message}; check the bucket's name, or create the bucket"))
             }
-            Failure::Status { status, .. } if matches!(status.as_u16(), 401 | 403) => {
+            _ if failure.has_any_code(&EXPIRED_CREDENTIALS) => {
+                Error::Denied(format!("{message}; the session token has expired: renew the credentials"))
+            }
+            _ if failure.has_code(MALFORMED_SIGNATURE) => {
+                Error::Storage(format!("{message}; check AWS_REGION and the access key ID"))
+            }
+            Failure::Status { status, .. }
+                if matches!(status.as_u16(), 401 | 403) || failure.has_any_code(&INVALID_CREDENTIALS) =>
+            {
                 Error::Denied(format!("{message}; check the credentials, their permissions and this machine's clock"))
             }
             _ => Error::Storage(format!("{message}; check AWS_ENDPOINT_URL and AWS_REGION")),
@@ -167,7 +218,7 @@ impl Storage for S3 {
 
         match self.run(async { self.bucket.get(&path).await?.bytes().await })? {
             Ok(contents) => Ok(Some(contents)),
-            Err(failure) if failure.has_code(NO_SUCH_KEY) => Ok(None),
+            Err(failure) if self.is_missing(&path, &failure)? => Ok(None),
             Err(failure) if failure.has_code(ARCHIVED) => Err(Error::Archived { id: id.clone() }),
             Err(failure) => Err(self.explain("read", &path, &failure)),
         }
@@ -175,7 +226,21 @@ impl Storage for S3 {
 
     fn write(&self, id: &Id, file: &str, contents: Bytes) -> Result<(), Error> {
         let path = self.directory(id).join(file);
-        let written = self.run(self.bucket.put(&path, contents.into()))?;
+        let put = |bucket: &AmazonS3| self.run(bucket.put(&path, contents.clone().into()));
+        let mut written = put(self.checksummed.get().unwrap_or(&self.bucket))?;
+
+        // Some servers reject the checksum header, so it is added only on demand.
+        if self.checksummed.get().is_none()
+            && written.as_ref().is_err_and(|failure| failure.has_any_code(&CHECKSUM_REQUIRED))
+        {
+            let builder = self.builder.clone().with_credentials(self.bucket.credentials().clone());
+            let checksummed = build(builder.with_checksum_algorithm(Checksum::SHA256))?;
+            written = put(&checksummed)?;
+            if written.is_ok() {
+                self.checksummed.get_or_init(|| checksummed);
+            }
+        }
+
         written.map(drop).map_err(|failure| self.explain("write", &path, &failure))
     }
 

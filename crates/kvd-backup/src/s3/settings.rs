@@ -7,11 +7,27 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kvd_types::text::decode_utf8;
-use object_store::aws::{AmazonS3Builder, Checksum};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::{Certificate, ClientOptions};
 use url::Url;
 
 const DEFAULT_REGION: &str = "us-east-1";
+
+/// The domains of Amazon's separate clouds, by the start of their regions' names.
+const DOMAINS: [(&str, &str); 6] = [
+    ("cn-", "amazonaws.com.cn"),
+    ("eusc-", "amazonaws.eu"),
+    ("us-iso-", "c2s.ic.gov"),
+    ("us-isob-", "sc2s.sgov.gov"),
+    ("us-isof-", "csp.hci.ic.gov"),
+    ("eu-isoe-", "cloud.adc-e.uk"),
+];
+
+/// Returns the host name of one of Amazon's services.
+fn amazon_host(service: &str, region: &str) -> String {
+    let separate = DOMAINS.into_iter().find(|(start, _)| region.starts_with(start));
+    format!("{service}.{region}.{}", separate.map_or("amazonaws.com", |(_, domain)| domain))
+}
 
 /// Looks up environment variables. An empty variable counts as unset.
 pub(super) struct Variables<'v>(pub(super) &'v dyn Fn(&str) -> Option<OsString>);
@@ -74,11 +90,8 @@ impl Settings {
         // Amazon's certificates do not cover a host name with additional dots.
         let is_virtual_host = is_amazon && !bucket.contains('.');
         let endpoint = custom_endpoint.unwrap_or_else(|| {
-            if is_virtual_host {
-                format!("https://{bucket}.s3.{region}.amazonaws.com")
-            } else {
-                format!("https://s3.{region}.amazonaws.com")
-            }
+            let host = amazon_host("s3", &region);
+            if is_virtual_host { format!("https://{bucket}.{host}") } else { format!("https://{host}") }
         });
         let endpoint = Url::parse(&endpoint)
             .ok()
@@ -102,11 +115,13 @@ impl Settings {
             None => trust_system(options)?,
         };
 
+        let token_service = format!("https://{}", amazon_host("sts", &self.region));
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.bucket)
             .with_region(&self.region)
             .with_endpoint(self.endpoint.as_str().trim_end_matches('/'))
             .with_virtual_hosted_style_request(self.is_virtual_host)
+            .with_config(AmazonS3ConfigKey::StsEndpoint, token_service)
             .with_client_options(options)
             // Google Cloud Storage has no DeleteObjects.
             .with_disable_bulk_delete(true);
@@ -143,8 +158,6 @@ pub(super) fn with_variables<T>(text: &str, work: impl FnOnce(&Variables<'_>) ->
 
 #[cfg(test)]
 mod tests {
-    use object_store::aws::AmazonS3ConfigKey;
-
     use super::*;
 
     fn load(path: &str, variables: &str) -> Result<Settings, String> {
@@ -156,12 +169,25 @@ mod tests {
         for (path, variables, endpoint, prefix) in [
             ("logs", "", "https://logs.s3.us-east-1.amazonaws.com/", ""),
             ("logs//a b/", "AWS_REGION=eu-west-1", "https://logs.s3.eu-west-1.amazonaws.com/", "a b"),
+            ("logs", "AWS_REGION=cn-north-1", "https://logs.s3.cn-north-1.amazonaws.com.cn/", ""),
+            ("my.logs", "AWS_REGION=cn-northwest-1", "https://s3.cn-northwest-1.amazonaws.com.cn/", ""),
+            ("logs", "AWS_REGION=eusc-de-east-1", "https://logs.s3.eusc-de-east-1.amazonaws.eu/", ""),
+            ("logs", "AWS_REGION=us-gov-west-1", "https://logs.s3.us-gov-west-1.amazonaws.com/", ""),
             ("my.logs/a", "", "https://s3.us-east-1.amazonaws.com/", "a"),
             ("logs/a//%20", "AWS_ENDPOINT_URL=http://localhost:8333", "http://localhost:8333/", "a/%20"),
         ] {
             let settings = load(path, variables).unwrap();
             assert_eq!((settings.endpoint.as_str(), settings.prefix.as_ref()), (endpoint, prefix));
         }
+    }
+
+    #[test]
+    fn token_service_is_in_the_domain_of_the_region() {
+        with_variables("AWS_REGION=cn-north-1 AWS_ENDPOINT_URL=http://localhost", |variables| {
+            let builder = Settings::load("logs", variables).unwrap().builder(variables, false).unwrap();
+            let endpoint = builder.get_config_value(&AmazonS3ConfigKey::StsEndpoint);
+            assert_eq!(endpoint.as_deref(), Some("https://sts.cn-north-1.amazonaws.com.cn"));
+        });
     }
 
     #[test]
