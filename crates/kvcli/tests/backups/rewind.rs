@@ -117,6 +117,82 @@ fn routine_deletions_do_not_hide_a_large_deletion() {
     assert!(listed.contains(expected), "{listed}");
 }
 
+/// Deletes sessions while users are added, and then all users with `delete_users`. The listed target must have every user.
+fn lists_the_deletion_of_all_users(server: &Server, delete_users: impl Fn(&Operator, &[String])) {
+    let operator = Operator::new();
+    let users: Vec<String> = (0..40).map(|number| format!("app:user:{number}")).collect();
+    let routine = ["MSET app:session:a 1 app:session:b 2", "DEL app:session:a app:session:b"];
+    for added in users.chunks(10) {
+        run(server, &routine);
+        run(server, &[&format!("MSET {} old", added.join(" old "))]);
+    }
+
+    // With partitions, a target cannot separate two commits of the same millisecond.
+    mark();
+    run(server, &routine);
+    delete_users(&operator, &users);
+    run(server, &routine);
+
+    let expected = r#" 40 keys with prefix "app:user:" in database 0; to undo, use "#;
+    let listed = rewind_until(&operator, server, "--list", expected);
+    let target = listed.lines().find_map(|line| line.split_once(expected)).unwrap().1;
+    rewind_until(&operator, server, &format!("{target} --prefix app:user: -f users.ndjson"), "wrote 40 keys");
+}
+
+#[test]
+fn deletion_is_listed_by_its_own_size_and_prefix_in_every_mode() {
+    for batch in [None, Some(1), Some(3)] {
+        let standalone = Server::start_with(&KEEP);
+        let cluster = Nodes::unpartitioned_with(1, &KEEP);
+        let partitioned = Nodes::start_with(8, 1, &KEEP);
+
+        for server in [&standalone, &cluster[0], &partitioned[0]] {
+            lists_the_deletion_of_all_users(server, |operator, users| match batch {
+                None => drop(operator.ok(&server.url(), "delete --prefix app:user: --yes")),
+                Some(batch) => {
+                    for users in users.chunks(batch) {
+                        run(server, &[&format!("DEL {}", users.join(" "))]);
+                    }
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn many_routine_deletions_do_not_displace_a_larger_one() {
+    let operator = Operator::new();
+    let server = Server::start_with(&KEEP);
+    let set_and_delete = |prefix: &str, count: usize| {
+        let keys: Vec<String> = (0..count).map(|number| format!("{prefix}{number}")).collect();
+        run(&server, &[&format!("MSET {} old", keys.join(" old ")), &format!("DEL {}", keys.join(" "))]);
+    };
+
+    set_and_delete("app:user:", 100);
+    for _ in 0..70 {
+        set_and_delete("app:session:", 10);
+    }
+
+    let listed = rewind_until(&operator, &server, "--list", "omitted    11 earlier deletions");
+    assert!(
+        listed.contains(r#"100 keys with prefix "app:user:" in database 0; to undo, use --to-revision 1"#),
+        "{listed}"
+    );
+}
+
+#[test]
+fn directory_and_replaced_file_are_named_on_standard_error() {
+    let operator = Operator::new();
+    let server = Server::start();
+    let reading = format!("reading the data directory {}\n", server.data_dir().display());
+    assert!(rewind(&operator, &server, "--list").1.ends_with(&reading));
+
+    let wrote = "wrote 0 keys as of revision 0 to out\n";
+    assert_eq!(rewind(&operator, &server, "--to-revision 0 -f out"), (true, format!("{wrote}{reading}")));
+    let replaced = format!("{wrote}{reading}replaced the existing file out\n");
+    assert_eq!(rewind(&operator, &server, "--to-revision 0 -f out"), (true, replaced));
+}
+
 #[test]
 fn uncommitted_write_is_not_replayed() {
     let operator = Operator::new();

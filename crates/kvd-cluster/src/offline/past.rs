@@ -109,6 +109,11 @@ impl Past {
         &self.archive.damaged
     }
 
+    /// Returns the first moment that the files describe. It can be rebuilt, unless the log has a gap after it.
+    pub fn oldest(&self) -> Moment {
+        self.starts[0].1
+    }
+
     /// Calls `visit` for each committed change, and returns the first and the last moment that can be rebuilt. If the
     /// log has a gap, the range starts after it, but `visit` has also received the changes before it.
     pub fn scan(&mut self, visit: &mut dyn FnMut(Moment, &[Effect<'_>])) -> Result<(Moment, Moment), Error> {

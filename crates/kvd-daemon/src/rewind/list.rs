@@ -1,135 +1,163 @@
 //! `kvd rewind --list`: shows the range that can be rewound to, and the large deletions in it.
+//!
+//! A deletion can span partitions, so each store is read on a thread of its own, and their deletions are merged by time.
 
-use kvd_cluster::Moment;
-use kvd_types::{Database, Effect, Reason};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
 
-use super::{Stores, shown, time};
-use crate::print_line;
+use anyhow::Context;
+use kvd_cluster::{Moment, Past};
 
-/// The number of keys from which a deletion is listed.
-const KEYS_MIN: u64 = 10;
+use super::creations::Creations;
+use super::deletion::Deletion;
+use super::grouping::Grouping;
+use super::{Progress, Stores, in_partition, shown, time};
+use crate::{note, print_line};
 
-/// The maximum number of deletions that are listed. The newest are chosen.
-const LISTED_MAX: usize = 50;
+/// The number of newest deletions that are listed.
+const NEWEST_MAX: usize = 50;
 
-/// Similar commits belong to one deletion if at most this many ms lie between them. The partitions of a store are assumed
-/// to start a deletion within the same time.
-const GAP_MS: u64 = 1_000;
+/// The number of earlier deletions that are listed too. The largest are chosen.
+const EARLIER_MAX: usize = 10;
 
-/// A clear, or a series of commits that each delete several keys.
-struct Deletion {
-    first: Moment,
-    last_ms: u64,
-    /// The database, or `None` if several are affected.
-    database: Option<Database>,
-    /// The number of keys and their common prefix, or `None` for a clear.
-    keys: Option<(u64, Vec<u8>)>,
-}
+/// The number of keys whose creation all stores together remember. They take about 40 MB.
+const CREATIONS_MAX: usize = 800_000;
 
-impl Deletion {
-    fn of(moment: Moment, effects: &[Effect<'_>]) -> Option<Deletion> {
-        let mut parts = effects.iter().filter_map(|effect| {
-            let (database, keys) = match effect {
-                Effect::Clear(database) => (*database, None),
-                Effect::Delete { key, reason: Reason::Asked } if effects.len() > 1 => {
-                    (key.database(), Some((1, key.as_bytes().to_vec())))
-                }
-                _ => return None,
-            };
-            Some(Deletion { first: moment, last_ms: moment.time_ms, database: Some(database), keys })
-        });
+/// The number of deletions that a store's thread may read ahead.
+const QUEUED_MAX: usize = 64;
 
-        let mut deletion = parts.next()?;
-        for part in parts {
-            deletion.extend(&part);
-        }
-        Some(deletion)
-    }
-
-    fn extend(&mut self, later: &Deletion) {
-        self.last_ms = self.last_ms.max(later.last_ms);
-        self.database = self.database.filter(|database| later.database == Some(*database));
-        if let (Some((count, prefix)), Some((more, other))) = (&mut self.keys, &later.keys) {
-            *count += more;
-            prefix.truncate(prefix.iter().zip(other).take_while(|(ours, theirs)| ours == theirs).count());
-        }
-    }
-
-    /// Returns whether both are clears, or their prefixes have the same first byte. The commits of one delete by prefix
-    /// always do, although their common prefixes can differ in length.
-    fn is_similar(&self, other: &Deletion) -> bool {
-        match (&self.keys, &other.keys) {
-            (Some((_, prefix)), Some((_, other_prefix))) => prefix.first() == other_prefix.first(),
-            (None, None) => true,
-            _ => false,
-        }
-    }
-
-    /// Appends the deletion to `all`, or merges it into the last similar deletion if it continues that one. An
-    /// application's routine deletions of other keys therefore do not hide a large deletion.
-    fn add_to(self, all: &mut Vec<Deletion>) {
-        let similar = all.iter_mut().rfind(|earlier| earlier.is_similar(&self));
-        match similar {
-            Some(earlier) if self.first.time_ms <= earlier.last_ms + GAP_MS => earlier.extend(&self),
-            _ => all.push(self),
-        }
-    }
-
-    fn describe(&self) -> String {
-        let database = self.database.map_or("several databases".to_owned(), |database| format!("database {database}"));
-        match &self.keys {
-            None => format!("all keys in {database}"),
-            Some((count, prefix)) if prefix.is_empty() => format!("{count} keys in {database}"),
-            Some((count, prefix)) => {
-                format!("{count} keys with prefix {} in {database}", crate::inspect::shown(prefix))
-            }
-        }
-    }
-}
+/// The number of revisions between two attempts to update the progress line.
+const PROGRESS_REVISIONS: u64 = 1 << 10;
 
 pub(super) fn print(stores: &Stores) -> anyhow::Result<()> {
-    let mut found = Vec::new();
-    let mut ranges = Vec::new();
-    stores.for_each(&mut |mut past, progress| {
-        let mut of_store = Vec::new();
-        ranges.push(past.scan(&mut |moment, effects| {
-            progress.reached(moment);
-            if let Some(deletion) = Deletion::of(moment, effects) {
-                deletion.add_to(&mut of_store);
-            }
-        })?);
-        found.append(&mut of_store);
-        Ok(())
+    let mut listing = Listing::default();
+    let (first, last) = scan(stores, &mut |deletion| listing.add(deletion))?;
+
+    let show = |moment: Moment| if stores.is_partitioned() { time(moment.time_ms) } else { shown(moment) };
+    print_line(&format!("oldest     {}", show(first)))?;
+    print_line(&format!("newest     {}", show(last)))?;
+    if listing.omitted > 0 {
+        print_line(&format!("omitted    {} earlier deletions", listing.omitted))?;
+    }
+
+    let mut deletions = listing.earlier;
+    deletions.append(&mut listing.newest);
+    // A gap in a member's log moves the start of the range.
+    deletions.retain(|deletion| deletion.start > position(stores, first));
+    deletions.sort_by_key(|deletion| deletion.start);
+
+    for deletion in deletions {
+        let before = deletion.start - 1;
+        let target = if stores.is_partitioned() {
+            format!("--to-time {}", time(before))
+        } else {
+            format!("--to-revision {before}")
+        };
+        print_line(&format!("deleted    {} {}; to undo, use {target}", time(deletion.start_ms), deletion.describe()))?;
+        if deletion.has_unreachable_keys {
+            note(
+                "kvd: warning: that target lacks the keys that were created in the same millisecond as they were deleted",
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the value by which a target names a moment.
+fn position(stores: &Stores, moment: Moment) -> u64 {
+    if stores.is_partitioned() { moment.time_ms } else { moment.revision.0 }
+}
+
+/// Reports the deletions of all stores, and returns the first and the last moment that can be rebuilt.
+fn scan(stores: &Stores, report: &mut dyn FnMut(Deletion)) -> anyhow::Result<(Moment, Moment)> {
+    let open = |partition: &Option<u16>| in_partition(*partition, stores.open(*partition));
+    let pasts = stores.partitions.iter().map(open).collect::<anyhow::Result<Vec<Past>>>()?;
+    let oldest = pasts.iter().map(|past| position(stores, past.oldest())).max().expect("there is a store");
+    let progress = &Mutex::new(Progress::new(String::new(), false));
+
+    let ranges = thread::scope(|scope| {
+        let mut readers = Vec::new();
+        let mut queues = Vec::new();
+        for (past, partition) in pasts.into_iter().zip(&stores.partitions) {
+            let (sender, queue) = sync_channel(QUEUED_MAX);
+            let work = move || in_partition(*partition, read(stores, past, &sender, progress));
+            readers.push(thread::Builder::new().spawn_scoped(scope, work).context("cannot start a thread")?);
+            queues.push(queue);
+        }
+
+        let mut grouping = Grouping::default();
+        for deletion in merge(&queues).filter(|deletion| deletion.start > oldest) {
+            grouping.add(deletion, report);
+        }
+        grouping.finish(report);
+
+        let ranges = readers.into_iter().map(|reader| reader.join().expect("reading a store does not panic"));
+        ranges.collect::<anyhow::Result<Vec<_>>>()
     })?;
 
     // Every partition must reach back to the target, but an idle partition does not limit how recent it may be.
     let first = ranges.iter().map(|range| range.0).max_by_key(|first| first.time_ms).expect("there is a store");
     let last = ranges.iter().map(|range| range.1).max_by_key(|last| last.time_ms).expect("there is a store");
-    let show = |moment: Moment| if stores.is_partitioned() { time(moment.time_ms) } else { shown(moment) };
-    print_line(&format!("oldest     {}", show(first)))?;
-    print_line(&format!("newest     {}", show(last)))?;
+    Ok((first, last))
+}
 
-    found.sort_by_key(|deletion| deletion.first.time_ms);
-    let mut deletions = Vec::new();
-    for deletion in found {
-        deletion.add_to(&mut deletions);
-    }
-    deletions.retain(|deletion| {
-        deletion.first.time_ms >= first.time_ms && deletion.keys.as_ref().is_none_or(|(count, _)| *count >= KEYS_MIN)
-    });
+/// Sends the deletion of each commit of a store, and returns the store's range.
+fn read(
+    stores: &Stores,
+    mut past: Past,
+    deletions: &SyncSender<Deletion>,
+    progress: &Mutex<Progress>,
+) -> anyhow::Result<(Moment, Moment)> {
+    let mut creations = Creations::new(CREATIONS_MAX / stores.partitions.len());
+    let range = past.scan(&mut |moment, effects| {
+        if moment.revision.0.is_multiple_of(PROGRESS_REVISIONS) {
+            progress.lock().unwrap_or_else(PoisonError::into_inner).reached(moment);
+        }
+        if let Some(deletion) = Deletion::of(effects, (position(stores, moment), moment.time_ms), &mut creations) {
+            // The receiver is gone only if the command has already failed.
+            _ = deletions.send(deletion);
+        }
+    })?;
+    Ok(range)
+}
 
-    let omitted = deletions.len().saturating_sub(LISTED_MAX);
-    if omitted > 0 {
-        print_line(&format!("omitted    {omitted} earlier deletions"))?;
+/// Merges queues that are sorted by position.
+fn merge(queues: &[Receiver<Deletion>]) -> impl Iterator<Item = Deletion> {
+    let mut heads: Vec<Option<Deletion>> = queues.iter().map(|queue| queue.recv().ok()).collect();
+    let entry = |index: usize, head: &Option<Deletion>| Some(Reverse((head.as_ref()?.start, index)));
+    let mut order: BinaryHeap<_> = heads.iter().enumerate().filter_map(|(index, head)| entry(index, head)).collect();
+
+    std::iter::from_fn(move || {
+        let Reverse((_, index)) = order.pop()?;
+        let next = queues[index].recv().ok();
+        order.extend(entry(index, &next));
+        std::mem::replace(&mut heads[index], next)
+    })
+}
+
+/// The deletions to list. Frequent routine deletions cannot displace a much larger one.
+#[derive(Default)]
+struct Listing {
+    newest: Vec<Deletion>,
+    earlier: Vec<Deletion>,
+    omitted: u64,
+}
+
+impl Listing {
+    fn add(&mut self, deletion: Deletion) {
+        self.newest.push(deletion);
+        if self.newest.len() > NEWEST_MAX {
+            self.newest.sort_by_key(|deletion| deletion.start);
+            self.earlier.push(self.newest.remove(0));
+        }
+
+        if self.earlier.len() > EARLIER_MAX {
+            self.earlier.sort_by_key(|deletion| Reverse((deletion.size(), deletion.start)));
+            self.earlier.pop();
+            self.omitted += 1;
+        }
     }
-    for deletion in &deletions[omitted..] {
-        let Moment { revision, time_ms } = deletion.first;
-        let target = if stores.is_partitioned() {
-            format!("--to-time {}", time(time_ms.saturating_sub(GAP_MS).max(first.time_ms)))
-        } else {
-            format!("--to-revision {}", revision.0 - 1)
-        };
-        print_line(&format!("deleted    {} {}; to undo, use {target}", time(time_ms), deletion.describe()))?;
-    }
-    Ok(())
 }

@@ -1,6 +1,10 @@
 //! `kvd rewind`: exports the keys as they were at an earlier time or revision. It only reads the data directory and takes
 //! no lock, so the server can keep running.
 
+mod creations;
+mod deletion;
+mod family;
+mod grouping;
 mod list;
 
 use std::path::{Path, PathBuf};
@@ -51,6 +55,7 @@ impl Stores {
         ensure!(is_directory(dir)?, "{} is not a directory: {advice}", dir.display());
         let disk = RealDisk::open(dir)?;
         ensure!(has_data(dir), "no kvd data in {}: {advice}", dir.display());
+        note(&format!("reading the data directory {}", dir.display()));
 
         let Some(count) = Past::open(&disk)?.partitions() else {
             return Ok(Stores { dir: dir.to_owned(), partitions: vec![None], redo: None });
@@ -83,30 +88,39 @@ impl Stores {
         self.redo.is_some()
     }
 
+    /// Opens the files of one store, and warns about those that are damaged.
+    fn open(&self, partition: Option<u16>) -> anyhow::Result<Past> {
+        let past = match partition.zip(self.redo.as_ref()) {
+            None => Past::open(&RealDisk::open(&self.dir)?)?,
+            Some((number, redo)) => {
+                let disk = std::sync::Arc::new(RealDisk::open(replica_dir(&self.dir, number))?);
+                Past::open(&*redo.overlay(number, disk)?)?
+            }
+        };
+
+        for (file, what) in past.damaged() {
+            note(&format!("kvd: warning: {file} is damaged and is not used: {what}"));
+        }
+        Ok(past)
+    }
+
     /// Opens the stores one at a time and passes each to `visit`, with a progress line.
     fn for_each(&self, visit: &mut dyn FnMut(Past, &mut Progress) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let is_slow = self.is_partitioned() || has_large_snapshot(&self.dir);
         for (index, partition) in self.partitions.iter().enumerate() {
-            let mut past = match partition.zip(self.redo.as_ref()) {
-                None => Past::open(&RealDisk::open(&self.dir)?),
-                Some((number, redo)) => {
-                    let disk = std::sync::Arc::new(RealDisk::open(replica_dir(&self.dir, number))?);
-                    Past::open(&*redo.overlay(number, disk)?)
-                }
-            }
-            .map_err(anyhow::Error::from);
-            for (file, what) in past.iter_mut().flat_map(|past| past.damaged()) {
-                note(&format!("kvd: warning: {file} is damaged and is not used: {what}"));
-            }
-
+            let past = in_partition(*partition, self.open(*partition))?;
             let label = partition.map(|_| format!("replica {} of {}: ", index + 1, self.partitions.len()));
-            let visited = past.and_then(|past| visit(past, &mut Progress::new(label.unwrap_or_default(), is_slow)));
-            match partition {
-                Some(number) => visited.with_context(|| format!("partition {number}"))?,
-                None => visited?,
-            }
+            in_partition(*partition, visit(past, &mut Progress::new(label.unwrap_or_default(), is_slow)))?;
         }
         Ok(())
+    }
+}
+
+/// Adds the partition, if there is one, to an error.
+fn in_partition<T>(partition: Option<u16>, result: anyhow::Result<T>) -> anyhow::Result<T> {
+    match partition {
+        Some(number) => result.with_context(|| format!("partition {number}")),
+        None => result,
     }
 }
 
@@ -199,7 +213,11 @@ fn export(stores: &Stores, target: RewindTarget, prefix: Option<&str>, path: &Pa
     })?;
 
     let keys = export.finish(&mut file).with_context(cannot_write)?;
+    let is_replacing = path.symlink_metadata().is_ok();
     file.replace().with_context(cannot_write)?;
+    if is_replacing {
+        note(&format!("replaced the existing file {}", quoted(path)));
+    }
     if stores.is_partitioned() {
         note("kvd: warning: a write to several partitions at about that time may be included only in part");
     }
