@@ -75,7 +75,10 @@ pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -
         .and_then(|()| check_advertise("sentinel.advertise", &settings.sentinel.advertise, &settings.sentinel.listen))
         .and_then(|()| check_sentinel_names(&settings.sentinel.names))
         .and_then(|()| if is_unfinished { Ok(()) } else { check_listen(settings) })
-        .map_err(|Problem { key, text }| ConfigError::new(format!("{key} ({}): {text}", layers.origin(key))))
+        .map_err(|Problem { key, text }| {
+            let hint = layers.months_warning(key).map(|warning| format!(". {warning}")).unwrap_or_default();
+            ConfigError::new(format!("{key} ({}): {text}{hint}", layers.origin(key)))
+        })
 }
 
 fn check_counts(settings: &Settings) -> Result<(), Problem> {

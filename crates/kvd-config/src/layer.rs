@@ -13,6 +13,7 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::settings::{Backup, Cluster, Memory, Security, Settings, Storage, Tls};
+use super::units::months_warning;
 
 /// Every known key with a sample value of its type, usually the default, as a table of tables.
 static KNOWN: LazyLock<Table> = LazyLock::new(|| {
@@ -191,6 +192,19 @@ impl Layers {
     /// Returns every explicitly set key with its effective value.
     pub fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.settings.iter().map(|(name, setting)| (name.as_str(), setting))
+    }
+
+    /// Returns a warning for each duration that is written with the unit `M`.
+    pub fn months_warnings(&self) -> Vec<String> {
+        let warning = |name: &String| Some(format!("{name} ({}): {}", self.origin(name), self.months_warning(name)?));
+        self.settings.keys().filter_map(warning).collect()
+    }
+
+    /// Returns a warning if the key is a duration that is written with the unit `M`.
+    pub(super) fn months_warning(&self, name: &str) -> Option<String> {
+        let default = find(&KNOWN, name)?.as_str()?;
+        let is_duration = default == "none" || humantime::parse_duration(default).is_ok();
+        months_warning(self.value(name)?.as_str()?).filter(|_| is_duration)
     }
 
     /// Returns a key's value as written in its source, if it was set explicitly.

@@ -51,6 +51,7 @@ pub use settings::{
     Backup, Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
     RESP_DEFAULT, ReadsDefault, SECRET_FILE, Script, Sentinel, SlowLog, Tls,
 };
+pub use units::months_warning;
 
 /// A sample configuration file that documents every setting and its default.
 pub const EXAMPLE: &str = include_str!("../../../kvd.example.toml");
@@ -323,8 +324,12 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         ..limits
     };
 
+    let mut warnings = check::warnings(&settings);
+    warnings.extend(count_warnings(&resp_limits));
+    warnings.extend(layers.months_warnings());
+
     let config = Config {
-        warnings: check::warnings(&settings).into_iter().chain(count_warnings(&resp_limits)).collect(),
+        warnings,
         data_dir: data_dir.path,
         data_dir_warning: data_dir.warning,
         is_listen_set: layers.value("server.listen").is_some(),

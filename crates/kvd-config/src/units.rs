@@ -77,6 +77,22 @@ impl de::Visitor<'_> for IntegerVisitor {
     }
 }
 
+/// Returns a warning if `text` is a duration with the unit `M`, which means months and is easily taken for minutes.
+pub fn months_warning(text: &str) -> Option<String> {
+    let duration = humantime::parse_duration(text).ok()?;
+    let mut units = text.split(|character: char| !character.is_alphabetic());
+    if !units.any(|unit| unit == "M") {
+        return None;
+    }
+
+    let days = duration.as_secs() / (24 * 60 * 60);
+    let minutes = text.replace('M', "m");
+    let months = text.replace('M', "months");
+    Some(format!(
+        "M means months, so {text:?} is about {days} days. Write {minutes:?} for minutes, or {months:?} for months"
+    ))
+}
+
 /// A duration with a unit, such as `500ms`, `10s` or `5m`.
 pub(super) mod duration {
     use std::time::Duration;

@@ -482,3 +482,26 @@ fn config_init_never_overwrites_a_file() {
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "log.level = \"warn\"\n");
     check.accepted();
 }
+
+#[test]
+fn durations_in_months_get_a_warning() {
+    let warning = r#"M means months, so "30M" is about 913 days. Write "30m" for minutes, or "30months" for months"#;
+    for (check, origin) in [
+        (Check::new().file("kvd.toml", "expiry.default_ttl = '30M'"), "expiry.default_ttl (kvd.toml:1:8)"),
+        (
+            Check::new().env("KVD_STORAGE__KEEP_FOR", "30M"),
+            "storage.keep_for (environment variable KVD_STORAGE__KEEP_FOR)",
+        ),
+        (Check::new().args(&["--set", "slow_log.threshold=30M"]), "slow_log.threshold (--set slow_log.threshold=30M)"),
+    ] {
+        let shown = check.accepted();
+        assert!(shown.contains(&format!("{origin}: {warning}")), "{shown}");
+    }
+
+    assert!(Check::new().args(&["--set", "backup.every=1M 2d"]).accepted().contains("M means months"));
+    assert!(Check::new().args(&["--set", "limits.header_timeout=30M"]).rejected().ends_with(warning));
+
+    for setting in ["expiry.default_ttl=30m", "expiry.default_ttl=30months", "memory.max=30M", "cluster.zone=30M"] {
+        assert!(!Check::new().args(&["--set", setting]).accepted().contains("M means months"), "{setting}");
+    }
+}
