@@ -177,6 +177,12 @@ impl Config {
         retained
     }
 
+    /// Returns the highest memory limit under which a cache or a cluster member is loaded. Their data may exceed `memory.max`
+    /// as long as it fits into the available memory.
+    pub fn oversized_bytes_max(&self) -> u64 {
+        self.loading_bytes_max.max(AvailableMemory::detect().usual_bytes() as u64)
+    }
+
     /// Returns the name of the persistence policy, as shown in the startup line.
     pub fn policy(&self) -> &'static str {
         match self.durability.map(|durability| durability.fsync) {

@@ -53,7 +53,7 @@ pub use self::auth::tokens::secret::constant_time_eq;
 pub use self::backend::Backend;
 pub use self::backend::addresses::{ClientAddresses, ClientOrigin};
 pub use self::backend::discovery::{Discovery, DiscoveryError, Located};
-pub use self::backend::open::OpenHooks;
+pub use self::backend::open::{OpenHooks, check_standalone_data};
 pub use self::backend::status::{RequestedSnapshots, StoreInfo};
 pub use self::budget::counted::{COUNTED_BYTES_MIN, Counted, counted_bytes};
 pub use self::budget::inbound::{Allowance, Budget, Reserved};

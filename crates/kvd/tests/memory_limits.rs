@@ -1,5 +1,7 @@
 //! Tests `memory.max` together with replication, partitions and restarts. `make soak` tests the resident memory.
 
+use std::time::{Duration, Instant};
+
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
 
 fn connect(server: &Server) -> RespConnection {
@@ -124,5 +126,74 @@ fn a_store_that_fits_only_without_rounding_opens_whole() {
         let mut connection = connect(&server);
         assert_eq!(connection.command(&["DBSIZE"]), RespReply::Integer(KEYS));
         assert!(connection.run_line("SET one more").contains(reply));
+    }
+}
+
+/// Raises the limit with CONFIG SET, stores 20 MB in keys with an expiry, and takes a snapshot if `saves` is set.
+fn outgrow_the_configured_limit(server: &Server, saves: bool) {
+    let mut connection = connect(server);
+    assert_eq!(connection.run_line("CONFIG SET maxmemory 64mb"), "OK");
+    for number in 0..200 {
+        let reply = connection.command(&["SET", &format!("key:{number}"), &"v".repeat(100_000), "EX", "1000"]);
+        assert_eq!(reply, RespReply::Simple("OK".into()));
+    }
+    if saves {
+        assert_eq!(connection.run_line("SAVE"), "OK");
+    }
+}
+
+/// Waits until a cache of 4 MiB has evicted its excess without any write, and then writes to it.
+fn assert_evicts_its_excess(server: &Server) {
+    let mut connection = connect(server);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !matches!(connection.command(&["DBSIZE"]), RespReply::Integer(1..=42)) {
+        assert!(Instant::now() < deadline, "{}", server.log());
+    }
+    assert_eq!(connection.run_line("SET one more"), "OK");
+}
+
+#[test]
+fn a_cache_above_its_limit_starts_and_evicts() {
+    for (flags, saves) in [(CACHE, false), (CACHE, true), (VOLATILE, false), (VOLATILE, true)] {
+        let mut server = Server::start_with(&flags);
+        outgrow_the_configured_limit(&server, saves);
+        assert!(server.stop().success());
+
+        server.restart();
+        assert!(server.log().contains("keys will be evicted"), "{}", server.log());
+        assert_evicts_its_excess(&server);
+    }
+}
+
+#[test]
+fn a_member_keeps_the_limit_of_its_cluster_across_a_restart() {
+    for (flags, saves) in [(&CACHE[..], false), (&CACHE, true), (&VOLATILE, true), (&CACHE[..2], true)] {
+        for mut nodes in [Nodes::unpartitioned_with(1, flags), Nodes::start_with(2, 1, flags)] {
+            outgrow_the_configured_limit(&nodes[0], saves);
+            assert!(nodes[0].stop().success());
+
+            nodes[0].restart();
+            assert_eq!(connect(&nodes[0]).run_line("SET one more"), "OK");
+            assert_eq!(connect(&nodes[0]).command(&["DBSIZE"]), RespReply::Integer(201), "{flags:?}");
+        }
+    }
+}
+
+#[test]
+fn a_member_of_a_cache_starts_and_evicts_after_its_limit_is_lowered() {
+    for (flags, saves) in [(CACHE, false), (CACHE, true), (VOLATILE, true)] {
+        let larger = ["--max-memory", "64MiB", flags[2], flags[3]];
+        for mut nodes in [Nodes::unpartitioned_with(1, &larger), Nodes::start_with(2, 1, &larger)] {
+            outgrow_the_configured_limit(&nodes[0], false);
+            assert_eq!(connect(&nodes[0]).run_line("CONFIG SET maxmemory default"), "OK");
+            if saves {
+                assert_eq!(connect(&nodes[0]).run_line("SAVE"), "OK");
+            }
+            assert!(nodes[0].stop().success());
+
+            nodes[0].launch_mut().args = flags.map(Into::into).into();
+            nodes[0].restart();
+            assert_evicts_its_excess(&nodes[0]);
+        }
     }
 }

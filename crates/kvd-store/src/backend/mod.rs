@@ -75,8 +75,10 @@ impl Backend {
     pub fn set_memory(&self, memory: &Memory) {
         self.storage.set_memory(memory);
 
-        // Replicas copy the settings periodically, but must not evict another key after a policy has protected it.
-        for replica in self.node.iter().flat_map(|node| node.replicas()) {
+        // Replicas copy the settings periodically, but must not evict another key after a policy or a limit has protected it.
+        let Some(node) = &self.node else { return };
+        node.memory.set_limit(memory.bytes_max());
+        for replica in node.replicas() {
             replica.engine().set_memory_policy(self.storage.engine.memory_policy());
         }
     }

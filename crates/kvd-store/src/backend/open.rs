@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
 use kvd_cluster::{NodeState, OnTokens};
-use kvd_config::{Config, Fsync};
+use kvd_config::{AvailableMemory, Config, Fsync, MemoryPolicy};
 use kvd_engine::{Buffers, Engine};
 use kvd_journal::{Disk, Error};
 use kvd_types::{Partitions, Revision};
@@ -18,8 +18,8 @@ use crate::damage::explain_damage;
 use crate::data_dir::{PARTITIONS_DIR, TIMELINES_FILE, has_file};
 use crate::local::access_file::AccessFile;
 use crate::local::clock::Clock;
-use crate::local::recovery::{Progress, log_recovery, recover_engine};
-use crate::local::settings::{engine_config, options};
+use crate::local::recovery::{Progress, is_oversized_cache, log_recovery, recover_engine};
+use crate::local::settings::{engine_config, member_engine_config, options};
 use crate::local::storage::Storage;
 use crate::local::timeline_file;
 use crate::partitioned::directory::init_first_node;
@@ -101,7 +101,7 @@ impl Backend {
         let open_member = |joins, clock: Clock| {
             let opener = MemberOpener {
                 config,
-                engine: engine.clone(),
+                engine: member_engine_config(config, buffers)?,
                 disk: Arc::clone(&disk),
                 options,
                 on_tokens,
@@ -121,7 +121,7 @@ impl Backend {
             refuse_wiped_member(config)?;
         }
 
-        let recovered = recover_engine(&engine, &disk, options, (clock.start_ms, config.workers), &progress);
+        let recovered = recover_engine(config, &engine, &disk, options, clock.start_ms, &progress);
         if let Err(Error::Replicated { .. }) = recovered {
             return open_member(false, clock);
         }
@@ -129,27 +129,22 @@ impl Backend {
         // Treat a store that was never written to like an empty directory, because a system service creates such a store as
         // soon as it is installed.
         let is_unused = recovered.as_ref().is_ok_and(|(engine, _)| engine.revision() == Revision(0));
-        if is_unused {
-            refuse_wiped_member(config)?;
+        if recovered.is_ok() || joins && !matches!(recovered, Err(Error::Damaged { .. } | Error::Missing { .. })) {
+            check_standalone_data(config, is_unused)?;
         }
-        if joins && !matches!(recovered, Err(Error::Damaged { .. } | Error::Missing { .. })) {
-            ensure!(is_unused, "{dir} contains data that joining would replace: use an empty --data-dir");
+        if joins && is_unused {
             drop(recovered);
             remove_unused(&*disk).with_context(|| format!("cannot empty {dir}"))?;
             return open_member(true, clock);
         }
 
-        ensure!(
-            config.cluster.address.is_none() || recovered.is_err(),
-            "{dir} does not belong to a cluster member: run `kvd cluster init` to create a cluster from it, or use --join \
-             with an empty directory. To run a standalone server, omit --cluster (cluster.address)"
-        );
-        ensure!(
-            config.cluster.partitions == 0 || recovered.is_err(),
-            "--partitions (cluster.partitions) needs a cluster: list its nodes with --nodes, or run `kvd cluster init` first"
-        );
-
         let context = match &recovered {
+            Err(Error::MemoryFull { .. }) if config.memory.policy != MemoryPolicy::Reject => {
+                format!(
+                    "the data in {dir} must be loaded before keys can be evicted, but {}",
+                    AvailableMemory::detect()
+                )
+            }
             Err(Error::MemoryFull { .. }) => format!("--max-memory (memory.max) is too small for the data in {dir}"),
             _ => format!("the data in {dir}"),
         };
@@ -168,7 +163,14 @@ impl Backend {
             warn!("cannot update {TIMELINES_FILE} in {dir}, so watches may not resume after the next restart: {error}");
         }
 
-        let warnings = log_recovery(&report, &storage, started.elapsed());
+        let mut warnings = log_recovery(&report, &storage, started.elapsed());
+        if is_oversized_cache(&storage.engine) {
+            let warning = "the data exceeds memory.max, so keys will be evicted";
+            warn!("{warning}");
+            warnings.push(warning.to_owned());
+            // With a snapshot of the remaining keys, the next start stays within the limit.
+            storage.snapshots.limit_is_lowered();
+        }
         Ok(Backend::standalone(config, storage, warnings))
     }
 
@@ -225,18 +227,49 @@ fn is_member_directory(config: &Config) -> anyhow::Result<bool> {
         // The node was stopped while it joined, so it has never voted.
         Err(Error::Replicated { .. }) => {}
         Err(error) => return Err(explain_damage(error, &config.data_dir).context(format!("the data in {dir}"))),
-        Ok((store, _)) if store.revision() == Revision(0) || is_forming(config) => {}
-        Ok(_) if config.cluster.partitions > 0 => bail!(
-            "{dir} has the data of a standalone server, but a partitioned store must start empty. Use another --data-dir, and \
-             copy the data with `kvcli export --db all` and `kvcli import`"
-        ),
-        Ok(_) => bail!(
-            "{dir} has the data of a standalone server. To make it the cluster's data, run `kvd cluster init` with this node's \
-             address, and start it again. To join without that data, use an empty --data-dir"
-        ),
+        Ok((store, _)) => check_standalone_data(config, store.revision() == Revision(0))?,
     }
 
     remove_unused(&*disk).map(|()| false).with_context(|| format!("cannot empty {dir}"))
+}
+
+/// Checks that the cluster settings suit a directory with the data of a standalone server. `is_unused` says that the directory is
+/// empty, or that its store was never written to.
+pub fn check_standalone_data(config: &Config, is_unused: bool) -> anyhow::Result<()> {
+    let dir = config.data_dir.display();
+    if !config.cluster.nodes.is_empty() {
+        if is_unused || is_forming(config) {
+            return Ok(());
+        }
+        ensure!(
+            config.cluster.partitions == 0,
+            "{dir} has the data of a standalone server, but a partitioned store must start empty. Use another --data-dir, and \
+             copy the data with `kvcli export --db all` and `kvcli import`"
+        );
+        bail!(
+            "{dir} has the data of a standalone server. To make it the cluster's data, run `kvd cluster init` with this node's \
+             address, and start it again. To join without that data, use an empty --data-dir"
+        );
+    }
+
+    if is_unused {
+        refuse_wiped_member(config)?;
+    }
+    if !config.cluster.join.is_empty() {
+        ensure!(is_unused, "{dir} contains data that joining would replace: use an empty --data-dir");
+        return Ok(());
+    }
+
+    ensure!(
+        config.cluster.address.is_none(),
+        "{dir} does not belong to a cluster member: run `kvd cluster init` to create a cluster from it, or use --join with an \
+         empty directory. To run a standalone server, omit --cluster (cluster.address)"
+    );
+    ensure!(
+        config.cluster.partitions == 0,
+        "--partitions (cluster.partitions) needs a cluster: list its nodes with --nodes, or run `kvd cluster init` first"
+    );
+    Ok(())
 }
 
 /// Removes a store that was never written to. A system service creates such a store as soon as it is installed.

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use kvd_engine::{Engine, Loading};
+use kvd_config::Config;
+use kvd_engine::{Engine, Loading, MemoryPolicy};
 use kvd_journal::{Disk, Error, Options, Report};
 use tracing::{info, warn};
 
@@ -12,26 +13,41 @@ use super::storage::Storage;
 /// The minimum interval between progress reports.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 
-/// Recovers the engine from disk. If the older versions of keys do not fit in memory, recovers it without them.
+/// Recovers the engine from disk. If the data does not fit within the memory limit, recovers it without the older versions of
+/// keys. If that is not enough, a cache is loaded above its limit, because only a commit can evict a key.
 pub(crate) fn recover_engine(
-    config: &kvd_engine::Config,
+    config: &Config,
+    engine: &kvd_engine::Config,
     disk: &Arc<dyn Disk>,
     options: Options,
-    (now_ms, threads): (u64, usize),
+    now_ms: u64,
     progress: &Progress<'_>,
 ) -> Result<(Engine, Report), Error> {
-    let recover = |history_loaded| {
-        let config = kvd_engine::Config { history_loaded, ..config.clone() };
-        Engine::recover(config, Arc::clone(disk), options, now_ms, threads, &|loading| progress.report(loading))
+    let recover = |history_loaded, loading_bytes_max| {
+        let engine = kvd_engine::Config { history_loaded, loading_bytes_max, ..engine.clone() };
+        Engine::recover(engine, Arc::clone(disk), options, now_ms, config.workers, &|loading| progress.report(loading))
     };
 
-    match recover(config.history > 0) {
-        Err(error @ Error::MemoryFull { .. }) if config.history > 0 => {
+    let recovered = match recover(engine.history > 0, engine.loading_bytes_max) {
+        Err(error @ Error::MemoryFull { .. }) if engine.history > 0 => {
             warn!("{error}. Retrying without older versions of keys, so the history starts empty");
-            recover(false)
+            recover(false, engine.loading_bytes_max)
+        }
+        recovered => recovered,
+    };
+
+    match recovered {
+        Err(Error::MemoryFull { .. }) if engine.memory_policy != MemoryPolicy::Reject => {
+            recover(false, config.oversized_bytes_max())
         }
         recovered => recovered,
     }
+}
+
+/// Returns whether the store evicts keys, and exceeds its memory limit by more than the eighth that a full store can.
+pub(crate) fn is_oversized_cache(engine: &Engine) -> bool {
+    let Some((bytes_max, policy)) = engine.memory_limit() else { return false };
+    policy != MemoryPolicy::Reject && engine.stats().totals.memory_bytes() > bytes_max.saturating_add(bytes_max / 8)
 }
 
 /// Logs the result of recovery, and returns the warnings for the user who starts the server.

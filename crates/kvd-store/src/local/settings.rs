@@ -40,6 +40,14 @@ pub(crate) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
     })
 }
 
+/// Derives the engine's configuration for a cluster member or a replica, which loads its snapshot even above `memory.max`.
+///
+/// The cluster may override the limit and the policy, which the member learns only after loading. Like any follower, it also
+/// applies the log after the snapshot regardless of its limit.
+pub(crate) fn member_engine_config(config: &Config, buffers: &Buffers) -> anyhow::Result<kvd_engine::Config> {
+    Ok(kvd_engine::Config { loading_bytes_max: config.oversized_bytes_max(), ..engine_config(config, buffers)? })
+}
+
 /// Derives the journal's options from the server's configuration.
 pub(crate) fn options(engine: &kvd_engine::Config, durability: Durability) -> anyhow::Result<Options> {
     Ok(Options { epoch: engine.epoch, entropy: random()?, segment_bytes: SEGMENT_BYTES, policy: policy(&durability) })

@@ -19,7 +19,7 @@ use rustix::process::geteuid;
 use crate::context::replica_epoch;
 use crate::damage::explain_damage;
 use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE};
-use crate::local::settings::{engine_config, options};
+use crate::local::settings::{engine_config, member_engine_config, options};
 use crate::timing::open_timed_disk;
 use crate::util::{unless_missing, wall_ms};
 
@@ -41,7 +41,7 @@ pub(crate) fn settings(
     epoch: Epoch,
     buffers: &Buffers,
 ) -> anyhow::Result<(kvd_engine::Config, Options)> {
-    let engine = engine_config(config, buffers)?;
+    let engine = member_engine_config(config, buffers)?;
     let history_deleted_max = engine.history_deleted_max.div_ceil(partitions.count().into());
     let engine =
         kvd_engine::Config { epoch, watch_bytes: share(engine.watch_bytes, partitions), history_deleted_max, ..engine };

@@ -177,6 +177,8 @@ impl Node {
         // One replica can need the node's entire memory.
         engine.memory_bytes_max = self.memory_bytes_max();
         engine.memory_pool = Some(self.memory.clone());
+        // The replica can start to evict before the node's tasks run, so it needs the cluster's policy now.
+        engine.memory_policy = self.cluster.engine().memory_policy();
 
         let disk = open_timed_disk(&path)?;
         let clock = Clock::start();

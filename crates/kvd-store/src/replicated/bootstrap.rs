@@ -15,7 +15,7 @@ use super::cluster_secret;
 use super::member::{self, Member};
 use crate::damage::explain_damage;
 use crate::data_dir::{has_file, secret_file};
-use crate::local::settings::{engine_config, options};
+use crate::local::settings::{engine_config, member_engine_config, options};
 use crate::offline::open_restored;
 use crate::util::wall_ms;
 
@@ -67,7 +67,7 @@ pub fn init_cluster(config: &Config, address: &str) -> anyhow::Result<()> {
 pub fn recover_cluster(config: &Config, from: &Path, address: &str) -> anyhow::Result<Recovered> {
     let old = open_restored(from).map_err(|error| explain_damage(error, from))?;
     let new: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
-    let engine = engine_config(config, &Buffers::default())?;
+    let engine = member_engine_config(config, &Buffers::default())?;
     let durability = config.durability.context("a cluster member requires on-disk storage")?;
     let options = options(&engine, durability)?;
     let peer = Peer { address: address.to_owned() };
