@@ -11,10 +11,10 @@ use kvd_config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
 use kvd_files::{AtomicFile, make_dir};
 use rustix::process::geteuid;
 
-use crate::print_line;
+use crate::{print_line, print_warnings};
 
 /// Prints the explicit settings with their origins and any warnings, then checks the files that they refer to.
-pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
+pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<()> {
     match &loaded.file {
         Some(file) => print_line(&format!("configuration file {}", file.display()))?,
         None => print_line("no configuration file")?,
@@ -43,12 +43,9 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     if !loaded.config.cluster.nodes.is_empty() {
         kvd_store::cluster_links(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
     }
-    for warning in kvd_server::certificate_warnings(&loaded.config) {
-        crate::note(&format!("warning: {warning}"));
-    }
+    print_warnings(kvd_server::certificate_warnings(&loaded.config));
 
-    print_line("ok")?;
-    Ok(ExitCode::SUCCESS)
+    print_line("ok")
 }
 
 /// Prints all effective settings as a valid configuration file.

@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use kvd_config::{CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, LogFormat, LogLevel, RESP_DEFAULT};
 use toml::Value;
 
-use crate::daemon::{ServerSelector, StopArgs};
+use crate::daemon::{PreflightArgs, ServerSelector, StopArgs};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use rewind::RewindArgs;
 pub(crate) use security::{CertCommand, NewToken, TokenCommand};
@@ -92,9 +92,10 @@ Examples:
     /// Restart the server with its original flags
     ///
     /// Reuses the original flags, environment and working directory, and reads the current configuration file. If the
-    /// configuration is invalid, the server keeps running and the exit status is 2. It also keeps running if the disk
-    /// is full or has failed, unless you pass --force. A killed server is started again. A foreground server cannot be
-    /// restarted with this command.
+    /// configuration is invalid, the server keeps running and the exit status is 2. Unless you pass --force, it also
+    /// keeps running if the new server could not start: for example if the disk is full or has failed, a data file is
+    /// damaged, a new address is in use, or the data would not fit within memory.max. A killed server is started again. A
+    /// foreground server cannot be restarted with this command.
     #[command(after_help = "\
 Examples:
   kvd restart
@@ -257,7 +258,12 @@ pub(crate) enum ConfigCommand {
 Examples:
   kvd config check
   kvd config check --config ./kvd.toml --listen 127.0.0.1:8000")]
-    Check(ServeArgs),
+    Check {
+        #[command(flatten)]
+        args: ServeArgs,
+        #[command(flatten)]
+        restart: PreflightArgs,
+    },
     /// Show all effective settings, including defaults, as a configuration file
     #[command(after_help = "\
 Examples:

@@ -68,7 +68,14 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
 
         Command::Config { command } => match command {
-            ConfigCommand::Check(args) => config_command::check(&kvd_config::load(&args.command_line())?),
+            ConfigCommand::Check { args, restart } => {
+                let loaded = kvd_config::load(&args.command_line())?;
+                match restart.instance() {
+                    Some(instance) => daemon::preflight(&loaded.config, &instance)?,
+                    None => config_command::check(&loaded)?,
+                }
+                Ok(ExitCode::SUCCESS)
+            }
             ConfigCommand::Show { args, origin } => {
                 config_command::show(&kvd_config::load(&args.command_line())?, origin)
             }
@@ -186,7 +193,15 @@ fn note(text: &str) {
     eprintln!("{text}");
 }
 
-/// Parses the value of a flag that is a duration.
+/// Prints each warning to standard error.
+fn print_warnings(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        note(&format!("warning: {warning}"));
+    }
+}
+
+/// Parses the value of a flag that is a duration, and warns if its unit is easily misread.
 fn duration(text: &str) -> Result<Duration, &'static str> {
+    print_warnings(kvd_config::months_warning(text));
     humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 2m")
 }

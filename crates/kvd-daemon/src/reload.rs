@@ -81,6 +81,9 @@ impl Reload {
         {
             warn!("{warning}");
         }
+        for warning in loaded.layers.months_warnings() {
+            warn!("{warning}");
+        }
 
         let mut changed = kvd_config::differences(&self.started, &loaded.settings);
         for count @ (name, _) in kvd_config::counts(&config.resp_limits) {

@@ -116,6 +116,30 @@ impl Archive {
         Ok(state)
     }
 
+    /// Verifies what a start would read: the newest intact snapshot, and the journal after it. Returns the last revision.
+    pub fn verify(&mut self) -> Result<Revision, Error> {
+        let mut after = Revision(0);
+        for snapshot in self.snapshots.iter().rev() {
+            match snapshot.check() {
+                Ok(()) => {
+                    after = snapshot.revision();
+                    break;
+                }
+                Err(Error::Damaged { file, what, .. }) => self.damaged.push((file, what)),
+                Err(error) => return Err(error),
+            }
+        }
+
+        match self.groups(after, &mut |_, group| group.check().map(ControlFlow::Continue)) {
+            // The journal does not reach back far enough to replace the damaged file.
+            Err(Error::Gone { .. }) if !self.damaged.is_empty() => {
+                let (file, what) = &self.damaged[0];
+                Err(Error::damaged(file, 0, what.clone()))
+            }
+            read => read.map(|last| last.max(after)),
+        }
+    }
+
     /// Calls `visit` with each group of commits after `after` and the time at which it was written, until `visit` breaks.
     /// Returns the last revision that was read.
     ///

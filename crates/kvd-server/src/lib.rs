@@ -38,7 +38,7 @@ mod status;
 mod worker;
 
 pub use self::backup::check_backup_location;
-pub use self::lifecycle::{OTHER_FILES, Show, Started, certificate_warnings, check_files, run};
+pub use self::lifecycle::{OTHER_FILES, Show, Started, certificate_warnings, check_addresses, check_files, run};
 pub use self::net::listener::{BACKLOG, CannotListen};
 pub use self::net::socket_path::SocketPath;
 pub use self::reloading::Supervisor;

@@ -270,6 +270,19 @@ pub fn check_files(config: &Config) -> anyhow::Result<()> {
     Auth::new(&hosts, config).map(drop)
 }
 
+/// Checks that the configured client addresses, and the address `peers` for other members, can be bound.
+pub fn check_addresses(config: &Config, peers: Option<&str>) -> anyhow::Result<()> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
+    runtime.block_on(async {
+        let _clients = Listeners::bind(config).await?;
+        if let Some(peers) = peers {
+            Listeners::bind_peers(peers).await?;
+        }
+        Ok(())
+    })
+}
+
 /// Returns the TLS certificate warnings that a server with this configuration would log at startup.
 pub fn certificate_warnings(config: &Config) -> Vec<String> {
     // Ignore unusable TLS files here, because the server reports those errors when it starts.

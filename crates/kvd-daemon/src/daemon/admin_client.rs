@@ -30,6 +30,18 @@ pub(super) fn send_request(
     path: &str,
     body: Bytes,
 ) -> anyhow::Result<Response<Bytes>> {
+    send_request_within(TIMEOUT, instance, ready, method, path, body)
+}
+
+/// Like [`send_request`], for a request that can take long.
+pub(super) fn send_request_within(
+    timeout: Duration,
+    instance: &Instance,
+    ready: &Ready,
+    method: Method,
+    path: &str,
+    body: Bytes,
+) -> anyhow::Result<Response<Bytes>> {
     // Every server accepts the host name `localhost`, on any address.
     let request = Request::builder().method(method).uri(path).header(HOST, "localhost").body(Full::new(body))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -52,8 +64,8 @@ pub(super) fn send_request(
             }
         };
 
-        let answer = tokio::time::timeout(TIMEOUT, exchange).await;
-        answer.map_err(|_| anyhow!("timed out after {TIMEOUT:?}")).flatten().context("the server is not responding")
+        let answer = tokio::time::timeout(timeout, exchange).await;
+        answer.map_err(|_| anyhow!("timed out after {timeout:?}")).flatten().context("the server is not responding")
     })
 }
 

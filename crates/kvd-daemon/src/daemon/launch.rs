@@ -5,10 +5,12 @@ use std::env;
 use std::ffi::{OsStr, OsString};
 use std::process::Command;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use kvd_config::ConfigError;
+
+use super::Instance;
 
 /// The environment variables, other than kvd's own, that affect default paths.
 const PATH_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"];
@@ -49,13 +51,30 @@ impl Launch {
 
     /// Runs `kvd config check` with these parameters, and returns its error if the configuration is invalid.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        let output = self.command(["config", "check"])?.output().context("cannot run the kvd executable")?;
-        if !output.status.success() {
-            let error = String::from_utf8_lossy(&output.stderr);
-            return Err(ConfigError::new(error.trim_end().trim_start_matches("kvd: ")).into());
+        match failure(&mut self.command(["config", "check"])?)? {
+            Some(error) => Err(ConfigError::new(error).into()),
+            None => Ok(()),
         }
-        Ok(())
     }
+
+    /// Fails if a server with these parameters could not start in place of `instance`.
+    pub(super) fn preflight(&self, instance: &Instance) -> anyhow::Result<()> {
+        let mut command = self.command(["config", "check"])?;
+        command.arg("--replacing-dir").arg(std::path::absolute(instance.dir())?);
+        command.arg(format!("--replacing-instance={}", instance.number()));
+
+        match failure(&mut command)? {
+            Some(error) => bail!(error),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Runs a `kvd` command, and returns its error message if it fails.
+fn failure(command: &mut Command) -> anyhow::Result<Option<String>> {
+    let output = command.output().context("cannot run the kvd executable")?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    Ok((!output.status.success()).then(|| error.trim_end().trim_start_matches("kvd: ").to_owned()))
 }
 
 /// Returns whether an environment variable affects the configuration.

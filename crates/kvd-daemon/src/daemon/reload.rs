@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::admin_client::send_request;
 use super::running::{self, ready_servers};
 use super::{Instance, Ready, ServerSelector};
-use crate::print_line;
+use crate::{print_line, print_warnings};
 
 /// The relevant fields of a reload response.
 #[derive(Default, Deserialize)]
@@ -42,6 +42,7 @@ pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) 
     };
 
     let waiting = request_reload(&instance)?;
+    print_file_warnings(&instance)?;
     check_certificate(&instance, &waiting)?;
 
     match waiting {
@@ -56,6 +57,14 @@ pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) 
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the warnings about the server's configuration file, which the server itself only logs.
+pub(super) fn print_file_warnings(instance: &Instance) -> anyhow::Result<()> {
+    if let Some(sources) = Ready::read(instance)?.and_then(|ready| ready.sources) {
+        print_warnings(sources.months_warnings());
+    }
+    Ok(())
 }
 
 /// Fails if the server's TLS certificate is still expired after a reload. The server itself accepts such a reload, so

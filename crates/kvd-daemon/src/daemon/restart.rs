@@ -1,16 +1,17 @@
 //! `kvd restart`: stops a server, if it is running, and starts it with its previous launch parameters. The old server
-//! keeps running if the configuration is invalid.
+//! keeps running if the new one could not start.
 
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use kvd_config::Config;
 use kvd_files::quoted;
 use kvd_journal::{Disk, RealDisk};
 
+use super::reload::print_file_warnings;
 use super::start::{launch, running};
 use super::stop::{check_saved, terminate};
-use super::{ANOTHER_DIR, Instance, Ready, ServerSelector, StopArgs};
+use super::{ANOTHER_DIR, Instance, Launch, Ready, ServerSelector, StopArgs};
 use crate::print_line;
 
 /// The free disk space required for a restart. It covers the pid file, a log line and the start of a journal segment.
@@ -32,7 +33,7 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
         };
         parameters.check()?;
         print_line("kvd was not running: starting it with its previous settings")?;
-        return launch(instance, &parameters);
+        return relaunch(&instance, &parameters);
     };
 
     let Some(ready) = Ready::read(&instance)? else {
@@ -75,8 +76,18 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
                  --force to restart anyway"
             );
         }
+
+        parameters
+            .preflight(&instance)
+            .map_err(|error| anyhow!("kvd was not restarted (pid {pid}): {error:#}\nuse --force to skip this check"))?;
     }
 
     terminate(&instance, config, ending)?;
-    launch(instance, &parameters)
+    relaunch(&instance, &parameters)
+}
+
+fn relaunch(instance: &Instance, parameters: &Launch) -> anyhow::Result<ExitCode> {
+    let status = launch(instance.clone(), parameters)?;
+    print_file_warnings(instance)?;
+    Ok(status)
 }

@@ -38,13 +38,23 @@ impl Sources {
         self.config_file.as_deref().map(Path::new)
     }
 
-    /// Returns the token file that the server uses after a reload.
-    pub(crate) fn tokens_file(&self) -> Option<PathBuf> {
-        let file = if self.is_tokens_file_fixed { None } else { self.config_file() };
+    /// Returns the warnings about the units in the configuration file. The server reports an invalid file itself.
+    pub(super) fn months_warnings(&self) -> Vec<String> {
+        self.load_file().map(|loaded| loaded.layers.months_warnings()).unwrap_or_default()
+    }
+
+    fn load_file(&self) -> Option<Loaded> {
+        let file = Some(self.config_file()?);
         let line =
             CommandLine { file, dir: self.dir.clone().into(), skips_listen_checks: true, ..CommandLine::default() };
+        kvd_config::load(&line).ok()
+    }
+
+    /// Returns the token file that the server uses after a reload.
+    pub(crate) fn tokens_file(&self) -> Option<PathBuf> {
         // The server keeps its token file if the configuration has become invalid, or no longer names one.
-        let current = file.and_then(|_| kvd_config::load(&line).ok()?.config.tokens);
+        let current =
+            if self.is_tokens_file_fixed { None } else { self.load_file().and_then(|loaded| loaded.config.tokens) };
         current.or_else(|| self.tokens_file.clone().map(Into::into))
     }
 }

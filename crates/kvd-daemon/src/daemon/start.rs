@@ -15,7 +15,7 @@ use kvd_store::has_data;
 use rustix::process::Pid;
 
 use super::{ANOTHER_DIR, Instance, Launch, Ready, open_log, running};
-use crate::{note, print_line, progress, tuning};
+use crate::{note, print_line, print_warnings, progress, tuning};
 
 /// The maximum number of log bytes shown after a failed start.
 const TAIL_BYTES_MAX: u64 = 8 << 10;
@@ -52,9 +52,8 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     // Skip `kvd start`. The remaining flags are also valid for `serve`.
     let status = launch(instance, &Launch::of_this_process(2)?)?;
 
-    for warning in kvd_server::certificate_warnings(&loaded.config) {
-        note(&format!("warning: {warning}"));
-    }
+    print_warnings(loaded.layers.months_warnings());
+    print_warnings(kvd_server::certificate_warnings(&loaded.config));
     for hint in tuning::hints(&loaded.config) {
         note(&format!("hint: {hint}"));
     }

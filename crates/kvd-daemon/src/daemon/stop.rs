@@ -115,7 +115,7 @@ pub(crate) struct StopArgs {
     /// How long to wait for the server to exit, such as 30s or 2m [default: server.stop_timeout + 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
-    /// Proceed even if the disk is full or has failed; data that exists only in memory is lost
+    /// Proceed even if the disk is full or has failed, or the next start would fail; data that exists only in memory is lost
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -33,7 +33,7 @@ pub(crate) struct RewindArgs {
 fn time_ms(text: &str) -> Result<u64, &'static str> {
     let time = match text.parse::<DateTime<FixedOffset>>() {
         Ok(time) => Some(SystemTime::from(time)),
-        Err(_) => humantime::parse_duration(text).ok().and_then(|age| SystemTime::now().checked_sub(age)),
+        Err(_) => crate::duration(text).ok().and_then(|age| SystemTime::now().checked_sub(age)),
     };
 
     let since_epoch = time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()).ok_or(

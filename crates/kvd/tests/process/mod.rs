@@ -11,6 +11,7 @@ use rustix::process::{Signal, getsid, kill_process};
 use serde_json::Value;
 
 mod discovery;
+mod restart;
 mod sandbox;
 mod side_by_side;
 mod tilde;
@@ -207,6 +208,28 @@ fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
     assert!(notice.starts_with("kvd was not running: starting it"), "{notice}");
     let ready: Value = serde_json::from_str(ready).unwrap();
     assert_eq!((&ready["listen"][1], &ready["policy"]), (&before["listen"][1], &"always".into()));
+}
+
+#[test]
+fn start_reload_and_restart_warn_about_a_duration_in_months() {
+    let sandbox = Sandbox::new();
+    let write =
+        |ttl: &str| fs::write(sandbox.dir.path().join("kvd.toml"), format!("expiry.default_ttl = '{ttl}'")).unwrap();
+    let log = || fs::read_to_string(sandbox.data().join("kvd.log")).unwrap();
+
+    for (ttl, command) in [
+        ("30M", &["start", "--listen", "127.0.0.1:0", "--config", "kvd.toml"][..]),
+        ("31M", &["reload"]),
+        ("32M", &["restart"]),
+    ] {
+        write(ttl);
+        let stderr = sandbox.kvd(command).exits_with(0).stderr;
+        assert!(stderr.contains(&format!("M means months, so \"{ttl}\"")), "{command:?}: {stderr}");
+        assert!(log().contains(&format!("\"{ttl}\" is about")), "{command:?}: {}", log());
+    }
+
+    assert!(sandbox.kvd(&["rewind", "--to-time", "1M", "-f", "out"]).stderr.contains("M means months"));
+    assert!(sandbox.kvd(&["stop", "--timeout", "1M"]).exits_with(0).stderr.contains("M means months"));
 }
 
 #[test]
