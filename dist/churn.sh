@@ -36,7 +36,7 @@ sleep 20
 check_mappings expiry
 
 write ''
-deleted=$("${kvcli[@]}" delete --prefix churn/ --yes)
+deleted=$("${kvcli[@]}" delete --prefix churn/ --yes 2>&1)
 if [[ $deleted != *100000* ]]; then
     echo "error: expected 100000 keys after the last write, but kvcli printed: $deleted" >&2
     exit 1
