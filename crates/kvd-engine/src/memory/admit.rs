@@ -3,13 +3,13 @@
 //!
 //! When memory is full, a commit is still evaluated, and is admitted if it frees more than it uses. A commit that
 //! consumes a queue needs no memory. It can still create a key or add pending entries to a stream, so it has an [`Overdraft`].
-//! A change of an expiry may use the overdraft too.
+//! A change of an expiry has [its own bound](ExpiryGrowth::check).
 //!
 //! A commit that would overwrite an expired key first removes that key in a separate commit.
 
 use std::sync::atomic::Ordering;
 
-use kvd_types::{Error, Key, Reason};
+use kvd_types::{Databases, Error, Key, Reason};
 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
@@ -19,8 +19,9 @@ use crate::commit::sequencer::Writer;
 use crate::durability::flusher;
 use crate::index::Version;
 use crate::large_commit::SMALL_KEYS_MAX;
+use crate::memory::expiry_change::{self, ExpiryGrowth};
+use crate::memory::limit;
 use crate::memory::usage::Memory;
-use crate::memory::{expiry_change, limit};
 use crate::store::{EngineState, Worker};
 
 /// Above the memory limit, writers wait for the journal when its queue exceeds this fraction of the limit.
@@ -103,8 +104,8 @@ fn admit(
     mut demand: CapacityDemand,
     mut commit: impl FnMut(&mut Worker, &CapacityDemand, &Admission) -> Result<Outcome, Error>,
 ) -> Result<Committed, Error> {
-    // A commit that depends on whole databases, such as a swap, would conflict with its own removal of expired keys.
-    let mut checks_expiry = worker.unchanged.is_none();
+    // A commit that depends on whole databases, such as a swap, would conflict with its own removal of their expired keys.
+    let mut unchecked = worker.unchanged.map_or(Databases::NONE, |(databases, _)| databases);
     let mut has_retried = false;
     loop {
         let mut granted = demand;
@@ -124,7 +125,7 @@ fn admit(
 
         let is_unreserved = demand.memory_bytes == 0 || memory_error.is_some();
         let overdraft = if is_unreserved { Overdraft::of(store, worker) } else { None };
-        match commit(worker, &granted, &Admission { checks_expiry, memory_error, overdraft })? {
+        match commit(worker, &granted, &Admission { unchecked, memory_error, overdraft })? {
             Outcome::Done(committed) => return Ok(committed),
             // A result that depends on growing data would always exceed the size of the previous attempt's result.
             Outcome::NeedsCapacity(needed) if std::mem::replace(&mut has_retried, true) => {
@@ -134,7 +135,9 @@ fn admit(
             Outcome::Expired(keys) => {
                 remove_expired(store, worker, &keys)?;
                 // Further keys of a large commit could expire during every attempt.
-                checks_expiry = key_count <= SMALL_KEYS_MAX;
+                if key_count > SMALL_KEYS_MAX {
+                    unchecked = Databases::ALL;
+                }
             }
         }
     }
@@ -142,8 +145,8 @@ fn admit(
 
 /// The conditions under which one attempt may commit.
 struct Admission {
-    /// Whether the commit must not overwrite an expired key.
-    checks_expiry: bool,
+    /// The databases in which the commit may overwrite an expired key.
+    unchecked: Databases,
     /// The error for a commit that adds data, if memory is full.
     memory_error: Option<Error>,
     /// The bound for a commit that has reserved no memory.
@@ -163,7 +166,7 @@ impl Admission {
         let mut grown_bytes = 0;
         let mut expired = Vec::new();
         for (key, current, mutation) in changes {
-            if self.checks_expiry && protocol::overwrites_expired(current, mutation) {
+            if protocol::overwrites_expired(current, mutation) && !self.unchecked.contains(key.database()) {
                 expired.push(key.borrow().into_owned());
             }
             if self.memory_error.is_some() {
@@ -186,6 +189,9 @@ impl Admission {
             if full.adds_data {
                 return Err(memory_error.clone().into());
             }
+            if let Some(overdraft) = self.overdraft {
+                full.expiry_growth.check(store, overdraft.used)?;
+            }
         }
         self.overdraft.map_or(Ok(()), |overdraft| overdraft.check(store, grown_bytes))
     }
@@ -199,6 +205,7 @@ struct FullStoreCommit {
     adds_data: bool,
     /// Whether a delta has been replaced by the whole value, which needs more space in the journal.
     has_unshared_value: bool,
+    expiry_growth: ExpiryGrowth,
     needed: CapacityDemand,
 }
 
@@ -212,7 +219,8 @@ impl FullStoreCommit {
         {
             Some(Version { record, .. }) => {
                 self.has_unshared_value |= expiry_change::keep_unshared(record, mutation);
-                expiry_change::growth(store, record, mutation)
+                self.expiry_growth.add(store, record, mutation);
+                0
             }
             None => {
                 self.adds_data |=

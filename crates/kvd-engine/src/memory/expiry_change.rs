@@ -3,11 +3,19 @@
 
 use std::borrow::Cow;
 
+use kvd_types::Error;
 use kvd_types::collections::{Edit, Section, decode};
 
 use crate::commit::mutation::Mutation;
 use crate::index::{Change, Record};
+use crate::memory::limit;
 use crate::store::EngineState;
+
+/// Changes of expiries may exceed the memory limit by the limit divided by this number.
+const EXCESS_SHARE: u64 = 16;
+
+/// Changes of the expiries of keys may exceed a small limit by this many bytes. They come from the 64 MiB in the process's bound.
+const RECORD_EXCESS_BYTES: u64 = 16 << 20;
 
 /// Returns whether `mutation` changes nothing in `record` except its expiry, or the expiries of its fields.
 pub(super) fn is_only_change(record: Record<'_>, mutation: &Mutation<'_>) -> bool {
@@ -45,15 +53,40 @@ pub(super) fn keep_unshared(record: Record<'_>, mutation: &mut Mutation<'_>) -> 
     true
 }
 
-/// Returns the bytes by which the store grows. An expiry takes six bytes, but can move the record to a larger size class.
-pub(super) fn growth(store: &EngineState, record: Record<'_>, mutation: &Mutation<'_>) -> i64 {
-    let time_ms = store.version_time(store.sequencer.now(), None);
-    let Change::Put(new_record) = mutation.change(record.key(), time_ms) else { return 0 };
-    let freed_bytes = if store.keeps_history() { 0 } else { record.bytes() };
+/// The bytes by which changes of expiries grow the store.
+#[derive(Default)]
+pub(super) struct ExpiryGrowth {
+    /// A key's expiry takes six bytes, but can move its record to a larger size class. With history, the old record stays.
+    record_bytes: i64,
+    /// The expiries of fields are stored in the nodes of their hash.
+    node_bytes: i64,
+}
 
-    let grown_node_bytes = match mutation {
-        Mutation::Patch(patch) => patch.collection.node_bytes() as i64 - patch.base_bytes as i64,
-        _ => 0,
-    };
-    new_record.record().bytes().cast_signed() - freed_bytes.cast_signed() + grown_node_bytes
+impl ExpiryGrowth {
+    pub(super) fn add(&mut self, store: &EngineState, record: Record<'_>, mutation: &Mutation<'_>) {
+        let time_ms = store.version_time(store.sequencer.now(), None);
+        let Change::Put(new_record) = mutation.change(record.key(), time_ms) else { return };
+        let freed_bytes = if store.keeps_history() { 0 } else { record.bytes() };
+        self.record_bytes += new_record.record().bytes().cast_signed() - freed_bytes.cast_signed();
+
+        if let Mutation::Patch(patch) = mutation {
+            self.node_bytes += patch.collection.node_bytes() as i64 - patch.base_bytes as i64;
+        }
+    }
+
+    /// Checks that a full store, which uses `used` bytes, may grow by this much.
+    ///
+    /// Recovery counts neither the overhead of records nor history, so only the process's bound limits their growth. It does count
+    /// nodes, so their growth stays within the excess that it tolerates.
+    pub(super) fn check(&self, store: &EngineState, used: u64) -> Result<(), Error> {
+        let max = store.total_memory_max();
+        let mut excess_max = max / EXCESS_SHARE;
+        if self.node_bytes <= 0 {
+            excess_max = excess_max.max(RECORD_EXCESS_BYTES);
+        }
+
+        let needed = (self.record_bytes + self.node_bytes).max(0).cast_unsigned();
+        let fits = used + limit::used_by_other_stores(store) + needed <= max.saturating_add(excess_max);
+        if needed == 0 || fits { Ok(()) } else { Err(limit::refuse(store, needed, used)) }
+    }
 }

@@ -306,8 +306,12 @@ pub(super) fn revoke_reader(store: &EngineState, memory: &Memory) -> bool {
 /// Records that a write is refused, and returns the error. The error of a store in a pool describes the whole pool.
 pub(crate) fn refuse(store: &EngineState, needed: u64, used: u64) -> Error {
     store.last_refusal.record(needed);
-    let used_by_others = store.pool.as_ref().map_or(0, |pool| pool.used_bytes().saturating_sub(pool.published_bytes()));
-    Error::MemoryFull { needed, used: used + used_by_others, max: store.total_memory_max() }
+    Error::MemoryFull { needed, used: used + used_by_other_stores(store), max: store.total_memory_max() }
+}
+
+/// Returns the bytes that the other stores of the pool use, or 0 if the store has no pool.
+pub(super) fn used_by_other_stores(store: &EngineState) -> u64 {
+    store.pool.as_ref().map_or(0, |pool| pool.used_bytes().saturating_sub(pool.published_bytes()))
 }
 
 pub(super) fn is_refusing(store: &EngineState, memory: &Memory) -> bool {

@@ -1,6 +1,7 @@
 //! Tests, in every mode, that a full store changes expiries, and that an overwritten key still reports its expiry.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
 
@@ -75,8 +76,42 @@ fn an_expiry_makes_a_key_of_a_full_volatile_store_evictable() {
     eventually(|| client.run_line("SET new value") == "OK");
 }
 
+/// Sends one command for each key, and returns how many succeed.
+fn count_successes(client: &mut RespConnection, keys: Range<usize>, command: &str, argument: &str) -> usize {
+    let requests = keys.clone().flat_map(|number| resp_request(&[command, &format!("k{number:07}"), argument]));
+    client.send(&Vec::from_iter(requests));
+    keys.filter(|_| !matches!(client.read(), RespReply::Error(_))).count()
+}
+
+#[test]
+fn every_key_of_a_full_store_gets_an_expiry_and_queues_can_still_be_consumed() {
+    // The expiry moves each of these records to a larger size class.
+    for (value_bytes, history) in [(14, "0"), (1_004, "0"), (100, "2")] {
+        let mut server = Server::start_with(&["--max-memory", "1MiB", "--history", history]);
+        let client = &mut open(&server);
+        expect(client, "RPUSH queue a b; XADD jobs 1 f v", &["(integer) 2", "\"1-0\""]);
+        expect(client, "XGROUP CREATE jobs workers 0", &["OK"]);
+
+        let mut keys = 0;
+        while count_successes(client, keys..keys + 100, "SET", &"v".repeat(value_bytes)) == 100 {
+            keys += 100;
+        }
+        for start in (0..keys).step_by(100) {
+            assert_eq!(count_successes(client, start..start + 100, "EXPIRE", "9000"), 100, "{value_bytes}");
+        }
+
+        expect(client, "LMOVE queue working LEFT LEFT", &["\"a\""]);
+        assert!(client.run_line("XREADGROUP GROUP workers one STREAMS jobs >").contains("1-0"));
+
+        let size = client.run_line("DBSIZE");
+        assert!(server.stop().success());
+        server.restart();
+        assert_eq!(open(&server).run_line("DBSIZE"), size);
+    }
+}
+
 /// Overwrites keys just after they have expired, with each kind of write, and checks their events.
-fn check_events(server: &Server) {
+fn check_events(server: &Server, can_flush_in_multi: bool) {
     let client = &mut open(server);
     expect(client, "CONFIG SET notify-keyspace-events KA", &["OK"]);
     let writes = [
@@ -86,10 +121,12 @@ fn check_events(server: &Server) {
         ("RPUSH @ a", "rpush"),
         ("MSET @ 1 other 1", "set"),
         ("MULTI; SET @ 1; EXEC", "set"),
+        ("MULTI; SET @ 1; SELECT 1; FLUSHDB; SELECT 0; EXEC", "set"),
         (r#"EVAL "redis.call('SET', KEYS[1], 1)" 1 @"#, "set"),
     ];
 
-    for (kind, (write, event)) in writes.into_iter().enumerate() {
+    let writes = writes.into_iter().filter(|(write, _)| can_flush_in_multi || !write.contains("FLUSHDB"));
+    for (kind, (write, event)) in writes.enumerate() {
         let mut subscriber = open(server);
         subscriber.run_line(&format!("PSUBSCRIBE __keyspace@0__:{kind}:*"));
         let keys = Vec::from_iter((0..30).map(|number| format!("{kind}:{number}")));
@@ -119,15 +156,15 @@ fn check_events(server: &Server) {
 
 #[test]
 fn overwritten_keys_report_their_expiry_on_a_standalone_server() {
-    check_events(&Server::start());
+    check_events(&Server::start(), true);
 }
 
 #[test]
 fn overwritten_keys_report_their_expiry_in_a_cluster() {
-    check_events(&Nodes::unpartitioned(3)[1]);
+    check_events(&Nodes::unpartitioned(3)[1], true);
 }
 
 #[test]
 fn overwritten_keys_report_their_expiry_with_partitions() {
-    check_events(&Nodes::start(2, 3)[1]);
+    check_events(&Nodes::start(2, 3)[1], false);
 }
