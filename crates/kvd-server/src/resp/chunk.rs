@@ -182,13 +182,6 @@ fn needs_lane(session: &Session<'_>, commands: &[Command<'_>]) -> bool {
     session.server.contention.must_wait(commands)
 }
 
-/// Waits for the jobs that have priority on the keys that `command` writes.
-pub(crate) async fn wait_for_lanes(session: &Session<'_>, command: &Command<'_>) {
-    if needs_lane(session, slice::from_ref(command)) {
-        drop(Box::pin(session.server.contention.turn(slice::from_ref(command))).await);
-    }
-}
-
 /// Returns whether GETs may read the visible data, because that cannot miss this client's own writes.
 #[inline]
 pub(crate) fn can_read_visible(session: &Session<'_>, store: &Store) -> bool {
@@ -342,9 +335,22 @@ pub(crate) async fn execute(
     is_long: bool,
     needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
-    wait_for_lanes(session, &command).await;
+    let long_run = LongRun::new(session, false);
+    execute_with(session, &long_run, command, is_long, needs_values).await
+}
 
-    let long_run = LongRun::new(&session.service.shared, session.store, session.lazy_account());
+/// Works like [`execute`], for a caller that needs the [`LongRun`] afterwards.
+pub(crate) async fn execute_with(
+    session: &mut Session<'_>,
+    long_run: &LongRun<'_>,
+    command: Command<'_>,
+    is_long: bool,
+    needs_values: &dyn Fn(usize) -> bool,
+) -> Option<(Result<Reply, Error>, Position, Now)> {
+    if needs_lane(session, slice::from_ref(&command)) {
+        drop(Box::pin(session.server.contention.turn(slice::from_ref(&command))).await);
+    }
+
     let (brief, long);
     let command = if is_long && session.store.is_some_and(Store::has_keys) {
         long_run.prepare(&command).await;
@@ -352,11 +358,12 @@ pub(crate) async fn execute(
         long = Arc::new(command.into_owned());
         CommandRef::Long(&long)
     } else {
+        long_run.take_turn();
         brief = command;
         CommandRef::Brief(&brief)
     };
 
-    match session.execute(command, needs_values, &long_run).await {
+    match session.execute(command, needs_values, long_run).await {
         // A forwarded read is sent again once its sender has the memory, so do not encode its result in vain.
         Ok(Executed { result: Ok(reply), .. }) if !long_run.admits(&command, &reply) => None,
         Ok(Executed { result, receipt: Receipt { position, .. }, partitions, .. }) => {

@@ -13,8 +13,10 @@ use kvd_store::{Access, BeforeLongRun, Store};
 use kvd_types::{Command, Reply};
 use tokio::sync::SemaphorePermit;
 
+use super::session::Session;
 use super::shared::{RUNS_MAX, Shared};
 use crate::contention::ContentionGuard;
+use crate::pubsub::order::Turn;
 
 /// The permits and lanes of one command. A command that turns out to be brief takes none.
 pub(crate) struct LongRun<'s> {
@@ -24,11 +26,35 @@ pub(crate) struct LongRun<'s> {
     account: Option<&'s LazyAccount>,
     permits: Cell<Option<SemaphorePermit<'s>>>,
     lanes: Cell<Option<ContentionGuard<'s>>>,
+    /// Whether messages will be published in the order of the command's commit.
+    publishes: bool,
+    /// The place of those messages. It delays the messages of other clients, so the command never waits while it has a turn.
+    turn: Cell<Option<Turn>>,
 }
 
 impl<'s> LongRun<'s> {
-    pub(crate) fn new(shared: &'s Shared, store: Option<&'s Store>, account: Option<&'s LazyAccount>) -> LongRun<'s> {
-        LongRun { shared, store, account, permits: Cell::default(), lanes: Cell::default() }
+    pub(crate) fn new(session: &Session<'s>, publishes: bool) -> LongRun<'s> {
+        LongRun {
+            shared: &session.service.shared,
+            store: session.store,
+            account: session.lazy_account(),
+            permits: Cell::default(),
+            lanes: Cell::default(),
+            publishes,
+            turn: Cell::default(),
+        }
+    }
+
+    /// Takes a turn for the command's messages, if it has any. The command must be about to run.
+    pub(crate) fn take_turn(&self) {
+        if let Some(store) = self.store.filter(|store| self.publishes && store.has_keys()) {
+            self.turn.set(Some(self.shared.take_turn(store.partition(), store.revision())));
+        }
+    }
+
+    /// Releases the permits and lanes of a command that has run, and returns the turn of its messages.
+    pub(crate) fn finish(self) -> Option<Turn> {
+        self.turn.into_inner()
     }
 
     /// Returns `false` if the command is a forwarded read whose sender has no memory for the reply.
@@ -57,10 +83,12 @@ impl<'s> LongRun<'s> {
 impl BeforeLongRun for LongRun<'_> {
     fn prepare<'f>(&'f self, command: &'f Command<'_>) -> LocalBoxFuture<'f, ()> {
         Box::pin(async {
+            self.turn.set(None);
             if let Some(bytes) = self.store.and_then(|store| collection_bytes(store, command)) {
                 self.permits.set(Some(self.acquire_permits(bytes).await));
             }
             self.lanes.set(self.shared.server.contention.take_all(command).await);
+            self.take_turn();
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that the messages of scripts and transactions arrive in commit order, in every mode.
 
 use std::thread;
+use std::time::Duration;
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request, scaled};
 
@@ -133,4 +134,36 @@ fn a_busy_publisher_does_not_delay_the_messages_of_others() {
 
     other.command(&["EVAL", SCRIPT, "1", "counter"]);
     assert_eq!([next_message(&mut subscriber), next_message(&mut subscriber)], ["1", "2"]);
+}
+
+#[test]
+fn a_transaction_that_waits_for_response_memory_does_not_delay_the_messages_of_others() {
+    let server = Server::start_with(&["--max-memory", "32MiB"]);
+    let mut subscriber = subscribe(&server, "numbers");
+    let mut other = open(&server);
+    for _ in 0..60 {
+        other.command(&["RPUSH", "big", &"v".repeat(100_000)]);
+    }
+    let mut stalled = Vec::from_iter((0..8).map(|_| open(&server)));
+    for client in &mut stalled {
+        client.send(&resp_request(&["LRANGE", "big", "0", "-1"]).repeat(4));
+    }
+
+    // The server closes stalled clients after a few seconds, so a round may find the budget free. One round must find it full.
+    let is_overtaken = (1..=20).any(|round| {
+        let mut waiting = open(&server);
+        let commands = "MULTI; LRANGE big 0 -1; PUBLISH numbers transaction";
+        expect(&mut waiting, commands, &["OK", "QUEUED", "QUEUED"]);
+        waiting.send(&resp_request(&["EXEC"]));
+        stalled.push(waiting);
+        thread::sleep(Duration::from_millis(100));
+
+        other.command(&["EVAL", SCRIPT, "1", "counter"]);
+        let first = next_message(&mut subscriber);
+        if first == "transaction" {
+            assert_eq!(next_message(&mut subscriber), round.to_string());
+        }
+        first != "transaction"
+    });
+    assert!(is_overtaken);
 }

@@ -18,6 +18,7 @@ use super::sizes::Sizes;
 use super::{procedure, server};
 use crate::resp::access::{access_of, access_of_action, check_inside};
 use crate::resp::chunk;
+use crate::resp::long_run::LongRun;
 use crate::resp::session::Session;
 use crate::resp::session::queue::{OVER_BUDGET, Queue, check_ops};
 
@@ -288,17 +289,13 @@ pub(crate) async fn run_queued(
         Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
     };
     let publishes = actions().any(|(action, _)| matches!(action, Action::Publish { .. }));
-    let mut turn = None;
-    if let Some(store) = session.store.filter(|store| publishes && store.has_keys()) {
-        // A turn delays the messages of other clients, so wait for slow scripts before taking it.
-        chunk::wait_for_lanes(session, &command).await;
-        turn = Some(session.service.shared.take_turn(store.partition(), store.revision()));
-    }
-    let Some((result, position, now)) =
-        chunk::execute(session, command, is_long, &|index| only_counts.get(index) != Some(&true)).await
+    let long_run = LongRun::new(session, publishes);
+    let needs_values = |index| only_counts.get(index) != Some(&true);
+    let Some((result, position, now)) = chunk::execute_with(session, &long_run, command, is_long, &needs_values).await
     else {
         return;
     };
+    let turn = long_run.finish();
 
     session.begin_response(position);
     let mut replies = match result {
