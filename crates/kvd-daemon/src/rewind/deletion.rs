@@ -11,6 +11,9 @@ use super::family::Family;
 /// The number of keys from which a deletion is large.
 const KEYS_MIN: u64 = 10;
 
+/// The ratio of sizes from which bursts of commits belong to different deletions.
+const BURST_RATIO: u64 = 10;
+
 /// The maximum number of families that a deletion records. A deletion with more also belongs to [`Family::MIXED`].
 const FAMILIES_MAX: usize = 8;
 
@@ -32,6 +35,8 @@ pub(super) struct Deletion {
     pub(super) has_unreachable_keys: bool,
     /// Whether this deletion directly precedes or follows a large one, and no target has the keys of both.
     pub(super) is_remainder: bool,
+    /// The number of pauses between the bursts of commits that form the deletion.
+    pub(super) pauses: u64,
     pub(super) families: Vec<Family>,
     /// The database, or `None` if several are affected.
     database: Option<Database>,
@@ -72,6 +77,7 @@ impl Deletion {
                 created: created.min(position.saturating_sub(1)),
                 has_unreachable_keys: created >= position,
                 is_remainder: false,
+                pauses: 0,
                 families: vec![family],
                 database: Some(database),
                 keys,
@@ -97,6 +103,7 @@ impl Deletion {
         self.created = self.created.max(other.created);
         self.has_unreachable_keys |= other.has_unreachable_keys;
         self.is_remainder |= other.is_remainder;
+        self.pauses += other.pauses;
         self.database = self.database.filter(|database| other.database == Some(*database));
 
         for family in other.families {
@@ -120,6 +127,12 @@ impl Deletion {
 
     pub(super) fn is_large(&self) -> bool {
         self.size() >= KEYS_MIN
+    }
+
+    /// Returns whether this deletion's bursts are far smaller than those of `other`, as are routine deletions around an accident.
+    pub(super) fn has_smaller_bursts(&self, other: &Deletion) -> bool {
+        let burst_size = |deletion: &Deletion| deletion.size() / (deletion.pauses + 1);
+        burst_size(self) <= burst_size(other) / BURST_RATIO
     }
 
     pub(super) fn describe(&self) -> String {

@@ -2,7 +2,8 @@
 //!
 //! This is single-linkage clustering with a constraint. Two deletions are linked if they have keys of the same family and are
 //! at most a second apart. The shortest links are joined first, so the batches of one deletion join each other before they join
-//! routine deletions. A link is skipped if no target would have the keys of both sides.
+//! routine deletions. A link is skipped if no target would have the keys of both sides, or if it would join a large burst of
+//! commits to a series of far smaller ones.
 //!
 //! The deletions that remain small are grouped once more, regardless of their families. That finds a deletion of unrelated keys.
 
@@ -101,13 +102,22 @@ fn group(mut deletions: Vec<Deletion>, is_end: bool) -> Vec<Deletion> {
 
     let mut groups =
         Groups { parents: (0..deletions.len()).collect(), roots: deletions.into_iter().map(Some).collect() };
-    for link in &links {
-        let earlier = groups.root(link.earlier);
-        let later = groups.root(link.later);
-        // The next commits of a deletion that is still running can have newer keys, which rule out the link.
-        let must_wait = !is_end && link.is_pause && groups.get(later).end_ms + BURST_GAP_MS >= now_ms;
-        if earlier != later && !must_wait && groups.get(earlier).shares_target(groups.get(later)) {
-            groups.join(earlier, later);
+    // A single small burst can be a short batch of a large deletion. The first round shows whether it belongs to a series.
+    for pauses_in_series in [0, 1] {
+        for link in &links {
+            let earlier = groups.root(link.earlier);
+            let later = groups.root(link.later);
+            let (first, second) = (groups.get(earlier), groups.get(later));
+
+            // The next commits of a deletion that is still running can have newer keys, which rule out the link.
+            let must_wait = !is_end && second.end_ms + BURST_GAP_MS >= now_ms;
+            let is_routine =
+                |small: &Deletion, large| small.pauses >= pauses_in_series && small.has_smaller_bursts(large);
+            let is_skipped = link.is_pause && (must_wait || is_routine(first, second) || is_routine(second, first));
+            if earlier != later && !is_skipped && first.shares_target(second) {
+                groups.join(earlier, later);
+                groups.get_mut(earlier).pauses += u64::from(link.is_pause);
+            }
         }
     }
 
@@ -229,6 +239,40 @@ mod tests {
                 assert_eq!(journal.listed(), [("10000 keys with prefix app:user:".to_owned(), target)], "{batch}");
             }
         }
+    }
+
+    #[test]
+    fn routine_deletions_of_the_same_keys_stay_separate_from_a_large_one() {
+        for batch in [1, 30, 1_000] {
+            let mut journal = Journal::new();
+            journal.set(&names("user:", 0..100));
+            let delete_slowly = |journal: &mut Journal, numbers| {
+                for name in names("user:", numbers) {
+                    journal.time_ms += 250;
+                    journal.delete(&[name], 1);
+                    journal.time_ms += 250;
+                }
+            };
+
+            delete_slowly(&mut journal, 0..4);
+            let target = journal.revision;
+            journal.delete(&names("user:", 8..100), batch);
+            delete_slowly(&mut journal, 4..8);
+            assert_eq!(journal.listed(), [("92 keys with prefix user:".to_owned(), target)], "{batch}");
+        }
+    }
+
+    #[test]
+    fn short_batches_do_not_split_a_slow_deletion() {
+        let mut journal = Journal::new();
+        let mut users = names("user:", 0..204);
+        journal.set(&users);
+
+        for batch in [1, 50, 50, 1, 50, 1, 50, 1] {
+            journal.delete(&Vec::from_iter(users.drain(..batch)), batch);
+            journal.time_ms += 500;
+        }
+        assert_eq!(journal.listed(), [("204 keys with prefix user:".to_owned(), 1)]);
     }
 
     #[test]
