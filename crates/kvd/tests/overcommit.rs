@@ -1,4 +1,4 @@
-//! Tests the server where the allocator cannot tell that the kernel overcommits memory. Gaps in the heap must not use up the
+//! Tests the server where the allocator cannot detect that the kernel overcommits memory. Gaps in the heap must not use up the
 //! mappings of the process, which would abort it.
 
 use std::fs;

@@ -208,8 +208,9 @@ fn check_memory(config: &Config, old: &Predecessor<'_>) -> anyhow::Result<()> {
     let needed = memory.used.saturating_sub(memory.history + memory.retired + memory.buffers);
     ensure!(
         needed <= bytes_max.saturating_add(bytes_max / 8),
-        "the data needs {needed} bytes of memory, but the limit after the restart would be {}. Delete keys, or raise \
-         memory.max: CONFIG SET maxmemory does not apply to the start. To change --max-memory, use `kvd stop` and `kvd start`",
+        "the data uses {needed} bytes of memory and may not fit, because the limit after the restart would be {}. Raise \
+         memory.max, or delete keys: CONFIG SET does not apply to the start. To change --max-memory, use `kvd stop` and \
+         `kvd start`",
         config.memory.bytes_max()
     );
 

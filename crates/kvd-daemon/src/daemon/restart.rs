@@ -79,7 +79,7 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
 
         parameters
             .preflight(&instance)
-            .map_err(|error| anyhow!("kvd was not restarted (pid {pid}): {error:#}\nuse --force to skip this check"))?;
+            .map_err(|error| anyhow!("kvd was not restarted (pid {pid}): {error:#}\n--force restarts anyway, at the risk that the new server does not start"))?;
     }
 
     terminate(&instance, config, ending)?;

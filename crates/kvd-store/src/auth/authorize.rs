@@ -279,7 +279,7 @@ impl Denied {
         if token.restrictions.no_clear && self.0.is_clear {
             return format!(
                 "the token {name} may not clear a database or delete by prefix: name the keys to delete, or use a token \
-                 created without --no-clear"
+                 that may clear"
             );
         }
 

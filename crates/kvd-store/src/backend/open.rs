@@ -165,9 +165,12 @@ impl Backend {
 
         let mut warnings = log_recovery(&report, &storage, started.elapsed());
         if is_oversized_cache(&storage.engine) {
-            let warning = "the data exceeds memory.max, so keys will be evicted";
+            let mut warning = "the data exceeds memory.max, so keys will be evicted".to_owned();
+            if config.memory.policy == MemoryPolicy::Volatile {
+                warning.push_str(" if they have an expiry. Writes are refused until the data fits");
+            }
             warn!("{warning}");
-            warnings.push(warning.to_owned());
+            warnings.push(warning);
             // With a snapshot of the remaining keys, the next start stays within the limit.
             storage.snapshots.limit_is_lowered();
         }

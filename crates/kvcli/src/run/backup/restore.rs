@@ -198,7 +198,7 @@ fn prepare(
 pub(super) fn require_clearing(client: &Client, arguments: &RestoreBackup) -> Result<(), Failure> {
     if arguments.replace && client.whoami_details()?.restrictions.no_clear {
         let error = anyhow!("--replace needs a token that may clear a database and delete by prefix");
-        return Err(Failure::new(Exit::NotAuthorised, error).hint("use a token created without --no-clear"));
+        return Err(Failure::new(Exit::NotAuthorised, error).hint("use a token that may clear a database"));
     }
     Ok(())
 }

@@ -97,6 +97,16 @@ fn rules_that_a_token_can_enforce_give_the_same_token_with_and_without_widen() {
 }
 
 #[test]
+fn excluding_one_flush_command_gets_advice_that_works() {
+    let setup = Setup::new();
+    let file = "requirepass s3cret\nrename-command FLUSHALL \"\"\n";
+    assert_refused(&setup, file, &[], "`rename-command FLUSHDB \"\"`");
+
+    let output = setup.import(format!("{file}rename-command FLUSHDB \"\"\n"), &[]);
+    assert!(succeeded(&output).contains(NO_CLEAR), "{output:?}");
+}
+
+#[test]
 fn tokens_from_version_0_2_0_keep_their_rights_and_are_reported() {
     const USER: &str = "user app on >s3cret ~* +@all -@dangerous";
     let setup = Setup::new();

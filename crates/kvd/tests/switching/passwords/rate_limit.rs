@@ -12,7 +12,8 @@ fn guesses_on_all_ports_and_connections_share_one_limit() {
     let setup = Setup::new();
     let generated = succeeded(&setup.token(&["create", "ops", "--admin"]));
     succeeded(&setup.import("requirepass s3cret", &[]));
-    let server = Server::start_with(&[&setup.config_flag(), "--sentinel", "127.0.0.1:0"]);
+    let server =
+        Server::start_with(&[&setup.config_flag(), "--sentinel", "127.0.0.1:0", "--set", "sentinel.auth=true"]);
     let sentinel_accepts =
         |password: &str| exchange(1, server.sentinel_address(), &format!("AUTH {password}\r\n"), 1) == ["+OK"];
 

@@ -32,8 +32,12 @@ const DEFAULT_USER: &str = "default";
 const PROBLEMS_MAX: usize = 20;
 
 const NO_ADMIN: &str = "\
-    the token is not an admin, because an admin could run the commands that rename-command hides; for administration, run \
+    the new token is not an admin, because an admin could run the commands that rename-command hides; for administration, run \
     `kvd token create NAME --admin`";
+
+const BOTH_FLUSHES: &str = "\
+    . For a token that cannot clear a database, exclude both commands: add `-flushall -flushdb` to the user, or \
+    `rename-command FLUSHALL \"\"` and `rename-command FLUSHDB \"\"` to the file";
 
 const UNSEEN_RENAMES: &str = "\
     warning: a list of users does not show the commands that rename-command disables, such as FLUSHALL, so these tokens may \
@@ -148,10 +152,12 @@ impl Conversion {
 
         if !unsupported.is_empty() {
             let rules = unsupported.join("`, `");
+            let names_flush = ["flushall", "flushdb"].iter().any(|command| rules.to_lowercase().contains(command));
+            let advice = if names_flush && !user.restrictions(&grant).no_clear { BOTH_FLUSHES } else { "" };
             ensure!(
                 widened.contains(name),
                 "user {user_name}: a token cannot enforce `{rules}`; add `--widen {user_name}` to accept the nearest token, \
-                 which permits more"
+                 which permits more{advice}"
             );
             self.notes.push(format!("widened user {user_name}: the token {name} does not enforce `{rules}`"));
         }
