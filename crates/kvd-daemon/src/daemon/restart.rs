@@ -77,9 +77,10 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
             );
         }
 
+        let hint = "--force restarts anyway, at the risk that the new server does not start";
         parameters
             .preflight(&instance)
-            .map_err(|error| anyhow!("kvd was not restarted (pid {pid}): {error:#}\n--force restarts anyway, at the risk that the new server does not start"))?;
+            .map_err(|error| anyhow!("kvd was not restarted (pid {pid}): {error:#}\n{hint}"))?;
     }
 
     terminate(&instance, config, ending)?;

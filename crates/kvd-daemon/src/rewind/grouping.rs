@@ -107,7 +107,8 @@ fn group(mut deletions: Vec<Deletion>, is_end: bool) -> Vec<Deletion> {
         for link in &links {
             let earlier = groups.root(link.earlier);
             let later = groups.root(link.later);
-            let (first, second) = (groups.get(earlier), groups.get(later));
+            let first = groups.get(earlier);
+            let second = groups.get(later);
 
             // The next commits of a deletion that is still running can have newer keys, which rule out the link.
             let must_wait = !is_end && second.end_ms + BURST_GAP_MS >= now_ms;

@@ -76,8 +76,8 @@ impl ExpiryGrowth {
 
     /// Checks that a full store, which uses `used` bytes, may grow by this much.
     ///
-    /// Recovery counts neither the overhead of records nor history, so only the process's bound limits their growth. It does count
-    /// nodes, so their growth stays within the excess that it tolerates.
+    /// Recovery counts neither the overhead of records nor history, so only the process's bound limits their growth. It does
+    /// count nodes, so their growth stays within the excess that it tolerates.
     pub(super) fn check(&self, store: &EngineState, used: u64) -> Result<(), Error> {
         let max = store.total_memory_max();
         let mut excess_max = max / EXCESS_SHARE;

@@ -335,7 +335,7 @@ pub(crate) async fn execute(
     is_long: bool,
     needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
-    let long_run = LongRun::new(session, false);
+    let long_run = session.long_run(false);
     execute_with(session, &long_run, command, is_long, needs_values).await
 }
 

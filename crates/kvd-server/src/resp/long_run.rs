@@ -13,7 +13,6 @@ use kvd_store::{Access, BeforeLongRun, Store};
 use kvd_types::{Command, Reply};
 use tokio::sync::SemaphorePermit;
 
-use super::session::Session;
 use super::shared::{RUNS_MAX, Shared};
 use crate::contention::ContentionGuard;
 use crate::pubsub::order::Turn;
@@ -33,11 +32,16 @@ pub(crate) struct LongRun<'s> {
 }
 
 impl<'s> LongRun<'s> {
-    pub(crate) fn new(session: &Session<'s>, publishes: bool) -> LongRun<'s> {
+    pub(crate) fn new(
+        shared: &'s Shared,
+        store: Option<&'s Store>,
+        account: Option<&'s LazyAccount>,
+        publishes: bool,
+    ) -> LongRun<'s> {
         LongRun {
-            shared: &session.service.shared,
-            store: session.store,
-            account: session.lazy_account(),
+            shared,
+            store,
+            account,
             permits: Cell::default(),
             lanes: Cell::default(),
             publishes,

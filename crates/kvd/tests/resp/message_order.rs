@@ -1,7 +1,6 @@
 //! Tests that the messages of scripts and transactions arrive in commit order, in every mode.
 
 use std::thread;
-use std::time::Duration;
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request, scaled};
 
@@ -138,7 +137,7 @@ fn a_busy_publisher_does_not_delay_the_messages_of_others() {
 
 #[test]
 fn a_transaction_that_waits_for_response_memory_does_not_delay_the_messages_of_others() {
-    let server = Server::start_with(&["--max-memory", "32MiB"]);
+    let server = Server::start_with(&["--max-memory", "32MiB", "--workers", "1"]);
     let mut subscriber = subscribe(&server, "numbers");
     let mut other = open(&server);
     for _ in 0..60 {
@@ -156,7 +155,10 @@ fn a_transaction_that_waits_for_response_memory_does_not_delay_the_messages_of_o
         expect(&mut waiting, commands, &["OK", "QUEUED", "QUEUED"]);
         waiting.send(&resp_request(&["EXEC"]));
         stalled.push(waiting);
-        thread::sleep(Duration::from_millis(100));
+        // The only worker has read the EXEC once it has answered two later requests.
+        for _ in 0..2 {
+            assert_eq!(other.run_line("PING"), "PONG");
+        }
 
         other.command(&["EVAL", SCRIPT, "1", "counter"]);
         let first = next_message(&mut subscriber);

@@ -18,7 +18,6 @@ use super::sizes::Sizes;
 use super::{procedure, server};
 use crate::resp::access::{access_of, access_of_action, check_inside};
 use crate::resp::chunk;
-use crate::resp::long_run::LongRun;
 use crate::resp::session::Session;
 use crate::resp::session::queue::{OVER_BUDGET, Queue, check_ops};
 
@@ -289,7 +288,7 @@ pub(crate) async fn run_queued(
         Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
     };
     let publishes = actions().any(|(action, _)| matches!(action, Action::Publish { .. }));
-    let long_run = LongRun::new(session, publishes);
+    let long_run = session.long_run(publishes);
     let needs_values = |index| only_counts.get(index) != Some(&true);
     let Some((result, position, now)) = chunk::execute_with(session, &long_run, command, is_long, &needs_values).await
     else {

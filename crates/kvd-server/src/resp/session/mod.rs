@@ -185,6 +185,11 @@ impl<'s> Session<'s> {
         self.store()?.execute(&cx, command).await.map_err(|error| self.error(error))
     }
 
+    /// Returns the [`LongRun`] for one command. `publishes` says whether messages will follow the command's commit.
+    pub(crate) fn long_run(&self, publishes: bool) -> LongRun<'s> {
+        LongRun::new(&self.service.shared, self.store, self.lazy_account(), publishes)
+    }
+
     /// Authorizes a command that the server executes without the store.
     pub(crate) fn authorize(&self, access: &Access<'_>) -> Result<(), RespError> {
         self.login.principal.authorize(access).map_err(|denied| self.error(denied))
