@@ -133,7 +133,9 @@ impl World {
         let to = Revision(self.last.0.saturating_sub(back));
         let old = self.history_model.at(&key, to, self.depth, self.last);
         let newest = self.history_model.at(&key, self.last, self.depth, self.last).unwrap();
+        let is_stored = newest.is_some();
         let alive = newest.filter(|entry| entry.expiry.is_none_or(|expiry| !Now::at(self.now_ms).is_past(expiry)));
+        let is_expired = is_stored && alive.is_none();
         let holds = match &condition {
             Condition::Absent => alive.is_none(),
             Condition::AnyOf(tags) => alive.is_some_and(|entry| tags[0].revision == entry.revision),
@@ -147,8 +149,13 @@ impl World {
             Ok(None) if may_be_cut && reply == Err(Error::VersionDropped { revision: to }) => {}
             Ok(None) => assert_eq!(reply, Err(Error::NoVersion { revision: to })),
             Ok(Some(_)) if !holds => assert!(matches!(reply, Err(Error::PreconditionFailed { .. })), "{reply:?}"),
+            // An expired key is removed first. As after a sweep, that removal can displace the target from the history.
+            Ok(Some(_)) if is_expired && reply == Err(Error::VersionDropped { revision: to }) => {
+                self.record_commits();
+                assert!(!matches!(self.history_model.at(&key, to, self.depth, self.last), Ok(Some(_))));
+            }
             Ok(Some(old)) => {
-                let revision = Revision(self.last.0 + 1);
+                let revision = Revision(self.last.0 + 1 + u64::from(is_expired));
                 assert_eq!(reply, Ok(Reply::RolledBack { revision }));
                 self.record_commits();
                 let new = self.history_model.at(&key, revision, self.depth, revision).unwrap().unwrap();

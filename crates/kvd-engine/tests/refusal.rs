@@ -180,7 +180,17 @@ impl World {
     /// Executes a command that allocates at most `allocated` bytes. If it succeeds, applies `update_model` to the model.
     fn execute(&mut self, command: &Command<'_>, allocated: u64, update_model: impl FnOnce(&mut Model)) {
         let before = self.engine.stats();
-        match self.engine.execute(&mut self.worker, command) {
+        let result = self.engine.execute(&mut self.worker, command);
+        let after = self.engine.stats();
+
+        // A write removes the expired keys that it overwrites first, and may be rejected only then.
+        let expired = after.operations.expired - before.operations.expired;
+        if result.is_err() && expired > 0 {
+            self.sweep();
+            self.model.assert_matches(&self.engine, &mut self.worker);
+        }
+
+        match result {
             Ok(_) => update_model(&mut self.model),
             Err(Error::MemoryFull { needed, used, max }) => {
                 assert!(used + needed > max);
@@ -189,8 +199,8 @@ impl World {
                     "{allocated} more bytes fit, but the \
                      write was rejected: {command:?}"
                 );
-                let after = self.engine.stats();
-                assert_eq!((after.revision, after.totals.keys), (before.revision, before.totals.keys));
+                assert_eq!(after.totals.keys + expired, before.totals.keys);
+                assert_eq!(after.revision > before.revision, expired > 0);
             }
             Err(Error::NeverFits { needed, most }) => {
                 assert!(needed > most && most > MAX - 4_096 && allocated >= needed)
@@ -198,6 +208,12 @@ impl World {
             Err(Error::VersionDropped { .. } | Error::NoVersion { .. }) if matches!(command, Command::Rollback(_)) => {}
             Err(error) => panic!("{error}: {command:?}"),
         }
+    }
+
+    fn sweep(&mut self) {
+        self.engine.sweep(&mut self.worker, usize::MAX);
+        let now_ms = self.model.now_ms;
+        self.model.stored.retain(|_, stored| stored.expires_at_ms.is_none_or(|at| at > now_ms));
     }
 
     fn step(&mut self, at: usize, step: &Step) {
@@ -251,11 +267,7 @@ impl World {
                 self.model.now_ms += ms;
                 self.engine.tick(self.model.now_ms);
             }
-            Step::Sweep => {
-                self.engine.sweep(&mut self.worker, usize::MAX);
-                let now_ms = self.model.now_ms;
-                self.model.stored.retain(|_, stored| stored.expires_at_ms.is_none_or(|at| at > now_ms));
-            }
+            Step::Sweep => self.sweep(),
             Step::View => unreachable!("views are opened by the caller"),
             Step::Maintain => while self.engine.maintain(&mut self.worker) {},
         }
