@@ -222,8 +222,15 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 let transaction =
                     Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort };
                 engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
+
+                let mut expired = model.ends.clone();
+                expired.retain(|number, _| model.alive(*number).is_none());
                 for write in writes {
                     model.write(write);
+                }
+                // An expired key that is set and then deleted is left unchanged, so it remains until the sweep.
+                for (number, end) in expired {
+                    model.ends.entry(number).or_insert(end);
                 }
             }
             Step::Pass(ms) => {
