@@ -179,6 +179,7 @@ struct World {
 impl World {
     /// Executes a command that allocates at most `allocated` bytes. If it succeeds, applies `update_model` to the model.
     fn execute(&mut self, command: &Command<'_>, allocated: u64, update_model: impl FnOnce(&mut Model)) {
+        let has_space = self.model.has_space(allocated);
         let before = self.engine.stats();
         let result = self.engine.execute(&mut self.worker, command);
         let after = self.engine.stats();
@@ -195,7 +196,7 @@ impl World {
             Err(Error::MemoryFull { needed, used, max }) => {
                 assert!(used + needed > max);
                 assert!(
-                    self.keeps_versions || !self.model.has_space(allocated),
+                    self.keeps_versions || !has_space,
                     "{allocated} more bytes fit, but the \
                      write was rejected: {command:?}"
                 );
