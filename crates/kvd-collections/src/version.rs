@@ -10,7 +10,7 @@ use kvd_tree::{
     Block, Buffer, Deque, Disposal, Format, Pair, Relocation, Tree, allocated_bytes, measure, request_lines,
 };
 
-use crate::account::NODES_PER_DROP;
+use crate::account::{NODES_PER_DROP, Shard};
 use crate::{Kind, MemoryAccount};
 
 /// The limits of the packed form: the number of members, the total length of their names and values, and the length of a name.
@@ -28,7 +28,7 @@ pub struct Contents(Buffer<Header>);
 /// The fixed part of a version. The packed members follow it in the same allocation.
 struct Header {
     /// `None` only after a draft has moved the header's contents to a new allocation.
-    account: Option<MemoryAccount>,
+    account: Option<Shard>,
     /// `None` if the members are packed and no field expires.
     trees: Option<Box<Trees>>,
     format: Format,
@@ -189,7 +189,8 @@ impl Contents {
     pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Contents {
         let format = Format::empty(if kind == Kind::List { 0 } else { PACKED_NAME_BYTES_MAX });
         let is_packed = !matches!(kind, Kind::Stream | Kind::PagedString);
-        let header = Header { account: Some(account.clone()), trees: None, format, counted_bytes: 0, kind, is_packed };
+        let header =
+            Header { account: Some(account.shard().clone()), trees: None, format, counted_bytes: 0, kind, is_packed };
         Contents(Buffer::new(header, &[]))
     }
 
@@ -224,7 +225,7 @@ impl Contents {
             if let Some(trees) = &mut trees {
                 trees.added_bytes = 0;
             }
-            Header { account: old.account.clone(), trees, counted_bytes: 0, ..*old }
+            Header { account: old.account.as_ref().map(Shard::of_this_thread), trees, counted_bytes: 0, ..*old }
         } else {
             self.0.change_header(|old| Header { account: old.account.take(), trees: old.trees.take(), ..*old })
         }
