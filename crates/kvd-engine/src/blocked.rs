@@ -17,19 +17,25 @@ mod queues;
 mod wakeup;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use kvd_types::{Collection, Key, Kind};
+use rapidhash::v3::rapidhash_v3;
 
 use self::queues::Queues;
 pub(crate) use self::wakeup::Wakeup;
+
+/// The number of hashes for which waiting clients are counted.
+const KEY_HASHES: usize = 1_024;
 
 #[derive(Default)]
 pub(crate) struct BlockedClients {
     /// The number of waiting clients for each kind of collection. While it is 0, commits do not take the lock.
     counts: [AtomicUsize; Kind::ALL.len() + 1],
+    /// The number of waiting clients for each hash of a key, from the first wait on. While it is 0, commits do not take the lock.
+    key_counts: OnceLock<Box<[AtomicU32]>>,
     state: Mutex<State>,
 }
 
@@ -89,7 +95,15 @@ impl BlockedClients {
 
     /// Wakes the clients that a commit to `key` can serve.
     pub(crate) fn wake(&self, key: &Key<'_>, wakeup: &Wakeup) {
-        self.change(|queues| queues.wake(key, wakeup));
+        // Relaxed: see `any`.
+        if self.key_count(key).load(Ordering::Relaxed) > 0 {
+            self.change(|queues| queues.wake(key, wakeup));
+        }
+    }
+
+    fn key_count(&self, key: &Key<'_>) -> &AtomicU32 {
+        let counts = self.key_counts.get_or_init(|| (0..KEY_HASHES).map(|_| AtomicU32::new(0)).collect());
+        &counts[rapidhash_v3(key.as_bytes()) as usize % KEY_HASHES]
     }
 
     /// Wakes all readers of streams, after databases have been cleared.
@@ -109,6 +123,9 @@ impl BlockedClients {
 
     pub(crate) fn join(self: &Arc<Self>, keys: Vec<Key<'static>>, kind: Kind, group: Option<Vec<u8>>) -> BlockedClient {
         self.counts[kind as usize].fetch_add(1, Ordering::Relaxed); // Relaxed: see `any`
+        for key in &keys {
+            self.key_count(key).fetch_add(1, Ordering::Relaxed); // Relaxed: see `any`
+        }
         BlockedClient { clients: Arc::clone(self), id: self.lock().queues.join(keys, kind, group) }
     }
 }
@@ -131,6 +148,9 @@ impl BlockedClient {
     /// Leaves the queues. `is_served` says whether the client's command has succeeded in its turn.
     pub fn leave(&self, is_served: bool) {
         self.clients.change(|queues| {
+            for key in queues.keys_of(self.id) {
+                self.clients.key_count(key).fetch_sub(1, Ordering::Relaxed); // Relaxed: a stale count only costs a lookup
+            }
             let Some((kind, mut woken)) = queues.leave(self.id, is_served) else { return Vec::new() };
             self.clients.counts[kind as usize].fetch_sub(1, Ordering::Relaxed); // Relaxed: a stale count only costs a lookup
             // This also removes the client's own waker.

@@ -111,6 +111,11 @@ impl Queues {
         }
     }
 
+    /// Returns the keys with which a client has joined, or none if it has left.
+    pub(super) fn keys_of(&self, id: u64) -> &[Key<'static>] {
+        self.clients.get(&id).map_or(&[], |client| &client.keys)
+    }
+
     /// Removes a client, and returns its kind and the clients that it wakes. Returns `None` if the client has already left.
     pub(super) fn leave(&mut self, id: u64, is_served: bool) -> Option<(Kind, Vec<u64>)> {
         let Client { keys, kind, group, is_woken, has_turn } = self.remove(id)?;
