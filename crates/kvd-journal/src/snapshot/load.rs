@@ -166,9 +166,7 @@ impl Snapshot {
     /// Verifies the snapshot by decoding all of it. Of a huge record, it verifies only the checksum, which needs no copy of the
     /// record in memory.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        let piece_records = self.piece_runs.iter().flatten();
-
-        for record in self.chunks.iter().chain(piece_records).chain(&self.groups) {
+        for record in self.records() {
             let (_, head) = record;
             match head.kind {
                 _ if head.body_len as usize >= HUGE_BYTES_MIN => self.check_sum(record)?,
@@ -181,9 +179,18 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Verifies the checksums of all records. That detects any damage to the file, but no bug in the code that has encoded it.
+    pub(crate) fn check_sums(&self) -> Result<(), Error> {
+        self.records().try_for_each(|record| self.check_sum(record))
+    }
+
+    fn records(&self) -> impl Iterator<Item = &(u64, RecordHeader)> {
+        self.chunks.iter().chain(self.piece_runs.iter().flatten()).chain(&self.groups)
+    }
+
     fn check_sum(&self, (offset, head): &(u64, RecordHeader)) -> Result<(), Error> {
         let end = offset + head.record_bytes();
-        let mut buffer = vec![0; CHECKED_AT_ONCE_BYTES];
+        let mut buffer = vec![0; CHECKED_AT_ONCE_BYTES.min(head.record_bytes() as usize)];
         let mut sum = self.header.salt().sum(*offset, []);
 
         for start in (offset + HEAD_BYTES as u64..end).step_by(CHECKED_AT_ONCE_BYTES) {

@@ -228,7 +228,9 @@ pub(super) fn begin(disk: &dyn Disk, number: u64) -> Result<Revision, Error> {
     Ok(Header::read(&*file, number)?.base)
 }
 
-/// Verifies a snapshot by reading all of it.
+/// Verifies a snapshot by reading all of it. Decoding would take a quarter of a snapshot's CPU time, so only debug builds do that.
 fn check(disk: &dyn Disk, revision: Revision) -> Result<(), Error> {
-    Snapshot::open(disk, revision)?.check()
+    let snapshot = Snapshot::open(disk, revision)?;
+    snapshot.check_sums()?;
+    if cfg!(debug_assertions) { snapshot.check() } else { Ok(()) }
 }
