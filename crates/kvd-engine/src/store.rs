@@ -121,7 +121,7 @@ pub struct Worker {
     pub(crate) encode_buffer: EncodeBuffer,
     pub(crate) lane: LaneWriter,
     /// A reusable buffer for the replies to a pipeline's writes.
-    pub(crate) replies: Vec<Reply>,
+    pub(crate) replies: Vec<Option<Reply>>,
     /// A reusable buffer for read points, which avoids allocating under the sequencer lock.
     pub(crate) points: ReadPoints,
     /// The position that the response to the last command must wait for.

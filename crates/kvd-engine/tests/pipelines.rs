@@ -1,5 +1,6 @@
 //! Tests that a pipeline, whose writes are committed together, behaves exactly like the same commands executed one by one.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use kvd_engine::{Config, Engine, Position};
@@ -38,6 +39,34 @@ fn command(random: &mut SmallRng) -> Command<'static> {
     }
 }
 
+/// Returns a write of a collection or of a part of a string. Many of them change nothing, and some have the wrong type.
+fn edit(random: &mut SmallRng) -> Command<'static> {
+    let number = random.random_range(0..6);
+    let member = random.random_range(0..4);
+    let string = Key::new(format!("string{number}").into_bytes()).unwrap();
+    let modify = |rule| Command::Modify(Modify { key: string.clone(), rule, condition: Condition::Always });
+
+    let line = match random.random_range(0..16) {
+        0 => return modify(Rule::Append { bytes: vec![b'7'; [1, 300, 9_000][member % 3]].into() }),
+        1 => return modify(Rule::SetRange { offset: member * 100, bytes: vec![b'0' + member as u8].into() }),
+        2 => return modify(Rule::Expire { ttl: Ttl::Ms(100 + member as u64), only: ExpiryCondition::Always }),
+        3 => format!("setbit string{number} {} 1", member * 1_000),
+        4 => format!("pfadd sketch{number} {}", random.random_range(0..1_000)),
+        5 | 6 => format!("hset hash{number} {member} {}", random.random_range(0..2)),
+        7 => format!("hdel hash{number} {member}"),
+        8 => format!("hpexpire hash{number} 50 fields 1 {member}"),
+        9 => format!("sadd {number} {member}"),
+        10 => format!("zincrby scores{number} 1 {member}"),
+        11 => format!("rpush list{number}{}", " element".repeat([1, 300][member / 3])),
+        12 => format!("lpop list{number} {}", [1, 1_000][member / 3]),
+        13 => format!("xadd stream{number} * field value"),
+        _ => return command(random),
+    };
+    let words: Vec<Cow<'static, [u8]>> = line.split(' ').map(|word| word.as_bytes().to_vec().into()).collect();
+    let spec = kvd_redis::lookup(&words[0], None).unwrap();
+    Command::Operation(spec.operation(spec.function().unwrap(), words, Database::ZERO).unwrap())
+}
+
 fn journal(engine: &Engine, disk: &SimDisk) -> Vec<Commit> {
     engine.flush(0).unwrap();
     let mut commits = Vec::new();
@@ -51,6 +80,15 @@ fn journal(engine: &Engine, disk: &SimDisk) -> Vec<Commit> {
 
 #[test]
 fn pipeline_equals_single_commands() {
+    compare_with_single_commands(command);
+}
+
+#[test]
+fn pipeline_of_edits_equals_single_commands() {
+    compare_with_single_commands(edit);
+}
+
+fn compare_with_single_commands(command: fn(&mut SmallRng) -> Command<'static>) {
     for seed in 0..4 {
         let mut random = SmallRng::seed_from_u64(seed);
         let disks = [SimDisk::new(), SimDisk::new()];
@@ -63,7 +101,11 @@ fn pipeline_equals_single_commands() {
             single.tick(now_ms);
             // An open view makes commits keep old versions.
             let _view = random.random_ratio(1, 10).then(|| piped.view().unwrap());
-            let commands: Vec<_> = (0..random.random_range(1..40)).map(|_| command(&mut random)).collect();
+            let mut commands: Vec<_> = (0..random.random_range(1..40)).map(|_| command(&mut random)).collect();
+            // Consecutive operations on one key would share a commit.
+            commands.dedup_by(|next, first| {
+                matches!(next, Command::Operation(_)) && next.single_key() == first.single_key()
+            });
 
             let mut next = 0;
             piped.execute_batch(&mut piped_worker, &commands, Position::NONE, |at, result, position| {

@@ -70,6 +70,7 @@ fn is_one_of(tags: &[Etag], version: impl ConditionTarget, epoch: Epoch) -> bool
 
 /// Checks the condition of a single-key command, and returns [`Error::PreconditionFailed`] if it does not hold.
 /// Comparing a collection with a value fails with [`Error::WrongType`].
+#[inline]
 pub(crate) fn check_one(
     condition: &Condition,
     current: Option<impl ConditionTarget>,

@@ -1,5 +1,5 @@
 //! Decides the outcome of sets and deletes from the current state of their keys. Shared by individual commands
-//! (`write`) and transactions (`overlay`).
+//! (`single` and `write`) and transactions (`overlay`).
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use rapidhash::v3::rapidhash_v3;
 use crate::command::condition::{self, ConditionTarget};
 
 /// Checks the condition of a set, and returns whether the set creates the key.
+#[inline]
 pub(crate) fn set(set: &Set<'_>, before: Option<impl ConditionTarget>, epoch: Epoch) -> Result<bool, Error> {
     condition::check_one(&set.condition, before, epoch)?;
     Ok(before.is_none())

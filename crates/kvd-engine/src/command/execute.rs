@@ -2,7 +2,9 @@
 
 use kvd_types::{Command, Database, Error, Reply};
 
-use crate::command::{clear, history, long, operation, read, read_your_writes, rollback, sorted, unsorted, write};
+use crate::command::{
+    clear, history, long, operation, read, read_your_writes, rollback, single, sorted, unsorted, write,
+};
 use crate::commit::pipeline;
 use crate::commit::position::Position;
 use crate::index::Hashed;
@@ -82,10 +84,13 @@ impl Engine {
                     next += 1;
                 };
 
-                let committed = match pipeline::key_of(command) {
-                    Some(_) => pipeline::commit(store, worker, &chunk[at..], &hashed[at..], &mut answer),
-                    None => operation::commit_together(store, worker, &chunk[at..], &mut answer),
-                };
+                let mut committed = 0;
+                if operation::starts_run(&chunk[at..]) {
+                    committed = operation::commit_together(store, worker, &chunk[at..], &mut answer);
+                }
+                if committed == 0 && single::key_of(command).is_some() {
+                    committed = pipeline::commit(store, worker, &chunk[at..], &hashed[at..], &mut answer);
+                }
                 if committed == 0 {
                     let result = if reads_own_writes {
                         read_your_writes::read(command, |transaction| run_counted(store, worker, transaction))
@@ -138,17 +143,20 @@ fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) ->
         Command::MultiGet { keys, require_all } => read::multi_get(store, worker, keys, *require_all),
         Command::List(list) => unsorted::list(store, worker, list),
         Command::ListSorted(list) => sorted::list(store, worker, list),
-        Command::Set(set) => write::set(store, worker, set),
+        Command::Set(set) => single::execute(store, worker, command, &set.key),
         Command::MultiSet { sets } => {
             large_commit::run(worker, command, |worker| write::multi_set(store, worker, sets))
         }
-        Command::Delete(delete) => write::delete(store, worker, delete),
+        Command::Delete(delete) => single::execute(store, worker, command, &delete.key),
         Command::MultiDelete { deletes, require_all } => {
             large_commit::run(worker, command, |worker| write::multi_delete(store, worker, deletes, *require_all))
         }
-        Command::Modify(modify) => write::modify(store, worker, modify),
+        Command::Modify(modify) => single::execute(store, worker, command, &modify.key),
         Command::Transfer(_) => batch_transaction::single_command(store, worker, command.clone()),
-        Command::Operation(operation) => operation::execute(store, worker, command, operation),
+        Command::Operation(operation) => match single::key_of(command) {
+            Some(key) => single::execute(store, worker, command, key),
+            None => operation::execute(store, worker, command, operation),
+        },
         Command::Transaction(transaction) => {
             large_commit::run(worker, command, |worker| batch_transaction::transaction(store, worker, transaction))
         }

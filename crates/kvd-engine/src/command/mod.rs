@@ -20,6 +20,7 @@ pub(crate) mod read;
 pub(crate) mod read_your_writes;
 pub(crate) mod rollback;
 pub(crate) mod scan;
+pub(crate) mod single;
 pub(crate) mod sorted;
 pub(crate) mod unsorted;
 pub(crate) mod write;

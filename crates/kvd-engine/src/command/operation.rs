@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::slice;
 
-use kvd_types::{Answer, Command, Error, Key, Operands, Operation, OperationKey, Outcome, Reason, Reply, Ttl};
+use kvd_types::{Command, Environment, Error, Key, Operands, Operation, OperationKey, Outcome, Reason, Reply, Ttl};
 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
@@ -16,7 +16,7 @@ use crate::memory::admit;
 use crate::store::{EngineState, Worker};
 use crate::txn::batch_transaction;
 
-/// Executes `command`, which is `operation`.
+/// Executes `command`, which is an `operation` that only reads or has several keys.
 pub(crate) fn execute(
     store: &EngineState,
     worker: &mut Worker,
@@ -26,18 +26,6 @@ pub(crate) fn execute(
     match (&operation.keys[..], operation.writes()) {
         ([operand], false) => read_one(store, worker, &operand.key, operation),
         (_, false) => read_many(store, worker, operation),
-        ([operand], true) if !operation.properties.is_on_strings => {
-            let mut answer = Answer::default();
-            let demand = CapacityDemand::NONE.operation(operation);
-            let committed = write(store, worker, operand, demand, |operands| {
-                answer = operation.run(operands, &store.limits)?;
-                Ok(())
-            })?;
-
-            worker.counters.sets(committed.changed);
-            Ok(Reply::Answered { revision: committed.revision, answer, changed: committed.changed > 0 })
-        }
-        ([operand], true) => batch_transaction::single_key(store, worker, &operand.key, command),
         (_, true) => batch_transaction::single_command(store, worker, command.clone()),
     }
 }
@@ -89,10 +77,7 @@ pub(crate) fn write(
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
     admit::one(store, worker, key, demand, |current, moment, granted| {
         environment.now_ms = moment.now.wall_ms();
-        let mut operands =
-            Operands::new(slice::from_ref(operand), |_| Some(current.alive?.record.value_ref()), environment);
-        edit(&mut operands)?;
-        let Some((_, outcome)) = operands.finish().next() else { return Ok(None) };
+        let Some(outcome) = edit_locked(operand, current, environment, &mut edit)? else { return Ok(None) };
 
         let mutation = mutation(store, outcome, current, moment, adds_data)?;
         protocol::check_capacity(granted, CapacityDemand::NONE.mutation(key, &mutation, current.freed_version(store)))?;
@@ -100,7 +85,21 @@ pub(crate) fn write(
     })
 }
 
-fn mutation(
+/// Calls `edit` on a locked key, and returns what it has changed.
+#[inline]
+pub(super) fn edit_locked(
+    operand: &OperationKey<'_>,
+    current: &Current<'_>,
+    environment: Environment<'_>,
+    edit: impl FnOnce(&mut Operands<'_>) -> Result<(), Error>,
+) -> Result<Option<Outcome>, Error> {
+    let mut operands =
+        Operands::new(slice::from_ref(operand), |_| Some(current.alive?.record.value_ref()), environment);
+    edit(&mut operands)?;
+    Ok(operands.finish().next().map(|(_, outcome)| outcome))
+}
+
+pub(super) fn mutation(
     store: &EngineState,
     outcome: Outcome,
     current: &Current<'_>,
@@ -137,6 +136,13 @@ fn single_write<'c, 'k>(store: &EngineState, command: &'c Command<'k>) -> Option
     (writes_one_key && store.limits.check(command).is_ok()).then_some(operation)
 }
 
+/// Returns whether the first two commands are operations on the same collection, which [`commit_together`] may be able to commit.
+#[inline]
+pub(crate) fn starts_run(commands: &[Command<'_>]) -> bool {
+    let [Command::Operation(first), Command::Operation(second), ..] = commands else { return false };
+    !first.properties.is_on_strings && first.keys == second.keys
+}
+
 /// Commits the first commands of a pipeline together, if they are operations that write the same key. They then copy a path of
 /// the collection once instead of once each. Passes their replies to `answer`, and returns their number.
 ///
@@ -147,10 +153,6 @@ pub(crate) fn commit_together(
     commands: &[Command<'_>],
     answer: &mut impl FnMut(Result<Reply, Error>, Position),
 ) -> usize {
-    if !matches!(commands, [Command::Operation(first), Command::Operation(second), ..] if first.keys == second.keys) {
-        return 0;
-    }
-
     let operations = || commands.iter().map_while(|command| single_write(store, command));
     let Some(first) = operations().next() else { return 0 };
     // With history, each write must be a version of its own.

@@ -76,6 +76,22 @@ impl<'c> Mutation<'c> {
         }
     }
 
+    #[inline]
+    pub(crate) fn into_owned(self) -> Mutation<'static> {
+        match self {
+            Mutation::Put { value, content_type, expiry } => {
+                let content_type = content_type.map(|content_type| Cow::Owned(content_type.into_owned()));
+                Mutation::Put { value: Cow::Owned(value.into_owned()), content_type, expiry }
+            }
+            Mutation::Patch(Patch { collection, base, base_bytes, edits, expiry, adds_data }) => {
+                let edits = Cow::Owned(edits.into_owned());
+                Mutation::Patch(Patch { collection, base, base_bytes, edits, expiry, adds_data })
+            }
+            Mutation::Delta(delta) => Mutation::Delta(delta),
+            Mutation::Delete(reason) => Mutation::Delete(reason),
+        }
+    }
+
     /// Turns a put whose value was computed from `base` into a delta, if that is much smaller.
     #[inline]
     pub(crate) fn derived_from(self, store: &EngineState, base: Option<Version<'_>>) -> Mutation<'c> {
@@ -150,16 +166,23 @@ impl<'c> Mutation<'c> {
     }
 
     /// Keeps the new version of a string for watches, if the journal gets only a part of it. Returns the put that the change feed
-    /// must get instead of a delta, if any.
+    /// must get instead of a delta, if any. `earlier` is the number of commits that precede this one in its pass.
     #[inline]
-    pub(crate) fn keep_for_watches<'k>(&self, store: &EngineState, key: &'k Key<'_>, now: Now) -> Option<Effect<'k>> {
+    pub(crate) fn keep_for_watches<'k>(
+        &self,
+        store: &EngineState,
+        key: &'k Key<'_>,
+        now: Now,
+        earlier: u64,
+    ) -> Option<Effect<'k>> {
+        let previous = || Revision(store.sequencer.last().0 + earlier);
         match self {
             Mutation::Patch(Patch { collection, base: Some(base), .. }) if collection.kind() == Kind::PagedString => {
                 let result = WholeString::Paged(collection.clone());
-                store.recent_strings.add(key, *base, result, store.sequencer.last(), &store.changes);
+                store.recent_strings.add(key, *base, result, previous(), &store.changes);
                 None
             }
-            Mutation::Delta(delta) => delta.keep_for_watches(store, key.borrow(), now),
+            Mutation::Delta(delta) => delta.keep_for_watches(store, key.borrow(), now, previous()),
             _ => None,
         }
     }

@@ -1,58 +1,88 @@
 //! Commits the consecutive single-key writes of a pipeline in one pass through the sequencer.
 //!
-//! Each write remains a commit with a revision of its own. A pass is equivalent to a series of fast-path commits (see
-//! `protocol`) between which no other thread enters the sequencer.
+//! Each write that changes its key remains a commit with a revision of its own. A pass is equivalent to a series of fast-path
+//! commits (see `protocol`) between which no other thread enters the sequencer. A write that changes nothing keeps its key locked
+//! too, so its reply is true at the revision of the commit before it.
 //!
-//! A pass never waits and never reports an error. It ends before the first command that would wait, fail or change nothing,
-//! and that command then runs through `protocol`. If the journal lacks space or a precondition fails under the sequencer lock,
+//! A pass never waits and never reports an error. It ends before the first command that would wait or fail, and that command then
+//! starts the next pass or runs through `protocol`. If the journal lacks space or a precondition fails under the sequencer lock,
 //! the pass commits nothing, and its first command runs through `protocol` instead.
 //!
-//! A pass only *tries* to lock each bucket. It can therefore
-//! lock the buckets in any order without a deadlock, and it ends at a second write to the same bucket.
-
-use std::borrow::Cow;
+//! A pass only *tries* to lock each bucket. It can therefore lock the buckets in any order without a deadlock, and it ends at a
+//! second write to the same bucket.
 
 use kvd_failpoints::failpoint;
-use kvd_journal::Purpose;
-use kvd_types::{Command, Effect, Entry, Error, Expiry, Key, Reason, Reply, Revision, Rule};
+use kvd_journal::{Purpose, ReserveError};
+use kvd_types::{Command, Error, Expiry, Key, Modify, Reply, Revision, Rule};
 
+use crate::blocked::Wakeup;
 use crate::command::current::Current;
-use crate::command::modify::{self, CurrentValue};
-use crate::command::moment::Moment;
-use crate::command::{condition, write};
-use crate::commit::cleanup::{after_commits, resize};
+use crate::command::operation;
+use crate::command::single::{self, Evaluator};
+use crate::commit::cleanup::{after_commits, free_replaced_nodes, resize};
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
 use crate::commit::preconditions::{CommitPreconditions, Roots};
 use crate::commit::queue::LaneWriter;
+use crate::commit::sequencer::Writer;
 use crate::durability::journal::Journal;
-use crate::index::{Change, Hashed, HomeBucket, Target};
+use crate::index::{Change, Hashed, HomeBucket, Index, Target};
+use crate::memory::access_log::AccessLog;
 use crate::memory::limit;
-use crate::stats::Delta;
+use crate::memory::reclaim::{Guard, Trash};
+use crate::stats::{Delta, Tally};
 use crate::store::{EngineState, Worker};
+
+/// A pass that has not entered the sequencer yet.
+struct Pass<'g> {
+    store: &'g EngineState,
+    index: &'g Index,
+    guard: &'g Guard<'g>,
+    journal: Option<&'g Journal>,
+    lane: &'g mut LaneWriter,
+    access_log: &'g mut AccessLog,
+    /// The memory that further writes may use.
+    available_bytes: u64,
+    preconditions: CommitPreconditions<'g>,
+    delta: Delta,
+    prepared: Vec<Prepared<'g>>,
+    /// The locks of the writes that change nothing.
+    unchanged: Vec<HomeBucket<'g>>,
+    passed: Passed,
+}
 
 /// A write whose bucket is locked and whose record is built.
 struct Prepared<'g> {
     /// Holds the bucket's lock.
     _bucket: HomeBucket<'g>,
+    /// The index of the command.
+    at: usize,
     target: Target<'g>,
     /// The change, until it is published.
     change: Option<Change>,
-    expiry: Option<Expiry>,
+    sweep_time: Option<Expiry>,
+    /// Whether the new record shares the value of the old one.
+    keeps_value: bool,
 }
 
-/// Returns the key of a command that a pass can commit.
-#[inline]
-pub(crate) fn key_of<'c, 'k>(command: &'c Command<'k>) -> Option<&'c Key<'k>> {
-    match command {
-        Command::Set(set) => Some(&set.key),
-        Command::Delete(delete) => Some(&delete.key),
-        Command::Modify(modify) if matches!(modify.rule, Rule::Increment { .. }) => Some(&modify.key),
-        _ => None,
-    }
+/// The result of a pass. Its bit sets have one bit for each command.
+#[derive(Default)]
+struct Passed {
+    /// The number of commands that have been executed.
+    count: usize,
+    /// The revision before the first commit.
+    previous: Revision,
+    /// The commands that have made a commit.
+    committed: u64,
+    /// The commands that have added or removed a key.
+    counted: u64,
+    /// The number of commits that have edited a collection.
+    patches: usize,
+    wakeups: Vec<(usize, Wakeup)>,
+    tally: Tally,
 }
 
-/// Commits as many of the first `commands` as possible, and passes their replies to `answer`. Returns their number. `hashed`
+/// Executes as many of the first `commands` as possible, and passes their replies to `answer`. Returns their number. `hashed`
 /// holds the hash of each command's key. There must be at most 64 commands.
 pub(crate) fn commit(
     store: &EngineState,
@@ -66,27 +96,25 @@ pub(crate) fn commit(
     if store.sequencer.keeps_versions() || store.sequencer.queues() && journal.is_none() {
         return 0;
     }
+    if journal.is_some_and(|journal| journal.account.has_debt() || journal.space.is_full()) {
+        return 0;
+    }
 
     let leadership_epoch = store.sequencer.leadership_epoch();
     let mut replies = std::mem::take(&mut worker.replies);
     let mut count = 0;
-    if let Some((first, counted)) = try_pass(store, worker, journal, commands, hashed, &mut replies) {
-        count = replies.len();
-        for at in (0..count).filter(|at| counted & 1 << at != 0) {
-            let key = key_of(&commands[at]).expect("the command was committed");
-            resize(store.index_of(key.database()), worker, &hashed[at..=at]);
-        }
-        after_commits(store, worker, count);
-        worker.trash.submit_if_full();
+    if let Some(passed) = try_pass(store, worker, journal, commands, hashed, &mut replies) {
+        count = passed.count;
+        clean_up(store, worker, &passed, commands, hashed);
+        worker.counters.tally(&passed.tally);
 
-        let mut deletes = 0;
-        for (mut reply, revision) in replies.drain(..).zip((first.0..).map(Revision)) {
-            deletes += usize::from(matches!(reply, Reply::Deleted { .. }));
-            set_revision(&mut reply, revision);
+        let mut revision = passed.previous;
+        for (at, reply) in replies[..count].iter_mut().enumerate() {
+            let mut reply = reply.take().expect("an executed command has a reply");
+            revision.0 += passed.committed >> at & 1;
+            single::set_revision(&mut reply, revision);
             answer(Ok(reply), Position::new(leadership_epoch, revision));
         }
-        worker.counters.sets(count - deletes);
-        worker.counters.deletes(deletes, 0);
     }
 
     replies.clear();
@@ -94,18 +122,19 @@ pub(crate) fn commit(
     count
 }
 
-/// Runs one pass, and adds a reply for each commit to `replies`. Returns the first revision and a bit for each
-/// commit that added or removed a key, or `None` if nothing was committed.
+/// Runs one pass, and adds the replies to `replies`, possibly with one too many. Returns `None` if it has executed no command.
 fn try_pass(
     store: &EngineState,
     worker: &mut Worker,
     journal: Option<&Journal>,
     commands: &[Command<'_>],
     keys: &[Hashed<'_>],
-    replies: &mut Vec<Reply>,
-) -> Option<(Revision, u64)> {
-    let database = key_of(commands.first()?)?.database();
-    let mut available_bytes = Some(limit::available_bytes(store, worker)).filter(|bytes| *bytes > 0)?;
+    replies: &mut Vec<Option<Reply>>,
+) -> Option<Passed> {
+    let database = single::key_of(commands.first()?)?.database();
+    let available_bytes = Some(limit::available_bytes(store, worker)).filter(|bytes| *bytes > 0)?;
+    let mut evaluator = Evaluator::new(store, worker);
+    worker.lane.staging.clear();
 
     let guard = worker.reader.pin();
     let index = store.index_of(database);
@@ -113,153 +142,221 @@ fn try_pass(
     let mut preconditions = CommitPreconditions::new(store, Roots::one(index, root), None, false, &guard);
     // A watch that has turned on queueing in the meantime must not miss these commits.
     preconditions.is_queued = journal.is_some();
-    let now = preconditions.now;
-    let moment = store.moment(now);
+    let moment = store.moment(preconditions.now);
+    let mut pass = Pass {
+        store,
+        index,
+        guard: &guard,
+        journal,
+        lane: &mut worker.lane,
+        access_log: &mut worker.access_log,
+        available_bytes,
+        preconditions,
+        delta: Delta::default(),
+        prepared: Vec::with_capacity(commands.len()),
+        unchanged: Vec::new(),
+        passed: Passed::default(),
+    };
 
-    // Lock each command's bucket and build its record.
-    let mut prepared = Vec::with_capacity(commands.len());
-    let mut delta = Delta::default();
-    worker.lane.staging.clear();
-    for (command, hashed) in commands.iter().zip(keys) {
-        let Some(key) = key_of(command).filter(|key| key.database() == database) else { break };
+    // Lock each command's bucket, evaluate the command and build its record.
+    for (at, (command, hashed)) in commands.iter().zip(keys).enumerate() {
+        let Some(key) = single::key_of(command).filter(|key| key.database() == database) else { break };
+        if !pass.may_evaluate(command) || at > 0 && operation::starts_run(&commands[at..]) {
+            break;
+        }
+
         let Some(bucket) = index.try_lock(root, *hashed, &guard) else { break };
-        let current = Current::find(index, &bucket, *hashed, now, &guard);
-        if store.limits.check(command).is_err() || current.target.is_some_and(|target| !target.is_plain()) {
-            break;
-        }
-        // A pass wakes no clients, and removes no expired keys.
-        if current.is_stream() || current.has_expired() {
+        let current = Current::find(index, &bucket, *hashed, moment.now, &guard);
+        // A pass removes no expired keys.
+        if current.has_expired() || current.target.is_some_and(|target| !target.is_plain()) {
             break;
         }
 
-        let Some(reply) = decide(store, command, &current, moment) else { break };
-        let mutation = mutation(command, &reply, &current, moment);
-        let demand = CapacityDemand::NONE.mutation(key, &mutation, None);
-        let Some(remaining_bytes) = available_bytes.checked_sub(demand.memory_bytes) else { break };
-        available_bytes = remaining_bytes;
+        replies.push(None);
+        evaluator.allowance.is_shared = at > 0;
+        match evaluator.evaluate(command, &current, moment, &mut replies[at]) {
+            Ok(Some(mutation)) => match pass.reserve(key, &current, &mutation) {
+                Ok(true) => pass.prepare((at, key, *hashed), bucket, &current, mutation),
+                Ok(false) => break,
+                Err(_) => {
+                    pass.abandon(keys);
+                    return None;
+                }
+            },
+            Ok(None) => pass.unchanged.push(bucket),
+            Err(_) => break,
+        }
 
-        if let Some(journal) = journal {
-            let staging = &mut worker.lane.staging;
-            if !staging.fits(demand.journal) {
-                break;
+        if !failpoint!(PassIgnoresExpiry) {
+            pass.preconditions.earliest_expiry = pass.preconditions.earliest_expiry.or(current.expiry());
+        }
+        pass.passed.tally = evaluator.tally;
+        pass.passed.count += 1;
+    }
+
+    evaluator.allowance.is_shared = false;
+    worker.allowance = evaluator.allowance;
+    (pass.passed.count > 0 && pass.commit(keys, &worker.writer, &mut worker.trash)).then_some(pass.passed)
+}
+
+impl<'g> Pass<'g> {
+    #[inline]
+    fn fits(&self, demand: &CapacityDemand) -> bool {
+        demand.memory_bytes <= self.available_bytes
+            && (self.journal.is_none() || self.lane.staging.fits(demand.journal))
+    }
+
+    /// Returns whether a command is valid, and small enough that evaluating it is probably not in vain.
+    #[inline]
+    fn may_evaluate(&self, command: &Command<'_>) -> bool {
+        let limits = &self.store.limits;
+        limits.check(command).is_ok()
+            && match command {
+                Command::Operation(operation) => self.fits(&CapacityDemand::NONE.operation(operation)),
+                Command::Modify(modify @ Modify { rule: Rule::Append { .. } | Rule::SetRange { .. }, .. }) => {
+                    self.fits(&CapacityDemand::NONE.modify(modify, || 0, limits))
+                }
+                _ => true,
             }
-            if journal.account.has_debt()
-                || staging.reserve(&journal.space, demand.journal, Purpose::Write, || store.sequencer.last()).is_err()
-            {
-                return abandon(&prepared, keys);
-            }
-            stage(&mut worker.lane, key, &mutation, moment);
+    }
+
+    /// Secures the memory and journal space for a mutation. Returns `false` if the mutation does not fit into this pass. After an
+    /// error, the earlier mutations have no journal space either.
+    #[inline]
+    fn reserve(&mut self, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> Result<bool, ReserveError> {
+        // A put rarely shares the value that it replaces, so it skips the comparison.
+        let replaced = current.alive.filter(|_| !matches!(mutation, Mutation::Put { .. }));
+        let demand = CapacityDemand::NONE.mutation(key, mutation, replaced);
+        if !self.fits(&demand) {
+            return Ok(false);
+        }
+
+        self.available_bytes -= demand.memory_bytes;
+        if let Some(journal) = self.journal {
+            self.lane
+                .staging
+                .reserve(&journal.space, demand.journal, Purpose::Write, || self.store.sequencer.last())?;
+        }
+        Ok(true)
+    }
+
+    /// Builds the record and the journal batch of a mutation, and finds its slot.
+    #[inline(always)]
+    fn prepare(
+        &mut self,
+        (at, key, hashed): (usize, &Key<'_>, Hashed<'_>),
+        bucket: HomeBucket<'g>,
+        current: &Current<'g>,
+        mutation: Mutation<'_>,
+    ) {
+        let is_patch = matches!(mutation, Mutation::Patch(_));
+        let was_stream = current.is_stream();
+        if is_patch || was_stream {
+            self.passed.patches += usize::from(is_patch);
+            self.passed.wakeups.extend(mutation.wakeups(self.store, was_stream).into_iter().map(|wakeup| (at, wakeup)));
         }
 
         let change = mutation.change(key.as_bytes(), None);
-        let expiry = mutation.expiry();
-        current.record_access(&change, *hashed, &mut worker.access_log);
-        current.count(&change, delta.of(database));
-        if !failpoint!(PassIgnoresExpiry) {
-            preconditions.earliest_expiry = preconditions.earliest_expiry.or(current.expiry());
+        let sweep_time = mutation.sweep_time(self.preconditions.now);
+        let keeps_value = mutation.shares_value_with(current.newest);
+        self.preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
+        current.record_access(&change, hashed, self.access_log);
+        current.count(&change, self.delta.of(key.database()));
+        if self.journal.is_some() {
+            self.stage(key, mutation);
         }
-        preconditions.has_durations |= matches!(expiry, Some(Expiry::Elapsed(_)));
 
         let target = current.target.unwrap_or_else(|| {
-            bucket.reserve(1, &guard);
-            bucket.vacant(index, *hashed, &guard)
+            bucket.reserve(1, self.guard);
+            bucket.vacant(self.index, hashed, self.guard)
         });
-        prepared.push(Prepared { _bucket: bucket, target, change: Some(change), expiry });
-        replies.push(reply);
-    }
-    if prepared.is_empty() {
-        return None;
+        self.prepared.push(Prepared { _bucket: bucket, at, target, change: Some(change), sweep_time, keeps_value });
     }
 
-    let mut seq = store.sequencer.enter();
-    if seq.keeps_versions() && !failpoint!(NeedNotChecked)
-        || preconditions.check(&mut seq, &delta, &worker.writer).is_err()
-    {
+    /// Encodes a commit for the journal and watches.
+    #[inline(always)]
+    fn stage(&mut self, key: &Key<'_>, mutation: Mutation<'_>) {
+        let now = self.preconditions.now;
+        if let Mutation::Put { value, content_type, expiry } = &mutation {
+            let expires_at_ms = expiry.map(|expiry| now.wall_ms_at(expiry));
+            return self.lane.staging.push_put(key, value, content_type.as_deref(), expires_at_ms);
+        }
+
+        let whole_string = mutation.keep_for_watches(self.store, key, now, self.prepared.len() as u64);
+        debug_assert!(whole_string.is_none(), "the watches of a store with lanes read the journal");
+        self.lane.staging.push(None, &[mutation.effect(key, now)]);
+    }
+
+    /// Commits the prepared writes. Returns `false` if a precondition has failed.
+    #[inline]
+    fn commit(&mut self, keys: &[Hashed<'_>], writer: &Writer, trash: &mut Trash) -> bool {
+        if self.prepared.is_empty() {
+            let Ok(committed) = self.preconditions.finish_without_changes() else { return false };
+            self.passed.previous = committed.revision;
+            return self.store.check_writable().is_ok();
+        }
+
+        let mut seq = self.store.sequencer.enter();
+        if seq.keeps_versions() && !failpoint!(NeedNotChecked)
+            || self.preconditions.check(&mut seq, &self.delta, writer).is_err()
+        {
+            drop(seq);
+            self.abandon(keys);
+            return false;
+        }
+        let publishers = self.prepared.iter_mut().map(|write| {
+            |revision| _ = write.target.replace(write.change.take().expect("a change is published once"), revision)
+        });
+        let first = seq.commit_each(&self.delta, self.journal.map(|_| &mut *self.lane), publishers);
         drop(seq);
-        return abandon(&prepared, keys);
-    }
-    let publishers = prepared.iter_mut().map(|write| {
-        |revision| _ = write.target.replace(write.change.take().expect("a change is published once"), revision)
-    });
-    let first = seq.commit_each(&delta, journal.map(|_| &mut worker.lane), publishers);
-    drop(seq);
 
-    let mut counted = 0;
-    for (at, write) in prepared.into_iter().enumerate() {
-        counted |= u64::from(write.target.account(index, keys[at], write.expiry, &guard)) << at;
-        if let Some(record) = write.target.replaced() {
-            record.retire(&mut worker.trash);
-        }
-    }
-    Some((first, counted))
-}
-
-/// Ends a pass that commits nothing.
-#[cold]
-fn abandon(prepared: &[Prepared<'_>], keys: &[Hashed<'_>]) -> Option<(Revision, u64)> {
-    for (write, key) in prepared.iter().zip(keys) {
-        write.target.abandon(*key);
-    }
-    None
-}
-
-/// Returns a command's reply without its revision, or `None` if the command fails or changes nothing.
-#[inline]
-fn decide(store: &EngineState, command: &Command<'_>, current: &Current<'_>, moment: Moment) -> Option<Reply> {
-    let revision = Revision(0);
-    let alive = current.alive;
-    let holds = |condition| condition::holds(condition, alive, store.epoch);
-
-    match command {
-        Command::Set(set) if holds(&set.condition) => Some(Reply::Set { revision, created: alive.is_none() }),
-        Command::Delete(delete) if alive.is_some() && holds(&delete.condition) => {
-            Some(Reply::Deleted { revision, found: true })
-        }
-        Command::Modify(modify) if holds(&modify.condition) => {
-            match modify::apply(&modify.rule, alive.map(CurrentValue::from), moment, &store.limits).ok()? {
-                outcome @ modify::Outcome::Value(_) => {
-                    Some(Reply::Modified { revision, entry: write::after(outcome, alive, moment), changed: true })
-                }
-                _ => None,
+        self.passed.previous = Revision(first.0 - 1);
+        for write in &self.prepared {
+            let is_counted = write.target.account(self.index, keys[write.at], write.sweep_time, self.guard);
+            self.passed.counted |= u64::from(is_counted) << write.at;
+            self.passed.committed |= 1 << write.at;
+            match write.target.replaced() {
+                Some(record) if write.keeps_value => record.retire_without_value(trash),
+                Some(record) => record.retire(trash),
+                None => {}
             }
         }
-        _ => None,
+        true
     }
-}
 
-/// Returns the change that a command with this reply makes.
-#[inline]
-fn mutation<'c>(command: &'c Command<'_>, reply: &'c Reply, current: &Current<'_>, moment: Moment) -> Mutation<'c> {
-    match (command, reply) {
-        (Command::Set(set), _) => Mutation::set(set, current.alive, moment),
-        (_, Reply::Modified { entry: Some(Entry { value, content_type, expiry, .. }), .. }) => Mutation::Put {
-            value: Cow::Borrowed(value),
-            content_type: content_type.as_ref().map(Cow::Borrowed),
-            expiry: *expiry,
-        },
-        _ => Mutation::Delete(Reason::Asked),
-    }
-}
-
-/// Encodes a commit for the journal.
-#[inline]
-fn stage(lane: &mut LaneWriter, key: &Key<'_>, mutation: &Mutation<'_>, moment: Moment) {
-    match mutation {
-        Mutation::Put { value, content_type, expiry } => {
-            let expires_at_ms = expiry.map(|expiry| moment.now.wall_ms_at(expiry));
-            lane.staging.push_put(key, value, content_type.as_deref(), expires_at_ms);
+    /// Releases the slots of a pass that commits nothing.
+    #[cold]
+    fn abandon(&self, keys: &[Hashed<'_>]) {
+        for write in &self.prepared {
+            write.target.abandon(keys[write.at]);
         }
-        Mutation::Patch(_) | Mutation::Delta(_) => unreachable!("a pass commits only whole strings"),
-        Mutation::Delete(reason) => lane.staging.push(None, &[Effect::Delete { key: key.borrow(), reason: *reason }]),
     }
 }
 
-#[inline]
-fn set_revision(reply: &mut Reply, committed: Revision) {
-    if let Reply::Modified { entry: Some(entry), .. } = reply {
-        entry.revision = committed;
+/// Does the work that follows the commits of a pass. No lock may be held.
+fn clean_up(
+    store: &EngineState,
+    worker: &mut Worker,
+    passed: &Passed,
+    commands: &[Command<'_>],
+    hashed: &[Hashed<'_>],
+) {
+    if passed.committed == 0 {
+        return;
     }
-    if let Reply::Set { revision, .. } | Reply::Deleted { revision, .. } | Reply::Modified { revision, .. } = reply {
-        *revision = committed;
+
+    let key_of = |at: usize| single::key_of(&commands[at]).expect("the command was committed");
+    for (at, wakeup) in &passed.wakeups {
+        store.blocked.wake(key_of(*at), wakeup);
+    }
+    let counted_len = (u64::BITS - passed.counted.leading_zeros()) as usize;
+    for at in (0..counted_len).filter(|at| passed.counted & 1 << at != 0) {
+        resize(store.index_of(key_of(at).database()), worker, &hashed[at..=at]);
+    }
+
+    after_commits(store, worker, passed.committed.count_ones() as usize);
+    worker.trash.submit_if_full();
+    for _ in 0..passed.patches {
+        free_replaced_nodes(store);
     }
 }

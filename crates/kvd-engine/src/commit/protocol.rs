@@ -228,7 +228,7 @@ fn try_one<'c>(
     current.record_access(&change, hashed, &mut worker.access_log);
     let buffers = (&mut worker.lane, &mut worker.encode_buffer);
     let batch = preconditions.is_queued.then(|| {
-        let whole_string = mutation.keep_for_watches(store, key, now);
+        let whole_string = mutation.keep_for_watches(store, key, now, 0);
         space.encode(buffers, time_ms, &[mutation.effect(key, now)], whole_string.as_slice(), &None)
     });
     preconditions.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
@@ -342,7 +342,7 @@ fn try_many<'c>(
         preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
         current[at].record_access(&change, hashed[at], &mut worker.access_log);
         if is_queued && !faulty_steps::is_forgotten(&mutation) {
-            whole_strings.extend(mutation.keep_for_watches(store, keys[at], now));
+            whole_strings.extend(mutation.keep_for_watches(store, keys[at], now, 0));
             effects.push(mutation.effect(keys[at], now));
         }
         current[at].count(&change, delta.of(keys[at].database()));

@@ -156,10 +156,17 @@ impl RecentStrings {
     }
 
     /// Keeps the result of a write that is about to commit. The key's bucket must be locked. If the write does not commit, the
-    /// next write with the same base supersedes its result. `last` is the store's newest revision.
-    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: WholeString, last: Revision, feed: &ChangeFeed) {
+    /// next write with the same base supersedes its result. `previous` is the revision that it is expected to follow.
+    pub(crate) fn add(
+        &self,
+        key: &Key<'_>,
+        base: Revision,
+        result: WholeString,
+        previous: Revision,
+        feed: &ChangeFeed,
+    ) {
         let id = (base, key.borrow().into_owned());
-        let revision = Revision(last.0 + 1);
+        let revision = Revision(previous.0 + 1);
         let bytes = match &result {
             WholeString::Plain(value, _) => WRITE_BYTES + 2 * key.len() + allocated_bytes(value.len()),
             WholeString::Paged(pages) => pages.node_bytes() - pages.inherited_bytes(),

@@ -84,13 +84,20 @@ impl StringDelta {
         OwnedRecord::sharing(key, &self.value, self.content_type.as_ref(), self.expiry, time_ms)
     }
 
-    /// Keeps the whole value for watches, or returns the put that the change feed must get instead of the delta.
-    pub(crate) fn keep_for_watches<'k>(&self, store: &EngineState, key: Key<'k>, now: Now) -> Option<Effect<'k>> {
+    /// Keeps the whole value for watches, or returns the put that the change feed must get instead of the delta. `previous` is the
+    /// revision that the commit is expected to follow.
+    pub(crate) fn keep_for_watches<'k>(
+        &self,
+        store: &EngineState,
+        key: Key<'k>,
+        now: Now,
+        previous: Revision,
+    ) -> Option<Effect<'k>> {
         let value = self.value.clone();
         let content_type = self.content_type.clone();
         if has_feed_on_disk(store) {
             let result = WholeString::Plain(value, content_type);
-            store.recent_strings.add(&key, self.base, result, store.sequencer.last(), &store.changes);
+            store.recent_strings.add(&key, self.base, result, previous, &store.changes);
             return None;
         }
 

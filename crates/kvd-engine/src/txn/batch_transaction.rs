@@ -17,7 +17,7 @@ use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, paged, read};
-use crate::commit::mutation::CapacityDemand;
+use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::protocol::{self, CommitAbort, Mutations};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
@@ -52,46 +52,23 @@ pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: 
     outcome.replies.pop().expect("a transaction returns one reply per command")
 }
 
-/// Executes a command whose only key is `key`. Unlike [`single_command`], it copies nothing and takes the cheaper path for
-/// one lock.
-pub(crate) fn single_key(
+/// Evaluates a command whose only key is `key`, while that key is locked. Returns its reply and its mutation.
+pub(crate) fn evaluate_one(
     store: &EngineState,
-    worker: &mut Worker,
     key: &Key<'_>,
     command: &Command<'_>,
-) -> Result<Reply, Error> {
+    current: &Current<'_>,
+    moment: Moment,
+    (allowance, tally): (&mut Allowance, &mut Tally),
+) -> Result<(Reply, Option<Mutation<'static>>), Error> {
     let named = Named { keys: vec![key], positions: BTreeMap::new(), recent: Cell::new(0) };
-    let demand = demand(store, worker, slice::from_ref(command));
+    let writes = vec![None];
+    let mut keys =
+        Locked { named: &named, current: slice::from_ref(current), moment, writes, tally: *tally, allowance };
+    let reply = overlay::execute(&mut keys, store, command)?;
 
-    let mut outcome = None;
-    let mut allowance = worker.allowance;
-    let committed = admit::one(store, worker, key, demand, |current, moment, demand| {
-        let mut keys = Locked {
-            named: &named,
-            current: slice::from_ref(current),
-            moment,
-            writes: vec![None],
-            tally: Tally::default(),
-            allowance: &mut allowance,
-        };
-        let reply = overlay::execute(&mut keys, store, command)?;
-
-        let mutation = keys.writes[0].as_ref().and_then(|write| write.mutation(store, current.alive, moment));
-        if let Some(mutation) = &mutation {
-            let needed = CapacityDemand::NONE.mutation(key, mutation, current.freed_version(store));
-            protocol::check_capacity(demand, needed)?;
-        }
-
-        outcome = Some((reply, keys.tally));
-        Ok(mutation)
-    })?;
-    worker.allowance = allowance;
-
-    let (reply, tally) = outcome.expect("a successful commit has run the command");
-    worker.counters.tally(&tally);
-    let mut result = Ok(reply);
-    fill_in_revision(&mut result, committed.revision);
-    result
+    *tally = keys.tally;
+    Ok((reply, keys.writes[0].as_ref().and_then(|write| write.mutation(store, current.alive, moment))))
 }
 
 fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {

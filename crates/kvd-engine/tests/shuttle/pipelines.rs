@@ -68,6 +68,20 @@ fn beside_readers() {
     }
 }
 
+/// A write that changes nothing must be true at the revision of its reply, also between the commits of a pipeline.
+fn with_a_write_that_changes_nothing() {
+    let disk = SimDisk::new();
+    let (engine, x, y) = with_two_far_apart(open(&disk));
+    let writer = spawn(&engine, move |client| client.pipeline(&[Command::Delete(Delete::new(key(x))), set(y, 1)]));
+    let other = spawn(&engine, move |client| client.pipeline(&[set(x, 1)]));
+
+    let [replies, other_replies] = [writer, other].map(|writer| writer.join().unwrap());
+    let Reply::Deleted { revision: deleted_at, found } = replies[0] else { panic!("{replies:?}") };
+    let Reply::Set { revision: set_at, .. } = other_replies[0] else { panic!("{other_replies:?}") };
+    assert_eq!(found, set_at <= deleted_at);
+    Journal::on_disk(&engine, &disk);
+}
+
 /// Inserts keys while another writer splits segments and clears the store. The keys must match the journal.
 fn beside_splits_and_a_clear() {
     let disk = SimDisk::new();
@@ -132,6 +146,11 @@ fn pipelines_in_opposite_orders_finish() {
 #[test]
 fn readers_see_a_pipeline_in_order() {
     passes(beside_readers);
+}
+
+#[test]
+fn pipeline_orders_a_write_that_changes_nothing() {
+    passes(with_a_write_that_changes_nothing);
 }
 
 #[test]

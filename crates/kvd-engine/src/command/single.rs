@@ -1,0 +1,245 @@
+//! Evaluates the writes of one key, while that key is locked. A write that runs alone and the writes of a pipeline's pass are
+//! evaluated by the same code.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use kvd_failpoints::failpoint;
+use kvd_types::{Answer, Command, Entry, Error, Key, Modify, Operation, Reason, Reply, Revision, Rule, Ttl};
+
+use crate::command::allowance::Allowance;
+use crate::command::current::Current;
+use crate::command::modify::{self, CurrentValue, Outcome};
+use crate::command::moment::Moment;
+use crate::command::paged::{self, Edited, PartialWrite};
+use crate::command::{condition, decide, operation, read};
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
+use crate::commit::{cleanup, protocol};
+use crate::index::Version;
+use crate::memory::admit;
+use crate::stats::Tally;
+use crate::store::{EngineState, Worker};
+use crate::txn::batch_transaction;
+use crate::txn::overlay::PENDING;
+
+/// Returns the key of a command that writes one key and reads no other.
+#[inline]
+pub(crate) fn key_of<'c, 'k>(command: &'c Command<'k>) -> Option<&'c Key<'k>> {
+    match command {
+        Command::Set(set) => Some(&set.key),
+        Command::Delete(delete) => Some(&delete.key),
+        Command::Modify(modify) => Some(&modify.key),
+        Command::Operation(operation) => match &operation.keys[..] {
+            [operand] if operand.is_written => Some(&operand.key),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Executes a write of `key` alone. It waits for memory and journal space if necessary.
+pub(crate) fn execute(
+    store: &EngineState,
+    worker: &mut Worker,
+    command: &Command<'_>,
+    key: &Key<'_>,
+) -> Result<Reply, Error> {
+    let mut evaluator = Evaluator::new(store, worker);
+
+    // Estimate the memory and journal space without locking the key. The exact amount is checked under the lock.
+    let demand = match command {
+        Command::Set(set) => CapacityDemand::NONE.set(set),
+        Command::Modify(modify) => {
+            evaluator.unlocked_entry = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, key));
+            paged::demand(store, worker, CapacityDemand::NONE, modify).unwrap_or_else(|| {
+                CapacityDemand::NONE.modify(modify, || read::value_len(store, worker, key), &store.limits)
+            })
+        }
+        Command::Operation(operation) => {
+            cleanup::free_replaced_nodes(store);
+            CapacityDemand::NONE.operation(operation)
+        }
+        _ => CapacityDemand::NONE.delete(key),
+    };
+    let is_estimate = matches!(command, Command::Modify(_) | Command::Operation(_));
+
+    let mut reply = None;
+    let committed = admit::one(store, worker, key, demand, |current, moment, granted| {
+        evaluator.tally = Tally::default();
+        let Some(mutation) = evaluator.evaluate(command, current, moment, &mut reply)? else { return Ok(None) };
+
+        if is_estimate {
+            protocol::check_capacity(
+                granted,
+                CapacityDemand::NONE.mutation(key, &mutation, current.freed_version(store)),
+            )?;
+        }
+        Ok(Some(mutation.into_owned()))
+    });
+    worker.allowance = evaluator.allowance;
+    let revision = committed?.revision;
+
+    worker.counters.tally(&evaluator.tally);
+    let mut reply = reply.expect("a successful write has a reply");
+    set_revision(&mut reply, revision);
+    Ok(reply)
+}
+
+/// The state that evaluating writes changes. The caller passes it on to the worker once they have committed.
+pub(crate) struct Evaluator<'s> {
+    store: &'s EngineState,
+    pub(crate) allowance: Allowance,
+    pub(crate) tally: Tally,
+    /// The entry that an injected bug has read before the key was locked.
+    unlocked_entry: Option<Option<Entry>>,
+}
+
+impl<'s> Evaluator<'s> {
+    #[inline]
+    pub(crate) fn new(store: &'s EngineState, worker: &Worker) -> Evaluator<'s> {
+        Evaluator { store, allowance: worker.allowance, tally: Tally::default(), unlocked_entry: None }
+    }
+
+    /// Returns the mutation of a command that has a [`key_of`], or `None` if the command changes nothing. Stores the reply, which
+    /// still needs [`set_revision`], in `reply`. The mutation can borrow its value from there.
+    #[inline(always)]
+    pub(crate) fn evaluate<'c>(
+        &mut self,
+        command: &'c Command<'_>,
+        current: &Current<'_>,
+        moment: Moment,
+        reply: &'c mut Option<Reply>,
+    ) -> Result<Option<Mutation<'c>>, Error> {
+        match command {
+            Command::Set(set) => {
+                let created = decide::set(set, current.alive, self.store.epoch)?;
+                self.tally.sets += 1;
+                *reply = Some(Reply::Set { revision: PENDING, created });
+                Ok(Some(Mutation::set(set, current.alive, moment)))
+            }
+            Command::Delete(delete) => {
+                let found = decide::delete(delete, current.alive, self.store.epoch)?;
+                self.tally.deletes += 1;
+                self.tally.delete_misses += usize::from(!found);
+                *reply = Some(Reply::Deleted { revision: PENDING, found });
+                Ok(found.then_some(Mutation::Delete(Reason::Asked)))
+            }
+            Command::Modify(modify) => self.modify(modify, current, moment, reply),
+            Command::Operation(operation) => self.operation(command, operation, current, moment, reply),
+            _ => unreachable!("the command writes one key"),
+        }
+    }
+
+    /// Applies a rule to the key's newest version, so the update never conflicts with another write.
+    fn modify<'c>(
+        &mut self,
+        modify: &Modify<'_>,
+        current: &Current<'_>,
+        moment: Moment,
+        reply: &'c mut Option<Reply>,
+    ) -> Result<Option<Mutation<'c>>, Error> {
+        let store = self.store;
+        let alive = current.alive;
+        condition::check_one(&modify.condition, alive, store.epoch)?;
+
+        let outcome = match alive.and_then(|version| PartialWrite::of_record(store, &modify.rule, version.record)) {
+            Some(partial) => match partial.apply(store)? {
+                Some(edited) => return Ok(Some(self.write_pages(edited, current, reply))),
+                None => Outcome::Unchanged,
+            },
+            None => {
+                let unlocked = self.unlocked_entry.as_ref().map(|entry| entry.as_ref().map(CurrentValue::from));
+                let value = unlocked.unwrap_or_else(|| alive.map(CurrentValue::from));
+                modify::apply(&modify.rule, value, moment, &store.limits)?
+            }
+        };
+
+        let changed = !matches!(outcome, Outcome::Unchanged);
+        self.tally.sets += usize::from(changed && !matches!(modify.rule, Rule::Expire { .. }));
+        let modified = Reply::Modified { revision: PENDING, entry: entry_after(outcome, alive, moment), changed };
+        let Reply::Modified { entry, changed: true, .. } = reply.insert(modified) else { return Ok(None) };
+
+        Ok(Some(match entry {
+            None => Mutation::Delete(Reason::Asked),
+            // Only the expiry of a collection can change here.
+            Some(Entry { collection: Some(collection), expiry, .. }) => {
+                Mutation::Patch(Patch::new(alive, collection.clone(), Cow::Borrowed(&[]), *expiry))
+            }
+            Some(Entry { value, content_type, expiry, .. }) => {
+                let content_type = content_type.as_ref().map(Cow::Borrowed);
+                Mutation::Put { value: Cow::Borrowed(value), content_type, expiry: *expiry }.derived_from(store, alive)
+            }
+        }))
+    }
+
+    fn write_pages(&mut self, edited: Edited, current: &Current<'_>, reply: &mut Option<Reply>) -> Mutation<'static> {
+        let Edited { after: pages, edits, .. } = edited;
+        let collection = Some(pages.clone());
+        let expiry = current.expiry();
+        let entry = Entry { value: Bytes::new(), collection, content_type: None, expiry, revision: PENDING };
+
+        self.tally.sets += 1;
+        *reply = Some(Reply::Modified { revision: PENDING, entry: Some(entry), changed: true });
+        Mutation::Patch(Patch::new(current.alive, pages, edits.into(), expiry))
+    }
+
+    fn operation(
+        &mut self,
+        command: &Command<'_>,
+        operation: &Operation<'_>,
+        current: &Current<'_>,
+        moment: Moment,
+        reply: &mut Option<Reply>,
+    ) -> Result<Option<Mutation<'static>>, Error> {
+        let Evaluator { store, allowance, tally, .. } = self;
+        let operand = &operation.keys[0];
+        if operation.properties.is_on_strings {
+            let (answered, mutation) =
+                batch_transaction::evaluate_one(store, &operand.key, command, current, moment, (allowance, tally))?;
+            *reply = Some(answered);
+            return Ok(mutation);
+        }
+
+        let mut answer = Answer::default();
+        let environment = allowance.environment(&store.account, moment.now);
+        let outcome = operation::edit_locked(operand, current, environment, |operands| {
+            answer = operation.run(operands, &store.limits)?;
+            Ok(())
+        })?;
+
+        let changed = outcome.is_some();
+        tally.sets += usize::from(changed);
+        *reply = Some(Reply::Answered { revision: PENDING, answer, changed });
+        outcome.map(|outcome| operation::mutation(store, outcome, current, moment, operation.adds_data)).transpose()
+    }
+}
+
+/// Returns the key's entry after `outcome`.
+#[inline]
+fn entry_after(outcome: Outcome, alive: Option<Version<'_>>, moment: Moment) -> Option<Entry> {
+    match outcome {
+        Outcome::Unchanged => alive.map(|version| version.record.entry(version.revision)),
+        Outcome::Value(value) => {
+            let content_type = alive.and_then(|version| version.record.content_type());
+            let expiry = moment.expiry(Ttl::Keep, alive.map(|version| version.record.expiry()));
+            Some(Entry { value, collection: None, content_type, expiry, revision: PENDING })
+        }
+        Outcome::Expiry(expiry) => alive.map(|version| Entry { expiry, ..version.record.entry(PENDING) }),
+        Outcome::Delete => None,
+    }
+}
+
+/// Completes a reply with the revision of its commit or, if the write has changed nothing, with the newest revision.
+#[inline]
+pub(crate) fn set_revision(reply: &mut Reply, committed: Revision) {
+    if let Reply::Modified { entry: Some(entry), changed: true, .. } = reply {
+        entry.revision = committed;
+    }
+    if let Reply::Set { revision, .. }
+    | Reply::Deleted { revision, .. }
+    | Reply::Modified { revision, .. }
+    | Reply::Answered { revision, .. } = reply
+    {
+        *revision = committed;
+    }
+}
