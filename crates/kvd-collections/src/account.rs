@@ -69,7 +69,7 @@ impl Default for MemoryAccount {
 
 impl MemoryAccount {
     /// Returns the size of all allocated nodes, including those of old versions and those that are waiting to be freed. The
-    /// nodes of a draft count once it is finished.
+    /// nodes of a draft count once it is finished. The shards are read one by one, so concurrent changes can be counted in part.
     #[inline]
     pub fn allocated_bytes(&self) -> u64 {
         let parts = self.shared().allocated_bytes.iter().map(|part| part.0.load(Ordering::Relaxed)); // Relaxed: only a size

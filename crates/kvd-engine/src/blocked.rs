@@ -34,7 +34,7 @@ const KEY_HASHES: usize = 1_024;
 pub(crate) struct BlockedClients {
     /// The number of waiting clients for each kind of collection. While it is 0, commits do not take the lock.
     counts: [AtomicUsize; Kind::ALL.len() + 1],
-    /// The number of waiting clients for each hash of a key, from the first wait on. While it is 0, commits do not take the lock.
+    /// The number of waiting clients for each hash of a key, allocated on first use. A commit skips the lock if its count is 0.
     key_counts: OnceLock<Box<[AtomicU32]>>,
     state: Mutex<State>,
 }

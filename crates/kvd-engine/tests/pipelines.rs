@@ -39,14 +39,15 @@ fn command(random: &mut SmallRng) -> Command<'static> {
     }
 }
 
-/// Returns a write of a collection or of a part of a string. Many of them change nothing, and some have the wrong type.
+/// Returns a write of a collection or of a part of a string. Many of them change nothing, some have the wrong type, and some
+/// make a random choice.
 fn edit(random: &mut SmallRng) -> Command<'static> {
     let number = random.random_range(0..6);
     let member = random.random_range(0..4);
     let string = Key::new(format!("string{number}").into_bytes()).unwrap();
     let modify = |rule| Command::Modify(Modify { key: string.clone(), rule, condition: Condition::Always });
 
-    let line = match random.random_range(0..16) {
+    let line = match random.random_range(0..20) {
         0 => return modify(Rule::Append { bytes: vec![b'7'; [1, 300, 9_000][member % 3]].into() }),
         1 => return modify(Rule::SetRange { offset: member * 100, bytes: vec![b'0' + member as u8].into() }),
         2 => return modify(Rule::Expire { ttl: Ttl::Ms(100 + member as u64), only: ExpiryCondition::Always }),
@@ -60,6 +61,8 @@ fn edit(random: &mut SmallRng) -> Command<'static> {
         11 => format!("rpush list{number}{}", " element".repeat([1, 300][member / 3])),
         12 => format!("lpop list{number} {}", [1, 1_000][member / 3]),
         13 => format!("xadd stream{number} * field value"),
+        14 | 15 => format!("sadd set{number} a b {}", "m".repeat([1, 1_500, 7_000, 20_000][member])),
+        16 | 17 => format!("spop set{number}"),
         _ => return command(random),
     };
     let words: Vec<Cow<'static, [u8]>> = line.split(' ').map(|word| word.as_bytes().to_vec().into()).collect();

@@ -7,7 +7,7 @@ use kvd_types::{Collection, Environment, Error, Limits, Now};
 const BRIEF_MEMBERS_MAX: usize = 4_096;
 
 /// The number of members that a command may visit while the keys of earlier commands are locked.
-const SHARED_MEMBERS_MAX: usize = 256;
+const LOCKED_MEMBERS_MAX: usize = 256;
 
 /// The number of bytes whose copying costs as much as visiting a member.
 const BYTES_PER_MEMBER: usize = 256;
@@ -20,18 +20,18 @@ pub(crate) struct Allowance {
     /// Whether the command may take any amount of time. Otherwise a long command fails with [`Error::TooLong`].
     pub(crate) is_unlimited: bool,
     /// Whether the keys of earlier commands are still locked, so that the command must be shorter than usual.
-    pub(crate) is_shared: bool,
+    pub(crate) holds_other_locks: bool,
     seed: u64,
 }
 
 impl Allowance {
     pub(crate) fn new(seed: u64) -> Allowance {
-        Allowance { is_unlimited: false, is_shared: false, seed }
+        Allowance { is_unlimited: false, holds_other_locks: false, seed }
     }
 
     /// Returns an allowance with a seed of its own, for a command that cannot run again on another thread.
     pub(crate) fn fork_unlimited(&mut self) -> Allowance {
-        Allowance { is_unlimited: true, is_shared: false, seed: self.next_seed().reverse_bits() }
+        Allowance { is_unlimited: true, holds_other_locks: false, seed: self.next_seed().reverse_bits() }
     }
 
     /// Advances a linear congruential generator with the constants of Knuth's MMIX.
@@ -42,8 +42,8 @@ impl Allowance {
 
     /// Returns the environment of the next operation.
     pub(crate) fn environment<'s>(&mut self, account: &'s MemoryAccount, now: Now) -> Environment<'s> {
-        let budget = match (self.is_shared, self.is_unlimited) {
-            (true, _) => SHARED_MEMBERS_MAX,
+        let budget = match (self.holds_other_locks, self.is_unlimited) {
+            (true, _) => LOCKED_MEMBERS_MAX,
             (false, false) => BRIEF_MEMBERS_MAX,
             (false, true) => usize::MAX,
         };

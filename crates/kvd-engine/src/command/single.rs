@@ -1,4 +1,4 @@
-//! Evaluates the writes of one key, while that key is locked. A write that runs alone and the writes of a pipeline's pass are
+//! Evaluates single-key writes, each while its key is locked. A write that runs alone and the writes of a pipeline's pass are
 //! evaluated by the same code.
 
 use std::borrow::Cow;
@@ -64,7 +64,10 @@ pub(crate) fn execute(
     let is_estimate = matches!(command, Command::Modify(_) | Command::Operation(_));
 
     let mut reply = None;
+    let allowance = evaluator.allowance;
     let committed = admit::one(store, worker, key, demand, |current, moment, granted| {
+        // Each attempt has the same seed. Otherwise only large random choices would be drawn again.
+        evaluator.allowance = allowance;
         evaluator.tally = Tally::default();
         let Some(mutation) = evaluator.evaluate(command, current, moment, &mut reply)? else { return Ok(None) };
 

@@ -1,4 +1,4 @@
-//! Executes the writes of several keys outside transactions. Each command makes at most one commit.
+//! Executes multi-key writes outside transactions. Each command makes at most one commit.
 
 use kvd_types::{Delete, Error, Reason, Reply, Set};
 

@@ -2,7 +2,7 @@
 //!
 //! Each write that changes its key remains a commit with a revision of its own. A pass is equivalent to a series of fast-path
 //! commits (see `protocol`) between which no other thread enters the sequencer. A write that changes nothing keeps its key locked
-//! too, so its reply is true at the revision of the commit before it.
+//! too, so its reply reflects the state at the preceding commit's revision.
 //!
 //! A pass never waits and never reports an error. It ends before the first command that would wait or fail, and that command then
 //! starts the next pass or runs through `protocol`. If the journal lacks space or a precondition fails under the sequencer lock,
@@ -48,7 +48,7 @@ struct Pass<'g> {
     prepared: Vec<Prepared<'g>>,
     /// The locks of the writes that change nothing.
     unchanged: Vec<HomeBucket<'g>>,
-    passed: Passed,
+    result: PassResult,
 }
 
 /// A write whose bucket is locked and whose record is built.
@@ -67,7 +67,7 @@ struct Prepared<'g> {
 
 /// The result of a pass. Its bit sets have one bit for each command.
 #[derive(Default)]
-struct Passed {
+struct PassResult {
     /// The number of commands that have been executed.
     count: usize,
     /// The revision before the first commit.
@@ -103,15 +103,15 @@ pub(crate) fn commit(
     let leadership_epoch = store.sequencer.leadership_epoch();
     let mut replies = std::mem::take(&mut worker.replies);
     let mut count = 0;
-    if let Some(passed) = try_pass(store, worker, journal, commands, hashed, &mut replies) {
-        count = passed.count;
-        clean_up(store, worker, &passed, commands, hashed);
-        worker.counters.tally(&passed.tally);
+    if let Some(result) = try_pass(store, worker, journal, commands, hashed, &mut replies) {
+        count = result.count;
+        clean_up(store, worker, &result, commands, hashed);
+        worker.counters.tally(&result.tally);
 
-        let mut revision = passed.previous;
+        let mut revision = result.previous;
         for (at, reply) in replies[..count].iter_mut().enumerate() {
             let mut reply = reply.take().expect("an executed command has a reply");
-            revision.0 += passed.committed >> at & 1;
+            revision.0 += result.committed >> at & 1;
             single::set_revision(&mut reply, revision);
             answer(Ok(reply), Position::new(leadership_epoch, revision));
         }
@@ -122,7 +122,8 @@ pub(crate) fn commit(
     count
 }
 
-/// Runs one pass, and adds the replies to `replies`, possibly with one too many. Returns `None` if it has executed no command.
+/// Runs one pass, and adds the replies to `replies`. The last entry can belong to a command that was not executed. Returns
+/// `None` if no command was executed.
 fn try_pass(
     store: &EngineState,
     worker: &mut Worker,
@@ -130,10 +131,12 @@ fn try_pass(
     commands: &[Command<'_>],
     keys: &[Hashed<'_>],
     replies: &mut Vec<Option<Reply>>,
-) -> Option<Passed> {
+) -> Option<PassResult> {
     let database = single::key_of(commands.first()?)?.database();
     let available_bytes = Some(limit::available_bytes(store, worker)).filter(|bytes| *bytes > 0)?;
     let mut evaluator = Evaluator::new(store, worker);
+    // A discarded evaluation must not use up its seed. Otherwise only large random choices would be drawn again.
+    let mut allowance = evaluator.allowance;
     worker.lane.staging.clear();
 
     let guard = worker.reader.pin();
@@ -155,7 +158,7 @@ fn try_pass(
         delta: Delta::default(),
         prepared: Vec::with_capacity(commands.len()),
         unchanged: Vec::new(),
-        passed: Passed::default(),
+        result: PassResult::default(),
     };
 
     // Lock each command's bucket, evaluate the command and build its record.
@@ -173,7 +176,7 @@ fn try_pass(
         }
 
         replies.push(None);
-        evaluator.allowance.is_shared = at > 0;
+        evaluator.allowance.holds_other_locks = at > 0;
         match evaluator.evaluate(command, &current, moment, &mut replies[at]) {
             Ok(Some(mutation)) => match pass.reserve(key, &current, &mutation) {
                 Ok(true) => pass.prepare((at, key, *hashed), bucket, &current, mutation),
@@ -190,13 +193,17 @@ fn try_pass(
         if !failpoint!(PassIgnoresExpiry) {
             pass.preconditions.earliest_expiry = pass.preconditions.earliest_expiry.or(current.expiry());
         }
-        pass.passed.tally = evaluator.tally;
-        pass.passed.count += 1;
+        allowance = evaluator.allowance;
+        pass.result.tally = evaluator.tally;
+        pass.result.count += 1;
     }
 
-    evaluator.allowance.is_shared = false;
-    worker.allowance = evaluator.allowance;
-    (pass.passed.count > 0 && pass.commit(keys, &worker.writer, &mut worker.trash)).then_some(pass.passed)
+    if pass.result.count == 0 || !pass.commit(keys, &worker.writer, &mut worker.trash) {
+        return None;
+    }
+    allowance.holds_other_locks = false;
+    worker.allowance = allowance;
+    Some(pass.result)
 }
 
 impl<'g> Pass<'g> {
@@ -252,8 +259,8 @@ impl<'g> Pass<'g> {
         let is_patch = matches!(mutation, Mutation::Patch(_));
         let was_stream = current.is_stream();
         if is_patch || was_stream {
-            self.passed.patches += usize::from(is_patch);
-            self.passed.wakeups.extend(mutation.wakeups(self.store, was_stream).into_iter().map(|wakeup| (at, wakeup)));
+            self.result.patches += usize::from(is_patch);
+            self.result.wakeups.extend(mutation.wakeups(self.store, was_stream).into_iter().map(|wakeup| (at, wakeup)));
         }
 
         let change = mutation.change(key.as_bytes(), None);
@@ -292,7 +299,7 @@ impl<'g> Pass<'g> {
     fn commit(&mut self, keys: &[Hashed<'_>], writer: &Writer, trash: &mut Trash) -> bool {
         if self.prepared.is_empty() {
             let Ok(committed) = self.preconditions.finish_without_changes() else { return false };
-            self.passed.previous = committed.revision;
+            self.result.previous = committed.revision;
             return self.store.check_writable().is_ok();
         }
 
@@ -310,11 +317,11 @@ impl<'g> Pass<'g> {
         let first = seq.commit_each(&self.delta, self.journal.map(|_| &mut *self.lane), publishers);
         drop(seq);
 
-        self.passed.previous = Revision(first.0 - 1);
+        self.result.previous = Revision(first.0 - 1);
         for write in &self.prepared {
             let is_counted = write.target.account(self.index, keys[write.at], write.sweep_time, self.guard);
-            self.passed.counted |= u64::from(is_counted) << write.at;
-            self.passed.committed |= 1 << write.at;
+            self.result.counted |= u64::from(is_counted) << write.at;
+            self.result.committed |= 1 << write.at;
             match write.target.replaced() {
                 Some(record) if write.keeps_value => record.retire_without_value(trash),
                 Some(record) => record.retire(trash),
@@ -337,26 +344,26 @@ impl<'g> Pass<'g> {
 fn clean_up(
     store: &EngineState,
     worker: &mut Worker,
-    passed: &Passed,
+    result: &PassResult,
     commands: &[Command<'_>],
     hashed: &[Hashed<'_>],
 ) {
-    if passed.committed == 0 {
+    if result.committed == 0 {
         return;
     }
 
     let key_of = |at: usize| single::key_of(&commands[at]).expect("the command was committed");
-    for (at, wakeup) in &passed.wakeups {
+    for (at, wakeup) in &result.wakeups {
         store.blocked.wake(key_of(*at), wakeup);
     }
-    let counted_len = (u64::BITS - passed.counted.leading_zeros()) as usize;
-    for at in (0..counted_len).filter(|at| passed.counted & 1 << at != 0) {
+    let counted_len = (u64::BITS - result.counted.leading_zeros()) as usize;
+    for at in (0..counted_len).filter(|at| result.counted & 1 << at != 0) {
         resize(store.index_of(key_of(at).database()), worker, &hashed[at..=at]);
     }
 
-    after_commits(store, worker, passed.committed.count_ones() as usize);
+    after_commits(store, worker, result.committed.count_ones() as usize);
     worker.trash.submit_if_full();
-    for _ in 0..passed.patches {
+    for _ in 0..result.patches {
         free_replaced_nodes(store);
     }
 }

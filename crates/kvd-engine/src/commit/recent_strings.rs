@@ -156,7 +156,7 @@ impl RecentStrings {
     }
 
     /// Keeps the result of a write that is about to commit. The key's bucket must be locked. If the write does not commit, the
-    /// next write with the same base supersedes its result. `previous` is the revision that it is expected to follow.
+    /// next write with the same base supersedes its result. `previous` is the write's expected predecessor.
     pub(crate) fn add(
         &self,
         key: &Key<'_>,
@@ -272,7 +272,7 @@ impl State {
             self.serials.remove(&oldest.id);
         }
         self.first_serial += 1;
-        self.dropped_through = oldest.revision.0;
+        self.dropped_through = self.dropped_through.max(oldest.revision.0);
 
         self.bytes -= oldest.bytes;
         self.whole_bytes -= oldest.whole_bytes();

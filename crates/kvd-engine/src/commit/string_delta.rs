@@ -84,8 +84,8 @@ impl StringDelta {
         OwnedRecord::sharing(key, &self.value, self.content_type.as_ref(), self.expiry, time_ms)
     }
 
-    /// Keeps the whole value for watches, or returns the put that the change feed must get instead of the delta. `previous` is the
-    /// revision that the commit is expected to follow.
+    /// Keeps the whole value for watches, or returns the put that the change feed must get instead of the delta. `previous` is
+    /// the revision that the commit is expected to follow.
     pub(crate) fn keep_for_watches<'k>(
         &self,
         store: &EngineState,

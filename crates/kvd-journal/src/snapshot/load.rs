@@ -179,7 +179,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Verifies the checksums of all records. That detects any damage to the file, but no bug in the code that has encoded it.
+    /// Verifies the checksums of all records. That detects corruption, but no bug in the encoder.
     pub(crate) fn check_sums(&self) -> Result<(), Error> {
         self.records().try_for_each(|record| self.check_sum(record))
     }

@@ -228,7 +228,7 @@ pub(super) fn begin(disk: &dyn Disk, number: u64) -> Result<Revision, Error> {
     Ok(Header::read(&*file, number)?.base)
 }
 
-/// Verifies a snapshot by reading all of it. Decoding would take a quarter of a snapshot's CPU time, so only debug builds do that.
+/// Verifies a snapshot by reading all of it. Only debug builds decode it, which takes a quarter of a snapshot's CPU time.
 fn check(disk: &dyn Disk, revision: Revision) -> Result<(), Error> {
     let snapshot = Snapshot::open(disk, revision)?;
     snapshot.check_sums()?;
