@@ -121,8 +121,12 @@ def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) 
         # With two keys, consecutive commands never have the same key.
         load = " ; ".join(command.replace("@", f"key{key}") for command in sequence.split(" ; ") for key in range(used))
 
-        def measure(server: Server, load: str = load) -> float:
-            return server.cpu_us(REQUESTS, lambda: server.benchmark(REQUESTS, 16, *load.split(), keys=size))
+        # The writes of one key in a pipeline can share a commit.
+        commits_min = 0 if sequence == kind.read else REQUESTS // (32 if used == 1 else 4)
+
+        def measure(server: Server, load: str = load, commits_min: int = commits_min) -> float:
+            with server.committing(commits_min):
+                return server.cpu_us(REQUESTS, lambda: server.benchmark(REQUESTS, 16, *load.split(), keys=size))
 
         title = " and ".join(command.split()[0] for command in sequence.split(" ; "))
         print_row(title + (", two keys in turn" if used > 1 else ""), size, "us", alternate(servers, rounds, measure))
@@ -131,12 +135,14 @@ def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) 
 def compare_strings(servers: list[Server], rounds: int) -> None:
     def append(server: Server, depth: int) -> float:
         server.ask("DEL", "log")
-        return server.cpu_us(20_000, lambda: server.benchmark(20_000, depth, "APPEND", "log", "x" * 32, connections=1))
+        with server.committing(20_000):
+            return server.cpu_us(20_000, lambda: server.benchmark(20_000, depth, "APPEND", "log", "x" * 32, connections=1))
 
     def setbit(server: Server) -> float:
         server.ask("SETBIT", "bits", 2**26, 1)
         words = ["SETBIT", "bits", 2**25, 1, ";", "SETBIT", "bits", 2**25, 0]
-        return server.cpu_us(32_000, lambda: server.benchmark(32_000, 16, *words))
+        with server.committing(16_000):
+            return server.cpu_us(32_000, lambda: server.benchmark(32_000, 16, *words))
 
     print_row("APPEND of 32 bytes, not pipelined", 20_000, "us", alternate(servers, rounds, lambda server: append(server, 1)))
     print_row("APPEND of 32 bytes", 20_000, "us", alternate(servers, rounds, lambda server: append(server, 16)))

@@ -124,7 +124,8 @@ def compare(programs: list[Program], tools: Path, keys: int, rounds: int) -> Non
 
         def insert_us(server: Server, turn: int) -> float:
             command = ["SET", f"key:__rand_int__/{turn}/__rand_int__", "v"]
-            return server.cpu_us(200_000, lambda: server.benchmark(200_000, 16, *command, keys=keys))
+            with server.committing(200_000):
+                return server.cpu_us(200_000, lambda: server.benchmark(200_000, 16, *command, keys=keys))
 
         times = [[insert_us(server, turn) for server in servers[:2]] for turn in range(rounds)]
         cells = "".join(f" {statistics.median(column):.3g} us |" for column in zip(*times, strict=True))

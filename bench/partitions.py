@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from peers import INSTALL, VALUE, encode, expect, newest, output, wait_until
+from peers import INSTALL, VALUE, cpu_seconds, encode, expect, newest, output, wait_until
 
 CONNECTIONS, SLOTS, PARTITIONS, KEYS_PER_SLOT = 48, 16_384, 64, 8
 KEYS = SLOTS * KEYS_PER_SLOT
@@ -79,8 +79,8 @@ class System:
         subprocess.run(command, input=requests, capture_output=True, check=True)
 
     def cpu_seconds(self) -> list[float]:
-        """Returns the CPU time of each server. See clock_getcpuclockid(3)."""
-        return [time.clock_gettime(~pid << 3 | 2) for pid in self.pids]
+        """Returns the CPU time of each server, including the child processes that rewrite Valkey's log."""
+        return [cpu_seconds(pid) for pid in self.pids]
 
     def benchmark(self, ports: list[int], connections: int, *options: object) -> list[dict[str, str]]:
         """Runs one valkey-benchmark for each port, and returns their results. It fails on the first error reply."""

@@ -17,7 +17,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable
+import urllib.request
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -75,6 +76,17 @@ def wait_until(what: str, is_done: Callable[[], bool]) -> None:
         time.sleep(0.02)
 
 
+def thread_cpu_seconds(pid: int) -> float:
+    """Returns the CPU time of all threads of a process (see clock_getcpuclockid(3))."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def cpu_seconds(pid: int) -> float:
+    """Returns the CPU time of all threads of a process, and of its child processes that have exited."""
+    children = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+    return thread_cpu_seconds(pid) + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
+
+
 class Server:
     """A server with a new data directory in `parent`. Closing `stack` stops it. `tools` is the directory of client programs."""
 
@@ -88,6 +100,7 @@ class Server:
         settings: Iterable[str] = (),
         cores: Iterable[int] = CORES[:1],
         parent: Path | None = None,
+        threads: int | None = None,
     ) -> None:
         directory = stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
         self.directory = Path(directory)
@@ -102,9 +115,11 @@ class Server:
             arguments = ["serve", "--listen", f"127.0.0.1:{self.http_port}", "--resp", f"127.0.0.1:{self.port}"]
             arguments += ["--data-dir", directory, *(f"--set={setting}" for setting in settings)]
             arguments += ["--fsync", "always"] if syncs_always else []
+            arguments += ["--workers", str(threads)] if threads else []
         else:
             arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--appendonly", "yes"]
             arguments += ["--appendfsync", "always" if syncs_always else "everysec"]
+            arguments += ["--io-threads", str(threads)] if threads else []
         self.command = ["taskset", "--cpu-list", ",".join(map(str, cores)), str(program.path), *arguments]
         self.start()
 
@@ -138,13 +153,23 @@ class Server:
             time.sleep(0.1)
 
     def thread_cpu_seconds(self) -> float:
-        """Returns the CPU time of all threads (see clock_getcpuclockid(3))."""
-        return time.clock_gettime(~self.process.pid << 3 | 2)
+        return thread_cpu_seconds(self.process.pid)
 
     def cpu_seconds(self) -> float:
-        """Returns the CPU time of all threads and of the child processes that have exited."""
-        children = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()[13:15]
-        return self.thread_cpu_seconds() + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
+        return cpu_seconds(self.process.pid)
+
+    def revision(self) -> int:
+        """Returns the number of kvd's commits."""
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.http_port}/v1/stats", timeout=60) as response:
+            return int(json.load(response)["revision"])
+
+    @contextlib.contextmanager
+    def committing(self, commits_min: int) -> Iterator[None]:
+        """Fails unless kvd makes this many commits. A write that changes nothing makes none, and is cheap for every server."""
+        before = self.revision() if self.program.name == "kvd" else None
+        yield
+        if before is not None and (commits := self.revision() - before) < commits_min:
+            sys.exit(f"error: expected at least {commits_min} commits, found {commits}: the writes must change their keys")
 
     def resident_bytes(self) -> int:
         return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
@@ -172,7 +197,8 @@ def command(requests: int, depth: int, *words: object) -> Workload:
     def run(server: Server) -> list[float]:
         if words[0] in ("GET", "SET"):
             server.fill(range(KEYS))
-        result = server.cpu_us(requests, lambda: server.benchmark(requests, depth, *words))
+        with server.committing(0 if words[0] == "GET" else requests):
+            result = server.cpu_us(requests, lambda: server.benchmark(requests, depth, *words))
         if words[0] == "GET":
             expect("misses", re.findall(r"keyspace_misses:(\d+)", server.ask("INFO", "stats")), ["0"])
         return [result]
@@ -184,7 +210,9 @@ def setbit(server: Server) -> list[float]:
     """Sets and clears a bit in turn, because the peers log only changes."""
     requests = 160_000
     server.ask("SETBIT", "bits", BITS - 1, 0)
-    return [server.cpu_us(requests, lambda: server.benchmark(requests, 16, "SETBIT", "bits", 0, 1, ";", "SETBIT", "bits", 0, 0))]
+    words = ["SETBIT", "bits", 0, 1, ";", "SETBIT", "bits", 0, 0]
+    with server.committing(requests // 2):
+        return [server.cpu_us(requests, lambda: server.benchmark(requests, 16, *words))]
 
 
 def publish(server: Server) -> list[float]:
@@ -208,9 +236,11 @@ def publish(server: Server) -> list[float]:
 
 def durable(server: Server) -> list[float]:
     """Returns the elapsed time per write, because waiting for the disk takes no CPU time."""
-    requests, begun = 50_000, time.monotonic()
-    server.benchmark(requests, 1, "SET", KEY, VALUE, connections=64)
-    return [(time.monotonic() - begun) * 1e6 / requests]
+    requests = 50_000
+    with server.committing(requests):
+        begun = time.monotonic()
+        server.benchmark(requests, 1, "SET", KEY, VALUE, connections=64)
+        return [(time.monotonic() - begun) * 1e6 / requests]
 
 
 def memory(server: Server) -> list[float]:

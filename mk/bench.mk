@@ -1,6 +1,6 @@
 # Benchmarks and size budgets.
 
-.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-chart bench-commands bench-libraries check-bench-js bench-listing bench-backups bench-mirror bench-redis-mirror bench-collections budgets bench-eviction bench-cluster bench-partitions
+.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-scaling bench-chart bench-commands bench-libraries check-bench-js bench-listing bench-backups bench-mirror bench-redis-mirror bench-collections budgets bench-eviction bench-cluster bench-partitions
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine
@@ -28,6 +28,9 @@ bench-aims: has-python3 $(if $(BIN_DIR),,build) ## Check REST, durable writes an
 
 bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's comparison with the newest Valkey and Redis; takes 10 minutes and a quiet machine
 	$(compare-with-peers) --output docs/bench/redis.json
+
+bench-scaling: has-python3 $(if $(BIN_DIR),,build) ## Measure throughput and latency with 1, 2, 4 .. N workers against Valkey and Redis; takes 5 minutes and a quiet machine
+	python3 -B bench/scaling.py $(bin-dir-option) $(peers-option)
 
 bench-chart: has-python3 ## Draw the README's chart from the results of bench-aims, bench-redis and bench-commands
 	python3 -B bench/chart.py

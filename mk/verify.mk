@@ -4,7 +4,7 @@
 
 # The Python files that have type annotations. Add every new file here.
 TYPED_PYTHON := bench/aims.py bench/aims_report.py bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py \
-	bench/chart.py bench/commands.py bench/failover.py bench/redis_mirror.py bench/training.py bench/workloads \
+	bench/chart.py bench/commands.py bench/failover.py bench/instructions.py bench/redis_mirror.py bench/scaling.py bench/training.py bench/workloads \
 	dist/monitoring/test.py $(wildcard dist/tests/*.py) \
 	$(wildcard $(addprefix crates/kvd/tests/clients/libraries/,hosts.py install.py sentinel*.py sidekiq_scenarios.py workers*.py)) tools/soak
 LINTERS := $(TARGET_DIR)/python-linters

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import math
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -124,6 +125,8 @@ class Load:
             if self.case.serves:
                 subject.settle()
             journal_before = subject.info("persistence")["aof_current_size"]
+            must_commit = subject.program.name == "kvd" and self.case.effect is not Effect.READS and not self.case.blocks
+            revision_before = subject.revision() if must_commit else 0
             subject.wait_until_asleep()
             cpu_before = subject.cpu_seconds()
 
@@ -132,12 +135,20 @@ class Load:
 
             cpu_seconds = subject.cpu_seconds() - cpu_before + writeback_seconds
             journal_bytes = subject.info("persistence")["aof_current_size"] - journal_before
+            if must_commit:
+                self.check_commits(subject.revision() - revision_before, requests)
 
         if self.case.blocks:
             wait_for_blocked_clients(subject, 0)
         if journal_bytes < 0:
             raise BenchmarkError("expected the journal to grow, found that a snapshot has shortened it; free some disk space")
         return Sample(cpu_seconds * 1e6 / requests, journal_bytes / requests)
+
+    def check_commits(self, commits: int, requests: int) -> None:
+        """Fails if most writes have changed nothing. Consecutive writes of one key can share a commit."""
+        commits_min = math.ceil(requests / (self.case.depth if self.shape.keys == 1 else 1) / 2)
+        if commits < commits_min:
+            raise BenchmarkError(f"expected at least {commits_min} commits for {requests} writes, found {commits}")
 
     def finish(self, subject: Subject) -> float:
         """Waits for the work that the requests have deferred. Returns the CPU seconds that this process spent on it."""
