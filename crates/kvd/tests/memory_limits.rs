@@ -70,8 +70,13 @@ fn share_memory_between_a_cache_and_a_queue(server: &Server) {
     let pushes = (0..1_000).map(|_| connection.command(&["RPUSH", "queue", &value]));
     let pushed = pushes.take_while(|reply| matches!(reply, RespReply::Integer(_))).count();
     assert!((150..=195).contains(&pushed), "{pushed} jobs fit");
+
+    // The last eviction of another partition frees its memory at once, but is visible only after it has been replicated.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while connection.run_line("DBSIZE") != "(integer) 21" {
+        assert!(Instant::now() < deadline, "{}", connection.run_line("KEYS *"));
+    }
     assert_eq!(connection.run_line("KEYS cache:*"), "[]");
-    assert_eq!(connection.run_line("DBSIZE"), "(integer) 21");
     assert_eq!(connection.command(&["LLEN", "queue"]), RespReply::Integer(pushed as i64));
     assert!(connection.command(&["SET", "cache:0", &value.repeat(10), "EX", "1000"]).to_string().contains("OOM"));
 
