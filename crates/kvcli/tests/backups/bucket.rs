@@ -109,14 +109,14 @@ fn backup_that_may_not_be_read_is_not_pruned_as_incomplete() {
 
 #[test]
 fn credential_errors_with_status_400_get_advice_about_the_credentials() {
-    for (code, exit_code, advice) in [
-        ("ExpiredToken", 6, "renew the credentials"),
-        ("TokenRefreshRequired", 6, "renew the credentials"),
-        ("InvalidToken", 6, "check the credentials"),
-        ("AuthorizationHeaderMalformed", 8, "the access key ID"),
+    for (code, advice) in [
+        ("ExpiredToken", "renew the credentials"),
+        ("TokenRefreshRequired", "renew the credentials"),
+        ("InvalidToken", "check the credentials"),
+        ("AuthorizationHeaderMalformed", "the access key ID"),
     ] {
         let s3 = Mock::start(None, move |_| s3_error(400, code));
-        let error = s3.operator().fails(NO_SERVER, "backup list s3://backups", exit_code, advice);
+        let error = s3.operator().fails(NO_SERVER, "backup list s3://backups", 8, advice);
         assert!(error.contains(code) && !error.contains("AWS_ENDPOINT_URL"), "{error}");
     }
 }

@@ -53,6 +53,8 @@ const EXPIRED_CREDENTIALS: [&str; 3] = ["ExpiredToken", "ExpiredTokenException",
 const INVALID_CREDENTIALS: [&str; 5] =
     ["InvalidAccessKeyId", "InvalidSecurity", "InvalidToken", "InvalidTokenId", "SignatureDoesNotMatch"];
 
+const CHECK_CREDENTIALS: &str = "check the credentials, their permissions and this machine's clock";
+
 /// The code of a signature that names the wrong region or a malformed access key.
 const MALFORMED_SIGNATURE: &str = "AuthorizationHeaderMalformed";
 
@@ -179,19 +181,25 @@ impl S3 {
             _ if failure.has_code("NoSuchBucket") => {
                 Error::Settings(format!("{message}; check the bucket's name, or create the bucket"))
             }
-            _ if failure.has_any_code(&EXPIRED_CREDENTIALS) => {
-                Error::Denied(format!("{message}; the session token has expired: renew the credentials"))
+            Failure::Status { status, .. } if matches!(status.as_u16(), 401 | 403) => {
+                Error::Denied(format!("{message}; {}", credential_advice(failure).unwrap_or(CHECK_CREDENTIALS)))
             }
-            _ if failure.has_code(MALFORMED_SIGNATURE) => {
-                Error::Storage(format!("{message}; check AWS_REGION and the access key ID"))
+            _ => {
+                let advice = credential_advice(failure).unwrap_or("check AWS_ENDPOINT_URL and AWS_REGION");
+                Error::Storage(format!("{message}; {advice}"))
             }
-            Failure::Status { status, .. }
-                if matches!(status.as_u16(), 401 | 403) || failure.has_any_code(&INVALID_CREDENTIALS) =>
-            {
-                Error::Denied(format!("{message}; check the credentials, their permissions and this machine's clock"))
-            }
-            _ => Error::Storage(format!("{message}; check AWS_ENDPOINT_URL and AWS_REGION")),
         }
+    }
+}
+
+/// Returns advice if the code of a failure blames the credentials. The exit code depends on the status, not on this code.
+fn credential_advice(failure: &Failure) -> Option<&'static str> {
+    if failure.has_any_code(&EXPIRED_CREDENTIALS) {
+        Some("the session token has expired: renew the credentials")
+    } else if failure.has_code(MALFORMED_SIGNATURE) {
+        Some("check AWS_REGION and the access key ID")
+    } else {
+        failure.has_any_code(&INVALID_CREDENTIALS).then_some(CHECK_CREDENTIALS)
     }
 }
 
