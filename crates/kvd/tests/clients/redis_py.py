@@ -145,10 +145,13 @@ def transactions(r, other):
 def server(r):
     expect(r.ping(), True)
     expect(r.echo("hi"), b"hi")
+    # An expired key of an earlier session would be counted until the server removes it.
+    r.flushall()
+    r.mset({"a": 1, "b": 2})
     info = r.info()
     for field in ("redis_version", "used_memory", "connected_clients", "role", "uptime_in_seconds", "keyspace_hits"):
         assert field in info, f"INFO lacks {field}"
-    assert info["db0"]["keys"] == r.dbsize()
+    expect((info["db0"]["keys"], r.dbsize()), (2, 2))
     expect(r.config_get("databases"), {"databases": "16"})
     expect(r.config_set("maxmemory", 0), True)
     expect(r.client_setname("me"), True)
