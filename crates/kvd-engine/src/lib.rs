@@ -45,9 +45,9 @@
 //!  slot b -> record 7    slot b -> node{rec,7}--+>0 slot b -> node{rec,7}--+>8  slot b -> record 8
 //! ```
 //!
-//! Fast path: a single-key commit needs no node if no reader needs the old version (checked in SEQ). The record is
-//! stored in the slot in SEQ, just before VISIBLE advances. The consecutive writes of a pipeline take this path together,
-//! and enter SEQ only once (see `pipeline`).
+//! A single-key commit needs no node if no reader needs the old version (checked in SEQ). The record is stored in the
+//! slot in SEQ, just before VISIBLE advances. With or without nodes, the consecutive single-key writes of a pipeline
+//! enter SEQ only once (see `pass`).
 //!
 //! **Reads are wait-free.** They only perform loads and never retry, even if a writer is descheduled mid-commit.
 //!

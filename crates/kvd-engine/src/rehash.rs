@@ -27,8 +27,9 @@ fn move_some_at(
     buckets: usize,
 ) -> bool {
     let guard = worker.reader.pin();
+    let queue = store.settling.of(worker.number);
     let note = |revision, hash, is_deleted| {
-        store.settling.note(revision, database, hash);
+        queue.note(database, &[(revision, hash)]);
         if is_deleted && store.keeps_history() {
             // Record the deletion again under the key's new hash, because the old hash no longer finds it.
             store.history.note_deleted(revision, database, hash);

@@ -32,7 +32,7 @@ use crate::memory::policy::{Eviction, MemoryPolicy};
 use crate::memory::pool::PoolAccount;
 use crate::memory::reclaim::{Collector, Guard, Reader, Trash};
 use crate::memory::refusal::LastRefusal;
-use crate::memory::unsettled::GcQueue;
+use crate::memory::unsettled::GcQueues;
 use crate::stats::{Counters, Registry};
 use crate::sync::{AtomicBool, Ordering};
 
@@ -52,7 +52,7 @@ pub(crate) struct EngineState {
     /// The memory of all versions of collections.
     pub(crate) account: MemoryAccount,
     pub(crate) blocked: Arc<BlockedClients>,
-    pub(crate) settling: GcQueue,
+    pub(crate) settling: GcQueues,
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
     /// The hasher for temporary tables of keys that clients choose.
@@ -112,6 +112,8 @@ pub(crate) struct EngineState {
 /// commands.
 pub struct Worker {
     store: Arc<EngineState>,
+    /// The number of workers that were created earlier. It selects the worker's queues.
+    pub(crate) number: usize,
     pub(crate) counters: Counters,
     /// Recent key accesses, recorded for eviction.
     pub(crate) access_log: AccessLog,
@@ -239,7 +241,7 @@ impl Engine {
             collector: Collector::new(config.memory_pool.is_some()),
             account: MemoryAccount::default(),
             blocked: Arc::default(),
-            settling: GcQueue::default(),
+            settling: GcQueues::default(),
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,
             keyed_hasher: SipHasher13::new_with_keys(config.hash_key[0], config.hash_key[1]),
@@ -286,6 +288,7 @@ impl Engine {
 
         Worker {
             store: Arc::clone(&self.0),
+            number,
             counters,
             access_log,
             reader,

@@ -3,17 +3,33 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use kvd_engine::{Config, Engine, Position};
+use kvd_engine::{Config, Engine, Position, Visibility};
 use kvd_journal::{Commit, Options, Policy};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-fn open(disk: &SimDisk, memory_bytes_max: u64) -> Engine {
-    let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 1 << 20, policy: Policy::Interval(1_000) };
+/// The ways in which a store publishes and queues its commits.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Mode {
+    Journal,
+    FsyncAlways,
+    History,
+    /// The caller takes the commits as batches, and makes them visible, as on a cluster member.
+    Batches,
+}
+
+fn open(disk: &SimDisk, mode: Mode, memory_bytes_max: u64) -> Engine {
     let limits = Limits { value_bytes_max: 20_000, ..Limits::DEFAULT };
-    let config = Config { segment_buckets_max: 2, memory_bytes_max, limits, ..Config::default() };
+    let history = if mode == Mode::History { 2 } else { 0 };
+    let config = Config { segment_buckets_max: 2, memory_bytes_max, limits, history, ..Config::default() };
+    if mode == Mode::Batches {
+        return Engine::open(Config { visibility: Visibility::WhenDurable, journal: true, ..config });
+    }
+
+    let policy = if mode == Mode::FsyncAlways { Policy::Always } else { Policy::Interval(1_000) };
+    let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 1 << 20, policy };
     Engine::recover(config, Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap().0
 }
 
@@ -81,6 +97,13 @@ fn journal(engine: &Engine, disk: &SimDisk) -> Vec<Commit> {
     commits
 }
 
+/// Takes the queued commits, and makes them visible.
+fn take_batches(engine: &Engine) -> Vec<(Revision, Vec<Effect<'static>>)> {
+    let (sealed, batches) = engine.seal();
+    engine.make_visible(sealed);
+    batches.iter().map(|batch| (batch.revision, batch.effects())).collect()
+}
+
 #[test]
 fn pipeline_equals_single_commands() {
     compare_with_single_commands(command);
@@ -92,10 +115,11 @@ fn pipeline_of_edits_equals_single_commands() {
 }
 
 fn compare_with_single_commands(command: fn(&mut SmallRng) -> Command<'static>) {
-    for seed in 0..4 {
+    let modes = [Mode::Journal, Mode::Journal, Mode::Journal, Mode::FsyncAlways, Mode::History, Mode::Batches];
+    for (seed, mode) in (0..).zip(modes) {
         let mut random = SmallRng::seed_from_u64(seed);
         let disks = [SimDisk::new(), SimDisk::new()];
-        let [piped, single] = disks.each_ref().map(|disk| open(disk, u64::MAX));
+        let [piped, single] = disks.each_ref().map(|disk| open(disk, mode, u64::MAX));
         let mut piped_worker = piped.worker();
         let mut single_worker = single.worker();
 
@@ -105,6 +129,10 @@ fn compare_with_single_commands(command: fn(&mut SmallRng) -> Command<'static>) 
             // An open view makes commits keep old versions.
             let _view = random.random_ratio(1, 10).then(|| piped.view().unwrap());
             let mut commands: Vec<_> = (0..random.random_range(1..40)).map(|_| command(&mut random)).collect();
+            // Only a get in a pipeline sees the client's writes before they are visible.
+            if matches!(mode, Mode::FsyncAlways | Mode::Batches) {
+                commands.retain(|command| !matches!(command, Command::Get { .. }));
+            }
             // Consecutive operations on one key would share a commit.
             commands.dedup_by(|next, first| {
                 matches!(next, Command::Operation(_)) && next.single_key() == first.single_key()
@@ -121,12 +149,20 @@ fn compare_with_single_commands(command: fn(&mut SmallRng) -> Command<'static>) 
                 assert_eq!(position, single_worker.position());
             });
             assert_eq!(next, commands.len());
+
+            match mode {
+                Mode::Batches => assert!(take_batches(&piped) == take_batches(&single), "seed {seed} at {now_ms} ms"),
+                Mode::FsyncAlways => _ = [&piped, &single].map(|engine| engine.flush(0).unwrap()),
+                Mode::Journal | Mode::History => {}
+            }
         }
 
-        assert!(journal(&piped, &disks[0]) == journal(&single, &disks[1]), "seed {seed}");
+        assert!(mode == Mode::Batches || journal(&piped, &disks[0]) == journal(&single, &disks[1]), "seed {seed}");
+        while piped.maintain(&mut piped_worker) | single.maintain(&mut single_worker) {}
         let [piped, single] = [piped, single].map(|engine| engine.stats());
         assert_eq!((piped.operations, piped.databases), (single.operations, single.databases));
         assert_eq!((piped.totals.record_bytes, piped.totals.queue_bytes), (single.totals.record_bytes, 0));
+        assert!(mode == Mode::History || piped.totals.history_bytes == single.totals.history_bytes, "seed {seed}");
     }
 }
 
@@ -135,7 +171,7 @@ fn pipeline_stops_at_the_memory_limit_and_on_a_full_disk() {
     for (memory_bytes_max, disk_bytes) in [(256 << 10, u64::MAX), (u64::MAX, 512 << 10)] {
         let disk = SimDisk::new();
         disk.set_capacity(disk_bytes);
-        let engine = open(&disk, memory_bytes_max);
+        let engine = open(&disk, Mode::Journal, memory_bytes_max);
         let set = |number: u32| Command::Set(Set::new(Key::new(number.to_le_bytes().to_vec()).unwrap(), vec![0; 200]));
         let commands: Vec<_> = (0..4_000).map(set).collect();
 
@@ -149,4 +185,23 @@ fn pipeline_stops_at_the_memory_limit_and_on_a_full_disk() {
         assert!((300..2_500).contains(&stored) && totals.value_bytes <= memory_bytes_max, "{stored} keys, {totals:?}");
         assert_eq!((totals.keys, journal(&engine, &disk).len() as u64), (stored, stored));
     }
+}
+
+#[test]
+fn read_only_store_rejects_only_the_writes_that_would_change_something() {
+    let engine = Engine::open(Config::default());
+    let mut worker = engine.worker();
+    let key = |number: u8| Key::new(vec![number]).unwrap();
+    let set = |number| Command::Set(Set::new(key(number), "1"));
+    let add_zero =
+        Command::Modify(Modify { key: key(0), rule: Rule::Increment { by: 0 }, condition: Condition::Always });
+    engine.execute(&mut worker, &set(0)).unwrap();
+    engine.set_read_only(Some(ReadOnly::new(None, None).unwrap()));
+
+    let mut accepted = Vec::new();
+    let commands = [add_zero.clone(), set(1), set(2), add_zero, set(3)];
+    engine.execute_batch(&mut worker, &commands, Position::NONE, |_, result, _| accepted.push(result.is_ok()));
+
+    assert_eq!(accepted, [true, false, false, true, false]);
+    assert_eq!(engine.revision(), Revision(1));
 }

@@ -184,12 +184,16 @@ pub enum Fault {
     MovedTakenForMissing,
     /// The visible revision is loaded only once for a batch of reads.
     VisibleRemembered,
-    /// The commit fast path checks for readers of the old version only before taking the sequencer lock.
+    /// A pass checks for readers of the old versions only before taking the sequencer lock.
     NeedNotChecked,
     /// The writes of a pipeline wait for their bucket locks, which they take in no particular order.
     PassWaitsForLocks,
     /// The writes of a pipeline do not check whether a key that they read has expired before they commit.
     PassIgnoresExpiry,
+    /// A pass that fails under the sequencer lock removes the version node of only its first write.
+    PassUndoesOneNode,
+    /// Pruning uses read points that were copied before the key's newest commit.
+    StalePointsUsed,
     /// A new key is logged for the ordered index only after its commit is visible.
     KeyLoggedAfterCommit,
     /// A deleted key leaves the ordered index at once, even if a reader still needs its old version.

@@ -98,12 +98,23 @@ impl Staging {
             self.spare = Some(Box::new(Block { bytes: Vec::with_capacity(BLOCK_BYTES), older: None }));
         }
 
-        if !(space.is_open_and_not_full() && self.credit.as_ref().is_some_and(|credit| credit.bytes() >= needed)) {
+        if !self.has_credit(space, needed) {
             // Release the old credit first, because it may be the last space on a full disk.
             self.credit = None;
             self.credit = Some(space.reserve_ahead(needed, purpose, last())?);
         }
         Ok(())
+    }
+
+    /// Returns whether a further commit of this size can be staged with the space that [`reserve`](Staging::reserve) has secured.
+    #[inline]
+    pub fn has_space(&self, space: &JournalSpace, size: BatchSize) -> bool {
+        self.fits(size) && self.has_credit(space, self.needed + record_bytes(size.bytes() as u64))
+    }
+
+    #[inline]
+    fn has_credit(&self, space: &JournalSpace, needed: u64) -> bool {
+        space.is_open_and_not_full() && self.credit.as_ref().is_some_and(|credit| credit.bytes() >= needed)
     }
 
     /// Returns the largest size of a commit without its time, if nothing is staged and the space for that size is secured.
@@ -123,19 +134,20 @@ impl Staging {
         self.end(start, effects.len() + usize::from(time_ms.is_some()));
     }
 
-    /// Like [`push`](Staging::push) for a commit that writes one value and has no time. It needs no owned value.
+    /// Like [`push`](Staging::push) for a commit that writes one value. It needs no owned value.
     #[inline]
     pub fn push_put(
         &mut self,
+        time_ms: Option<u64>,
         key: &Key<'_>,
         value: &[u8],
         content_type: Option<&ContentType>,
         expires_at_ms: Option<u64>,
     ) {
-        let start = self.begin(None);
+        let start = self.begin(time_ms);
         self.features |= Features::of_database(key.database());
         encode_put(&mut self.bytes, key, value, content_type, expires_at_ms);
-        self.end(start, 1);
+        self.end(start, 1 + usize::from(time_ms.is_some()));
     }
 
     /// Starts a batch, and returns its offset.

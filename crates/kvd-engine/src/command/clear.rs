@@ -33,7 +33,7 @@ pub(crate) fn clear(store: &EngineState, worker: &mut Worker, databases: Databas
     worker.counters.deletes(usize::try_from(deleted).unwrap_or(usize::MAX), 0);
     store.blocked.wake_stream_readers();
     store.waiting.notify_flusher(&store.sequencer);
-    version_gc::settle_due(store, worker, 0);
+    version_gc::prune_roots(store, worker);
     Ok(Reply::Cleared { revision, deleted })
 }
 

@@ -3,9 +3,8 @@
 use kvd_types::{Command, Database, Error, Reply};
 
 use crate::command::{
-    clear, history, long, operation, read, read_your_writes, rollback, single, sorted, unsorted, write,
+    clear, history, long, operation, pipeline, read, read_your_writes, rollback, single, sorted, unsorted, write,
 };
-use crate::commit::pipeline;
 use crate::commit::position::Position;
 use crate::index::Hashed;
 use crate::large_commit;
@@ -84,27 +83,29 @@ impl Engine {
                     next += 1;
                 };
 
-                let mut committed = 0;
-                if operation::starts_run(&chunk[at..]) {
-                    committed = operation::commit_together(store, worker, &chunk[at..], &mut answer);
-                }
-                if committed == 0 && single::key_of(command).is_some() {
-                    committed = pipeline::commit(store, worker, &chunk[at..], &hashed[at..], &mut answer);
-                }
-                if committed == 0 {
-                    let result = if reads_own_writes {
-                        read_your_writes::read(command, |transaction| run_counted(store, worker, transaction))
-                    } else {
-                        run_counted(store, worker, command)
-                    };
-                    worker.trash.submit_if_large();
-                    let is_too_long = matches!(result, Err(Error::TooLong));
-                    answer(result, worker.position);
-                    if is_too_long {
-                        break 'all;
+                let result = if single::key_of(command).is_some() {
+                    let answer = |reply, position| answer(Ok(reply), position);
+                    match run_writes(store, worker, &chunk[at..], &hashed[at..], answer) {
+                        Ok(count) => {
+                            at += count;
+                            worker.trash.submit_if_large();
+                            continue;
+                        }
+                        Err(error) => Err(error),
                     }
+                } else if reads_own_writes {
+                    read_your_writes::read(command, |transaction| run_counted(store, worker, transaction))
+                } else {
+                    run_counted(store, worker, command)
+                };
+
+                worker.trash.submit_if_large();
+                let is_too_long = matches!(result, Err(Error::TooLong));
+                answer(result, worker.position);
+                if is_too_long {
+                    break 'all;
                 }
-                at += committed.max(1);
+                at += 1;
             }
         }
 
@@ -113,15 +114,41 @@ impl Engine {
     }
 }
 
-/// Runs a client's command, and counts it if it is rejected.
 #[inline]
 fn run_counted(store: &EngineState, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+    counted(worker, command, |worker| run(store, worker, command))
+}
+
+/// Runs a client's command with `run`, and counts it if it is rejected.
+#[inline]
+fn counted<T>(
+    worker: &mut Worker,
+    command: &Command<'_>,
+    run: impl FnOnce(&mut Worker) -> Result<T, Error>,
+) -> Result<T, Error> {
     worker.position = Position::NONE;
-    let result = run(store, worker, command);
+    let result = run(worker);
     if result.as_ref().is_err_and(|error| *error != Error::TooLong) {
         worker.counters.rejected(command);
     }
     result
+}
+
+/// Runs the single-key write with which `commands` start, and those that can join its pass. Returns their number, or the error of
+/// the first one.
+#[inline]
+fn run_writes(
+    store: &EngineState,
+    worker: &mut Worker,
+    commands: &[Command<'_>],
+    hashed: &[Hashed<'_>],
+    answer: impl FnMut(Reply, Position),
+) -> Result<usize, Error> {
+    counted(worker, &commands[0], |worker| {
+        store.limits.check(&commands[0])?;
+        store.check_open()?;
+        pipeline::execute(store, worker, commands, hashed, answer)
+    })
 }
 
 fn run(store: &EngineState, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
@@ -143,18 +170,18 @@ fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) ->
         Command::MultiGet { keys, require_all } => read::multi_get(store, worker, keys, *require_all),
         Command::List(list) => unsorted::list(store, worker, list),
         Command::ListSorted(list) => sorted::list(store, worker, list),
-        Command::Set(set) => single::execute(store, worker, command, &set.key),
+        Command::Set(set) => pipeline::execute_one(store, worker, command, &set.key),
         Command::MultiSet { sets } => {
             large_commit::run(worker, command, |worker| write::multi_set(store, worker, sets))
         }
-        Command::Delete(delete) => single::execute(store, worker, command, &delete.key),
+        Command::Delete(delete) => pipeline::execute_one(store, worker, command, &delete.key),
         Command::MultiDelete { deletes, require_all } => {
             large_commit::run(worker, command, |worker| write::multi_delete(store, worker, deletes, *require_all))
         }
-        Command::Modify(modify) => single::execute(store, worker, command, &modify.key),
+        Command::Modify(modify) => pipeline::execute_one(store, worker, command, &modify.key),
         Command::Transfer(_) => batch_transaction::single_command(store, worker, command.clone()),
         Command::Operation(operation) => match single::key_of(command) {
-            Some(key) => single::execute(store, worker, command, key),
+            Some(key) => pipeline::execute_one(store, worker, command, key),
             None => operation::execute(store, worker, command, operation),
         },
         Command::Transaction(transaction) => {

@@ -16,6 +16,7 @@ pub(crate) mod moment;
 pub(crate) mod names;
 pub(crate) mod operation;
 pub(crate) mod paged;
+mod pipeline;
 pub(crate) mod read;
 pub(crate) mod read_your_writes;
 pub(crate) mod rollback;

@@ -8,13 +8,14 @@ use kvd_types::{Command, Environment, Error, Key, Operands, Operation, Operation
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::read;
+use crate::command::single::Evaluator;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
-use crate::commit::position::Position;
 use crate::commit::protocol::{self, Committed};
-use crate::commit::{cleanup, string_delta};
+use crate::commit::string_delta;
 use crate::memory::admit;
 use crate::store::{EngineState, Worker};
 use crate::txn::batch_transaction;
+use crate::txn::overlay::PENDING;
 
 /// Executes `command`, which is an `operation` that only reads or has several keys.
 pub(crate) fn execute(
@@ -72,7 +73,6 @@ pub(crate) fn write(
 ) -> Result<Committed, Error> {
     let key = &operand.key;
     let adds_data = demand.puts > 0;
-    cleanup::free_replaced_nodes(store);
 
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
     admit::one(store, worker, key, demand, |current, moment, granted| {
@@ -125,52 +125,36 @@ pub(super) fn mutation(
     Ok(Mutation::Patch(Patch { adds_data, ..Patch::new(base, collection, edits.into(), expiry) }))
 }
 
-/// Returns the operation of a command that writes exactly one collection and is within the limits.
-fn single_write<'c, 'k>(store: &EngineState, command: &'c Command<'k>) -> Option<&'c Operation<'k>> {
-    let Command::Operation(operation) = command else { return None };
-    if operation.properties.is_on_strings {
-        return None;
-    }
-
-    let writes_one_key = matches!(&operation.keys[..], [operand] if operand.is_written);
-    (writes_one_key && store.limits.check(command).is_ok()).then_some(operation)
-}
-
-/// Returns whether the first two commands are operations on the same collection, which [`commit_together`] may be able to commit.
+/// Returns whether the first two commands are operations on the same collection.
 #[inline]
-pub(crate) fn starts_run(commands: &[Command<'_>]) -> bool {
+pub(super) fn starts_run(commands: &[Command<'_>]) -> bool {
     let [Command::Operation(first), Command::Operation(second), ..] = commands else { return false };
     !first.properties.is_on_strings && first.keys == second.keys
 }
 
-/// Commits the first commands of a pipeline together, if they are operations that write the same key. They then copy a path of
-/// the collection once instead of once each. Passes their replies to `answer`, and returns their number.
-///
-/// This function reports no error. It returns 0 instead, and the first command must then run alone.
-pub(crate) fn commit_together(
+/// Evaluates the first of `commands` and as many more as possible on one draft, and adds their replies to `replies`. All of them
+/// are operations that write the same collection, whose key is locked. Fails only because of the first command.
+pub(super) fn evaluate_run(
     store: &EngineState,
-    worker: &mut Worker,
+    evaluator: &mut Evaluator<'_>,
     commands: &[Command<'_>],
-    answer: &mut impl FnMut(Result<Reply, Error>, Position),
-) -> usize {
-    let operations = || commands.iter().map_while(|command| single_write(store, command));
-    let Some(first) = operations().next() else { return 0 };
-    // With history, each write must be a version of its own.
-    if store.keeps_history() {
-        return 0;
-    }
+    current: &Current<'_>,
+    moment: Moment,
+    replies: &mut Vec<Option<Reply>>,
+) -> Result<Option<Mutation<'static>>, Error> {
+    let operations = commands.iter().filter_map(|command| match command {
+        Command::Operation(operation) => Some(operation),
+        _ => None,
+    });
+    let operand = &operations.clone().next().expect("a run has an operation").keys[0];
+    let environment = evaluator.allowance.environment(&store.account, moment.now);
 
-    let mut operations: Vec<_> = operations().take_while(|operation| operation.keys == first.keys).collect();
-    let mut answers = Vec::with_capacity(operations.len());
-    let Committed { revision, changed, .. } = loop {
-        if operations.len() < 2 {
-            return 0;
-        }
-
-        let demand = operations.iter().fold(CapacityDemand::NONE, |demand, operation| demand.operation(operation));
-        let committed = write(store, worker, &first.keys[0], demand, |operands| {
-            answers.clear();
-            for operation in &operations {
+    let mut count = commands.len();
+    let mut answers = Vec::with_capacity(count);
+    let outcome = loop {
+        answers.clear();
+        let edited = edit_locked(operand, current, environment, |operands| {
+            for operation in operations.clone().take(count) {
                 let answer = operation.run(operands, &store.limits)?;
                 // An operation that leaves no collection needs a commit of its own. A delete would lose the notifications of
                 // the earlier operations, and a later operation would keep the expiry of the deleted key.
@@ -186,20 +170,17 @@ pub(crate) fn commit_together(
             Ok(())
         });
 
-        match committed {
-            Ok(committed) => break committed,
-            // Try again without the operation that stopped the others.
-            Err(_) if answers.len() < operations.len() => operations.truncate(answers.len()),
-            Err(_) => return 0,
+        match edited {
+            Ok(outcome) => break outcome,
+            Err(error) if answers.is_empty() => return Err(error),
+            // The draft may be half edited, so start again without the operation that stopped the others.
+            Err(_) => count = answers.len(),
         }
     };
 
-    let count = answers.len();
-    let position = worker.position;
-    worker.counters.sets(count * changed);
-    worker.trash.submit_if_full();
-    for result in answers {
-        answer(Ok(Reply::Answered { revision, answer: result, changed: changed > 0 }), position);
-    }
-    count
+    let changed = outcome.is_some();
+    let adds_data = operations.take(answers.len()).any(|operation| operation.adds_data);
+    evaluator.tally.sets += if changed { answers.len() } else { 0 };
+    replies.extend(answers.into_iter().map(|answer| Some(Reply::Answered { revision: PENDING, answer, changed })));
+    outcome.map(|outcome| mutation(store, outcome, current, moment, adds_data)).transpose()
 }

@@ -1,5 +1,4 @@
-//! Evaluates single-key writes, each while its key is locked. A write that runs alone and the writes of a pipeline's pass are
-//! evaluated by the same code.
+//! Evaluates single-key writes, each while its key is locked.
 
 use std::borrow::Cow;
 
@@ -14,9 +13,7 @@ use crate::command::moment::Moment;
 use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide, operation, read};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
-use crate::commit::{cleanup, protocol};
 use crate::index::Version;
-use crate::memory::admit;
 use crate::stats::Tally;
 use crate::store::{EngineState, Worker};
 use crate::txn::batch_transaction;
@@ -37,57 +34,6 @@ pub(crate) fn key_of<'c, 'k>(command: &'c Command<'k>) -> Option<&'c Key<'k>> {
     }
 }
 
-/// Executes a write of `key` alone. It waits for memory and journal space if necessary.
-pub(crate) fn execute(
-    store: &EngineState,
-    worker: &mut Worker,
-    command: &Command<'_>,
-    key: &Key<'_>,
-) -> Result<Reply, Error> {
-    let mut evaluator = Evaluator::new(store, worker);
-
-    // Estimate the memory and journal space without locking the key. The exact amount is checked under the lock.
-    let demand = match command {
-        Command::Set(set) => CapacityDemand::NONE.set(set),
-        Command::Modify(modify) => {
-            evaluator.unlocked_entry = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, key));
-            paged::demand(store, worker, CapacityDemand::NONE, modify).unwrap_or_else(|| {
-                CapacityDemand::NONE.modify(modify, || read::value_len(store, worker, key), &store.limits)
-            })
-        }
-        Command::Operation(operation) => {
-            cleanup::free_replaced_nodes(store);
-            CapacityDemand::NONE.operation(operation)
-        }
-        _ => CapacityDemand::NONE.delete(key),
-    };
-    let is_estimate = matches!(command, Command::Modify(_) | Command::Operation(_));
-
-    let mut reply = None;
-    let allowance = evaluator.allowance;
-    let committed = admit::one(store, worker, key, demand, |current, moment, granted| {
-        // Each attempt has the same seed. Otherwise only large random choices would be drawn again.
-        evaluator.allowance = allowance;
-        evaluator.tally = Tally::default();
-        let Some(mutation) = evaluator.evaluate(command, current, moment, &mut reply)? else { return Ok(None) };
-
-        if is_estimate {
-            protocol::check_capacity(
-                granted,
-                CapacityDemand::NONE.mutation(key, &mutation, current.freed_version(store)),
-            )?;
-        }
-        Ok(Some(mutation.into_owned()))
-    });
-    worker.allowance = evaluator.allowance;
-    let revision = committed?.revision;
-
-    worker.counters.tally(&evaluator.tally);
-    let mut reply = reply.expect("a successful write has a reply");
-    set_revision(&mut reply, revision);
-    Ok(reply)
-}
-
 /// The state that evaluating writes changes. The caller passes it on to the worker once they have committed.
 pub(crate) struct Evaluator<'s> {
     store: &'s EngineState,
@@ -101,6 +47,23 @@ impl<'s> Evaluator<'s> {
     #[inline]
     pub(crate) fn new(store: &'s EngineState, worker: &Worker) -> Evaluator<'s> {
         Evaluator { store, allowance: worker.allowance, tally: Tally::default(), unlocked_entry: None }
+    }
+
+    /// Estimates the memory and journal space of a write without locking its key. The exact amount is checked under the lock.
+    #[inline]
+    pub(crate) fn estimate(&mut self, worker: &mut Worker, command: &Command<'_>, key: &Key<'_>) -> CapacityDemand {
+        let store = self.store;
+        match command {
+            Command::Set(set) => CapacityDemand::NONE.set(set),
+            Command::Modify(modify) => {
+                self.unlocked_entry = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, key));
+                paged::demand(store, worker, CapacityDemand::NONE, modify).unwrap_or_else(|| {
+                    CapacityDemand::NONE.modify(modify, || read::value_len(store, worker, key), &store.limits)
+                })
+            }
+            Command::Operation(operation) => CapacityDemand::NONE.operation(operation),
+            _ => CapacityDemand::NONE.delete(key),
+        }
     }
 
     /// Returns the mutation of a command that has a [`key_of`], or `None` if the command changes nothing. Stores the reply, which

@@ -1,7 +1,9 @@
 //! The cleanup that follows a commit: pruning old versions, resizing the index, and a small share of background work.
 
+use arrayvec::ArrayVec;
 use kvd_types::Database;
 
+use crate::commit::pass::WRITES_MAX;
 use crate::index::{Hashed, Index, ReadPoints, Target};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::version_gc;
@@ -14,26 +16,32 @@ const PRUNED_PER_COMMIT: usize = 4;
 /// The number of buckets that each commit migrates during a rehash.
 const REHASHED_PER_COMMIT: usize = 2;
 
-/// Prunes a key's old versions after its commit. The key's home bucket must be locked.
-pub(super) fn prune_target(
+/// Prunes the old versions of the keys of one pass after their commits. Their home buckets must be locked.
+pub(super) fn prune_targets<'t, 'g: 't>(
     store: &EngineState,
     database: Database,
+    worker_number: usize,
+    targets: impl IntoIterator<Item = &'t Target<'g>>,
     points: &ReadPoints,
-    trash: &mut Trash,
-    target: &Target<'_>,
     guard: &Guard<'_>,
+    trash: &mut Trash,
 ) {
-    // A key that had several versions is already scheduled for pruning, unless they were kept only as history.
-    if let Some(revision) = target.prune(points, guard, trash)
-        && (target.is_plain() || points.history > 0)
-    {
-        store.settling.note(revision, database, target.hash());
+    let mut held = None;
+    let mut pending = ArrayVec::<_, WRITES_MAX>::new();
+    for target in targets {
+        // A key that had several versions is already scheduled for pruning, unless they were kept only as history.
+        if let Some(revision) = target.prune(points, held.get_or_insert_with(|| target.held_bytes()), guard, trash)
+            && (target.is_plain() || points.history > 0)
+        {
+            pending.push((revision, target.hash()));
+        }
+        if points.history > 0
+            && let Some(revision) = target.deleted_at(guard)
+        {
+            store.history.note_deleted(revision, database, target.hash());
+        }
     }
-    if points.history > 0
-        && let Some(revision) = target.deleted_at(guard)
-    {
-        store.history.note_deleted(revision, database, target.hash());
-    }
+    store.settling.of(worker_number).note(database, &pending);
 }
 
 /// Grows or shrinks the segments in which keys were added or removed. No lock may be held.
@@ -59,7 +67,7 @@ pub(crate) fn after_commits(store: &EngineState, worker: &mut Worker, count: usi
     if store.sequencer.queues() {
         store.waiting.notify_flusher(&store.sequencer);
     }
-    version_gc::settle_due(store, worker, count * PRUNED_PER_COMMIT);
+    version_gc::settle_own(store, worker, count * PRUNED_PER_COMMIT);
     version_gc::forget_due(store, worker);
     rehash::move_some(store, worker, count * REHASHED_PER_COMMIT);
 }

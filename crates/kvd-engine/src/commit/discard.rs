@@ -92,7 +92,7 @@ fn discard_key(store: &EngineState, worker: &mut Worker, key: &Key<'_>, delta: &
     let undone = target.discard_uncommitted(hashed, &worker.points, &guard, &mut worker.trash);
     delta.of(index.database).restore(undone.discarded, undone.restored);
     if let Some(revision) = undone.waits {
-        store.settling.note(revision, index.database, target.hash());
+        store.settling.of(worker.number).note(index.database, &[(revision, target.hash())]);
     }
 
     // Record the key's deletion in the history again, because the earlier entry has an outdated hash if the key was

@@ -4,7 +4,7 @@ use kvd_failpoints::failpoint;
 use kvd_types::{Reason, Revision};
 
 use crate::commit::mutation::Mutation;
-use crate::commit::queue::Queued;
+use crate::commit::queue::LaneWriter;
 use crate::commit::sequencer::{Sequencer, SequencerGuard};
 use crate::stats::Delta;
 
@@ -13,24 +13,29 @@ pub(crate) fn commit_in_two_steps(
     sequencer: &Sequencer,
     mut seq: SequencerGuard<'_>,
     delta: &Delta,
-    batch: Option<Queued<'_>>,
-    publish: impl FnOnce(Revision),
+    lane: Option<&mut LaneWriter>,
+    publishers: impl ExactSizeIterator<Item = impl FnOnce(Revision)>,
 ) -> Revision {
-    let revision;
+    let first = Revision(sequencer.last().0 + 1);
+    let last;
     if failpoint!(RevisionOutsideSeq) {
-        revision = seq.commit(delta, batch, |_| {});
+        last = seq.commit_each(delta, lane, (0..publishers.len()).map(|_| |_| {}));
         drop(seq);
-        publish(revision);
+        for (revision, publish) in (first.0..).zip(publishers) {
+            publish(Revision(revision));
+        }
     } else if failpoint!(QueuedOutsideSeq) {
-        revision = seq.commit(delta, None, publish);
+        last = seq.commit_each(delta, None, publishers);
         drop(seq);
-        sequencer.enter().queue(batch, revision);
+        if let Some(lane) = lane {
+            sequencer.enter().queue(lane, first);
+        }
     } else {
-        revision = seq.commit(&Delta::default(), batch, publish);
+        last = seq.commit_each(&Delta::default(), lane, publishers);
         drop(seq);
         sequencer.enter().count(delta);
     }
-    revision
+    last
 }
 
 /// Returns whether an injected bug omits this expiry or eviction from the journal.

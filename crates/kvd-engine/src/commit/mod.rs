@@ -9,7 +9,7 @@ pub(crate) mod discard;
 pub(crate) mod faulty_steps;
 pub(crate) mod history_range;
 pub(crate) mod mutation;
-pub(crate) mod pipeline;
+pub(crate) mod pass;
 pub(crate) mod position;
 mod preconditions;
 pub(crate) mod protocol;

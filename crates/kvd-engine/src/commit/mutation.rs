@@ -76,22 +76,6 @@ impl<'c> Mutation<'c> {
         }
     }
 
-    #[inline]
-    pub(crate) fn into_owned(self) -> Mutation<'static> {
-        match self {
-            Mutation::Put { value, content_type, expiry } => {
-                let content_type = content_type.map(|content_type| Cow::Owned(content_type.into_owned()));
-                Mutation::Put { value: Cow::Owned(value.into_owned()), content_type, expiry }
-            }
-            Mutation::Patch(Patch { collection, base, base_bytes, edits, expiry, adds_data }) => {
-                let edits = Cow::Owned(edits.into_owned());
-                Mutation::Patch(Patch { collection, base, base_bytes, edits, expiry, adds_data })
-            }
-            Mutation::Delta(delta) => Mutation::Delta(delta),
-            Mutation::Delete(reason) => Mutation::Delete(reason),
-        }
-    }
-
     /// Turns a put whose value was computed from `base` into a delta, if that is much smaller.
     #[inline]
     pub(crate) fn derived_from(self, store: &EngineState, base: Option<Version<'_>>) -> Mutation<'c> {

@@ -12,12 +12,10 @@ use crate::stats::Delta;
 use crate::store::EngineState;
 
 pub(crate) struct Committed {
-    /// The commit's revision or, if nothing changed, the newest revision at that time.
+    /// The revision of the last commit or, if nothing changed, the newest revision at that time.
     pub(crate) revision: Revision,
     /// The number of keys changed.
     pub(crate) changed: usize,
-    /// Whether keys were added or removed, so that segments may need resizing.
-    pub(super) counted: bool,
 }
 
 /// The reason why a commit attempt stopped. Nothing has changed.
@@ -105,7 +103,7 @@ impl<'a> CommitPreconditions<'a> {
         if let Some(unchanged) = self.unchanged {
             self.store.sequencer.enter().check_unchanged(unchanged)?;
         }
-        let committed = Committed { revision, changed: 0, counted: false };
+        let committed = Committed { revision, changed: 0 };
         if self.roots.are_newest(self.guard) { Ok(committed) } else { Err(CommitAbort::Retry) }
     }
 

@@ -14,8 +14,8 @@
 //! | Prune each key's old versions, unlock, retire the garbage | Cannot fail |
 //! | Wake the clients that wait for a changed collection | Cannot fail |
 //!
-//! Fast path: if the commit has one key and no reader needs the old version (checked in SEQ), the record goes straight
-//! into the slot, without a version node.
+//! `pass` takes these steps for commits of one key. If no reader needs the old version (checked in SEQ), their records go
+//! straight into the slots, without version nodes.
 //!
 //! `decide` runs under the bucket locks, so what it reads stays valid until the commit and contention causes no
 //! retries. The size of the result may only be known at that point. A commit must not wait for capacity while it holds
@@ -27,9 +27,10 @@ use kvd_types::{Database, Error, Expiry, Key};
 
 use crate::command::current::{Current, EarliestExpiry};
 use crate::command::moment::Moment;
-use crate::commit::cleanup::{after_commit, free_replaced_nodes, prune_target, resize};
+use crate::commit::cleanup::{after_commit, free_replaced_nodes, prune_targets, resize};
 use crate::commit::faulty_steps;
 use crate::commit::mutation::{CapacityDemand, Mutation};
+use crate::commit::pass::{self, Pass};
 use crate::commit::position::Position;
 pub(crate) use crate::commit::preconditions::{CommitAbort, Committed};
 use crate::commit::preconditions::{CommitPreconditions, Roots};
@@ -59,6 +60,10 @@ pub(crate) fn overwrites_expired(current: &Current<'_>, mutation: &Mutation<'_>)
 /// The mutations of a commit, each with the index of its key in the key list.
 pub(crate) type Mutations<'c> = Vec<(usize, Mutation<'c>)>;
 
+/// Chooses the mutation of one key. It is called once per attempt, with the key's home bucket locked.
+type DecideOne<'d, 'c> =
+    dyn FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort> + 'd;
+
 pub(crate) enum Outcome {
     Done(Committed),
     /// Nothing has changed, because the commit needs this larger reservation.
@@ -67,35 +72,38 @@ pub(crate) enum Outcome {
     Expired(Vec<Key<'static>>),
 }
 
-/// Commits a change to a single key. `decide` is called once per attempt, with the key's home bucket locked.
+/// Commits the single-key writes that `add_writes` adds to a pass. It is called once per attempt, with the capacity that is reserved
+/// for the first write.
+#[inline]
+pub(crate) fn commit_pass<'k>(
+    store: &EngineState,
+    worker: &mut Worker,
+    database: Database,
+    demand: &CapacityDemand,
+    mut add_writes: impl FnMut(&mut Pass<'_, 'k>, &CapacityDemand) -> Result<(), CommitAbort>,
+) -> Result<Outcome, Error> {
+    attempt(store, worker, demand, |worker, space| {
+        let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
+        pass::run(store, worker, database, space, |pass| add_writes(pass, &granted))
+    })
+}
+
+/// Commits a change to a single key, as a pass of one write.
 pub(crate) fn commit_one<'c>(
     store: &EngineState,
     worker: &mut Worker,
-    key: &'c Key<'_>,
+    key: &Key<'_>,
     demand: &CapacityDemand,
-    decide: &mut impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
+    decide: &mut DecideOne<'_, 'c>,
 ) -> Result<Outcome, Error> {
     let hashed = store.hash(key);
-    let mut wakeups = Vec::new();
-    let outcome = attempt(store, worker, demand, |worker, space| {
-        let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
-        try_one(store, worker, key, hashed, space, |current, moment| {
-            let mutation = decide(current, moment, &granted)?;
-            wakeups = mutation.as_ref().map_or(Vec::new(), |mutation| mutation.wakeups(store, current.is_stream()));
-            Ok(mutation)
-        })
-    })?;
-
-    if let Outcome::Done(committed) = &outcome {
-        for wakeup in &wakeups {
-            store.blocked.wake(key, wakeup);
+    commit_pass(store, worker, key.database(), demand, |pass, granted| {
+        let current = pass.lock(hashed);
+        if let Some(mutation) = decide(&current, pass.moment(), granted)? {
+            pass.add(key, hashed, &current, mutation);
         }
-        if committed.counted {
-            resize(store.index_of(key.database()), worker, &[hashed]);
-        }
-        after_commit(store, worker);
-    }
-    Ok(outcome)
+        Ok(())
+    })
 }
 
 /// Commits changes to several keys atomically. A key may be listed more than once but may be changed only once.
@@ -119,11 +127,12 @@ pub(crate) fn commit_many<'c>(
 
     let mut tries = 0;
     let mut wakeups = Vec::new();
+    let mut is_counted = false;
     let outcome = attempt(store, worker, demand, |worker, space| {
         tries += 1;
         large_commit::check_tries(worker, keys.len(), tries)?;
         let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
-        try_many(store, worker, keys, &hashed, space, |current, moment| {
+        try_many(store, worker, keys, &hashed, space, &mut is_counted, |current, moment| {
             let mutations = decide(current, moment, &granted)?;
             wakeups.clear();
             for (at, mutation) in &mutations {
@@ -138,11 +147,11 @@ pub(crate) fn commit_many<'c>(
         index.end_presize(new_keys, &worker.reader.pin(), &mut worker.trash);
     }
 
-    if let Ok(Outcome::Done(committed)) = &outcome {
+    if let Ok(Outcome::Done(_)) = &outcome {
         for (at, wakeup) in wakeups {
             store.blocked.wake(keys[at], &wakeup);
         }
-        if committed.counted {
+        if is_counted {
             store.by_database(&hashed, database_of, |index, hashed| resize(index, worker, hashed));
         }
         after_commit(store, worker);
@@ -152,24 +161,30 @@ pub(crate) fn commit_many<'c>(
 
 /// Makes an empty commit, which gets a revision and appears in the journal and in watches.
 pub(crate) fn commit_empty(store: &EngineState, worker: &mut Worker) -> Result<(), Error> {
-    let space = Space::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
+    let mut space = Space::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
     let leadership_epoch = store.sequencer.leadership_epoch();
-    let batch = space.encode((&mut worker.lane, &mut worker.encode_buffer), None, &[], &[], &worker.mark);
+    space.encode(&mut worker.lane, &mut worker.encode_buffer, None, &[], &[], &worker.mark);
 
     let mut seq = store.sequencer.enter();
-    store.check_writable()?;
-    seq.check_role(worker.is_applying)?;
-    let batch = seq.queues().then_some(batch);
-    let revision = seq.commit(&Delta::default(), batch, |_| {});
+    if let Err(error) = store.check_writable().and_then(|()| seq.check_role(worker.is_applying)) {
+        drop(seq);
+        worker.lane.discard();
+        return Err(error);
+    }
+    let lane = seq.queues().then_some(&mut worker.lane);
+    let revision = seq.commit(&Delta::default(), lane, |_| {});
     worker.position = Position::new(leadership_epoch, revision);
     drop(seq);
 
+    // A store that queues nothing has left the batch behind.
+    worker.lane.discard();
     after_commit(store, worker);
     Ok(())
 }
 
 /// Retries `try_commit` until it succeeds or fails permanently. The attempt may have read commits that are not visible yet,
 /// so this sets `worker.position` to the position that the response must wait for.
+#[inline]
 fn attempt(
     store: &EngineState,
     worker: &mut Worker,
@@ -201,104 +216,14 @@ fn attempt(
     }
 }
 
-fn try_one<'c>(
-    store: &EngineState,
-    worker: &mut Worker,
-    key: &'c Key<'_>,
-    hashed: Hashed<'_>,
-    space: Space,
-    decide: impl FnOnce(&Current<'_>, Moment) -> Result<Option<Mutation<'c>>, CommitAbort>,
-) -> Result<Committed, CommitAbort> {
-    let guard = worker.reader.pin();
-    let index = store.index_of(key.database());
-    let roots = Roots::one(index, index.newest(&guard));
-    let bucket = index.lock(roots.first.1, hashed, &guard);
-
-    let mut preconditions = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
-    let now = preconditions.now;
-    let current = Current::find(index, &bucket, hashed, now, &guard);
-    let Some(mutation) = decide(&current, store.moment(now))? else { return preconditions.finish_without_changes() };
-
-    // Build the record and the journal batch, and find the slot, before taking the sequencer lock.
-    let time_ms = store.version_time(now, worker.applied_time_ms);
-    let change = mutation.change(key.as_bytes(), time_ms);
-    let expiry = mutation.sweep_time(now);
-    let keeps_value = mutation.shares_value_with(current.newest);
-    preconditions.has_durations = matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
-    current.record_access(&change, hashed, &mut worker.access_log);
-    let buffers = (&mut worker.lane, &mut worker.encode_buffer);
-    let batch = preconditions.is_queued.then(|| {
-        let whole_string = mutation.keep_for_watches(store, key, now, 0);
-        space.encode(buffers, time_ms, &[mutation.effect(key, now)], whole_string.as_slice(), &None)
-    });
-    preconditions.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
-
-    let target = current.target.unwrap_or_else(|| {
-        bucket.reserve(1, &guard);
-        bucket.vacant(index, hashed, &guard)
-    });
-    let mut delta = Delta::default();
-    current.count(&change, delta.of(key.database()));
-
-    // Fast path: no reader needs the old version, so the record goes straight into the slot.
-    if target.is_plain() && !store.sequencer.keeps_versions() {
-        let mut seq = store.sequencer.enter();
-        if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
-            drop(seq);
-            target.abandon(hashed);
-            return Err(abort);
-        }
-        if !seq.keeps_versions() || failpoint!(NeedNotChecked) {
-            let mut replaced = None;
-            let publish = |revision| replaced = target.replace(change, revision);
-            let revision;
-            if failpoint!(RevisionOutsideSeq | QueuedOutsideSeq | CountedOutsideSeq) {
-                revision = faulty_steps::commit_in_two_steps(&store.sequencer, seq, &delta, batch, publish);
-            } else {
-                revision = seq.commit(&delta, batch, publish);
-                drop(seq);
-            }
-
-            let counted = target.account(index, hashed, expiry, &guard);
-            drop(bucket);
-            match replaced {
-                Some(record) if keeps_value => record.retire_without_value(&mut worker.trash),
-                Some(record) => record.retire(&mut worker.trash),
-                None => {}
-            }
-            return Ok(Committed { revision, changed: 1, counted });
-        }
-        // A reader registered in the meantime, so fall back to a version node.
-    }
-
-    if failpoint!(RollbackReinstalls)
-        && let Some(publish) = target.reinstall_older(&change, &guard)
-    {
-        let revision = store.sequencer.enter().commit(&delta, batch, publish);
-        return Ok(Committed { revision, changed: 1, counted: false });
-    }
-
-    target.install(change, None);
-    let mut seq = store.sequencer.enter();
-    if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
-        drop(seq);
-        target.undo(hashed, &guard, &mut worker.trash);
-        return Err(abort);
-    }
-    let revision = seq.commit(&delta, batch, |revision| target.set_revision(revision, &guard));
-
-    seq.read_points(&mut worker.points);
-    prune_target(store, index.database, &worker.points, &mut worker.trash, &target, &guard);
-    let counted = target.account(index, hashed, expiry, &guard);
-    Ok(Committed { revision, changed: 1, counted })
-}
-
+/// Sets `is_counted` if the commit has added or removed keys, so that segments may need resizing.
 fn try_many<'c>(
     store: &EngineState,
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
     hashed: &[Hashed<'_>],
-    space: Space,
+    mut space: Space,
+    is_counted: &mut bool,
     decide: impl FnOnce(&[Current<'_>], Moment) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Committed, CommitAbort> {
     let guard = worker.reader.pin();
@@ -354,14 +279,16 @@ fn try_many<'c>(
         target.install(change, Some(commit));
         targets.push((target, expiry, at));
     }
-    let buffers = (&mut worker.lane, &mut worker.encode_buffer);
-    let batch = is_queued.then(|| space.encode(buffers, time_ms, &effects, &whole_strings, &worker.mark));
+    if is_queued {
+        space.encode(&mut worker.lane, &mut worker.encode_buffer, time_ms, &effects, &whole_strings, &worker.mark);
+    }
 
     let checked = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
     preconditions.earliest_expiry = checked.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
     let mut seq = store.sequencer.enter();
     if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
         drop(seq);
+        worker.lane.discard();
         failpoint!(UndoForgetsSlot, targets.remove(0));
         for (target, _, at) in &targets {
             target.undo(hashed[*at], &guard, &mut worker.trash);
@@ -377,24 +304,23 @@ fn try_many<'c>(
             seq = store.sequencer.enter();
         }
     }
-    let revision = seq.commit(&delta, batch, |revision| commit.store(revision));
+    let revision = seq.commit(&delta, is_queued.then_some(&mut worker.lane), |revision| commit.store(revision));
     let committed_at = seq.now();
     seq.read_points(&mut worker.points);
     if let Some(expired) = &mut worker.expired_meanwhile {
         *expired = large_commit::expired_by(committed_at, keys, &current);
     }
 
-    let mut counted = false;
     for (target, expiry, at) in &targets {
         let index = index_of(*at);
         target.set_revision(revision, &guard);
-        prune_target(store, index.database, &worker.points, &mut worker.trash, target, &guard);
-        counted |= target.account(index, hashed[*at], *expiry, &guard);
+        prune_targets(store, index.database, worker.number, [target], &worker.points, &guard, &mut worker.trash);
+        *is_counted |= target.account(index, hashed[*at], *expiry, &guard);
     }
 
     drop(buckets);
     worker.trash.retire(commit.as_garbage());
-    Ok(Committed { revision, changed: targets.len(), counted })
+    Ok(Committed { revision, changed: targets.len() })
 }
 
 /// Locks the home buckets of all keys, in database order. The third result maps each key to the index of its bucket.

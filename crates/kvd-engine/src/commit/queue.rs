@@ -77,22 +77,23 @@ impl Batch {
     }
 }
 
-/// A commit that is encoded and can be queued once it has a revision.
-pub(crate) enum Queued<'w> {
-    Batch(Batch),
-    Staged(&'w mut LaneWriter),
-}
-
-/// A worker's access to its lane.
+/// A worker's commits that are encoded but have no revision yet. They are either all staged for its lane or all batches.
 pub(crate) struct LaneWriter {
     lane: usize,
     pub(crate) staging: Staging,
+    pub(crate) batches: Vec<Batch>,
 }
 
 impl LaneWriter {
     /// Creates the writer of the store's `number`th worker.
     pub(crate) fn new(number: usize) -> LaneWriter {
-        LaneWriter { lane: number % LANES, staging: Staging::default() }
+        LaneWriter { lane: number % LANES, staging: Staging::default(), batches: Vec::new() }
+    }
+
+    /// Discards the commits of a failed attempt.
+    pub(crate) fn discard(&mut self) {
+        self.staging.clear();
+        self.batches.clear();
     }
 }
 

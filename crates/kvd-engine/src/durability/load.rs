@@ -355,12 +355,15 @@ fn apply_one(
         let HistoryLimits { older, forgotten } = store.depth();
         target.install(change, None);
         target.set_revision(stamp.revision, guard);
-        target.prune(&ReadPoints::without_readers(older, forgotten), guard, trash);
+        target.prune(&ReadPoints::without_readers(older, forgotten), &mut target.held_bytes(), guard, trash);
         if let Some(revision) = target.deleted_at(guard) {
             store.history.note_deleted(revision, index.database, target.hash());
         }
-    } else if let Some(record) = target.replace(change, stamp.revision) {
-        record.retire(trash);
+    } else {
+        target.replace(change, stamp.revision);
+        if let Some(record) = target.replaced() {
+            record.retire(trash);
+        }
     }
     Ok(target.account(index, key, expiry, guard))
 }

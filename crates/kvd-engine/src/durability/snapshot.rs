@@ -19,10 +19,9 @@ use kvd_types::Revision;
 
 use self::keys::{KeyScan, Progress};
 use crate::commit::protocol;
-use crate::commit::queue::{Batch, Queued};
+use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
 use crate::durability::replicated_log::ReplicatedLog;
-use crate::stats::Delta;
 use crate::store::{Engine, EngineState, Worker};
 use crate::sync::Ordering;
 
@@ -256,7 +255,7 @@ fn commit_nothing(store: &EngineState, journal: &Journal) -> u64 {
     let mut seq = store.sequencer.enter();
     // If the journal has failed, the snapshot fails too and reports the error.
     if store.check_writable().is_ok() && seq.check_role(false).is_ok() {
-        seq.commit(&Delta::default(), Some(Queued::Batch(batch)), |_| {});
+        seq.commit_batch(Some(batch), |_| {});
         return bytes;
     }
     0

@@ -5,7 +5,8 @@
 use kvd_journal::{BatchSize, EncodeBuffer, Encoded, Purpose, Reservation, ReserveError};
 use kvd_types::{Effect, Error, Limit, LimitExceeded};
 
-use crate::commit::queue::{Batch, LaneWriter, Mark, Queued};
+use crate::commit::mutation::CapacityDemand;
+use crate::commit::queue::{Batch, LaneWriter, Mark};
 use crate::durability::journal::Journal;
 use crate::durability::pause::Pause;
 use crate::store::{EngineState, Worker};
@@ -28,12 +29,11 @@ impl Space {
         size: BatchSize,
         purpose: Purpose,
     ) -> Result<Space, Error> {
+        worker.lane.discard();
         if let Some(journal) = store.durable.get().filter(|journal| !journal.is_member() && !worker.is_applying) {
             let staging = &mut worker.lane.staging;
-            let timed = size.timed();
-            staging.clear();
-            if staging.fits(timed) && worker.mark.is_none() {
-                let size = if store.keeps_history() { timed } else { size };
+            if staging.fits(size.timed()) && worker.mark.is_none() {
+                let size = stored_size(store, journal, size);
                 wait_for(store, journal, || staging.reserve(&journal.space, size, purpose, || store.sequencer.last()))?;
                 return Ok(Space::InLane);
             }
@@ -42,6 +42,25 @@ impl Space {
         let reservation = reserve(store, worker, size, purpose)?;
         store.sequencer.reserve_queue_slot();
         Ok(Space::InBatch(reservation))
+    }
+
+    /// Secures space of the same kind for a further commit of a pass, unless that requires waiting.
+    #[inline]
+    pub(crate) fn try_renew(&mut self, store: &EngineState, lane: &LaneWriter, demand: &CapacityDemand) -> bool {
+        let Some(journal) = store.durable.get() else { return true };
+        // While snapshots lag behind, each commit must be delayed.
+        if !journal.is_member() && journal.account.has_debt() {
+            return false;
+        }
+
+        let size = stored_size(store, journal, demand.journal);
+        match self {
+            Space::InLane => lane.staging.has_space(&journal.space, size),
+            Space::InBatch(reservation) => {
+                *reservation = journal.space.reserve(size, demand.purpose, store.sequencer.last()).ok();
+                reservation.is_some()
+            }
+        }
     }
 
     /// Returns the size that the commit may have, if it has reserved `size`. A lane usually has space for more.
@@ -53,30 +72,28 @@ impl Space {
         }
     }
 
-    /// Encodes a commit for the journal and watches, before its revision is assigned. `whole_strings` is empty, or has the put
-    /// that watches get for each delta.
+    /// Encodes a commit for the journal and watches, and adds it to `lane`. `whole_strings` is empty, or has the put that watches
+    /// get for each delta.
     #[inline]
-    pub(crate) fn encode<'w>(
-        self,
-        (lane, buffer): (&'w mut LaneWriter, &mut EncodeBuffer),
+    pub(crate) fn encode(
+        &mut self,
+        lane: &mut LaneWriter,
+        buffer: &mut EncodeBuffer,
         time_ms: Option<u64>,
         effects: &[Effect<'_>],
         whole_strings: &[Effect<'_>],
         mark: &Option<Mark>,
-    ) -> Queued<'w> {
+    ) {
         match self {
-            Space::InLane => {
-                lane.staging.push(time_ms, effects);
-                Queued::Staged(lane)
-            }
+            Space::InLane => lane.staging.push(time_ms, effects),
             Space::InBatch(reservation) => {
                 let encoded =
                     Encoded::within(buffer, time_ms, effects).expect("oversized commits are rejected earlier");
-                let mut batch = Batch::new(encoded, reservation).marked(mark);
+                let mut batch = Batch::new(encoded, reservation.take()).marked(mark);
                 if !whole_strings.is_empty() {
                     batch.watched = encode_for_watches(buffer, time_ms, effects, whole_strings);
                 }
-                Queued::Batch(batch)
+                lane.batches.push(batch);
             }
         }
     }
@@ -111,8 +128,7 @@ pub(crate) fn reserve(
     }
     let Some(journal) = store.durable.get() else { return Ok(None) };
 
-    let size = if store.keeps_history() { size.timed() } else { size };
-    let size = if journal.is_member() { size.in_entry() } else { size };
+    let size = stored_size(store, journal, size);
     let size = worker.mark.as_ref().map_or(size, |mark| size.put(0, mark.len(), 0));
     size.check().map_err(|large| {
         let max = large.max as u64;
@@ -121,6 +137,13 @@ pub(crate) fn reserve(
     })?;
 
     wait_for(store, journal, || journal.space.reserve(size, purpose, store.sequencer.last())).map(Some)
+}
+
+/// Returns the size of a commit with its time and its Raft entry, if the journal stores them.
+#[inline]
+fn stored_size(store: &EngineState, journal: &Journal, size: BatchSize) -> BatchSize {
+    let size = if store.keeps_history() { size.timed() } else { size };
+    if journal.is_member() { size.in_entry() } else { size }
 }
 
 /// Repeats `try_reserve` until it succeeds, and flushes the journal in between. Fails if flushing cannot provide the space.

@@ -22,6 +22,7 @@ mod hash;
 mod history;
 mod ordered;
 mod presize;
+mod prune;
 mod record;
 mod rehash;
 mod relocate;
@@ -42,6 +43,7 @@ use hash::Hashing;
 pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
 pub(crate) use ordered::{KeyLog, OrderedIndex};
 use presize::ResizeSwitch;
+pub(crate) use prune::{HeldBytes, Pruner};
 pub(crate) use record::{EXPIRES_AT_MS_MAX, OwnedRecord, Record, SHAREABLE_BYTES_MIN, SHARED_BYTES};
 pub(crate) use resize::KEY_BYTES;
 use resize::Step;
@@ -263,58 +265,6 @@ impl Index {
             self.begin_rekey(root, guard);
         }
         step
-    }
-
-    /// Prunes old versions of the keys with this hash. Returns the newest revision among keys that must be pruned again
-    /// later. No lock may be held.
-    ///
-    /// `copy_points` fetches the read points. It runs under the bucket lock, so that they cover the readers of every version
-    /// in the bucket.
-    pub(crate) fn prune_hash(
-        &self,
-        hash: u64,
-        points: &mut ReadPoints,
-        copy_points: impl Fn(&mut ReadPoints),
-        guard: &Guard<'_>,
-        trash: &mut Trash,
-    ) -> Option<Revision> {
-        let root = self.newest(guard);
-        let mut pending_revision = None;
-        // During a rehash, the hash may belong to either root. Pruning in the wrong root is harmless.
-        for root in [Some(root), root.next(guard)].into_iter().flatten() {
-            let Some((segment, locked)) = root.table.lock(hash, guard) else { continue };
-            copy_points(points);
-
-            let mut emptied = 0;
-            locked.nodes(Word::tag_of(hash), guard, |slot| {
-                let before = slot.word();
-                let record = version::any_record(before, guard);
-                let settled = version::prune(before, points, guard, trash);
-                root.count_held(0, settled.freed_bytes);
-                if settled.word != before {
-                    slot.store(settled.word);
-                }
-                if settled.waits {
-                    pending_revision =
-                        pending_revision.max(Some(Revision(version::head_revision(settled.word, guard))));
-                }
-                if settled.word.is_empty() {
-                    emptied += 1;
-                    if let Some(record) = record {
-                        root.ordered.log(self.hash(record.key()), false);
-                    }
-                }
-            });
-
-            // Relaxed: a resize reads the count under all bucket locks
-            segment.header(guard).keys.fetch_sub(emptied, Ordering::Relaxed);
-            drop(locked);
-
-            if root.table.is_resize_due(segment, guard) {
-                self.resize(root, hash, guard, trash);
-            }
-        }
-        pending_revision
     }
 
     /// Returns whether cleared roots exist and the oldest read point has changed since they were last pruned.

@@ -5,7 +5,7 @@ use kvd_types::{Expiry, Revision};
 
 use super::bucket::{Locked, Slot};
 use super::segment::SegmentWord;
-use super::{Change, Commit, Hashed, Index, Newest, ReadPoints, Record, Root, Version, Word, version};
+use super::{Change, Commit, Hashed, HeldBytes, Index, Newest, ReadPoints, Record, Root, Version, Word, version};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::sync::Ordering;
 
@@ -69,7 +69,12 @@ impl<'g> HomeBucket<'g> {
     }
 }
 
-impl Target<'_> {
+impl<'g> Target<'g> {
+    /// Starts to count the old versions of this key, and of other keys that were locked in the same root.
+    pub(crate) fn held_bytes(&self) -> HeldBytes<'g> {
+        HeldBytes::new(self.root)
+    }
+
     pub(super) fn tag(&self) -> u16 {
         Word::tag_of(self.hash)
     }
@@ -84,9 +89,9 @@ impl Target<'_> {
         !self.before.is_node()
     }
 
-    /// Writes the change directly into the slot (the commit fast path) and returns the replaced record. Call it under
-    /// the sequencer lock, just before VISIBLE advances.
-    pub(crate) fn replace(&self, change: Change, revision: Revision) -> Option<Record<'static>> {
+    /// Writes the change directly into the slot without a version node. Call it under the sequencer lock, just before
+    /// VISIBLE advances.
+    pub(crate) fn replace(&self, change: Change, revision: Revision) {
         match change {
             Change::Put(owned) => {
                 let record = owned.publish();
@@ -95,7 +100,6 @@ impl Target<'_> {
             }
             Change::Delete(_) => self.slot.store(Word::EMPTY),
         }
-        self.replaced()
     }
 
     /// Returns the record that `replace` unlinks.
@@ -131,14 +135,20 @@ impl Target<'_> {
     }
 
     /// Prunes the key's unneeded versions. Returns its newest revision if the key must be pruned again later.
-    pub(crate) fn prune(&self, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Option<Revision> {
-        let held_bytes = version::held_bytes(self.before, guard);
+    pub(crate) fn prune(
+        &self,
+        points: &ReadPoints,
+        held: &mut HeldBytes<'_>,
+        guard: &Guard<'_>,
+        trash: &mut Trash,
+    ) -> Option<Revision> {
+        let kept_bytes = version::held_bytes(self.before, guard);
         let before = self.slot.word();
         let settled = version::prune(before, points, guard, trash);
         if settled.word != before {
             self.slot.store(settled.word);
         }
-        self.root.count_held(held_bytes, settled.freed_bytes);
+        held.add(kept_bytes, settled.freed_bytes);
         settled.waits.then(|| Revision(version::head_revision(settled.word, guard)))
     }
 

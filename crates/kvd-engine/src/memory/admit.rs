@@ -9,11 +9,12 @@
 
 use std::sync::atomic::Ordering;
 
-use kvd_types::{Databases, Error, Key, Reason};
+use kvd_types::{Database, Databases, Error, Key, Reason};
 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch, nominal_bytes};
+use crate::commit::pass::Pass;
 use crate::commit::protocol::{self, CommitAbort, Committed, Mutations, Outcome};
 use crate::commit::sequencer::Writer;
 use crate::durability::flusher;
@@ -36,6 +37,21 @@ const RESERVE_SHARE: u64 = 64;
 /// An upper bound on the memory of a small collection, apart from its key and its members.
 const EMPTY_COLLECTION_BYTES: usize = 128;
 
+/// Admits the first write of a pass, and runs the pass with [`protocol::commit_pass`]. `add_writes` must check each mutation with the
+/// [`Admission`].
+#[inline]
+pub(crate) fn pass<'k>(
+    store: &EngineState,
+    worker: &mut Worker,
+    database: Database,
+    demand: CapacityDemand,
+    mut add_writes: impl FnMut(&mut Pass<'_, 'k>, &CapacityDemand, &Admission) -> Result<(), CommitAbort>,
+) -> Result<Committed, Error> {
+    admit(store, worker, 1, demand, |worker, demand, admission| {
+        protocol::commit_pass(store, worker, database, demand, |pass, granted| add_writes(pass, granted, admission))
+    })
+}
+
 /// Admits and runs a single-key commit with [`protocol::commit_one`].
 pub(crate) fn one<'c>(
     store: &EngineState,
@@ -48,7 +64,7 @@ pub(crate) fn one<'c>(
         protocol::commit_one(store, worker, key, demand, &mut |current, moment, demand| {
             let mut mutation = decide(current, moment, demand)?;
             if let Some(mutation) = &mut mutation {
-                admission.check(store, demand, std::iter::once((key, current, mutation)))?;
+                admission.check_one(store, demand, key, current, mutation)?;
             }
             Ok(mutation)
         })
@@ -97,6 +113,7 @@ pub(crate) fn remove_expired(store: &EngineState, worker: &mut Worker, keys: &[K
 
 /// Makes memory available and runs `commit`, which must check its mutations with the [`Admission`]. Retries if the commit needs
 /// more memory or has found expired keys.
+#[inline]
 fn admit(
     store: &EngineState,
     worker: &mut Worker,
@@ -144,7 +161,7 @@ fn admit(
 }
 
 /// The conditions under which one attempt may commit.
-struct Admission {
+pub(crate) struct Admission {
     /// The databases in which the commit may overwrite an expired key.
     unchecked: Databases,
     /// The error for a commit that adds data, if memory is full.
@@ -154,8 +171,27 @@ struct Admission {
 }
 
 impl Admission {
+    pub(crate) fn is_memory_full(&self) -> bool {
+        self.memory_error.is_some()
+    }
+
+    /// Checks the mutation of a single-key commit, while its key is locked.
+    #[inline(always)]
+    pub(crate) fn check_one(
+        &self,
+        store: &EngineState,
+        granted: &CapacityDemand,
+        key: &Key<'_>,
+        current: &Current<'_>,
+        mutation: &mut Mutation<'_>,
+    ) -> Result<(), CommitAbort> {
+        if !self.is_memory_full() && self.overdraft.is_none() && !current.has_expired() {
+            return Ok(());
+        }
+        self.check(store, granted, std::iter::once((key, current, mutation)))
+    }
+
     /// Checks the mutations of a commit, while their keys are locked.
-    #[inline]
     fn check<'a, 'c: 'a>(
         &self,
         store: &EngineState,

@@ -4,12 +4,23 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use arrayvec::ArrayVec;
 use kvd_types::{Database, Revision};
 
-use crate::sync::{AtomicU64, Mutex, Ordering, lock};
+use crate::sync::{AtomicU64, Mutex, Ordering, Padded, lock};
 
-/// A min-heap of keys, ordered by the revision that the oldest reader must reach before their old versions can be
-/// freed. Every key with such versions is listed, and stale entries are harmless.
+/// The number of queues. If there are more workers, some of them share a queue.
+const QUEUES: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 2 } else { 32 };
+
+/// The most keys that are taken from a queue at a time.
+pub(crate) const POPPED_MAX: usize = 64;
+
+/// One queue for each worker, so that writers of different keys share no lock. Every key with retained versions is listed in some
+/// queue, and stale entries are harmless.
+#[derive(Default)]
+pub(crate) struct GcQueues([Padded<GcQueue>; QUEUES]);
+
+/// A min-heap of keys, ordered by the revision that the oldest reader must reach before their old versions can be freed.
 #[derive(Default)]
 pub(crate) struct GcQueue {
     waiting: Mutex<BinaryHeap<Reverse<(u64, Database, u64)>>>,
@@ -17,33 +28,50 @@ pub(crate) struct GcQueue {
     len: AtomicU64,
 }
 
+impl GcQueues {
+    /// Returns the queue of the store's `number`th worker.
+    #[inline]
+    pub(crate) fn of(&self, number: usize) -> &GcQueue {
+        &self.0[number % QUEUES]
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &GcQueue> {
+        self.0.iter().map(|queue| &queue.0)
+    }
+}
+
 impl GcQueue {
-    /// Schedules the key with this hash to be revisited once no reader is below `revision`.
-    pub(crate) fn note(&self, revision: Revision, database: Database, hash: u64) {
+    /// Schedules each key, given by its hash, to be revisited once no reader is below its revision.
+    pub(crate) fn note(&self, database: Database, keys: &[(Revision, u64)]) {
+        if keys.is_empty() {
+            return;
+        }
+
         let mut waiting = lock(&self.waiting);
-        waiting.push(Reverse((revision.0, database, hash)));
+        for (revision, hash) in keys {
+            waiting.push(Reverse((revision.0, database, *hash)));
+        }
         self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: `pop` tolerates a stale length
     }
 
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        // Relaxed: a stale length is harmless, because the next commit picks up any entry that is missed now.
+        // Relaxed: a stale length is harmless, because maintenance picks up any entry that is missed now.
         self.len.load(Ordering::Relaxed) == 0
     }
 
-    /// Removes and returns the next key whose old versions are no longer needed.
-    pub(crate) fn pop(&self, oldest_read_point: u64) -> Option<(Database, u64)> {
-        if self.is_empty() {
-            return None;
-        }
-
+    /// Removes and returns up to `count` keys whose old versions are no longer needed.
+    pub(crate) fn pop(&self, oldest_read_point: u64, count: usize) -> ArrayVec<(Database, u64), POPPED_MAX> {
+        let mut due = ArrayVec::new();
         let mut waiting = lock(&self.waiting);
-        let Reverse((revision, ..)) = waiting.peek()?;
-        if *revision > oldest_read_point {
-            return None;
+        while due.len() < count.min(POPPED_MAX)
+            && let Some(&Reverse((revision, database, hash))) = waiting.peek()
+            && revision <= oldest_read_point
+        {
+            waiting.pop();
+            due.push((database, hash));
         }
-
-        let Reverse((_, database, hash)) = waiting.pop()?;
         self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: the unlocked check tolerates a stale length
-        Some((database, hash))
+        due
     }
 }

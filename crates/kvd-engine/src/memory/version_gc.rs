@@ -1,49 +1,76 @@
 //! MVCC garbage collection of overwritten versions, cleared databases and the history of deleted keys. `index` decides
 //! which versions can be dropped.
 
-use kvd_types::Database;
+use arrayvec::ArrayVec;
+use kvd_types::{Database, Revision};
 
-use crate::index::ReadPoints;
+use crate::index::{Pruner, ReadPoints};
+use crate::memory::unsettled::{GcQueue, POPPED_MAX};
 use crate::store::{EngineState, Worker};
 
 /// The number of deleted keys whose history is dropped at a time when memory runs low.
 const FORGOTTEN_AT_ONCE: usize = 256;
 
-/// Collects the old versions of up to `keys` keys that are due, and returns whether more may remain. The caller must
-/// hold no lock and no pin.
+/// Collects the old versions of up to `keys` keys that are due, whichever worker has written them. Returns whether more may remain.
+/// The caller must hold no lock and no pin.
 pub(crate) fn settle_due(store: &EngineState, worker: &mut Worker, keys: usize) -> bool {
     prune_roots(store, worker);
-    // Check the queue first, because the visible revision is in the cache line that all commits write.
-    if store.settling.is_empty() || !are_clears_visible(store, worker) {
-        return false;
-    }
-
-    for _ in 0..keys {
-        let Some((database, hash)) = store.settling.pop(store.sequencer.oldest_read_point()) else { return false };
-        settle_one(store, worker, database, hash);
-    }
-    true
+    let remaining = store.settling.iter().fold(keys, |keys, queue| keys - settle_queue(store, worker, queue, keys));
+    remaining == 0
 }
 
-/// Collects the old versions of the keys with this hash. The caller must hold no lock and no pin.
-pub(crate) fn settle_one(store: &EngineState, worker: &mut Worker, database: Database, hash: u64) {
-    let index = store.index_of(database);
-    let guard = worker.reader.pin();
-    let copy_points = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
-    let pending_revision = index.prune_hash(hash, &mut worker.points, copy_points, &guard, &mut worker.trash);
-    let visible = store.sequencer.visible();
-    let cleared_at = index.cleared_at(&guard);
-    drop(guard);
+/// Like `settle_due`, for the keys that this worker has written.
+#[inline]
+pub(crate) fn settle_own(store: &EngineState, worker: &mut Worker, keys: usize) {
+    prune_roots(store, worker);
+    settle_queue(store, worker, store.settling.of(worker.number), keys);
+}
 
-    // Revisit the key later if versions remain, or if it predates a clear that could still be discarded.
-    if let Some(revision) = pending_revision.max((cleared_at > visible).then_some(visible)) {
-        store.settling.note(revision, database, hash);
+/// Collects the old versions of up to `keys` keys of one queue, and returns their number.
+#[inline]
+fn settle_queue(store: &EngineState, worker: &mut Worker, queue: &GcQueue, keys: usize) -> usize {
+    let mut settled = 0;
+    // Check the queue first, because the visible revision is in the cache line that all commits write.
+    while settled < keys && !queue.is_empty() && are_clears_visible(store, worker) {
+        let due = queue.pop(store.sequencer.oldest_read_point(), keys - settled);
+        if due.is_empty() {
+            break;
+        }
+        settle(store, worker, &due);
+        settled += due.len();
+        if !due.is_full() {
+            break;
+        }
+    }
+    settled
+}
+
+/// Collects the old versions of up to [`POPPED_MAX`] keys, given by their hashes. The caller must hold no lock and no pin.
+fn settle(store: &EngineState, worker: &mut Worker, keys: &[(Database, u64)]) {
+    let copy_points = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
+    copy_points(&mut worker.points);
+
+    for keys in keys.chunk_by(|left, right| left.0 == right.0) {
+        let index = store.index_of(keys[0].0);
+        let guard = worker.reader.pin();
+        let mut pruner = Pruner::new(index, &guard);
+        let prune =
+            |(_, hash): &(Database, u64)| pruner.prune(*hash, &mut worker.points, copy_points, &mut worker.trash);
+        let pending_revisions: ArrayVec<Option<Revision>, POPPED_MAX> = keys.iter().map(prune).collect();
+        drop(pruner);
+
+        // Revisit a key later if versions remain, or if it predates a clear that could still be discarded.
+        let visible = store.sequencer.visible();
+        let cleared = (index.cleared_at(&guard) > visible).then_some(visible);
+        let pending = pending_revisions.iter().zip(keys);
+        let pending = pending.filter_map(|(revision, (_, hash))| Some((cleared.max(*revision)?, *hash)));
+        store.settling.of(worker.number).note(index.database, &pending.collect::<ArrayVec<_, POPPED_MAX>>());
     }
     worker.trash.submit_if_full();
 }
 
 /// Frees cleared index roots that no reader needs.
-fn prune_roots(store: &EngineState, worker: &mut Worker) {
+pub(crate) fn prune_roots(store: &EngineState, worker: &mut Worker) {
     let guard = worker.reader.pin();
     for index in store.indexes().filter(|index| index.is_pruning_due(|| store.sequencer.oldest_read_point(), &guard)) {
         let copy_points = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
@@ -77,7 +104,7 @@ fn forget(store: &EngineState, worker: &mut Worker, kept: usize) -> bool {
     while let Some((revision, database, hash)) = store.history.pop_deleted(kept, store.depth().forgotten) {
         // Advance the history start first, so that a reader that misses a version reports it as dropped.
         store.sequencer.forget(revision);
-        settle_one(store, worker, database, hash);
+        settle(store, worker, &[(database, hash)]);
         has_forgotten = true;
     }
     has_forgotten

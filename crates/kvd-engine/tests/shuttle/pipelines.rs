@@ -9,10 +9,12 @@ use kvd_journal::{Options, Policy};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{Command, Condition, Delete, Epoch, Reply};
 
-use crate::client::{Client, Journal, increment, key, put, put_if, put_until, spawn, with_two_far_apart};
+use crate::client::{
+    Client, Journal, increment, key, open_with_two_far_apart, put, put_if, put_until, spawn, with_two_far_apart,
+};
 use crate::run::{catches, passes};
 
-/// Opens a store with a real journal. A store whose commit queue has another consumer would not use passes.
+/// Opens a store with a real journal, so that its commits use the workers' lanes.
 fn open(disk: &SimDisk) -> Engine {
     let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 16 << 10, policy: Policy::Interval(1_000) };
     let config = Config { segment_buckets_max: 1, ..Config::default() };
@@ -66,6 +68,28 @@ fn beside_readers() {
     for seen in &seen {
         journal.check(seen);
     }
+}
+
+/// Maintenance prunes several keys with one copy of the read points. It must keep the versions of a view that opens later.
+fn pruning_beside_a_new_view() {
+    let (engine, x, y) = open_with_two_far_apart();
+    let mut client = Client::new(&engine);
+    client.multi_set(&[(x, 1), (y, 1)]);
+    let view = engine.view().unwrap();
+    client.multi_set(&[(x, 2), (y, 2)]);
+    drop(view);
+
+    let pruner = spawn(&engine, Client::maintain);
+    let viewer = spawn(&engine, move |client| {
+        client.pipeline(&[set(x, 3), set(y, 3)]);
+        let view = client.engine.view().unwrap();
+        client.pipeline(&[set(x, 4), set(y, 4)]);
+        client.look(&view, &[x, y])
+    });
+
+    pruner.join().unwrap();
+    let seen = viewer.join().unwrap();
+    Journal::of(&engine).check(&seen);
 }
 
 /// A write that changes nothing must be true at the revision of its reply, also between the commits of a pipeline.
@@ -186,4 +210,14 @@ fn detects_pass_that_ignores_a_clear() {
 #[test]
 fn detects_pass_that_ignores_an_expiry() {
     catches(Fault::PassIgnoresExpiry, beside_the_clock);
+}
+
+#[test]
+fn pruning_keeps_the_versions_of_a_new_view() {
+    passes(pruning_beside_a_new_view);
+}
+
+#[test]
+fn detects_pruning_with_stale_read_points() {
+    catches(Fault::StalePointsUsed, pruning_beside_a_new_view);
 }

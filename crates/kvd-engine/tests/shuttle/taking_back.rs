@@ -1,12 +1,12 @@
 //! Races readers and writers with the discarding of uncommitted writes, after which a new leader's commits reuse their
 //! revisions. No reader may see a discarded write, and the store must end up with exactly the committed state.
 
-use kvd_engine::{Batch, Engine, Visibility};
+use kvd_engine::{Batch, Engine, Position, Visibility};
 use kvd_failpoints::Fault;
 use kvd_types::{Command, Delete, Effect, Error, Key, Revision};
 use shuttle::future::block_on;
 
-use crate::client::{Client, Found, Journal, key, open, put, spawn};
+use crate::client::{Client, Found, Journal, key, open, put, spawn, with_two_far_apart};
 use crate::run::{catches, passes};
 
 const X: u64 = 1;
@@ -67,6 +67,28 @@ fn writes_beside_taking_back() {
     for seen in &seen {
         journal.check(seen);
     }
+}
+
+/// A pipeline's pass has installed its version nodes when it learns that leadership was lost. It must remove all of them.
+fn a_pass_beside_discarding() {
+    let (engine, x, y) = with_two_far_apart(open(Visibility::WhenDurable, 1));
+    Client::new(&engine).multi_set(&[(x, 1), (y, 1)]);
+    let (sealed, mut batches) = engine.seal();
+    engine.make_visible(sealed);
+
+    let writer = spawn(&engine, move |client| {
+        let commands = [Command::Set(put(x, 2)), Command::Delete(Delete::new(key(y))), Command::Set(put(3, 2))];
+        client.engine.execute_batch(&mut client.worker, &commands, Position::NONE, |_, result, _| {
+            assert!(matches!(result, Ok(_) | Err(Error::OutcomeUnknown)), "{result:?}");
+        });
+    });
+    let discarder = spawn(&engine, move |client| discard_second_group(client, &[&[effect(x, 10)]]));
+    let reader = spawn(&engine, move |client| client.multi_get(&[x, y, 3]));
+
+    writer.join().unwrap();
+    batches.extend(discarder.join().unwrap());
+    let seen = reader.join().unwrap();
+    Journal::after(&engine, batches).check(&seen);
 }
 
 /// Discards a sequence of commits that has a clear in the middle.
@@ -208,4 +230,14 @@ fn detects_discard_that_keeps_sizes() {
 #[test]
 fn detects_discard_that_keeps_a_clear() {
     catches(Fault::ClearStays, a_clear_taken_back);
+}
+
+#[test]
+fn pass_that_fails_leaves_no_version_nodes() {
+    passes(a_pass_beside_discarding);
+}
+
+#[test]
+fn detects_pass_that_undoes_only_one_node() {
+    catches(Fault::PassUndoesOneNode, a_pass_beside_discarding);
 }

@@ -3,7 +3,7 @@
 use kvd_types::{Database, Databases, Error, Revision};
 
 use super::SequencerGuard;
-use crate::commit::queue::{Batch, Queued};
+use crate::commit::queue::Batch;
 use crate::stats::{DatabaseDelta, Delta, Totals};
 use crate::sync::Ordering;
 
@@ -139,7 +139,7 @@ impl SequencerGuard<'_> {
             self.set_sizes(database, Totals::default());
         }
 
-        let revision = self.commit(&Delta::default(), batch.map(Queued::Batch), |revision| publish(revision, &sizes));
+        let revision = self.commit_batch(batch, |revision| publish(revision, &sizes));
         for database in databases.iter() {
             self.state.databases[database.index()].changed_at = revision;
         }
