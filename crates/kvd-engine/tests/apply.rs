@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::thread;
 
-use kvd_engine::{Config, Engine, MemoryPolicy, NotApplied, Watch, Worker};
+use kvd_engine::{Batch, Config, Engine, MemoryPolicy, NotApplied, Visibility, Watch, Worker};
 use kvd_failpoints::{Fault, inject};
+use kvd_journal::EntryCommit;
 use kvd_testkit::collections::random_edits;
 use kvd_types::*;
 
@@ -283,4 +284,62 @@ fn a_follower_applies_a_patch_whose_base_has_expired_by_its_own_clock() {
 fn detects_follower_that_judges_a_base_by_its_own_clock() {
     inject(Some(Fault::BaseJudgedByOwnClock));
     assert_eq!(follow_with_clock_ahead(Kind::List), Err(NotApplied::Diverged));
+}
+
+/// Takes the queued commits, and makes them visible.
+fn take_commits(engine: &Engine) -> Vec<EntryCommit> {
+    let (sealed, batches) = engine.seal();
+    engine.make_visible(sealed);
+    let commit = |batch: &Batch| EntryCommit {
+        revision: batch.revision,
+        time_ms: batch.encoded().time_ms(),
+        effects: batch.effects(),
+    };
+    batches.iter().map(commit).collect()
+}
+
+#[test]
+fn commits_that_are_applied_together_keep_their_revisions_and_times() {
+    for history in [0, 2] {
+        let config = || Config { history, visibility: Visibility::WhenDurable, journal: true, ..Config::default() };
+        let [source, follower] = [config(), config()].map(Engine::open);
+        let mut source_worker = source.worker();
+        let mut worker = follower.worker();
+        for number in 0..500_u64 {
+            source.tick(1 + number / 7);
+            write(&source, &mut source_worker, number * 7_919 % 1_009);
+            let fresh = Key::new(number.to_string().into_bytes()).unwrap();
+            source.execute(&mut source_worker, &Command::Set(Set::new(fresh, "v"))).unwrap();
+        }
+
+        let commits = take_commits(&source);
+        follower.apply_all(&mut worker, &commits, 0).unwrap();
+
+        let parts = |commits: Vec<EntryCommit>| -> Vec<_> {
+            commits.into_iter().map(|commit| (commit.revision, commit.time_ms, commit.effects)).collect()
+        };
+        assert!(parts(take_commits(&follower)) == parts(commits), "history of {history}");
+        for number in 0..KEYS + 2 {
+            let get = Command::Get { key: key(number) };
+            let state = |entry: Option<Entry>| entry.map(|entry| (entry.revision, entry.value));
+            let expected = state(read_entry(&source, &mut source_worker, get.clone()));
+            assert_eq!(state(read_entry(&follower, &mut worker, get)), expected);
+        }
+    }
+}
+
+#[test]
+fn applying_together_stops_at_the_first_commit_that_does_not_fit() {
+    let key = |revision: u64| Key::new(revision.to_string().into_bytes()).unwrap();
+    let put = |revision| Effect::Put { key: key(revision), value: "v".into(), content_type: None, expires_at_ms: None };
+    let delete = Effect::Delete { key: key(9), reason: Reason::Asked };
+    let commit = |revision, effect| EntryCommit { revision: Revision(revision), time_ms: None, effects: vec![effect] };
+
+    let out_of_order = NotApplied::OutOfOrder { next: Revision(3) };
+    for (revision, effect, error) in [(3, delete, NotApplied::Diverged), (4, put(4), out_of_order)] {
+        let follower = Engine::open(Config::default());
+        let commits = [commit(1, put(1)), commit(2, put(2)), commit(revision, effect), commit(revision + 1, put(5))];
+        assert_eq!(follower.apply_all(&mut follower.worker(), &commits, 0), Err((Revision(revision), error)));
+        assert_eq!((follower.revision(), follower.stats().totals.keys), (Revision(2), 2));
+    }
 }

@@ -352,14 +352,14 @@ impl LogApplier {
         } else {
             // The batch is not from a leadership period that this member currently holds, so apply its commits.
             self.end_leadership(state)?;
-            for commit in proposal.encoded.commits() {
-                // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is
-                // the same on every member.
-                let time_ms = commit.time_ms.or(Some(batch.now_ms));
-                let mut apply = || self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
-                let applied = if commit.effects.iter().any(is_slow) { offload(apply) } else { apply() };
-                applied.map_err(|error| diverged(commit.revision, &error))?;
-            }
+            let commits = proposal.encoded.commits();
+            // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is the same on
+            // every member.
+            let mut apply = || self.engine.apply_all(&mut state.worker, &commits, batch.now_ms);
+            let is_slow = commits.iter().flat_map(|commit| &commit.effects).any(is_slow);
+            let applied = if is_slow { offload(apply) } else { apply() };
+            applied.map_err(|(revision, error)| diverged(revision, &error))?;
+
             // Advance the clock only after applying, so that readers see the time and the data change together.
             self.engine.tick_to(Now::at(batch.now_ms));
             self.engine.publish_committed(self.engine.seal().1);

@@ -75,7 +75,7 @@ pub(crate) fn write(
     let adds_data = demand.puts > 0;
 
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
-    admit::one(store, worker, key, demand, |current, moment, granted| {
+    admit::one(store, worker, key, demand, &mut |current, moment, granted| {
         environment.now_ms = moment.now.wall_ms();
         let Some(outcome) = edit_locked(operand, current, environment, &mut edit)? else { return Ok(None) };
 

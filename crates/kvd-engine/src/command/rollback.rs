@@ -20,7 +20,7 @@ pub(crate) fn rollback(store: &EngineState, worker: &mut Worker, rollback: &Roll
 
     let demand = demand(store, worker, rollback);
     let allowance = worker.allowance;
-    let committed = admit::one(store, worker, &rollback.key, demand, |current, _, demand| {
+    let committed = admit::one(store, worker, &rollback.key, demand, &mut |current, _, demand| {
         let mutation = restored(store, current, rollback.to, allowance)?;
         condition::check_one(&rollback.condition, current.alive, store.epoch)?;
         let needed = CapacityDemand::NONE.mutation(&rollback.key, &mutation, current.freed_version(store));

@@ -5,18 +5,21 @@
 //! the system clock.
 
 use std::borrow::Cow;
-use std::fmt;
+use std::{fmt, slice};
 
+use arrayvec::ArrayVec;
 use kvd_failpoints::failpoint;
+use kvd_journal::EntryCommit;
 use kvd_types::collections::{Damaged, Draft};
 use kvd_types::{Collection, Database, Effect, Error, Expiry, Key, Kind, Revision, ValueRef};
 
 use crate::command::current::Current;
 use crate::command::{clear, paged};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
-use crate::commit::protocol::{self, Outcome};
+use crate::commit::pass::WRITES_MAX;
+use crate::commit::protocol::{self, Committed, Outcome};
 use crate::commit::string_delta::StringDelta;
-use crate::index::Version;
+use crate::index::{Hashed, Version};
 use crate::memory::usage;
 use crate::store::{Engine, EngineState, Worker};
 
@@ -52,28 +55,7 @@ impl Engine {
     /// Only one thread may apply commits. After the first call, this store rejects local writes. Call
     /// [`Engine::tick_to`] with the source store's time first.
     pub fn apply(&self, worker: &mut Worker, revision: Revision, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
-        let store = self.store(worker);
-        if !store.sequencer.follows() {
-            store.sequencer.follow();
-        }
-
-        let next = Revision(store.sequencer.last().0 + 1);
-        if revision != next {
-            return Err(NotApplied::OutOfOrder { next });
-        }
-
-        worker.is_applying = true;
-        let applied = match effects {
-            [] => protocol::commit_empty(store, worker).map_err(NotApplied::Refused),
-            [Effect::Clear(_), ..] => clear::clear(store, worker, effects.iter().map(cleared).collect())
-                .map(drop)
-                .map_err(NotApplied::Refused),
-            _ => apply(store, worker, effects),
-        };
-        worker.is_applying = false;
-
-        usage::free_after_replay(store, worker, effects.iter().map(edit_bytes).sum());
-        applied
+        apply_first(self.store(worker), worker, revision, effects, &[]).map(drop)
     }
 
     /// Like [`Engine::apply`], but history records `time_ms`, if given, in place of this store's time.
@@ -89,34 +71,134 @@ impl Engine {
         worker.applied_time_ms = None;
         applied
     }
+
+    /// Like [`Engine::apply_at`] for each of `commits`, but faster. A commit without a time gets `default_time_ms`. An error has the
+    /// revision of the first commit that was not applied.
+    pub fn apply_all(
+        &self,
+        worker: &mut Worker,
+        commits: &[EntryCommit],
+        default_time_ms: u64,
+    ) -> Result<(), (Revision, NotApplied)> {
+        let store = self.store(worker);
+        for mut chunk in commits.chunks(WRITES_MAX) {
+            prefetch(store, worker, chunk);
+
+            while let [first, later @ ..] = chunk {
+                // All commits of a pass have the same time.
+                let later = &later[..later.iter().take_while(|commit| commit.time_ms == first.time_ms).count()];
+                worker.applied_time_ms = first.time_ms.or(Some(default_time_ms));
+                let applied = apply_first(store, worker, first.revision, &first.effects, later);
+                worker.applied_time_ms = None;
+
+                chunk = &chunk[1 + applied.map_err(|error| (first.revision, error))?..];
+            }
+        }
+        Ok(())
+    }
 }
 
-fn apply(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
-    let demand = demand(effects);
-    store.heap.throttle(demand.memory_bytes, &mut worker.throttle_debt);
+/// Prefetches the first key of each commit.
+fn prefetch(store: &EngineState, worker: &mut Worker, commits: &[EntryCommit]) {
+    let keys: ArrayVec<&Key<'_>, WRITES_MAX> =
+        commits.iter().filter_map(|commit| commit.effects.first()?.key()).collect();
+    let hashed: ArrayVec<Hashed<'_>, WRITES_MAX> = keys.iter().map(|key| store.hash(key)).collect();
+    let guard = worker.reader.pin();
+    store.by_database(&hashed, |at| keys[at].database(), |index, hashed| index.prefetch(hashed, &guard));
+}
 
-    let mut has_diverged = false;
-    let outcome = if let [effect] = effects {
-        protocol::commit_one(store, worker, key(effect), &demand, &mut |current: &Current<'_>, _, _: &_| {
-            let mutation = mutation(store, effect, base_of(effect, current));
-            has_diverged = mutation.is_none();
-            Ok(mutation)
-        })
-    } else {
-        let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
-        protocol::commit_many(store, worker, &keys, &demand, &mut |current: &[Current<'_>], _, _: &_| {
+/// Applies a commit, and as many of the `later` ones as can join its pass. Returns the number of those.
+fn apply_first(
+    store: &EngineState,
+    worker: &mut Worker,
+    revision: Revision,
+    effects: &[Effect<'_>],
+    later: &[EntryCommit],
+) -> Result<usize, NotApplied> {
+    if !store.sequencer.follows() {
+        store.sequencer.follow();
+    }
+
+    let next = Revision(store.sequencer.last().0 + 1);
+    if revision != next {
+        return Err(NotApplied::OutOfOrder { next });
+    }
+
+    worker.is_applying = true;
+    let applied = match effects {
+        [] => protocol::commit_empty(store, worker).map(|()| 0).map_err(NotApplied::Refused),
+        [Effect::Clear(_), ..] => {
+            clear::clear(store, worker, effects.iter().map(cleared).collect()).map(|_| 0).map_err(NotApplied::Refused)
+        }
+        [effect] => apply_pass(store, worker, revision, effect, later),
+        _ => apply_many(store, worker, effects).map(|()| 0),
+    };
+    worker.is_applying = false;
+
+    // A follower never refuses a commit, so it must keep pace with the freeing of memory in other ways.
+    let joined = &later[..applied.clone()?];
+    let mut memory_bytes = 0;
+    let mut edited_bytes = 0;
+    for effects in joined.iter().map(|commit| &commit.effects[..]).chain([effects]) {
+        memory_bytes += demand(effects).memory_bytes;
+        edited_bytes += effects.iter().map(edit_bytes).sum::<usize>();
+    }
+    store.heap.throttle(memory_bytes, &mut worker.throttle_debt);
+    usage::free_after_replay(store, worker, edited_bytes);
+    applied
+}
+
+/// Applies the commit at `revision`, whose only effect is `first`, and the `later` commits that can join it. Returns the number of those.
+fn apply_pass(
+    store: &EngineState,
+    worker: &mut Worker,
+    revision: Revision,
+    first: &Effect<'_>,
+    later: &[EntryCommit],
+) -> Result<usize, NotApplied> {
+    let database = key(first).database();
+    let joining = later.iter().zip(revision.0 + 1..).map_while(|(commit, revision)| match &commit.effects[..] {
+        [effect] if commit.revision.0 == revision && effect.key()?.database() == database => Some(effect),
+        _ => None,
+    });
+
+    let outcome = protocol::commit_pass(store, worker, database, &demand(slice::from_ref(first)), |pass, _| {
+        for (at, effect) in [first].into_iter().chain(joining.clone()).enumerate() {
+            let hashed = store.hash(key(effect));
+            let size = demand(slice::from_ref(effect)).journal;
+            let current = match at {
+                0 => Some(pass.lock(hashed)),
+                _ if pass.fits(size) => pass.try_lock(hashed),
+                _ => None,
+            };
+
+            let Some(current) = current else { break };
+            let Some(mutation) = mutation(store, effect, base_of(effect, &current)) else { break };
+            pass.count(size);
+            pass.add(key(effect), hashed, &current, mutation);
+        }
+        Ok(())
+    });
+    Ok(changed_keys(outcome)? - 1)
+}
+
+fn apply_many(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
+    let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
+    let outcome =
+        protocol::commit_many(store, worker, &keys, &demand(effects), &mut |current: &[Current<'_>], _, _: &_| {
             let mutation = |(effect, current): (_, &Current<'_>)| mutation(store, effect, base_of(effect, current));
             let mutations: Option<Vec<_>> = effects.iter().zip(current).map(mutation).collect();
-            has_diverged = mutations.is_none();
             Ok(mutations.into_iter().flatten().enumerate().collect())
-        })
-    };
+        });
+    changed_keys(outcome).map(drop)
+}
 
-    match outcome {
-        Ok(_) if has_diverged => Err(NotApplied::Diverged),
-        Ok(Outcome::Done(_)) => Ok(()),
-        Ok(Outcome::NeedsCapacity(_) | Outcome::Expired(_)) => unreachable!("a replicated commit is never postponed"),
-        Err(error) => Err(NotApplied::Refused(error)),
+/// Returns the number of keys that a replicated commit has changed. It changes none if one of its effects does not fit.
+fn changed_keys(outcome: Result<Outcome, Error>) -> Result<usize, NotApplied> {
+    match outcome.map_err(NotApplied::Refused)? {
+        Outcome::Done(Committed { changed: 0, .. }) => Err(NotApplied::Diverged),
+        Outcome::Done(Committed { changed, .. }) => Ok(changed),
+        Outcome::NeedsCapacity(_) | Outcome::Expired(_) => unreachable!("a replicated commit is never postponed"),
     }
 }
 

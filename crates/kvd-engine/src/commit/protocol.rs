@@ -60,10 +60,6 @@ pub(crate) fn overwrites_expired(current: &Current<'_>, mutation: &Mutation<'_>)
 /// The mutations of a commit, each with the index of its key in the key list.
 pub(crate) type Mutations<'c> = Vec<(usize, Mutation<'c>)>;
 
-/// Chooses the mutation of one key. It is called once per attempt, with the key's home bucket locked.
-type DecideOne<'d, 'c> =
-    dyn FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort> + 'd;
-
 pub(crate) enum Outcome {
     Done(Committed),
     /// Nothing has changed, because the commit needs this larger reservation.
@@ -85,24 +81,6 @@ pub(crate) fn commit_pass<'k>(
     attempt(store, worker, demand, |worker, space| {
         let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
         pass::run(store, worker, database, space, |pass| add_writes(pass, &granted))
-    })
-}
-
-/// Commits a change to a single key, as a pass of one write.
-pub(crate) fn commit_one<'c>(
-    store: &EngineState,
-    worker: &mut Worker,
-    key: &Key<'_>,
-    demand: &CapacityDemand,
-    decide: &mut DecideOne<'_, 'c>,
-) -> Result<Outcome, Error> {
-    let hashed = store.hash(key);
-    commit_pass(store, worker, key.database(), demand, |pass, granted| {
-        let current = pass.lock(hashed);
-        if let Some(mutation) = decide(&current, pass.moment(), granted)? {
-            pass.add(key, hashed, &current, mutation);
-        }
-        Ok(())
     })
 }
 

@@ -148,6 +148,12 @@ impl<'g> Record<'g> {
     /// Returns the layout of a record with any flags. Collections and expiring keys are common, so they take a shortcut.
     #[inline(never)]
     fn parts_by_flags(self, flags: u64) -> Parts {
+        self.parts_inline(flags)
+    }
+
+    /// Like `parts_by_flags`, for the functions that a write calls many times.
+    #[inline(always)]
+    fn parts_inline(self, flags: u64) -> Parts {
         if flags & FLAGS & !(EXPIRES | ELAPSED | SHARED) != 0 {
             return self.parts_long(flags);
         }
@@ -206,14 +212,15 @@ impl<'g> Record<'g> {
 
     #[inline(never)]
     fn sizes_by_flags(self) -> (u64, u64, u64) {
-        let parts = self.parts_by_flags(self.flags());
-        let record_bytes = if self.flags() & SHARED == 0 {
+        let flags = self.flags();
+        let parts = self.parts_inline(flags);
+        let record_bytes = if flags & SHARED == 0 {
             allocated_bytes(parts.value + parts.value_len)
+        } else if flags & COLLECTION_MASK == SHARED {
+            allocated_bytes(parts.value + size_of::<CollectionTail>())
         } else {
             let counter_bytes = if (1..SHARED_BYTES).contains(&parts.value_len) { COUNTER_BYTES } else { 0 };
-            allocated_bytes(parts.value + reference_bytes(self.flags()))
-                + allocated_bytes(parts.value_len)
-                + counter_bytes
+            allocated_bytes(parts.value + size_of::<Bytes>()) + allocated_bytes(parts.value_len) + counter_bytes
         };
         (parts.key_len as u64, parts.value_len as u64, record_bytes as u64)
     }
@@ -281,8 +288,14 @@ impl<'g> Record<'g> {
 
     #[inline]
     pub(crate) fn collection_tail(self) -> Option<&'g CollectionTail> {
+        let flags = self.flags();
+        if flags & COLLECTION_MASK != SHARED {
+            return None;
+        }
+
+        let parts = self.parts_inline(flags);
         // SAFETY: `OwnedRecord::of_collection` wrote an aligned tail at this offset. It lives as long as the record.
-        self.is_collection().then(|| unsafe { self.0.add(self.parts().value).cast().as_ref() })
+        Some(unsafe { self.0.add(parts.value).cast().as_ref() })
     }
 
     #[inline]

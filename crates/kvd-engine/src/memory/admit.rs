@@ -37,6 +37,10 @@ const RESERVE_SHARE: u64 = 64;
 /// An upper bound on the memory of a small collection, apart from its key and its members.
 const EMPTY_COLLECTION_BYTES: usize = 128;
 
+/// Chooses the mutation of one key. It is a trait object, so that its callers share one copy of the commit path.
+type DecideOne<'d, 'c> =
+    dyn FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort> + 'd;
+
 /// Admits the first write of a pass, and runs the pass with [`protocol::commit_pass`]. `add_writes` must check each mutation with the
 /// [`Admission`].
 #[inline]
@@ -52,22 +56,22 @@ pub(crate) fn pass<'k>(
     })
 }
 
-/// Admits and runs a single-key commit with [`protocol::commit_one`].
+/// Admits and runs a pass of one write. `decide` is called once per attempt, with the key's home bucket locked.
 pub(crate) fn one<'c>(
     store: &EngineState,
     worker: &mut Worker,
-    key: &'c Key<'_>,
+    key: &Key<'_>,
     demand: CapacityDemand,
-    mut decide: impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
+    decide: &mut DecideOne<'_, 'c>,
 ) -> Result<Committed, Error> {
-    admit(store, worker, 1, demand, |worker, demand, admission| {
-        protocol::commit_one(store, worker, key, demand, &mut |current, moment, demand| {
-            let mut mutation = decide(current, moment, demand)?;
-            if let Some(mutation) = &mut mutation {
-                admission.check_one(store, demand, key, current, mutation)?;
-            }
-            Ok(mutation)
-        })
+    let hashed = store.hash(key);
+    pass(store, worker, key.database(), demand, |pass, granted, admission| {
+        let current = pass.lock(hashed);
+        if let Some(mut mutation) = decide(&current, pass.moment(), granted)? {
+            admission.check_one(store, granted, key, &current, &mut mutation)?;
+            pass.add(key, hashed, &current, mutation);
+        }
+        Ok(())
     })
 }
 

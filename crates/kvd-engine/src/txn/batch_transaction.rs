@@ -103,7 +103,7 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
         Ok(mutations)
     };
     let committed = match named.keys[..] {
-        [key] => admit::one(store, worker, key, demand, |current, moment, demand| {
+        [key] => admit::one(store, worker, key, demand, &mut |current, moment, demand| {
             let mut mutations = decide(slice::from_ref(current), moment, demand)?;
             Ok(mutations.pop().map(|(_, mutation)| mutation))
         })?,

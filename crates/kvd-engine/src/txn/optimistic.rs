@@ -289,7 +289,7 @@ impl OptimisticTxn {
         worker.unchanged = is_whole_checked.then_some((self.whole, self.start_position.revision()));
 
         let committed = match tracked_keys {
-            [tracked] => admit::one(store, worker, &tracked.key, demand, |current, moment, _| {
+            [tracked] => admit::one(store, worker, &tracked.key, demand, &mut |current, moment, _| {
                 decide(store, leadership_epoch, tracked, current, moment)
             }),
             _ => to_lock(store, worker, tracked_keys).and_then(|locked_keys| {
