@@ -193,6 +193,7 @@ pub use memory::buffers::Buffers;
 pub use memory::heap::{Defragmentation, Heap};
 pub use memory::policy::MemoryPolicy;
 pub use memory::pool::MemoryPool;
+pub use memory::usage::tolerated_bytes;
 pub use stats::{DatabaseTotals, Operations, Stats, Totals, WatchStats};
 pub use store::{Engine, Worker};
 pub use txn::batch_transaction::fill_in_revision;

@@ -13,6 +13,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use http::Method;
 use kvd_config::{Address, Config, MemoryPolicy};
+use kvd_engine::tolerated_bytes;
 use kvd_journal::{Archive, Error, RealDisk};
 use kvd_rest::body::{ClusterAnswer, StatsAnswer};
 use kvd_store::{CLUSTER, PARTITIONS_DIR, check_standalone_data, has_data, is_rejoining, is_replica_complete};
@@ -204,10 +205,10 @@ fn check_memory(config: &Config, old: &Predecessor<'_>) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    // The start tolerates an eighth more than the limit, and leaves out the history if that does not fit.
+    // The start leaves out the history if it does not fit.
     let needed = memory.used.saturating_sub(memory.history + memory.retired + memory.buffers);
     ensure!(
-        needed <= bytes_max.saturating_add(bytes_max / 8),
+        needed <= tolerated_bytes(bytes_max),
         "the data uses {needed} bytes of memory and may not fit, because the limit after the restart would be {}. Raise \
          memory.max, or delete keys: CONFIG SET does not apply to the start. To change --max-memory, use `kvd stop` and \
          `kvd start`",

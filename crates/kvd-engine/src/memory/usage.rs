@@ -24,13 +24,14 @@ const LOADING_SHARE: u64 = 8;
 /// The overhead of a record with a short key and value, in bytes.
 pub(crate) const RECORD_HEADER_BYTES_MIN: u64 = 10;
 
+/// Returns the most memory that recovery lets a store use under the memory limit `max`, in bytes.
+pub fn tolerated_bytes(max: u64) -> u64 {
+    max.saturating_add(max / LOADING_SHARE)
+}
+
 /// Checks that `needed` bytes of data may be loaded under the memory limit `max`.
 pub(crate) fn check_loaded(needed: u64, max: u64) -> Result<(), JournalError> {
-    if needed > max.saturating_add(max / LOADING_SHARE) {
-        Err(JournalError::MemoryFull { needed, max })
-    } else {
-        Ok(())
-    }
+    if needed > tolerated_bytes(max) { Err(JournalError::MemoryFull { needed, max }) } else { Ok(()) }
 }
 
 /// Checks the data loaded so far against the memory limit, freeing what it can before it fails.

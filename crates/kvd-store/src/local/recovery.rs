@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kvd_config::Config;
-use kvd_engine::{Engine, Loading, MemoryPolicy};
+use kvd_engine::{Engine, Loading, MemoryPolicy, tolerated_bytes};
 use kvd_journal::{Disk, Error, Options, Report};
 use tracing::{info, warn};
 
@@ -44,10 +44,10 @@ pub(crate) fn recover_engine(
     }
 }
 
-/// Returns whether the store evicts keys, and exceeds its memory limit by more than the eighth that a full store can.
+/// Returns whether the store evicts keys, and exceeds its memory limit by more than recovery tolerates for a full store.
 pub(crate) fn is_oversized_cache(engine: &Engine) -> bool {
     let Some((bytes_max, policy)) = engine.memory_limit() else { return false };
-    policy != MemoryPolicy::Reject && engine.stats().totals.memory_bytes() > bytes_max.saturating_add(bytes_max / 8)
+    policy != MemoryPolicy::Reject && engine.stats().totals.memory_bytes() > tolerated_bytes(bytes_max)
 }
 
 /// Logs the result of recovery, and returns the warnings for the user who starts the server.
