@@ -239,7 +239,7 @@ pub(crate) fn encode_time(to: &mut impl BufMut, time_ms: u64) {
 pub(crate) fn encode_effect(to: &mut impl BufMut, effect: &Effect<'_>) -> Option<Bytes> {
     match effect {
         Effect::Put { key, value, content_type, expires_at_ms } => {
-            encode_put_head(to, key, value, content_type.as_ref(), *expires_at_ms);
+            encode_put_head(to, key, value, content_type_text(content_type.as_ref()), *expires_at_ms);
             if value.len() >= COPIED_BYTES_MIN {
                 return Some(Bytes::clone(value));
             }
@@ -301,8 +301,14 @@ pub(crate) fn encode_put(
     content_type: Option<&ContentType>,
     expires_at_ms: Option<u64>,
 ) {
-    encode_put_head(to, key, value, content_type, expires_at_ms);
+    encode_put_head(to, key, value, content_type_text(content_type), expires_at_ms);
     to.put_slice(value);
+}
+
+/// Returns the text of a content type, which is empty for the default type.
+#[inline]
+pub(crate) fn content_type_text(content_type: Option<&ContentType>) -> &[u8] {
+    content_type.map_or(&[], |content_type| content_type.as_bytes())
 }
 
 /// Encodes a put up to, but not including, its value.
@@ -311,10 +317,9 @@ pub(crate) fn encode_put_head(
     to: &mut impl BufMut,
     key: &Key<'_>,
     value: &[u8],
-    content_type: Option<&ContentType>,
+    content_type: &[u8],
     expires_at_ms: Option<u64>,
 ) {
-    let content_type = content_type.map_or(&[][..], |content_type| content_type.as_bytes());
     let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
     let content_type_len = u8::try_from(content_type.len()).expect("ContentType has at most 255 bytes");
 

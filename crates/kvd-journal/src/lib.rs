@@ -144,8 +144,8 @@ pub use run::{Appended, Commits, RecordAddress, Run};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use shared::{Redo, SharedFile, SharedJournal};
 pub use snapshot::{
-    Chunk, Content, ENTRY_BYTES, Entry, FileUsage, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces, Purged,
-    Retention, SharedState, Snapshot, SnapshotWriter, Snapshots, Version,
+    Chunk, Content, ENTRY_BYTES, Entry, EntryRef, FileUsage, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces,
+    Purged, Retention, SharedState, Snapshot, SnapshotWriter, Snapshots, Version,
 };
 pub use writer::{Options, Policy, SHARED_BYTES_MAX, Writer};
 

@@ -25,7 +25,7 @@ pub use transfer::IncomingSnapshot;
 pub use usage::FileUsage;
 pub use write::{SnapshotWriter, Snapshots};
 
-use crate::batch::{Values, decode_effect, encode_put_head, take};
+use crate::batch::{Values, content_type_text, decode_effect, encode_put_head, take};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::features::Features;
@@ -60,11 +60,40 @@ pub struct Entry<'a> {
     pub revision: Revision,
 }
 
-impl Entry<'_> {
+/// An [`Entry`] that borrows all its bytes, so that adding it to a snapshot allocates nothing.
+pub struct EntryRef<'a> {
+    pub key: Key<'a>,
+    pub value: &'a [u8],
+    /// The owner of `value`, if the value is reference-counted. A large value is then shared instead of copied.
+    pub shared_value: Option<&'a Bytes>,
+    /// The text of a valid [`ContentType`], or nothing for the default type.
+    pub content_type: &'a [u8],
+    pub expires_at_ms: Option<u64>,
+    pub revision: Revision,
+}
+
+impl EntryRef<'_> {
     fn encode(&self, to: &mut GatherBuffer) {
         to.tail().put_u64_le(self.revision.0);
-        encode_put_head(to.tail(), &self.key, &self.value, self.content_type.as_ref(), self.expires_at_ms);
-        to.push(&self.value);
+        encode_put_head(to.tail(), &self.key, self.value, self.content_type, self.expires_at_ms);
+        match self.shared_value {
+            Some(value) => to.push(value),
+            None => to.tail().extend_from_slice(self.value),
+        }
+    }
+}
+
+impl Entry<'_> {
+    /// Returns an entry that borrows this entry's bytes.
+    pub fn borrow(&self) -> EntryRef<'_> {
+        EntryRef {
+            key: self.key.borrow(),
+            value: &self.value,
+            shared_value: Some(&self.value),
+            content_type: content_type_text(self.content_type.as_ref()),
+            expires_at_ms: self.expires_at_ms,
+            revision: self.revision,
+        }
     }
 
     pub(crate) fn into_owned(self) -> Entry<'static> {

@@ -2,13 +2,16 @@
 //! fsynced and renamed. The caller scans the keys and waits for the journal's fsync.
 
 use std::io::IoSlice;
+use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
 
 use kvd_failpoints::failpoint;
 use kvd_types::{Database, Epoch, Revision};
 
 use super::retention::Retained;
-use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, Piece, RENAMING, SharedState, Totals, name};
+use super::{
+    DRAFT, Entry, EntryRef, HEADER_BYTES, Header, History, HistoryMetadata, Piece, RENAMING, SharedState, Totals, name,
+};
 use crate::batch::HUGE_BYTES_MIN;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
@@ -63,6 +66,10 @@ pub struct SnapshotWriter {
     chunk: GatherBuffer,
     /// The number of entries or batches in `chunk`.
     count: u32,
+    /// The chunks that are complete and not written yet, each with its count.
+    sealed: Vec<(GatherBuffer, u32)>,
+    /// The empty buffer of a written chunk, which a later chunk reuses.
+    spare: GatherBuffer,
     /// The body of the next record of pieces, and the number of keys that start in it.
     pieces: (GatherBuffer, u32),
     /// The revision of the first batch in `chunk`.
@@ -155,6 +162,8 @@ impl Snapshots {
             synced: 0,
             chunk: GatherBuffer::default(),
             count: 0,
+            sealed: Vec::new(),
+            spare: GatherBuffer::default(),
             pieces: Default::default(),
             first: begin,
             term: 0,
@@ -260,13 +269,25 @@ impl SnapshotWriter {
     /// Adds a key's newest version. Add each key at most once, in any order. After an error, drop the writer. Panics if
     /// the snapshot has history.
     pub fn add(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
+        self.stage(&entry.borrow());
+        self.write_staged()
+    }
+
+    /// Works like [`add`](Self::add), but does no I/O. Call [`write_staged`](Self::write_staged) after every few keys,
+    /// because their bytes stay in memory until then.
+    pub fn stage(&mut self, entry: &EntryRef<'_>) {
         assert_eq!(self.keys(), Kind::Entries, "a snapshot with history requires add_history");
         if entry.value.len() >= HUGE_BYTES_MIN {
-            self.flush(Kind::Entries)?;
+            self.seal();
         }
 
         entry.encode(&mut self.chunk);
-        self.added(entry.key.database())
+        self.added(entry.key.database());
+    }
+
+    /// Writes the chunks that staged keys have filled. After an error, drop the writer.
+    pub fn write_staged(&mut self) -> Result<(), Error> {
+        self.write_sealed(self.keys())
     }
 
     /// Adds a key, which may be deleted, with its older versions. Add each key at most once, in any order. After an
@@ -274,7 +295,8 @@ impl SnapshotWriter {
     pub fn add_history(&mut self, history: &History<'_>) -> Result<(), Error> {
         assert_eq!(self.keys(), Kind::Histories, "a snapshot without history requires add");
         history.encode(&mut self.chunk);
-        self.added(history.key.database())
+        self.added(history.key.database());
+        self.write_staged()
     }
 
     /// Adds a piece of a key that has a collection in any version. Add no other key until all pieces of this key are added.
@@ -293,7 +315,7 @@ impl SnapshotWriter {
     }
 
     fn flush_pieces(&mut self) -> Result<(), Error> {
-        let (mut body, count) = std::mem::take(&mut self.pieces);
+        let (mut body, count) = mem::take(&mut self.pieces);
         if !body.is_empty() {
             let body_len =
                 u32::try_from(body.len()).expect("a record exceeds 1 MiB by one piece, which is below 2 GiB");
@@ -314,11 +336,13 @@ impl SnapshotWriter {
         self.shared = Some(shared);
     }
 
-    fn added(&mut self, database: Database) -> Result<(), Error> {
+    fn added(&mut self, database: Database) {
         self.header.features |= Features::of_database(database);
         self.count += 1;
         self.totals.entries += 1;
-        if self.chunk.len() >= CHUNK_BYTES { self.flush(self.keys()) } else { Ok(()) }
+        if self.chunk.len() >= CHUNK_BYTES {
+            self.seal();
+        }
     }
 
     /// Returns the record type that holds this snapshot's keys.
@@ -409,25 +433,30 @@ impl SnapshotWriter {
 
     /// Writes the chunk as a record.
     fn flush(&mut self, kind: Kind) -> Result<(), Error> {
-        if self.count == 0 {
-            return Ok(());
-        }
+        self.seal();
+        self.write_sealed(kind)
+    }
 
-        let body = std::mem::take(&mut self.chunk);
-        let body_len = u32::try_from(body.len()).expect(
-            "a chunk exceeds 1 MiB by at most one item, which is below \
-             2 GiB",
-        );
-        let head =
-            RecordHeader { body_len, count: self.count, term: self.term, ..RecordHeader::bare(kind, 0, self.first, 0) };
-        self.record(head, &body)?;
-
-        if kind == Kind::Group {
-            self.first.0 += u64::from(self.count);
+    /// Ends the chunk, unless it is empty.
+    fn seal(&mut self) {
+        if self.count > 0 {
+            let body = mem::replace(&mut self.chunk, mem::take(&mut self.spare));
+            self.sealed.push((body, mem::take(&mut self.count)));
         }
-        self.count = 0;
-        self.chunk = body;
-        self.chunk.clear();
+    }
+
+    fn write_sealed(&mut self, kind: Kind) -> Result<(), Error> {
+        for (mut body, count) in mem::take(&mut self.sealed) {
+            let body_len = u32::try_from(body.len()).expect("a chunk exceeds 1 MiB by one item, which is below 2 GiB");
+            let head = RecordHeader { body_len, count, term: self.term, ..RecordHeader::bare(kind, 0, self.first, 0) };
+            self.record(head, &body)?;
+
+            if kind == Kind::Group {
+                self.first.0 += u64::from(count);
+            }
+            body.clear();
+            self.spare = body;
+        }
         Ok(())
     }
 

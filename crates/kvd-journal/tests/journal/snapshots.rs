@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use kvd_journal::{Chunk, Entry, Error, Group, Load, Policy, Recovery, ReplayProgress, Snapshot};
+use kvd_journal::{
+    Chunk, Entry, EntryRef, Error, Group, HUGE_BYTES_MIN, Load, Policy, Recovery, ReplayProgress, Snapshot,
+};
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::{Replica, Version};
 use kvd_types::{Effect, Epoch, Revision};
@@ -60,6 +62,37 @@ fn chunks_are_loaded_by_many_threads() {
     Recovery::open(Arc::new(disk), options(Policy::Off)).unwrap().load(&mut threads).unwrap();
     assert!(threads.chunks_count >= 4, "{}", threads.chunks_count);
     assert_eq!(threads.replica.state, expected);
+}
+
+#[test]
+fn staging_does_no_io_and_gives_the_same_file() {
+    let write = |is_staged: bool| {
+        let disk = SimDisk::new();
+        let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
+        for (index, size) in [10, 600_000, 600_000, 10, HUGE_BYTES_MIN, 10].into_iter().enumerate() {
+            store.commit(&[put(&format!("key{index}"), vec![index as u8; size])]);
+        }
+        store.writer.sync().unwrap();
+
+        let mut snapshot = store.writer.snapshots().begin(store.last).unwrap();
+        let header = disk.bytes("snapshot.new");
+        for (key, version) in &store.replica.state {
+            let entry = entry(key, version);
+            if is_staged {
+                snapshot.stage(&EntryRef { shared_value: None, ..entry.borrow() });
+            } else {
+                snapshot.add(&entry).unwrap();
+            }
+        }
+        assert_eq!(disk.bytes("snapshot.new") == header, is_staged);
+
+        snapshot.write_staged().unwrap();
+        assert!(disk.bytes("snapshot.new").len() > HUGE_BYTES_MIN);
+        snapshot.finish(store.last, store.writer.durable(), 0).unwrap();
+        disk.bytes(&disk.names().into_iter().find(|name| name.ends_with(".snapshot")).unwrap())
+    };
+
+    assert!(write(true) == write(false));
 }
 
 /// A loader that reads each chunk on its own thread.

@@ -1,8 +1,8 @@
-//! Scans the keys of a store and adds them to a snapshot, in small steps. Nothing is written during an epoch pin, because a pin
-//! blocks memory reclamation.
+//! Scans the keys of a store and adds them to a snapshot, in small steps. A bucket's records are copied during an epoch pin, and
+//! written after it, because a pin blocks memory reclamation.
 
 use kvd_failpoints::failpoint;
-use kvd_journal::{Content, Entry, Error, History, Piece, SnapshotWriter, Stamp, Version};
+use kvd_journal::{Content, EntryRef, Error, History, Piece, SnapshotWriter, Stamp, Version};
 use kvd_types::{Database, Effect, Key, Now};
 
 use super::pieces::{KeyPieces, PIECE_BYTES};
@@ -41,7 +41,6 @@ impl KeyScan {
         writer: &mut SnapshotWriter,
         buckets: usize,
     ) -> Result<Progress, Error> {
-        let mut entries = Vec::new();
         let mut histories = Vec::new();
         let mut bytes = 0;
 
@@ -62,12 +61,12 @@ impl KeyScan {
                 } else {
                     scan.bucket(store, worker, |version| match version.record.collection() {
                         Some(_) => self.unwritten.push(pieces(database, version, now)),
-                        None => entries.push(entry(database, version, now)),
+                        None => writer.stage(&entry(database, version, now)),
                     })
                 };
                 let Ok(has_more) = scanned else { return Ok(Progress::Rehashed) };
 
-                entries.drain(..).try_for_each(|entry| writer.add(&entry))?;
+                writer.write_staged()?;
                 histories.drain(..).try_for_each(|history| writer.add_history(&history))?;
                 if !has_more && !scan.next_database(store, worker) {
                     self.scan = None;
@@ -109,14 +108,14 @@ fn key_of(database: Database, bytes: &[u8]) -> Key<'static> {
     Key::new(bytes.to_vec()).expect("stored keys are valid").in_database(database)
 }
 
-fn entry(database: Database, version: index::Version<'_>, now: Now) -> Entry<'static> {
-    let entry = version.record.entry(version.revision);
-    Entry {
-        key: key_of(database, version.record.key()),
-        value: entry.value,
-        content_type: entry.content_type,
-        expires_at_ms: entry.expiry.map(|expiry| now.wall_ms_at(expiry)),
-        revision: version.revision,
+fn entry(database: Database, index::Version { record, revision, .. }: index::Version<'_>, now: Now) -> EntryRef<'_> {
+    EntryRef {
+        key: Key::new(record.key()).expect("stored keys are valid").in_database(database),
+        value: record.value(),
+        shared_value: record.shared_value(),
+        content_type: record.content_type_text().unwrap_or_default(),
+        expires_at_ms: record.expiry().map(|expiry| now.wall_ms_at(expiry)),
+        revision,
     }
 }
 
