@@ -1,5 +1,7 @@
 //! Engine configuration.
 
+use std::time::Duration;
+
 use kvd_types::{Epoch, Limits};
 
 use crate::commit::sequencer::Visibility;
@@ -50,6 +52,9 @@ pub struct Config {
     pub memory_pool: Option<MemoryPool>,
     /// The heap whose defragmentation includes this store.
     pub heap: Heap,
+    /// A monotonic clock, with which writers limit how often they interrupt other cores to free memory. It must be finer than
+    /// the store's time, and affects nothing else. With `None`, there is no such limit.
+    pub reclamation_clock: Option<fn() -> Duration>,
     pub ordered_index: OrderedIndexPolicy,
     /// Buffers outside the store that count toward its memory limit.
     pub buffers: Buffers,
@@ -93,6 +98,7 @@ impl Default for Config {
             memory_policy: MemoryPolicy::Reject,
             memory_pool: None,
             heap: Heap::default(),
+            reclamation_clock: None,
             ordered_index: OrderedIndexPolicy::Auto,
             buffers: Buffers::default(),
             transactions_max: 1_024,

@@ -238,7 +238,7 @@ impl Engine {
             indexes,
             in_use: InUse::default(),
             sequencer: Sequencer::new(config.visibility, config.history, config.transactions_max, config.journal),
-            collector: Collector::new(config.memory_pool.is_some()),
+            collector: Collector::new(config.memory_pool.is_some(), config.reclamation_clock),
             account: MemoryAccount::default(),
             blocked: Arc::default(),
             settling: GcQueues::default(),

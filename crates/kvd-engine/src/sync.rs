@@ -52,3 +52,21 @@ impl<T> std::ops::Deref for Padded<T> {
         &self.0
     }
 }
+
+/// A memory barrier on all threads of the process.
+#[cfg(not(any(kvd_loom, kvd_shuttle, miri)))]
+pub(crate) mod barrier {
+    pub(crate) use kvd_platform::{barrier_on_all_threads as everywhere, register_barrier as register};
+}
+
+/// The model checkers do not know that barrier.
+#[cfg(any(kvd_loom, kvd_shuttle, miri))]
+pub(crate) mod barrier {
+    pub(crate) fn register() -> bool {
+        false
+    }
+
+    pub(crate) fn everywhere() {
+        unreachable!("only called after successful registration");
+    }
+}

@@ -2,6 +2,9 @@
 //! pressure the oldest transaction fails with an error instead of seeing keys as missing. Large values are shared
 //! rather than copied, and are freed after deletion.
 
+use std::cell::Cell;
+use std::time::Duration;
+
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, MemoryPolicy};
 use kvd_types::*;
@@ -199,6 +202,43 @@ fn writer_frees_overwritten_values_without_a_maintenance_thread() {
             let retired = engine.stats().totals.retired_bytes;
             assert!(retired < 256 << 10, "{retired} bytes after {number} values of {size}");
         }
+    }
+}
+
+thread_local! {
+    static TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Opens a store whose reclamation reads [`TIME`].
+fn with_test_clock(memory_bytes_max: u64) -> Engine {
+    Engine::open(Config { memory_bytes_max, reclamation_clock: Some(|| TIME.get()), ..Config::default() })
+}
+
+#[test]
+fn writers_free_memory_once_per_millisecond() {
+    let engine = with_test_clock(u64::MAX);
+    let mut worker = engine.worker();
+    let mut overwrite_at = |micros| {
+        TIME.set(Duration::from_micros(micros));
+        engine.execute(&mut worker, &set(0, 1 << 20)).unwrap();
+        engine.stats().totals.retired_bytes >> 20
+    };
+
+    assert_eq!([0, 0, 0, 999, 1_000, 1_999, 2_000].map(&mut overwrite_at), [0, 0, 1, 2, 0, 1, 0]);
+}
+
+#[test]
+fn retired_memory_is_bounded_while_the_clock_stands_still() {
+    for (memory_bytes_max, retired_bytes_max) in [(u64::MAX, 17 << 20), (4 << 20, 4 << 20)] {
+        let engine = with_test_clock(memory_bytes_max);
+        let mut worker = engine.worker();
+        let mut peak = 0;
+        for _ in 0..600 {
+            engine.execute(&mut worker, &set(0, 100_000)).unwrap();
+            peak = peak.max(engine.stats().totals.retired_bytes);
+        }
+
+        assert!((retired_bytes_max / 2..retired_bytes_max).contains(&peak), "{peak} bytes");
     }
 }
 

@@ -17,6 +17,9 @@
 //! the process (`membarrier`, Linux 4.14) before it reads the pins. Then either it sees the pin, or the reader's loads
 //! follow the barrier and see every earlier unlink. Without `membarrier`, readers execute a fence in a cold function.
 //!
+//! **Rate limit.** The barrier interrupts every busy core, so writers advance the epoch at most once per [`ADVANCE_INTERVAL`],
+//! unless [`DEFERRED_BYTES_MAX`] have been retired since. Maintenance, and a write that lacks memory, advance it at once.
+//!
 //! **Exact epochs.** Retired memory is stamped under the same mutex that guards epoch advances, so its stamp is never
 //! older than the epoch in which it was unlinked.
 //!
@@ -26,10 +29,11 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use kvd_failpoints::failpoint;
 
-use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, Padded, fence, lock, yield_now};
+use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, Padded, barrier, fence, lock, yield_now};
 use kvd_platform::prefetch;
 
 /// The number of retired objects at which a worker submits them to the collector.
@@ -37,6 +41,12 @@ const BAG_ITEMS: usize = 256;
 
 /// The retired bytes at which a worker submits them to the collector.
 const BAG_BYTES: u64 = 256 << 10;
+
+/// The time after an advance of the epoch during which writers do not advance it again.
+const ADVANCE_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The bytes retired since the last advance at which writers ignore [`ADVANCE_INTERVAL`].
+const DEFERRED_BYTES_MAX: u64 = 16 << 20;
 
 /// The maximum number of bags freed by one collection.
 const BAGS_AT_ONCE: usize = 4;
@@ -110,6 +120,8 @@ pub(crate) struct Collector {
     asymmetric: bool,
     /// Whether workers park all objects. A thread with a worker for each of many stores would otherwise keep as many bags.
     parks_all: bool,
+    /// The clock of the rate limit. Without a clock, there is no limit.
+    clock: Option<fn() -> Duration>,
     state: Mutex<State>,
 }
 
@@ -123,6 +135,10 @@ struct State {
     bags: VecDeque<Bag>,
     /// Large objects that are safe to free and are waiting for `free_heavy`.
     heavy: Vec<Garbage>,
+    /// The time at which the rate limit allows the next advance.
+    advance_due: Duration,
+    /// The bytes submitted since the last advance, including the collection nodes that they keep allocated.
+    deferred_bytes: u64,
 }
 
 impl State {
@@ -163,12 +179,13 @@ pub(crate) struct Trash {
 }
 
 impl Collector {
-    pub(crate) fn new(parks_all: bool) -> Arc<Collector> {
+    pub(crate) fn new(parks_all: bool, clock: Option<fn() -> Duration>) -> Arc<Collector> {
         Arc::new(Collector {
             epoch: Padded(AtomicU64::new(1)),
             retired: AtomicU64::new(0),
             asymmetric: barrier::register(),
             parks_all,
+            clock,
             state: Mutex::default(),
         })
     }
@@ -193,7 +210,12 @@ impl Collector {
     }
 
     fn add_bag(&self, state: &mut State, garbage: Vec<Garbage>) {
+        if garbage.is_empty() {
+            return;
+        }
+
         let bytes = garbage.iter().map(|garbage| garbage.bytes).sum();
+        state.deferred_bytes += bytes;
         self.retired.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
         // Relaxed: the epoch changes only under the lock that the caller holds.
         let epoch = self.epoch.load(Ordering::Relaxed);
@@ -206,9 +228,7 @@ impl Collector {
         for parked in state.parked.iter().filter_map(Weak::upgrade) {
             garbage.append(&mut parked.lock());
         }
-        if !garbage.is_empty() {
-            self.add_bag(state, garbage);
-        }
+        self.add_bag(state, garbage);
     }
 
     /// Returns the bytes that are retired but not freed, excluding up to one unsubmitted bag per worker.
@@ -224,13 +244,18 @@ impl Collector {
         self.collect_after(state, |state, _| state.bags.is_empty())
     }
 
-    /// Frees retired memory on a writer's thread. Advancing the epoch interrupts every core, so it happens only when
-    /// enough memory is retired and none of it can be freed yet.
-    #[inline(never)]
-    fn collect_in_passing(&self, node_bytes: u64) {
-        if self.retired_bytes() + node_bytes >= BAG_BYTES {
-            self.collect_after(lock(&self.state), |state, epoch| state.bags.is_empty() || state.is_ready(epoch));
+    /// Submits a writer's bag, and frees memory once enough is retired. The epoch advances only if none of it can be freed yet.
+    fn collect_in_passing(&self, garbage: Vec<Garbage>, node_bytes: u64) {
+        let mut state = lock(&self.state);
+        self.add_bag(&mut state, garbage);
+        state.deferred_bytes += node_bytes;
+        if self.retired_bytes() + node_bytes < BAG_BYTES {
+            return;
         }
+
+        let is_early = self.clock.is_some_and(|now| now() < state.advance_due);
+        let must_wait = is_early && state.deferred_bytes < DEFERRED_BYTES_MAX;
+        self.collect_after(state, |state, epoch| must_wait || state.bags.is_empty() || state.is_ready(epoch));
     }
 
     /// Advances the epoch up to twice, until `is_enough` returns `true`, and then frees the bags that are ready.
@@ -238,7 +263,7 @@ impl Collector {
         // Advance twice, so that everything can be freed immediately when no reader is pinned.
         for _ in 0..2 {
             // Relaxed: the epoch changes only under the lock held here.
-            if is_enough(&state, self.epoch.load(Ordering::Relaxed)) || !self.advance(&state) {
+            if is_enough(&state, self.epoch.load(Ordering::Relaxed)) || !self.advance(&mut state) {
                 break;
             }
         }
@@ -290,7 +315,7 @@ impl Collector {
     /// Blocks until every currently pinned reader has unpinned. The caller must not be pinned.
     pub(crate) fn wait_for_readers(&self) {
         for _ in 0..2 {
-            while !self.advance(&lock(&self.state)) {
+            while !self.advance(&mut lock(&self.state)) {
                 // A reader holds its pin for only one call, so the wait is short.
                 yield_now();
             }
@@ -298,7 +323,7 @@ impl Collector {
     }
 
     /// Advances the epoch if every pinned reader has pinned the current epoch. Returns whether it advanced.
-    fn advance(&self, state: &State) -> bool {
+    fn advance(&self, state: &mut State) -> bool {
         let epoch = self.epoch.load(Ordering::Relaxed); // the epoch changes only under the lock held here
         let is_behind = |pin: &Arc<Padded<AtomicU64>>| {
             // Acquire: pairs with the atomic store in `Guard::drop`, so that a reader's accesses happen before the
@@ -321,6 +346,8 @@ impl Collector {
         if state.pins.iter().any(is_behind) {
             return false;
         }
+        state.advance_due = self.clock.map_or(Duration::ZERO, |now| now() + ADVANCE_INTERVAL);
+        state.deferred_bytes = 0;
         // Release: pairs with the load in `pin`.
         self.epoch.store(epoch + 1, Ordering::Release);
         true
@@ -412,8 +439,8 @@ impl Trash {
         }
 
         let node_bytes = self.node_bytes;
-        self.submit();
-        self.collector.collect_in_passing(node_bytes);
+        let garbage = self.take();
+        self.collector.collect_in_passing(garbage, node_bytes);
     }
 
     /// Parks the retired objects, and returns the number of this worker's parked objects.
@@ -434,16 +461,21 @@ impl Trash {
 
     /// Submits all retired objects to the collector.
     pub(crate) fn submit(&mut self) {
+        let garbage = self.take();
+        if !garbage.is_empty() {
+            self.collector.add_bag(&mut lock(&self.collector.state), garbage);
+        }
+    }
+
+    /// Removes and returns all retired objects, including the parked ones.
+    fn take(&mut self) -> Vec<Garbage> {
         self.bytes = 0;
         self.node_bytes = 0;
         let capacity = self.garbage.len().min(BAG_ITEMS);
         if let Some(parked) = &self.parked {
             self.garbage.append(&mut parked.lock());
         }
-        if !self.garbage.is_empty() {
-            let garbage = std::mem::replace(&mut self.garbage, Vec::with_capacity(capacity));
-            self.collector.add_bag(&mut lock(&self.collector.state), garbage);
-        }
+        std::mem::replace(&mut self.garbage, Vec::with_capacity(capacity))
     }
 }
 
@@ -464,23 +496,5 @@ impl Drop for Collector {
         for garbage in std::mem::take(&mut state.heavy) {
             garbage.free();
         }
-    }
-}
-
-/// A memory barrier on all threads of the process.
-#[cfg(not(any(kvd_loom, kvd_shuttle, miri)))]
-mod barrier {
-    pub(super) use kvd_platform::{barrier_on_all_threads as everywhere, register_barrier as register};
-}
-
-/// The model checkers do not know that barrier.
-#[cfg(any(kvd_loom, kvd_shuttle, miri))]
-mod barrier {
-    pub(super) fn register() -> bool {
-        false
-    }
-
-    pub(super) fn everywhere() {
-        unreachable!("only called after successful registration");
     }
 }

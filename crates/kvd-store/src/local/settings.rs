@@ -26,6 +26,7 @@ pub(crate) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
         loading_bytes_max: config.loading_bytes_max,
         memory_policy: engine_policy(config.memory.policy),
         heap: crate::heap::HEAP.clone(),
+        reclamation_clock: Some(kvd_platform::time_since_boot),
         ordered_index: match config.ordered_index {
             OrderedIndex::Auto => OrderedIndexPolicy::Auto,
             OrderedIndex::Always => OrderedIndexPolicy::Always,
