@@ -45,6 +45,16 @@ pub(crate) enum Work {
     SetTogether,
 }
 
+impl Work {
+    fn writes(self) -> bool {
+        match self {
+            Work::Get | Work::ChainedGet | Work::BatchedGet => false,
+            Work::Mixed(set_percent) | Work::Pipelined(set_percent) => set_percent > 0,
+            Work::SetSingly | Work::BatchedSet | Work::SetTogether => true,
+        }
+    }
+}
+
 pub(crate) struct Job<'a> {
     pub(crate) work: Work,
     pub(crate) threads: usize,
@@ -56,11 +66,13 @@ pub(crate) struct Job<'a> {
     pub(crate) seconds: f64,
 }
 
-/// Returns the mean time per key on one thread, in nanoseconds. Fails if there are fewer cores than threads.
+/// Returns the mean time per key on one thread, in nanoseconds. Fails if there are fewer cores than threads, or if
+/// the writes commit nothing.
 pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow::Result<f64> {
     let cores = cores()?;
     ensure!(job.threads <= cores.len(), "cannot run {} threads on {} cores", job.threads, cores.len());
 
+    let revision_before = side.revision();
     let barrier = Barrier::new(job.threads);
     let nanoseconds = thread::scope(|scope| {
         let threads: Vec<_> = (0..job.threads)
@@ -86,6 +98,10 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
             .map(|thread| thread.join().expect("a benchmark thread panicked"))
             .collect::<anyhow::Result<Vec<f64>>>()
     })?;
+
+    if job.work.writes() && revision_before.is_some() {
+        ensure!(side.revision() > revision_before, "expected {:?} to commit, found the same revision", job.work);
+    }
 
     // Use the harmonic mean, because throughput is additive and time per operation is not.
     let rate: f64 = nanoseconds.iter().map(|nanoseconds| 1.0 / nanoseconds).sum();

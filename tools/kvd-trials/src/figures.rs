@@ -85,7 +85,8 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         let mut kvd_loads = Vec::new();
         for _ in 0..options.rounds {
             for (group, results) in [(etcd, &mut etcd_loads), (kvd, &mut kvd_loads)] {
-                results.push(measure(group, &group.addresses(), work, clients, options.seconds));
+                let benchmark = || measure(group, &group.addresses(), work, clients, options.seconds);
+                results.push(group.committing(group.system, work, benchmark)?);
             }
         }
 
@@ -122,7 +123,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     }
     failovers(kvd, options.failovers, true);
 
-    let phases = writes_during_follower_outage(kvd);
+    let phases = kvd.committing(System::Kvd, Work::Write, || writes_during_follower_outage(kvd))?;
     anstream::println!("\n| kvd writes, 16 clients | per second | p99 | p99.9 | longest |\n|---|---|---|---|---|");
     for (name, load) in phases {
         let quantile = |quantile| load.quantile_ms(quantile);

@@ -8,11 +8,15 @@ use kvd_client::{Client, blocking};
 
 use crate::clients::TIMEOUT;
 use crate::lab::Lab;
+use crate::load::Work;
 use crate::systems::{IS_STOPPED, Setup, System, path};
 use crate::time::until;
 
 /// How long a process may take to exit after a signal. A graceful stop waits up to 25 s for requests.
 const EXIT: Duration = Duration::from_secs(40);
+
+/// How long a commit may take to appear in the statistics of another node.
+const REPORTED: Duration = Duration::from_secs(10);
 
 /// A cluster under test.
 pub(crate) struct Group {
@@ -117,6 +121,25 @@ impl Group {
             }),
             System::Redis => None,
         }
+    }
+
+    /// Runs a benchmark. If its `work` is a write to kvd, fails unless the revision advances, because a write that changes
+    /// nothing is cheap. With partitions, the highest revision must advance.
+    pub(crate) fn committing<T>(&self, system: System, work: Work, benchmark: impl FnOnce() -> T) -> anyhow::Result<T> {
+        if system != System::Kvd || !matches!(work, Work::Write | Work::WriteMany(_)) {
+            return Ok(benchmark());
+        }
+
+        let client = self.client(0);
+        let before = client.stats()?.revision;
+        let result = benchmark();
+
+        let has_advanced = || {
+            let revision = client.stats().map_err(|error| error.to_string())?.revision;
+            if revision > before { Ok(()) } else { Err(format!("expected commits, found revision {revision} again")) }
+        };
+        until(REPORTED, has_advanced).map_err(anyhow::Error::msg)?;
+        Ok(result)
     }
 
     /// Returns the name that messages and log files use for a member.

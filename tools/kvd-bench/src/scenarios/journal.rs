@@ -89,9 +89,14 @@ fn measure_sets(options: &JournalOptions, cores: &[usize], is_pipelined: bool) -
     let length = Duration::from_secs_f64(1.5 * options.run.seconds);
     let commits_max = COMMITS_MAX / threads as u64;
     let measure = || write(&|elapsed, commits| elapsed >= length || commits >= commits_max);
+    let revision_before = engine.revision().0;
     let (written, flusher_seconds) = with_flusher(&engine, opened, measure)?;
 
-    let commits = written.iter().map(|(commits, ..)| *commits as f64).sum::<f64>();
+    let sets = written.iter().map(|(sets, ..)| sets).sum::<u64>();
+    let commits = engine.revision().0 - revision_before;
+    ensure!(commits >= sets, "expected a commit for each of {sets} sets, found {commits}");
+
+    let commits = commits as f64;
     let seconds = written.iter().map(|(_, elapsed, _)| elapsed.as_secs_f64()).fold(0.0, f64::max);
     let writer_seconds = written.iter().map(|(.., cpu_seconds)| cpu_seconds).sum::<f64>();
     Ok((commits / seconds, writer_seconds * 1e9 / commits, flusher_seconds * 1e9 / commits))

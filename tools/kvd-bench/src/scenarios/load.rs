@@ -128,8 +128,8 @@ fn process(pid: u32) -> anyhow::Result<Process> {
     Process::new(i32::try_from(pid)?).with_context(|| format!("cannot read the status of process {pid}"))
 }
 
-/// Returns the user and system time of a process and of its children that have exited. Scheduler statistics are precise
-/// but omit exited threads, so the coarser tick count is used when it is larger.
+/// Returns the user and system time of a process and of its running and exited children. Scheduler statistics are
+/// precise but omit exited threads, so the coarser tick count is used when it is larger.
 fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let process = process(pid)?;
     let threads = process.tasks()?.flatten().filter_map(|task| task.schedstat().ok());
@@ -138,6 +138,10 @@ fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let stat = process.stat()?;
     let time = |ticks: f64| Duration::from_secs_f64(ticks / procfs::ticks_per_second() as f64);
     let coarse = time((stat.utime + stat.stime) as f64);
-    let children = time((stat.cutime + stat.cstime) as f64);
-    Ok(exact.max(coarse) + children)
+    let exited_children = time((stat.cutime + stat.cstime) as f64);
+
+    // A child that the process reaps during this call is left out.
+    let child_ids = process.task_main_thread()?.children()?;
+    let running_children = child_ids.into_iter().filter_map(|child| cpu_time(child).ok()).sum::<Duration>();
+    Ok(exact.max(coarse) + exited_children + running_children)
 }

@@ -26,6 +26,10 @@ impl Side for Kvd {
     fn handle(&self) -> Session<'_> {
         Session { engine: &self.0, worker: self.0.worker() }
     }
+
+    fn revision(&self) -> Option<u64> {
+        Some(self.0.revision().0)
+    }
 }
 
 impl<'s> Handle for Session<'s> {

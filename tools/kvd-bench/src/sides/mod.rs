@@ -44,6 +44,11 @@ pub(crate) trait Side: Sync + Sized {
 
     fn handle(&self) -> Self::Handle<'_>;
 
+    /// Returns the number of commits, if the map counts them.
+    fn revision(&self) -> Option<u64> {
+        None
+    }
+
     /// Creates a map with `keys` keys that all have the same value.
     fn load(keys: usize, value: &Bytes) -> Self {
         let side = Self::empty(keys, value.len());

@@ -91,8 +91,10 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         for (row, rounds) in rows.iter().zip(&mut measured) {
             // The previous load may have caused an election.
             store.settle()?;
-            rounds.latency.push(measure_case(store, plan, round, row.cases[0], row.beside)?);
-            rounds.throughput.push(measure_case(store, plan, round, row.cases[1], row.beside)?);
+            for (case, figures) in row.cases.into_iter().zip([&mut rounds.latency, &mut rounds.throughput]) {
+                let benchmark = || measure_case(store, plan, round, case, row.beside);
+                figures.push(store.group.committing(case.system, case.work, benchmark)??);
+            }
         }
     }
     let stolen = stolen_percent(before, ticks()?);

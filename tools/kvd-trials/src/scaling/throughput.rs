@@ -79,7 +79,11 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
             store.cap(Some(plan.percent));
             let idle_percent = CpuUsage::during(&store.group, plan.window)?.percent_of_a_node();
             store.cap(None);
-            let works = WORKS.iter().map(|work| measure_work(store, plan, *work)).collect::<anyhow::Result<_>>()?;
+
+            let mut works = Vec::new();
+            for workload @ (_, work, _) in WORKS {
+                works.push(store.group.committing(System::Kvd, work, || measure_work(store, plan, workload))??);
+            }
             rounds.push(Round { nodes: *size, idle_percent, works });
         }
     }
