@@ -27,7 +27,7 @@ from typing import Any, TypeVar
 
 import aims_report
 from aims_report import DURABLE_RATE, HTTP_GET_CPU, MSET_CPU, REDIS_ROUTE_CPU, Metric, Results
-from peers import CORES, INSTALL, Program, Server, encode, expect, newest, output, wait_until
+from peers import CORES, INSTALL, Program, Server, check_commits, encode, expect, newest, output, suspended, wait_until
 
 T = TypeVar("T")
 # The results that `kvd-bench load` prints.
@@ -112,7 +112,8 @@ class Store(Server):
 
     def fill(self, keys: range) -> None:
         """Sets the keys, and waits for any snapshot or log rewrite that the writes start."""
-        self.send(set_pipelines(keys))
+        with self.committing(len(keys)):
+            self.send(set_pipelines(keys))
         self.wait_for_background_work()
 
     def has_background_work(self) -> bool:
@@ -291,7 +292,7 @@ class Run:
 def record_gets(run: Run, endpoints: list[Endpoint], metric: str, seconds: float, **options: int) -> None:
     """Records the server CPU time per key of a read-only workload."""
     for endpoint in rotations(run.options.rounds, endpoints):
-        with pinned(CLIENT_CORES):
+        with pinned(CLIENT_CORES), suspended(other.pid for other in endpoints if other != endpoint):
             results = run.load(endpoint, keys=run.options.keys, seconds=seconds, **options)
         run.record(metric, endpoint.side.name, results["server"]["cpu_us_per_request"] / options.get("batch", 1))
 
@@ -323,12 +324,15 @@ def batches(run: Run) -> None:
 
     # Overwrite the data four times. With a million keys, each server then takes at least one snapshot or rewrites its log,
     # so the median cannot omit that cost.
+    requests = 4 * keys // batch
     for side, store in rotations(run.options.rounds, stores):
-        cpu_before = store.cpu_seconds()
-        with pinned(CLIENT_CORES):
-            results = run.load(store.endpoint(side), keys=keys, batch=batch, set_percent=100, requests=4 * keys // batch)
-        store.wait_for_background_work()
-        run.record(MSET_CPU, side.name, (store.cpu_seconds() - cpu_before) * 1e6 / (results["requests"] * batch))
+        with store.alone(other for _, other in stores), store.committing(requests):
+            cpu_before = store.cpu_seconds()
+            with pinned(CLIENT_CORES):
+                results = run.load(store.endpoint(side), keys=keys, batch=batch, set_percent=100, requests=requests)
+            store.wait_for_background_work()
+            cpu_seconds = store.cpu_seconds() - cpu_before
+        run.record(MSET_CPU, side.name, cpu_seconds * 1e6 / (results["requests"] * batch))
 
 
 def post_all(store: Store, path: str, bodies: list[bytes]) -> list[bytes]:
@@ -373,8 +377,11 @@ def durable(run: Run) -> None:
     keys = 100_000
     for side in rotations(run.options.rounds, run.installed([KVD_RESP, KVD_HTTP, VALKEY, REDIS])):
         with contextlib.ExitStack() as stack:
-            endpoint = run.start(stack, side, CORES, syncs_always=True).endpoint(side)
+            store = run.start(stack, side, CORES, syncs_always=True)
+            endpoint = store.endpoint(side)
             results = run.load(endpoint, keys=keys, connections=64, set_percent=100, seconds=1.5 * run.options.seconds)
+            if side.program == "kvd":
+                check_commits(store.revision(), results["requests"])
 
         run.record(DURABLE_RATE, side.name, results["requests_per_second"])
         run.record("Server CPU per write, us", side.name, results["server"]["cpu_us_per_request"])
@@ -449,7 +456,8 @@ def expiry(run: Run) -> None:
         start = time.monotonic()
         store.fill(range(half))
         expires_at = time.time() + 3 * (time.monotonic() - start) + 2
-        store.send(set_pipelines(range(half, 2 * half), "PXAT", int(expires_at * 1e3)))
+        with store.committing(half):
+            store.send(set_pipelines(range(half, 2 * half), "PXAT", int(expires_at * 1e3)))
         store.wait_for_background_work()
 
         with run.background_gets(store.endpoint(side), half) as end_period:
@@ -478,7 +486,11 @@ def growth(run: Run) -> None:
 
     for side, store in run.new_stores(STORES, SERVER_CORES):
         store.fill(range(read_keys))
-        with pinned(CLIENT_CORES), run.background_gets(store.endpoint(side), read_keys) as end_period:
+        with (
+            store.committing(run.options.keys - read_keys),
+            pinned(CLIENT_CORES),
+            run.background_gets(store.endpoint(side), read_keys) as end_period,
+        ):
             store.send(inserts, interval=PIPELINE_DEPTH / sets_per_second)
             run.record_latency("while the store grows", side, end_period())
 
@@ -497,7 +509,8 @@ def run_time_ms(command: list[str]) -> float:
 
 
 def command_line(run: Run) -> None:
-    for side, store in rotations(run.options.rounds, run.filled_stores(STORES, 2)):
+    stores = run.filled_stores(STORES, 2)
+    for side, store in rotations(run.options.rounds, stores):
         if side == KVD:
             client = [str(store.tools / "kvcli"), "--url", f"http://127.0.0.1:{store.http_port}"]
         else:
@@ -505,7 +518,7 @@ def command_line(run: Run) -> None:
         command = [*client, "get", KEY % 1]
         expect(f"the output of {client[0]}", output(*command), VALUE % 1)
 
-        with pinned(CLIENT_CORES):
+        with pinned(CLIENT_CORES), store.alone(other for _, other in stores):
             run.record("Run time, ms", side.name, statistics.median(run_time_ms(command) for _ in range(50)))
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import aims_report
+from workloads import catalog
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 
@@ -127,9 +128,10 @@ def commands_group() -> Group:
 
     reads: list[float] = []
     writes: list[float] = []
-    for rounds in results["commands"].values():
+    large_copies = catalog.large_copies()
+    for title, rounds in results["commands"].items():
         has_peers = len(rounds[0]) > 1
-        if not has_peers:
+        if not has_peers or title in large_copies:
             continue
 
         is_write = any(sample["disk_bytes"] > 0 for sample in rounds[0].values())
@@ -143,7 +145,7 @@ def commands_group() -> Group:
     for name, rounds in results["mixes"].items():
         bars.append(Bar(f"Application mix: {name}", cpu_ratio(rounds)))
 
-    return Group("All data commands", "make bench-commands", results["processor"], bars)
+    return Group("All data commands, except copies of large values", "make bench-commands", results["processor"], bars)
 
 
 def position(ratio: float) -> float:

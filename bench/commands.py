@@ -89,7 +89,8 @@ def measure_cases(programs: list[Program], options: argparse.Namespace) -> dict[
                 subjects = [Subject(stack, program, options.work, takes_snapshots=False) for program in rotated(programs, turn)]
                 for case in cases:
                     capable = [subject for subject in subjects if supported[subject.program].issuperset(case.commands)]
-                    rows[f"{case}: {dataset}"].rounds.append(runner.run(case, capable))
+                    bystanders = [subject for subject in subjects if subject not in capable]
+                    rows[catalog.title(case, dataset)].rounds.append(runner.run(case, capable, bystanders))
     return rows
 
 

@@ -106,7 +106,8 @@ def alternate(servers: list[Server], rounds: int, measure: Callable[[Server], fl
     for turn in range(rounds):
         for offset in range(len(servers)):
             at = (turn + offset) % len(servers)
-            results[at].append(measure(servers[at]))
+            with servers[at].alone(servers):
+                results[at].append(measure(servers[at]))
     return results
 
 
@@ -164,7 +165,9 @@ def compare_jobs(servers: list[Server], libraries: Path, rounds: int) -> None:
                 expect("finished jobs", printed.strip(), str(JOBS))
 
             server.ask("FLUSHALL")
-            return server.cpu_us(JOBS, load)
+            # Adding a job and finishing it are separate commits.
+            with server.committing(2 * JOBS):
+                return server.cpu_us(JOBS, load)
 
         print_row(f"A job through {name}", JOBS, "us", alternate(servers, rounds, measure))
 
@@ -217,12 +220,14 @@ def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
         with contextlib.ExitStack() as stack:
             server = Server(stack, kvd, tools, cores=cores)
             clients = [threading.Thread(target=pipe, args=(server, [commands])) for commands in writes]
-            begun = time.monotonic()
-            for client in clients:
-                client.start()
-            for client in clients:
-                client.join()
-            took = time.monotonic() - begun
+            # The writes of one key in a pipeline can share a commit.
+            with server.committing(len(clients)):
+                begun = time.monotonic()
+                for client in clients:
+                    client.start()
+                for client in clients:
+                    client.join()
+                took = time.monotonic() - begun
             expect("fields", [server.ask("HLEN", f"key{key}") for key in range(2)], [str(size)] * 2)
             return 1 / took
 

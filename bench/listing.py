@@ -114,17 +114,23 @@ def compare(programs: list[Program], tools: Path, keys: int, rounds: int) -> Non
             for first in range(0, keys, 1_000_000):
                 server.fill(range(first, min(keys, first + 1_000_000)))
         listers = [Lister(stack, server, keys) for server in servers]
-        build_index(listers[0])
+        with servers[0].alone(servers):
+            build_index(listers[0])
+
+        def request_ms(lister: Lister, request: Callable[[Lister], None]) -> float:
+            with lister.server.alone(servers):
+                return lister.cpu_ms(request)
+
         print("| CPU time | kvd | kvd without the index |" + "".join(f" {peer.name} {peer.version} |" for peer in programs[1:]))
         print("|---|" + "--:|" * len(listers))
         for title, request, has_peers in REQUESTS:
-            times = [[lister.cpu_ms(request) for lister in listers[: None if has_peers else 2]] for _ in range(rounds)]
+            times = [[request_ms(lister, request) for lister in listers[: None if has_peers else 2]] for _ in range(rounds)]
             medians = [float(f"{statistics.median(column):.3g}") for column in zip(*times, strict=True)]
             print(f"| {title} |" + "".join(f" {median:g} ms |" for median in medians))
 
         def insert_us(server: Server, turn: int) -> float:
             command = ["SET", f"key:__rand_int__/{turn}/__rand_int__", "v"]
-            with server.committing(200_000):
+            with server.alone(servers), server.committing(200_000):
                 return server.cpu_us(200_000, lambda: server.benchmark(200_000, 16, *command, keys=keys))
 
         times = [[insert_us(server, turn) for server in servers[:2]] for turn in range(rounds)]

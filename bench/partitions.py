@@ -2,7 +2,8 @@
 """Compares the cost of requests in a store with 64 partitions, in an unpartitioned cluster, and in Valkey Cluster.
 
 kvd has three nodes. Valkey has three primaries with two asynchronous replicas each, and `appendfsync always`. All servers and
-the load share this machine. A result is the CPU time of all servers per request, and the median of alternating rounds.
+the load share this machine. A result is the CPU time of all servers per request, and the median of alternating rounds. The
+other clusters are suspended during a measurement.
 """
 
 import argparse
@@ -20,12 +21,12 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from peers import INSTALL, VALUE, cpu_seconds, encode, expect, newest, output, wait_until
+from peers import INSTALL, VALUE, cpu_seconds, encode, expect, newest, output, suspended, wait_until
 
 CONNECTIONS, SLOTS, PARTITIONS, KEYS_PER_SLOT = 48, 16_384, 64, 8
 KEYS = SLOTS * KEYS_PER_SLOT
@@ -33,6 +34,8 @@ KEYS = SLOTS * KEYS_PER_SLOT
 ANY_KEY, TAGGED_KEY = "key:__rand_int__", "key:{tag}:__rand_int__"
 OVERLOAD_CONNECTIONS = [48, 144, 432, 1_296, 3_888]
 PARTITION_COUNTS = [6, 12, PARTITIONS]
+# The time in which a resumed cluster starts the elections that its overdue timers cause.
+RESUME_SECONDS = 1
 VALKEY, GROUP, PARTITIONED = "Valkey Cluster", "kvd, one group", "kvd, 64 partitions"
 
 
@@ -54,6 +57,8 @@ class System:
     # The Redis ports of the servers that accept writes, and the HTTP ports of kvd.
     ports: list[int] = field(default_factory=list)
     http_ports: list[int] = field(default_factory=list)
+    # The Redis port of each server of kvd, by its cluster port.
+    redis_ports: dict[int, int] = field(default_factory=dict)
 
     def start(self, command: Callable[[Path], Iterable[object]]) -> None:
         directory = Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
@@ -72,6 +77,45 @@ class System:
     def get_json(self, path: str) -> Any:
         with urllib.request.urlopen(f"http://127.0.0.1:{self.http_ports[0]}/v1/{path}", timeout=30) as response:
             return json.load(response)
+
+    def settle(self) -> None:
+        """Waits until the cluster is healthy and its leaders are known. A suspension can cause elections."""
+        if self.name == VALKEY:
+            wait_until("Valkey's primaries", lambda: all(map(self.is_valkey_ready, self.ports)))
+        else:
+            wait_until("the nodes and their leaders", succeeds(self.is_kvd_ready))
+
+    def is_valkey_ready(self, port: int) -> bool:
+        is_replicated = self.ask(port, "INFO", "replication").count("state=online") == 2
+        return is_replicated and "cluster_state:ok" in self.ask(port, "CLUSTER", "INFO")
+
+    def is_kvd_ready(self) -> bool:
+        """Also points `ports` to the leader, if there is only one group."""
+        for http_port in self.http_ports:
+            urllib.request.urlopen(f"http://127.0.0.1:{http_port}/readyz", timeout=30).close()
+        health = self.get_json("health")
+        if not health["healthy"] or health["copies"] != len(self.pids):
+            return False
+
+        if self.name != GROUP:
+            return all(place["leader"] == place["wanted"][0] for place in self.get_json("partitions")["partitions"])
+        leaders = [member["address"] for member in self.get_json("cluster")["members"] if member["role"] == "leader"]
+        self.ports = [self.redis_ports[int(leader.rpartition(":")[2])] for leader in leaders]
+        return len(leaders) == 1
+
+    def commits(self) -> int:
+        """Returns the sum of the revisions of kvd's partitions."""
+        if self.name == GROUP:
+            return int(self.get_json("stats")["revision"])
+        return sum(place["revision"] for place in self.get_json("partitions")["partitions"])
+
+    @contextlib.contextmanager
+    def committing(self, commits_min: int) -> Iterator[None]:
+        """Fails unless kvd makes this many commits. A node learns the revisions of other nodes with a delay."""
+        before = self.commits() if self.name != VALKEY else None
+        yield
+        if before is not None:
+            wait_until(f"{commits_min} commits on {self.name}", lambda: self.commits() - before >= commits_min)
 
     def fill(self, port: int, keys: Iterable[str], *options: object) -> None:
         requests = b"".join(encode("SET", key, VALUE, *options) for key in keys)
@@ -107,6 +151,7 @@ def succeeds(check: Callable[[], bool]) -> Callable[[], bool]:
 
 def start_kvd(system: System, kvd: Path, partitions: int = PARTITIONS) -> System:
     system.ports, system.http_ports, peer_ports = (ports := free_ports(9))[:3], ports[3:6], ports[6:]
+    system.redis_ports = dict(zip(peer_ports, system.ports, strict=True))
     secret = Path(system.stack.enter_context(tempfile.TemporaryDirectory()), "secret")
     secret.touch(mode=0o600)
     secret.write_text(os.urandom(32).hex())
@@ -117,22 +162,7 @@ def start_kvd(system: System, kvd: Path, partitions: int = PARTITIONS) -> System
         command += [f"--partitions={partitions}"] if system.name != GROUP else []
         system.start(lambda directory, command=command: [*command, "--data-dir", directory])  # type: ignore[misc]
 
-    def is_healthy() -> bool:
-        for http_port in system.http_ports:
-            urllib.request.urlopen(f"http://127.0.0.1:{http_port}/readyz", timeout=30).close()
-        health = system.get_json("health")
-        return bool(health["healthy"] and health["copies"] == len(peer_ports))
-
-    wait_until("the nodes", succeeds(is_healthy))
-    if system.name == GROUP:
-        leader = next(one["address"] for one in system.get_json("cluster")["members"] if one["role"] == "leader")
-        system.ports = [system.ports[peer_ports.index(int(leader.rpartition(":")[2]))]]
-    else:
-
-        def are_leaders_placed() -> bool:
-            return all(place["leader"] == place["wanted"][0] for place in system.get_json("partitions")["partitions"])
-
-        wait_until("the leaders", are_leaders_placed)
+    system.settle()
     return system
 
 
@@ -142,17 +172,14 @@ def start_valkey(system: System) -> System:
         command: list[object] = [system.tools / "valkey-server", "--bind", "127.0.0.1", "--port", port, "--save", ""]
         command += ["--cluster-enabled", "yes", "--cluster-port", bus_port, "--appendonly", "yes", "--appendfsync", "always"]
         command += ["--repl-diskless-sync-delay", 0, "--auto-aof-rewrite-percentage", 0]
+        # A suspension must not change the primaries.
+        command += ["--cluster-replica-no-failover", "yes"]
         system.start(lambda directory, command=command: [*command, "--dir", directory])  # type: ignore[misc]
     wait_until("Valkey", succeeds(lambda: all(system.ask(port, "PING") == "PONG" for port in ports[:9])))
     addresses = [f"127.0.0.1:{port}" for port in ports[:9]]
     output(system.tools / "valkey-cli", "--cluster", "create", *addresses, "--cluster-replicas", 2, "--cluster-yes")
     system.ports = ports[:3]
-
-    def is_replicated(port: int) -> bool:
-        return system.ask(port, "INFO", "replication").count("state=online") == 2
-
-    wait_until("Valkey's replicas", lambda: all(is_replicated(port) for port in system.ports))
-    wait_until("Valkey's slots", lambda: all("cluster_state:ok" in system.ask(port, "CLUSTER", "INFO") for port in system.ports))
+    system.settle()
     return system
 
 
@@ -177,13 +204,15 @@ class Case:
     at_leader: bool = True
     # The target is this multiple of the other system's result.
     target: tuple[float, str] = (1.3, GROUP)
+    # The target for one group is this multiple of Valkey Cluster's result.
+    group_target: float | None = None
 
 
 CASES = {
     "get": Case("GET at the leader", "GET"),
     "get-any": Case("GET at any node", "GET", at_leader=False, target=(2, GROUP)),
     "get-16": Case("GET, 16 pipelined, at the leader", "GET", 16, target=(1.3, VALKEY)),
-    "set": Case("SET at the leader", "SET", target=(4, GROUP)),
+    "set": Case("SET at the leader", "SET", target=(4, GROUP), group_target=1.1),
     "set-16": Case("SET, 16 pipelined, at the leader", "SET", 16, target=(3, GROUP)),
     "mset": Case("MSET of ten keys, latency", "MSET", at_leader=False, target=(4, GROUP)),
 }
@@ -192,16 +221,30 @@ CASES = {
 def measure(system: System, case: Case, seconds: int) -> float:
     """Returns the CPU time per request in microseconds, or the median latency of MSET in milliseconds."""
     if case.command == "MSET":
-        [result] = system.benchmark(system.ports[:1], 1, "--duration", seconds, "-r", KEYS, "MSET", *[ANY_KEY, VALUE] * 10)
+        with system.committing(1):
+            [result] = system.benchmark(system.ports[:1], 1, "--duration", seconds, "-r", KEYS, "MSET", *[ANY_KEY, VALUE] * 10)
         return float(result["p50_latency_ms"])
     is_routed = case.at_leader and system.name != GROUP
     ports = system.ports[:1] if is_routed else system.ports
     options = ["--cluster", "-r", KEYS_PER_SLOT] if is_routed else ["-r", KEYS]
     options += ["-P", case.depth, case.command, TAGGED_KEY if is_routed else ANY_KEY, *[VALUE] * (case.command == "SET")]
     rates = [float(result["rps"]) for result in system.benchmark(ports, CONNECTIONS, "--duration", 1, *options)]
-    requests, before = int(min(rates)) * seconds, sum(system.cpu_seconds())
-    system.benchmark(ports, CONNECTIONS, "-n", requests, *options)
-    return (sum(system.cpu_seconds()) - before) * 1e6 / (requests * len(ports))
+    requests = int(min(rates)) * seconds
+
+    with system.committing(requests * len(ports) if case.command == "SET" else 0):
+        before = sum(system.cpu_seconds())
+        system.benchmark(ports, CONNECTIONS, "-n", requests, *options)
+        used_seconds = sum(system.cpu_seconds()) - before
+    return used_seconds * 1e6 / (requests * len(ports))
+
+
+@contextlib.contextmanager
+def alone(system: System, systems: list[System]) -> Iterator[None]:
+    """Suspends the other systems, and waits until this one has recovered from its own suspension."""
+    with suspended(pid for other in systems if other is not system for pid in other.pids):
+        time.sleep(RESUME_SECONDS)
+        system.settle()
+        yield
 
 
 def idle_percents(systems: list[System]) -> dict[str, float]:
@@ -229,7 +272,9 @@ def overload(system: System, seconds: int) -> dict[str, Any]:
     before, rates = leaderships(), {}
     expect("leaderships in the logs", before >= PARTITIONS, True)
     for connections in OVERLOAD_CONNECTIONS:
-        results = system.benchmark(system.ports, connections, "--duration", seconds, "-P", 16, "-r", KEYS, "SET", ANY_KEY, VALUE)
+        options = ["--duration", seconds, "-P", 16, "-r", KEYS, "SET", ANY_KEY, VALUE]
+        with system.committing(connections):
+            results = system.benchmark(system.ports, connections, *options)
         rates[connections] = round(sum(float(result["rps"]) for result in results))
     return {"sets_per_second": rates, "elections": leaderships() - before}
 
@@ -239,12 +284,14 @@ def print_row(title: str, cells: dict[str, str], target: str) -> None:
 
 
 def alternate(systems: list[System], case: Case, rounds: int, seconds: int) -> dict[str, list[float]]:
-    """Returns each system's results by round."""
-    results: dict[str, list[float]] = {system.name: [] for system in systems}
+    """Returns the results by round of each system that supports the case."""
+    capable = [system for system in systems if case.at_leader or system.name != VALKEY]
+    results: dict[str, list[float]] = {system.name: [] for system in capable}
     for turn in range(rounds):
-        first = turn % len(systems)
-        for system in systems[first:] + systems[:first]:
-            results[system.name].append(round(measure(system, case, seconds), 3))
+        first = turn % len(capable)
+        for system in capable[first:] + capable[:first]:
+            with alone(system, systems):
+                results[system.name].append(round(measure(system, case, seconds), 3))
     return results
 
 
@@ -265,14 +312,17 @@ def compare_counts(kvd: Path, tools: Path, rounds: int, seconds: int) -> dict[st
 
 def compare(systems: list[System], case: Case, rounds: int, seconds: int) -> dict[str, list[float]]:
     """Prints one row of the table, and returns each system's results by round."""
-    systems = [system for system in systems if case.at_leader or system.name != VALKEY]
     results = alternate(systems, case, rounds, seconds)
 
     limit, other = case.target
     ratio = statistics.median(ours / theirs for ours, theirs in zip(results[PARTITIONED], results[other], strict=True))
     unit = "ms" if case.command == "MSET" else "µs"
     cells = {name: f"{statistics.median(runs):#.3g}".rstrip(".") + f" {unit}" for name, runs in results.items()}
-    print_row(case.title, cells, f"{ratio:.2f} x {other.removeprefix('kvd, ')} (target {limit})")
+    verdict = f"{ratio:.2f} x {other.removeprefix('kvd, ')} (target {limit})"
+    if case.group_target:
+        ratio = statistics.median(ours / theirs for ours, theirs in zip(results[GROUP], results[VALKEY], strict=True))
+        verdict += f"; one group: {ratio:.2f} x {VALKEY} (target {case.group_target})"
+    print_row(case.title, cells, verdict)
     return results
 
 
@@ -295,14 +345,17 @@ def run(stack: contextlib.ExitStack, kvd: Path, tools: Path, parts: list[str], r
     for name in (name for name in CASES if name in parts):
         rows[name] = compare(systems, CASES[name], rounds, seconds)
     for system in (group, partitioned):
+        system.settle()
         expect(f"misses of {system.name}", system.get_json("stats")["misses"], 0)
     if "expiry" in parts:
         by_partition = {binascii.crc_hqx(key.encode(), 0) % SLOTS * PARTITIONS // SLOTS: key for key in map(str, range(KEYS))}
-        partitioned.fill(partitioned.ports[0], by_partition.values(), "EX", 3_600)
-        rows["expiry_percent"] = idle_percents([partitioned])
-        print_row("Idle node with expiring keys", {PARTITIONED: f"{rows['expiry_percent'][PARTITIONED]:.1f}%"}, "10%")
+        with alone(partitioned, systems):
+            partitioned.fill(partitioned.ports[0], by_partition.values(), "EX", 3_600)
+            rows["expiry_percent"] = idle_percents([partitioned])
+        print_row("Idle node with expiring keys", {PARTITIONED: f"{rows['expiry_percent'][PARTITIONED]:.1f}%"}, "2%")
     if "overload" in parts:
-        rows["overload"] = overload(partitioned, 2 * seconds)
+        with alone(partitioned, systems):
+            rows["overload"] = overload(partitioned, 2 * seconds)
         rates = ", ".join(f"{rate:,} with {count:,}" for count, rate in rows["overload"]["sets_per_second"].items())
         print(f"\nSETs per second by connections: {rates}. Elections: {rows['overload']['elections']}. No request failed.")
     return rows

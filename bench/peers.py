@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import re
+import signal
 import socket
 import statistics
 import subprocess
@@ -81,10 +82,49 @@ def thread_cpu_seconds(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)
 
 
+def children(pid: int) -> list[int]:
+    """Returns the processes that the main thread has started and not yet reaped."""
+    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def ticks(pid: int) -> tuple[int, int]:
+    """Returns the CPU time of a process and that of its reaped children, in clock ticks."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    user, system, children_user, children_system = map(int, fields[11:15])
+    return user + system, children_user + children_system
+
+
 def cpu_seconds(pid: int) -> float:
-    """Returns the CPU time of all threads of a process, and of its child processes that have exited."""
-    children = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
-    return thread_cpu_seconds(pid) + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
+    """Returns the CPU time of all threads of a process, and of its running and exited children."""
+    while True:
+        running = children(pid)
+        # If the process reaps a child in the meantime, the child's time moves, so the reading is repeated.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            child_ticks = ticks(pid)[1] + sum(sum(ticks(child)) for child in running)
+            if children(pid) == running:
+                return thread_cpu_seconds(pid) + child_ticks / os.sysconf("SC_CLK_TCK")
+
+
+@contextlib.contextmanager
+def suspended(pids: Iterable[int]) -> Iterator[None]:
+    """Stops servers and their children for a while. Even an idle server takes CPU time and cache from the one being measured."""
+
+    def send(pid: int, number: signal.Signals) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+    with contextlib.ExitStack() as stack:
+        for pid in pids:
+            for process in [pid, *children(pid)]:
+                stack.callback(send, process, signal.SIGCONT)
+                send(process, signal.SIGSTOP)
+        yield
+
+
+def check_commits(commits: int, commits_min: int) -> None:
+    """Fails unless kvd has made enough commits. A write that changes nothing makes none, and is cheap for every server."""
+    if commits < commits_min:
+        sys.exit(f"error: expected at least {commits_min} commits, found {commits}: the writes must change their keys")
 
 
 class Server:
@@ -102,8 +142,7 @@ class Server:
         parent: Path | None = None,
         threads: int | None = None,
     ) -> None:
-        directory = stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
-        self.directory = Path(directory)
+        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)))
         self.stack = stack
         self.program = program
         self.tools = tools
@@ -111,17 +150,21 @@ class Server:
             self.port: int = free.getsockname()[1]
             self.http_port: int = other.getsockname()[1]
 
-        if program.name == "kvd":
+        arguments = self.arguments(syncs_always, settings, threads)
+        self.command = ["taskset", "--cpu-list", ",".join(map(str, cores)), str(program.path), *arguments]
+        self.start()
+
+    def arguments(self, syncs_always: bool, settings: Iterable[str], threads: int | None) -> list[str]:
+        if self.program.name == "kvd":
             arguments = ["serve", "--listen", f"127.0.0.1:{self.http_port}", "--resp", f"127.0.0.1:{self.port}"]
-            arguments += ["--data-dir", directory, *(f"--set={setting}" for setting in settings)]
+            arguments += ["--data-dir", str(self.directory), *(f"--set={setting}" for setting in settings)]
             arguments += ["--fsync", "always"] if syncs_always else []
             arguments += ["--workers", str(threads)] if threads else []
         else:
-            arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--appendonly", "yes"]
+            arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", str(self.directory), "--appendonly", "yes"]
             arguments += ["--appendfsync", "always" if syncs_always else "everysec"]
             arguments += ["--io-threads", str(threads)] if threads else []
-        self.command = ["taskset", "--cpu-list", ",".join(map(str, cores)), str(program.path), *arguments]
-        self.start()
+        return arguments
 
     def start(self) -> None:
         """Starts the process, and waits until it has loaded the data directory."""
@@ -132,10 +175,17 @@ class Server:
         self.stack.callback(self.process.kill)
 
         # The interval is short because it limits the precision of restart times.
-        while not re.search("Ready to accept|is ready:", log.read_text()):
+        while not self.is_ready(log.read_text()):
             if self.process.poll() is not None:
                 sys.exit(f"error: {self.program.name} did not start: {log.read_text()}")
             time.sleep(0.002)
+
+    def is_ready(self, log: str) -> bool:
+        return bool(re.search("Ready to accept|is ready:", log))
+
+    def alone(self, servers: Iterable["Server"]) -> contextlib.AbstractContextManager[None]:
+        """Suspends the other servers."""
+        return suspended(server.process.pid for server in servers if server is not self)
 
     def ask(self, *words: object) -> str:
         return output(self.tools / "valkey-cli", "-e", "-p", self.port, *words)
@@ -149,7 +199,7 @@ class Server:
         self.wait_for_background_work()
 
     def wait_for_background_work(self) -> None:
-        while re.search("(aof_rewrite|rdb_bgsave)_in_progress:1", self.ask("INFO", "persistence")):
+        while re.search("(rdb_bgsave_in_progress|aof_rewrite_(in_progress|scheduled)):1", self.ask("INFO", "persistence")):
             time.sleep(0.1)
 
     def thread_cpu_seconds(self) -> float:
@@ -165,11 +215,11 @@ class Server:
 
     @contextlib.contextmanager
     def committing(self, commits_min: int) -> Iterator[None]:
-        """Fails unless kvd makes this many commits. A write that changes nothing makes none, and is cheap for every server."""
+        """Fails unless kvd makes this many commits."""
         before = self.revision() if self.program.name == "kvd" else None
         yield
-        if before is not None and (commits := self.revision() - before) < commits_min:
-            sys.exit(f"error: expected at least {commits_min} commits, found {commits}: the writes must change their keys")
+        if before is not None:
+            check_commits(self.revision() - before, commits_min)
 
     def resident_bytes(self) -> int:
         return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

@@ -29,8 +29,9 @@ bench-aims: has-python3 $(if $(BIN_DIR),,build) ## Check REST, durable writes an
 bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's comparison with the newest Valkey and Redis; takes 10 minutes and a quiet machine
 	$(compare-with-peers) --output docs/bench/redis.json
 
-bench-scaling: has-python3 $(if $(BIN_DIR),,build) ## Measure throughput and latency with 1, 2, 4 .. N workers against Valkey and Redis; takes 5 minutes and a quiet machine
-	python3 -B bench/scaling.py $(bin-dir-option) $(peers-option)
+bench-scaling: has-python3 has-memcached $(if $(BIN_DIR),,build) ## Measure throughput and latency with 1, 2, 4 .. N workers against Valkey, Redis and memcached; takes 5 minutes and a quiet machine
+	$(CARGO) build --release --locked -p kvd-bench
+	python3 -B bench/scaling.py $(bin-dir-option) $(peers-option) --kvd-bench $(BIN)/kvd-bench
 
 bench-chart: has-python3 ## Draw the README's chart from the results of bench-aims, bench-redis and bench-commands
 	python3 -B bench/chart.py

@@ -4,7 +4,7 @@ import contextlib
 import itertools
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from peers import CONNECTIONS, encode, wait_until
@@ -184,14 +184,14 @@ class Runner:
         # The setup command that each server has run. A server is missing if it needs new data.
         self.setups: dict[Subject, str] = {}
 
-    def run(self, case: Case, subjects: list[Subject]) -> dict[str, Sample]:
-        """Returns each server's result."""
+    def run(self, case: Case, subjects: list[Subject], bystanders: Sequence[Subject] = ()) -> dict[str, Sample]:
+        """Returns each subject's result. The `bystanders` are running servers that do not support the case."""
         self.restore(case, subjects)
         load = Load(case, self.dataset, self.budget)
 
         samples = {}
         for subject in subjects:
-            with subject.running(f"{case}, {self.dataset}"):
+            with subject.running(f"{case}, {self.dataset}"), subject.alone([*subjects, *bystanders]):
                 samples[subject.program.name] = load.measure(subject)
             if case.effect not in (Effect.READS, Effect.UPDATES):
                 del self.setups[subject]

@@ -338,6 +338,20 @@ def by_dataset() -> dict[Dataset, list[Case]]:
     return plan
 
 
+def title(case: Case, dataset: Dataset) -> str:
+    return f"{case}: {dataset}"
+
+
+def large_copies() -> set[str]:
+    """Returns the titles of the cases that copy a large value or a database. kvd journals the data, and the peers the command."""
+    titles: set[str] = set()
+    for dataset, cases in by_dataset().items():
+        is_large = dataset.shape in (LARGE, LARGE_STRINGS)
+        commands = {"SWAPDB", "COPY", "MOVE", "RENAME", "RENAMENX"} if is_large else {"SWAPDB"}
+        titles.update(title(case, dataset) for case in cases if commands.intersection(case.commands))
+    return titles
+
+
 def uncovered(command_flags: dict[str, list[bytes]]) -> list[str]:
     """Returns the data commands that have no case."""
     flagged = {name for name, flags in command_flags.items() if b"readonly" in flags or b"write" in flags}

@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from peers import check_commits
+
 from .mixes import Mix, Operation
 from .resp import TIMEOUT_SECONDS, BenchmarkError, Connection
 from .subject import MAINTENANCE_SECONDS, Sample, Subject
@@ -18,6 +20,8 @@ OPERATION_RATE = 5_000
 JOB_RATE = 250
 # The cost phase has this many operations for each operation of the latency phase.
 COST_FACTOR = 3
+# The least share of the writes that commit. An EXPIRE changes nothing if it repeats within a millisecond.
+COMMIT_SHARE = 0.9
 
 
 def receive(connection: Connection, operation: Operation) -> Operation | None:
@@ -109,13 +113,21 @@ def operation_count(seconds: float) -> int:
 def run_mix(subject: Subject, mix: Mix) -> Sample:
     count = len(mix.operations) * COST_FACTOR // (COST_FACTOR + 1)
     subject.load(mix.setup)
+    is_kvd = subject.program.name == "kvd"
+    revision_before = subject.revision() if is_kvd else 0
 
     sample = measure(
         subject, count, lambda: saturate(subject, mix.operations[:count]), lambda: pace(subject, mix.operations[count:])
     )
 
-    if mix.evicts and not subject.info("stats")["evicted_keys"]:
+    stats = subject.info("stats")
+    if mix.evicts and not stats["evicted_keys"]:
         raise BenchmarkError("expected evictions, found none")
+    if is_kvd:
+        writes = sum(operation.writes for operation in mix.operations)
+        if any(operation.on_miss for operation in mix.operations):
+            writes += stats["keyspace_misses"]
+        check_commits(subject.revision() - revision_before, int(writes * COMMIT_SHARE))
     return sample
 
 
@@ -143,4 +155,6 @@ def run_bullmq(subject: Subject, libraries: Path, seconds: float) -> Sample:
     # The first jobs load the scripts, and warm up the JIT compiler of Node.js.
     run_jobs(200)
     jobs = int(JOB_RATE * seconds)
-    return measure(subject, jobs * COST_FACTOR, lambda: run_jobs(jobs * COST_FACTOR), lambda: run_jobs(jobs, JOB_RATE))
+    # Adding a job and completing it are separate commits.
+    with subject.committing(2 * jobs * (COST_FACTOR + 1)):
+        return measure(subject, jobs * COST_FACTOR, lambda: run_jobs(jobs * COST_FACTOR), lambda: run_jobs(jobs, JOB_RATE))

@@ -21,6 +21,8 @@ class Operation:
     replies: int
     # For a cache lookup, the request that stores the value after a miss.
     on_miss: bytes = b""
+    # Whether `requests` change a key.
+    writes: bool = False
 
 
 @dataclass(frozen=True)
@@ -31,8 +33,12 @@ class Mix:
     evicts: bool = False
 
 
-def pipeline(*requests: bytes) -> Operation:
+def reading(*requests: bytes) -> Operation:
     return Operation(b"".join(requests), len(requests))
+
+
+def writing(*requests: bytes) -> Operation:
+    return Operation(b"".join(requests), len(requests), writes=True)
 
 
 def zipf(generator: random.Random, keys: int, count: int) -> list[int]:
@@ -48,7 +54,7 @@ def sessions(generator: random.Random, scale: float, count: int) -> Mix:
     operations = []
     for key in generator.choices(range(len(sizes)), k=count):
         write = stores[key] if generator.random() < 0.1 else encode("EXPIRE", key_name(key), 1_800)
-        operations.append(pipeline(encode("GET", key_name(key)), write))
+        operations.append(writing(encode("GET", key_name(key)), write))
     return Mix(stores, operations)
 
 
@@ -73,9 +79,9 @@ def limiter(generator: random.Random, scale: float, count: int) -> Mix:
     for time_ms, user in enumerate(zipf(generator, int(20_000 * scale), count)):
         key = key_name(user)
         if user % 2 == 0:
-            operations.append(pipeline(encode("EVALSHA", script, 1, key, 100, 10, time_ms)))
+            operations.append(writing(encode("EVALSHA", script, 1, key, 100, 10, time_ms)))
         else:
-            operations.append(pipeline(encode("MULTI"), encode("INCR", key), encode("EXPIRE", key, 60, "NX"), encode("EXEC")))
+            operations.append(writing(encode("MULTI"), encode("INCR", key), encode("EXPIRE", key, 60, "NX"), encode("EXEC")))
     return Mix([encode("SCRIPT", "LOAD", TOKEN_BUCKET)], operations)
 
 
@@ -88,11 +94,11 @@ def leaderboard(generator: random.Random, scale: float, count: int) -> Mix:
     for player in generator.choices(players, k=count):
         choice = generator.random()
         if choice < 0.5:
-            operations.append(pipeline(encode("ZINCRBY", "board", generator.randint(1, 100), player)))
+            operations.append(writing(encode("ZINCRBY", "board", generator.randint(1, 100), player)))
         elif choice < 0.8:
-            operations.append(pipeline(encode("ZREVRANK", "board", player), encode("ZSCORE", "board", player)))
+            operations.append(reading(encode("ZREVRANK", "board", player), encode("ZSCORE", "board", player)))
         else:
-            operations.append(pipeline(encode("ZREVRANGE", "board", 0, 9, "WITHSCORES")))
+            operations.append(reading(encode("ZREVRANGE", "board", 0, 9, "WITHSCORES")))
     return Mix([encode("ZADD", "board", *scores)], operations)
 
 
