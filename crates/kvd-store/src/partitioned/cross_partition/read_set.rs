@@ -6,6 +6,7 @@
 //!
 //! The members of a collection stay in their partition. The transaction gets an empty collection of the same type in its place.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use kvd_engine::{SuppliedKeys, WriteSet};
@@ -121,13 +122,14 @@ impl ReadSet {
         let mut keys = Vec::new();
         let mut ahead_ms = PerPartition::new();
         let mut read = Revisions::default();
+        let account = LazyCell::new(MemoryAccount::default);
         for (partition, found) in found {
             ahead_ms.insert(partition, found.now_ms.map_or(0, |partition_ms| partition_ms - now_ms));
             read.0.insert(partition, Revision(found.revision));
 
             let entry = |Version(value, revision)| Entry {
                 content_type: content_type(&value),
-                collection: kind(&value).map(|kind| Draft::new(kind, &MemoryAccount::default()).finish().0),
+                collection: kind(&value).map(|kind| Draft::new(kind, &account).finish().0),
                 value: value.bytes,
                 expiry: value.expires_at_ms.map(Expiry::Wall),
                 revision: Revision(revision),
