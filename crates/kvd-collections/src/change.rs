@@ -1,5 +1,6 @@
 //! Applies one edit to a version. Drafts and replay share this code, so both give the same members.
 
+use std::convert::Infallible;
 use std::ops::Range;
 
 use kvd_tree::Disposal;
@@ -17,6 +18,23 @@ pub(crate) enum Put {
     Added,
     Replaced,
     Unchanged,
+}
+
+/// The result of [`Draft::update_score`](crate::Draft::update_score).
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ScoreChange {
+    /// The previous score, or `None` if the member was missing.
+    pub old: Option<f64>,
+    /// The chosen score, or `None` if the member was left alone.
+    pub new: Option<f64>,
+}
+
+impl ScoreChange {
+    /// Returns the chosen score if it differs from the previous one.
+    #[inline]
+    pub fn stored(&self) -> Option<f64> {
+        self.new.filter(|_| self.new != self.old)
+    }
 }
 
 impl Contents {
@@ -100,31 +118,51 @@ impl Contents {
     }
 
     /// Sets the score of a sorted set's member, and returns its previous score.
-    pub(crate) fn set_score(&mut self, name: &[u8], score: f64) -> Option<f64> {
+    fn set_score(&mut self, name: &[u8], score: f64) -> Option<f64> {
+        let Ok(change) = self.update_score(name, |_| Ok::<_, Infallible>(Some(score)));
+        change.old
+    }
+
+    /// Looks up a sorted set's member once, and gives it the score that `choose` returns for its present score.
+    #[inline]
+    pub(crate) fn update_score<E>(
+        &mut self,
+        name: &[u8],
+        choose: impl FnOnce(Option<f64>) -> Result<Option<f64>, E>,
+    ) -> Result<ScoreChange, E> {
         if self.is_packed() {
             let block = self.packed();
             let index = block.find(name);
             let old = index.map(|index| score_of(block.pair(index).value));
-            if old == Some(score) || self.move_packed(index, name, score) {
-                return old;
+            let change = ScoreChange { old, new: choose(old)? };
+
+            if let Some(score) = change.stored()
+                && !self.move_packed(index, name, score)
+            {
+                self.unpack_sorted_set_and_add(name, score);
             }
-            self.unpack(|trees, name, value| {
-                with_member_key(name, |key| trees.members.put(key, value));
-                trees.reorder(name, None, Some(score_order(score_of(value))));
-            });
+            return Ok(change);
         }
 
         with_member_key(name, |key| {
             let (position, old) = self.trees().members.locate(key);
             let old = old.map(score_of);
-            if old != Some(score) {
+            let change = ScoreChange { old, new: choose(old)? };
+
+            if let Some(score) = change.stored() {
                 self.change_trees(|trees| {
                     trees.members.put_at(&position, key, &score.to_le_bytes());
                     trees.reorder(name, old.map(score_order), Some(score_order(score)));
                 });
             }
-            old
+            Ok(change)
         })
+    }
+
+    #[cold]
+    fn unpack_sorted_set_and_add(&mut self, name: &[u8], score: f64) {
+        self.unpack(|trees, name, value| trees.add_scored(name, score_of(value)));
+        self.change_trees(|trees| trees.add_scored(name, score));
     }
 
     /// Puts a member of a packed sorted set at the rank of its score. `index` is its present rank. Returns `false` if a new
@@ -241,6 +279,12 @@ impl Contents {
 }
 
 impl Trees {
+    /// Adds a member that a sorted set does not have yet.
+    fn add_scored(&mut self, name: &[u8], score: f64) {
+        with_member_key(name, |key| self.members.put(key, &score.to_le_bytes()));
+        self.reorder(name, None, Some(score_order(score)));
+    }
+
     /// Moves a name in the index from one score or time to another. `None` means that it is not in the index.
     fn reorder(&mut self, name: &[u8], old: Option<u64>, new: Option<u64>) {
         if let Some(old) = old {

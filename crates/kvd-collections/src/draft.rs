@@ -1,10 +1,11 @@
 //! Builds the next version of a collection, and records the edits that lead to it.
 
+use std::convert::Infallible;
 use std::ops::{Deref, Range};
 
 use crate::change::Put;
 use crate::keys::score_of;
-use crate::{Collection, Contents, Damaged, Edit, Kind, MemoryAccount, Section, decode};
+use crate::{Collection, Contents, Damaged, Edit, Kind, MemoryAccount, ScoreChange, Section, decode};
 
 /// A collection that is being changed. Its read methods show the changes so far. A method that changes nothing records no edit.
 ///
@@ -78,17 +79,30 @@ impl Draft {
 
     /// Sets the score of a sorted set's member, and returns its previous score.
     pub fn set_score(&mut self, name: &[u8], score: f64) -> Option<f64> {
-        assert!(
-            self.kind() == Kind::SortedSet && !score.is_nan(),
-            "expected a sorted set and a score that is a number"
-        );
+        let Ok(change) = self.update_score(name, |_| Ok::<_, Infallible>(Some(score)));
+        change.old
+    }
 
-        let score = score + 0.0;
-        let before = self.contents.set_score(name, score);
-        if before != Some(score) {
+    /// Passes the score of a sorted set's member to `choose`, and stores the score that it returns. The member is looked up once.
+    /// Nothing changes if `choose` returns `None` or an error.
+    #[inline]
+    pub fn update_score<E>(
+        &mut self,
+        name: &[u8],
+        choose: impl FnOnce(Option<f64>) -> Result<Option<f64>, E>,
+    ) -> Result<ScoreChange, E> {
+        assert!(self.kind() == Kind::SortedSet, "expected a sorted set");
+        let change = self.contents.update_score(name, |old| {
+            let new = choose(old)?;
+            assert!(!new.is_some_and(f64::is_nan), "expected a score that is a number");
+            // The addition turns negative zero into zero.
+            Ok(new.map(|score| score + 0.0))
+        })?;
+
+        if let Some(score) = change.stored() {
             Edit::Put { section: Section::Members, name, value: &score.to_le_bytes() }.encode(&mut self.edits);
         }
-        before
+        Ok(change)
     }
 
     /// Inserts an element into a list.

@@ -19,6 +19,7 @@ pub mod stream;
 mod version;
 
 pub use account::MemoryAccount;
+pub use change::ScoreChange;
 pub use collection::{Collection, Pairs};
 pub use draft::Draft;
 pub use edit::{Damaged, Edit, Section, decode};

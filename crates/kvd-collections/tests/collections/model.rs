@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use fastrand::Rng;
-use kvd_collections::{Contents, Direction, Draft, Kind, Pairs, Section};
+use kvd_collections::{Contents, Direction, Draft, Kind, Pairs, ScoreChange, Section};
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -104,6 +104,20 @@ impl Model {
                     self.pairs.remove(name);
                 }
                 draft.cut(ranks);
+            }
+            (Kind::SortedSet, 1..3) => {
+                let edits = draft.edits().len();
+                let chosen = [Ok(None), Err("refused"), Ok(Some(rng.i8(..).into()))][rng.usize(..3)];
+                let expected_old = self.pairs.get(&name).map(|old| f64::from_le_bytes(old[..].try_into().unwrap()));
+                let change = draft.update_score(&name, |old| {
+                    assert_eq!(old, expected_old);
+                    chosen
+                });
+                assert_eq!(change, chosen.map(|new| ScoreChange { old: expected_old, new }));
+
+                let stored = chosen.ok().flatten().filter(|score| expected_old != Some(*score));
+                assert_eq!(draft.edits().len() > edits, stored.is_some());
+                self.pairs.extend(stored.map(|score| (name, score.to_le_bytes().into())));
             }
             (Kind::SortedSet, _) => {
                 let score =

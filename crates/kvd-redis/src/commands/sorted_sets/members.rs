@@ -44,10 +44,6 @@ impl AddOptions {
         }
     }
 
-    fn needs_old_score(&self) -> bool {
-        self.only_new || self.only_existing || self.only_greater || self.only_less || self.increments
-    }
-
     /// Returns the score to store, or `None` if the options rule out the change.
     fn new_score(&self, old: Option<f64>, supplied: f64) -> Result<Option<f64>, Error> {
         let Some(old) = old else { return Ok((!self.only_existing).then_some(supplied)) };
@@ -79,13 +75,15 @@ fn add(call: &mut Call, mut options: AddOptions) -> Result<(), Error> {
     let mut last_score = None;
     for [score, member] in pairs {
         let supplied = float(score)?;
-        last_score =
-            if options.needs_old_score() { options.new_score(draft.score(member), supplied)? } else { Some(supplied) };
-        if let Some(score) = last_score {
-            match draft.set_score(member, score) {
-                None => added += 1,
-                Some(old) => updated += usize::from(old != score),
-            }
+        // The reply needs the chosen score as it is, because the stored score is never negative zero.
+        let change = draft.update_score(member, |old| {
+            last_score = options.new_score(old, supplied)?;
+            Ok::<_, Error>(last_score)
+        })?;
+        match (change.old, change.stored()) {
+            (_, None) => {}
+            (None, Some(_)) => added += 1,
+            (Some(_), Some(_)) => updated += 1,
         }
     }
 
