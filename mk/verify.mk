@@ -106,7 +106,8 @@ models: loom shuttle ## Run loom and shuttle on the engine, and the large models
 	KVD_SEEDS=1000 $(CARGO) test --release --locked -p kvd-two-phase -- --include-ignored
 
 # Not part of CI: buckets are locked in address order, so the explored schedules and the duration vary between runs.
-loom: ## Check the engine's concurrent primitives with loom; several minutes
+loom: ## Check the concurrent primitives of the engine and the tree with loom; several minutes
+	RUSTFLAGS="--cfg kvd_loom" $(CARGO) test --locked --release --target-dir $(TARGET_DIR)/loom -p kvd-tree --lib interleavings::
 	RUSTFLAGS="--cfg kvd_loom" $(CARGO) test --locked --release --target-dir $(TARGET_DIR)/loom -p kvd-engine --test loom
 
 # The dependencies are optimised, because the tests spend most of their time in shuttle.
@@ -130,10 +131,12 @@ crash: ## Run long tests of power failures, damaged files and kills; see docs/re
 		-- --nocapture --test-threads=1 $(KVD_CRASH_TESTS)
 
 # The sanitizer flag is unstable. RUSTC_BOOTSTRAP makes a stable toolchain accept it.
-asan: ## Run the engine's tests under AddressSanitizer
-	KVD_TEST_FULL=1 RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address" $(CARGO) test --locked --target-dir $(TARGET_DIR)/asan \
-		--target $$(rustc -vV | sed -n 's/^host: //p') -p kvd-engine \
-		--test engine -- --skip durable::
+ASAN_TEST = KVD_TEST_FULL=1 RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address" $(CARGO) test --locked \
+	--target-dir $(TARGET_DIR)/asan --target $$(rustc -vV | sed -n 's/^host: //p')
+
+asan: ## Run the tests of the engine, the tree and the collections under AddressSanitizer, which also detects leaks on Linux
+	$(ASAN_TEST) -p kvd-tree -p kvd-collections --tests
+	$(ASAN_TEST) -p kvd-engine --test engine -- --skip durable::
 
 # valgrind is about twenty times slower and runs one thread at a time, so the build is optimised. The engine is not, because
 # memcheck mistakes some of its optimised comparisons for reads of uninitialised memory.

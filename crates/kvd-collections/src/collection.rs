@@ -138,9 +138,9 @@ impl Contents {
 
     /// Starts to load a member into the CPU cache. Returns `None` if the collection is so small that this would not help.
     #[inline]
-    pub fn prefetch(&self, name: &[u8], is_for_edit: bool) -> Option<Prefetch<'_>> {
+    pub fn prefetch(&self, name: &[u8]) -> Option<Prefetch<'_>> {
         let members = Some(&self.trees().members).filter(|members| members.is_worth_prefetching())?;
-        Some(with_member_key(name, |key| members.prefetch(key, is_for_edit)))
+        Some(with_member_key(name, |key| members.prefetch(key)))
     }
 
     /// Returns the members with these ranks. A packed hash or set is in insertion order, and a packed sorted set in the order of

@@ -7,14 +7,25 @@
 use std::mem;
 use std::ops::Range;
 
+use triomphe::Arc;
+
 use crate::block::head_of;
 use crate::disposal::Disposal;
 use crate::leaf::Leaf;
-use crate::node::{Branch, CHILDREN_MAX, Node, Sibling};
+use crate::node::{Branch, CHILDREN_MAX, Children, Node, Sibling};
 use crate::{Edit, End};
 
 /// A change to a leaf or an empty root. It gets the end of the tree that is being extended, and returns new siblings.
 pub(crate) type LeafEdit<'e> = dyn FnMut(&mut Node, Option<End>) -> Vec<Sibling> + 'e;
+
+/// A child that an edit has split, or that should be merged with a neighbour.
+struct Imbalance {
+    at: usize,
+    /// The child's new siblings.
+    following: Vec<Sibling>,
+    /// The end of the branch that the edit has extended.
+    end: Option<End>,
+}
 
 impl Node {
     /// Replaces the pairs of a leaf in `range` with at most one pair. Returns the leaf's new siblings.
@@ -44,26 +55,15 @@ impl Node {
     /// that end of the leaf.
     pub(crate) fn edit(&mut self, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) -> Vec<Sibling> {
         let Node::Branch(branch) = self else { return edit(self, end) };
-        let branch = Branch::make_mut(branch);
-        let at = usize::from(path[0]);
-        let end = end.filter(|end| at == if *end == End::Front { 0 } else { branch.count() - 1 });
-
-        let mut child = branch.take(at);
-        let before = child.totals();
-        let following = child.edit(&path[1..], end, edit);
-        let after = child.totals();
-        branch.set(at, child);
-        branch.resize(at, before, after);
-
-        if following.is_empty() && (after.bytes >= before.bytes || !branch.should_merge(at)) {
-            return following;
+        match edit_below(branch, path, end, edit) {
+            Some(imbalance) => self.restructure(imbalance),
+            None => Vec::new(),
         }
-        self.restructure(at, following, end)
     }
 
-    /// Rebuilds a branch whose child at `at` has got new siblings or should be merged. Returns the branch's new siblings.
+    /// Rebuilds a branch after an edit of one child. Returns the branch's new siblings.
     #[inline(never)]
-    fn restructure(&mut self, at: usize, mut following: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
+    fn restructure(&mut self, Imbalance { at, mut following, end }: Imbalance) -> Vec<Sibling> {
         let Node::Branch(branch) = self else { unreachable!("only a branch has children") };
         let branch = Branch::make_mut(branch);
 
@@ -156,6 +156,46 @@ impl Node {
         *self = if branches.is_empty() { Node::Empty } else { branches.remove(0).node };
         branches
     }
+}
+
+/// Applies `edit` to the leaf at `path`, and updates the totals of the branch. The caller must restructure the branch if this
+/// returns an imbalance.
+fn edit_below(branch: &mut Arc<Branch>, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) -> Option<Imbalance> {
+    let branch = Branch::make_path_mut(branch, path);
+    let at = usize::from(path[0]);
+    let end = end.filter(|end| at == if *end == End::Front { 0 } else { branch.count() - 1 });
+
+    let before;
+    let mut following = Vec::new();
+    let after = match &mut branch.children {
+        Children::Leaves(leaves) => {
+            let slot = leaves.edit_one(at);
+            let mut child = slot.take().map_or(Node::Empty, Node::Leaf);
+            before = child.totals();
+            following = edit(&mut child, end);
+            let after = child.totals();
+            *slot = child.into_leaf();
+            after
+        }
+        Children::Branches(branches) => {
+            let child = branches.edit_one(at).as_mut().expect("a path leads through existing children");
+            before = child.totals();
+            match edit_below(child, &path[1..], end, edit) {
+                None => child.totals(),
+                Some(imbalance) => {
+                    let mut child = branch.take(at);
+                    following = child.restructure(imbalance);
+                    let after = child.totals();
+                    branch.set(at, child);
+                    after
+                }
+            }
+        }
+    };
+    branch.resize(at, before, after);
+
+    let is_balanced = following.is_empty() && (after.bytes >= before.bytes || !branch.should_merge(at));
+    if is_balanced { None } else { Some(Imbalance { at, following, end }) }
 }
 
 /// Gives bounds to the leaves that follow `first`.

@@ -56,28 +56,21 @@ impl Disposal {
 
     #[inline]
     fn release_branch(&mut self, branch: Arc<Branch>) {
-        if let Some(branch) = Arc::into_unique(branch) {
+        // Most branches have no other owner, and reading the count saves a locked instruction.
+        if let Some(branch) = Arc::try_unique(branch).map_or_else(Arc::into_unique, Some) {
             self.free_branch(branch);
         }
     }
 
     #[inline(never)]
-    fn free_branch(&mut self, mut branch: UniqueArc<Branch>) {
+    fn free_branch(&mut self, branch: UniqueArc<Branch>) {
         if self.is_exhausted() {
             return self.remaining.push(Tree { root: Node::Branch(branch.shareable()) });
         }
         self.nodes_left -= 1;
-        match &mut branch.children {
-            Children::Leaves(leaves) => {
-                for leaf in leaves.iter_mut().map_while(Option::take) {
-                    self.release_leaf(leaf);
-                }
-            }
-            Children::Branches(branches) => {
-                for child in branches.iter_mut().map_while(Option::take) {
-                    self.release_branch(child);
-                }
-            }
+        match UniqueArc::into_inner(branch).children {
+            Children::Leaves(leaves) => leaves.dispose(|leaf| self.release_leaf(leaf)),
+            Children::Branches(branches) => branches.dispose(|child| self.release_branch(child)),
         }
     }
 }
@@ -89,8 +82,12 @@ impl Tree {
         if let Node::Branch(root) = &self.root {
             root.descend(|branch| {
                 let is_unshared = |at: &usize| match &branch.children {
-                    Children::Leaves(leaves) => leaves[*at].as_ref().is_some_and(|leaf| !leaf.is_shared()),
-                    Children::Branches(branches) => branches[*at].as_ref().is_some_and(|child| child.is_unique()),
+                    Children::Leaves(leaves) => {
+                        !leaves.is_linked(*at) && leaves[*at].as_ref().is_some_and(|leaf| !leaf.is_shared())
+                    }
+                    Children::Branches(branches) => {
+                        !branches.is_linked(*at) && branches[*at].as_ref().is_some_and(|child| child.is_unique())
+                    }
                 };
                 bytes = bytes * (0..branch.count()).filter(is_unshared).count() / branch.count();
                 (0..branch.count()).find(is_unshared).unwrap_or(0)

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! **Persistent.** Cloning a tree takes constant time, and later changes do not affect the clone. A change copies only
-//! the shared nodes on its path, so a reader can keep a clone for as long as it likes without blocking a writer.
+//! the shared nodes on its path, so a reader can keep a clone for as long as it likes without blocking a writer. A node is
+//! freed when the last tree that uses it is dropped.
 //!
 //! **Counted.** Each branch knows the number of pairs below each child. The rank of a key, the pair at a rank and the size
 //! of any range are found in logarithmic time. A [`Deque`] can also hold a sequence of values without keys.
@@ -32,6 +33,7 @@ mod node;
 mod prefetch;
 mod relocation;
 mod separators;
+mod slots;
 #[cfg(test)]
 mod tests;
 

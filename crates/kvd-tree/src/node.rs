@@ -7,10 +7,11 @@ use triomphe::Arc;
 
 use crate::leaf::Leaf;
 use crate::meter::{Meter, allocated_bytes};
-use crate::separators::{SEPARATORS_MAX, Separators};
+use crate::separators::Separators;
+use crate::slots::{LINK_BYTES_MAX, SLOTS, Slots};
 
 /// The maximum number of children of a branch.
-pub(crate) const CHILDREN_MAX: usize = SEPARATORS_MAX + 1;
+pub(crate) const CHILDREN_MAX: usize = SLOTS;
 
 #[derive(Clone, Default)]
 pub(crate) enum Node {
@@ -50,42 +51,55 @@ impl Node {
     pub(crate) fn as_leaf(&self) -> Option<&Leaf> {
         if let Node::Leaf(leaf) = self { Some(leaf) } else { None }
     }
+
+    /// Returns the leaf, or `None` if the node is empty. It must not be a branch.
+    #[inline]
+    pub(crate) fn into_leaf(self) -> Option<Leaf> {
+        match self {
+            Node::Empty => None,
+            Node::Leaf(leaf) => Some(leaf),
+            Node::Branch(_) => unreachable!("siblings have the same height"),
+        }
+    }
 }
 
+// In this order, the first cache line has all small fields, and the children and the ends have two lines each.
 #[derive(Clone)]
+#[repr(C)]
 pub(crate) struct Branch {
     _meter: Meter,
     count: u8,
-    /// The lower bounds of all children but the first. Copies of the branch share them. A tree without keys has none.
-    pub(crate) separators: Option<Separators>,
     /// The size of all allocations in the subtree.
     bytes: usize,
     /// The total length of the keys and values in the subtree.
     pair_bytes: usize,
+    pub(crate) children: Children,
     /// For each child, the number of pairs in it and the children before it. Unused slots repeat the total.
     ends: [usize; CHILDREN_MAX],
-    pub(crate) children: Children,
 }
 
-/// All children have the same height, so their type is stored once. Unused slots are `None`.
+/// All children have the same height, so their type is stored once. Unused slots are `None`. The extra slot has the separators.
 #[derive(Clone)]
 pub(crate) enum Children {
-    Leaves([Option<Leaf>; CHILDREN_MAX]),
-    Branches([Option<Arc<Branch>>; CHILDREN_MAX]),
+    Leaves(Slots<Leaf, Separators>),
+    Branches(Slots<Arc<Branch>, Separators>),
 }
 
 impl Branch {
+    /// The size of a branch with its reference count and its links, but without its separators.
+    pub(crate) const BYTES: usize = allocated_bytes(size_of::<usize>() + size_of::<Branch>()) + LINK_BYTES_MAX;
+
     /// Creates a branch of 1 to [`CHILDREN_MAX`] siblings, and takes their nodes.
     pub(crate) fn new(siblings: &mut [Sibling]) -> Arc<Branch> {
-        let meter = Meter::new(allocated_bytes(size_of::<usize>() + size_of::<Branch>()));
+        let meter = Meter::new(Branch::BYTES);
         let separators = Separators::new(siblings[1..].iter().map(|sibling| &sibling.bound[..]));
         let bytes = meter.bytes() + separators.as_ref().map_or(0, Separators::bytes);
         let count = siblings.len() as u8;
         let children = match siblings[0].node {
-            Node::Leaf(_) => Children::Leaves(Default::default()),
-            _ => Children::Branches(Default::default()),
+            Node::Leaf(_) => Children::Leaves(Slots::new(Default::default(), separators)),
+            _ => Children::Branches(Slots::new(Default::default(), separators)),
         };
-        let mut branch = Branch { _meter: meter, count, separators, bytes, pair_bytes: 0, ends: [0; _], children };
+        let mut branch = Branch { _meter: meter, count, bytes, pair_bytes: 0, ends: [0; _], children };
 
         let mut len = 0;
         for at in 0..CHILDREN_MAX {
@@ -110,6 +124,29 @@ impl Branch {
         Arc::get_mut(branch).expect("the branch was just copied")
     }
 
+    /// Like [`make_mut`](Branch::make_mut), but for an edit of the one leaf at `path`. It also copies the shared branches below.
+    #[inline]
+    pub(crate) fn make_path_mut<'b>(branch: &'b mut Arc<Branch>, path: &[u8]) -> &'b mut Branch {
+        if !branch.is_unique() {
+            *branch = branch.copy_path(path);
+        }
+        Arc::get_mut(branch).expect("the branch was just copied")
+    }
+
+    /// Copies the branches on a path, without counting references to the nodes beside it.
+    #[inline(never)]
+    fn copy_path(&self, path: &[u8]) -> Arc<Branch> {
+        let at = usize::from(path[0]);
+        let children = match &self.children {
+            Children::Leaves(leaves) => Children::Leaves(leaves.replacing(at, leaves[at].clone())),
+            Children::Branches(branches) => {
+                let child = branches[at].as_ref().map(|child| child.copy_path(&path[1..]));
+                Children::Branches(branches.replacing(at, child))
+            }
+        };
+        Arc::new(Branch { _meter: self._meter.clone(), children, ..*self })
+    }
+
     #[inline(never)]
     fn copy(&self) -> Arc<Branch> {
         // Atomic increments wait for their cache misses one after another. Reading the counts first overlaps the misses.
@@ -124,8 +161,18 @@ impl Branch {
     pub(crate) fn take_siblings(&mut self) -> Vec<Sibling> {
         let mut siblings = Vec::with_capacity(self.count() + 1);
         siblings.extend(self.bounds(0..self.count()).map(|bound| Sibling { bound: bound.to_vec(), node: Node::Empty }));
-        for (at, sibling) in siblings.iter_mut().enumerate() {
-            sibling.node = self.take(at);
+        let nodes = siblings.iter_mut().map(|sibling| &mut sibling.node);
+        match &mut self.children {
+            Children::Leaves(leaves) => {
+                for (node, leaf) in nodes.zip(leaves.edit(0..CHILDREN_MAX)) {
+                    *node = leaf.take().map_or(Node::Empty, Node::Leaf);
+                }
+            }
+            Children::Branches(branches) => {
+                for (node, branch) in nodes.zip(branches.edit(0..CHILDREN_MAX)) {
+                    *node = branch.take().map_or(Node::Empty, Node::Branch);
+                }
+            }
         }
         siblings
     }
@@ -141,8 +188,8 @@ impl Branch {
     #[inline]
     pub(crate) fn take(&mut self, at: usize) -> Node {
         match &mut self.children {
-            Children::Leaves(leaves) => leaves[at].take().map_or(Node::Empty, Node::Leaf),
-            Children::Branches(branches) => branches[at].take().map_or(Node::Empty, Node::Branch),
+            Children::Leaves(leaves) => leaves.edit_one(at).take().map_or(Node::Empty, Node::Leaf),
+            Children::Branches(branches) => branches.edit_one(at).take().map_or(Node::Empty, Node::Branch),
         }
     }
 
@@ -151,8 +198,8 @@ impl Branch {
     pub(crate) fn set(&mut self, at: usize, child: Node) {
         match (&mut self.children, child) {
             (_, Node::Empty) => {}
-            (Children::Leaves(leaves), Node::Leaf(leaf)) => leaves[at] = Some(leaf),
-            (Children::Branches(branches), Node::Branch(branch)) => branches[at] = Some(branch),
+            (Children::Leaves(leaves), Node::Leaf(leaf)) => *leaves.edit_one(at) = Some(leaf),
+            (Children::Branches(branches), Node::Branch(branch)) => *branches.edit_one(at) = Some(branch),
             _ => unreachable!("siblings have the same height"),
         }
     }
@@ -160,14 +207,14 @@ impl Branch {
     /// Inserts a child after the first one. The branch must not be full.
     pub(crate) fn insert(&mut self, at: usize, Sibling { bound, node }: Sibling) {
         let count = self.count();
-        if self.separators.is_some() || !bound.is_empty() {
+        if self.separators().is_some() || !bound.is_empty() {
             let bounds = self.bounds(1..at).chain([&bound[..]]).chain(self.bounds(at..count));
             self.set_separators(Separators::new(bounds));
         }
 
         match &mut self.children {
-            Children::Leaves(leaves) => leaves[at..=count].rotate_right(1),
-            Children::Branches(branches) => branches[at..=count].rotate_right(1),
+            Children::Leaves(leaves) => leaves.edit(at..count + 1).rotate_right(1),
+            Children::Branches(branches) => branches.edit(at..count + 1).rotate_right(1),
         }
         self.ends.copy_within(at - 1..CHILDREN_MAX - 1, at);
         self.resize(at, Totals::default(), node.totals());
@@ -183,14 +230,14 @@ impl Branch {
     pub(crate) fn remove_empty(&mut self, at: usize) {
         let count = self.count();
         let removed_bound = at.max(1);
-        if self.separators.is_some() {
+        if self.separators().is_some() {
             let bounds = self.bounds(1..removed_bound).chain(self.bounds(removed_bound + 1..count));
             self.set_separators(Separators::new(bounds));
         }
 
         match &mut self.children {
-            Children::Leaves(leaves) => leaves[at..count].rotate_left(1),
-            Children::Branches(branches) => branches[at..count].rotate_left(1),
+            Children::Leaves(leaves) => leaves.edit(at..count).rotate_left(1),
+            Children::Branches(branches) => branches.edit(at..count).rotate_left(1),
         }
         self.ends.copy_within(at + 1.., at);
         self.count -= 1;
@@ -198,16 +245,29 @@ impl Branch {
 
     /// Returns the lower bounds of a range of children. The bound of the first child is empty.
     fn bounds(&self, children: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        children.map(|at| match &self.separators {
+        children.map(|at| match self.separators() {
             Some(separators) if at > 0 => separators.get(self.count() - 1, at - 1),
             _ => &[],
         })
     }
 
-    fn set_separators(&mut self, separators: Option<Separators>) {
+    /// Returns the lower bounds of all children but the first. Copies of the branch share them. A tree without keys has none.
+    #[inline]
+    pub(crate) fn separators(&self) -> Option<&Separators> {
+        match &self.children {
+            Children::Leaves(leaves) => leaves.extra(),
+            Children::Branches(branches) => branches.extra(),
+        }
+    }
+
+    pub(crate) fn set_separators(&mut self, separators: Option<Separators>) {
+        let slot = match &mut self.children {
+            Children::Leaves(leaves) => leaves.edit_extra(),
+            Children::Branches(branches) => branches.edit_extra(),
+        };
         let bytes = |separators: &Option<Separators>| separators.as_ref().map_or(0, Separators::bytes);
-        self.bytes = self.bytes + bytes(&separators) - bytes(&self.separators);
-        self.separators = separators;
+        self.bytes = self.bytes + bytes(&separators) - bytes(slot);
+        *slot = separators;
     }
 
     /// Returns whether a branch is at most a quarter full.
@@ -276,17 +336,17 @@ impl Branch {
     /// Returns the index of the child whose range contains `key`. `head` is the key's first 8 bytes as a number.
     #[inline]
     pub(crate) fn child_for(&self, key: &[u8], head: u64) -> usize {
-        self.separators.as_ref().map_or(0, |separators| separators.search(self.count() - 1, key, head))
+        self.separators().map_or(0, |separators| separators.search(self.count() - 1, key, head))
     }
 
     /// Like [`child_for`](Branch::child_for), but the result can be too high if a separator starts with `head`.
     #[inline]
     pub(crate) fn child_near(&self, head: u64) -> usize {
-        self.separators.as_ref().map_or(0, |separators| separators.search_heads(self.count() - 1, head))
+        self.separators().map_or(0, |separators| separators.search_heads(self.count() - 1, head))
     }
 
     #[inline]
     pub(crate) fn separators_address(&self) -> *const u8 {
-        self.separators.as_ref().map_or(ptr::null(), Separators::address)
+        self.separators().map_or(ptr::null(), Separators::address)
     }
 }

@@ -28,7 +28,6 @@ pub fn request_lines(start: *const u8, len: usize, request: impl Fn(*const u8)) 
 #[derive(Clone, Copy)]
 pub struct Prefetch<'t> {
     head: u64,
-    is_for_edit: bool,
     next: Next<'t>,
 }
 
@@ -48,11 +47,11 @@ impl Tree {
         matches!(&self.root, Node::Branch(root) if root.totals().bytes > PREFETCHED_BYTES_MIN)
     }
 
-    /// Starts to prefetch the path to `key`. An edit also needs the reference counts of the nodes beside the path.
+    /// Starts to prefetch the path to `key`.
     #[inline]
-    pub fn prefetch(&self, key: &[u8], is_for_edit: bool) -> Prefetch<'_> {
+    pub fn prefetch(&self, key: &[u8]) -> Prefetch<'_> {
         let next = if let Node::Branch(root) = &self.root { Next::Separators(root) } else { Next::Nothing };
-        Prefetch { head: head_of(key), is_for_edit, next }
+        Prefetch { head: head_of(key), next }
     }
 }
 
@@ -74,11 +73,10 @@ impl Prefetch<'_> {
                         request_all(ptr::from_ref(child).cast(), size_of::<Branch>());
                         Next::Branch(child)
                     }),
-                    Children::Leaves(leaves) => {
-                        let needed = if self.is_for_edit { &leaves[..] } else { &leaves[at..=at] };
-                        needed.iter().flatten().for_each(|leaf| request(leaf.address()));
-                        leaves[at].as_ref().map_or(Next::Nothing, Next::Leaf)
-                    }
+                    Children::Leaves(leaves) => leaves[at].as_ref().map_or(Next::Nothing, |leaf| {
+                        request(leaf.address());
+                        Next::Leaf(leaf)
+                    }),
                 }
             }
             Next::Leaf(leaf) => {

@@ -85,8 +85,8 @@ impl<'a> Relocation<'a> {
                 copy.get_or_insert_with(|| Branch::clone(branch)).set(at, child);
             }
         }
-        if let Some(separators) = branch.separators.as_ref().and_then(|old| old.relocated(self.should_move)) {
-            copy.get_or_insert_with(|| Branch::clone(branch)).separators = Some(separators);
+        if let Some(separators) = branch.separators().and_then(|old| old.relocated(self.should_move)) {
+            copy.get_or_insert_with(|| Branch::clone(branch)).set_separators(Some(separators));
         }
         if self.should_move(&**branch) {
             copy.get_or_insert_with(|| Branch::clone(branch));

@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use crate::leaf::{BLOCK_BYTES_MAX, PAIRS_MAX};
 use crate::node::{Branch, CHILDREN_MAX, Node};
-use crate::{Cursor, Deque, Direction, Disposal, Edit, Pair, Tree, measure, prefix_end};
+use crate::{Cursor, Deque, Direction, Disposal, Edit, Pair, Relocation, Tree, measure, prefix_end};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -269,4 +269,133 @@ fn a_disposal_frees_a_limited_number_of_nodes() {
     let remaining = disposal.into_remaining();
     assert_eq!(remaining.iter().map(Tree::unshared_bytes_estimate).sum::<usize>() as isize, allocated + freed);
     assert_eq!(measure(|| drop(remaining)).1, -(allocated + freed));
+}
+
+/// Returns the size of the nodes that any of the trees uses.
+fn reachable_bytes<'t>(trees: impl Iterator<Item = &'t Tree>) -> usize {
+    let mut sizes = BTreeMap::new();
+    let mut nodes: Vec<Node> = trees.map(|tree| tree.root.clone()).collect();
+    while let Some(node) = nodes.pop() {
+        match node {
+            Node::Empty => {}
+            Node::Leaf(leaf) => _ = sizes.insert(leaf.address(), leaf.bytes()),
+            Node::Branch(branch) if sizes.contains_key(&branch.heap_ptr().cast()) => {}
+            Node::Branch(branch) => {
+                sizes.insert(branch.heap_ptr().cast(), Branch::BYTES);
+                sizes.extend(branch.separators().map(|separators| (separators.address(), separators.bytes())));
+                let mut copy = Branch::clone(&branch);
+                nodes.extend((0..branch.count()).map(|at| copy.take(at)));
+            }
+        }
+    }
+    sizes.values().sum()
+}
+
+/// A tree, and the pairs that it should have. Each value is 300 copies of one byte, so that a few pairs make a high tree.
+#[derive(Clone, Default)]
+struct Version {
+    tree: Tree,
+    pairs: BTreeMap<u16, u8>,
+}
+
+impl Version {
+    const KEYS: u16 = 1_500;
+
+    fn put(&mut self, key: u16, byte: u8) {
+        self.tree.put(&key.to_be_bytes(), &[byte; 300]);
+        self.pairs.insert(key, byte);
+    }
+
+    fn edit(&mut self, rng: &mut Rng, disposal: &mut Disposal) {
+        let key = rng.u16(..Version::KEYS);
+        match rng.u8(..40) {
+            0 => {
+                let start = rng.usize(..=self.pairs.len());
+                let ranks = start..start + rng.usize(..60);
+                self.tree.cut(ranks.clone(), disposal);
+                let mut rank = 0..;
+                self.pairs.retain(|_, _| rank.next().is_some_and(|rank| !ranks.contains(&rank)));
+            }
+            1 => {
+                let keys = key..key + 50;
+                apply(
+                    &mut self.tree,
+                    &keys.clone().map(|key| (key.to_be_bytes().into(), Some(vec![0; 300]))).collect(),
+                );
+                self.pairs.extend(keys.map(|key| (key, 0)));
+            }
+            2 => _ = Relocation::new(rng.usize(..4), 4, &mut |_| rng.u8(..4) == 0).relocate(&mut self.tree),
+            3..15 => assert_eq!(self.tree.remove(&key.to_be_bytes()), self.pairs.remove(&key).is_some()),
+            _ => self.put(key, rng.u8(..)),
+        }
+    }
+
+    fn check(&self) {
+        checked_height(&self.tree.root);
+        let mut cursor = self.tree.seek(b"");
+        for (key, byte) in &self.pairs {
+            assert_eq!(cursor.next_pair(), Some((&key.to_be_bytes()[..], &[*byte; 300][..])));
+        }
+        assert_eq!(cursor.next_pair(), None);
+    }
+}
+
+/// Makes a successor of a version, edits one in place, or drops one.
+fn change_versions(versions: &mut Vec<Version>, rng: &mut Rng, disposal: &mut Disposal) {
+    let newest = versions.len() - 1;
+    let at = [0, newest, rng.usize(..=newest)][rng.usize(..3)];
+    match rng.u8(..10) {
+        0..4 if newest > 0 => {
+            let mut version = versions.remove(at);
+            version.check();
+            if rng.bool() {
+                disposal.release(&mut version.tree);
+            }
+        }
+        4 => versions[at].edit(rng, disposal),
+        choice => {
+            let mut successor = versions[if choice == 5 { at } else { newest }].clone();
+            for _ in 0..[1, 1, 2, 10][rng.usize(..4)] {
+                successor.edit(rng, disposal);
+            }
+            versions.push(successor);
+        }
+    }
+}
+
+#[test]
+fn versions_that_fork_and_are_dropped_in_any_order_keep_exactly_their_own_nodes() {
+    let seeds = if std::env::var_os("KVD_TEST_FULL").is_some() { 100 } else { 5 };
+    for seed in 0..seeds {
+        let mut rng = Rng::with_seed(seed);
+        let mut first = Version::default();
+        let ((), mut allocated) = measure(|| {
+            for _ in 0..Version::KEYS {
+                first.put(rng.u16(..Version::KEYS), 0);
+            }
+        });
+        assert_eq!(checked_height(&first.tree.root), 3);
+
+        let mut versions = vec![first];
+        let mut waiting: Vec<Tree> = Vec::new();
+        for _ in 0..400 {
+            let mut disposal = Disposal::new(rng.usize(..8));
+            let step = || {
+                change_versions(&mut versions, &mut rng, &mut disposal);
+                if !waiting.is_empty() {
+                    disposal.release(&mut waiting.swap_remove(rng.usize(..waiting.len())));
+                }
+            };
+            allocated += measure(step).1;
+            waiting.extend(disposal.into_remaining());
+
+            let trees = versions.iter().map(|version| &version.tree).chain(&waiting);
+            assert_eq!(allocated as usize, reachable_bytes(trees), "seed {seed}");
+        }
+
+        for version in &versions {
+            version.check();
+        }
+        assert_eq!(measure(|| drop((versions, waiting))).1, -allocated, "seed {seed}");
+    }
 }

@@ -230,7 +230,7 @@ fn prefetch_members(store: &EngineState, commands: &[Command<'_>], hashed: &[Has
     let mut count = 0;
     for (collection, operation) in targets.iter().flatten().filter(|(collection, _)| !collection.is_packed()) {
         let name = operation.likely_member(collection.kind());
-        paths[count] = name.and_then(|name| collection.prefetch(name, operation.writes()));
+        paths[count] = name.and_then(|name| collection.prefetch(name));
         count += usize::from(paths[count].is_some());
     }
 
