@@ -12,7 +12,9 @@ use kvd_config::{Address, Config, ReadsDefault};
 use kvd_engine::Buffers;
 use kvd_rest::reads::Reads;
 use kvd_rest::settings::SettingEntry;
-use kvd_store::{Auth, AuthCache, Backend, Budget, ClientAddresses, Member, Outbound, Store, StoreError, locked};
+use kvd_store::{
+    Allowance, Auth, AuthCache, Backend, Budget, ClientAddresses, Member, Outbound, Store, StoreError, locked,
+};
 use kvd_types::Revision;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, SetOnce, oneshot};
@@ -82,6 +84,8 @@ pub(crate) struct WorkerState {
     /// A coarse clock, which advances at least once a second.
     pub(crate) clock: Rc<Cell<Instant>>,
     pub(crate) recorder: Recorder,
+    /// This worker's private share of the inbound budget.
+    pub(crate) allowance: Allowance,
     store: OnceCell<Store>,
     /// The number of error responses so far, used to generate their IDs.
     problems: Cell<u64>,
@@ -281,6 +285,7 @@ impl WorkerState {
             auth,
             clock,
             recorder,
+            allowance: Allowance::default(),
             store: OnceCell::new(),
             problems: Cell::new(0),
         }

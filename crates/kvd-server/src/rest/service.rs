@@ -17,7 +17,7 @@ use kvd_rest::origin::Admission;
 use kvd_rest::problem::Problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::request::is_public;
-use kvd_store::{Allowance, Guards, Principal, Reserved};
+use kvd_store::{Guards, Principal, Reserved};
 use kvd_types::{KEY_HEAD_BYTES_MAX, Limit, Limits};
 use tokio::time::Instant;
 
@@ -54,7 +54,6 @@ pub(crate) struct Service {
     pub(super) guards: Guards,
     pub(super) fast_path: FastPath,
     pub(super) spare: Spare,
-    allowance: Allowance,
 }
 
 impl Service {
@@ -71,7 +70,6 @@ impl Service {
             guards: Guards::new(&worker.auth),
             fast_path: FastPath::new(worker),
             spare: Spare::default(),
-            allowance: Allowance::default(),
         }
     }
 
@@ -158,7 +156,8 @@ impl Service {
         principal: &mut Rc<Principal>,
     ) -> Result<(Bytes, Reserved<'_>), Problem> {
         let version = self.worker.auth.version();
-        let read = body::read(body, limit, &self.server.config.limits, &self.server.inbound, &self.allowance).await?;
+        let read =
+            body::read(body, limit, &self.server.config.limits, &self.server.inbound, &self.worker.allowance).await?;
         if self.worker.auth.version() != version {
             *principal = Rc::new(self.worker.auth.refresh(principal).ok_or_else(Problem::wrong_token)?);
         }

@@ -17,8 +17,8 @@ pub struct Budget {
     allowances: usize,
 }
 
-/// The bytes in use from a worker's private share of the budget. Short bodies of known length are counted here, to
-/// avoid writing to a cache line that workers share.
+/// The bytes in use from a worker's private share of the budget. Short bodies of known length and short
+/// transactions are counted here, to avoid writing to a cache line that workers share.
 #[derive(Default)]
 pub struct Allowance(Cell<usize>);
 
@@ -84,7 +84,7 @@ impl Budget {
     }
 }
 
-impl Reserved<'_> {
+impl<'a> Reserved<'a> {
     /// Reserves `bytes` more. Returns `false` if the budget is exhausted.
     pub fn grow(&mut self, bytes: usize) -> bool {
         self.allowed.is_some() || self.resize(self.bytes + bytes)
@@ -92,7 +92,24 @@ impl Reserved<'_> {
 
     /// Resizes the reservation to `bytes`. Returns `false` if the budget has too little left.
     pub fn resize(&mut self, bytes: usize) -> bool {
-        self.resize_up_to(bytes, self.budget.bytes_max())
+        let is_resized = self.resize_up_to(bytes, self.budget.bytes_max());
+        if is_resized && let Some((allowance, allowed_bytes)) = self.allowed.take() {
+            allowance.0.set(allowance.0.get() - allowed_bytes);
+        }
+        is_resized
+    }
+
+    /// Like [`Reserved::resize`], but uses the worker's allowance until the reservation outgrows it. Every call must pass the
+    /// same allowance.
+    pub fn resize_with(&mut self, allowance: &'a Allowance, bytes: usize) -> bool {
+        let others_bytes = allowance.0.get() - self.allowed.map_or(0, |(_, allowed_bytes)| allowed_bytes);
+        if self.bytes > 0 || bytes > ALLOWANCE_BYTES - others_bytes || self.budget.set_aside() == 0 {
+            return self.resize(bytes);
+        }
+
+        allowance.0.set(others_bytes + bytes);
+        self.allowed = Some((allowance, bytes));
+        true
     }
 
     /// Resizes the reservation for an import item. If this is the only reservation, it may exceed the budget, up to the
@@ -134,9 +151,6 @@ impl Reserved<'_> {
 
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
-        if let Some((allowance, bytes)) = self.allowed {
-            allowance.0.set(allowance.0.get() - bytes);
-        }
         self.resize(0);
     }
 }
@@ -166,5 +180,33 @@ mod tests {
 
         budget.set_bytes_max(bytes_max - 1);
         assert!(budget.allow(&allowance, 1).is_none(), "a small budget has no per-worker allowances");
+    }
+
+    #[test]
+    fn growing_reservation_moves_from_the_allowance_to_the_shared_counter() {
+        let bytes_max = ALLOWANCES_SHARE * ALLOWANCE_BYTES;
+        let buffers = Buffers::default();
+        let budget = Budget::new(bytes_max, 1, buffers.clone());
+        let allowance = Allowance::default();
+        let counts = || (allowance.0.get(), buffers.bytes() as usize);
+
+        let mut first = budget.reserve();
+        let mut second = budget.reserve();
+        assert!(first.resize_with(&allowance, 10) && first.resize_with(&allowance, 30));
+        assert!(second.resize_with(&allowance, 5));
+        assert_eq!(counts(), (35, 0));
+
+        assert!(!first.resize_with(&allowance, bytes_max + 1));
+        assert_eq!(counts(), (35, 0), "a rejected request changes nothing");
+        assert!(first.resize_with(&allowance, ALLOWANCE_BYTES));
+        assert_eq!(counts(), (5, ALLOWANCE_BYTES));
+
+        drop((first, second));
+        assert_eq!(counts(), (0, 0));
+
+        budget.set_bytes_max(bytes_max - 1);
+        let mut third = budget.reserve();
+        assert!(third.resize_with(&allowance, 1));
+        assert_eq!(counts(), (0, 1), "a small budget has no per-worker allowances");
     }
 }

@@ -123,7 +123,7 @@ fn add(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<
     limits.check_batch_bytes(bytes).map_err(over)?;
 
     let kept_bytes = queue.kept_bytes + request.kept_bytes();
-    if !queue.held.resize(kept_bytes) {
+    if !queue.held.resize_with(&session.service.worker.allowance, kept_bytes) {
         let inbound = &session.server.inbound;
         let available = inbound.bytes_max().saturating_sub(queue.kept_bytes);
         let is_final = inbound.never_fits(kept_bytes as u64);

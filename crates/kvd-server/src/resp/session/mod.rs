@@ -143,7 +143,7 @@ impl<'s> Session<'s> {
             gets_started: None,
             gets_to_skip: 0,
             queue: None,
-            watched: Watched::new(&server.inbound),
+            watched: Watched::new(&server.inbound, &service.worker.allowance),
             receipt: Receipt { position: Position::NONE, leadership: None, reads: server.reads },
             waiting: None,
             confirms: false,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvd_redis::CommandSpec;
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
-use kvd_store::{Budget, Reserved};
+use kvd_store::{Allowance, Budget, Reserved};
 use kvd_types::{Check, Condition, Database, Error, Key, Limit, LimitExceeded, Limits};
 
 /// The error for an exhausted inbound budget.
@@ -42,11 +42,12 @@ pub(crate) struct Watched<'s> {
     pub(crate) bytes: usize,
     /// The keys' reservation in the inbound budget.
     pub(crate) held: Reserved<'s>,
+    allowance: &'s Allowance,
 }
 
 impl<'s> Watched<'s> {
-    pub(crate) fn new(budget: &'s Budget) -> Watched<'s> {
-        Watched { conditions: BTreeMap::new(), bytes: 0, held: budget.reserve() }
+    pub(crate) fn new(budget: &'s Budget, allowance: &'s Allowance) -> Watched<'s> {
+        Watched { conditions: BTreeMap::new(), bytes: 0, held: budget.reserve(), allowance }
     }
 
     /// Checks the limits and reserves memory for one more watched key.
@@ -54,7 +55,7 @@ impl<'s> Watched<'s> {
         let bytes = self.bytes + key.len();
         let is_within = check_ops(limits, self.conditions.len() + 1).and(limits.check_batch_bytes(bytes));
         is_within.map_err(|error| refusal(&Error::LimitExceeded(error)))?;
-        if !self.held.resize(bytes) {
+        if !self.held.resize_with(self.allowance, bytes) {
             return Err(OVER_BUDGET.into());
         }
         self.bytes = bytes;
