@@ -311,6 +311,8 @@ impl Overlay for Locked<'_, '_, '_> {
 /// Estimates the memory and journal space that `commands` need, without locking their keys. The exact amount is checked
 /// under the locks.
 pub(crate) fn demand(store: &EngineState, worker: &mut Worker, commands: &[Command<'_>]) -> CapacityDemand {
+    // Most transactions modify one key, which stays outside the set so that it needs no allocation.
+    let mut first_modified = None;
     let mut modified = BTreeSet::new();
 
     commands.iter().fold(CapacityDemand::NONE, |demand, command| match command {
@@ -322,7 +324,10 @@ pub(crate) fn demand(store: &EngineState, worker: &mut Worker, commands: &[Comma
         }
         Command::Modify(modify) => {
             // Count the existing value only once, however often the key is modified.
-            let is_first = modified.insert(&modify.key);
+            let is_first =
+                first_modified.is_none() || first_modified != Some(&modify.key) && modified.insert(&modify.key);
+            first_modified.get_or_insert(&modify.key);
+
             let paged = paged::demand(store, worker, demand, modify);
             let value_len = || if is_first { read::value_len(store, worker, &modify.key) } else { 0 };
             paged.unwrap_or_else(|| demand.modify(modify, value_len, &store.limits))

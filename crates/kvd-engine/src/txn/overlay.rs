@@ -67,11 +67,13 @@ pub(crate) trait Overlay {
     /// Reads a key, taking pending writes into account.
     fn read(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let moment = self.moment();
-        let Some(write) = self.pending_write(key).cloned() else { return self.read_base(key) };
-        let (value, collection, content_type, end) = match write {
-            Write::Put { value, content_type, end, .. } => (value, None, content_type, end),
-            Write::Collection { pending, end } => (Default::default(), Some(pending.collection), None, end),
-            Write::Delete => return Ok(None),
+        let (value, collection, content_type, end) = match self.pending_write(key) {
+            Some(Write::Put { value, content_type, end, .. }) => (value.clone(), None, content_type.clone(), *end),
+            Some(Write::Collection { pending, end }) => {
+                (Default::default(), Some(pending.collection.clone()), None, *end)
+            }
+            Some(Write::Delete) => return Ok(None),
+            None => return self.read_base(key),
         };
 
         let before = if end.is_kept() { self.read_base(key)?.map(|entry| entry.expiry) } else { None };
@@ -148,9 +150,13 @@ pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
 
 fn read_all<'c, 'k: 'c>(
     keys: &mut impl Overlay,
-    names: impl Iterator<Item = &'c Key<'k>>,
+    names: impl ExactSizeIterator<Item = &'c Key<'k>>,
 ) -> Result<Vec<Option<Entry>>, Error> {
-    names.map(|key| keys.read(key)).collect()
+    let mut entries = Vec::with_capacity(names.len());
+    for key in names {
+        entries.push(keys.read(key)?);
+    }
+    Ok(entries)
 }
 
 fn set(keys: &mut impl Overlay, set: &Set<'_>) -> Result<(), Error> {

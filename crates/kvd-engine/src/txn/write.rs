@@ -94,18 +94,18 @@ impl Write {
         alive: Option<Version<'_>>,
         moment: Moment,
     ) -> Option<Mutation<'static>> {
-        match self.clone() {
+        match self {
             Write::Put { value, content_type, end, origin } => {
                 let put = Mutation::Put {
-                    value: Cow::Owned(value),
-                    content_type: content_type.map(Cow::Owned),
+                    value: Cow::Owned(value.clone()),
+                    content_type: content_type.clone().map(Cow::Owned),
                     expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
                 };
-                Some(if origin == Origin::Supplied { put } else { put.derived_from(store, alive) })
+                Some(if *origin == Origin::Supplied { put } else { put.derived_from(store, alive) })
             }
             Write::Collection { pending, end } => Some(Mutation::Patch(Patch {
-                edits: pending.joined_edits(end).into(),
-                collection: pending.collection,
+                edits: pending.joined_edits(*end).into(),
+                collection: pending.collection.clone(),
                 base: pending.base,
                 base_bytes: pending.base_bytes,
                 expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),

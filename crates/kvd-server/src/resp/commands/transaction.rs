@@ -222,16 +222,28 @@ pub(crate) async fn run_queued(
     checks: Vec<Check<'static>>,
     held: Option<&mut Reserved<'_>>,
 ) {
-    let mut commands = Vec::new();
-    let mut only_counts = Vec::new();
+    let mut commands = Vec::with_capacity(specs.len());
+    let mut only_counts = Vec::with_capacity(specs.len());
     let mut database = session.database;
     let mut elements = Vec::with_capacity(specs.len());
     for (spec, request) in specs.iter().zip(requests.iter()) {
-        let (planned, format) = match plan_queued(spec, &request, &mut database) {
-            Ok(Plan::Get(key)) => (vec![Command::Get { key }], ReplyFormat::Value),
-            Ok(Plan::Data(Commands::One(command), format)) => (vec![command], format),
-            Ok(Plan::Data(Commands::Several(several), format)) => (several, format),
-            Ok(Plan::Action(Action::Blocking(blocking))) => (vec![blocking.command], ReplyFormat::Answer),
+        let format = match plan_queued(spec, &request, &mut database) {
+            Ok(Plan::Get(key)) => {
+                commands.push(Command::Get { key });
+                ReplyFormat::Value
+            }
+            Ok(Plan::Data(Commands::One(command), format)) => {
+                commands.push(command);
+                format
+            }
+            Ok(Plan::Data(Commands::Several(several), format)) => {
+                commands.extend(several);
+                format
+            }
+            Ok(Plan::Action(Action::Blocking(blocking))) => {
+                commands.push(blocking.command);
+                ReplyFormat::Answer
+            }
             Ok(Plan::Action(action)) => {
                 elements.push(Element::Action(action, database));
                 continue;
@@ -241,11 +253,11 @@ pub(crate) async fn run_queued(
                 continue;
             }
         };
+        let planned = &commands[only_counts.len()..];
         if let Err(error) = planned.iter().try_for_each(|command| session.server.config.resp_limits.check(command)) {
             return session.write_error(&refusal(&Error::LimitExceeded(error)));
         }
 
-        commands.extend(planned);
         only_counts.resize(commands.len(), chunk::counts_keys(format));
         elements.push(Element::Data(format));
     }
