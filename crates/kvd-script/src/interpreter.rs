@@ -2,7 +2,7 @@
 //! memory, or when cached scripts take up too much of it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -135,7 +135,7 @@ struct State {
     context: Rc<Context>,
     fields: Rc<Fields>,
     /// Compiled scripts. They are kept in the Lua registry because mlua supports only 8,000 handles.
-    compiled: HashMap<Digest, RegistryKey>,
+    compiled: BTreeMap<Digest, RegistryKey>,
     /// The real globals table, which scripts see through a read-only proxy.
     globals: Table,
     /// The strings `KEYS` and `ARGV`.
@@ -182,7 +182,7 @@ impl State {
         })?;
 
         lua.set_memory_limit(memory_bytes_max)?;
-        let compiled = HashMap::new();
+        let compiled = BTreeMap::new();
         Ok(State {
             context,
             fields,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The SHA-1 hash of a script's source, which clients use to identify the script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest([u8; 20]);
 
 impl Digest {
@@ -14,11 +14,14 @@ impl Digest {
     /// Parses 40 hexadecimal digits in upper or lower case.
     pub fn parse(hex: &[u8]) -> Option<Digest> {
         let hex: &[u8; 40] = hex.try_into().ok()?;
-        let digit = |at: usize| char::from(hex[at]).to_digit(16);
-        let mut bytes = [0; 20];
-        for (index, byte) in bytes.iter_mut().enumerate() {
-            *byte = (digit(2 * index)? * 16 + digit(2 * index + 1)?) as u8;
+        // Separate passes without early exits let the compiler use vector instructions.
+        if !hex.iter().fold(true, |is_valid, digit| is_valid & digit.is_ascii_hexdigit()) {
+            return None;
         }
+
+        // Letters of both cases have bit 6 set, and their low four bits count from 1.
+        let value = |digit: u8| (digit & 0xF) + 9 * (digit >> 6);
+        let bytes = std::array::from_fn(|index| value(hex[2 * index]) << 4 | value(hex[2 * index + 1]));
         Some(Digest(bytes))
     }
 }

@@ -1,7 +1,7 @@
 //! The server's script cache, keyed by SHA-1. Scripts are neither persisted nor replicated: after a restart or
 //! failover, a client gets NOSCRIPT and sends the source again.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -48,7 +48,7 @@ pub(crate) type Handle = Rc<Arc<Script>>;
 /// A per-thread script cache, which avoids locking the shared cache.
 #[derive(Default)]
 pub(crate) struct Cache {
-    scripts: HashMap<Digest, Handle>,
+    scripts: BTreeMap<Digest, Handle>,
     /// The scripts whose sources were last hashed, newest first.
     recent: Vec<Handle>,
     generation: u64,

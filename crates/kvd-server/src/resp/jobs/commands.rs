@@ -118,7 +118,7 @@ pub(crate) struct Context {
     /// The state of a SplitMix64 generator (Steele, Lea, Flood 2014).
     random: u64,
     /// Reusable buffers for a script's command and its response.
-    call: (Requests, Output),
+    call: Option<Box<(Requests, Output)>>,
 }
 
 impl Context {
@@ -146,7 +146,7 @@ impl Context {
             time: None,
             logged: 0,
             random: RandomState::new().hash_one(()),
-            call: Default::default(),
+            call: None,
         }
     }
 
@@ -500,20 +500,23 @@ impl Caller for JobCaller<'_> {
 
 impl Host for Context {
     fn call(&mut self, arguments: &[&[u8]], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Halt> {
-        let (mut requests, mut output) = std::mem::take(&mut self.call);
+        let mut buffers = self.call.take().unwrap_or_default();
+        let (requests, output) = &mut *buffers;
         output.set_protocol(if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
-        if let Err(stop) = self.answer_call(&requests.only(arguments).in_database(self.client.database), &mut output) {
+        if let Err(stop) = self.answer_call(&requests.only(arguments).in_database(self.client.database), output) {
             self.halted = Some(stop);
             return Err(Halt);
         }
-        reply.put(&mut *output);
-        self.call = (requests, output);
+
+        reply.put(&mut **output);
+        self.call = Some(buffers);
         Ok(())
     }
 
     fn allows(&mut self, arguments: &[&[u8]]) -> Result<bool, String> {
         let ClientContext { principal, database, .. } = &self.client;
-        let planned = plan(&self.call.0.only(arguments).in_database(*database));
+        let (requests, _) = &mut **self.call.get_or_insert_default();
+        let planned = plan(&requests.only(arguments).in_database(*database));
         let (spec, plan) = planned.map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
         let is_allowed = !spec.flags.has(Flags::ADMIN) || principal.check_permission(&Access::Settings).is_ok();
         Ok(is_allowed && principal.check_permission(&access_of(&plan, *database)).is_ok())
