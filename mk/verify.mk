@@ -134,9 +134,11 @@ crash: ## Run long tests of power failures, damaged files and kills; see docs/re
 ASAN_TEST = KVD_TEST_FULL=1 RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address" $(CARGO) test --locked \
 	--target-dir $(TARGET_DIR)/asan --target $$(rustc -vV | sed -n 's/^host: //p')
 
-asan: ## Run the tests of the engine, the tree and the collections under AddressSanitizer, which also detects leaks on Linux
+# The Lua sandbox measures its stack by the addresses of local variables, which the check for use after return moves to the heap.
+asan: ## Run the tests of the crates with unsafe data structures under AddressSanitizer, which also detects leaks on Linux
 	$(ASAN_TEST) -p kvd-tree -p kvd-collections --tests
 	$(ASAN_TEST) -p kvd-engine --test engine -- --skip durable::
+	ASAN_OPTIONS=detect_stack_use_after_return=0 $(ASAN_TEST) -p kvd-script --test scripts
 
 # valgrind is about twenty times slower and runs one thread at a time, so the build is optimised. The engine is not, because
 # memcheck mistakes some of its optimised comparisons for reads of uninitialised memory.

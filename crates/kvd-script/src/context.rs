@@ -17,8 +17,6 @@ pub(crate) const OWN_CHUNK: &str = "=kvd_sandbox";
 
 pub(crate) struct Context {
     pub(crate) limits: Limits,
-    /// Whether `wide.lua` wraps the functions that run commands.
-    pub(crate) is_wide: bool,
     /// The sequence number of the current run. Libraries use it to detect settings left over from an earlier run.
     pub(crate) run_number: Cell<u64>,
     /// Whether the script has selected RESP3 with `redis.setresp` in this run.
@@ -34,10 +32,9 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize, is_wide: bool) -> mlua::Result<Context> {
+    pub(crate) fn new(lua: &Lua, memory_bytes_max: usize) -> mlua::Result<Context> {
         Ok(Context {
             limits: Limits::new(lua, memory_bytes_max)?,
-            is_wide,
             run_number: Cell::new(0),
             is_resp3: Cell::new(false),
             random: Cell::new(0),
@@ -62,17 +59,17 @@ impl Context {
         if is_ok { Ok(value) } else { raise(self.caught(lua, value)?) }
     }
 
-    /// Converts the fault of the running Rust function into the error to return to mlua.
+    /// Converts the fault of the Rust function at `level` of the call stack into the error to return to mlua.
     #[cold]
-    pub(crate) fn throw(&self, lua: &Lua, fault: Fault) -> Error {
+    pub(crate) fn throw(&self, lua: &Lua, fault: Fault, level: usize) -> Error {
         let with_location = |message: String| {
-            let location = script_line(lua, 1).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
+            let location = script_line(lua, level + 1).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
             lua.create_string(location + &message).map(Value::String)
         };
 
         let value = match fault {
             Fault::Message(message) => with_location(message),
-            Fault::Argument(number, message) => with_location(argument_message(lua, number, &message)),
+            Fault::Argument(number, message) => with_location(argument_message(lua, level, number, &message)),
             Fault::Value(value) => Ok(*value),
             Fault::Lua(error) => Err(*error),
             Fault::Aborted => Ok(Value::Nil),
@@ -132,8 +129,8 @@ pub(crate) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
     })?
 }
 
-fn argument_message(lua: &Lua, number: usize, message: &str) -> String {
-    let called = lua.inspect_stack(0, |frame| {
+fn argument_message(lua: &Lua, level: usize, number: usize, message: &str) -> String {
+    let called = lua.inspect_stack(level, |frame| {
         let names = frame.names();
         Some((names.name?.into_owned(), names.name_what == Some("method")))
     });

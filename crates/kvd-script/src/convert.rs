@@ -9,6 +9,7 @@ use crate::fault::{Fault, Outcome};
 use crate::native::{Call, until_nul};
 use crate::number;
 use crate::run::{Failure, Run};
+use crate::stack::Stack;
 
 /// The field names that mark a Lua table as a RESP type. They are cached because creating them for each reply would be
 /// slow.
@@ -41,47 +42,59 @@ pub(crate) fn tagged(call: &Call<'_>, field: &LuaString, value: Value) -> Outcom
     call.limits.allocate(call.lua, 0, || call.lua.create_table_from([(field, value)])).map(Value::Table)
 }
 
-/// Parses one RESP reply from the front of `rest` into a Lua value.
-pub(crate) fn read(call: &Call<'_>, fields: &Fields, rest: &mut &[u8]) -> Outcome<Value> {
-    call.limits.spend_values(1)?;
+/// Pushes a table with a single field, whose value `push_value` pushes.
+pub(crate) fn push_tagged(stack: &Stack<'_>, field: &str, mut push_value: impl FnMut() -> Outcome<()>) -> Outcome<()> {
+    stack.push_table(1, |_| {
+        stack.push_string(field.as_bytes())?;
+        push_value()
+    })
+}
+
+/// Parses one RESP reply from the front of `rest`, and pushes it as a Lua value.
+pub(crate) fn push_reply(stack: &Stack<'_>, rest: &mut &[u8]) -> Outcome<()> {
+    stack.limits.spend_values(1)?;
     let line_bytes = rest.iter().position(|byte| *byte == b'\r').ok_or_else(malformed)?;
     let (kind, line) = take_line(rest, line_bytes)?.split_first().ok_or_else(malformed)?;
 
     match kind {
-        b':' => Ok(Value::Integer(parse(line)?)),
-        b'$' | b'*' if line == b"-1" => Ok(Value::Boolean(false)),
-        b'$' => call.string(take_line(rest, parse(line)?)?),
-        b'+' => tagged(call, &fields.ok, call.string(line)?),
-        b'-' => tagged(call, &fields.err, call.string(line)?),
-        b'_' => Ok(Value::Nil),
-        b'#' => Ok(Value::Boolean(line == b"t")),
-        b',' => tagged(call, &fields.double, Value::Number(parse(line)?)),
-        b'(' => tagged(call, &fields.big_number, call.string(line)?),
+        b':' => stack.push_number(parse::<i64>(line)? as f64),
+        b'$' | b'*' if line == b"-1" => stack.push_boolean(false),
+        b'$' => stack.push_string(take_line(rest, parse(line)?)?),
+        b'+' => push_tagged(stack, "ok", || stack.push_string(line)),
+        b'-' => push_tagged(stack, "err", || stack.push_string(line)),
+        b'_' => stack.push_nil(),
+        b'#' => stack.push_boolean(line == b"t"),
+        b',' => push_tagged(stack, "double", || stack.push_number(parse(line)?)),
+        b'(' => push_tagged(stack, "big_number", || stack.push_string(line)),
         b'=' => {
             let (format, text) = take_line(rest, parse(line)?)?.split_at_checked(4).ok_or_else(malformed)?;
-            let parts = [("format", call.string(&format[..3])?), ("string", call.string(text)?)];
-            tagged(call, &fields.verbatim_string, Value::Table(call.lua.create_table_from(parts)?))
+            let parts = [(b"format", &format[..3]), (b"string", text)];
+            let push_part = |index: usize| {
+                let (name, value) = parts[index];
+                stack.push_string(name)?;
+                stack.push_string(value)
+            };
+            push_tagged(stack, "verbatim_string", || stack.push_table(parts.len(), push_part))
         }
-        b'*' => {
-            let count: usize = parse(line)?;
-            let table = call.new_table(count.min(rest.len()))?;
-            for index in 1..=count {
-                call.set(&table, index, &read(call, fields, rest)?)?;
-            }
-            Ok(Value::Table(table))
-        }
-        b'%' | b'~' => {
-            let table = call.new_table(0)?;
-            let is_map = *kind == b'%';
-            for _ in 0..parse::<usize>(line)? {
-                let key = read(call, fields, rest)?;
-                let value = if is_map { read(call, fields, rest)? } else { Value::Boolean(true) };
-                call.set(&table, key, &value)?;
-            }
-            tagged(call, if is_map { &fields.map } else { &fields.set }, Value::Table(table))
-        }
+        b'*' => stack.push_array(parse_count(line, rest)?, |_| push_reply(stack, rest)),
+        b'%' => push_tagged(stack, "map", || push_members(stack, parse_count(line, rest)?, true, rest)),
+        b'~' => push_tagged(stack, "set", || push_members(stack, parse_count(line, rest)?, false, rest)),
         _ => Err(malformed()),
     }
+}
+
+/// Pushes the entries of a map as a table, or the members of a set as a table whose values are `true`.
+fn push_members(stack: &Stack<'_>, count: usize, is_map: bool, rest: &mut &[u8]) -> Outcome<()> {
+    stack.push_table(count, |_| {
+        push_reply(stack, rest)?;
+        if is_map { push_reply(stack, rest) } else { stack.push_boolean(true) }
+    })
+}
+
+/// Parses the number of elements that follow in `rest`.
+fn parse_count(line: &[u8], rest: &[u8]) -> Outcome<usize> {
+    let count = parse(line)?;
+    if count <= rest.len() { Ok(count) } else { Err(malformed()) }
 }
 
 fn take_line<'a>(rest: &mut &'a [u8], bytes: usize) -> Outcome<&'a [u8]> {

@@ -18,6 +18,7 @@ use crate::native::{self, Call, Text, until_nul};
 use crate::run::{Failure, Host, Run};
 use crate::sandbox;
 use crate::script::{Digest, Script};
+use crate::stack::Entry;
 
 /// The time limit for compiling a script outside a run.
 const COMPILE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -31,17 +32,15 @@ const COMPILE_ALLOWANCE: Duration = Duration::from_millis(4);
 const PIECE_BYTES: usize = 256;
 /// Lua's memory overhead for each string in an array.
 const ELEMENT_BYTES: usize = 64;
-/// The number and the length of keys or arguments up to which passing them to Lua needs no deadline check.
-const FEW_STRINGS: usize = 16;
-const SHORT_STRING_BYTES: usize = 256;
+/// The globals that hold a run's keys and arguments.
+const KEYS: &str = "KEYS";
+const ARGV: &str = "ARGV";
 
 /// Runs scripts on one thread, which needs a stack of 2 MiB.
 pub struct Interpreter {
     host: Rc<RefCell<dyn Host>>,
     memory_bytes_max: usize,
     state: Option<Box<State>>,
-    /// Whether the state is built for [`Interpreter::run_wide`].
-    is_wide: bool,
 }
 
 impl Interpreter {
@@ -49,7 +48,7 @@ impl Interpreter {
     /// least 512 KiB. `host` is borrowed only for the duration of each call to it.
     pub fn new(host: Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> Interpreter {
         // mlua treats 0 as unlimited.
-        Interpreter { host, memory_bytes_max: memory_bytes_max.max(1), state: None, is_wide: false }
+        Interpreter { host, memory_bytes_max: memory_bytes_max.max(1), state: None }
     }
 
     /// Compiles a script and caches the result, with a timeout of 5 s. Interpreters limited to 2 MiB or less must
@@ -58,7 +57,7 @@ impl Interpreter {
         if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX && script.code().len() > SHORT_TEXT_BYTES_MAX {
             return Err(Failure::Time);
         }
-        self.with_state(Instant::now() + COMPILE_TIME_MAX, None, |state| state.function(script).map(drop))
+        self.with_state(Instant::now() + COMPILE_TIME_MAX, None, |state| state.prepare(script))
     }
 
     /// Runs a script and appends its result to `reply` as RESP. On failure, `reply` is unchanged.
@@ -66,17 +65,6 @@ impl Interpreter {
         let start = reply.len();
         self.with_state(run.deadline, run.stop.clone(), |state| state.run(script, run, reply))
             .inspect_err(|_| reply.truncate(start))
-    }
-
-    /// Like [`Interpreter::run`], but `unpack`, `redis.call` and `redis.pcall` handle as many values as Lua allows.
-    ///
-    /// mlua has 8,000 handles for all strings and tables that Rust holds, so a Rust function cannot take a full Lua stack.
-    /// This run passes a command's arguments in one table instead. It is only a fallback, because it is slower, needs a new
-    /// Lua state, and cannot report the line of an error in a tail call.
-    pub fn run_wide(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
-        self.state = None;
-        let mut wide = Interpreter { is_wide: true, ..Interpreter::new(Rc::clone(&self.host), self.memory_bytes_max) };
-        wide.run(script, run, reply)
     }
 
     /// Returns the number of bytes that Lua currently has allocated.
@@ -96,8 +84,7 @@ impl Interpreter {
                 // Exclude the creation of the state from the time limit, so that the first script does not time out
                 // because of it.
                 let start = Instant::now();
-                let state =
-                    State::new(&self.host, self.memory_bytes_max, self.is_wide).map_err(|error| failure(&error))?;
+                let state = State::new(&self.host, self.memory_bytes_max).map_err(|error| failure(&error))?;
                 deadline += start.elapsed();
                 Box::new(state)
             }
@@ -138,15 +125,12 @@ struct State {
     compiled: BTreeMap<Digest, RegistryKey>,
     /// The real globals table, which scripts see through a read-only proxy.
     globals: Table,
-    /// The strings `KEYS` and `ARGV`.
-    input_names: [LuaString; 2],
     /// The chunk name of scripts. It is kept alive here because Lua's parser does not protect it from the garbage
     /// collector.
     chunk_name: LuaString,
-    /// Lua's original `load`, `tostring` and `xpcall`.
+    /// Lua's original `load` and `tostring`.
     load: Function,
     tostring: Function,
-    xpcall: Function,
     /// The handler for uncaught errors. It records `error_line` before the stack is unwound.
     note_line: Function,
     error_line: Rc<Cell<Option<usize>>>,
@@ -154,14 +138,13 @@ struct State {
 }
 
 impl State {
-    fn new(host: &Rc<RefCell<dyn Host>>, memory_bytes_max: usize, is_wide: bool) -> mlua::Result<State> {
+    fn new(host: &Rc<RefCell<dyn Host>>, memory_bytes_max: usize) -> mlua::Result<State> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-        let context = Rc::new(Context::new(&lua, memory_bytes_max, is_wide)?);
+        let context = Rc::new(Context::new(&lua, memory_bytes_max)?);
         let fields = Rc::new(Fields::new(&lua)?);
         let stock = |name: &str| lua.globals().raw_get::<Function>(name);
         let load = stock("load")?;
         let tostring = stock("tostring")?;
-        let xpcall = stock("xpcall")?;
         let globals = sandbox::build(&lua, &context, &fields, host)?;
 
         let error_line = Rc::new(Cell::new(None));
@@ -170,7 +153,6 @@ impl State {
             line.set((1..16).find_map(|level| script_line(lua, level)));
             Ok(error)
         })?;
-        let input_names = [lua.create_string("KEYS")?, lua.create_string("ARGV")?];
         let chunk_name = lua.create_string("@user_script")?;
 
         let hooked = Rc::clone(&context);
@@ -178,38 +160,26 @@ impl State {
         // Coroutines inherit only the global hook.
         lua.set_global_hook(triggers, move |lua, _| match hooked.limits.on_hook(lua) {
             Ok(()) => Ok(VmState::Continue),
-            Err(fault) => Err(hooked.throw(lua, fault)),
+            Err(fault) => Err(hooked.throw(lua, fault, 0)),
         })?;
 
         lua.set_memory_limit(memory_bytes_max)?;
         let compiled = BTreeMap::new();
-        Ok(State {
-            context,
-            fields,
-            compiled,
-            globals,
-            input_names,
-            chunk_name,
-            load,
-            tostring,
-            xpcall,
-            note_line,
-            error_line,
-            lua,
-        })
+        Ok(State { context, fields, compiled, globals, chunk_name, load, tostring, note_line, error_line, lua })
     }
 
-    fn function(&mut self, script: &Script) -> Outcome<Function> {
-        if let Some(key) = self.compiled.get(&script.digest()) {
-            return Ok(self.lua.registry_value(key)?);
+    /// Compiles and caches a script, unless it is cached already.
+    fn prepare(&mut self, script: &Script) -> Outcome<()> {
+        if self.compiled.contains_key(&script.digest()) {
+            return Ok(());
         }
 
         if script.code().len() > SHORT_TEXT_BYTES_MAX {
             self.context.limits.extend_deadline(COMPILE_ALLOWANCE);
         }
         let function = self.compile(script.code())?;
-        self.compiled.insert(script.digest(), self.lua.create_registry_value(&function)?);
-        Ok(function)
+        self.compiled.insert(script.digest(), self.lua.create_registry_value(function)?);
+        Ok(())
     }
 
     fn compile(&self, code: &[u8]) -> Outcome<Function> {
@@ -235,56 +205,35 @@ impl State {
     }
 
     fn run(&mut self, script: &Script, run: &Run<'_>, reply: &mut Vec<u8>) -> Outcome<()> {
-        let function = self.function(script)?;
+        self.prepare(script)?;
         let context = &self.context;
         context.run_number.set(context.run_number.get() + 1);
         context.is_resp3.set(false);
         // Spreads seeds that are close to each other over the generator's 48 bits.
         context.random.set(run.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16);
 
-        self.set_input([run.keys, run.arguments])?;
-        match self.xpcall.call((function, &self.note_line))? {
-            (true, result) => convert::write(context, &self.fields, run, &result, reply),
-            (false, error) => fail(self.uncaught(script, error)?),
+        self.make_room_for(run)?;
+        let entry = Entry {
+            script: &self.compiled[&script.digest()],
+            handler: &self.note_line,
+            globals: &self.globals,
+            inputs: [(KEYS, run.keys), (ARGV, run.arguments)],
+        };
+        match entry.run(&self.lua, &context.limits)? {
+            Ok(result) => convert::write(context, &self.fields, run, &result, reply),
+            Err(error) => fail(self.uncaught(script, error)?),
         }
     }
 
-    fn set_input(&self, lists: [&[&[u8]]; 2]) -> Outcome<()> {
-        let lua = &self.lua;
+    /// Makes sure that a run's keys and arguments fit in the memory limit.
+    fn make_room_for(&self, run: &Run<'_>) -> Outcome<()> {
         let limits = &self.context.limits;
-        let bytes: usize = lists.iter().copied().flatten().map(|string| string.len() + ELEMENT_BYTES).sum();
-        if lua.used_memory() + bytes > limits.idle_bytes_max() {
+        let bytes: usize = run.keys.iter().chain(run.arguments).map(|string| string.len() + ELEMENT_BYTES).sum();
+        if self.lua.used_memory() + bytes > limits.idle_bytes_max() {
             self.collect()?;
-            limits.allow_bytes(lua.used_memory() + bytes)?;
+            limits.allow_bytes(self.lua.used_memory() + bytes)?;
         }
-
-        // The script's keys and arguments are known to fit, so disable the memory limit. Otherwise mlua would wrap each
-        // allocation in a slow protected call.
-        lua.set_memory_limit(0)?;
-        let mut inputs = self.input_names.iter().zip(lists);
-        let outcome = inputs.try_for_each(|(name, list)| Ok(self.globals.raw_set(name, self.array_of(list)?)?));
-        lua.set_memory_limit(limits.memory_bytes_max)?;
-        outcome
-    }
-
-    fn array_of(&self, strings: &[&[u8]]) -> Outcome<Table> {
-        let lua = &self.lua;
-        let limits = &self.context.limits;
-        if strings.len() <= FEW_STRINGS
-            && strings.iter().all(|string| string.len() <= SHORT_STRING_BYTES && string.is_ascii())
-        {
-            // mlua pushes a `str` straight onto Lua's stack, whereas other strings need a handle first.
-            return Ok(
-                lua.create_sequence_from(strings.iter().map(|string| str::from_utf8(string).expect("it is ASCII")))?
-            );
-        }
-
-        let table = lua.create_table_with_capacity(strings.len(), 0)?;
-        for (index, string) in strings.iter().enumerate() {
-            limits.spend(ELEMENT_BYTES + string.len())?;
-            table.raw_seti(index + 1, lua.create_string(string)?)?;
-        }
-        Ok(table)
+        Ok(())
     }
 
     fn uncaught(&self, script: &Script, error: Value) -> Outcome<String> {
@@ -304,7 +253,8 @@ impl State {
 
     /// Frees the input and garbage of earlier runs.
     fn collect(&self) -> mlua::Result<()> {
-        self.input_names.iter().try_for_each(|name| self.globals.raw_set(name, false))?;
+        self.globals.raw_set(KEYS, false)?;
+        self.globals.raw_set(ARGV, false)?;
         self.lua.gc_collect()?;
         // A full collection re-enables the automatic collector.
         self.lua.gc_stop();

@@ -9,6 +9,7 @@
 //! | `library` | the libraries that Redis adds, and interruptible replacements for Lua's functions |
 //! | `convert` | conversion between RESP and Lua values |
 //! | `native`, `context`, `fault` | argument and error handling for Rust functions |
+//! | `stack` | direct access to Lua's stack, which is the crate's only `unsafe` code |
 //! | `limits` | time, memory and stack limits |
 
 mod context;
@@ -22,6 +23,7 @@ mod number;
 mod run;
 mod sandbox;
 mod script;
+mod stack;
 
 pub use interpreter::Interpreter;
 pub use run::{Failure, Halt, Host, Run};

@@ -198,7 +198,7 @@ impl Limits {
         bytes: usize,
         allocate: impl FnOnce() -> mlua::Result<T>,
     ) -> Outcome<T> {
-        let is_lifted = lua.used_memory() + bytes <= self.memory_bytes_max / 2;
+        let is_lifted = self.has_headroom(lua, bytes);
         if is_lifted {
             lua.set_memory_limit(0)?;
         }
@@ -208,6 +208,12 @@ impl Limits {
             lua.set_memory_limit(self.memory_bytes_max)?;
         }
         Ok(result?)
+    }
+
+    /// Returns whether half of the memory is still free after allocating `bytes`.
+    #[inline]
+    pub(crate) fn has_headroom(&self, lua: &Lua, bytes: usize) -> bool {
+        lua.used_memory() + bytes <= self.memory_bytes_max / 2
     }
 
     /// Collects garbage if allocating `bytes` would cross the collection threshold.

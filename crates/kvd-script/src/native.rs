@@ -9,6 +9,7 @@ use crate::context::{Context, READ_ONLY};
 use crate::fault::{Outcome, bad_argument, raise};
 use crate::limits::{Limits, SLOT_BYTES};
 use crate::number;
+use crate::stack::{self, Argument, Exit, Stack};
 
 type Body<R> = Box<dyn Fn(&Call<'_>) -> Outcome<R>>;
 
@@ -23,7 +24,7 @@ where
         let call = Call { lua, context: &context, limits: &context.limits, values };
         let outcome = call.limits.spend_values(1 + call.count()).and_then(|()| body(&call));
         drop(call);
-        outcome.map_err(|fault| context.throw(lua, fault))
+        outcome.map_err(|fault| context.throw(lua, fault, 0))
     })
 }
 
@@ -40,6 +41,15 @@ impl Library<'_> {
         R: IntoLuaMulti + 'static,
     {
         self.table.raw_set(name, function(self.lua, self.context, Box::new(body))?)
+    }
+
+    /// Adds a function that takes its arguments from Lua's stack, and pushes its results there.
+    pub(crate) fn add_direct(
+        &self,
+        name: &str,
+        body: impl Fn(&Stack<'_>) -> Outcome<Exit> + 'static,
+    ) -> mlua::Result<()> {
+        self.table.raw_set(name, stack::function(self.lua, self.context, Box::new(body))?)
     }
 }
 
@@ -108,9 +118,9 @@ impl Call<'_> {
         self.to_number(self.value(at))?.map_or_else(|| self.expected(at, "number"), Ok)
     }
 
-    /// Returns an integer argument, clamped to 53 bits so that sums of positions cannot overflow.
+    /// Returns an integer argument, clamped by [`to_position`].
     pub(crate) fn integer(&self, at: usize) -> Outcome<i64> {
-        Ok(number::truncate(self.number(at)?).clamp(-(1 << 53), 1 << 53))
+        self.number(at).map(to_position)
     }
 
     pub(crate) fn integer_or(&self, at: usize, default: i64) -> Outcome<i64> {
@@ -156,6 +166,42 @@ impl Call<'_> {
     fn expected<T>(&self, at: usize, kind: &str) -> Outcome<T> {
         bad_argument(at, format!("{kind} expected, got {}", self.values.get(at - 1).map_or("no value", type_name)))
     }
+}
+
+/// The argument conversions of [`Call`], for functions that work on Lua's stack.
+impl Stack<'_> {
+    /// Converts an argument that is a number or a numeric string to a number.
+    pub(crate) fn to_number(&self, at: usize) -> Outcome<Option<f64>> {
+        match self.argument(at) {
+            Argument::Number(number) => Ok(Some(number)),
+            Argument::String(text) => {
+                self.limits.spend(text.len())?;
+                Ok(number::parse_decimal(text).or_else(|| self.coerce_string(at)))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns a numeric argument, or `None` if it is nil or missing.
+    pub(crate) fn optional_number(&self, at: usize) -> Outcome<Option<f64>> {
+        if matches!(self.argument(at), Argument::Missing | Argument::Nil) {
+            return Ok(None);
+        }
+        self.to_number(at)?.map_or_else(|| self.expected(at, "number"), |number| Ok(Some(number)))
+    }
+
+    pub(crate) fn integer_or(&self, at: usize, default: i64) -> Outcome<i64> {
+        Ok(self.optional_number(at)?.map_or(default, to_position))
+    }
+
+    pub(crate) fn expected<T>(&self, at: usize, kind: &str) -> Outcome<T> {
+        bad_argument(at, format!("{kind} expected, got {}", self.type_name(at).to_string_lossy()))
+    }
+}
+
+/// Truncates a number, and clamps it to 53 bits so that sums of positions cannot overflow.
+fn to_position(number: f64) -> i64 {
+    number::truncate(number).clamp(-(1 << 53), 1 << 53)
 }
 
 /// Returns the type name as reported by Lua's `type`.

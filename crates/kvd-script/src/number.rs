@@ -1,4 +1,4 @@
-//! Truncates and formats numbers in the same way as Lua and Redis 7.4.
+//! Parses, truncates and formats numbers in the same way as Lua and Redis 7.4.
 
 use std::io::Write as _;
 
@@ -8,6 +8,8 @@ use mlua::Value;
 pub(crate) const LUA_DIGITS: usize = 14;
 /// The largest magnitude up to which Redis prints all digits of an integer.
 const EXACT_INTEGER_MAX: f64 = (1_u64 << 62) as f64;
+/// The longest text that [`parse_decimal`] accepts. Rust's parser clamps exponents, which is inexact for far longer texts.
+const DECIMAL_BYTES_MAX: usize = 100;
 
 /// Returns the value of a Lua number. Lua 5.1 has only doubles, but mlua represents integral ones as integers.
 pub(crate) fn of(value: &Value) -> Option<f64> {
@@ -21,6 +23,30 @@ pub(crate) fn of(value: &Value) -> Option<f64> {
 /// Truncates toward zero. Out-of-range numbers yield `i64::MIN`, as in Redis on x86-64.
 pub(crate) fn truncate(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
+}
+
+/// Parses a short, finite decimal number without spaces. The result equals that of C's `strtod`, which is several times slower.
+pub(crate) fn parse_decimal(text: &[u8]) -> Option<f64> {
+    if text.len() > DECIMAL_BYTES_MAX {
+        return None;
+    }
+    str::from_utf8(text).ok()?.parse().ok().filter(|number: &f64| number.is_finite())
+}
+
+/// Parses an integer like C's `strtoul`: an overflow saturates, and a minus sign wraps around. Spaces may surround it.
+pub(crate) fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
+    let text = str::from_utf8(text).ok()?.trim_matches([' ', '\t', '\n', '\x0B', '\x0C', '\r']);
+    let mut digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    if base == 16 {
+        digits = digits.strip_prefix("0x").or(digits.strip_prefix("0X")).unwrap_or(digits);
+    }
+    if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(base)) {
+        return None;
+    }
+
+    // The digits are valid, so the only possible error is an overflow.
+    let Ok(number) = u64::from_str_radix(digits, base) else { return Some(u64::MAX) };
+    Some(if text.starts_with('-') { number.wrapping_neg() } else { number })
 }
 
 /// Appends `number` formatted like C's `%.*g`, with 1 to 17 significant digits.

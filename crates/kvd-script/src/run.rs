@@ -51,8 +51,7 @@ pub enum Failure {
     Stopped,
     /// The script needs too much memory, or its reply is too long.
     Memory,
-    /// A function received or returned nearly 8,000 values. The caller should undo the run's commands and retry with
-    /// [`Interpreter::run_wide`](crate::Interpreter::run_wide).
+    /// A library function received or returned nearly 8,000 values, which exceeds the handles of mlua.
     Stack,
     /// The host returned [`Halt`].
     Halted,

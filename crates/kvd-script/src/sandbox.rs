@@ -26,11 +26,7 @@ pub(crate) fn build(
 ) -> mlua::Result<Table> {
     let caught = native::function(lua, context, Box::new(|call| call.context.caught(call.lua, call.value(1).clone())))?;
     lua.load(include_str!("sandbox.lua")).set_name(OWN_CHUNK).call::<()>(caught)?;
-    let stock_unpack: Function = lua.globals().raw_get("unpack")?;
     library::install(lua, context, fields, host)?;
-    if context.is_wide {
-        lua.load(include_str!("wide.lua")).set_name(OWN_CHUNK).call::<()>(stock_unpack)?;
-    }
 
     let refuse: Function = native::function(lua, context, Box::new(|_| fail::<()>(READ_ONLY)))?;
     let protect = |table: &Table| -> mlua::Result<Table> {

@@ -1,10 +1,13 @@
-//! Replacements for the global functions that must handle read-only proxies or respect the resource limits.
+//! Replacements for the global functions that must handle read-only proxies or respect the resource limits, and for
+//! `tonumber`, which in Lua parses each string twice.
 
 use mlua::{Function, MultiValue, Value};
 
 use crate::fault::{Outcome, bad_argument, fail};
 use crate::limits::RESULTS_MAX;
-use crate::native::{Call, Library};
+use crate::native::{Call, Library, until_nul};
+use crate::number;
+use crate::stack::{Argument, Exit, Stack};
 
 pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
     let stock_next: Function = library.table.raw_get("next")?;
@@ -32,26 +35,61 @@ pub(super) fn install(library: &Library<'_>) -> mlua::Result<()> {
         Ok(call.value(1).clone())
     })?;
 
-    library.add("unpack", unpack)?;
+    library.add_direct("tonumber", to_number)?;
+    library.add_direct("unpack", unpack)?;
     library.add("collectgarbage", collect_garbage)
 }
 
+fn to_number(stack: &Stack<'_>) -> Outcome<Exit> {
+    // Lua casts the base to a C `int`.
+    let base = stack.optional_number(2)?.map_or(10, |base| number::truncate(base) as i32);
+    let number = match base {
+        10 if stack.count() == 0 => return bad_argument(1, "value expected"),
+        10 => stack.to_number(1)?,
+        _ => to_unsigned(stack, base)?.map(|number| number as f64),
+    };
+
+    match number {
+        Some(number) => stack.push_number(number)?,
+        None => stack.push_nil()?,
+    }
+    Ok(Exit::Return)
+}
+
+/// Parses the first argument of `tonumber` in a base other than 10.
+fn to_unsigned(stack: &Stack<'_>, base: i32) -> Outcome<Option<u64>> {
+    let mut digits = Vec::new();
+    let text = match stack.argument(1) {
+        Argument::String(text) => text,
+        Argument::Number(number) => {
+            number::write(&mut digits, number, number::LUA_DIGITS);
+            &digits
+        }
+        _ => return stack.expected(1, "string"),
+    };
+    if !(2..=36).contains(&base) {
+        return bad_argument(2, "base out of range");
+    }
+
+    stack.limits.spend(text.len())?;
+    Ok(number::parse_unsigned(until_nul(text), base as u32))
+}
+
 /// Replaces Lua's `unpack`, whose element count can overflow.
-fn unpack(call: &Call<'_>) -> Outcome<MultiValue> {
-    let table = call.table(1)?;
-    let first = call.integer_or(2, 1)?;
-    let last = call.integer_or(3, table.raw_len() as i64)?;
+fn unpack(stack: &Stack<'_>) -> Outcome<Exit> {
+    let Some(len) = stack.table_len(1) else { return stack.expected(1, "table") };
+    let first = stack.integer_or(2, 1)?;
+    let last = stack.integer_or(3, len as i64)?;
     let count = (last - first + 1).max(0) as usize;
-    if count + call.count() > RESULTS_MAX {
+    if count + stack.count() > RESULTS_MAX {
         return fail("too many results to unpack");
     }
 
-    let mut values = MultiValue::with_capacity(count);
     for index in first..=last {
-        call.limits.spend_values(1)?;
-        values.push_back(table.raw_get(index)?);
+        stack.limits.spend_values(1)?;
+        stack.push_element(1, index as f64)?;
     }
-    Ok(values)
+    Ok(Exit::Return)
 }
 
 /// Implements `collectgarbage`. Only the `count` option does anything, because collector settings would outlive the

@@ -1,15 +1,18 @@
 //! The `redis` library: `redis.call` and `redis.pcall`, which pass commands to the host, and their helper functions.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 
 use mlua::Value;
 
-use crate::convert::{self, Fields, tagged, trim_newlines};
+use crate::context::Context;
+use crate::convert::{self, Fields, push_tagged, tagged, trim_newlines};
 use crate::fault::{Outcome, raise};
 use crate::native::{Call, Library, Text, until_nul};
 use crate::number;
 use crate::run::{Failure, Halt, Host};
+use crate::stack::{Argument, Exit, Stack};
 
 /// The version that the server reports in INFO and HELLO.
 const VERSION: &str = "7.4.0";
@@ -34,17 +37,22 @@ pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefC
     let redis = Rc::new(Redis {
         host: Rc::clone(host),
         fields: Rc::clone(fields),
-        request: RefCell::default(),
+        context: Rc::clone(library.context),
+        numbers: RefCell::default(),
         reply: RefCell::default(),
     });
     let add = |name, body: fn(&Redis, &Call<'_>) -> Outcome<Value>| {
         let redis = Rc::clone(&redis);
         library.add(name, move |call| body(&redis, call))
     };
+    let add_direct = |name, body: fn(&Redis, &Stack<'_>) -> Outcome<Exit>| {
+        let redis = Rc::clone(&redis);
+        library.add_direct(name, move |stack| body(&redis, stack))
+    };
 
-    add("call", |redis, call| redis.command(call)?.or_else(raise))?;
-    add("pcall", |redis, call| redis.command(call)?.or_else(Ok))?;
-    add("acl_check_cmd", Redis::allows)?;
+    add_direct("call", |redis, stack| redis.command(stack, Exit::Raise))?;
+    add_direct("pcall", |redis, stack| redis.command(stack, Exit::Return))?;
+    add_direct("acl_check_cmd", Redis::allows)?;
     add("error_reply", Redis::error_reply)?;
     add("status_reply", Redis::status_reply)?;
     add("sha1hex", Redis::sha1_hex)?;
@@ -61,90 +69,92 @@ pub(super) fn install(library: &Library<'_>, fields: &Rc<Fields>, host: &Rc<RefC
     library.table.raw_set("REDIS_VERSION", VERSION)
 }
 
+/// The index of a numeric argument, and the range of its digits.
+type NumberArgument = (usize, Range<usize>);
+
 struct Redis {
     host: Rc<RefCell<dyn Host>>,
     fields: Rc<Fields>,
-    /// A command's concatenated arguments and the end offset of each. The buffers are reused across commands.
-    request: RefCell<(Vec<u8>, Vec<usize>)>,
+    context: Rc<Context>,
+    /// The digits of a command's numeric arguments, and their positions. The buffers are reused across commands.
+    numbers: RefCell<(Vec<u8>, Vec<NumberArgument>)>,
     reply: RefCell<Vec<u8>>,
 }
 
 impl Redis {
-    /// Executes a command. The inner error is the error table that `redis.call` raises and `redis.pcall` returns.
-    fn command(&self, call: &Call<'_>) -> Outcome<Result<Value, Value>> {
+    /// Executes a command and pushes its reply. If that is an error table, the function ends with `on_error`.
+    fn command(&self, stack: &Stack<'_>, on_error: Exit) -> Outcome<Exit> {
         let mut reply = self.reply.take();
-        let is_resp3 = call.context.is_resp3.get();
-        match self.call_host(call, |host, arguments| host.call(arguments, is_resp3, &mut reply))? {
-            Ok(Ok(())) => call.limits.spend_command()?,
-            Ok(Err(Halt)) => return Err(call.limits.abort(Failure::Halted)),
-            Err(error) => return Ok(Err(error)),
+        let is_resp3 = self.context.is_resp3.get();
+        match self.call_host(stack, |host, arguments| host.call(arguments, is_resp3, &mut reply))? {
+            Ok(Ok(())) => stack.limits.spend_command()?,
+            Ok(Err(Halt)) => return Err(stack.limits.abort(Failure::Halted)),
+            Err(error) => return push_error(stack, error).map(|()| on_error),
         }
 
-        let value = convert::read(call, &self.fields, &mut &reply[..])?;
-        let is_error = reply.starts_with(b"-");
+        convert::push_reply(stack, &mut &reply[..])?;
+        let exit = if reply.starts_with(b"-") { on_error } else { Exit::Return };
         if reply.capacity() <= BUFFER_BYTES_MAX {
             reply.clear();
             self.reply.replace(reply);
         }
-        Ok(if is_error { Err(value) } else { Ok(value) })
+        Ok(exit)
     }
 
-    fn allows(&self, call: &Call<'_>) -> Outcome<Value> {
-        match self.call_host(call, |host, arguments| host.allows(arguments))?.or_else(raise)? {
-            Ok(is_allowed) => Ok(Value::Boolean(is_allowed)),
-            Err(text) => self.raise_error(call, &text),
+    fn allows(&self, stack: &Stack<'_>) -> Outcome<Exit> {
+        match self.call_host(stack, |host, arguments| host.allows(arguments))? {
+            Ok(Ok(is_allowed)) => stack.push_boolean(is_allowed).map(|()| Exit::Return),
+            Ok(Err(error)) => push_error(stack, &error).map(|()| Exit::Raise),
+            Err(error) => push_error(stack, error).map(|()| Exit::Raise),
         }
     }
 
-    /// Passes the call's arguments to the host as byte strings. The inner error is an error table for invalid
-    /// arguments.
+    /// Passes the call's arguments to the host as byte strings. The inner error is the message for invalid arguments.
     fn call_host<T>(
         &self,
-        call: &Call<'_>,
+        stack: &Stack<'_>,
         use_host: impl FnOnce(&mut dyn Host, &[&[u8]]) -> T,
-    ) -> Outcome<Result<T, Value>> {
-        // `wide.lua` passes the arguments as a table, followed by their count.
-        let packed = if call.context.is_wide { Some(call.table(1)?) } else { None };
-        let count = if packed.is_some() { call.integer(2)? as usize } else { call.count() };
-        if count == 0 {
-            return self.error(call, b"ERR Please specify at least one argument for this redis lib call").map(Err);
+    ) -> Outcome<Result<T, &'static str>> {
+        if stack.count() == 0 {
+            return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
         }
 
-        let (mut bytes, mut ends) = self.request.take();
-        for at in 1..=count {
-            call.limits.spend_values(1)?;
-            let element = packed.map(|table| table.raw_get::<Value>(at)).transpose()?;
-            let value = element.as_ref().unwrap_or_else(|| call.value(at));
-            match (value, number::of(value)) {
-                (Value::String(string), _) => call.limits.append(&mut bytes, &string.as_bytes())?,
-                (_, Some(number)) => number::write_argument(&mut bytes, number),
-                _ => {
-                    return self
-                        .error(call, b"ERR Lua redis lib command arguments must be strings or integers")
-                        .map(Err);
-                }
-            }
-            ends.push(bytes.len());
-        }
-
-        // Slice the concatenated bytes into arguments.
         let mut inline = [&[][..]; INLINE_ARGUMENTS_MAX];
         let mut allocated = Vec::new();
-        let arguments = inline.get_mut(..ends.len()).unwrap_or_else(|| {
-            allocated.resize(ends.len(), &[][..]);
+        let arguments = inline.get_mut(..stack.count()).unwrap_or_else(|| {
+            allocated.resize(stack.count(), &[][..]);
             &mut allocated
         });
-        let mut start = 0;
-        for (argument, &end) in arguments.iter_mut().zip(&ends) {
-            *argument = &bytes[start..end];
-            start = end;
+
+        // Borrow the strings, and format the numbers.
+        let (mut digits, mut numbers) = self.numbers.take();
+        let mut string_bytes = 0;
+        for (index, argument) in arguments.iter_mut().enumerate() {
+            stack.limits.spend_values(1)?;
+            match stack.argument(index + 1) {
+                Argument::String(string) => {
+                    // The host copies the arguments.
+                    string_bytes += string.len();
+                    stack.limits.allow_bytes(string_bytes + digits.len())?;
+                    stack.limits.spend(1 + string.len() / 8)?;
+                    *argument = string;
+                }
+                Argument::Number(number) => {
+                    let start = digits.len();
+                    number::write_argument(&mut digits, number);
+                    numbers.push((index, start..digits.len()));
+                }
+                _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
+            }
+        }
+        for (index, range) in numbers.drain(..) {
+            arguments[index] = &digits[range];
         }
 
         let result = use_host(&mut *self.host.borrow_mut(), arguments);
-        if bytes.capacity() <= BUFFER_BYTES_MAX {
-            bytes.clear();
-            ends.clear();
-            self.request.replace((bytes, ends));
+        if digits.capacity() + numbers.capacity() * size_of::<NumberArgument>() <= BUFFER_BYTES_MAX {
+            digits.clear();
+            self.numbers.replace((digits, numbers));
         }
         Ok(Ok(result))
     }
@@ -226,6 +236,10 @@ impl Redis {
     fn raise_error(&self, call: &Call<'_>, text: &str) -> Outcome<Value> {
         raise(self.error(call, text.as_bytes())?)
     }
+}
+
+fn push_error(stack: &Stack<'_>, text: &str) -> Outcome<()> {
+    push_tagged(stack, "err", || stack.push_string(text.as_bytes()))
 }
 
 fn first_integer(call: &Call<'_>) -> Outcome<Option<i64>> {

@@ -39,7 +39,7 @@ fn the_clock_advances_during_a_run() {
 }
 
 #[test]
-fn wide_run_handles_argument_counts_that_overflow_a_normal_run() {
+fn commands_and_unpack_handle_a_full_stack() {
     let mut harness = Harness::new(LARGE);
     for count in (7_960..8_000).step_by(3) {
         for (call, expected) in [
@@ -47,10 +47,6 @@ fn wide_run_handles_argument_counts_that_overflow_a_normal_run() {
             ("redis.pcall('x', unpack(t))", "-ERR Unknown Redis command called from script".to_owned()),
         ] {
             let script = format!("local t = {{}} for i = 1, {count} do t[i] = 'k' end return {call}");
-            harness.is_wide = false;
-            let reply = harness.show(&script);
-            assert!(reply == expected || reply == "Stack", "{script}: {reply}");
-            harness.is_wide = true;
             assert_eq!(harness.show(&script), expected, "{script}");
         }
     }

@@ -43,6 +43,21 @@ fn compare_with_lua(body: &str, rounds: u64, input: impl Fn(&mut Rng) -> Vec<Vec
     }
 }
 
+#[test]
+fn tonumber_matches_lua() {
+    let body = "local text, base = unpack(ARGV)
+        local function try(...)
+          local is_ok, result = pcall(tonumber, ...)
+          return type(result) == 'number' and ('%.17g,'):format(result) or show(is_ok, result)
+        end
+        return try(text) .. try(text, base) .. try(text, 16) .. try(text, nil) .. try(tonumber(text), 36) .. try(base, text)
+          .. try() .. try(nil) .. try({}) .. try({}, 2) .. try(1, {}) .. select(2, pcall(function() tonumber(text, 99) end))";
+    compare_with_lua(body, 5000, |rng| {
+        let pieces = "0|1|7|10|99999999999|4503599627370497|.|.|-|+|e|E-|e30|0x|0X|f|z|p| |\t|\x0B|\0|inf|nan|_|é";
+        vec![mix(rng, pieces, 5), rng.i32(0..39).to_string().into_bytes()]
+    });
+}
+
 fn small_number(rng: &mut Rng) -> Vec<u8> {
     rng.i32(-4..8).to_string().into_bytes()
 }

@@ -5,3 +5,4 @@ mod fuzz;
 mod limits;
 mod rig;
 mod sandbox;
+mod stack;

@@ -23,6 +23,7 @@ impl Host for Recorder {
         self.seen.push(format!("RESP{} {}", if is_resp3 { 3 } else { 2 }, arguments.join(&b' ').escape_ascii()));
         match arguments {
             [b"halt"] => return Err(Halt),
+            [b"panic"] => panic!("the host has a bug"),
             [b"ping"] => reply.extend(b"+PONG\r\n"),
             [b"echo", text] => reply.extend(bulk(text)),
             [b"raw", resp] => reply.extend(*resp),
@@ -53,7 +54,6 @@ pub(crate) struct Harness {
     pub(crate) host: Rc<RefCell<Recorder>>,
     pub(crate) time: Duration,
     pub(crate) is_resp3: bool,
-    pub(crate) is_wide: bool,
     pub(crate) seed: u64,
     pub(crate) reply_bytes_max: usize,
 }
@@ -67,7 +67,6 @@ impl Harness {
             host,
             time: Duration::from_secs(600),
             is_resp3: false,
-            is_wide: false,
             seed: 0,
             reply_bytes_max: usize::MAX,
         }
@@ -87,8 +86,7 @@ impl Harness {
         };
 
         let mut reply = b"earlier".to_vec();
-        let method = if self.is_wide { Interpreter::run_wide } else { Interpreter::run };
-        let result = method(&mut self.interpreter, &script, &run, &mut reply);
+        let result = self.interpreter.run(&script, &run, &mut reply);
 
         let added = reply.strip_prefix(b"earlier").expect("earlier replies are preserved");
         assert_eq!(added.is_empty(), result.is_err());

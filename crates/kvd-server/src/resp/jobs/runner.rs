@@ -288,22 +288,11 @@ impl Runner {
             return Err(Failure::Time);
         }
 
-        match self.run_script(&script, eval, output, Interpreter::run) {
-            Err(Failure::Stack) if matches!(self.context.borrow().limit.scope(), Scope::Long) => {
-                self.run_script(&script, eval, output, Interpreter::run_wide)
-            }
-            result => result,
-        }
+        self.run_script(&script, eval, output)
     }
 
     /// Runs a script once, and rolls back its writes and messages if it fails.
-    fn run_script(
-        &mut self,
-        script: &Script,
-        eval: &Eval<'_>,
-        output: &mut Output,
-        method: fn(&mut Interpreter, &Script, &Run<'_>, &mut Vec<u8>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    fn run_script(&mut self, script: &Script, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
         let mut context = self.context.borrow_mut();
         let database = context.client.database;
         let messages = context.messages.len();
@@ -326,7 +315,7 @@ impl Runner {
         drop(context);
 
         let mut reply = std::mem::take(&mut self.reply);
-        let result = method(self.interpreter(), script, &run, &mut reply);
+        let result = self.interpreter().run(script, &run, &mut reply);
         output.extend(&reply);
         if reply.contains(&b'-') {
             output.note_foreign_replies();
