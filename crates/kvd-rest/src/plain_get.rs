@@ -12,7 +12,7 @@ use httparse::Status;
 use kvd_types::{ContentType, Epoch, Key, Revision};
 
 use super::caching::NO_CACHE;
-use super::etag::write_epoch;
+use super::etag::epoch_text;
 use super::origin::HostAllowlist;
 use super::path::{PATH_PREFIX, unescape};
 use super::problem::Problem;
@@ -248,7 +248,7 @@ impl HeadWriter {
         let mut stored = Vec::new();
         write_header(DATE.as_str(), date.as_bytes(), &mut stored);
         stored.extend_from_slice(b"etag: \"");
-        write_epoch(epoch, &mut stored);
+        stored.extend_from_slice(&epoch_text(epoch));
 
         value.extend_from_slice(&stored);
         HeadWriter { value, stored, date }

@@ -18,8 +18,8 @@ use kvd_types::{Command, ContentType, Entry, Etag, ItemFailure, Modify, Reply, R
 use self::value::written_value;
 use super::body::{
     BackupStats, BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer,
-    InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, ReloadAnswer, SetItem,
-    StatsAnswer, StatsWithBackup, TtlAnswer, TypedResult, TypedTransactionAnswer,
+    InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiSetAnswer, ReloadAnswer, SetItem, StatsAnswer,
+    StatsWithBackup, TtlAnswer, TypedResult, TypedTransactionAnswer, encode_entries,
 };
 use super::collections::MemberRequest;
 use super::condition::TagList;
@@ -146,7 +146,7 @@ impl ResponseBuilder {
             }
             (Reply::MultiGot { revision, entries }, Command::MultiGet { keys, .. }) => {
                 self.check_strings(command, &entries)?;
-                Ok(self.message(revision, &MultiGetAnswer::new(store, revision, keys, entries)))
+                Ok(self.encoded(revision, encode_entries(store, revision, keys, &entries, self.format, self.base64)))
             }
             (Reply::MultiSet { revision, created, replaced }, Command::MultiSet { sets }) => {
                 Ok(self.message(revision, &MultiSetAnswer::new(store, revision, sets, created, replaced)))
@@ -400,7 +400,11 @@ impl ResponseBuilder {
     }
 
     pub(super) fn message(&self, revision: Revision, message: &impl Message) -> Response<Bytes> {
-        let mut response = Response::new(Bytes::from(message.encode(self.format, self.base64)));
+        self.encoded(revision, message.encode(self.format, self.base64))
+    }
+
+    fn encoded(&self, revision: Revision, body: Vec<u8>) -> Response<Bytes> {
+        let mut response = Response::new(Bytes::from(body));
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(self.format.content_type()));
         headers.insert(VARY, HeaderValue::from_static("accept"));

@@ -137,18 +137,6 @@ impl<'a> GetItem<'a> {
     }
 }
 
-impl<'a> MultiGetAnswer<'a> {
-    pub(crate) fn new(
-        store: StoreContext,
-        revision: Revision,
-        keys: &'a [Key<'_>],
-        entries: Vec<Option<Entry>>,
-    ) -> Self {
-        let item = |(key, entry)| GetItem::new(store, key, entry);
-        MultiGetAnswer { revision, items: keys.iter().zip(entries).map(item).collect() }
-    }
-}
-
 impl<'a> MultiSetAnswer<'a> {
     pub(crate) fn new(
         store: StoreContext,

@@ -2,15 +2,17 @@
 //! items. The fields are documented in `answer`.
 
 mod binary;
+mod item_ref;
 mod list;
 mod text;
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kvd_types::{Etag, Key, Revision};
+use kvd_types::{Entry, Etag, Key, Revision};
 use serde::{Deserialize, Serialize};
 
+use self::item_ref::ItemRef;
 use super::answer::{Found, GetItem, ItemMeta, ListItem, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem};
 use super::codec::{InvalidMessage, decode_response, encode};
 use super::commit::WatchLagged;
@@ -24,6 +26,7 @@ use super::transaction_answer::{
 };
 use super::{Format, Message};
 use crate::collections::ValueType;
+use crate::store::StoreContext;
 
 /// The largest integer that JavaScript, jq and other parsers that use 64-bit floats can read exactly.
 const EXACT_MAX: u64 = (1 << 53) - 1;
@@ -85,33 +88,62 @@ struct AnswerWire<'a> {
 }
 
 impl AnswerWire<'_> {
-    /// Encodes this response, whose own item list must be empty, with `items`. Each item is written as soon as it is
-    /// converted, to avoid moving it.
+    /// Encodes this response, whose own item list must be empty, with `items`.
     #[inline]
-    fn encode<'a, T>(
+    fn encode<'a>(
         &self,
         format: Format,
-        items: &'a [T],
-        bytes_of: impl Fn(&T) -> usize,
-        wire: impl Fn(&'a T, Format) -> ItemWire<'a>,
+        base64: bool,
+        items: impl ExactSizeIterator<Item = ItemRef<'a>> + Clone,
     ) -> Vec<u8> {
         /// The estimated encoded size of an item without its key and value, in bytes.
         const ITEM_BYTES: usize = 160;
 
-        let mut to = Vec::with_capacity(items.iter().fold(ITEM_BYTES, |sum, item| sum + ITEM_BYTES + bytes_of(item)));
+        let bytes: usize =
+            items.clone().map(|item| ITEM_BYTES + item.key.len() + item.value.map_or(0, <[u8]>::len)).sum();
+        let mut to = Vec::with_capacity(ITEM_BYTES + bytes);
         match format {
-            Format::Json => text::encode(self, items.iter().map(|item| wire(item, Format::Json)), &mut to),
-            Format::Cbor => binary::encode(self, items.iter().map(|item| wire(item, Format::Cbor)), &mut to),
+            Format::Json => text::encode(self, items, base64, &mut to),
+            Format::Cbor => binary::encode(self, items, base64, &mut to),
         }
         to
     }
 }
 
+/// Encodes the [`MultiGetAnswer`] for the entries of `keys`, without building it.
+pub(crate) fn encode_entries(
+    store: StoreContext,
+    revision: Revision,
+    keys: &[Key<'_>],
+    entries: &[Option<Entry>],
+    format: Format,
+    base64: bool,
+) -> Vec<u8> {
+    let items = keys.iter().zip(entries).map(|(key, entry)| ItemRef::of_entry(store, key, entry.as_ref()));
+    AnswerWire { revision: revision.0, ..AnswerWire::default() }.encode(format, base64, items)
+}
+
 impl<'a> ItemWire<'a> {
-    #[inline(always)]
     fn new(key: &'a Key<'_>, format: Format) -> ItemWire<'a> {
-        let (key, key_b64) = pair(key.as_bytes(), format, false);
-        ItemWire { key, key_b64, ..ItemWire::default() }
+        ItemWire::of(ItemRef { key: key.as_bytes(), ..ItemRef::default() }, format, false)
+    }
+
+    fn of(item: ItemRef<'a>, format: Format, base64: bool) -> ItemWire<'a> {
+        let (key, key_b64) = pair(item.key, format, false);
+        let (value, value_b64) = item.value.map(|value| pair(value, format, base64)).unwrap_or_default();
+        let wire = ItemWire {
+            key,
+            key_b64,
+            found: item.found,
+            value: value.map(PlainOrNumber::Plain),
+            value_b64,
+            size: item.details.map(|details| details.size),
+            ttl_ms: item.details.and_then(|details| details.ttl_ms).map(Some),
+            content_type: item.details.map(|details| MediaType::new(details.content_type)),
+            value_type: item.value_type,
+            ..ItemWire::default()
+        };
+        wire.with_version(item.etag)
     }
 
     #[inline(always)]
@@ -119,43 +151,10 @@ impl<'a> ItemWire<'a> {
         ItemWire { revision: etag.map(|etag| etag.revision.0), etag: etag.map(EtagText), ..self }
     }
 
-    #[inline(always)]
-    fn with_meta(self, meta: &ItemMeta) -> ItemWire<'a> {
-        let size = Some(meta.size);
-        let content_type = Some(MediaType::new(&meta.content_type));
-        ItemWire { size, ttl_ms: meta.ttl_ms.map(Some), content_type, ..self.with_version(meta.etag) }
-    }
-
-    #[inline(always)]
-    fn with_value(self, bytes: &'a [u8], format: Format, base64: bool) -> ItemWire<'a> {
-        let (value, value_b64) = pair(bytes, format, base64);
-        ItemWire { value: value.map(PlainOrNumber::Plain), value_b64, ..self }
-    }
-
-    #[inline(always)]
-    fn of_get(item: &'a GetItem<'_>, format: Format, base64: bool) -> ItemWire<'a> {
-        let wire = ItemWire { found: Some(item.found.is_some()), ..ItemWire::new(&item.key, format) };
-        match &item.found {
-            None => wire,
-            Some(Found { meta, value }) => wire.with_meta(meta).with_value(value, format, base64),
-        }
-    }
-
-    #[inline(always)]
-    fn of_set(item: &'a SetItem<'_>, format: Format) -> ItemWire<'a> {
-        ItemWire::new(&item.key, format).with_version(item.etag)
-    }
-
-    fn of_list(item: &'a ListItem, format: Format, base64: bool) -> ItemWire<'a> {
-        let wire = ItemWire::new(&item.key, format);
-        let wire = item.meta.iter().fold(wire, ItemWire::with_meta);
-        item.value.iter().fold(wire, |wire, value| wire.with_value(value, format, base64))
-    }
-
     pub(super) fn of_op(result: &'a OpResult<'_>, format: Format, base64: bool) -> ItemWire<'a> {
         match result {
-            OpResult::Got(item) => ItemWire::of_get(item, format, base64),
-            OpResult::Set(item) => ItemWire::of_set(item, format),
+            OpResult::Got(item) => ItemWire::of(ItemRef::of_get(item), format, base64),
+            OpResult::Set(item) => ItemWire::of(ItemRef::of_set(item), format, false),
             OpResult::Deleted { key, deleted } => ItemWire { deleted: Some(*deleted), ..ItemWire::new(key, format) },
             OpResult::Incremented(answer) => ItemWire::of_increment(answer, format),
             OpResult::Appended { key, size } => ItemWire { size: Some(*size), ..ItemWire::new(key, format) },
@@ -250,7 +249,7 @@ fn lacks(what: &str) -> InvalidMessage {
 
 impl Message for GetItem<'_> {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        encode(format, &ItemWire::of_get(self, format, base64))
+        encode(format, &ItemWire::of(ItemRef::of_get(self), format, base64))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
@@ -261,7 +260,7 @@ impl Message for GetItem<'_> {
 /// The response to a rollback is a single `SetItem`.
 impl Message for SetItem<'_> {
     fn encode(&self, format: Format, _base64: bool) -> Vec<u8> {
-        encode(format, &ItemWire::of_set(self, format))
+        encode(format, &ItemWire::of(ItemRef::of_set(self), format, false))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
@@ -271,9 +270,8 @@ impl Message for SetItem<'_> {
 
 impl Message for MultiGetAnswer<'_> {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        let bytes = |item: &GetItem<'_>| item.key.len() + item.found.as_ref().map_or(0, |found| found.value.len());
         let frame = AnswerWire { revision: self.revision.0, ..AnswerWire::default() };
-        frame.encode(format, &self.items, bytes, |item, format| ItemWire::of_get(item, format, base64))
+        frame.encode(format, base64, self.items.iter().map(ItemRef::of_get))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
@@ -288,7 +286,7 @@ impl Message for MultiSetAnswer<'_> {
         let created = Some(self.created);
         let replaced = Some(self.replaced);
         let frame = AnswerWire { revision: self.revision.0, created, replaced, ..AnswerWire::default() };
-        frame.encode(format, &self.items, |item| item.key.len(), ItemWire::of_set)
+        frame.encode(format, false, self.items.iter().map(ItemRef::of_set))
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {

@@ -41,7 +41,7 @@ pub(super) fn pair(bytes: &[u8], format: Format, forced: bool) -> Pair<'_> {
     };
     match plain {
         Some(plain) => (Some(plain), None),
-        None => (None, Some(Base64(Cow::Borrowed(bytes)))),
+        None => (None, Some(Base64::new(bytes))),
     }
 }
 
@@ -160,6 +160,10 @@ impl<'de: 'a, 'a> Deserialize<'de> for PlainOrNumber<'a> {
 }
 
 impl<'a> Base64<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Base64<'a> {
+        Base64(Cow::Borrowed(bytes))
+    }
+
     pub(super) fn into_bytes(self) -> Cow<'a, [u8]> {
         self.0
     }
@@ -219,10 +223,6 @@ impl MediaType {
 
     pub(super) fn as_str(&self) -> &str {
         self.0.as_ref().map_or(ContentType::DEFAULT, ContentType::as_str)
-    }
-
-    pub(super) fn is_default(&self) -> bool {
-        self.0.is_none()
     }
 
     /// Returns the content type to store, or `None` for the default.

@@ -19,6 +19,7 @@
 //! | `problem_wire` | Error responses |
 //! | `item`, `field` | Batch items and individual fields |
 //! | `bounded` | Arrays with a length limit |
+//! | `json_text` | Scanning JSON strings, and formatting numbers |
 //! | `codec`, `cbor` | Encoding, decoding and error locations |
 
 mod answer;
@@ -32,6 +33,7 @@ mod field;
 mod health;
 mod history;
 mod item;
+mod json_text;
 mod line;
 mod member;
 mod member_write;
@@ -71,6 +73,7 @@ pub use transaction_answer::{
 };
 pub use typed_answer::{TypedResult, TypedTransactionAnswer};
 
+pub(super) use answer_wire::encode_entries;
 pub(super) use bounded::Bounds;
 pub(super) use cbor::item_end;
 pub(super) use change::{encode_change_head, pack_change};

@@ -1,8 +1,11 @@
 //! A specialized CBOR encoder for responses with items. It produces the same bytes as serde, but avoids re-encoding
 //! field names and allocating a string per entity tag.
 
-use super::{AnswerWire, ItemWire};
-use crate::body::field::{EtagText, Plain, PlainOrNumber};
+use kvd_types::{ContentType, Etag};
+
+use super::AnswerWire;
+use super::item_ref::{Details, ItemRef};
+use crate::body::field::Base64;
 use crate::etag::write_etag;
 
 /// The CBOR encoding of an empty `items` field. Searching a response for it is unambiguous: only numeric fields precede
@@ -16,9 +19,14 @@ const TEXT: u8 = 0x60;
 const ARRAY: u8 = 0x80;
 const MAP: u8 = 0xa0;
 
-/// Appends a response with `items` to `to`.
+/// Appends a response with `items` to `to`. With `base64`, all values are encoded as base64.
 #[inline]
-pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl ExactSizeIterator<Item = ItemWire<'a>>, to: &mut Vec<u8>) {
+pub(super) fn encode<'a>(
+    frame: &AnswerWire<'_>,
+    items: impl ExactSizeIterator<Item = ItemRef<'a>>,
+    base64: bool,
+    to: &mut Vec<u8>,
+) {
     let mut bytes = Vec::new();
     write_other(frame, &mut bytes);
     let items_end = memchr::memmem::find(&bytes, NO_ITEMS).expect("`items` is always serialized") + NO_ITEMS.len();
@@ -26,61 +34,63 @@ pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl ExactSizeIterator<I
     to.extend_from_slice(&bytes[..items_end - 1]);
     write_head(ARRAY, items.len() as u64, to);
     for item in items {
-        write_item(&item, to);
+        write_item(&item, base64, to);
     }
     to.extend_from_slice(&bytes[items_end..]);
 }
 
 #[inline(always)]
-fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
-    let ItemWire {
-        key,
-        key_b64,
-        found,
-        deleted,
-        value,
-        value_text,
-        value_b64,
-        revision,
-        etag,
-        size,
-        ttl_ms,
-        content_type,
-        value_type,
-    } = item;
+fn write_item(item: &ItemRef<'_>, base64: bool, to: &mut Vec<u8>) {
+    let ItemRef { key, found, value, etag, details, value_type } = *item;
 
+    // A map length of up to 23 fits in the initial byte, so each field increments that byte.
     let start = to.len();
     to.push(MAP);
-    let fields = field(to, b"\x63key", key, write_plain)
-        + field(to, b"\x67key_b64", key_b64, write_other)
-        + field(to, b"\x65found", found, |found, to| to.push(if *found { 0xf5 } else { 0xf4 }))
-        + field(to, b"\x67deleted", deleted, write_other)
-        + field(to, b"\x65value", value, |value, to| match value {
-            PlainOrNumber::Plain(plain) => write_plain(plain, to),
-            PlainOrNumber::Number(_) => write_other(value, to),
-        })
-        + field(to, b"\x6avalue_text", value_text, write_other)
-        + field(to, b"\x69value_b64", value_b64, write_other)
-        + field(to, b"\x68revision", revision, |revision, to| write_head(NUMBER, *revision, to))
-        + field(to, b"\x64etag", etag, write_tag)
-        + field(to, b"\x64size", size, |size, to| write_head(NUMBER, *size, to))
-        + field(to, b"\x66ttl_ms", ttl_ms, write_other)
-        + field(to, b"\x6ccontent_type", content_type, |media_type, to| {
-            write_string(TEXT, media_type.as_str().as_bytes(), to)
-        })
-        + field(to, b"\x64type", value_type, write_other);
+    let name = |name: &[u8], to: &mut Vec<u8>| {
+        to[start] += 1;
+        to.extend_from_slice(name);
+    };
 
-    // A map length of up to 23 fits in the initial byte.
-    to[start] = MAP | fields;
-}
+    name(b"\x63key", to);
+    write_string(BYTES, key, to);
+    if let Some(found) = found {
+        name(if found { b"\x65found\xf5" } else { b"\x65found\xf4" }, to);
+    }
+    match value {
+        Some(value) if base64 => {
+            name(b"\x69value_b64", to);
+            write_other(&Base64::new(value), to);
+        }
+        Some(value) => {
+            name(b"\x65value", to);
+            write_string(BYTES, value, to);
+        }
+        None => {}
+    }
 
-/// Writes the field if it is present, and returns the number of fields written (0 or 1).
-#[inline(always)]
-fn field<T>(to: &mut Vec<u8>, name: &[u8], value: &Option<T>, write: impl FnOnce(&T, &mut Vec<u8>)) -> u8 {
-    let Some(value) = value else { return 0 };
-    to.extend_from_slice(name);
-    write(value, to);
-    1
+    if let Some(etag) = etag {
+        name(b"\x68revision", to);
+        write_head(NUMBER, etag.revision.0, to);
+        name(b"\x64etag", to);
+        write_tag(etag, to);
+    }
+
+    if let Some(Details { size, ttl_ms, content_type }) = details {
+        name(b"\x64size", to);
+        write_head(NUMBER, size, to);
+        if let Some(ttl_ms) = ttl_ms {
+            name(b"\x66ttl_ms", to);
+            write_head(NUMBER, ttl_ms, to);
+        }
+        name(b"\x6ccontent_type", to);
+        let content_type = content_type.as_ref().map_or(ContentType::DEFAULT.as_bytes(), |stored| stored.as_bytes());
+        write_string(TEXT, content_type, to);
+    }
+
+    if let Some(value_type) = value_type {
+        name(b"\x64type", to);
+        write_other(&value_type, to);
+    }
 }
 
 /// Writes a CBOR major type and its argument in the shortest form.
@@ -105,18 +115,10 @@ fn write_string(major: u8, bytes: &[u8], to: &mut Vec<u8>) {
     to.extend_from_slice(bytes);
 }
 
-#[inline(always)]
-fn write_plain(plain: &Plain<'_>, to: &mut Vec<u8>) {
-    match plain {
-        Plain::Text(text) => write_string(TEXT, text.as_bytes(), to),
-        Plain::Bytes(bytes) => write_string(BYTES, bytes, to),
-    }
-}
-
-fn write_tag(EtagText(etag): &EtagText, to: &mut Vec<u8>) {
+fn write_tag(etag: Etag, to: &mut Vec<u8>) {
     let digits = etag.revision.0.checked_ilog10().map_or(1, |log| u64::from(log) + 1);
     write_head(TEXT, "e1b2c3d4-".len() as u64 + digits, to);
-    write_etag(*etag, to);
+    write_etag(etag, to);
 }
 
 fn write_other(value: &impl serde::Serialize, to: &mut Vec<u8>) {
@@ -126,10 +128,41 @@ fn write_other(value: &impl serde::Serialize, to: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kvd_types::{ContentType, Epoch, Etag, Key, Revision};
+    use kvd_types::{Entry, Epoch, Expiry, Key, Now, Revision};
 
     use super::*;
+    use crate::body::answer_wire::ItemWire;
     use crate::body::{self, Format, Found, GetItem, ItemMeta, Message, MultiGetAnswer};
+    use crate::store::StoreContext;
+
+    const ENCODINGS: [(Format, bool); 4] =
+        [(Format::Cbor, false), (Format::Cbor, true), (Format::Json, false), (Format::Json, true)];
+
+    #[test]
+    fn entries_are_encoded_as_serde_encodes_their_items() {
+        let store = StoreContext { epoch: Epoch(0x9a0f_0001), now: Now::at(1_000) };
+        let texts: [&[u8]; 7] =
+            [b"", b"a,", b"plain, and longer than a block", "é𝄞".as_bytes(), "é\n".as_bytes(), b"\\", b"\xc3"];
+        let keys = Vec::from_iter(texts.iter().map(|text| Key::new(*text).unwrap()));
+        let entry = |index: usize| Entry {
+            value: Bytes::from(texts[(index + 1) % texts.len()]),
+            collection: None,
+            content_type: index.is_multiple_of(3).then(|| ContentType::new(b"text/plain").unwrap()),
+            expiry: index.is_multiple_of(2).then_some(Expiry::Wall(31_000)),
+            revision: Revision(index as u64),
+        };
+
+        for missing in 0..keys.len() {
+            let entries = Vec::from_iter((0..keys.len()).map(|index| (index != missing).then(|| entry(index))));
+            let items =
+                Vec::from_iter(keys.iter().zip(&entries).map(|(key, entry)| GetItem::new(store, key, entry.clone())));
+            for (format, base64) in ENCODINGS {
+                let items = items.iter().map(|item| ItemWire::of(ItemRef::of_get(item), format, base64)).collect();
+                let by_serde = body::encode(format, &AnswerWire { revision: 7, items, ..AnswerWire::default() });
+                assert_eq!(body::encode_entries(store, Revision(7), &keys, &entries, format, base64), by_serde);
+            }
+        }
+    }
 
     #[test]
     fn specialized_encoder_matches_serde() {
@@ -152,8 +185,9 @@ mod tests {
 
         for (count, revision) in [0, 1, 23, 24, 260].into_iter().zip(numbers.into_iter().rev()) {
             let answer = MultiGetAnswer { revision: Revision(revision), items: (0..count).map(item).collect() };
-            for (format, base64) in [(Format::Cbor, false), (Format::Cbor, true), (Format::Json, false)] {
-                let items = answer.items.iter().map(|item| ItemWire::of_get(item, format, base64)).collect();
+            for (format, base64) in ENCODINGS {
+                let items =
+                    answer.items.iter().map(|item| ItemWire::of(ItemRef::of_get(item), format, base64)).collect();
                 let by_serde = body::encode(format, &AnswerWire { revision, items, ..AnswerWire::default() });
                 assert!(answer.encode(format, base64) == by_serde, "{count} items as {format:?}");
             }

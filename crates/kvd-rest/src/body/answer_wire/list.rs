@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use kvd_types::{Key, Revision};
 
+use super::item_ref::ItemRef;
 use super::{AnswerWire, ItemWire, key_of};
 use crate::body::codec::{InvalidMessage, decode_response, encode};
 use crate::body::field::{Base64, Plain, pair};
@@ -12,10 +12,7 @@ use crate::body::{Format, ListAnswer, ListItem, Listing, Message};
 use crate::collections::ValueType;
 
 fn typed(item: &ListItem, value_type: Option<ValueType>, format: Format, base64: bool) -> ItemWire<'_> {
-    ItemWire {
-        value_type: value_type.filter(|value_type| *value_type != ValueType::String),
-        ..ItemWire::of_list(item, format, base64)
-    }
+    ItemWire::of(ItemRef::of_list(item, value_type), format, base64)
 }
 
 impl ListItem {
@@ -40,9 +37,8 @@ fn encode_page(page: &ListAnswer, types: &[Option<ValueType>], format: Format, b
     let (prefixes, prefixes_b64) = page.prefixes.as_ref().map(|prefixes| pairs(prefixes, format)).unwrap_or_default();
     let frame = AnswerWire { revision: page.revision.0, prefixes, prefixes_b64, cursor, ..AnswerWire::default() };
 
-    let items: Vec<_> = page.items.iter().zip(types.iter().copied().chain(std::iter::repeat(None))).collect();
-    let bytes = |(item, _): &(&ListItem, _)| item.key.len() + item.value.as_ref().map_or(0, Bytes::len);
-    frame.encode(format, &items, bytes, |(item, value_type), format| typed(item, *value_type, format, base64))
+    let items = page.items.iter().enumerate();
+    frame.encode(format, base64, items.map(|(at, item)| ItemRef::of_list(item, types.get(at).copied().flatten())))
 }
 
 impl Message for Listing {

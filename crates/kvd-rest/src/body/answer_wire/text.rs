@@ -1,107 +1,107 @@
 //! A specialized JSON encoder for responses with items. serde_json writes each name, quote and comma separately and
 //! checks for escapes byte by byte, which would dominate the cost of a multi-get.
 
-use super::{AnswerWire, ItemWire};
-use crate::body::field::{EtagText, Plain, PlainOrNumber};
-use crate::etag::write_etag;
+use super::AnswerWire;
+use super::item_ref::{Details, ItemRef};
+use crate::body::field::Base64;
+use crate::body::json_text::{find_special, is_plain_ascii, write_decimal};
+use crate::etag::epoch_text;
 
-/// Appends a response with `items` to `to`.
+/// Appends a response with `items` to `to`. With `base64`, all values are encoded as base64.
 #[inline]
-pub(super) fn encode<'a>(frame: &AnswerWire<'_>, items: impl Iterator<Item = ItemWire<'a>>, to: &mut Vec<u8>) {
+pub(super) fn encode<'a>(
+    frame: &AnswerWire<'_>,
+    items: impl Iterator<Item = ItemRef<'a>>,
+    base64: bool,
+    to: &mut Vec<u8>,
+) {
     let frame = serde_json::to_vec(frame).expect("all map keys are strings");
     // Only numeric fields precede `items`, so the first `[` opens that array.
     let items_start = frame.iter().position(|byte| *byte == b'[').expect("`items` is always serialized") + 1;
 
     to.extend_from_slice(&frame[..items_start]);
-    for (index, item) in items.enumerate() {
-        if index > 0 {
-            to.push(b',');
-        }
-        write_item(&item, to);
+    for item in items {
+        write_item(&item, base64, to);
     }
+    to.pop_if(|last| *last == b',');
     to.extend_from_slice(&frame[items_start..]);
 }
 
+/// Appends an item and a comma.
 #[inline(always)]
-fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
-    let ItemWire {
-        key,
-        key_b64,
-        found,
-        deleted,
-        value,
-        value_text,
-        value_b64,
-        revision,
-        etag,
-        size,
-        ttl_ms,
-        content_type,
-        value_type,
-    } = item;
+fn write_item(item: &ItemRef<'_>, base64: bool, to: &mut Vec<u8>) {
+    let ItemRef { key, found, value, etag, details, value_type } = *item;
 
-    let start = to.len();
-    field(to, b",\"key\":", key, write_plain);
-    field(to, b",\"key_b64\":", key_b64, write_other);
-    field(to, b",\"found\":", found, |found, to| to.extend_from_slice(if *found { b"true" } else { b"false" }));
-    field(to, b",\"deleted\":", deleted, write_other);
-    field(to, b",\"value\":", value, |value, to| match value {
-        PlainOrNumber::Plain(plain) => write_plain(plain, to),
-        PlainOrNumber::Number(_) => write_other(value, to),
-    });
-    field(to, b",\"value_text\":", value_text, |digits, to| write_text(&digits.0, to));
-    field(to, b",\"value_b64\":", value_b64, write_other);
-    field(to, b",\"revision\":", revision, write_number);
-    field(to, b",\"etag\":", etag, |EtagText(etag), to| {
-        to.push(b'"');
-        write_etag(*etag, to);
-        to.push(b'"');
-    });
-    field(to, b",\"size\":", size, write_number);
-    field(to, b",\"ttl_ms\":", ttl_ms, write_other);
-    field(to, b",\"content_type\":", content_type, |media_type, to| {
-        if media_type.is_default() {
-            to.extend_from_slice(b"\"application/octet-stream\"");
-        } else {
-            write_text(media_type.as_str(), to);
-        }
-    });
-    field(to, b",\"type\":", value_type, write_other);
-
-    // Replace the comma before the key, which is always present, with the opening brace.
-    to[start] = b'{';
-    to.push(b'}');
-}
-
-#[inline(always)]
-fn field<T>(to: &mut Vec<u8>, name: &[u8], value: &Option<T>, write: impl FnOnce(&T, &mut Vec<u8>)) {
+    write_bytes(b"{\"key\":\"", key, false, to);
+    match found {
+        Some(true) => to.extend_from_slice(b",\"found\":true"),
+        Some(false) => to.extend_from_slice(b",\"found\":false"),
+        None => {}
+    }
     if let Some(value) = value {
-        to.extend_from_slice(name);
-        write(value, to);
-    }
-}
-
-fn write_number(number: &u64, to: &mut Vec<u8>) {
-    to.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes());
-}
-
-fn write_plain(plain: &Plain<'_>, to: &mut Vec<u8>) {
-    match plain {
-        Plain::Text(text) => write_text(text, to),
-        Plain::Bytes(_) => write_other(plain, to),
-    }
-}
-
-fn write_text(text: &str, to: &mut Vec<u8>) {
-    // The loop has no early exit so that the compiler can vectorize it.
-    let has_escapes = text.bytes().fold(false, |has, byte| has | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
-    if has_escapes {
-        return write_other(text, to);
+        write_bytes(b",\"value\":\"", value, base64, to);
     }
 
+    if let Some(etag) = etag {
+        write_number(b",\"revision\":", etag.revision.0, to);
+        to.extend_from_slice(b",\"etag\":\"");
+        write_number(&epoch_text(etag.epoch), etag.revision.0, to);
+        to.push(b'"');
+    }
+
+    if let Some(Details { size, ttl_ms, content_type }) = details {
+        write_number(b",\"size\":", size, to);
+        if let Some(ttl_ms) = ttl_ms {
+            write_number(b",\"ttl_ms\":", ttl_ms, to);
+        }
+        match content_type {
+            Some(content_type) => write_bytes(b",\"content_type\":\"", content_type.as_bytes(), false, to),
+            None => to.extend_from_slice(b",\"content_type\":\"application/octet-stream\""),
+        }
+    }
+
+    if let Some(value_type) = value_type {
+        to.extend_from_slice(b",\"type\":");
+        write_other(&value_type, to);
+    }
+    to.extend_from_slice(b"},");
+}
+
+#[inline(always)]
+fn write_number(prefix: &[u8], number: u64, to: &mut Vec<u8>) {
+    to.extend_from_slice(prefix);
+    write_decimal(number, to);
+}
+
+/// Appends a field that holds bytes. `opening` ends with the field's name and the quote that starts its value.
+#[inline(always)]
+fn write_bytes(opening: &[u8], bytes: &[u8], base64: bool, to: &mut Vec<u8>) {
+    to.extend_from_slice(opening);
+    if !base64 && is_plain_ascii(bytes) { write_verbatim(bytes, to) } else { write_encoded(bytes, base64, to) }
+}
+
+#[inline(always)]
+fn write_verbatim(bytes: &[u8], to: &mut Vec<u8>) {
+    to.extend_from_slice(bytes);
     to.push(b'"');
-    to.extend_from_slice(text.as_bytes());
-    to.push(b'"');
+}
+
+/// Completes an opened field whose bytes may need escapes or base64. The name of a field in base64 ends with `_b64`.
+#[inline(never)]
+fn write_encoded(bytes: &[u8], base64: bool, to: &mut Vec<u8>) {
+    let text = if base64 { None } else { str::from_utf8(bytes).ok() };
+    match text {
+        Some(_) if find_special(bytes).is_none() => write_verbatim(bytes, to),
+        Some(text) => {
+            to.pop();
+            write_other(text, to);
+        }
+        None => {
+            to.truncate(to.len() - "\":\"".len());
+            to.extend_from_slice(b"_b64\":");
+            write_other(&Base64::new(bytes), to);
+        }
+    }
 }
 
 fn write_other(value: &(impl serde::Serialize + ?Sized), to: &mut Vec<u8>) {

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use memchr::memchr2;
 use serde::de::IgnoredAny;
 
 use super::Syntax;
+use crate::body::json_text::find_special;
 
 /// The unread remainder of a body that is known to be valid UTF-8.
 #[derive(Clone, Copy)]
@@ -23,24 +23,38 @@ impl<'b> Json<'b> {
         }
     }
 
-    /// Skips whitespace, then consumes `bytes` if they come next.
+    /// Skips whitespace, then consumes `byte` if it comes next.
     #[inline(always)]
-    fn take(&mut self, bytes: &[u8]) -> bool {
+    fn take(&mut self, byte: u8) -> bool {
+        loop {
+            match self.0 {
+                [first, rest @ ..] if *first == byte => {
+                    self.0 = rest;
+                    return true;
+                }
+                [b' ' | b'\n' | b'\r' | b'\t', rest @ ..] => self.0 = rest,
+                _ => return false,
+            }
+        }
+    }
+
+    /// Skips whitespace, then consumes `word` if it comes next.
+    fn take_word(&mut self, word: &[u8]) -> bool {
         self.skip_space();
-        self.0.strip_prefix(bytes).map(|rest| self.0 = rest).is_some()
+        self.0.strip_prefix(word).map(|rest| self.0 = rest).is_some()
     }
 
     /// Parses a comma-separated list between `open` and `close`.
     #[inline(always)]
     fn list(&mut self, [open, close]: [u8; 2], mut part: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
-        self.take(&[open]).then_some(())?;
-        if self.take(&[close]) {
+        self.take(open).then_some(())?;
+        if self.take(close) {
             return Some(());
         }
         loop {
             part(self)?;
-            if !self.take(b",") {
-                return self.take(&[close]).then_some(());
+            if !self.take(b',') {
+                return self.take(close).then_some(());
             }
         }
     }
@@ -48,10 +62,9 @@ impl<'b> Json<'b> {
     #[inline(always)]
     fn string(&mut self) -> Option<Cow<'b, [u8]>> {
         self.skip_space();
-        let inside = self.0.strip_prefix(b"\"")?;
-        let (text, rest) = inside.split_at(memchr2(b'"', b'\\', inside)?);
-        // The loop has no early exit so that the compiler can vectorize it.
-        if rest[0] != b'"' || text.iter().fold(false, |has_control, byte| has_control | (*byte < b' ')) {
+        let [b'"', inside @ ..] = self.0 else { return None };
+        let (text, rest) = inside.split_at(find_special(inside)?);
+        if rest[0] != b'"' {
             return self.escaped_string();
         }
         self.0 = &rest[1..];
@@ -107,9 +120,9 @@ impl<'b> Syntax<'b> for Json<'b> {
     #[inline(always)]
     fn is_named(&mut self, name: &str) -> bool {
         self.skip_space();
-        let after_name = || self.0.strip_prefix(b"\"")?.strip_prefix(name.as_bytes())?.strip_prefix(b"\"");
-        let Some(mut after_name) = after_name().map(Json) else { return false };
-        let is_named = after_name.take(b":");
+        let Some(([b'"', found @ .., b'"'], rest)) = self.0.split_at_checked(name.len() + 2) else { return false };
+        let mut after_name = Json(rest);
+        let is_named = found == name.as_bytes() && after_name.take(b':');
         if is_named {
             *self = after_name;
         }
@@ -127,7 +140,7 @@ impl<'b> Syntax<'b> for Json<'b> {
     }
 
     fn flag(&mut self) -> Option<bool> {
-        if self.take(b"true") { Some(true) } else { self.take(b"false").then_some(false) }
+        if self.take_word(b"true") { Some(true) } else { self.take_word(b"false").then_some(false) }
     }
 
     fn is_at_end(&mut self) -> bool {
