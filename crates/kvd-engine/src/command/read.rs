@@ -20,6 +20,9 @@ const COLLECT_KEYS_MAX: usize = 128;
 /// The number of optimistic attempts before a multi-get pins a revision.
 const COLLECT_ROUNDS: usize = 3;
 
+/// The values of a multi-get that have at most this many bytes share one allocation.
+const PACKED_BYTES_MAX: usize = 512;
+
 /// The number of keys that are prefetched together.
 pub(crate) const BATCH_KEYS: usize = 16;
 
@@ -395,9 +398,29 @@ fn collect<'g>(
 
 /// Copies the entries after checking their total size. Without the check, 10,000 maximum-size values would need 640 GB.
 fn copy(store: &EngineState, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>, Error> {
-    let bytes: usize = found.iter().flatten().map(|found| found.value_ref().string_len().unwrap_or(0)).sum();
-    store.limits.check_answer(found.iter().flatten().count(), bytes)?;
-    Ok(found.iter().map(|found| found.map(|found| paged::joined(found.entry()))).collect())
+    let is_packed = |value: &[u8]| (1..=PACKED_BYTES_MAX).contains(&value.len());
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut packed_bytes = 0;
+    for found in found.iter().flatten() {
+        let value = found.value();
+        count += 1;
+        bytes += if found.collection().is_some() { found.value_ref().string_len().unwrap_or(0) } else { value.len() };
+        packed_bytes += if is_packed(value) { value.len() } else { 0 };
+    }
+    store.limits.check_answer(count, bytes)?;
+
+    let mut packed = Vec::with_capacity(packed_bytes);
+    for value in found.iter().flatten().map(Found::value).filter(|value| is_packed(value)) {
+        packed.extend_from_slice(value);
+    }
+
+    let mut packed = Bytes::from(packed);
+    let mut entry = |found: Found<'_>| match found.value() {
+        value if is_packed(value) => found.0.record.entry_with(found.revision(), packed.split_to(value.len())),
+        _ => paged::joined(found.entry()),
+    };
+    Ok(found.iter().map(|found| found.map(&mut entry)).collect())
 }
 
 fn multi_get_reply(

@@ -344,6 +344,7 @@ impl<'g> Record<'g> {
         (!text.is_empty()).then_some(text)
     }
 
+    #[inline]
     pub(crate) fn content_type(self) -> Option<ContentType> {
         let text = self.content_type_text()?;
         Some(ContentType::new(text).expect("the content type was validated when it was stored"))
@@ -370,6 +371,12 @@ impl<'g> Record<'g> {
             None => Bytes::copy_from_slice(self.value()),
             Some(bytes) => bytes.clone(),
         };
+        self.entry_with(revision, value)
+    }
+
+    /// Converts the record to an [`Entry`], given a copy of its value.
+    #[inline(always)]
+    pub(crate) fn entry_with(self, revision: Revision, value: Bytes) -> Entry {
         let content_type = self.content_type();
         let expiry = self.expiry();
         Entry { value, content_type, expiry, revision, collection: self.collection().map(share_collection) }
