@@ -74,7 +74,8 @@
 //!
 //! **Consistent multi-key reads.** A multi-get of up to 128 keys uses a double collect. If two passes find the same
 //! records, and the buckets of absent keys are unchanged, the result is the state at the highest revision seen.
-//! Otherwise it pins a read point, like a read-only transaction. A read-write transaction locks both its read set and
+//! One pass is enough if it finds every key, and none is newer than the VISIBLE that was loaded before it. If the passes
+//! disagree, it pins a read point, like a read-only transaction. A read-write transaction locks both its read set and
 //! its write set at commit, and checks that nothing it read has changed.
 //!
 //! **Read-modify-write.** A [`Modify`](kvd_types::Modify) or a single-request transaction runs with the home buckets of

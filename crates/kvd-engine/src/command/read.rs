@@ -13,7 +13,7 @@ use crate::memory::reclaim::Guard;
 use crate::store::{EngineState, Worker};
 use crate::txn::pinned::Pinned;
 
-/// The maximum number of keys for an optimistic multi-get, which reads all keys twice and compares. Larger multi-gets
+/// The maximum number of keys for an optimistic multi-get, which may read all keys twice and compare. Larger multi-gets
 /// pin a revision.
 const COLLECT_KEYS_MAX: usize = 128;
 
@@ -360,8 +360,8 @@ fn read_at<'g>(
     keys.iter().map(read).collect()
 }
 
-/// Reads all keys twice (double collect). If both passes agree, the result is a consistent snapshot at the highest
-/// revision seen. Otherwise returns `None`.
+/// Reads all keys, and reads them again if one is missing or new (double collect). Returns a consistent snapshot and its
+/// revision, or `None` if the passes disagree.
 fn collect<'g>(
     store: &EngineState,
     keys: &HashedKeys<'_>,
@@ -374,24 +374,30 @@ fn collect<'g>(
     let visible = Visible(&store.sequencer);
     let lookup = |(database, key)| store.index_of(database).lookup(key, visible, guard);
     let first: Vec<Lookup<'g>> = keys.iter().map(lookup).collect();
-    let mut revision = store.sequencer.visible();
 
-    if !failpoint!(SingleCollect) && !keys.iter().zip(&first).all(|(key, first)| first.is_same(&lookup(key).recount()))
-    {
-        return None;
+    // A version that was current after `visible_before` was loaded, and is not newer, was current at that revision too.
+    let is_old = |lookup: &Lookup<'_>| lookup.version.is_some_and(|version| version.revision <= visible_before);
+    let mut revision = visible_before;
+    if !first.iter().all(is_old) {
+        let versions = first.iter().filter_map(|lookup| lookup.version);
+        revision = versions.map(|version| version.revision).fold(store.sequencer.visible(), Revision::max);
+
+        let is_same = |(key, first): (_, &Lookup<'_>)| first.is_same(&lookup(key).recount());
+        if !failpoint!(SingleCollect) && !keys.iter().zip(&first).all(is_same) {
+            return None;
+        }
+        // If versions can become visible without changing their bucket, only an unchanged visible revision proves that a
+        // key stayed absent.
+        if store.sequencer.keeps_versions() && store.sequencer.visible() != visible_before {
+            return None;
+        }
     }
-    // If versions can become visible without changing their bucket, only an unchanged visible revision proves that a
-    // key stayed absent.
-    if store.sequencer.keeps_versions() && store.sequencer.visible() != visible_before {
-        return None;
-    }
+
     // If the clock advanced, a key may have expired before one of the commits that were seen.
     if store.sequencer.clocks.readers() != now {
         return None;
     }
 
-    let versions = first.iter().filter_map(|lookup| lookup.version);
-    revision = versions.map(|version| version.revision).fold(revision, Revision::max);
     let found = first.iter().map(|lookup| lookup.version.filter(|version| alive(*version, now)).map(Found)).collect();
     Some((revision, found))
 }
