@@ -3,7 +3,7 @@
 //! A task owns each connection, so a caller that times out leaves the connection, or the attempt to open it, intact. The task
 //! discards the late response. If timeouts closed connections, the TLS handshakes of the retries would starve a busy member.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -30,11 +30,13 @@ pub(crate) const BACKOFF: [Duration; 2] = [Duration::from_millis(25), Duration::
 pub struct PeerPool {
     links: Links,
     purpose: Purpose,
-    handles: Mutex<HashMap<(String, Kind), Arc<ConnectionHandle>>>,
+    /// The connections by the address of their member.
+    handles: Mutex<BTreeMap<String, Vec<Arc<ConnectionHandle>>>>,
 }
 
 /// The handle of a connection's task.
 struct ConnectionHandle {
+    kind: Kind,
     requests: mpsc::Sender<Request>,
     /// Aborts the task on drop.
     _task: JoinSet<()>,
@@ -54,22 +56,31 @@ impl PeerPool {
 
     fn connection(&self, address: &str, kind: Kind) -> Arc<ConnectionHandle> {
         let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (address.to_owned(), kind);
         // A connection's task stops when the runtime that spawned it shuts down, so reuse the connection only if its
         // task is running.
-        if let Some(handle) = handles.get(&key).filter(|handle| !handle.requests.is_closed()) {
+        let found = handles.get(address).and_then(|handles| handles.iter().find(|handle| handle.kind == kind));
+        if let Some(handle) = found.filter(|handle| !handle.requests.is_closed()) {
             return Arc::clone(handle);
         }
 
         let (requests, queue) = mpsc::channel(1);
         let links = self.links.clone();
         let purpose = self.purpose.clone();
-        let address = address.to_owned();
-        let connection = Connection { links, purpose, address, stream: None, backoff: BACKOFF[0], failure: None };
+        let connection = Connection {
+            links,
+            purpose,
+            address: address.to_owned(),
+            stream: None,
+            backoff: BACKOFF[0],
+            failure: None,
+        };
         let mut task = JoinSet::new();
         task.spawn(connection.run(queue));
-        let handle = Arc::new(ConnectionHandle { requests, _task: task });
-        handles.insert(key, Arc::clone(&handle));
+        let handle = Arc::new(ConnectionHandle { kind, requests, _task: task });
+
+        let handles = handles.entry(address.to_owned()).or_default();
+        handles.retain(|stopped| stopped.kind != kind);
+        handles.push(Arc::clone(&handle));
         handle
     }
 }
@@ -86,7 +97,7 @@ impl Transport for PeerPool {
     }
 
     fn reconnect(&self, peer: &Peer) {
-        self.handles.lock().unwrap_or_else(PoisonError::into_inner).retain(|(address, _), _| *address != peer.address);
+        self.handles.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer.address);
     }
 }
 

@@ -219,9 +219,14 @@ pub(crate) struct WireVote {
     pub(crate) is_committed: bool,
 }
 
+/// The initial capacity for encoding a message. Most messages fit, including an entry with one small write.
+pub(crate) const MESSAGE_BYTES: usize = 256;
+
 /// Encodes a value as CBOR.
 pub(crate) fn to_bytes(value: &impl Encode<()>) -> Vec<u8> {
-    minicbor::to_vec(value).expect("encoding into a Vec cannot fail")
+    let mut bytes = Vec::with_capacity(MESSAGE_BYTES);
+    minicbor::encode(value, &mut bytes).expect("encoding into a Vec cannot fail");
+    bytes
 }
 
 /// Decodes a CBOR value. Fails if the data is malformed or needs a newer version of kvd.
@@ -320,7 +325,10 @@ impl Members {
     }
 
     pub(crate) fn voters_count(&self) -> usize {
-        self.voters.iter().flatten().collect::<BTreeSet<_>>().len()
+        match &self.voters[..] {
+            [voters] => voters.len(),
+            joint => joint.iter().flatten().collect::<BTreeSet<_>>().len(),
+        }
     }
 }
 

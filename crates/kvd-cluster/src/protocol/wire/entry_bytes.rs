@@ -8,6 +8,8 @@ use kvd_journal::GatherBuffer;
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encode, Encoder, decode as decoding, encode as encoding};
 
+use crate::protocol::control::MESSAGE_BYTES;
+
 pub(super) fn encode<C, W: Write>(
     entry: &GatherBuffer,
     encoder: &mut Encoder<W>,
@@ -23,7 +25,7 @@ pub(super) fn decode<C>(decoder: &mut Decoder<'_>, _: &mut C) -> Result<GatherBu
 
 /// Encodes `message`. `shared` lists the parts of its entries that must not be copied, in the order of the encoding.
 pub(super) fn gather<'a>(message: &impl Encode<()>, shared: impl Iterator<Item = &'a Bytes>) -> GatherBuffer {
-    let mut writer = GatherWriter { buffer: GatherBuffer::default(), shared: shared.peekable() };
+    let mut writer = GatherWriter { buffer: Vec::with_capacity(MESSAGE_BYTES).into(), shared: shared.peekable() };
     minicbor::encode(message, &mut writer).expect("encoding into memory cannot fail");
     writer.buffer
 }
