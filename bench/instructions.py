@@ -3,9 +3,13 @@
 
 The counts do not depend on the machine's load. The server has a journal. Each case uses random keys and changing values, and a
 case of a write fails unless the revision advances. Needs valgrind and a C compiler.
+
+The cases `cluster-*` and `partitions-*` count all threads of one of three nodes, which leads the groups of the keys that are
+written. Their counts include timers and heartbeats, so they grow by a few percent on a busy machine.
 """
 
 import argparse
+import binascii
 import contextlib
 import itertools
 import json
@@ -15,10 +19,14 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+import time
+import urllib.request
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
+from partitions import SLOTS, free_ports, succeeds
 from peers import encode, output
 from workloads.resp import BenchmarkError, Connection
 from workloads.scripts import TOKEN_BUCKET, sha
@@ -27,6 +35,14 @@ KEYS = 4_096
 VALUE_BYTES = 64
 REQUESTS = 1_024
 DEPTH = 16
+NODES = 3
+# With the default of 64, a node under valgrind is too slow to keep its leaderships.
+PARTITIONS = 12
+# How long nodes may take to form a cluster and place its leaders, under valgrind.
+FORMATION_SECONDS = 300
+REPORT_SECONDS = 2
+# The longest election timeout keeps the slow node in the lead, and has the fewest heartbeats.
+ELECTION_SECONDS = 5
 
 # The simulated caches are fixed, so that all machines count the same. The last level has the size of a usual L2 cache.
 CACHES = ["--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"]
@@ -88,6 +104,8 @@ class Case:
     replies: int = 1
     requests: int = REQUESTS
     fsync: str = "interval"
+    # The number of partitions of a store with several nodes, 0 for a cluster without partitions, or None for a standalone server.
+    partitions: int | None = None
 
 
 def set_string() -> bytes:
@@ -196,7 +214,35 @@ CASES = [
         is_http=True,
         requests=64,
     ),
+    Case("cluster-set-1", "SET in a cluster, not pipelined", set_string, depth=1, requests=512, partitions=0),
+    Case("cluster-set", "SET in a cluster", set_string, requests=4_096, partitions=0),
+    Case("partitions-set-1", "SET in partitions, not pipelined", set_string, depth=1, requests=512, partitions=PARTITIONS),
+    Case("partitions-set", "SET in partitions", set_string, partitions=PARTITIONS),
 ]
+
+
+def callgrind(work: Path, *options: str) -> list[str]:
+    """Returns the start of a command that writes its profiles to `work`."""
+    command = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--cache-sim=yes", "--collect-bus=yes"]
+    return [*command, "--compress-strings=no", *CACHES, f"--callgrind-out-file={work}/profile", *options]
+
+
+def profile(pid: int, work: Path, send: Callable[[], None], revision: Callable[[], int], commits_min: float) -> list[Path]:
+    """Counts one call of `send` in an instrumented process, and returns the profiles."""
+    for stale in work.glob("profile.*"):
+        stale.unlink()
+
+    before = revision()
+    # The first run warms up the simulated caches.
+    send()
+    output("callgrind_control", "--zero", pid)
+    send()
+    output("callgrind_control", "--dump", pid)
+
+    commits = revision() - before
+    if commits < 2 * commits_min:
+        raise BenchmarkError(f"expected at least {2 * commits_min:.0f} commits in two runs, found {commits}")
+    return list(work.glob("profile.*"))
 
 
 class Session:
@@ -214,8 +260,7 @@ class Session:
 
         library = self.work / "slow_clock.so"
         output("cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_clock.c"))
-        command = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--separate-threads=yes", "--cache-sim=yes"]
-        command += ["--collect-bus=yes", "--compress-strings=no", *CACHES, f"--callgrind-out-file={self.work}/profile"]
+        command = callgrind(self.work, "--separate-threads=yes")
         command += [str(kvd), "serve", "--config", str(settings), "--workers", "1", "--fsync", fsync, "--log-format", "json"]
         command += ["--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0"]
         log = stack.enter_context((self.work / "log").open("w"))
@@ -266,35 +311,135 @@ class Session:
             if None in [self.resp.read() for _ in range(case.depth * case.replies)]:
                 raise BenchmarkError("expected a result, found a null")
 
-    @contextlib.contextmanager
-    def instrumented(self) -> Iterator[None]:
-        self.control("--instr=on")
-        yield
-        self.control("--instr=off")
-
-    def control(self, option: str) -> None:
-        output("callgrind_control", option, self.process.pid)
-
     def measure(self, case: Case) -> Path:
         """Runs a case, and returns the profile of the worker thread."""
         self.load(case.setup())
-        for stale in self.work.glob("profile.*"):
-            stale.unlink()
+        output("callgrind_control", "--instr=on", self.process.pid)
+        threads = profile(self.process.pid, self.work, lambda: self.send(case), self.revision, case.commits_min * case.requests)
+        output("callgrind_control", "--instr=off", self.process.pid)
 
-        with self.instrumented():
-            # The first run warms up the simulated caches.
-            self.send(case)
-            before = self.revision()
-            self.control("--zero")
-            self.send(case)
-            self.control("--dump")
+        runtimes = [path for path in threads if "tokio::runtime::io::driver" in path.read_text()]
+        return max(runtimes, key=lambda path: totals(path)["Ir"])
 
-        commits = self.revision() - before
-        if commits < case.commits_min * case.requests:
-            raise BenchmarkError(f"expected about {case.requests} commits, found {commits}")
 
-        profiles = [path for path in self.work.glob("profile.*-*") if "tokio::runtime::io::driver" in path.read_text()]
-        return max(profiles, key=lambda path: totals(path)["Ir"])
+class Cluster:
+    """Three nodes, of which the first runs under callgrind and has the client's connection.
+
+    It uses only settings and routes that release 0.1.2 has, so that it can compare old builds too.
+    """
+
+    def __init__(self, stack: contextlib.ExitStack, kvd: Path, partitions: int) -> None:
+        self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.partitions = partitions
+        ports = free_ports(3 * NODES)
+        resp_ports, self.http_ports = ports[:NODES], ports[NODES : 2 * NODES]
+        self.addresses = [f"127.0.0.1:{port}" for port in ports[2 * NODES :]]
+        secret = self.work / "secret"
+        secret.touch(mode=0o600)
+        secret.write_text(os.urandom(32).hex())
+
+        self.pids = []
+        for node, address in enumerate(self.addresses):
+            command = callgrind(self.work, "--fair-sched=yes") if node == 0 else []
+            command += [str(kvd), "serve", "--workers", "1", "--data-dir", f"{self.work}/data-{node}"]
+            command += ["--listen", f"127.0.0.1:{self.http_ports[node]}", "--resp", f"127.0.0.1:{resp_ports[node]}"]
+            command += ["--nodes", ",".join(self.addresses), "--cluster", address, f"--set=cluster.secret_file={secret}"]
+            command += [f"--set=cluster.election_timeout={ELECTION_SECONDS}s"]
+            command += [f"--partitions={partitions}"] if partitions else []
+            log = stack.enter_context((self.work / f"log-{node}").open("w"))
+            environment = {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
+            process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log, env=environment))
+            stack.callback(process.kill)
+            self.pids.append(process.pid)
+
+        self.wait_until("the nodes", self.is_healthy)
+        # Instrumenting stalls the node, which can cost it its leaderships.
+        output("callgrind_control", "--instr=on", self.pids[0])
+        time.sleep(2 * ELECTION_SECONDS)
+        self.wait_until("the instrumented node", self.is_healthy)
+        self.wait_until("the leaders", self.are_leaders_placed if partitions else self.take_leadership)
+        self.resp = stack.enter_context(contextlib.closing(Connection(resp_ports[0])))
+        # The server closes a new connection that stays silent.
+        self.resp.send(encode("PING"))
+        self.resp.read()
+
+    def log_tail(self) -> str:
+        return "\n".join((self.work / "log-0").read_text().splitlines()[-20:])
+
+    def wait_until(self, what: str, is_done: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + FORMATION_SECONDS
+        while not succeeds(is_done)():
+            if time.monotonic() > deadline:
+                raise BenchmarkError(f"timed out waiting for {what}\n{self.log_tail()}")
+            time.sleep(0.5)
+
+    def call(self, path: str, method: str = "GET") -> Any:
+        """Sends a request to a node that is not measured."""
+        request = urllib.request.Request(f"http://127.0.0.1:{self.http_ports[1]}/v1/{path}", method=method)
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return json.loads(response.read() or "null")
+
+    def is_healthy(self) -> bool:
+        health = self.call("health")
+        return bool(health["healthy"] and health["copies"] == NODES)
+
+    def are_leaders_placed(self) -> bool:
+        return all(place["leader"] == place["wanted"][0] for place in self.call("partitions")["partitions"])
+
+    def first_member(self) -> Any:
+        return next(member for member in self.call("cluster")["members"] if member["address"] == self.addresses[0])
+
+    def take_leadership(self) -> bool:
+        """Returns whether the first node is the leader, and otherwise asks for a transfer."""
+        member = self.first_member()
+        if member["role"] == "leader":
+            return True
+
+        self.call(f"admin/lead?member={member['id']}", "POST")
+        return False
+
+    def led_partitions(self) -> set[int]:
+        """Returns the partitions that the first node leads. A cluster without partitions counts as partition 0."""
+        member = self.first_member()
+        if not self.partitions:
+            return {0} if member["role"] == "leader" else set()
+
+        places = self.call("partitions")["partitions"]
+        return {place["number"] for place in places if place["leader"] == member["id"]}
+
+    def partition_of(self, request: bytes) -> int:
+        name = request.split(b"\r\n")[4]
+        return binascii.crc_hqx(name, 0) % SLOTS * self.partitions // SLOTS
+
+    def revision(self) -> int:
+        """Returns the number of commits in all groups."""
+        if not self.partitions:
+            return int(self.call("stats")["revision"])
+
+        # The revisions of partitions come from the nodes' periodic reports.
+        time.sleep(REPORT_SECONDS)
+        return sum(place["revision"] for place in self.call("partitions")["partitions"])
+
+    def measure(self, case: Case) -> Path:
+        """Runs a case, and returns the profile of all threads of the first node."""
+        led = self.led_partitions()
+        if not led:
+            raise BenchmarkError("expected the measured node to be a leader, found a follower")
+        requests = (request for request in iter(case.request, None) if self.partition_of(request) in led)
+
+        def send() -> None:
+            for _ in range(case.requests // case.depth):
+                self.resp.send(b"".join(itertools.islice(requests, case.depth)))
+                self.resp.skip(case.depth)
+
+        try:
+            [path] = profile(self.pids[0], self.work, send, self.revision, case.commits_min * case.requests)
+        except BenchmarkError as error:
+            raise BenchmarkError(f"{error}\n{self.log_tail()}") from error
+
+        if self.led_partitions() != led:
+            raise BenchmarkError("a leader changed during the measurement; run it again on a quieter machine")
+        return path
 
 
 def port_of(addresses: str | list[str]) -> int:
@@ -308,31 +453,39 @@ def totals(profile: Path) -> dict[str, int]:
     return dict(zip(lines["events"].split(), counts, strict=False))
 
 
+def report(subject: Session | Cluster, case: Case, profiles: Path | None) -> None:
+    """Measures a case, and prints its row of the table."""
+    try:
+        path = subject.measure(case)
+    except BenchmarkError as error:
+        raise BenchmarkError(f"{case.title}: {error}") from error
+
+    events = totals(path)
+    counts = [events["Ir"], events["Ge"], events["ILmr"] + events["DLmr"] + events["DLmw"]]
+    print(f"| {case.title} |" + "".join(f" {count / case.requests:,.0f} |" for count in counts), flush=True)
+    if profiles:
+        profiles.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, profiles / case.name)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("kvd", nargs="?", type=Path, default="target/release/kvd", help="the server's binary")
-    parser.add_argument("--tokens", action="store_true", help="send a token with every request")
+    parser.add_argument("--tokens", action="store_true", help="send a token with every request, and skip the clusters")
     parser.add_argument("--only", nargs="+", choices=[case.name for case in CASES], help="the cases to run")
     parser.add_argument("--profiles", type=Path, help="a directory that gets each case's profile, for callgrind_annotate")
     options = parser.parse_args()
     cases = [case for case in CASES if not options.only or case.name in options.only]
+    if options.tokens:
+        cases = [case for case in cases if case.partitions is None]
 
     print("| Request | Instructions | Locked instructions | L2 misses |\n|---|--:|--:|--:|")
-    with contextlib.ExitStack() as stack:
-        modes = {case.fsync for case in cases}
-        sessions = {fsync: Session(stack, options.kvd.absolute(), fsync, options.tokens) for fsync in modes}
-        for case in cases:
-            try:
-                profile = sessions[case.fsync].measure(case)
-            except BenchmarkError as error:
-                raise BenchmarkError(f"{case.title}: {error}") from error
-
-            events = totals(profile)
-            counts = [events["Ir"], events["Ge"], events["ILmr"] + events["DLmr"] + events["DLmw"]]
-            print(f"| {case.title} |" + "".join(f" {count / case.requests:,.0f} |" for count in counts), flush=True)
-            if options.profiles:
-                options.profiles.mkdir(parents=True, exist_ok=True)
-                shutil.copy(profile, options.profiles / case.name)
+    kvd = options.kvd.absolute()
+    for (fsync, partitions), group in itertools.groupby(cases, lambda case: (case.fsync, case.partitions)):
+        with contextlib.ExitStack() as stack:
+            subject = Session(stack, kvd, fsync, options.tokens) if partitions is None else Cluster(stack, kvd, partitions)
+            for case in group:
+                report(subject, case, options.profiles)
 
 
 if __name__ == "__main__":
