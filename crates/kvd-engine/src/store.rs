@@ -24,7 +24,7 @@ use crate::commit::waiting::Waiting;
 use crate::config::{Config, OrderedIndexPolicy};
 use crate::databases::InUse;
 use crate::durability::journal::Journal;
-use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, SegmentLimits};
+use crate::index::{Earliest, Hashed, HistoryLimits, Index, ReadPoints, SegmentLimits};
 use crate::memory::access_log::AccessLog;
 use crate::memory::buffers::Buffers;
 use crate::memory::heap::Heap;
@@ -99,6 +99,9 @@ pub(crate) struct EngineState {
     /// The database and hash at which the next expiry sweep starts. It is a standard mutex even in model checker
     /// builds, because it synchronizes no other data.
     sweep_from: Mutex<(Database, u64)>,
+    /// A revision and the bound of all its expiries, cached until the next sweep. It is a standard mutex even in model checker
+    /// builds, because it synchronizes no other data.
+    next_expiry: Mutex<Option<(Revision, Earliest)>>,
     pub(crate) registry: Registry,
     /// The number of workers created so far. It is a standard atomic even in model checker builds, because it synchronizes no
     /// other data.
@@ -268,6 +271,7 @@ impl Engine {
             default_ttl_ms: config.default_ttl_ms,
             history_time_ms: atomic::AtomicU64::new(0),
             sweep_from: Mutex::default(),
+            next_expiry: Mutex::default(),
             registry: Registry::default(),
             workers: atomic::AtomicUsize::new(0),
             closed: AtomicBool::new(false),
@@ -380,6 +384,10 @@ impl EngineState {
 
     pub(crate) fn sweep_from(&self) -> MutexGuard<'_, (Database, u64)> {
         self.sweep_from.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn next_expiry(&self) -> MutexGuard<'_, Option<(Revision, Earliest)>> {
+        self.next_expiry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the limit of the store's pool if it has one, and otherwise its own memory limit.

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use kvd_engine::{Config, Engine, Worker};
+use kvd_engine::{Config, Engine, Visibility, Worker};
 use kvd_types::*;
 
 /// The maximum number of keys in an index segment: 63 buckets of 7 slots.
@@ -115,4 +115,37 @@ fn expired_keys_count_towards_memory_until_freed() {
     let margin = (256 << 10) + (SEGMENT_KEYS * (VALUE_BYTES + 100)) as u64 + (2 << 20);
     assert!(min_bytes + margin > full, "{min_bytes} bytes were counted of {full}");
     assert_eq!(engine.stats().totals.keys, 0);
+}
+
+#[test]
+fn store_reports_its_revision_only_while_nothing_expires() {
+    let engine = Engine::open(Config::default());
+    let mut worker = engine.worker();
+    fill(&engine, &mut worker, 5_000, 1);
+    let quiet_until = |ms| engine.revision_without_expiry_by(&mut engine.worker(), Now::at(ms));
+    assert_eq!(quiet_until(999), Some(engine.revision()));
+    assert_eq!(quiet_until(1_000), None);
+
+    let early = key(0).in_database(Database::new(3).unwrap());
+    engine.execute(&mut worker, &Command::Set(Set { ttl: Ttl::Ms(500), ..Set::new(early.clone(), "v") })).unwrap();
+    assert_eq!(quiet_until(499), Some(engine.revision()));
+    assert_eq!(quiet_until(500), None);
+
+    // The deleted key stays in its segment's bound until a sweep passes its expiry, which commits nothing.
+    engine.execute(&mut worker, &Command::Delete(Delete::new(early))).unwrap();
+    let deleted = engine.revision();
+    engine.tick(600);
+    engine.sweep(&mut worker, usize::MAX);
+    assert_eq!(quiet_until(999), Some(deleted));
+}
+
+#[test]
+fn store_with_an_invisible_commit_reports_no_revision_without_expiry() {
+    let engine = Engine::open(Config { visibility: Visibility::WhenDurable, ..Config::default() });
+    let mut worker = engine.worker();
+    engine.execute(&mut worker, &Command::Set(Set::new(key(0), "v"))).unwrap();
+    assert_eq!(engine.revision_without_expiry_by(&mut worker, Now::at(0)), None);
+
+    engine.make_visible(engine.seal().0);
+    assert_eq!(engine.revision_without_expiry_by(&mut worker, Now::at(0)), Some(Revision(1)));
 }

@@ -7,6 +7,9 @@
 //! - **A key never expires early.** The next leader does not jump to the grant. It waits until that time has really come. A
 //!   leader that transfers its leadership freezes its time and lowers the grant to it, so that its successor need not wait.
 //!
+//! The leader of a quiescent partition runs past the grant in the log, but stops short of the next expiry. No key expires in that
+//! time, so a successor that starts earlier revives none. The entry of any later write carries a grant that covers the time used.
+//!
 //! | Module | Contents |
 //! |---|---|
 //! | `peer_clocks` | Readings of the other members' system clocks |
@@ -19,6 +22,10 @@ use std::time::Duration;
 
 /// How far a time grant lets the leader's clock advance beyond its current time, in ms.
 const GRANT_MS: u64 = 1_000;
+
+/// How far the leader of a quiescent partition grants itself time, in ms. Node heartbeats, which renew this grant, are at most a
+/// second apart.
+const IDLE_GRANT_MS: u64 = 2 * GRANT_MS;
 
 /// Clocks agree if they differ by at most this many ms.
 const AGREED_MS: u64 = 1_000;
@@ -48,10 +55,10 @@ pub(crate) fn proposed_ms(now_ms: u64, until_ms: u64) -> u64 {
 /// Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Grant {
-    /// The leader's time when it proposed the grant.
+    /// The leader's time when it proposed the grant, or at its last node heartbeat.
     pub(crate) now_ms: u64,
     pub(crate) until_ms: u64,
-    /// This member's monotonic clock when it applied the grant.
+    /// This member's monotonic clock when it learned of `now_ms`.
     pub(crate) applied: Duration,
 }
 
@@ -61,6 +68,15 @@ impl Grant {
     pub(crate) fn start_ms(&self, at: Duration, agreed_ms: Option<u64>) -> u64 {
         let proposed_ms = proposed_ms(self.now_ms, self.until_ms);
         (proposed_ms + at.saturating_sub(self.applied).as_millis() as u64).max(agreed_ms.unwrap_or(0))
+    }
+
+    /// Records a later reading of the leader's clock, so that [`start_ms`](Grant::start_ms) does not drift while no entry is
+    /// written.
+    pub(crate) fn note_time(&mut self, now_ms: u64, at: Duration) {
+        if now_ms > proposed_ms(self.now_ms, self.until_ms) {
+            self.now_ms = now_ms;
+            self.applied = at;
+        }
     }
 
     /// Returns whether the grant has expired, so that the previous leader cannot have used a time later than
@@ -141,6 +157,16 @@ impl LeaderClock {
         if self.frozen_until.is_none() {
             self.limit_ms = until_ms;
         }
+    }
+
+    /// Returns the limit that the leader of a quiescent partition asks for.
+    pub(crate) fn idle_limit_ms(&self) -> u64 {
+        self.wanted_ms() + IDLE_GRANT_MS
+    }
+
+    /// Raises the limit without a log entry. No committed or pending key may expire by `until_ms`.
+    pub(crate) fn extend(&mut self, until_ms: u64) {
+        self.granted(until_ms.max(self.limit_ms));
     }
 
     /// Stops the clock for at most `duration`.

@@ -195,3 +195,30 @@ fn time_jumps_only_to_clocks_that_stay_ahead_or_are_far_ahead() {
         assert_eq!(clock.wanted.as_secs(), expected, "after {at} s");
     }
 }
+
+#[test]
+fn an_idle_leader_runs_past_the_logged_grant_and_its_next_entry_covers_that_time() {
+    let ms = Duration::from_millis;
+    let mut clock = LeaderClock::start(Grant { now_ms: 5_000, until_ms: 5_000, applied: ms(0) }, ms(0), None);
+    clock.extend(clock.idle_limit_ms());
+    clock.advance(ms(1_000), None);
+    assert_eq!((clock.now_ms(), clock.needs_grant()), (6_000, false));
+
+    clock.advance(ms(9_000), None);
+    assert_eq!((clock.now_ms(), clock.is_held()), (7_000, true));
+
+    clock.extend(clock.idle_limit_ms());
+    let until_ms = clock.propose();
+    clock.advance(ms(20_000), None);
+    assert_eq!((clock.now_ms(), until_ms), (15_000, 15_000));
+}
+
+#[test]
+fn an_idle_leader_stays_frozen_during_a_transfer() {
+    let ms = Duration::from_millis;
+    let mut clock = LeaderClock::start(Grant { now_ms: 5_000, until_ms: 6_000, applied: ms(0) }, ms(0), None);
+    clock.freeze(ms(1_000));
+    clock.extend(clock.idle_limit_ms());
+    clock.advance(ms(500), None);
+    assert_eq!(clock.now_ms(), 5_000);
+}

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvd_engine::Engine;
+use kvd_engine::{Engine, Worker};
 use kvd_types::Now;
 use tokio::sync::{Notify, watch};
 
@@ -15,6 +15,8 @@ use crate::protocol::control::Members;
 
 pub(crate) struct Timekeeper {
     engine: Engine,
+    /// Reads the index for [`Timekeeper::extend_while_idle`].
+    worker: Mutex<Worker>,
     clocks: Arc<Clocks>,
     members: watch::Receiver<Arc<Members>>,
     /// The origin of the monotonic times in `state`.
@@ -48,7 +50,8 @@ impl Timekeeper {
         let grant = Grant { now_ms, until_ms, applied: Duration::ZERO };
         let state = Mutex::new(State { grant, leader: None, wanted_since: None });
         let (ticked_ms, is_held, released) = Default::default();
-        Timekeeper { engine, clocks, members, origin: Instant::now(), state, ticked_ms, is_held, released }
+        let worker = Mutex::new(engine.worker());
+        Timekeeper { engine, worker, clocks, members, origin: Instant::now(), state, ticked_ms, is_held, released }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -88,6 +91,31 @@ impl Timekeeper {
         self.advance(&mut state);
     }
 
+    /// Lets the leader's clock run on without a log entry, and returns its time. Returns `None` if a key may expire meanwhile,
+    /// so that the log must grant the time.
+    pub(crate) fn extend_while_idle(&self) -> Option<u64> {
+        self.tick();
+        let until_ms = self.state().leader.as_ref()?.idle_limit_ms();
+        let mut worker = self.worker.lock().unwrap_or_else(PoisonError::into_inner);
+        let revision = self.engine.revision_without_expiry_by(&mut worker, Now::at(until_ms))?;
+
+        // A write that commits after this check is proposed after the lock is released, which lowers the limit again.
+        let mut state = self.state();
+        let clock = state.leader.as_mut().filter(|_| self.engine.last() == revision)?;
+        clock.extend(until_ms);
+        let now_ms = clock.now_ms();
+
+        self.advance(&mut state);
+        state.grant.note_time(now_ms, self.origin.elapsed());
+        Some(now_ms)
+    }
+
+    /// Adopts the time that a quiescent leader has reported, on a follower that has applied all of its entries.
+    pub(crate) fn follow_idle_leader(&self, now_ms: u64) {
+        self.state().grant.note_time(now_ms, self.origin.elapsed());
+        self.engine.tick_to(Now::at(now_ms));
+    }
+
     /// Advances the store's clock if this member is the leader.
     pub(crate) fn tick(&self) {
         self.advance(&mut self.state());
@@ -96,12 +124,14 @@ impl Timekeeper {
     fn advance(&self, state: &mut State) {
         let at = self.origin.elapsed();
         if let Some(clock) = &mut state.leader {
-            clock.advance(at, self.agreed_ms());
+            let agreed_ms = self.agreed_ms();
+            clock.advance(at, agreed_ms);
+            self.engine.set_history_time(agreed_ms.unwrap_or(0));
             self.engine.tick_to(Now::at(clock.now_ms()));
             state.wanted_since.take_if(|_| !clock.is_held());
             self.set_held(clock.is_held());
         }
-        self.ticked_ms.store(at.as_millis() as u64, Ordering::Release); // Release: pairs with the atomic load in `is_held`
+        self.ticked_ms.store(at.as_millis() as u64, Ordering::Release); // Release: pairs with the atomic load in `refresh`
     }
 
     /// Records whether the clock has stopped at its time grant. The caller must hold the `state` lock.
@@ -112,13 +142,18 @@ impl Timekeeper {
         }
     }
 
-    /// Advances the store's clock, and returns whether it has stopped at its time grant. Commands call this first,
-    /// because a TTL computed from a stale time would expire early.
-    pub(crate) fn is_held(&self) -> bool {
+    /// Like [`Timekeeper::tick`], but takes no lock if the clock has already advanced in this millisecond.
+    pub(crate) fn refresh(&self) {
         // Acquire: pairs with the atomic store in `advance`.
         if self.ticked_ms.load(Ordering::Acquire) != self.origin.elapsed().as_millis() as u64 {
             self.tick();
         }
+    }
+
+    /// Advances the store's clock, and returns whether it has stopped at its time grant. Commands call this first,
+    /// because a TTL computed from a stale time would expire early.
+    pub(crate) fn is_held(&self) -> bool {
+        self.refresh();
         self.is_held.load(Ordering::Acquire) // Acquire: pairs with the swap in `set_held`
     }
 

@@ -31,6 +31,9 @@ pub(super) struct Quiescent {
     /// The checkpoint of the last checksum that the follower has reported.
     #[n(4)]
     checksum_index: Option<u64>,
+    /// The leader's time, if keys can expire. No key expires by then.
+    #[n(5)]
+    now_ms: Option<u64>,
 }
 
 #[derive(Encode, Decode)]
@@ -57,6 +60,13 @@ pub(super) fn add_if_idle(partition: u16, member: &Arc<Cluster>, outgoing: &mut 
     let leader = member.id();
     let mut is_idle =
         member.is_leader() && member.log.last() == Some(last) && member.log.reported_term() == Some(last.term);
+
+    let mut now_ms = None;
+    if is_idle && member.engine.has_expiries() {
+        now_ms = member.applier.time.extend_while_idle();
+        is_idle = now_ms.is_some();
+    }
+
     for (id, peer) in members.peers.iter().filter(|(id, _)| **id != leader) {
         let (accepted, checksum) = member.peers.followers.with(*id, |follower| {
             (follower.accepted_node_heartbeat, follower.status.as_ref().and_then(|(_, status)| status.checksum))
@@ -64,7 +74,8 @@ pub(super) fn add_if_idle(partition: u16, member: &Arc<Cluster>, outgoing: &mut 
         is_idle &= accepted.map_or(since, |sent| sent.max(since)).elapsed() < heartbeats.lease;
         if is_idle {
             let checksum_index = checksum.map(|checksum| checksum.index);
-            let group = (Quiescent { partition, leader, follower: *id, last, checksum_index }, Arc::downgrade(member));
+            let group =
+                (Quiescent { partition, leader, follower: *id, last, checksum_index, now_ms }, Arc::downgrade(member));
             match outgoing.get_mut(&peer.address) {
                 Some(groups) => groups.push(group),
                 None => drop(outgoing.insert(peer.address.clone(), vec![group])),
@@ -80,8 +91,7 @@ pub(super) fn add_if_idle(partition: u16, member: &Arc<Cluster>, outgoing: &mut 
 
 /// Returns the last log entry, if this member is an unused leader whose followers are healthy and have all entries.
 fn settled_at(member: &Cluster) -> Option<LogPosition> {
-    // A group with expiring keys writes a time grant twice a second.
-    if !member.is_leader() || !member.heartbeats.is_unused() || member.engine.has_expiries() {
+    if !member.is_leader() || !member.heartbeats.is_unused() {
         return None;
     }
 
@@ -131,6 +141,9 @@ fn accept(member: &Cluster, group: &Quiescent) -> bool {
     if is_as_stated {
         member.heartbeats.note_followed();
         member.leader_contact.note();
+        if let Some(now_ms) = group.now_ms {
+            member.applier.time.follow_idle_leader(now_ms);
+        }
     }
     is_as_stated
 }

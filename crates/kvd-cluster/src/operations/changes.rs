@@ -78,6 +78,12 @@ impl Cluster {
         self.commit_control_entry(ControlEntry::Leaves(id)).await
     }
 
+    /// Advances the store's clock on the leader. A request that reports a remaining TTL needs this, because the clock of a
+    /// quiescent partition otherwise advances only with node heartbeats.
+    pub fn advance_clock(&self) {
+        self.applier.time.refresh();
+    }
+
     /// Advances the store's clock, and returns whether the clock has stopped at its time grant, the limit recorded in
     /// the log. A TTL set while the clock is stopped would expire early.
     pub fn needs_time_grant(&self) -> bool {

@@ -1,7 +1,8 @@
 //! A member's heartbeat state: whether its leader has a quorum, and whether its group is *quiescent*.
 //!
 //! As in TiKV and CockroachDB, an idle partition sends no Raft heartbeats. Its leader's node instead lists it in one node
-//! heartbeat for each other node (see `host`). A write, a lease read, a refused node heartbeat or silence ends the quiescence.
+//! heartbeat for each other node (see `host`). A write, a lease read, a refused node heartbeat, silence or a key that
+//! is about to expire ends the quiescence.
 //!
 //! Only liveness depends on node heartbeats. They grant no lease and commit nothing, and linearizable reads do not use them.
 
@@ -121,9 +122,14 @@ impl Heartbeats {
         }
     }
 
-    /// Must precede every write to Raft. openraft refuses writes without a lease, so this renews a lease that has run out.
+    /// Must precede every write to Raft, except for a mere time grant.
     pub(crate) async fn prepare_write(&self) {
         self.wake();
+        self.renew_lease().await;
+    }
+
+    /// Renews a lease that has run out, because openraft refuses writes without one.
+    pub(crate) async fn renew_lease(&self) {
         while self.raft_quorum_within(self.lease * 3 / 4) == Some(false) && self.has_quorum() {
             // This sends Raft heartbeats and waits for a quorum. The write reports any lasting failure.
             match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {

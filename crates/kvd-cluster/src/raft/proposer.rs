@@ -85,8 +85,9 @@ impl Proposer {
         let engine = self.engine.clone();
         loop {
             if self.applier.current_leadership().is_some() {
-                let is_woken = self.wait(engine.commits_queued(1), self.leader_poll_interval()).await.is_some();
-                self.applier.time.tick();
+                let interval = if self.heartbeats.is_quiescent() { IDLE_POLL_INTERVAL } else { self.poll_interval() };
+                let is_woken = self.wait(engine.commits_queued(1), interval).await.is_some();
+                self.applier.time.refresh();
                 // Most ticks only advance the clock.
                 let is_tick = !is_woken && self.timer.is_elapsed() && self.checked.elapsed() < QUORUM_POLL_INTERVAL / 2;
                 if is_tick && !self.applier.time.needs_entry() {
@@ -120,14 +121,9 @@ impl Proposer {
         }
     }
 
-    fn leader_poll_interval(&self) -> Duration {
-        if self.engine.has_expiries() {
-            POLL_INTERVAL
-        } else if self.heartbeats.is_quiescent() {
-            IDLE_POLL_INTERVAL
-        } else {
-            QUORUM_POLL_INTERVAL
-        }
+    /// Returns the polling interval of a leader that is not quiescent.
+    fn poll_interval(&self) -> Duration {
+        if self.engine.has_expiries() { POLL_INTERVAL } else { QUORUM_POLL_INTERVAL }
     }
 
     /// Waits for `event`. Returns `None` after at most `interval`, or when this member's role in Raft changes.
@@ -167,7 +163,12 @@ impl Proposer {
         let started = Instant::now();
         let load = Arc::clone(&self.load);
         let _in_flight = load.begin();
-        self.heartbeats.prepare_write().await;
+        // Time grants must not count as use, or a group with expiring keys would never become quiescent.
+        if self.applier.current_leadership().is_some() && !self.applier.has_invisible_commits() {
+            self.heartbeats.renew_lease().await;
+        } else {
+            self.heartbeats.prepare_write().await;
+        }
 
         let mut written = match self.raft.client_write_many(proposals, WriteOption::default()).await {
             Ok(written) => written,
@@ -178,7 +179,7 @@ impl Proposer {
         };
 
         loop {
-            match self.wait(written.next(), self.leader_poll_interval()).await {
+            match self.wait(written.next(), self.poll_interval()).await {
                 Some(None) => {
                     (self.on_commit)(started.elapsed());
                     return true;

@@ -154,6 +154,7 @@ impl ReadContext {
 
     /// Returns the read index. The time is read first, so that it is never newer than the revision.
     pub(crate) fn read_index(&self) -> ResponseBody {
+        self.applier.time.refresh();
         let now_ms = self.engine.readers_now().wall_ms();
         let revision = self.engine.revision().0;
         let index = self.applier.visible().borrow().at.index;

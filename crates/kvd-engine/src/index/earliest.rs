@@ -7,13 +7,13 @@ use super::record::Record;
 use crate::sync::{AtomicU64, Ordering};
 
 /// The earliest expiry by each clock, in milliseconds. Writers lower it and the sweep recomputes it.
-pub(super) struct Earliest {
+pub(crate) struct Earliest {
     elapsed: AtomicU64,
     wall: AtomicU64,
 }
 
 impl Earliest {
-    pub(super) fn never() -> Earliest {
+    pub(crate) fn never() -> Earliest {
         Earliest { elapsed: AtomicU64::new(u64::MAX), wall: AtomicU64::new(u64::MAX) }
     }
 
@@ -35,7 +35,7 @@ impl Earliest {
     }
 
     /// Returns whether any key may have expired.
-    pub(super) fn is_past(&self, now: Now) -> bool {
+    pub(crate) fn is_past(&self, now: Now) -> bool {
         // Relaxed: a stale bound only delays an expiry sweep or causes a needless one.
         let elapsed = self.elapsed.load(Ordering::Relaxed);
         elapsed <= now.elapsed_ms || self.wall.load(Ordering::Relaxed) <= now.wall_ms() // Relaxed: a stale value is harmless
@@ -57,9 +57,9 @@ impl Earliest {
 
     /// Lowers the bound to include the keys covered by `other`.
     pub(super) fn lower_by(&self, other: &Earliest) {
-        // Relaxed: the source segment is fully locked, and the new bound is published with its segment.
+        // Relaxed: the caller excludes a reset of `other`, and publishes the new bound itself.
         self.elapsed.fetch_min(other.elapsed.load(Ordering::Relaxed), Ordering::Relaxed);
-        // Relaxed: the bound is published with its segment
+        // Relaxed: the caller publishes the new bound
         self.wall.fetch_min(other.wall.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }

@@ -38,6 +38,7 @@ mod word;
 
 use bucket::Bucket;
 pub(crate) use collection_tail::sweep_time;
+pub(crate) use earliest::Earliest;
 pub(crate) use hash::Hashed;
 use hash::Hashing;
 pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
@@ -56,7 +57,7 @@ pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Versio
 pub(crate) use word::{Removal, Word};
 
 use crate::memory::reclaim::{Guard, Trash};
-use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
+use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, Padded, lock};
 use kvd_failpoints::failpoint;
 use kvd_platform::prefetch;
 use kvd_types::{Database, Revision};
@@ -72,6 +73,9 @@ pub(crate) struct Index {
     limits: SegmentLimits,
     /// Whether any key was ever given an expiry. If not, the sweep has nothing to do.
     expires: AtomicBool,
+    /// Held shared while a segment's expiry bound is recomputed, because the bound is too high meanwhile. It is a standard lock
+    /// even in model checker builds, which never take it exclusively.
+    recomputing: Padded<std::sync::RwLock<()>>,
     /// The number of rehashes started because of hash flooding.
     rekeyed: AtomicU64,
     /// The oldest read point at the time when cleared roots were last pruned.
@@ -102,6 +106,7 @@ impl Index {
             hashing: Hashing::new([hash_key[0], hash_key[1] ^ u64::from(database.number())]),
             limits,
             expires: AtomicBool::new(false),
+            recomputing: Padded::default(),
             rekeyed: AtomicU64::new(0),
             pruned_at: AtomicU64::new(u64::MAX),
             resizing: ResizeSwitch::default(),
@@ -165,6 +170,7 @@ impl Index {
 
     /// Like `get`, but also records the bucket's change counter, so that a second lookup can detect an insert and
     /// delete in between.
+    #[inline(always)]
     pub(crate) fn lookup<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Lookup<'g> {
         let Location { bucket, hash, .. } = self.locate(key, horizon, guard);
         // Load the counter before the slots. A writer increments it on unlock, after changing the slots.

@@ -1,8 +1,11 @@
 //! Operations on many keys: prefetching, scanning in hash order and finding expired keys.
 
+use std::sync::PoisonError;
+
 use kvd_types::Now;
 
 use super::collection_tail::first_field_expiry;
+use super::earliest::Earliest;
 use super::record::Record;
 use super::rehash::ALL_MOVED;
 use super::root::{self, Root};
@@ -139,6 +142,21 @@ impl Index {
         (hash_after(segment, guard), lag_ms)
     }
 
+    /// Lowers `earliest` to the expiry bound of every segment. Returns `None` if the bounds may omit a key, because of a
+    /// rehash or because a bound is being recomputed.
+    pub(crate) fn add_expiry_bounds(&self, earliest: &Earliest, guard: &Guard<'_>) -> Option<()> {
+        let _exclusive = self.recomputing.try_write().ok()?;
+        let root = self.newest(guard);
+
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let segment = root.table.segment(from, guard);
+            earliest.lower_by(&segment.header(guard).earliest);
+            next = hash_after(segment, guard);
+        }
+        root.next(guard).is_none().then_some(())
+    }
+
     /// Skips the segment of `from`, unless it may have a key with an expiry.
     pub(crate) fn skip_segment_without_expiries(&self, from: u64, guard: &Guard<'_>) -> Option<Skipped> {
         let mut segment = self.root_to_scan(version::Newest, guard).table.segment(from, guard);
@@ -151,6 +169,7 @@ impl Index {
 
     /// Recomputes the expiry bound of the segment of `from`, and calls `visit` with each of its records. Returns the segment.
     fn recompute_expiry_bound(&self, from: u64, guard: &Guard<'_>, mut visit: impl FnMut(Record<'_>)) -> SegmentWord {
+        let _shared = self.recomputing.read().unwrap_or_else(PoisonError::into_inner);
         let table = &self.root_to_scan(version::Newest, guard).table;
         // Holding one bucket lock prevents a resize, which would copy the expiry bound while it is being recomputed.
         let Some((segment, _locked)) = table.lock(from, guard) else { return table.locate_newest(from, guard).0 };

@@ -50,6 +50,9 @@ pub(crate) fn sweep(store: &EngineState, worker: &mut Worker, segments: usize) -
             break;
         }
     }
+
+    // A sweep can raise the bounds without a commit.
+    *store.next_expiry() = None;
     lag_ms
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod frequency_sketch;
 pub(crate) mod heap;
 pub(crate) mod limit;
 pub(crate) mod maintenance;
+mod next_expiry;
 pub(crate) mod policy;
 pub(crate) mod pool;
 pub(crate) mod reclaim;

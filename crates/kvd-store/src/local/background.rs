@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Engine, Worker};
+use kvd_types::Now;
 use tracing::{info, warn};
 
 use super::clock::{Clock, STEP_MS, roughly};
@@ -97,6 +98,14 @@ impl Maintenance {
 
     pub(super) fn has_index_work(&mut self) -> bool {
         self.storage.engine.has_ordered_index_work(&mut self.worker)
+    }
+
+    /// Returns whether a key may expire within `ms`.
+    pub(super) fn may_expire_within(&mut self, ms: u64) -> bool {
+        let engine = &self.storage.engine;
+        let now = engine.now();
+        let until = Now { elapsed_ms: now.elapsed_ms + ms, ..now };
+        engine.revision_without_expiry_by(&mut self.worker, until).is_none()
     }
 
     fn remove_expired_keys(&mut self) {

@@ -20,6 +20,9 @@ const IDLE_PERIOD: Duration = Duration::from_secs(5);
 /// The interval between checks whether a replica is in use, while all replicas are idle.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
 
+/// A replica stops being idle this many ms before a key expires. The margin covers the lag of a quiescent partition's clock.
+const EXPIRY_AHEAD_MS: u64 = 1_000;
+
 /// The handle of the thread.
 pub(crate) struct SharedMaintenance {
     stores: Stores,
@@ -96,7 +99,6 @@ impl Maintained {
         let Storage { engine, transactions, snapshots, .. } = &*self.storage;
         if std::mem::replace(&mut self.revision, engine.revision()) != self.revision
             || self.has_more
-            || engine.has_expiries() && !engine.is_follower()
             || engine.is_pool_nearly_full()
             || transactions.open() > 0
             || snapshots.is_requested()
@@ -105,7 +107,9 @@ impl Maintained {
             self.used = now;
         }
 
-        let is_idle = now - self.used >= IDLE_PERIOD;
+        let sweeps = engine.has_expiries() && !engine.is_follower();
+        let is_unused = now - self.used >= IDLE_PERIOD;
+        let is_idle = is_unused && !(sweeps && self.maintenance.may_expire_within(EXPIRY_AHEAD_MS));
         let period = if is_idle { IDLE_PERIOD } else { PERIOD };
         if self.has_more || now - self.passed >= period {
             let _span = self.span.clone().entered();
@@ -114,7 +118,8 @@ impl Maintained {
             self.start_snapshot_if_due();
         }
 
-        match (self.has_more, is_idle) {
+        // The next write may have a short TTL, so a store that sweeps must notice it soon.
+        match (self.has_more, is_idle && !sweeps) {
             (true, _) => Duration::ZERO,
             (false, false) => PERIOD,
             (false, true) => CHECK_PERIOD,

@@ -133,6 +133,8 @@ impl Gets<'_> {
     /// Executes an authorized GET on this node. Returns its reply, and the epoch and the time for formatting it.
     pub(crate) async fn get(self, key: &Key<'_>, reads: Reads) -> Option<(Reply, Epoch, Now)> {
         let partition = self.0.node.partitions.of(key.as_bytes());
+        self.0.served(partition)?.role.cluster().advance_clock();
+
         let command = Command::Get { key: key.borrow() };
         let (result, unconfirmed) = self.read_here(partition, &[key.as_bytes()], reads, |local| {
             let reply = local.with_worker(|worker| local.engine().execute_brief(worker, &command));

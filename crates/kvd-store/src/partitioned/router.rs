@@ -308,6 +308,7 @@ impl Partitioned {
             }
         }
 
+        member.cluster().advance_clock();
         let done = blocking::with_guard(latch.map(|latch| Arc::new(latch) as _), run(&at)).await;
         done.map_or(RpcOutcome::Elsewhere(None), RpcOutcome::Done)
     }

@@ -1,11 +1,13 @@
 //! Tests what the replicas of a node share: the journal, the threads and the heartbeats.
 
+use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvd_testkit::{Nodes, Server};
+use kvd_testkit::{Nodes, RespReply, Server};
 
 use super::recovery::{become_redundant, check_keys, client, write_keys};
+use super::resp::{expect, open};
 
 fn files(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
@@ -144,4 +146,54 @@ fn idle_node_has_no_thread_per_partition_and_its_failure_is_noticed() {
     });
     check_keys(&nodes, 1, "before");
     write_keys(&nodes, 1, "after");
+}
+
+/// Returns the remaining TTL of `key`, in ms.
+fn ttl_ms(server: &Server, key: &str) -> Option<i64> {
+    let RespReply::Integer(ms) = open(server).command(&["PTTL", key]) else { return None };
+    Some(ms)
+}
+
+/// Waits until the TTL of `key` has run down by longer than any time grant, while the first node has logged nothing.
+fn wait_for_unlogged_time(nodes: &Nodes, key: &str) {
+    let read_logs = || Vec::from_iter(shared_journal(&nodes[0]).iter().map(|file| fs::read(file).unwrap()));
+    let start = RefCell::new((Vec::new(), 0));
+    nodes.until_health(0, |_| {
+        let Some(ttl_ms) = ttl_ms(&nodes[0], key) else { return false };
+        let logs = read_logs();
+        if start.borrow().0 != logs {
+            start.replace((logs, ttl_ms));
+        }
+        start.borrow().1 - ttl_ms > 2_500
+    });
+}
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn idle_partition_keeps_time_without_log_entries_and_still_expires_keys() {
+    let mut nodes = Nodes::start(3, 3);
+    write_shared(&nodes);
+    expect(&mut open(&nodes[0]), "SET key value EX 3600 => OK");
+    wait_for_unlogged_time(&nodes, "key");
+
+    // No request wakes the partition, so its leader must notice that the key is due.
+    let key_count = |placement: &serde_json::Value| -> u64 {
+        placement["partitions"].as_array().unwrap().iter().map(|place| place["keys"].as_u64().unwrap()).sum()
+    };
+    expect(&mut open(&nodes[0]), "SET {key}brief value EX 8 => OK");
+    nodes.until(0, |placement| key_count(placement) == 2);
+    nodes.until(0, |placement| key_count(placement) == 1);
+
+    // The next leader continues from the time that the log does not record.
+    wait_for_unlogged_time(&nodes, "key");
+    let before_ms = ttl_ms(&nodes[0], "key").unwrap();
+    for node in 0..3 {
+        nodes[node].kill();
+        let survivor = (node + 1) % 3;
+        nodes.until_health(survivor, |_| {
+            ttl_ms(&nodes[survivor], "key").inspect(|ms| assert!((1..=before_ms).contains(ms), "{ms}")).is_some()
+        });
+        nodes[node].restart();
+        become_redundant(&nodes);
+    }
 }

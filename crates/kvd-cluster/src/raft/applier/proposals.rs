@@ -20,7 +20,6 @@ impl LogApplier {
         let leader = leader.as_mut()?;
         assert!(leader.sealed.is_empty(), "only one batch may be in flight");
 
-        self.engine.set_history_time(self.time.agreed_ms().unwrap_or(0));
         let (_, mut batches) = self.engine.seal();
         if batches.is_empty() && !self.time.needs_entry() {
             return None;
