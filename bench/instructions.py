@@ -5,7 +5,8 @@ The counts do not depend on the machine's load. The server has a journal. Each c
 case of a write fails unless the revision advances. Needs valgrind and a C compiler.
 
 The cases `cluster-*` and `partitions-*` count all threads of one of three nodes, which leads the groups of the keys that are
-written. Their counts include timers and heartbeats, so they grow by a few percent on a busy machine.
+written. Their counts include timers and heartbeats, so they grow on a busy machine. They simulate no caches, because that
+would slow the node down until it loses its leaderships.
 """
 
 import argparse
@@ -37,7 +38,7 @@ REQUESTS = 1_024
 DEPTH = 16
 NODES = 3
 # With the default of 64, a node under valgrind is too slow to keep its leaderships.
-PARTITIONS = 12
+PARTITIONS = 6
 # How long nodes may take to form a cluster and place its leaders, under valgrind.
 FORMATION_SECONDS = 300
 REPORT_SECONDS = 2
@@ -223,8 +224,8 @@ CASES = [
 
 def callgrind(work: Path, *options: str) -> list[str]:
     """Returns the start of a command that writes its profiles to `work`."""
-    command = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--cache-sim=yes", "--collect-bus=yes"]
-    return [*command, "--compress-strings=no", *CACHES, f"--callgrind-out-file={work}/profile", *options]
+    command = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--collect-bus=yes"]
+    return [*command, "--compress-strings=no", f"--callgrind-out-file={work}/profile", *options]
 
 
 def profile(pid: int, work: Path, send: Callable[[], None], revision: Callable[[], int], commits_min: float) -> list[Path]:
@@ -233,7 +234,7 @@ def profile(pid: int, work: Path, send: Callable[[], None], revision: Callable[[
         stale.unlink()
 
     before = revision()
-    # The first run warms up the simulated caches.
+    # The first run warms up the server and the simulated caches.
     send()
     output("callgrind_control", "--zero", pid)
     send()
@@ -260,7 +261,7 @@ class Session:
 
         library = self.work / "slow_clock.so"
         output("cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_clock.c"))
-        command = callgrind(self.work, "--separate-threads=yes")
+        command = callgrind(self.work, "--separate-threads=yes", "--cache-sim=yes", *CACHES)
         command += [str(kvd), "serve", "--config", str(settings), "--workers", "1", "--fsync", fsync, "--log-format", "json"]
         command += ["--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0"]
         log = stack.enter_context((self.work / "log").open("w"))
@@ -461,8 +462,9 @@ def report(subject: Session | Cluster, case: Case, profiles: Path | None) -> Non
         raise BenchmarkError(f"{case.title}: {error}") from error
 
     events = totals(path)
-    counts = [events["Ir"], events["Ge"], events["ILmr"] + events["DLmr"] + events["DLmw"]]
-    print(f"| {case.title} |" + "".join(f" {count / case.requests:,.0f} |" for count in counts), flush=True)
+    misses = events["ILmr"] + events["DLmr"] + events["DLmw"] if "ILmr" in events else None
+    cells = ["" if count is None else f"{count / case.requests:,.0f}" for count in (events["Ir"], events["Ge"], misses)]
+    print("|", " | ".join([case.title, *cells]), "|", flush=True)
     if profiles:
         profiles.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, profiles / case.name)
