@@ -21,11 +21,24 @@ const OUT_OF_RANGE: Damaged = Damaged("a delta reaches past the end of its strin
 pub fn between(old: &[u8], new: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     let prefix_len = common_prefix_len(old, new);
     let suffix_len = if old.len() == new.len() { 0 } else { common_suffix_len(&old[prefix_len..], &new[prefix_len..]) };
+    encode(old, new, prefix_len..usize::MAX, suffix_len, bytes_max)
+}
+
+/// Like [`between`], but compares only the range `changed`. Outside it, `new` must equal `old` except for appended bytes.
+pub fn within(old: &[u8], new: &[u8], changed: Range<usize>, bytes_max: usize) -> Option<Vec<u8>> {
+    encode(old, new, changed, 0, bytes_max)
+}
+
+/// Encodes the differences within `compared`, and inserts or removes bytes before the last `suffix_len` bytes.
+fn encode(old: &[u8], new: &[u8], compared: Range<usize>, suffix_len: usize, bytes_max: usize) -> Option<Vec<u8>> {
     let aligned_len = old.len().min(new.len()) - suffix_len;
+    let end = compared.end.min(aligned_len);
 
     let mut edits = Vec::new();
-    let mut offset = prefix_len;
-    while let Some(changed) = next_change(&old[..aligned_len], &new[..aligned_len], offset) {
+    let mut offset = compared.start;
+    while offset < end
+        && let Some(changed) = next_change(&old[..end], &new[..end], offset)
+    {
         if edits.len() + changed.len() > bytes_max {
             return None;
         }

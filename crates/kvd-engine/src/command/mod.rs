@@ -23,5 +23,6 @@ pub(crate) mod rollback;
 pub(crate) mod scan;
 pub(crate) mod single;
 pub(crate) mod sorted;
+mod string_outcome;
 pub(crate) mod unsorted;
 pub(crate) mod write;

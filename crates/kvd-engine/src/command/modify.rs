@@ -1,6 +1,8 @@
 //! Computes the new value or expiry of a read-modify-write operation.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use std::ops::Range;
+
+use bytes::Bytes;
 use kvd_types::fraction::{self, Sum};
 use kvd_types::{Entry, Error, Expiry, ExpiryCondition, Limits, Rule, Ttl, ValueRef};
 
@@ -97,6 +99,18 @@ pub(crate) fn result_bytes_max(rule: &Rule, value_len: impl FnOnce() -> usize, l
     if limits.check_value_bytes(len, before).is_ok() { len } else { 0 }
 }
 
+/// Returns the only range in which `rule` has changed a string that now has `len` bytes, or `None` if the rule computes a whole
+/// value.
+#[inline]
+pub(crate) fn changed_range(rule: &Rule, len: usize) -> Option<Range<usize>> {
+    match rule {
+        Rule::Increment { .. } | Rule::IncrementFloat { .. } | Rule::IncrementDecimal { .. } => None,
+        Rule::Append { bytes } => Some(len - bytes.len()..len),
+        Rule::SetRange { offset, bytes } => Some(*offset..offset + bytes.len()),
+        Rule::Expire { .. } => Some(0..0),
+    }
+}
+
 fn changed(value: Option<&[u8]>, new: &str) -> Outcome {
     if value == Some(new.as_bytes()) {
         Outcome::Unchanged
@@ -130,23 +144,26 @@ fn increment_decimal(value: Option<&[u8]>, by: &str) -> Result<String, Error> {
     }
 }
 
-/// Writes `bytes` at `offset`, padding the value with zeros if it is shorter than the offset.
 fn overwrite(value: Option<&[u8]>, offset: usize, bytes: &[u8], limits: &Limits) -> Result<Outcome, Error> {
     let old = value.unwrap_or_default();
     let end = offset.saturating_add(bytes.len());
-    let len = old.len().max(end);
-    limits.check_value_bytes(len, old.len())?;
+    limits.check_value_bytes(old.len().max(end), old.len())?;
 
     if value.is_some() && old.get(offset..end) == Some(bytes) {
         return Ok(Outcome::Unchanged);
     }
+    Ok(Outcome::Value(overwritten(old, offset, bytes)))
+}
 
-    let mut new = BytesMut::with_capacity(len);
-    new.put_slice(&old[..offset.min(old.len())]);
-    new.put_bytes(0, offset - new.len());
-    new.put_slice(bytes);
-    new.put_slice(old.get(end..).unwrap_or_default());
-    Ok(Outcome::Value(new.freeze()))
+/// Returns a copy of `old` with `bytes` at `offset`. Zeros fill the gap if `old` is shorter than the offset.
+pub(crate) fn overwritten(old: &[u8], offset: usize, bytes: &[u8]) -> Bytes {
+    let end = offset + bytes.len();
+    let mut new = Vec::with_capacity(old.len().max(end));
+    new.extend_from_slice(&old[..offset.min(old.len())]);
+    new.resize(offset, 0);
+    new.extend_from_slice(bytes);
+    new.extend_from_slice(old.get(end..).unwrap_or_default());
+    new.into()
 }
 
 fn expire(current: CurrentValue<'_>, ttl: Ttl, only: ExpiryCondition, moment: Moment) -> Outcome {

@@ -1,14 +1,13 @@
 //! Executes operations outside transactions.
 
-use std::borrow::Cow;
 use std::slice;
 
 use kvd_types::{Command, Environment, Error, Key, Operands, Operation, OperationKey, Outcome, Reason, Reply, Ttl};
 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::command::read;
 use crate::command::single::Evaluator;
+use crate::command::{read, string_outcome};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Committed};
 use crate::commit::string_delta;
@@ -109,12 +108,11 @@ pub(super) fn mutation(
     let kept_expiry = || moment.expiry(Ttl::Keep, current.alive.map(|version| version.record.expiry()));
     let (collection, edits, base, expiry) = match outcome {
         Outcome::Deleted => return Ok(Mutation::Delete(Reason::Asked)),
-        Outcome::String(value) => {
-            let content_type = current.alive.and_then(|version| version.record.content_type()).map(Cow::Owned);
-            let value = Cow::Owned(string_delta::shrunk(value));
-            return Ok(Mutation::Put { value, content_type, expiry: kept_expiry() }.derived_from(store, current.alive));
+        Outcome::String(value, range) => {
+            return Ok(string_outcome::changed(store, current, moment, string_delta::shrunk(value), range));
         }
-        Outcome::Overwritten(..) | Outcome::Range(..) => unreachable!("a write to strings runs as a transaction"),
+        Outcome::Overwritten(value, ttl) => return string_outcome::overwritten(store, current, moment, value, ttl),
+        Outcome::Range(offset, bytes) => return string_outcome::written(store, current, moment, offset, bytes),
         Outcome::Edited { collection, edits } => (collection, edits, current.alive, kept_expiry()),
         Outcome::Created { collection, edits } => {
             store.in_use.check_collections_allowed()?;

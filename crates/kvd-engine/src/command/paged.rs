@@ -35,6 +35,21 @@ impl<'w> PartialWrite<'w> {
     /// Returns the write that `rule` makes to a stored string without a content type, if pages are the better way to do it.
     #[inline]
     pub(crate) fn of(store: &EngineState, rule: &'w Rule, string: ValueRef<'w>) -> Option<PartialWrite<'w>> {
+        match rule {
+            Rule::Append { bytes } => PartialWrite::at(store, string, None, bytes),
+            Rule::SetRange { offset, bytes } => PartialWrite::at(store, string, Some(*offset), bytes),
+            _ => None,
+        }
+    }
+
+    /// Like [`of`](Self::of), for a write at `offset`, or else at the end.
+    #[inline]
+    pub(crate) fn at(
+        store: &EngineState,
+        string: ValueRef<'w>,
+        offset: Option<usize>,
+        bytes: &'w [u8],
+    ) -> Option<PartialWrite<'w>> {
         let len = match string {
             ValueRef::Collection(pages) if pages.kind() == Kind::PagedString => pages.len(),
             ValueRef::String(plain)
@@ -44,12 +59,7 @@ impl<'w> PartialWrite<'w> {
             }
             _ => return None,
         };
-
-        match rule {
-            Rule::Append { bytes } => Some(PartialWrite { string, len, offset: len, bytes }),
-            Rule::SetRange { offset, bytes } => Some(PartialWrite { string, len, offset: *offset, bytes }),
-            _ => None,
-        }
+        Some(PartialWrite { string, len, offset: offset.unwrap_or(len), bytes })
     }
 
     #[inline]
@@ -71,7 +81,11 @@ impl<'w> PartialWrite<'w> {
         if self.end() <= self.len && *self.string.string_range(self.offset..self.end()) == *self.bytes {
             return Ok(None);
         }
+        Ok(Some(self.write(store)))
+    }
 
+    /// Performs a write that is within the limits.
+    pub(crate) fn write(&self, store: &EngineState) -> Edited {
         let before = match self.string {
             ValueRef::Collection(pages) => pages.clone(),
             ValueRef::String(plain) => split(store, plain),
@@ -79,7 +93,7 @@ impl<'w> PartialWrite<'w> {
         let mut draft = Draft::after(&before);
         draft.write(self.offset, self.bytes);
         let (after, edits) = draft.finish();
-        Ok(Some(Edited { before, after, edits }))
+        Edited { before, after, edits }
     }
 }
 

@@ -16,7 +16,6 @@ use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::index::Version;
 use crate::stats::Tally;
 use crate::store::{EngineState, Worker};
-use crate::txn::batch_transaction;
 use crate::txn::overlay::PENDING;
 
 /// Returns the key of a command that writes one key and reads no other.
@@ -91,7 +90,7 @@ impl<'s> Evaluator<'s> {
                 Ok(found.then_some(Mutation::Delete(Reason::Asked)))
             }
             Command::Modify(modify) => self.modify(modify, current, moment, reply),
-            Command::Operation(operation) => self.operation(command, operation, current, moment, reply),
+            Command::Operation(operation) => self.operation(operation, current, moment, reply),
             _ => unreachable!("the command writes one key"),
         }
     }
@@ -133,7 +132,8 @@ impl<'s> Evaluator<'s> {
             }
             Some(Entry { value, content_type, expiry, .. }) => {
                 let content_type = content_type.as_ref().map(Cow::Borrowed);
-                Mutation::Put { value: Cow::Borrowed(value), content_type, expiry: *expiry }.derived_from(store, alive)
+                let put = Mutation::Put { value: Cow::Borrowed(value), content_type, expiry: *expiry };
+                put.derived_from(store, alive, modify::changed_range(&modify.rule, value.len()))
             }
         }))
     }
@@ -151,7 +151,6 @@ impl<'s> Evaluator<'s> {
 
     fn operation(
         &mut self,
-        command: &Command<'_>,
         operation: &Operation<'_>,
         current: &Current<'_>,
         moment: Moment,
@@ -159,13 +158,6 @@ impl<'s> Evaluator<'s> {
     ) -> Result<Option<Mutation<'static>>, Error> {
         let Evaluator { store, allowance, tally, .. } = self;
         let operand = &operation.keys[0];
-        if operation.properties.is_on_strings {
-            let (answered, mutation) =
-                batch_transaction::evaluate_one(store, &operand.key, command, current, moment, (allowance, tally))?;
-            *reply = Some(answered);
-            return Ok(mutation);
-        }
-
         let mut answer = Answer::default();
         let environment = allowance.environment(&store.account, moment.now);
         let outcome = operation::edit_locked(operand, current, environment, |operands| {
@@ -174,7 +166,11 @@ impl<'s> Evaluator<'s> {
         })?;
 
         let changed = outcome.is_some();
-        tally.sets += usize::from(changed);
+        if operation.properties.is_on_strings && matches!(outcome, Some(kvd_types::Outcome::Deleted)) {
+            tally.deletes += 1;
+        } else {
+            tally.sets += usize::from(changed);
+        }
         *reply = Some(Reply::Answered { revision: PENDING, answer, changed });
         outcome.map(|outcome| operation::mutation(store, outcome, current, moment, operation.adds_data)).transpose()
     }

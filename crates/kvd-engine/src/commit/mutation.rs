@@ -15,7 +15,7 @@ use crate::blocked::Wakeup;
 use crate::command::modify;
 use crate::command::moment::Moment;
 use crate::commit::recent_strings::WholeString;
-use crate::commit::string_delta::StringDelta;
+use crate::commit::string_delta::{self, StringDelta};
 use crate::index::{self, Change, OwnedRecord, Record, Removal, SHAREABLE_BYTES_MIN, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
 use crate::store::EngineState;
@@ -76,17 +76,48 @@ impl<'c> Mutation<'c> {
         }
     }
 
-    /// Turns a put whose value was computed from `base` into a delta, if that is much smaller.
     #[inline]
-    pub(crate) fn derived_from(self, store: &EngineState, base: Option<Version<'_>>) -> Mutation<'c> {
-        if let Mutation::Put { value, content_type, expiry } = &self
-            && value.len() >= SHAREABLE_BYTES_MIN
-            && let Some(base) = base
-            && let Some(delta) = StringDelta::between(store, base, value, content_type.as_deref(), *expiry)
-        {
-            return Mutation::Delta(Box::new(delta));
+    pub(crate) fn into_owned(self) -> Mutation<'static> {
+        match self {
+            Mutation::Put { value, content_type, expiry } => {
+                let content_type = content_type.map(|content_type| Cow::Owned(content_type.into_owned()));
+                Mutation::Put { value: Cow::Owned(value.into_owned()), content_type, expiry }
+            }
+            Mutation::Patch(Patch { collection, base, base_bytes, edits, expiry, adds_data }) => {
+                let edits = Cow::Owned(edits.into_owned());
+                Mutation::Patch(Patch { collection, base, base_bytes, edits, expiry, adds_data })
+            }
+            Mutation::Delta(delta) => Mutation::Delta(delta),
+            Mutation::Delete(reason) => Mutation::Delete(reason),
         }
-        self
+    }
+
+    /// Turns a put whose value was computed from `base` into a delta, if that is much smaller. `changed` is the only range in
+    /// which the values can differ apart from appended bytes, if the command knows it.
+    #[inline]
+    pub(crate) fn derived_from(
+        self,
+        store: &EngineState,
+        base: Option<Version<'_>>,
+        changed: Option<Range<usize>>,
+    ) -> Mutation<'c> {
+        let Mutation::Put { value, content_type, expiry } = self else { return self };
+        if value.len() >= SHAREABLE_BYTES_MIN
+            && let Some(base) = base
+            && let old = base.record.value()
+            && let Some(edits) = string_delta::edits(store, old, &value, changed)
+            && base.record.content_type_text() == content_type.as_ref().map(|text| &text.as_bytes()[..])
+        {
+            return Mutation::Delta(Box::new(StringDelta {
+                value: value.into_owned(),
+                content_type: content_type.map(Cow::into_owned),
+                expiry,
+                base: base.revision,
+                base_address: old.as_ptr().addr(),
+                edits,
+            }));
+        }
+        Mutation::Put { value, content_type, expiry }
     }
 
     /// Converts the mutation to an index change. `time_ms` is the commit time, if history records it.
@@ -137,7 +168,7 @@ impl<'c> Mutation<'c> {
     #[inline]
     pub(crate) fn shares_value_with(&self, version: Option<Version<'_>>) -> bool {
         let (Mutation::Delta(delta), Some(version)) = (self, version) else { return false };
-        std::ptr::eq(version.record.value(), &delta.value[..])
+        version.revision == delta.base && delta.value.as_ptr().addr() == delta.base_address
     }
 
     /// Returns which waiting clients the commit must wake. `was_stream` says whether the key held a stream.

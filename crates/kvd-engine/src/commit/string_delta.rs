@@ -3,6 +3,8 @@
 //! The record of such a string shares its value, so a later change of the expiry copies nothing. Watches deliver whole values,
 //! which they take from the change feed if that is in memory, and otherwise from `recent_strings`.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use kvd_types::collections::Damaged;
 use kvd_types::{ContentType, Effect, Expiry, Key, Now, Revision, delta};
@@ -19,44 +21,12 @@ pub(crate) struct StringDelta {
     pub(crate) expiry: Option<Expiry>,
     /// The revision of the version that the edits change.
     pub(crate) base: Revision,
+    /// The address of that version's value.
+    pub(crate) base_address: usize,
     pub(crate) edits: Bytes,
 }
 
 impl StringDelta {
-    /// Returns the delta that gives `base` a new value and expiry, or `None` if the whole value must be journaled.
-    pub(crate) fn between(
-        store: &EngineState,
-        base: Version<'_>,
-        value: &Bytes,
-        content_type: Option<&ContentType>,
-        expiry: Option<Expiry>,
-    ) -> Option<StringDelta> {
-        let old = base.record.value();
-        if old.len() < SHAREABLE_BYTES_MIN
-            || base.record.content_type_text() != content_type.map(|text| &text.as_bytes()[..])
-            || !store.in_use.are_deltas_allowed()
-            || has_feed_on_disk(store) && !store.recent_strings.accepts(value.len(), &store.changes)
-        {
-            return None;
-        }
-
-        let edits = if std::ptr::eq(old, &value[..]) {
-            Bytes::new()
-        } else if value.len() < SHARED_BYTES {
-            delta::between(old, value, value.len() / 2)?.into()
-        } else {
-            // Replaying edits copies the string, so a short journal of them could take arbitrarily long to recover.
-            return None;
-        };
-        Some(StringDelta {
-            value: value.clone(),
-            content_type: content_type.cloned(),
-            expiry,
-            base: base.revision,
-            edits,
-        })
-    }
-
     /// Applies journaled edits to their base.
     pub(crate) fn replayed(
         base: Version<'_>,
@@ -76,6 +46,7 @@ impl StringDelta {
             content_type: base.record.content_type(),
             expiry: expires_at_ms.map(Expiry::Wall),
             base: base.revision,
+            base_address: base.record.value().as_ptr().addr(),
             edits: edits.clone(),
         })
     }
@@ -109,6 +80,30 @@ impl StringDelta {
         let expires_at_ms = self.expiry.map(|expiry| now.wall_ms_at(expiry));
         Effect::Delta { key, base: self.base, edits: self.edits, expires_at_ms }
     }
+}
+
+/// Returns the edits that turn the stored string `old` into `new`, or `None` if the whole value must be journaled. Without the
+/// range that has `changed`, the whole strings are compared.
+pub(crate) fn edits(store: &EngineState, old: &[u8], new: &[u8], changed: Option<Range<usize>>) -> Option<Bytes> {
+    if old.len() < SHAREABLE_BYTES_MIN
+        || !store.in_use.are_deltas_allowed()
+        || has_feed_on_disk(store) && !store.recent_strings.accepts(new.len(), &store.changes)
+    {
+        return None;
+    }
+    if std::ptr::eq(old, new) {
+        return Some(Bytes::new());
+    }
+    // Replaying edits copies the string, so a short journal of them could take arbitrarily long to recover.
+    if new.len() >= SHARED_BYTES {
+        return None;
+    }
+
+    let edits = match changed {
+        Some(changed) => delta::within(old, new, changed, new.len() / 2),
+        None => delta::between(old, new, new.len() / 2),
+    };
+    edits.map(Bytes::from)
 }
 
 fn has_feed_on_disk(store: &EngineState) -> bool {

@@ -17,7 +17,7 @@ use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, paged, read};
-use crate::commit::mutation::{CapacityDemand, Mutation};
+use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, CommitAbort, Mutations};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
@@ -50,25 +50,6 @@ pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: 
     let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
     let (_, mut outcome) = run(store, worker, &transaction)?;
     outcome.replies.pop().expect("a transaction returns one reply per command")
-}
-
-/// Evaluates a command whose only key is `key`, while that key is locked. Returns its reply and its mutation.
-pub(crate) fn evaluate_one(
-    store: &EngineState,
-    key: &Key<'_>,
-    command: &Command<'_>,
-    current: &Current<'_>,
-    moment: Moment,
-    (allowance, tally): (&mut Allowance, &mut Tally),
-) -> Result<(Reply, Option<Mutation<'static>>), Error> {
-    let named = Named { keys: vec![key], positions: BTreeMap::new(), recent: Cell::new(0) };
-    let writes = vec![None];
-    let mut keys =
-        Locked { named: &named, current: slice::from_ref(current), moment, writes, tally: *tally, allowance };
-    let reply = overlay::execute(&mut keys, store, command)?;
-
-    *tally = keys.tally;
-    Ok((reply, keys.writes[0].as_ref().and_then(|write| write.mutation(store, current.alive, moment))))
 }
 
 fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {

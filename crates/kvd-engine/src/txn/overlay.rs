@@ -248,8 +248,10 @@ fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> 
             return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });
         }
         Outcome::Value(value) => {
+            let changed = modify::changed_range(&modify.rule, value.len()).filter(|_| before.is_some());
+            let origin = Origin::after(keys.pending_write(&modify.key), changed);
             let content_type = before.and_then(|entry| entry.content_type);
-            Write::Put { value, content_type, end: PendingExpiry::Requested(Ttl::Keep), origin: Origin::Derived }
+            Write::Put { value, content_type, end: PendingExpiry::Requested(Ttl::Keep), origin }
         }
         Outcome::Expiry(_) => {
             let entry = before.expect("only an existing key can get an expiry");
@@ -258,7 +260,7 @@ fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> 
             // may be much later.
             let end = PendingExpiry::Requested(ttl);
             let origin = match keys.pending_write(&modify.key) {
-                Some(Write::Put { origin, .. }) => *origin,
+                Some(Write::Put { origin, .. }) => origin.clone(),
                 _ => Origin::Stored,
             };
             match entry.collection {
@@ -425,11 +427,12 @@ fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation
                 delete(keys, key, true)?;
                 continue;
             }
-            Changed::String(value) => {
+            Changed::String(value, range) => {
                 let content_type = before.and_then(|entry| entry.content_type.clone());
                 let value = string_delta::shrunk(value);
                 let end = PendingExpiry::Requested(Ttl::Keep);
-                keys.write(key, Write::Put { value, content_type, end, origin: Origin::Derived })?;
+                let origin = Origin::after(keys.pending_write(key), range.filter(|_| before.is_some()));
+                keys.write(key, Write::Put { value, content_type, end, origin })?;
                 keys.tally().sets += 1;
                 continue;
             }

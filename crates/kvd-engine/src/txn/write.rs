@@ -1,6 +1,7 @@
 //! The pending write of one key in a transaction.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,14 +40,30 @@ pub(crate) enum Write {
 }
 
 /// Where the value of a pending put comes from.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone)]
 pub(crate) enum Origin {
     /// It is the stored value, so the write changes only the expiry.
     Stored,
+    /// It is the stored value, except for this range and any appended bytes.
+    Edited(Range<usize>),
     /// A command has computed it, so it may resemble the key's previous value.
     Derived,
     /// It comes from the client or from another key.
     Supplied,
+}
+
+impl Origin {
+    /// Returns the origin of a string that a command has computed from the key's existing value. `pending` is the key's previous
+    /// write, and `changed` is the range that the command has changed, if it knows one.
+    pub(crate) fn after(pending: Option<&Write>, changed: Option<Range<usize>>) -> Origin {
+        match (pending, changed) {
+            (None | Some(Write::Put { origin: Origin::Stored, .. }), Some(changed)) => Origin::Edited(changed),
+            (Some(Write::Put { origin: Origin::Edited(earlier), .. }), Some(changed)) => {
+                Origin::Edited(earlier.start.min(changed.start)..earlier.end.max(changed.end))
+            }
+            _ => Origin::Derived,
+        }
+    }
 }
 
 impl Write {
@@ -101,7 +118,12 @@ impl Write {
                     content_type: content_type.clone().map(Cow::Owned),
                     expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
                 };
-                Some(if *origin == Origin::Supplied { put } else { put.derived_from(store, alive) })
+                Some(match origin {
+                    Origin::Stored => put.derived_from(store, alive, Some(0..0)),
+                    Origin::Edited(changed) => put.derived_from(store, alive, Some(changed.clone())),
+                    Origin::Derived => put.derived_from(store, alive, None),
+                    Origin::Supplied => put,
+                })
             }
             Write::Collection { pending, end } => Some(Mutation::Patch(Patch {
                 edits: pending.joined_edits(*end).into(),

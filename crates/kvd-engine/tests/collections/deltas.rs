@@ -51,6 +51,42 @@ fn a_delta_rebuilds_the_new_string_and_damage_is_an_error() {
 }
 
 #[test]
+fn followers_agree_after_random_edits_alone_and_in_transactions() {
+    let mut random = StdRng::seed_from_u64(2);
+    let mut leader = Client::new(journaled());
+    let mut follower = Client::new(journaled());
+    let mut deltas = 0;
+
+    for _ in 0..scaled(2_000) {
+        let mut writes: Vec<_> = (0..random.random_range(1..5)).map(|_| random_edit(&mut random)).collect();
+        let write = if writes.len() == 1 { writes.remove(0) } else { transaction(writes, OnFailure::Abort) };
+        leader.execute(&write).unwrap();
+
+        for batch in leader.engine.seal().1 {
+            deltas += usize::from(matches!(batch.effects()[..], [Effect::Delta { .. }]));
+            follower.engine.apply(&mut follower.worker, batch.revision, &batch.effects()).unwrap();
+        }
+        assert_eq!(follower.get("s"), leader.get("s"), "{write:?}");
+    }
+    assert!(deltas > scaled(2_000) as usize / 4, "{deltas}");
+}
+
+fn random_edit(random: &mut StdRng) -> Command<'static> {
+    let offset = random.random_range(0..1_200);
+    match random.random_range(0..20) {
+        0 => set("s", 1_000),
+        1 => Command::Delete(Delete::new(key("s"))),
+        // This value has expired when the next command of its transaction runs.
+        2 => Command::Set(Set { ttl: Ttl::At(0), ..Set::new(key("s"), vec![b'+'; 1_000]) }),
+        3..6 => expire_at("s", 5_000 + offset as u64),
+        6..10 => modify("s", Rule::Append { bytes: random_string(random, 9).into() }),
+        10..14 => modify("s", Rule::SetRange { offset, bytes: random_string(random, 9).into() }),
+        14..17 => command(&format!("setbit s {} {}", 8 * offset, offset % 2)),
+        _ => command(&format!("bitfield s incrby u8 #{offset} 1 incrby u16 {offset} 3")),
+    }
+}
+
+#[test]
 fn a_write_journals_its_change_and_followers_and_watches_get_the_whole_value() {
     let mut leader = Client::new(journaled());
     let mut follower = Client::new(journaled());

@@ -159,7 +159,14 @@ impl Store {
         let old_replica = self.replicas.remove(key);
         let (mut replica, collection, edits) = match outcome {
             Outcome::Deleted => return drop(self.entries.remove(key).expect("a deleted key existed")),
-            Outcome::String(value) => return drop(self.entries.insert(key.to_vec(), entry(value, None))),
+            Outcome::String(value, changed) => {
+                if let Some(changed) = changed {
+                    let old = &self.entries[key].value;
+                    assert_eq!(old[..changed.start], value[..changed.start], "bytes before the range have changed");
+                    assert_eq!(old[changed.end..], value[changed.end..], "bytes after the range have changed");
+                }
+                return drop(self.entries.insert(key.to_vec(), entry(value, None)));
+            }
             Outcome::Overwritten(..) | Outcome::Range(..) => unreachable!("only operations on strings do this"),
             Outcome::Edited { collection, edits } => {
                 (Draft::after(&old_replica.expect("an edited key existed")), collection, edits)
@@ -198,7 +205,7 @@ impl Target for Store {
                 Ok(Reply::Status("OK".into()))
             }
             ("SET", [key, value]) => {
-                self.commit(key, Outcome::String(Bytes::copy_from_slice(value)));
+                self.commit(key, Outcome::String(Bytes::copy_from_slice(value), None));
                 Ok(Reply::Status("OK".into()))
             }
             ("GET", [key]) => match self.live(key) {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
@@ -43,8 +44,8 @@ pub enum Outcome {
         collection: Collection,
         edits: Vec<u8>,
     },
-    /// The key has a new string, and keeps its expiry.
-    String(Bytes),
+    /// The key has a new string, and keeps its expiry. If there is a range, the string has changed only within it.
+    String(Bytes, Option<Range<usize>>),
     /// The key has a new string and a new TTL, as after SET.
     Overwritten(Bytes, Ttl),
     /// A part of the key's string has changed, starting at this offset.
@@ -56,7 +57,7 @@ enum Change {
     None,
     Edited(Draft),
     Created(Draft),
-    String(Bytes),
+    String(Bytes, Option<Range<usize>>),
     /// A change after which the operation does not use the key again.
     Final(Box<Outcome>),
 }
@@ -177,7 +178,7 @@ impl<'v> Operands<'v> {
             (Change::Edited(draft) | Change::Created(draft), _) => draft,
             (Change::None, Some(ValueRef::Collection(collection))) => collection,
             (Change::None, None) => return Ok(None),
-            (Change::String(_) | Change::Final(_), _) | (Change::None, Some(ValueRef::String(_))) => {
+            (Change::String(..) | Change::Final(_), _) | (Change::None, Some(ValueRef::String(_))) => {
                 return Err(Error::WrongType);
             }
         };
@@ -226,9 +227,10 @@ impl<'v> Operands<'v> {
         draft
     }
 
-    pub fn set_string(&mut self, at: usize, value: Bytes) {
+    /// Replaces the key's string. `changed` is the only range in which it differs from the stored string, if that is known.
+    pub fn set_string(&mut self, at: usize, value: Bytes, changed: Option<Range<usize>>) {
         let first = self.slots[at].first;
-        self.slots[first].change = Change::String(value);
+        self.slots[first].change = Change::String(value, changed);
     }
 
     /// Returns the key's string as it was before the operation, or `None` if the key is missing. Fails if it has another type.
@@ -251,7 +253,7 @@ impl<'v> Operands<'v> {
         self.finish_key(at, Outcome::Overwritten(value, ttl));
     }
 
-    /// Overwrites a part of the key's string, as SETRANGE does. Only an operation [on strings](super::Properties) may call this.
+    /// Overwrites a part of the key's string, as SETRANGE does. The write must change the string.
     pub fn write_range(&mut self, at: usize, offset: usize, bytes: Bytes) {
         self.finish_key(at, Outcome::Range(offset, bytes));
     }
@@ -283,7 +285,7 @@ impl<'v> Operands<'v> {
         self.slots.into_iter().filter_map(move |slot| {
             let outcome = match slot.change {
                 Change::None => return None,
-                Change::String(bytes) => Outcome::String(bytes),
+                Change::String(bytes, changed) => Outcome::String(bytes, changed),
                 Change::Final(outcome) => *outcome,
                 Change::Edited(draft) if draft.edits().is_empty() => return None,
                 Change::Edited(draft) | Change::Created(draft) if !exists(&draft, now_ms) => {

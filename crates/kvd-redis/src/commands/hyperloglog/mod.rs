@@ -72,7 +72,7 @@ fn pfadd(call: &mut Call) -> Result<(), Error> {
     }
 
     if has_changed {
-        call.keys.set_string(0, sketch.encode()?.into());
+        call.keys.set_string(0, sketch.encode()?.into(), None);
     }
     call.reply.count(has_changed.into());
     Ok(())
@@ -102,7 +102,7 @@ fn pfmerge(call: &mut Call) -> Result<(), Error> {
     let mut sketch = stored.unwrap_or(Sketch::EMPTY);
 
     if merge_others(call.keys, &mut sketch)? || is_new {
-        call.keys.set_string(0, sketch.encode()?.into());
+        call.keys.set_string(0, sketch.encode()?.into(), None);
     }
     call.reply.ok();
     Ok(())
