@@ -186,7 +186,7 @@ impl Engine {
         totals.queue_bytes = self.0.sequencer.queue_bytes();
         totals.frequency_bytes = self.0.eviction.bytes();
         totals.buffer_bytes = self.0.buffers.bytes();
-        totals.watch_bytes = self.0.changes.bytes() + self.0.recent_strings.plain_bytes();
+        totals.watch_bytes = self.0.changes.bytes() + self.0.recent_strings.exact_plain_bytes();
         totals.transactions_bytes = self.0.transactions_bytes();
 
         Stats {

@@ -75,6 +75,25 @@ pub fn apply(old: &[u8], edits: &[u8]) -> Result<Bytes, Damaged> {
     Ok(string.into_boxed_slice().into())
 }
 
+/// Returns the edits that turn the result of `edits` back into `old`.
+///
+/// # Panics
+/// If the edits are not those that [`between`] or [`within`] has returned for `old`.
+pub fn inverse(old: &[u8], edits: &[u8]) -> Vec<u8> {
+    // The order can stay, because the writes do not overlap, and all lie before the place where the length changes.
+    let mut inverse = Vec::new();
+    for edit in decode(edits) {
+        let undo = match edit {
+            Ok(Edit::Write { offset, bytes }) => Edit::Write { offset, bytes: &old[offset..offset + bytes.len()] },
+            Ok(Edit::Insert { rank, value }) => Edit::Cut { rank, count: value.len() },
+            Ok(Edit::Cut { rank, count }) => Edit::Insert { rank, value: &old[rank..rank + count] },
+            _ => unreachable!("a delta has only these edits"),
+        };
+        undo.encode(&mut inverse);
+    }
+    inverse
+}
+
 /// Returns the first range from `offset` on in which two strings of the same length differ.
 fn next_change(old: &[u8], new: &[u8], offset: usize) -> Option<Range<usize>> {
     let start = offset + common_prefix_len(&old[offset..], &new[offset..]);

@@ -14,7 +14,6 @@ use kvd_types::{
 use crate::blocked::Wakeup;
 use crate::command::modify;
 use crate::command::moment::Moment;
-use crate::commit::recent_strings::WholeString;
 use crate::commit::string_delta::{self, StringDelta};
 use crate::index::{self, Change, OwnedRecord, Record, Removal, SHAREABLE_BYTES_MIN, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
@@ -193,8 +192,7 @@ impl<'c> Mutation<'c> {
         let previous = || Revision(store.sequencer.last().0 + earlier);
         match self {
             Mutation::Patch(Patch { collection, base: Some(base), .. }) if collection.kind() == Kind::PagedString => {
-                let result = WholeString::Paged(collection.clone());
-                store.recent_strings.add(key, *base, result, previous(), &store.changes);
+                store.recent_strings.add_pages(key, *base, collection.clone(), previous(), &store.changes);
                 None
             }
             Mutation::Delta(delta) => delta.keep_for_watches(store, key.borrow(), now, previous()),

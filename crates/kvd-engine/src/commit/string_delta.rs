@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvd_types::collections::Damaged;
 use kvd_types::{ContentType, Effect, Expiry, Key, Now, Revision, delta};
 
-use crate::commit::recent_strings::WholeString;
+use crate::commit::recent_strings::DeltaResult;
 use crate::index::{OwnedRecord, SHAREABLE_BYTES_MIN, SHARED_BYTES, Version};
 use crate::store::EngineState;
 
@@ -67,8 +67,9 @@ impl StringDelta {
         let value = self.value.clone();
         let content_type = self.content_type.clone();
         if has_feed_on_disk(store) {
-            let result = WholeString::Plain(value, content_type);
-            store.recent_strings.add(&key, self.base, result, previous, &store.changes);
+            let StringDelta { base, base_address, .. } = *self;
+            let result = DeltaResult { value, content_type, base, base_address, edits: &self.edits };
+            store.recent_strings.add_delta(&key, result, previous, &store.changes);
             return None;
         }
 

@@ -108,7 +108,7 @@ impl Engine {
     fn result_of(&self, partial: &Effect<'_>, revision: Revision) -> Option<WholeString> {
         let store = self.parts();
         let key = partial.key()?;
-        if let Some(result) = partial.base().and_then(|base| store.recent_strings.get(key, base)) {
+        if let Some(result) = store.recent_strings.get(partial) {
             return Some(result);
         }
 

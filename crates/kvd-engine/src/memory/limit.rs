@@ -293,9 +293,9 @@ pub(super) fn drop_caches(store: &EngineState, worker: &mut Worker) -> bool {
     // The results of deltas often count for more memory than they use, so they must not displace any history.
     store.changes.shrink()
         || store.list_cache.forget()
-        || store.recent_strings.plain_bytes() > 0 && store.recent_strings.shrink(&store.changes)
+        || store.recent_strings.plain_bytes() > 0 && store.recent_strings.shrink()
         || version_gc::forget_some(store, worker)
-        || store.recent_strings.shrink(&store.changes)
+        || store.recent_strings.shrink()
 }
 
 /// Revokes the oldest transaction if old versions exceed their share of the memory. Returns whether it did.

@@ -34,6 +34,7 @@ fn a_delta_rebuilds_the_new_string_and_damage_is_an_error() {
 
         let mut edits = delta::between(&old, &new, usize::MAX).unwrap();
         assert_eq!(delta::apply(&old, &edits).unwrap(), new);
+        assert_eq!(delta::apply(&new, &delta::inverse(&old, &edits)).unwrap(), old);
         assert_eq!(edits.is_empty(), old == new);
         if edits.is_empty() {
             continue;
