@@ -11,6 +11,7 @@ use siphasher::sip::SipHasher13;
 use crate::awaited::Awaited;
 use crate::blocked::BlockedClients;
 use crate::command::allowance::Allowance;
+use crate::command::counts::Counts;
 use crate::command::list_cache::ListCache;
 use crate::command::moment::Moment;
 use crate::commit::change_feed::ChangeFeed;
@@ -137,6 +138,7 @@ pub struct Worker {
     pub(crate) throttle_debt: Duration,
     /// The number of members that an operation may visit, and its source of randomness.
     pub(crate) allowance: Allowance,
+    pub(crate) counts: Counts,
     pub(crate) writer: crate::commit::sequencer::Writer,
     /// Whether the worker is applying a replicated commit.
     pub(crate) is_applying: bool,
@@ -300,6 +302,7 @@ impl Engine {
             encode_buffer: EncodeBuffer::default(),
             lane: LaneWriter::new(number),
             allowance: Allowance::new(self.0.keyed_hasher.hash(&number.to_le_bytes())),
+            counts: Counts::default(),
             replies: Vec::new(),
             points,
             position: Position::NONE,

@@ -52,7 +52,9 @@ pub use limits::{
     KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, RECORD_OVERHEAD_BYTES,
     URL_BYTES_MAX,
 };
-pub use operation::{Call, Environment, Lookup, Operands, Operation, OperationFn, OperationKey, Outcome, Properties};
+pub use operation::{
+    Call, CountMemo, Environment, Lookup, Operands, Operation, OperationFn, OperationKey, Outcome, Properties,
+};
 pub use partition::{Partitions, SLOTS, slot, tag};
 pub use read_only::ReadOnly;
 pub use reply::{HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};

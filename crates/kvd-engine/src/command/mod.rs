@@ -4,6 +4,7 @@ pub(crate) mod allowance;
 mod blocking;
 pub(crate) mod clear;
 pub(crate) mod condition;
+pub(crate) mod counts;
 pub(crate) mod current;
 pub(crate) mod decide;
 pub(crate) mod execute;

@@ -4,6 +4,7 @@ use std::slice;
 
 use kvd_types::{Command, Environment, Error, Key, Operands, Operation, OperationKey, Outcome, Reason, Reply, Ttl};
 
+use crate::command::counts::VersionCount;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::single::Evaluator;
@@ -47,7 +48,9 @@ fn read_one(
     worker.counters.get(found.is_some());
 
     let environment = worker.allowance.environment(&store.account, now);
+    let mut memo = VersionCount { counts: &mut worker.counts, hasher: &store.keyed_hasher, key, revision };
     let mut operands = Operands::new(&operation.keys, |_| found.map(|found| found.value_ref()), environment);
+    operands.set_memo(&mut memo);
     Ok(Reply::Answered { revision, answer: operation.run(&mut operands, &store.limits)?, changed: false })
 }
 

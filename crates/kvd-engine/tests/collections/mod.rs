@@ -1,5 +1,6 @@
 //! Tests collections, paged strings and deltas in the engine. `kvd-redis` tests the commands themselves.
 
+mod counts;
 mod deltas;
 mod in_place;
 mod memory;

@@ -40,3 +40,15 @@ fn damaged_strings_are_rejected() {
         store.expect(&[("PFADD h a", error), ("PFCOUNT h", error), ("PFMERGE other h", error)]);
     }
 }
+
+#[test]
+fn a_change_marks_the_count_of_a_dense_string_as_stale() {
+    let mut store = Store::new(Protocol::Resp3, None);
+    let empty_with_count = [&b"HYLL"[..], &[0; 12_300]].concat();
+    store.call(&vec![b"SET".to_vec(), b"h".to_vec(), empty_with_count]);
+
+    for count in 1..50 {
+        store.expect(&[(&format!("PFADD h element-{count}"), ":1"), ("PFCOUNT h", &format!(":{count}"))]);
+        assert_eq!(store.call(&words("GET h")).strings()[0][..16], *b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80");
+    }
+}

@@ -9,7 +9,7 @@ mod operands;
 use std::borrow::Cow;
 use std::fmt;
 
-pub use self::operands::{Environment, Lookup, Operands, Outcome};
+pub use self::operands::{CountMemo, Environment, Lookup, Operands, Outcome};
 use crate::{Answer, Error, Key, Kind, Limits};
 
 /// The size of the largest answer that is built on a thread that serves other clients.

@@ -20,6 +20,12 @@ const COMPARED_KEYS_MAX: usize = 8;
 /// Reads a key that the operation does not name, in the database of its first key.
 pub type Lookup<'e> = dyn FnMut(&[u8]) -> Result<Option<Entry>, Error> + 'e;
 
+/// Remembers the cardinality of the version of a key that an operation reads.
+pub trait CountMemo {
+    /// Returns the remembered count, or else calls `count` and remembers its result.
+    fn get_or_count(&mut self, count: &dyn Fn() -> Result<i64, Error>) -> Result<i64, Error>;
+}
+
 /// The inputs of an operation other than its keys and arguments.
 #[derive(Clone, Copy)]
 pub struct Environment<'e> {
@@ -77,6 +83,7 @@ pub struct Operands<'v> {
     budget: Cell<usize>,
     random: Cell<u64>,
     lookup: Option<&'v mut Lookup<'v>>,
+    memo: Option<&'v mut dyn CountMemo>,
 }
 
 impl<'v> Operands<'v> {
@@ -97,13 +104,32 @@ impl<'v> Operands<'v> {
             Slot { first, value: value_of(at), change: Change::None }
         };
         let slots = (0..keys.len()).map(slot).collect();
-        Operands { slots, now_ms, account, budget: Cell::new(budget), random: Cell::new(seed), lookup: None }
+        Operands {
+            slots,
+            now_ms,
+            account,
+            budget: Cell::new(budget),
+            random: Cell::new(seed),
+            lookup: None,
+            memo: None,
+        }
     }
 
     /// Allows the operation to read keys that it does not name.
     #[must_use]
     pub fn with_lookup(self, lookup: &'v mut Lookup<'v>) -> Operands<'v> {
         Operands { lookup: Some(lookup), ..self }
+    }
+
+    /// Lets the operation remember the cardinality of its only key.
+    #[inline]
+    pub fn set_memo(&mut self, memo: &'v mut dyn CountMemo) {
+        self.memo = Some(memo);
+    }
+
+    /// Returns the cardinality of the only key, which `count` computes unless an earlier read of this version has done so.
+    pub fn remembered(&mut self, count: &dyn Fn() -> Result<i64, Error>) -> Result<i64, Error> {
+        self.memo.as_mut().map_or_else(count, |memo| memo.get_or_count(count))
     }
 
     /// Replaces the collection of the only key with a later version. Nodes that no other version shares are edited in place.

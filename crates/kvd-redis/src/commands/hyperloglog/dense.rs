@@ -1,5 +1,7 @@
 //! The dense encoding of a HyperLogLog's registers, which has 6 bits for each register, lowest bit first.
 
+use std::ops::Range;
+
 use super::estimate::{REGISTER_VALUES, REGISTERS, WEIGHED_VALUE_MAX, cardinality, cardinality_of_weights, weight};
 
 pub(super) const BYTES: usize = REGISTERS * 6 / 8;
@@ -46,6 +48,11 @@ pub(super) fn set(registers: &mut [u8], index: usize, value: u8) {
     let shift = index % 4 * 6;
     let word = word_of(group) & !(0x3f << shift) | u64::from(value) << shift;
     group.copy_from_slice(&word.to_le_bytes()[..3]);
+}
+
+/// Returns the bytes that hold a range of registers.
+pub(super) fn bytes_of(indexes: Range<usize>) -> Range<usize> {
+    indexes.start * 6 / 8..(indexes.end * 6).div_ceil(8)
 }
 
 /// Raises each register to its value in `others`. Returns whether any register was lower.

@@ -9,8 +9,8 @@ use std::borrow::Cow;
 
 use kvd_types::{Call, Error, Item, Kind, Operands, ValueRef};
 
-use self::estimate::register_of;
-use self::sketch::{Sketch, check_header};
+use self::estimate::{REGISTERS, register_of};
+use self::sketch::{Sketch, check_header, dense_bytes_of};
 use crate::members::charge_member;
 use crate::spec::{CommandSpec, commands};
 
@@ -60,31 +60,41 @@ fn merge_others(operands: &Operands, sketch: &mut Sketch) -> Result<bool, Error>
 
 fn pfadd(call: &mut Call) -> Result<(), Error> {
     let stored = load(call.keys, 0)?;
-    let mut has_changed = stored.is_none();
+    let is_new = stored.is_none();
     let mut sketch = stored.unwrap_or(Sketch::EMPTY);
+    let has_fixed_layout = sketch.has_fixed_layout();
 
     let elements = &call.arguments[2..];
     if elements.len() > SEARCHED_ELEMENTS_MAX {
         sketch.make_listed()?;
     }
+    let mut start = REGISTERS;
+    let mut end = 0;
     for (index, value) in elements.iter().map(|element| register_of(element)) {
-        has_changed |= sketch.raise(index, value)?;
+        if sketch.raise(index, value)? {
+            start = start.min(index);
+            end = end.max(index + 1);
+        }
     }
 
+    let has_changed = is_new || start < end;
     if has_changed {
-        call.keys.set_string(0, sketch.encode()?.into(), None);
+        let changed = has_fixed_layout.then(|| dense_bytes_of(start..end));
+        call.keys.set_string(0, sketch.encode()?.into(), changed);
     }
     call.reply.count(has_changed.into());
     Ok(())
 }
 
-/// Unlike in Redis, the command is a pure read. The commands that change a HyperLogLog store its count.
+/// Unlike in Redis, the command is a pure read. The worker remembers a count that is stale in the string.
 fn pfcount(call: &mut Call) -> Result<(), Error> {
     let mut sketch = Sketch::EMPTY;
     if let Some(string) = string(call.keys, 0)? {
-        if let Some(count) = check_header(&string)?
-            && call.keys.count() == 1
-        {
+        if call.keys.count() == 1 {
+            let count = match check_header(&string)? {
+                Some(cached) => cached,
+                None => call.keys.remembered(&|| Sketch::decode(Cow::Borrowed(&string))?.count())?,
+            };
             call.reply.push(Item::Integer(count));
             return Ok(());
         }

@@ -4,6 +4,7 @@
 //! top bit marks it as stale. The registers follow in the [`dense`] or the [`sparse`] encoding.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use kvd_types::Error;
 
@@ -16,6 +17,9 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const DENSE_BYTES: usize = HEADER_BYTES + dense::BYTES;
 const SPARSE_BYTES_MAX: usize = 3_000;
+
+/// The bit in the header's last byte that marks the cached count as stale.
+const STALE: u8 = 0x80;
 
 /// A HyperLogLog, which borrows its string until a register changes.
 pub(super) enum Sketch<'s> {
@@ -39,6 +43,12 @@ pub(super) fn check_header(string: &[u8]) -> Result<Option<i64>, Error> {
     }
 }
 
+/// Returns the bytes of a dense string that hold a range of registers.
+pub(super) fn dense_bytes_of(indexes: Range<usize>) -> Range<usize> {
+    let bytes = dense::bytes_of(indexes);
+    HEADER_BYTES + bytes.start..HEADER_BYTES + bytes.end
+}
+
 impl<'s> Sketch<'s> {
     pub(super) const EMPTY: Sketch<'static> = Sketch::Listed(Vec::new());
 
@@ -55,9 +65,16 @@ impl<'s> Sketch<'s> {
         Ok(Sketch::Sparse(string))
     }
 
-    /// Returns the string with its count. It is sparse if the sketch was sparse so far and is still small.
+    /// Returns whether a change of registers leaves all other bytes of the string as they are.
+    pub(super) fn has_fixed_layout(&self) -> bool {
+        matches!(self, Sketch::Dense(string) if string[HEADER_BYTES - 1] & STALE != 0)
+    }
+
+    /// Returns the string. It is sparse if the sketch was sparse so far and is still small.
+    ///
+    /// The count of a dense string is marked as stale. A sparse string gets its count, because the next write would otherwise
+    /// have to check all its runs, which costs as much.
     pub(super) fn encode(mut self) -> Result<Vec<u8>, Error> {
-        let count = self.count()?;
         if let Sketch::Listed(registers) = &self {
             self = Sketch::Sparse(sparse::encode(&[0; HEADER_BYTES], registers).into());
         }
@@ -70,8 +87,13 @@ impl<'s> Sketch<'s> {
             Sketch::Dense(string) => (DENSE, string.into_owned()),
             Sketch::Listed(_) => unreachable!("the list was just encoded"),
         };
-        string[..8].copy_from_slice(&[b'H', b'Y', b'L', b'L', encoding, 0, 0, 0]);
-        string[8..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
+        string[..5].copy_from_slice(&[b'H', b'Y', b'L', b'L', encoding]);
+        if encoding == DENSE {
+            string[HEADER_BYTES - 1] |= STALE;
+        } else {
+            let count = sparse::count(&string[HEADER_BYTES..])?;
+            string[8..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
+        }
         Ok(string)
     }
 
