@@ -205,3 +205,36 @@ fn read_only_store_rejects_only_the_writes_that_would_change_something() {
     assert_eq!(accepted, [true, false, false, true, false]);
     assert_eq!(engine.revision(), Revision(1));
 }
+
+/// A check that always holds makes the engine evaluate the commands as a general transaction.
+#[test]
+fn a_get_and_a_write_of_one_key_equal_a_general_transaction() {
+    let mut random = SmallRng::seed_from_u64(1);
+    let disks = [SimDisk::new(), SimDisk::new()];
+    let [direct, general] = disks.each_ref().map(|disk| open(disk, Mode::Journal, u64::MAX));
+    let mut direct_worker = direct.worker();
+    let mut general_worker = general.worker();
+
+    for now_ms in 0..3_000 {
+        direct.tick(now_ms / 10);
+        general.tick(now_ms / 10);
+        let write = edit(&mut random);
+        let key = write.single_key().unwrap().clone().into_owned();
+        let commands = vec![Command::Get { key: key.clone() }, write];
+        let unchecked = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
+        let checked = Transaction { checks: vec![Check { key, condition: Condition::Always }], ..unchecked.clone() };
+
+        let expected = general.execute(&mut general_worker, &Command::Transaction(checked));
+        let commands = [Command::Transaction(unchecked)];
+        let mut result = None;
+        if random.random() {
+            direct.execute_batch(&mut direct_worker, &commands, Position::NONE, |_, piped, _| result = Some(piped));
+        } else {
+            result = Some(direct.execute(&mut direct_worker, &commands[0]));
+        }
+        assert!(result == Some(expected), "command {now_ms}");
+    }
+
+    assert_eq!(direct.stats().operations, general.stats().operations);
+    assert!(journal(&direct, &disks[0]) == journal(&general, &disks[1]));
+}

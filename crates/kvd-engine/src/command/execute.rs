@@ -67,7 +67,7 @@ impl Engine {
             let hashed = &mut [Hashed::NONE; read::BATCH_KEYS][..chunk.len()];
             match chunk {
                 [command] => {
-                    if let Some(key) = command.single_key() {
+                    if let Some(key) = command.single_key().or_else(|| single::key_of(command)) {
                         hashed[0] = store.hash(key);
                     }
                 }
@@ -184,9 +184,12 @@ fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) ->
             Some(key) => pipeline::execute_one(store, worker, command, key),
             None => operation::execute(store, worker, command, operation),
         },
-        Command::Transaction(transaction) => {
-            large_commit::run(worker, command, |worker| batch_transaction::transaction(store, worker, transaction))
-        }
+        Command::Transaction(transaction) => match single::key_of(command) {
+            Some(key) => pipeline::execute_one(store, worker, command, key),
+            None => {
+                large_commit::run(worker, command, |worker| batch_transaction::transaction(store, worker, transaction))
+            }
+        },
         Command::Clear => clear::clear(store, worker, Database::ZERO.into()),
         Command::ClearDatabases(databases) => clear::clear(store, worker, *databases),
         Command::GetAt { key, revision } => history::get_at(store, worker, key, *revision),

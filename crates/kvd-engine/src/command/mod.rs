@@ -8,6 +8,7 @@ pub(crate) mod counts;
 pub(crate) mod current;
 pub(crate) mod decide;
 pub(crate) mod execute;
+mod get_and_write;
 pub(crate) mod history;
 pub(crate) mod indexed;
 pub(crate) mod list_cache;

@@ -90,7 +90,7 @@ fn commit<'k>(
     let demand = evaluator.estimate(worker, &commands[0], key);
 
     let allowance = evaluator.allowance;
-    let mut commands = &commands[..commands.len().min(WRITES_MAX)];
+    let mut count_max = commands.len().min(WRITES_MAX);
     let mut committed = 0;
     let result = admit::pass(store, worker, key.database(), demand, |pass, granted, admission| {
         // Each attempt has the same seed. Otherwise only large random choices would be drawn again.
@@ -99,9 +99,8 @@ fn commit<'k>(
         replies.clear();
 
         // The first command runs alone on a full store, and after a failed attempt, which another command may have caused.
-        let count = if admission.is_memory_full() { 1 } else { commands.len() };
-        let candidates = &commands[..count];
-        commands = &commands[..1];
+        let candidates = &commands[..if admission.is_memory_full() { 1 } else { count_max }];
+        count_max = 1;
 
         let mut writes =
             Writes { store, evaluator: &mut evaluator, admission, granted: *granted, replies, committed: 0 };
@@ -113,7 +112,13 @@ fn commit<'k>(
     worker.allowance = evaluator.allowance;
     worker.allowance.holds_other_locks = false;
     result?;
+
     worker.counters.tally(&evaluator.tally);
+    if evaluator.tally.hits + evaluator.tally.misses > 0 {
+        for at in (0..replies.len()).filter(|at| single::gets_key(&commands[*at])) {
+            worker.access_log.record(hashed[at].fast());
+        }
+    }
     Ok(committed)
 }
 
@@ -218,7 +223,7 @@ impl Writes<'_, '_> {
     fn may_join(&self, pass: &Pass<'_, '_>, command: &Command<'_>) -> bool {
         let limits = &self.store.limits;
         limits.check(command).is_ok()
-            && match command {
+            && match single::write_of(command) {
                 Command::Operation(operation) => self.fits(pass, &CapacityDemand::NONE.operation(operation)),
                 Command::Modify(modify @ Modify { rule: Rule::Append { .. } | Rule::SetRange { .. }, .. }) => {
                     self.fits(pass, &CapacityDemand::NONE.modify(modify, || 0, limits))

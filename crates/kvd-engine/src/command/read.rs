@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvd_failpoints::failpoint;
 use kvd_types::{Collection, Command, Database, Entry, Error, Expiry, Key, ListValues, Now, Reply, Revision, ValueRef};
 
-use crate::command::paged;
+use crate::command::{get_and_write, paged};
 use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Version};
 use crate::memory::reclaim::Guard;
@@ -192,7 +192,7 @@ pub(crate) fn prefetch<'k>(
     let mut databases = [Database::ZERO; BATCH_KEYS];
     let mut operations = 0;
     for ((command, hashed), database) in commands.iter().zip(&mut *hashed).zip(&mut databases) {
-        if let Some(key) = command.single_key() {
+        if let Some(key) = command.single_key().or_else(|| get_and_write::key_of(command)) {
             *hashed = store.hash(key);
             *database = key.database();
             operations += usize::from(matches!(command, Command::Operation(_)));

@@ -11,11 +11,12 @@ use crate::command::current::Current;
 use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::Moment;
 use crate::command::paged::{self, Edited, PartialWrite};
-use crate::command::{condition, decide, operation, read};
+use crate::command::{condition, decide, get_and_write, operation, read};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::index::Version;
 use crate::stats::Tally;
 use crate::store::{EngineState, Worker};
+use crate::txn::batch_transaction::{fill_in_revision, values_of};
 use crate::txn::overlay::PENDING;
 
 /// Returns the key of a command that writes one key and reads no other.
@@ -29,8 +30,21 @@ pub(crate) fn key_of<'c, 'k>(command: &'c Command<'k>) -> Option<&'c Key<'k>> {
             [operand] if operand.is_written => Some(&operand.key),
             _ => None,
         },
+        Command::Transaction(_) => get_and_write::key_of(command),
         _ => None,
     }
+}
+
+/// Returns the write within a command that has a [`key_of`].
+#[inline]
+pub(crate) fn write_of<'c, 'k>(command: &'c Command<'k>) -> &'c Command<'k> {
+    if let Command::Transaction(transaction) = command { &transaction.commands[1] } else { command }
+}
+
+/// Returns whether a command that has a [`key_of`] also gets its key. The caller must then record an access for eviction.
+#[inline]
+pub(crate) fn gets_key(command: &Command<'_>) -> bool {
+    matches!(command, Command::Transaction(_))
 }
 
 /// The state that evaluating writes changes. The caller passes it on to the worker once they have committed.
@@ -52,7 +66,7 @@ impl<'s> Evaluator<'s> {
     #[inline]
     pub(crate) fn estimate(&mut self, worker: &mut Worker, command: &Command<'_>, key: &Key<'_>) -> CapacityDemand {
         let store = self.store;
-        match command {
+        match write_of(command) {
             Command::Set(set) => CapacityDemand::NONE.set(set),
             Command::Modify(modify) => {
                 self.unlocked_entry = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, key));
@@ -91,8 +105,48 @@ impl<'s> Evaluator<'s> {
             }
             Command::Modify(modify) => self.modify(modify, current, moment, reply),
             Command::Operation(operation) => self.operation(operation, current, moment, reply),
+            Command::Transaction(transaction) => self.get_and_write(&transaction.commands, current, moment, reply),
             _ => unreachable!("the command writes one key"),
         }
+    }
+
+    /// Evaluates a get and the write that follows it. As in any transaction, the get is answered even if the write fails.
+    #[inline(never)]
+    fn get_and_write(
+        &mut self,
+        commands: &[Command<'_>],
+        current: &Current<'_>,
+        moment: Moment,
+        reply: &mut Option<Reply>,
+    ) -> Result<Option<Mutation<'static>>, Error> {
+        let [get, write] = commands else { unreachable!("the transaction has a get and a write") };
+        let limits = &self.store.limits;
+
+        let entry = current.alive.map(|version| version.record.entry(version.revision));
+        self.tally.get(entry.is_some());
+        let got = Reply::Got { entry, revision: PENDING };
+        let (got_values, got_bytes) = values_of(get, &got);
+        limits.check_answer(got_values, got_bytes)?;
+
+        let mut written = None;
+        let evaluated = self.evaluate(write, current, moment, &mut written);
+        let (mutation, written) = match evaluated.map(|mutation| mutation.map(Mutation::into_owned)) {
+            Ok(mutation) => {
+                let written = written.expect("a successful write has a reply");
+                let (values, bytes) = values_of(write, &written);
+                limits.check_answer(got_values + values, got_bytes + bytes)?;
+                (mutation, Ok(written))
+            }
+            Err(error @ (Error::TooLong | Error::LimitExceeded(_))) => return Err(error),
+            Err(error) => {
+                self.tally.rejected += 1;
+                (None, Err(error))
+            }
+        };
+
+        let replies = vec![Ok(got), written];
+        *reply = Some(Reply::Transaction { revision: PENDING, failed_checks: Vec::new(), replies });
+        Ok(mutation)
     }
 
     /// Applies a rule to the key's newest version, so the update never conflicts with another write.
@@ -197,7 +251,13 @@ pub(crate) fn set_revision(reply: &mut Reply, committed: Revision) {
     if let Reply::Modified { entry: Some(entry), changed: true, .. } = reply {
         entry.revision = committed;
     }
+    if let Reply::Transaction { replies, .. } = reply {
+        for reply in replies {
+            fill_in_revision(reply, committed);
+        }
+    }
     if let Reply::Set { revision, .. }
+    | Reply::Transaction { revision, .. }
     | Reply::Deleted { revision, .. }
     | Reply::Modified { revision, .. }
     | Reply::Answered { revision, .. } = reply

@@ -322,7 +322,7 @@ pub(crate) fn demand(store: &EngineState, worker: &mut Worker, commands: &[Comma
 }
 
 /// Returns the number and total size of the values that a reply returns or produced.
-fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
+pub(crate) fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
     let is_expire = matches!(command, Command::Modify(Modify { rule: Rule::Expire { .. }, .. }));
     let entries = match reply {
         // The protocol joins the pages of a string, so each get needs memory for all of them.
