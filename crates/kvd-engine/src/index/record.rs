@@ -339,6 +339,10 @@ impl<'g> Record<'g> {
     /// Returns the content type, or `None` for the default type.
     #[inline]
     pub(crate) fn content_type_text(self) -> Option<&'g [u8]> {
+        if self.flags() & TYPED == 0 {
+            return None;
+        }
+
         let parts = self.parts();
         let text = self.bytes_at(parts.content_type, parts.content_type_len);
         (!text.is_empty()).then_some(text)
