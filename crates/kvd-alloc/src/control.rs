@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn jemalloc_uses_the_options() {
         assert_eq!(read(c"opt.dirty_decay_ms"), 1_000);
-        assert_eq!(read(c"opt.tcache_max"), 4_096);
+        assert_eq!(read(c"opt.tcache_max"), 16_384);
     }
 
     #[test]

@@ -21,12 +21,13 @@ const ALWAYS_ALIGNED: usize = 8;
 const QUANTUM: usize = 16;
 
 /// jemalloc's options, as a C string. Each arena and each thread's cache holds unused memory, so there is one arena per core
-/// instead of four, and the caches are smaller but are trimmed less often.
+/// instead of four, and the caches are smaller but are trimmed less often. They hold blocks of up to 16 KiB, because each
+/// write to a shorter string copies it.
 /// Freed pages return to the operating system after a second instead of ten.
 macro_rules! options {
     ($further:literal) => {
         concat!(
-            "narenas_ratio:1,tcache_max:4096,tcache_nslots_small_max:64,tcache_gc_incr_bytes:4194304,dirty_decay_ms:1000",
+            "narenas_ratio:1,tcache_max:16384,tcache_nslots_small_max:64,tcache_gc_incr_bytes:4194304,dirty_decay_ms:1000",
             $further,
             "\0"
         )
