@@ -275,21 +275,33 @@ fn encode_patch(
     edits: &Bytes,
     expires_at_ms: Option<u64>,
 ) -> Option<Bytes> {
-    let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
-    to.put_slice(&[PATCH, flags, value_type, key.database().number()]);
-    to.put_u32_le(u32_len(key.len()));
-    to.put_u32_le(u32_len(edits.len()));
-    to.put_u64_le(base.map_or(0, |base| base.0));
-    if let Some(expires_at_ms) = expires_at_ms {
-        to.put_u64_le(expires_at_ms);
-    }
-    to.put_slice(key.as_bytes());
-
+    encode_patch_head(to, key, value_type, base, edits.len(), expires_at_ms);
     if edits.len() >= COPIED_BYTES_MIN {
         return Some(Bytes::clone(edits));
     }
     to.put_slice(edits);
     None
+}
+
+/// Encodes the part of a patch or a delta that precedes its edits.
+#[inline]
+pub(crate) fn encode_patch_head(
+    to: &mut impl BufMut,
+    key: &Key<'_>,
+    value_type: u8,
+    base: Option<Revision>,
+    edits_len: usize,
+    expires_at_ms: Option<u64>,
+) {
+    let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
+    to.put_slice(&[PATCH, flags, value_type, key.database().number()]);
+    to.put_u32_le(u32_len(key.len()));
+    to.put_u32_le(u32_len(edits_len));
+    to.put_u64_le(base.map_or(0, |base| base.0));
+    if let Some(expires_at_ms) = expires_at_ms {
+        to.put_u64_le(expires_at_ms);
+    }
+    to.put_slice(key.as_bytes());
 }
 
 /// Encodes a put, and copies its value.

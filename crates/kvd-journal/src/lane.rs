@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use kvd_types::{ContentType, Effect, Key, Revision};
+use kvd_types::{ContentType, Effect, Key, Kind, Revision};
 
-use crate::batch::{Batch, COPIED_BYTES_MIN, encode_effect, encode_put, encode_time};
+use crate::batch::{Batch, COPIED_BYTES_MIN, encode_effect, encode_patch_head, encode_put, encode_time};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TIME_BYTES};
 use crate::error::ReserveError;
 use crate::features::Features;
@@ -147,6 +147,24 @@ impl Staging {
         let start = self.begin(time_ms);
         self.features |= Features::of_database(key.database());
         encode_put(&mut self.bytes, key, value, content_type, expires_at_ms);
+        self.end(start, 1 + usize::from(time_ms.is_some()));
+    }
+
+    /// Like [`push_put`](Staging::push_put), for a commit that edits one collection.
+    #[inline]
+    pub fn push_patch(
+        &mut self,
+        time_ms: Option<u64>,
+        key: &Key<'_>,
+        kind: Kind,
+        base: Option<Revision>,
+        edits: &[u8],
+        expires_at_ms: Option<u64>,
+    ) {
+        let start = self.begin(time_ms);
+        self.features |= Features::of_database(key.database()).with(Features::COLLECTIONS);
+        encode_patch_head(&mut self.bytes, key, kind as u8, base, edits.len(), expires_at_ms);
+        self.bytes.extend_from_slice(edits);
         self.end(start, 1 + usize::from(time_ms.is_some()));
     }
 

@@ -18,7 +18,7 @@ use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::commit::cleanup::{after_commits, free_replaced_nodes, prune_targets, resize};
 use crate::commit::faulty_steps;
-use crate::commit::mutation::{CapacityDemand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::preconditions::{CommitAbort, CommitPreconditions, Committed, Roots};
 use crate::commit::queue::LaneWriter;
 use crate::commit::sequencer::{SequencerGuard, Writer};
@@ -216,14 +216,23 @@ impl<'g, 'k> Pass<'g, 'k> {
     #[inline(always)]
     fn encode(&mut self, key: &Key<'_>, mutation: Mutation<'_>) {
         let now = self.preconditions.now;
-        if let (Space::InLane, Mutation::Put { value, content_type, expiry }) = (&self.space, &mutation) {
-            let expires_at_ms = expiry.map(|expiry| now.wall_ms_at(expiry));
-            return self.lane.staging.push_put(self.time_ms, key, value, content_type.as_deref(), expires_at_ms);
-        }
-
+        let time_ms = self.time_ms;
+        let expires_at_ms = mutation.expiry().map(|expiry| now.wall_ms_at(expiry));
         let whole_string = mutation.keep_for_watches(self.store, key, now, self.prepared.len() as u64);
-        let effects = [mutation.effect(key, now)];
-        self.space.encode(self.lane, self.encode_buffer, self.time_ms, &effects, whole_string.as_slice(), &None);
+
+        // A lane copies the bytes, so the common commits need no effect that owns them.
+        match (&self.space, &mutation) {
+            (Space::InLane, Mutation::Put { value, content_type, .. }) => {
+                self.lane.staging.push_put(time_ms, key, value, content_type.as_deref(), expires_at_ms);
+            }
+            (Space::InLane, Mutation::Patch(Patch { collection, base, edits, .. })) => {
+                self.lane.staging.push_patch(time_ms, key, collection.kind(), *base, edits, expires_at_ms);
+            }
+            _ => {
+                let effects = [mutation.effect(key, now)];
+                self.space.encode(self.lane, self.encode_buffer, time_ms, &effects, whole_string.as_slice(), &None);
+            }
+        }
     }
 
     /// Commits the writes, and releases or retires the versions that they replace. The buckets stay locked.

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
+use smallvec::SmallVec;
 
 use super::OperationKey;
 use crate::{Entry, Error, Ttl, ValueRef};
@@ -77,7 +78,8 @@ struct Slot<'v> {
 
 /// The keys of a running operation. Each method takes the position of a key in [`Operation::keys`](super::Operation::keys).
 pub struct Operands<'v> {
-    slots: Vec<Slot<'v>>,
+    /// Most operations have one key, which needs no allocation.
+    slots: SmallVec<[Slot<'v>; 1]>,
     now_ms: u64,
     account: &'v MemoryAccount,
     budget: Cell<usize>,
@@ -94,16 +96,10 @@ impl<'v> Operands<'v> {
         mut value_of: impl FnMut(usize) -> Option<ValueRef<'v>>,
         Environment { now_ms, seed, budget, account }: Environment<'v>,
     ) -> Operands<'v> {
-        let mut firsts = BTreeMap::new();
-        let slot = |at: usize| {
-            let first = if keys.len() <= COMPARED_KEYS_MAX {
-                keys[..at].iter().position(|earlier| earlier.key == keys[at].key).unwrap_or(at)
-            } else {
-                *firsts.entry(&keys[at].key).or_insert(at)
-            };
-            Slot { first, value: value_of(at), change: Change::None }
+        let slots = match keys {
+            [_] => SmallVec::from_buf([Slot { first: 0, value: value_of(0), change: Change::None }]),
+            _ => slots_of(keys, value_of),
         };
-        let slots = (0..keys.len()).map(slot).collect();
         Operands {
             slots,
             now_ms,
@@ -330,6 +326,23 @@ impl<'v> Operands<'v> {
             Some((slot.first, outcome))
         })
     }
+}
+
+/// Returns a slot for each key. A repeated key refers to its first slot.
+fn slots_of<'v>(
+    keys: &[OperationKey<'_>],
+    mut value_of: impl FnMut(usize) -> Option<ValueRef<'v>>,
+) -> SmallVec<[Slot<'v>; 1]> {
+    let mut firsts = BTreeMap::new();
+    let slot = |at: usize| {
+        let first = if keys.len() <= COMPARED_KEYS_MAX {
+            keys[..at].iter().position(|earlier| earlier.key == keys[at].key).unwrap_or(at)
+        } else {
+            *firsts.entry(&keys[at].key).or_insert(at)
+        };
+        Slot { first, value: value_of(at), change: Change::None }
+    };
+    (0..keys.len()).map(slot).collect()
 }
 
 /// Returns whether a collection counts as a value. Only a stream can exist without members.
