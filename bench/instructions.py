@@ -266,6 +266,8 @@ class Session:
         command += ["--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0"]
         log = stack.enter_context((self.work / "log").open("w"))
         environment = {"PATH": os.environ["PATH"], "LD_PRELOAD": str(library)}
+        # valgrind counts `rep movsb` once for each byte, so glibc must copy with vector instructions instead.
+        environment["GLIBC_TUNABLES"] = "glibc.cpu.x86_rep_movsb_threshold=1000000000"
         self.process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment))
         stack.callback(self.process.kill)
 

@@ -1,6 +1,8 @@
 //! Checks the rules of the cluster's time, in examples and in a model that explores every order of events. The model runs the
 //! real `LeaderClock` through failovers, leadership transfers, and proposals that commit after their leader is gone.
 
+mod idle;
+
 use std::collections::HashSet;
 
 use super::*;

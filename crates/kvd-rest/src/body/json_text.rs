@@ -45,7 +45,7 @@ fn has_special(block: &[u8; BLOCK]) -> bool {
 #[inline(always)]
 fn is_special(byte: u8) -> bool {
     // Flipping bit 1 swaps the quote with the space, so that it directly follows the control characters.
-    (byte ^ 0x02 <= b' ') | (byte == b'\\')
+    ((byte ^ 0x02) <= b' ') | (byte == b'\\')
 }
 
 /// Applies [`is_special`] to eight bytes at once, and sets the high bit of those that match. The bit is meaningless for a byte
