@@ -94,7 +94,8 @@ fn old_versions_can_be_read_listed_and_restored() {
 
 #[test]
 fn history_is_reported_and_survives_restarts() {
-    let mut server = Server::start_with(&["--history", "5", "--fsync", "always"]);
+    // A worker simplifies only its own earlier versions when it writes, so several workers can leave a larger history.
+    let mut server = Server::start_with(&["--history", "5", "--fsync", "always", "--workers", "1"]);
     let info = json(&get(&server, "GET /v1/info"));
     assert_eq!(info["limits"]["history_versions"], 5);
     assert!(info["features"].as_array().unwrap().contains(&json!("history")), "{info}");
