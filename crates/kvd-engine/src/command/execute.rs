@@ -182,7 +182,7 @@ fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) ->
         Command::Transfer(_) => batch_transaction::single_command(store, worker, command.clone()),
         Command::Operation(operation) => match single::key_of(command) {
             Some(key) => pipeline::execute_one(store, worker, command, key),
-            None => operation::execute(store, worker, command, operation),
+            None => operation::execute(store, worker, operation),
         },
         Command::Transaction(transaction) => match single::key_of(command) {
             Some(key) => pipeline::execute_one(store, worker, command, key),

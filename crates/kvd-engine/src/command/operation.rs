@@ -13,21 +13,19 @@ use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Committed};
 use crate::commit::string_delta;
 use crate::memory::admit;
+use crate::stats::Tally;
 use crate::store::{EngineState, Worker};
-use crate::txn::batch_transaction;
 use crate::txn::overlay::PENDING;
 
-/// Executes `command`, which is an `operation` that only reads or has several keys.
-pub(crate) fn execute(
-    store: &EngineState,
-    worker: &mut Worker,
-    command: &Command<'_>,
-    operation: &Operation<'_>,
-) -> Result<Reply, Error> {
+/// The longest operand for whose length journal space is reserved in advance.
+const ESTIMATED_BYTES_MAX: usize = 64 << 10;
+
+/// Executes an operation that only reads or has several keys.
+pub(crate) fn execute(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
     match (&operation.keys[..], operation.writes()) {
         ([operand], false) => read_one(store, worker, &operand.key, operation),
         (_, false) => read_many(store, worker, operation),
-        (_, true) => batch_transaction::single_command(store, worker, command.clone()),
+        (_, true) => write_many(store, worker, operation),
     }
 }
 
@@ -63,6 +61,56 @@ fn read_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>
     let environment = worker.allowance.environment(&store.account, store.sequencer.clocks.readers());
     let mut operands = Operands::new(&operation.keys, |at| Some(entries[at].as_ref()?.value_ref()), environment);
     Ok(Reply::Answered { revision, answer: operation.run(&mut operands, &store.limits)?, changed: false })
+}
+
+/// Runs an operation with all its keys locked, and commits what it changes.
+fn write_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
+    let keys: Vec<&Key<'_>> = operation.keys.iter().map(|operand| &operand.key).collect();
+    let demand = estimate(store, worker, operation);
+    let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
+
+    let mut evaluated = None;
+    let committed = admit::many(store, worker, &keys, demand, |current, moment, granted| {
+        environment.now_ms = moment.now.wall_ms();
+        let mut operands =
+            Operands::new(&operation.keys, |at| Some(current[at].alive?.record.value_ref()), environment);
+        let answer = operation.run(&mut operands, &store.limits)?;
+
+        let mut tally = Tally::default();
+        let mut needed = CapacityDemand::NONE;
+        let mut mutations = Vec::new();
+        for (at, outcome) in operands.finish() {
+            let mutation = mutation(store, outcome, &current[at], moment, operation.adds_data)?;
+            *(if matches!(mutation, Mutation::Delete(_)) { &mut tally.deletes } else { &mut tally.sets }) += 1;
+            needed = needed.mutation(keys[at], &mutation, current[at].freed_version(store));
+            mutations.push((at, mutation));
+        }
+        protocol::check_capacity(granted, needed)?;
+
+        for (_, current) in operation.keys.iter().zip(current).filter(|(operand, _)| !operand.is_written) {
+            tally.get(current.alive.is_some());
+        }
+        evaluated = Some((answer, tally));
+        Ok(mutations)
+    })?;
+
+    let (answer, tally) = evaluated.expect("a successful commit has run the operation");
+    worker.counters.tally(&tally);
+    for operand in operation.keys.iter().filter(|operand| !operand.is_written) {
+        worker.access_log.record(store.hash(&operand.key).fast());
+    }
+    Ok(Reply::Answered { revision: committed.revision, answer, changed: committed.changed > 0 })
+}
+
+/// Estimates the capacity for an operation with several keys. A string that is computed from other strings is usually as long as
+/// the longest of them, and would be computed twice if its journal space were missing.
+fn estimate(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>) -> CapacityDemand {
+    let demand = CapacityDemand::NONE.operation(operation);
+    let sources = operation.keys.iter().filter(|operand| !operand.is_written);
+    match sources.map(|source| read::value_len(store, worker, &source.key)).max() {
+        Some(len @ 1..=ESTIMATED_BYTES_MAX) => CapacityDemand { journal: demand.journal.put(0, len, 0), ..demand },
+        _ => demand,
+    }
 }
 
 /// Calls `edit` with one key locked, and commits what it changes. `edit` may be called more than once.
