@@ -135,7 +135,7 @@ impl Staging {
     }
 
     /// Like [`push`](Staging::push) for a commit that writes one value. It needs no owned value.
-    #[inline]
+    #[inline(always)]
     pub fn push_put(
         &mut self,
         time_ms: Option<u64>,

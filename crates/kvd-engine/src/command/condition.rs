@@ -70,12 +70,16 @@ fn is_one_of(tags: &[Etag], version: impl ConditionTarget, epoch: Epoch) -> bool
 
 /// Checks the condition of a single-key command, and returns [`Error::PreconditionFailed`] if it does not hold.
 /// Comparing a collection with a value fails with [`Error::WrongType`].
-#[inline]
+#[inline(always)]
 pub(crate) fn check_one(
     condition: &Condition,
     current: Option<impl ConditionTarget>,
     epoch: Epoch,
 ) -> Result<(), Error> {
+    if matches!(condition, Condition::Always) { Ok(()) } else { check_condition(condition, current, epoch) }
+}
+
+fn check_condition(condition: &Condition, current: Option<impl ConditionTarget>, epoch: Epoch) -> Result<(), Error> {
     if holds(condition, current, epoch) {
         return Ok(());
     }

@@ -194,9 +194,10 @@ impl Writes<'_, '_> {
         };
         let Some(mut mutation) = mutation else { return Ok(()) };
 
-        // A set does not share the value that it replaces, so it skips the comparison.
-        let freed = if matches!(commands[0], Command::Set(_)) { None } else { current.freed_version(store) };
-        let needed = CapacityDemand::NONE.mutation(key, &mutation, freed);
+        let needed = match &commands[0] {
+            Command::Set(set) => CapacityDemand::NONE.set(set),
+            _ => CapacityDemand::NONE.mutation(key, &mutation, current.freed_version(store)),
+        };
         if is_first {
             protocol::check_capacity(&self.granted, needed)?;
         } else if needed.memory_bytes > self.granted.memory_bytes || !pass.try_reserve(&needed) {

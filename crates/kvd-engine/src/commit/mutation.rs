@@ -326,6 +326,7 @@ impl CapacityDemand {
     }
 
     /// Adds the exact size of `mutation`. `replaced` is the replaced version, if nothing will retain it.
+    #[inline]
     pub(crate) fn mutation(
         self,
         key: &Key<'_>,

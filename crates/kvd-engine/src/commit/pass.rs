@@ -135,7 +135,7 @@ impl<'g, 'k> Pass<'g, 'k> {
     }
 
     /// Locks a further key and returns its state, unless that requires waiting or the time has advanced.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn try_lock(&mut self, hashed: Hashed<'_>) -> Option<Current<'g>> {
         let bucket = self.index.try_lock(self.root, hashed, self.guard)?;
         (self.store.sequencer.now() == self.preconditions.now).then(|| self.find(bucket, hashed))
@@ -218,17 +218,19 @@ impl<'g, 'k> Pass<'g, 'k> {
         let now = self.preconditions.now;
         let time_ms = self.time_ms;
         let expires_at_ms = mutation.expiry().map(|expiry| now.wall_ms_at(expiry));
-        let whole_string = mutation.keep_for_watches(self.store, key, now, self.prepared.len() as u64);
 
         // A lane copies the bytes, so the common commits need no effect that owns them.
+        let earlier = self.prepared.len() as u64;
         match (&self.space, &mutation) {
             (Space::InLane, Mutation::Put { value, content_type, .. }) => {
                 self.lane.staging.push_put(time_ms, key, value, content_type.as_deref(), expires_at_ms);
             }
             (Space::InLane, Mutation::Patch(Patch { collection, base, edits, .. })) => {
+                mutation.keep_for_watches(self.store, key, now, earlier);
                 self.lane.staging.push_patch(time_ms, key, collection.kind(), *base, edits, expires_at_ms);
             }
             _ => {
+                let whole_string = mutation.keep_for_watches(self.store, key, now, earlier);
                 let effects = [mutation.effect(key, now)];
                 self.space.encode(self.lane, self.encode_buffer, time_ms, &effects, whole_string.as_slice(), &None);
             }

@@ -45,6 +45,7 @@ const SHARED: u64 = 1 << 2;
 const LONG_KEY: u64 = 1 << 3;
 /// The position of two flag bits that hold the log2 of the size of the value length field.
 const VALUE_WIDTH_SHIFT: u32 = 4;
+const TWO_BYTE_VALUE_LEN: u64 = 1 << VALUE_WIDTH_SHIFT;
 /// A record holds a collection if `SHARED` is the only one of these flags. A shared string needs a wider length field.
 const COLLECTION_MASK: u64 = SHARED | 0b11 << VALUE_WIDTH_SHIFT;
 const TIMED: u64 = 1 << 6;
@@ -135,17 +136,17 @@ impl<'g> Record<'g> {
         if flags & FLAGS == 0 { self.parts_short(0) } else { self.parts_by_flags(flags) }
     }
 
-    /// Returns the layout in the common case: a short key and value, with no optional field other than the expiry.
+    /// Returns the layout in the common case: a short key and value, and `extra_bytes` between their lengths and the key.
     #[inline]
-    fn parts_short(self, expiry_bytes: usize) -> Parts {
+    fn parts_short(self, extra_bytes: usize) -> Parts {
         let key_len = self.byte_at(HEAD);
         let value_len = self.byte_at(HEAD + 1);
-        let key = HEAD + 2 + expiry_bytes;
+        let key = HEAD + 2 + extra_bytes;
         let value = key + key_len;
         Parts { written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
     }
 
-    /// Returns the layout of a record with any flags. Collections and expiring keys are common, so they take a shortcut.
+    /// Returns the layout of a record with any flags. Collections, expiring keys and values below 64 KiB are common, so they take a shortcut.
     #[inline(never)]
     fn parts_by_flags(self, flags: u64) -> Parts {
         self.parts_inline(flags)
@@ -154,11 +155,15 @@ impl<'g> Record<'g> {
     /// Like `parts_by_flags`, for the functions that a write calls many times.
     #[inline(always)]
     fn parts_inline(self, flags: u64) -> Parts {
-        if flags & FLAGS & !(EXPIRES | ELAPSED | SHARED) != 0 {
+        if flags & FLAGS & !(EXPIRES | ELAPSED | SHARED | TWO_BYTE_VALUE_LEN) != 0 {
             return self.parts_long(flags);
         }
 
-        let mut parts = self.parts_short(if flags & EXPIRES == 0 { 0 } else { TIME_BYTES });
+        let optional_bytes = if flags & EXPIRES == 0 { 0 } else { TIME_BYTES };
+        let mut parts = self.parts_short(optional_bytes + usize::from(flags & TWO_BYTE_VALUE_LEN != 0));
+        if flags & TWO_BYTE_VALUE_LEN != 0 {
+            parts.value_len |= self.byte_at(HEAD + 2) << 8;
+        }
         if flags & SHARED != 0 {
             parts.value = parts.value.next_multiple_of(align_of::<Bytes>());
         }

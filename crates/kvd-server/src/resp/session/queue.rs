@@ -79,6 +79,10 @@ impl<'s> Watched<'s> {
 
     /// Removes all conditions and returns them.
     pub(crate) fn take(&mut self) -> Vec<Check<'static>> {
+        if self.conditions.is_empty() {
+            return Vec::new();
+        }
+
         self.bytes = 0;
         self.held.resize(0);
         let conditions = std::mem::take(&mut self.conditions);
