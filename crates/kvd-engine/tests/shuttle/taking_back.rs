@@ -6,7 +6,7 @@ use kvd_failpoints::Fault;
 use kvd_types::{Command, Delete, Effect, Error, Key, Revision};
 use shuttle::future::block_on;
 
-use crate::client::{Client, Found, Journal, key, open, put, spawn, with_two_far_apart};
+use crate::client::{Client, Found, Journal, key, open, put, spawn};
 use crate::run::{catches, passes};
 
 const X: u64 = 1;
@@ -71,10 +71,17 @@ fn writes_beside_taking_back() {
 
 /// A pipeline's pass has installed its version nodes when it learns that leadership was lost. It must remove all of them.
 fn a_pass_beside_discarding() {
-    let (engine, x, y) = with_two_far_apart(open(Visibility::WhenDurable, 1));
-    Client::new(&engine).multi_set(&[(x, 1), (y, 1)]);
+    let engine = open(Visibility::WhenDurable, 1);
+    let mut client = Client::new(&engine);
+    client.multi_set(&(10..20).map(|number| (number, 1)).collect::<Vec<_>>());
     let (sealed, mut batches) = engine.seal();
     engine.make_visible(sealed);
+
+    // The first and the last key of a listing are in different buckets.
+    let by_hash = client.list(100);
+    let x = by_hash[0];
+    let y = by_hash[by_hash.len() - 1];
+    drop(client);
 
     let writer = spawn(&engine, move |client| {
         let commands = [Command::Set(put(x, 2)), Command::Delete(Delete::new(key(y))), Command::Set(put(3, 2))];
