@@ -406,15 +406,16 @@ fn collect<'g>(
 fn copy(store: &EngineState, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>, Error> {
     let is_packed = |value: &[u8]| (1..=PACKED_BYTES_MAX).contains(&value.len());
     let mut count = 0;
-    let mut bytes = 0;
     let mut packed_bytes = 0;
+    let mut other_bytes = 0;
     for found in found.iter().flatten() {
-        let value = found.value();
         count += 1;
-        bytes += if found.collection().is_some() { found.value_ref().string_len().unwrap_or(0) } else { value.len() };
-        packed_bytes += if is_packed(value) { value.len() } else { 0 };
+        match found.value() {
+            value if is_packed(value) => packed_bytes += value.len(),
+            _ => other_bytes += found.value_ref().string_len().unwrap_or(0),
+        }
     }
-    store.limits.check_answer(count, bytes)?;
+    store.limits.check_answer(count, packed_bytes + other_bytes)?;
 
     let mut packed = Vec::with_capacity(packed_bytes);
     for value in found.iter().flatten().map(Found::value).filter(|value| is_packed(value)) {
@@ -435,9 +436,10 @@ fn multi_get_reply(
     entries: Vec<Option<Entry>>,
     require_all: bool,
 ) -> Result<Reply, Error> {
-    let missing: Vec<usize> = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
-    worker.counters.gets(entries.len() - missing.len(), missing.len());
-    if require_all && !missing.is_empty() {
+    let hits = entries.iter().flatten().count();
+    worker.counters.gets(hits, entries.len() - hits);
+    if require_all && hits < entries.len() {
+        let missing = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
         return Err(Error::Missing { missing, total: entries.len() });
     }
     Ok(Reply::MultiGot { revision, entries })

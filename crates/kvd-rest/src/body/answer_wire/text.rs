@@ -44,8 +44,9 @@ fn write_item(item: &ItemRef<'_>, base64: bool, to: &mut Vec<u8>) {
 
     if let Some(etag) = etag {
         write_number(b",\"revision\":", etag.revision.0, to);
-        to.extend_from_slice(b",\"etag\":\"");
-        write_number(&epoch_text(etag.epoch), etag.revision.0, to);
+        let mut opening = *b",\"etag\":\"00000000-";
+        opening[9..].copy_from_slice(&epoch_text(etag.epoch));
+        write_number(&opening, etag.revision.0, to);
         to.push(b'"');
     }
 
