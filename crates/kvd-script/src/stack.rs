@@ -298,6 +298,7 @@ pub(crate) fn function(lua: &Lua, context: &Rc<Context>, body: Body) -> mlua::Re
 /// # Safety
 ///
 /// Only Lua may call this, as a closure whose upvalues are a pointer to a [`Native`] and the function that owns it.
+// SAFETY: only `function` passes this to Lua, with those upvalues.
 unsafe extern "C-unwind" fn trampoline(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the running closure keeps the owner of `native` alive, and scripts cannot reach upvalues. Lua gives a C function
     // `LUA_MINSTACK` free slots. `Native::call` has dropped all its values before an error is raised.

@@ -2,8 +2,8 @@
 //!
 //! Two properties must hold across leadership changes, and the tests check them in a model:
 //!
-//! - **An expired key never comes back.** The leader's time never passes the *grant*, a limit that the log records, and the next
-//!   leader starts at or after that limit.
+//! - **An expired key never comes back.** No key expires after the *grant*, a limit on the leader's time that the log records,
+//!   and the next leader starts at or after that limit.
 //! - **A key never expires early.** The next leader does not jump to the grant. It waits until that time has really come. A
 //!   leader that transfers its leadership freezes its time and lowers the grant to it, so that its successor need not wait.
 //!

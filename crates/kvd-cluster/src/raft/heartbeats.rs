@@ -4,7 +4,8 @@
 //! heartbeat for each other node (see `host`). A write, a lease read, a refused node heartbeat, silence or a key that
 //! is about to expire ends the quiescence.
 //!
-//! Only liveness depends on node heartbeats. They grant no lease and commit nothing, and linearizable reads do not use them.
+//! Node heartbeats keep a group alive and carry its time. They grant no lease and commit nothing, and linearizable reads do not
+//! use them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

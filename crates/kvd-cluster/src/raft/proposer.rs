@@ -24,7 +24,7 @@ use crate::runtime::offload::offload;
 use crate::runtime::throttle::wait_for_snapshots;
 use crate::runtime::ticks::{next_tick, next_tick_at};
 
-/// How often the leader advances the store's clock while keys can expire.
+/// How often the leader advances the store's clock while keys can expire and the group is not quiescent.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often the leader otherwise checks that it still has a quorum.

@@ -1,6 +1,6 @@
 //! Remembers the cardinalities of HyperLogLogs for one worker, because a read cannot store them in the value.
 //!
-//! A key and a visible revision identify a value for good, so a count never has to be invalidated. Transactions use no counts,
+//! A key and a visible revision identify a value permanently, so a count never has to be invalidated. Transactions use no counts,
 //! because they can read commits that a cluster later discards.
 
 use hashbrown::HashTable;

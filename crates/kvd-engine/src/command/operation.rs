@@ -7,7 +7,6 @@ use kvd_types::{Command, Environment, Error, Key, Operands, Operation, Operation
 use crate::command::counts::VersionCount;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::command::single::Evaluator;
 use crate::command::{read, string_outcome};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Committed};
@@ -15,7 +14,6 @@ use crate::commit::string_delta;
 use crate::memory::admit;
 use crate::stats::Tally;
 use crate::store::{EngineState, Worker};
-use crate::txn::overlay::PENDING;
 
 /// The longest operand for whose length journal space is reserved in advance.
 const ESTIMATED_BYTES_MAX: usize = 64 << 10;
@@ -179,57 +177,4 @@ pub(super) fn mutation(
 pub(super) fn starts_run(commands: &[Command<'_>]) -> bool {
     let [Command::Operation(first), Command::Operation(second), ..] = commands else { return false };
     !first.properties.is_on_strings && first.keys == second.keys
-}
-
-/// Evaluates the first of `commands` and as many more as possible on one draft, and adds their replies to `replies`. All of them
-/// are operations that write the same collection, whose key is locked. Fails only because of the first command.
-pub(super) fn evaluate_run(
-    store: &EngineState,
-    evaluator: &mut Evaluator<'_>,
-    commands: &[Command<'_>],
-    current: &Current<'_>,
-    moment: Moment,
-    replies: &mut Vec<Option<Reply>>,
-) -> Result<Option<Mutation<'static>>, Error> {
-    let operations = commands.iter().filter_map(|command| match command {
-        Command::Operation(operation) => Some(operation),
-        _ => None,
-    });
-    let operand = &operations.clone().next().expect("a run has an operation").keys[0];
-    let environment = evaluator.allowance.environment(&store.account, moment.now);
-
-    let mut count = commands.len();
-    let mut answers = Vec::with_capacity(count);
-    let outcome = loop {
-        answers.clear();
-        let edited = edit_locked(operand, current, environment, |operands| {
-            for operation in operations.clone().take(count) {
-                let answer = operation.run(operands, &store.limits)?;
-                // An operation that leaves no collection needs a commit of its own. A delete would lose the notifications of
-                // the earlier operations, and a later operation would keep the expiry of the deleted key.
-                let is_last = !matches!(operands.any_collection(0), Ok(Some(_)));
-                if is_last && !answers.is_empty() {
-                    return Err(Error::Abandoned);
-                }
-                answers.push(answer);
-                if is_last {
-                    break;
-                }
-            }
-            Ok(())
-        });
-
-        match edited {
-            Ok(outcome) => break outcome,
-            Err(error) if answers.is_empty() => return Err(error),
-            // The draft may be half edited, so start again without the operation that stopped the others.
-            Err(_) => count = answers.len(),
-        }
-    };
-
-    let changed = outcome.is_some();
-    let adds_data = operations.take(answers.len()).any(|operation| operation.adds_data);
-    evaluator.tally.sets += if changed { answers.len() } else { 0 };
-    replies.extend(answers.into_iter().map(|answer| Some(Reply::Answered { revision: PENDING, answer, changed })));
-    outcome.map(|outcome| mutation(store, outcome, current, moment, adds_data)).transpose()
 }

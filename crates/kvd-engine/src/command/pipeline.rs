@@ -12,8 +12,9 @@ use kvd_types::{Command, Error, Key, Modify, Reply, Revision, Rule};
 use crate::command::current::Current;
 use crate::command::operation;
 use crate::command::single::{self, Evaluator};
+use crate::commit::WRITES_MAX;
 use crate::commit::mutation::CapacityDemand;
-use crate::commit::pass::{Pass, WRITES_MAX};
+use crate::commit::pass::Pass;
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, CommitAbort};
 use crate::index::Hashed;
@@ -45,8 +46,8 @@ pub(crate) fn execute_one(
     Ok(only.expect("a successful write has a reply"))
 }
 
-/// Executes the first of `commands`, which must be a valid write of one key, and as many of the following ones as possible. Passes
-/// their replies to `answer`, and returns their number. `hashed` holds the hash of each command's key.
+/// Executes the first of `commands`, which must be a valid write of one key, and as many of the following ones as possible.
+/// Passes their replies to `answer`, and returns their number. `hashed` holds the hash of each command's key.
 ///
 /// An error belongs to the first command, and means that no command was executed.
 #[inline]
@@ -185,7 +186,7 @@ impl Writes<'_, '_> {
         let mut is_first = at == 0;
         let mutation = if shared_count > 1 {
             let commands = &commands[..shared_count];
-            let mutation = operation::evaluate_run(store, self.evaluator, commands, current, moment, self.replies)?;
+            let mutation = self.evaluator.evaluate_run(commands, current, moment, self.replies)?;
             is_first &= self.replies.len() == 1;
             mutation
         } else {

@@ -110,6 +110,59 @@ impl<'s> Evaluator<'s> {
         }
     }
 
+    /// Evaluates the first of `commands` and as many more as possible on one draft, and adds their replies to `replies`. All of
+    /// them are operations that write the same collection, whose key is locked. Fails only because of the first command.
+    pub(super) fn evaluate_run(
+        &mut self,
+        commands: &[Command<'_>],
+        current: &Current<'_>,
+        moment: Moment,
+        replies: &mut Vec<Option<Reply>>,
+    ) -> Result<Option<Mutation<'static>>, Error> {
+        let store = self.store;
+        let operations = commands.iter().filter_map(|command| match command {
+            Command::Operation(operation) => Some(operation),
+            _ => None,
+        });
+        let operand = &operations.clone().next().expect("a run has an operation").keys[0];
+        let environment = self.allowance.environment(&store.account, moment.now);
+
+        let mut count = commands.len();
+        let mut answers = Vec::with_capacity(count);
+        let outcome = loop {
+            answers.clear();
+            let edited = operation::edit_locked(operand, current, environment, |operands| {
+                for operation in operations.clone().take(count) {
+                    let answer = operation.run(operands, &store.limits)?;
+                    // An operation that leaves no collection needs a commit of its own. A delete would lose the notifications of
+                    // the earlier operations, and a later operation would keep the expiry of the deleted key.
+                    let is_last = !matches!(operands.any_collection(0), Ok(Some(_)));
+                    if is_last && !answers.is_empty() {
+                        return Err(Error::Abandoned);
+                    }
+                    answers.push(answer);
+                    if is_last {
+                        break;
+                    }
+                }
+                Ok(())
+            });
+
+            match edited {
+                Ok(outcome) => break outcome,
+                Err(error) if answers.is_empty() => return Err(error),
+                // The draft may be half edited, so start again without the operation that stopped the others.
+                Err(_) => count = answers.len(),
+            }
+        };
+
+        let changed = outcome.is_some();
+        let adds_data = operations.take(answers.len()).any(|operation| operation.adds_data);
+        self.tally.sets += if changed { answers.len() } else { 0 };
+        replies.extend(answers.into_iter().map(|answer| Some(Reply::Answered { revision: PENDING, answer, changed })));
+        outcome.map(|outcome| operation::mutation(store, outcome, current, moment, adds_data)).transpose()
+    }
+
     /// Evaluates a get and the write that follows it. As in any transaction, the get is answered even if the write fails.
     #[inline(never)]
     fn get_and_write(

@@ -15,8 +15,8 @@ use kvd_types::{Collection, Database, Effect, Error, Expiry, Key, Kind, Revision
 
 use crate::command::current::Current;
 use crate::command::{clear, paged};
+use crate::commit::WRITES_MAX;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
-use crate::commit::pass::WRITES_MAX;
 use crate::commit::protocol::{self, Committed, Outcome};
 use crate::commit::string_delta::StringDelta;
 use crate::index::{Hashed, Version};
@@ -72,8 +72,8 @@ impl Engine {
         applied
     }
 
-    /// Like [`Engine::apply_at`] for each of `commits`, but faster. A commit without a time gets `default_time_ms`. An error has the
-    /// revision of the first commit that was not applied.
+    /// Like [`Engine::apply_at`] for each of `commits`, but faster. A commit without a time gets `default_time_ms`. An error has
+    /// the revision of the first commit that was not applied.
     pub fn apply_all(
         &self,
         worker: &mut Worker,
@@ -148,7 +148,8 @@ fn apply_first(
     applied
 }
 
-/// Applies the commit at `revision`, whose only effect is `first`, and the `later` commits that can join it. Returns the number of those.
+/// Applies the commit at `revision`, whose only effect is `first`, and the `later` commits that can join it. Returns the number
+/// of those.
 fn apply_pass(
     store: &EngineState,
     worker: &mut Worker,

@@ -3,7 +3,7 @@
 use arrayvec::ArrayVec;
 use kvd_types::Database;
 
-use crate::commit::pass::WRITES_MAX;
+use crate::commit::WRITES_MAX;
 use crate::index::{Hashed, Index, ReadPoints, Target};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::version_gc;

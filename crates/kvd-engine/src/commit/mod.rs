@@ -21,3 +21,6 @@ pub(crate) mod timelines;
 pub(crate) mod visibility;
 pub(crate) mod waiting;
 pub(crate) mod watch;
+
+/// The most writes in one [pass].
+pub(crate) const WRITES_MAX: usize = 16;

@@ -5,8 +5,8 @@
 //! which no other thread enters the sequencer. A write that changes nothing keeps its key locked too, so its reply reflects the
 //! state at the preceding commit's revision. If a precondition fails under the sequencer lock, the pass commits nothing.
 //!
-//! Only the first write may wait, for capacity and for its bucket. The others only try to lock their buckets. A pass can therefore
-//! lock the buckets in any order without a deadlock, and it ends at a second write to the same bucket.
+//! Only the first write may wait, for capacity and for its bucket. The others only try to lock their buckets. A pass can
+//! therefore lock the buckets in any order without a deadlock, and it ends at a second write to the same bucket.
 
 use arrayvec::ArrayVec;
 use kvd_failpoints::failpoint;
@@ -17,20 +17,17 @@ use crate::blocked::Wakeup;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::commit::cleanup::{after_commits, free_replaced_nodes, prune_targets, resize};
-use crate::commit::faulty_steps;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::preconditions::{CommitAbort, CommitPreconditions, Committed, Roots};
 use crate::commit::queue::LaneWriter;
 use crate::commit::sequencer::{SequencerGuard, Writer};
+use crate::commit::{WRITES_MAX, faulty_steps};
 use crate::durability::space::Space;
 use crate::index::{Change, Hashed, HomeBucket, Index, ReadPoints, Root, Target};
 use crate::memory::access_log::AccessLog;
 use crate::memory::reclaim::{Guard, Trash};
 use crate::stats::Delta;
 use crate::store::{EngineState, Worker};
-
-/// The most writes in one pass.
-pub(crate) const WRITES_MAX: usize = 16;
 
 /// Further writes join a pass only while all its commits fit into this size, so that the locks stay brief.
 const JOURNAL_BYTES_MAX: usize = STAGED_BYTES_MAX;
@@ -175,8 +172,8 @@ impl<'g, 'k> Pass<'g, 'k> {
         self.journal_bytes = self.journal_bytes.saturating_sub(size.bytes());
     }
 
-    /// Turns a rejection under the sequencer lock into a retry. Call this if the pass holds several commands, because the rejection
-    /// may not apply to the first one.
+    /// Turns a rejection under the sequencer lock into a retry. Call this if the pass holds several commands, because the
+    /// rejection may not apply to the first one.
     pub(crate) fn retry_if_rejected(&mut self) {
         self.has_several_commands = true;
     }

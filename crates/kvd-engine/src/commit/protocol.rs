@@ -68,8 +68,8 @@ pub(crate) enum Outcome {
     Expired(Vec<Key<'static>>),
 }
 
-/// Commits the single-key writes that `add_writes` adds to a pass. It is called once per attempt, with the capacity that is reserved
-/// for the first write.
+/// Commits the single-key writes that `add_writes` adds to a pass. It is called once per attempt, with the capacity that is
+/// reserved for the first write.
 #[inline]
 pub(crate) fn commit_pass<'k>(
     store: &EngineState,

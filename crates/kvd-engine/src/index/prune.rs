@@ -48,7 +48,8 @@ impl<'g> Pruner<'g> {
     /// Prunes the keys with this hash. Returns the newest revision among keys that must be pruned again later.
     ///
     /// `points` may have been copied some time ago. They still cover the readers of a key whose newest version they show as
-    /// visible, because no later reader needs an older version. For any other key, `copy_points` renews them under its bucket lock.
+    /// visible, because no later reader needs an older version. For any other key, `copy_points` renews them under its bucket
+    /// lock.
     pub(crate) fn prune(
         &mut self,
         hash: u64,

@@ -146,7 +146,7 @@ impl<'g> Record<'g> {
         Parts { written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
     }
 
-    /// Returns the layout of a record with any flags. Collections, expiring keys and values below 64 KiB are common, so they take a shortcut.
+    /// Returns the layout of a record with any flags. Collections, expiring keys and medium values take a shortcut.
     #[inline(never)]
     fn parts_by_flags(self, flags: u64) -> Parts {
         self.parts_inline(flags)

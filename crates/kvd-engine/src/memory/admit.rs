@@ -41,8 +41,8 @@ const EMPTY_COLLECTION_BYTES: usize = 128;
 type DecideOne<'d, 'c> =
     dyn FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort> + 'd;
 
-/// Admits the first write of a pass, and runs the pass with [`protocol::commit_pass`]. `add_writes` must check each mutation with the
-/// [`Admission`].
+/// Admits the first write of a pass, and runs the pass with [`protocol::commit_pass`]. `add_writes` must check each mutation with
+/// the [`Admission`].
 #[inline]
 pub(crate) fn pass<'k>(
     store: &EngineState,

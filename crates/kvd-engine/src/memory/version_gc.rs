@@ -11,8 +11,8 @@ use crate::store::{EngineState, Worker};
 /// The number of deleted keys whose history is dropped at a time when memory runs low.
 const FORGOTTEN_AT_ONCE: usize = 256;
 
-/// Collects the old versions of up to `keys` keys that are due, whichever worker has written them. Returns whether more may remain.
-/// The caller must hold no lock and no pin.
+/// Collects the old versions of up to `keys` keys that are due, whichever worker has written them. Returns whether more may
+/// remain. The caller must hold no lock and no pin.
 pub(crate) fn settle_due(store: &EngineState, worker: &mut Worker, keys: usize) -> bool {
     prune_roots(store, worker);
     let remaining = store.settling.iter().fold(keys, |keys, queue| keys - settle_queue(store, worker, queue, keys));

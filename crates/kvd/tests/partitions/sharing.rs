@@ -156,7 +156,8 @@ fn ttl_ms(server: &Server, key: &str) -> Option<i64> {
 
 /// Waits until the TTL of `key` has run down by longer than any time grant, while the first node has logged nothing.
 fn wait_for_unlogged_time(nodes: &Nodes, key: &str) {
-    let read_logs = || Vec::from_iter(shared_journal(&nodes[0]).iter().map(|file| fs::read(file).unwrap()));
+    // The node can remove a file after it was listed, which counts as a change.
+    let read_logs = || Vec::from_iter(shared_journal(&nodes[0]).iter().map(|file| fs::read(file).ok()));
     let start = RefCell::new((Vec::new(), 0));
     nodes.until_health(0, |_| {
         let Some(ttl_ms) = ttl_ms(&nodes[0], key) else { return false };
@@ -180,7 +181,7 @@ fn idle_partition_keeps_time_without_log_entries_and_still_expires_keys() {
     let key_count = |placement: &serde_json::Value| -> u64 {
         placement["partitions"].as_array().unwrap().iter().map(|place| place["keys"].as_u64().unwrap()).sum()
     };
-    expect(&mut open(&nodes[0]), "SET {key}brief value EX 8 => OK");
+    expect(&mut open(&nodes[0]), "SET {key}brief value EX 20 => OK");
     nodes.until(0, |placement| key_count(placement) == 2);
     nodes.until(0, |placement| key_count(placement) == 1);
 
