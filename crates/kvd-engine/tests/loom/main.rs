@@ -32,6 +32,9 @@ const BROKEN: &str = "invariant violated";
 /// Loom's message for an access to memory that was not published to the accessing thread.
 const UNPUBLISHED: &str = "Causality violation";
 
+/// The stack of a model's main thread. Loom's own first thread has too little to create a store.
+const MAIN_STACK_WORDS: usize = 16 << 10;
+
 /// Explores all executions of a model. A violation panics only after the model has returned, because destructors that
 /// run during unwinding would call back into loom.
 fn explore(name: &str, preemptions: usize, model: fn() -> Verdict) -> Verdict {
@@ -44,7 +47,8 @@ fn explore(name: &str, preemptions: usize, model: fn() -> Verdict) -> Verdict {
     let counted = Arc::clone(&runs);
     let run = move || {
         counted.fetch_add(1, Ordering::Relaxed); // only one OS thread accesses the counter
-        model().unwrap_or_else(|violation| panic!("{BROKEN}: {violation}"));
+        let main = thread::Builder::new().stack_size(MAIN_STACK_WORDS).spawn(model).unwrap();
+        main.join().unwrap().unwrap_or_else(|violation| panic!("{BROKEN}: {violation}"));
     };
     let result = catch_unwind(AssertUnwindSafe(|| builder.check(run)));
 
