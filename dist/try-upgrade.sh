@@ -2,14 +2,16 @@
 # Performs rolling upgrades under load. $1 is cargo's target directory.
 #
 #   release: from the last release to this version, without and with partitions.
-#   chain:   from the first release with clusters to this version, and then to a simulated next version, whose members write a
+#   chain:   from the first version with clusters to this version, and then to a simulated next version, whose members write a
 #            new kind of log entry once all of them can read it.
 #
 # ONLY selects one of the two. These variables name existing builds, which are then not built again: OLDER is the directory of the
 # last release's binaries, BIN_DIR is the directory of this version's binaries, and TRIALS is the kvd-trials program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=$(realpath -m "$1") first=48aec85 last=52cb9eed only=${ONLY:-} sources=$(mktemp -d)
+last=$(awk '!/^#/ { commit = $1 } END { print commit }' tests/compat/releases.txt)
+# The first commit with clusters is older than the first release that has them.
+target=$(realpath -m "$1") first=48aec85 only=${ONLY:-} sources=$(mktemp -d)
 trap 'rm -r "$sources"' EXIT
 [[ $only =~ ^(release|chain|)$ ]] || { echo "error: expected ONLY=release or ONLY=chain, found ONLY=$only" >&2; exit 2; }
 

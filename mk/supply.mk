@@ -37,7 +37,7 @@ release-check: has-git has-dh has-podman has-aarch64-linux-gnu-gcc has-qemu-aarc
 	@[ -z "$$(git status --porcelain)" ] || { echo "there are uncommitted changes, which the fresh clone would lack: commit or stash them"; exit 1; }
 	rm -rf $(FRESH_CLONE)
 	git clone --quiet . $(FRESH_CLONE)
-	env -u CARGO_TARGET_DIR -u MAKEFLAGS -u MAKELEVEL KVD_COMPAT=$(abspath ../shared/compat) $(FRESH_CLONE)/.ci/run
+	env -u CARGO_TARGET_DIR -u MAKEFLAGS -u MAKELEVEL $(FRESH_CLONE)/.ci/run
 	rm -rf $(FRESH_CLONE)
 	$(MAKE) soak
 	$(MAKE) cluster-faults SUMMARY=$(TARGET_DIR)/cluster-faults.json

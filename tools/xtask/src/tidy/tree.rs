@@ -9,6 +9,9 @@ use anyhow::{Context, ensure};
 use super::Violation;
 use super::rust::RustSource;
 
+/// The directory with the programs and data of earlier releases, to which no rule applies.
+const FROZEN: &str = "tests/compat/";
+
 /// The files of the repository or of a test fixture.
 pub(super) struct Tree {
     pub(super) files: Vec<File>,
@@ -24,9 +27,14 @@ pub(super) struct File {
 }
 
 impl Tree {
-    /// Loads all files that git tracks or does not ignore.
+    /// Loads all files that git tracks or does not ignore. A frozen file has only its path, so that links can name it.
     pub(super) fn of_repository() -> anyhow::Result<Tree> {
         let mut files: Vec<File> = sources()?.into_iter().map(|(path, bytes)| File::new(&path, bytes)).collect();
+        for file in files.iter_mut().filter(|file| file.path.starts_with(FROZEN)) {
+            file.text = None;
+            file.rust = None;
+        }
+
         files.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(Tree { files })
     }
