@@ -5,7 +5,7 @@ Each server has its own network namespace, which it shares with one Sentinel. On
 Sentinel, and sets new keys one at a time. The time without writes is the longest interval between two acknowledged writes. A
 write is lost if it was acknowledged and the final leader does not have it. Every trial starts new servers.
 
-The harness is in crates/kvd/tests/clients/libraries, which must be in PYTHONPATH. `make bench-failover` sets that variable.
+The harness is in tests/clients/libraries, which must be in PYTHONPATH. `make bench-failover` sets that variable.
 """
 
 import argparse

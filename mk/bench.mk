@@ -42,7 +42,7 @@ bench-quick: has-python3 $(if $(BIN_DIR),,build) ## Measure only pipelined GET a
 LIBRARIES := $(abspath $(TARGET_DIR)/test-libraries)
 
 bench-libraries: has-python3 ## Install BullMQ for bench-commands, in the version that test-libraries uses
-	PYTHONPATH=crates/kvd/tests/clients/libraries python3 -B -c 'import install, pathlib; install.node(pathlib.Path("$(LIBRARIES)"))'
+	PYTHONPATH=tests/clients/libraries python3 -B -c 'import install, pathlib; install.node(pathlib.Path("$(LIBRARIES)"))'
 
 # Only a complete run replaces the published raw data.
 bench-commands: bench-libraries $(if $(BIN_DIR),,build) ## Compare every data command and five application mixes (or ONLY=hset,mixes) with Valkey and Redis; takes 3 minutes for each of ROUNDS=3, and a quiet machine

@@ -20,7 +20,7 @@ CONSOLE_TOOLS := console/node_modules/.package-lock.json chromium
 test-console: $(CONSOLE_TOOLS) nginx ## Lint and type-check the web console, and test it in Chromium; installs Chromium, nginx and the npm packages
 	$(if $(BIN_DIR),,$(CARGO) build --locked --bins --tests)
 	cd console && npm run --silent check
-	console/node_modules/.bin/eslint --config console/eslint.config.js $(addprefix crates/kvd/tests/clients/libraries/,bullmq.mjs workers_bullmq.mjs)
+	console/node_modules/.bin/eslint --config console/eslint.config.js $(addprefix tests/clients/libraries/,bullmq.mjs workers_bullmq.mjs)
 	cd console && BIN_DIR=$(abspath $(or $(BIN_DIR),$(TARGET_DIR)/debug)) SCREENSHOTS=$(abspath $(TARGET_DIR)/console-screenshots) \
 		node --test --test-reporter=spec --test-concurrency=2 tests/*.test.js
 

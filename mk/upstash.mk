@@ -2,7 +2,7 @@
 
 .PHONY: test-upstash check-upstash
 
-UPSTASH_TESTS := crates/kvd/tests/clients/upstash
+UPSTASH_TESTS := tests/clients/upstash
 UPSTASH := $(abspath $(TARGET_DIR)/test-upstash)
 
 $(UPSTASH)/installed: $(UPSTASH_TESTS)/requirements.txt $(UPSTASH_TESTS)/package-lock.json | has-python3 has-node has-npm

@@ -6,7 +6,7 @@
 TYPED_PYTHON := bench/aims.py bench/aims_report.py bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py \
 	bench/chart.py bench/commands.py bench/failover.py bench/instructions.py bench/redis_mirror.py bench/scaling.py bench/training.py bench/workloads \
 	dist/monitoring/test.py $(wildcard dist/tests/*.py) \
-	$(wildcard $(addprefix crates/kvd/tests/clients/libraries/,hosts.py install.py sentinel*.py sidekiq_scenarios.py workers*.py)) tools/soak
+	$(wildcard $(addprefix tests/clients/libraries/,hosts.py install.py sentinel*.py sidekiq_scenarios.py workers*.py)) tools/soak
 LINTERS := $(TARGET_DIR)/python-linters
 SOAK_VENV := $(TARGET_DIR)/soak/venv
 
@@ -69,33 +69,33 @@ test-monitoring: has-python3 ## Test the metrics, alert rules and dashboard with
 
 # A debug build is too slow for BullMQ's largest scripts, which must finish within the default time limit.
 test-libraries: has-python3 $(if $(BIN_DIR),,build) ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; installs them; about 6 minutes
-	python3 -B crates/kvd/tests/clients/libraries/run.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries $(SUITE)
+	python3 -B tests/clients/libraries/run.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries $(SUITE)
 
 test-cluster-clients: has-python3 ## Run clients of Redis Cluster against three nodes with partitions; installs them
 	$(CARGO) build --locked --bins --tests
-	python3 -B crates/kvd/tests/clients/libraries/cluster.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries
+	python3 -B tests/clients/libraries/cluster.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries
 
 # MODE is plain or partitions, CHANGE is planned or kill, and LIBRARY is celery, bullmq or sidekiq. The default is all of them.
 # RATE=50 limits the jobs per second of each library.
 test-workers: has-python3 has-unshare has-ip $(if $(BIN_DIR),,build) ## Run Celery, BullMQ and Sidekiq through COUNT=20 leader changes (select with MODE, CHANGE, LIBRARY); installs them; about 15 minutes
-	python3 -B crates/kvd/tests/clients/libraries/workers.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries \
+	python3 -B tests/clients/libraries/workers.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries \
 		$(addprefix --mode=,$(MODE)) $(addprefix --change=,$(CHANGE)) $(addprefix --library=,$(LIBRARY)) \
 		$(addprefix --count=,$(COUNT)) $(addprefix --rate=,$(RATE))
 
 # MODE is plain or partitions, FAULT is split, kill, stop or isolate, and LIBRARY is redis-py, ioredis, node-redis, jedis, sidekiq
 # or celery. The default is all of them. COUNT=1 is how often each fault is injected.
 test-sentinel: has-python3 has-unshare has-ip has-nft $(if $(BIN_DIR),,build) ## Run Sentinel clients while the leader is killed, stopped and isolated; installs them, except for JEDIS_CLASSPATH; about 5 minutes
-	python3 -B crates/kvd/tests/clients/libraries/sentinel.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries \
+	python3 -B tests/clients/libraries/sentinel.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries \
 		$(addprefix --mode=,$(MODE)) $(addprefix --fault=,$(FAULT)) $(addprefix --library=,$(LIBRARY)) \
 		$(addprefix --count=,$(COUNT)) --jedis-class-path='$(JEDIS_CLASSPATH)'
 
 bench-failover: has-python3 has-unshare has-ip has-nft $(VALKEY_SERVER) $(if $(BIN_DIR),,build) ## Compare lost writes and downtime in a failover with Valkey and Sentinel; takes 90 s for each of ROUNDS=3, and a quiet machine
-	PYTHONPATH=crates/kvd/tests/clients/libraries python3 -B bench/failover.py --bin-dir $(or $(BIN_DIR),$(BIN)) \
+	PYTHONPATH=tests/clients/libraries python3 -B bench/failover.py --bin-dir $(or $(BIN_DIR),$(BIN)) \
 		--valkey $(VALKEY_SERVER) --work $(TARGET_DIR)/test-libraries $(addprefix --rounds=,$(ROUNDS))
 
 # The console's tests run all checks of JavaScript. tsc finds the libraries' types only for the copy that is next to them.
 check-sentinel-js: bench-libraries console/node_modules/.package-lock.json
-	console/node_modules/.bin/eslint --config console/eslint.config.js crates/kvd/tests/clients/libraries/sentinel.mjs
+	console/node_modules/.bin/eslint --config console/eslint.config.js tests/clients/libraries/sentinel.mjs
 	cd console && node_modules/.bin/tsc --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module preserve \
 		--types node $(abspath $(TARGET_DIR)/test-libraries/node/sentinel.mjs)
 

@@ -15,12 +15,12 @@ use crate::packages;
 /// The Python packages to install with pip. Debian's redis-py is too old for RESP3.
 const PACKAGES: [&str; 3] = ["redis>=5,<9", "limits==5.8.0", "coredis==5.7.0"];
 
-const LIBRARIES: &str = "crates/kvd/tests/clients/three_libraries.py";
+const LIBRARIES: &str = "tests/clients/three_libraries.py";
 
-const SESSIONS: &str = "crates/kvd/tests/clients/redis_py.py";
+const SESSIONS: &str = "tests/clients/redis_py.py";
 
 /// The script that tests the clients with TLS and tokens.
-const SECURE: &str = "crates/kvd/tests/clients/secure.sh";
+const SECURE: &str = "tests/clients/secure.sh";
 
 /// The number of requests in each redis-benchmark test.
 const REQUESTS: &str = "20000";
