@@ -91,7 +91,7 @@ def select_by_parameters(items: list[pytest.Item], choices: list[str]) -> list[p
         chosen.setdefault(name, set()).add(value)
 
     for name, values in chosen.items():
-        known = {value for item in items if (value := parameter(item, name)) is not None}
+        known = {found for item in items if (found := parameter(item, name)) is not None}
         if unknown := values - known:
             raise pytest.UsageError(f"expected {name} to be one of {sorted(known)}, found {min(unknown)}")
         items = [item for item in items if parameter(item, name) in values]
@@ -104,7 +104,7 @@ def parameter(item: pytest.Item, name: str) -> str | None:
 
 
 class IsolatedTest(pytest.Item):
-    """Runs one test in a second pytest process, in new namespaces. Its programs are installed first, because it has no network."""
+    """Runs one test in another pytest process, in new namespaces. It has no network, so its programs are installed first."""
 
     @classmethod
     def replacing(cls, item: pytest.Item) -> "IsolatedTest":

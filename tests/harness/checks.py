@@ -32,6 +32,8 @@ def wait_while(find_problem: Callable[[], str | None], timeout_s: float = TIMEOU
         time.sleep(min(interval_s, remaining_s))
 
 
-def wait_until(what: str, is_done: Callable[[], object], timeout_s: float = TIMEOUT_S, interval_s: float = POLL_INTERVAL_S) -> None:
+def wait_until(
+    what: str, is_done: Callable[[], object], timeout_s: float = TIMEOUT_S, interval_s: float = POLL_INTERVAL_S
+) -> None:
     """Polls until `is_done` returns a true value. `what` completes the message "still waiting for ..."."""
     wait_while(lambda: None if is_done() else f"still waiting for {what}", timeout_s, interval_s)

@@ -36,7 +36,7 @@ def slot_of(key: str) -> int:
 
 
 class Cluster(Generic[Node]):
-    """Configures servers that are not started as one store. A standalone store has one server. `new_cluster` also creates them."""
+    """Makes one store of servers that are not started yet. A standalone store has only one server."""
 
     def __init__(self, nodes: Sequence[Node], mode: Mode, partitions: int = 6) -> None:
         self.nodes = list(nodes)

@@ -61,7 +61,11 @@ class Server(Process):
         self.configure(settings or {})
 
     def _kvd_defaults(self) -> Settings:
-        settings: Settings = {"server.listen": self.http_address, "resp.listen": self.resp_address, "storage.dir": str(self.data_dir)}
+        settings: Settings = {
+            "server.listen": self.http_address,
+            "resp.listen": self.resp_address,
+            "storage.dir": str(self.data_dir),
+        }
         if self.token:
             token_file = self.config.with_suffix(".token")
             token_file.touch(mode=0o600)

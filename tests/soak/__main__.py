@@ -5,6 +5,8 @@ import signal
 import sys
 from pathlib import Path
 
+from harness.cluster import Mode
+
 from .endurance import run_side_by_side
 from .endurance.plan import DEFAULT_SEED, LONG, SHORT
 from .options import Options
@@ -24,7 +26,8 @@ def parse_arguments() -> argparse.Namespace:
 
 def select(prefixes: list[str]) -> set[str]:
     scenarios = [scenario.name for scenario in SCENARIOS]
-    groups = {"scenarios": scenarios}
+    groups = {f"scenarios-{mode}": [name for name in scenarios if name.endswith(mode)] for mode in Mode}
+    groups["scenarios"] = scenarios
     names = scenarios + LONG.names() + SHORT.names()
     selected: set[str] = set()
 

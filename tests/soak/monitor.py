@@ -4,14 +4,18 @@ The watchdog reads the kernel's figures ten times a second. The sampler adds kvd
 threads, so that a node that responds slowly cannot delay the watchdog.
 """
 
+import os
+import signal
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from harness.server import UNAVAILABLE
+
 from .bounds import disk_bound, mib
-from .node import UNAVAILABLE, Node
+from .node import Node
 from .usage import read_usage
 
 
@@ -108,8 +112,9 @@ class Monitor:
             return
 
         self._record("memory", f"{node.name} had {mib(usage.resident_peak)} resident, above {mib(self._memory_bound)}")
-        if self._kill and node.process is not None:
-            node.process.kill()
+        if self._kill:
+            # Unlike `kill`, this leaves the node marked as one that should run, so the test notices its death.
+            os.kill(node.pid, signal.SIGKILL)
 
     def _sample(self, node: Node) -> None:
         usage = read_usage(node)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from http.client import HTTPException
 from pathlib import Path
 
-from .checks import Failure
+from harness.checks import Failure
 
 
 class Report:

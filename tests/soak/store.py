@@ -1,27 +1,21 @@
 """A standalone server or a cluster under test."""
 
-import json
-import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from enum import Enum
-from pathlib import Path
+
+from harness.checks import expect, wait_until
+from harness.cluster import Cluster, Mode
+from harness.process import Lab
+from harness.server import Settings
 
 from .bounds import DISK_GRACE_S, MIB, disk_bound, memory_bound
-from .checks import TIMEOUT_S, expect, wait_until
 from .monitor import Monitor
-from .node import UNAVAILABLE, Node, Settings
+from .node import Node
 from .options import Options
 from .report import Report
 
 PARTITIONS = 64
-
-
-class Mode(Enum):
-    STANDALONE = "standalone"
-    CLUSTER = "cluster"
-    PARTITIONS = "partitions"
 
 
 @dataclass(frozen=True)
@@ -38,86 +32,44 @@ class Setup:
     settings: Settings = field(default_factory=dict)
 
 
-class Store:
+class Store(Cluster[Node]):
     def __init__(self, options: Options, setup: Setup, report: Report, cleanup: ExitStack) -> None:
         self.setup = setup
         self.report = report
         self.clustered = setup.mode is not Mode.STANDALONE
+        self.partitioned = setup.mode is Mode.PARTITIONS
         self.memory_max = setup.memory_mib * MIB
 
-        self.partitioned = setup.mode is Mode.PARTITIONS
-        count = setup.cluster_size if self.clustered else 1
-        disk_size = disk_bound(self.memory_max) + 16 * MIB
-        paths = [report.directory / f"{setup.name}{number + 1}" for number in range(count)]
-        self.nodes = [Node(options, path, disk_size, cleanup) for path in paths]
+        self.lab = Lab(options.bin_dir, report.directory, cleanup)
+        settings: Settings = {"memory.max": self.memory_max}
+        if setup.evict:
+            settings["memory.policy"] = "evict"
 
-        secret = report.directory / f"{setup.name}.secret"
-        secret.touch(mode=0o600)
-        secret.write_text(secrets.token_hex(32))
-        for node in self.nodes:
-            node.configure(self._settings(node, secret))
+        names = [f"{setup.name}{number + 1}" for number in range(setup.cluster_size if self.clustered else 1)]
+        disk_size = disk_bound(self.memory_max) + 16 * MIB
+        nodes = [Node(self.lab, name, settings | setup.settings, disk_size, options.file_system) for name in names]
+        super().__init__(nodes, setup.mode, PARTITIONS)
 
         bound = memory_bound(self.memory_max, self.clustered, self.partitioned) + setup.code_allowance
         history = "history.versions" in setup.settings
         self.monitor = Monitor(self.nodes, bound, setup.disk_grace_s, kill=options.kill, history=history)
 
-    def _settings(self, node: Node, secret: Path) -> Settings:
-        settings: Settings = {"memory.max": self.memory_max}
-        if self.setup.evict:
-            settings["memory.policy"] = "evict"
+    def leader(self, key: str = "") -> Node:
+        """Returns the leader of an unpartitioned cluster, and otherwise the first running node.
 
-        if self.clustered:
-            settings["cluster.nodes"] = [peer.peer_address for peer in self.nodes]
-            settings["cluster.listen"] = node.peer_address
-            settings["cluster.secret_file"] = str(secret)
-
-        if self.setup.mode is Mode.PARTITIONS:
-            settings["cluster.partitions"] = PARTITIONS
-
-        return settings | self.setup.settings
-
-    def running(self) -> list[Node]:
-        return [node for node in self.nodes if node.should_run and not node.paused]
-
-    def leader(self) -> Node:
-        """Returns the leader of an unpartitioned cluster, and otherwise the first running node."""
-        if self.setup.mode is not Mode.CLUSTER:
+        This method does not wait for all nodes to agree, because scenarios write while a follower is impaired.
+        """
+        if self.mode is not Mode.CLUSTER:
             return self.running()[0]
 
         leaders: list[Node] = []
 
-        def find_problem() -> str | None:
+        def find_leaders() -> list[Node]:
             leaders.extend(node for node in self.running() if node.metrics()["kvd_cluster_leads"])
-            return None if leaders else "the cluster has no leader"
+            return leaders
 
-        wait_until(find_problem)
+        wait_until("a leader", find_leaders)
         return leaders[0]
-
-    def follower(self) -> Node:
-        leader = self.leader()
-        return [node for node in self.running() if node is not leader][-1]
-
-    def wait_until_synced(self, timeout_s: float = TIMEOUT_S) -> None:
-        """Waits until every node is ready and every replica is up to date. The store's memory may be full."""
-        wait_until(self._find_unsynced, timeout_s)
-
-    def _find_unsynced(self) -> str | None:
-        for node in self.running():
-            node.expect_running()
-
-        for node in self.running():
-            try:
-                health = json.loads(node.request("GET", "/v1/health"))
-                alarms = [alarm["code"] for alarm in health["alarms"]]
-                if alarms or health["copies"] < min(3, len(self.nodes)):
-                    counts = {code: alarms.count(code) for code in alarms}
-                    return f"{node.name} reports {health['copies']} up-to-date copies and the alarms {counts}"
-
-                node.request("GET", "/readyz?synced")
-            except UNAVAILABLE as error:
-                return f"{node.name} is unavailable: {error}"
-
-        return None
 
 
 @contextmanager
@@ -126,11 +78,7 @@ def running_store(options: Options, setup: Setup, report: Report) -> Iterator[St
     with ExitStack() as cleanup:
         store = Store(options, setup, report, cleanup)
         try:
-            for node in store.nodes:
-                node.start()
-            store.wait_until_synced(3 * TIMEOUT_S)
-
-            yield store
+            yield store.start_and_wait()
 
             for node in store.running():
                 node.expect_running()

@@ -17,13 +17,12 @@ class Usage:
 
 def read_usage(node: Node) -> Usage | None:
     """Returns None if the node is not running."""
-    process = node.process
-    if process is None or process.returncode is not None:
+    if not node.is_running():
         return None
 
     try:
-        descriptors = len(os.listdir(f"/proc/{process.pid}/fd"))
-        status = Path(f"/proc/{process.pid}/status").read_text()
+        descriptors = len(os.listdir(f"/proc/{node.pid}/fd"))
+        status = Path(f"/proc/{node.pid}/status").read_text()
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         # The files of a process that is exiting first become the property of root, and then disappear.
         return None

@@ -6,10 +6,12 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from harness.cluster import Mode
+
 from ..monitor import Sample
 from ..options import Options
 from ..report import Report
-from ..store import PARTITIONS, Mode, running_store
+from ..store import PARTITIONS, running_store
 from .plan import Length, pick_features, setup_for
 from .results import save_plot, save_table
 from .run import Run

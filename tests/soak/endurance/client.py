@@ -3,8 +3,9 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ..checks import expect, wait_until
-from ..resp import Command, Connection, is_error
+from harness.checks import expect, wait_while
+from harness.resp import Command, Connection, is_error
+
 from ..store import Store
 from .kinds import read_command
 from .model import State, check
@@ -88,7 +89,7 @@ class Client:
             replies[:] = self._receive(len(commands))
             return next((f"requests still fail: {reply}" for reply in replies if isinstance(reply, Exception)), None)
 
-        wait_until(find_problem)
+        wait_while(find_problem)
         return replies
 
     def _send(self, commands: Sequence[Command]) -> None:

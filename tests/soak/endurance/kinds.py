@@ -5,7 +5,8 @@ from enum import Enum
 from itertools import chain
 from typing import Any, NamedTuple
 
-from ..resp import Command
+from harness.resp import Command
+
 from ..values import value
 
 

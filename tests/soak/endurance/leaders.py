@@ -1,9 +1,9 @@
 """Transfers the leadership of a cluster while the load runs."""
 
-import json
 from concurrent.futures import ThreadPoolExecutor
 
-from ..checks import wait_until
+from harness.checks import wait_while
+
 from ..store import Store
 from .client import Client
 from .plan import Phase
@@ -25,7 +25,7 @@ class Transfers:
         unknown_before = self._client.unknown
 
         with ThreadPoolExecutor(1) as pool:
-            transferring = pool.submit(wait_until, lambda: self._try_transfer(successor))
+            transferring = pool.submit(wait_while, lambda: self._try_transfer(successor))
             while not transferring.done():
                 self._client.write(phase)
             transferring.result()
@@ -39,10 +39,10 @@ class Transfers:
 
     def _successor(self) -> str:
         """Returns the address of the member that follows the leader in the list of members."""
-        members = json.loads(self._store.nodes[-1].request("GET", "/v1/cluster"))["members"]
+        members = self._store.nodes[-1].get_json("/v1/cluster")["members"]
         leader_index = next((index for index, member in enumerate(members) if member["role"] == "leader"), 0)
         return str(members[(leader_index + 1) % len(members)]["address"])
 
     def _try_transfer(self, successor: str) -> str | None:
         result = self._store.nodes[-1].kvcli("member", "lead", successor)
-        return f"{successor} has not become the leader: {result.stdout.strip()}" if result.returncode else None
+        return f"{successor} has not become the leader: {result.stderr.strip()}" if result.returncode else None

@@ -14,8 +14,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from ..checks import expect
-from ..resp import Command
+from harness.checks import expect
+from harness.resp import Command
+
 from .kinds import Item, Kind, expected_bytes, found_bytes
 
 

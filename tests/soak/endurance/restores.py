@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-from ..checks import expect
+from harness.checks import expect
+
 from ..node import expect_success
 from ..store import Store
 from .client import Client
@@ -20,13 +21,13 @@ def check_restore(source: Store, target: Store, workload: Workload, load: Callab
     """Calls `load` during the backup. Each restored key must be in a state that it had in that time."""
     with tempfile.TemporaryDirectory(dir=source.report.directory) as location:
         with workload.recording() as histories, ThreadPoolExecutor(1) as pool:
-            creating = pool.submit(expect_success, "backup create", lambda: source.nodes[-1].kvcli("backup", "create", location))
+            creating = pool.submit(expect_success, lambda: source.nodes[-1].kvcli("backup", "create", location))
             load()
             creating.result()
 
         [manifest] = Path(location).glob("*/manifest.json")
         backup_keys = json.loads(manifest.read_text())["backup"]["keys"]
-        expect_success("backup restore", lambda: target.nodes[0].kvcli("backup", "restore", location, "--replace", "--yes"))
+        expect_success(lambda: target.nodes[0].kvcli("backup", "restore", location, "--replace", "--yes"))
 
     check_key_count(target, backup_keys, list(histories.values()))
     with closing(Client(target, workload, eviction=source.setup.evict)) as client:

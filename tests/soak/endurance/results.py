@@ -9,9 +9,10 @@ import matplotlib
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
+from harness.cluster import Mode
+
 from ..bounds import MIB
 from ..monitor import Sample
-from ..store import Mode
 
 TITLES = {Mode.STANDALONE: "Standalone", Mode.CLUSTER: "Cluster", Mode.PARTITIONS: "Partitions"}
 POINTS_MAX = 120

@@ -4,11 +4,13 @@ import threading
 import time
 from contextlib import ExitStack, closing
 
+from harness.checks import expect, wait_while
+from harness.cluster import Mode
+
 from ..bounds import mib
-from ..checks import expect, wait_until
 from ..node import Node
 from ..options import Options
-from ..store import Mode, Store, running_store
+from ..store import Store, running_store
 from .client import Client
 from .leaders import Transfers
 from .levels import WINDOW_CYCLES, check_levels
@@ -92,7 +94,7 @@ class Run:
 
         if Feature.MIRROR in self._features:
             standby = self._start_server("standby", cleanup)
-            self._mirror = Mirror(self._options.bin_dir / "kvcli", self._store, standby)
+            self._mirror = Mirror(self._store, standby)
             cleanup.callback(self._mirror.close)
             self._mirror.wait_until_started()
 
@@ -210,7 +212,7 @@ class Run:
 
     def _wait_for_metric(self, name: str, above: float) -> None:
         peaks = self._store.monitor.metric_peaks
-        wait_until(lambda: None if peaks.get(name, 0) > above else f"no node has reported {name} above {above:.0f}")
+        wait_while(lambda: None if peaks.get(name, 0) > above else f"no node has reported {name} above {above:.0f}")
 
     def _note_totals(self) -> None:
         client = self._client

@@ -5,8 +5,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection, HTTPException
 
-from ..checks import expect
-from ..node import UNAVAILABLE, Node
+from harness.checks import expect
+from harness.server import UNAVAILABLE
+
+from ..node import Node
 from ..report import Report
 
 # The prefix matches keys of every type, and about a tenth of the writes.

@@ -3,9 +3,11 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from harness.cluster import Mode
+
 from ..options import Options
 from ..report import Report
-from ..store import Mode, Setup, Store, running_store
+from ..store import Setup, Store, running_store
 from . import capacity, disks, refusals, release, resident
 
 

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+from harness.checks import expect
+from harness.resp import Command, is_error
+
 from ..bounds import MIB, disk_bound, mib
-from ..checks import expect
-from ..resp import Command, is_error
 from ..store import Store
 from .writes import fill, pushes, strings, wait_until_writable, write, write_until_error, write_with_retries
 
@@ -147,11 +148,12 @@ def shrink(store: Store) -> None:
     # The nodes learn each other's sizes from periodic reports.
     time.sleep(3)
 
-    remaining = ",".join(peer.peer_address for peer in store.nodes[:3])
+    remaining = ",".join(peer.cluster_address for peer in store.nodes[:3])
     result = node.kvd("cluster", "shrink", "--nodes", remaining)
-    store.report.note(f"kvd cluster shrink exited with status {result.returncode}: {result.stdout.splitlines()[-1:]}")
+    printed = result.stdout + result.stderr
+    store.report.note(f"kvd cluster shrink exited with status {result.returncode}: {printed.splitlines()[-1:]}")
 
     expect(result.returncode != 0, "the shrink was not refused")
-    states_size = re.search(r"\d ?(MiB|MB|bytes)", result.stdout) is not None
-    expect(states_size and "memory" in result.stdout, "the error does not state the memory that is needed")
+    states_size = re.search(r"\d ?(MiB|MB|bytes)", printed) is not None
+    expect(states_size and "memory" in printed, "the error does not state the memory that is needed")
     write(node, strings("later", 1000, MIB))

@@ -4,9 +4,10 @@ import time
 from collections.abc import Iterator
 from http.client import HTTPException
 
+from harness.checks import expect, wait_while
+from harness.resp import Command
+
 from ..bounds import DISK_GRACE_S, MIB
-from ..checks import expect
-from ..resp import Command
 from ..store import Store
 from .writes import overwrites, strings, wait_until_writable, write, write_with_retries
 
@@ -81,7 +82,7 @@ def full_restart(store: Store) -> None:
 
     node.kill()
     node.start()
-    node.wait_for("/metrics")
+    wait_while(lambda: node.find_unready("/metrics"))
     time.sleep(5)
 
     node.disk.free()

@@ -1,6 +1,7 @@
 """While writes are refused, `kvcli status` and the metrics must say so, and why. `make test-monitoring` tests the alerts."""
 
-from ..checks import expect, wait_until
+from harness.checks import expect, wait_while
+
 from ..store import Store
 from .writes import fill, strings, wait_until_writable, write, write_until_error
 
@@ -14,7 +15,8 @@ def find_wrong_report(store: Store, reason: str, refusing: bool) -> str | None:
         return f"writes are {'refused' if refusing else 'accepted'}, but the nodes report {values} for {gauge}"
 
     for node in store.nodes:
-        status = node.kvcli("status").stdout
+        result = node.kvcli("status")
+        status = result.stdout + result.stderr
         reported = any("refus" in line and reason in line for line in status.lower().splitlines())
         if reported != refusing:
             return f"writes are {'refused' if refusing else 'accepted'}, but kvcli status at {node.name} prints:\n{status}"
@@ -23,7 +25,7 @@ def find_wrong_report(store: Store, reason: str, refusing: bool) -> str | None:
 
 
 def expect_not_reported(store: Store, reason: str) -> None:
-    wait_until(lambda: find_wrong_report(store, reason, refusing=False))
+    wait_while(lambda: find_wrong_report(store, reason, refusing=False))
 
 
 def memory(store: Store) -> None:
@@ -35,7 +37,7 @@ def memory(store: Store) -> None:
         fill(node, commands)
         return find_wrong_report(store, "memory", refusing=True)
 
-    wait_until(find_problem, REPORT_TIMEOUT_S)
+    wait_while(find_problem, REPORT_TIMEOUT_S)
 
     write(node, [("FLUSHALL",)])
     wait_until_writable(node)
@@ -57,7 +59,7 @@ def disk(store: Store) -> None:
     expect(error is not None, "the full disks refused no write")
     store.report.note(f"the first error: {error}")
 
-    wait_until(lambda: find_wrong_report(store, "disk", refusing=True), REPORT_TIMEOUT_S)
+    wait_while(lambda: find_wrong_report(store, "disk", refusing=True), REPORT_TIMEOUT_S)
 
     for node in store.nodes:
         node.disk.free()

@@ -7,9 +7,11 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
+from harness.checks import expect, wait_while
+from harness.commands import describe
+from harness.resp import Command
+
 from ..bounds import MIB, RELEASE_S, disk_bound, mib
-from ..checks import expect, wait_until
-from ..resp import Command
 from ..store import Store
 from ..values import value
 from .writes import fill, pushes, strings, wait_until_writable, write, write_with_retries
@@ -161,7 +163,7 @@ def catch_up(store: Store) -> None:
 
     downloaded = "downloading the leader's snapshot" in follower.log.read_text()[log_start:]
     expect(downloaded, f"{follower.name} caught up without a snapshot")
-    wait_until(lambda: None if follower.metrics()["kvd_keys"] == leader.metrics()["kvd_keys"] else "the follower lacks keys")
+    wait_while(lambda: None if follower.metrics()["kvd_keys"] == leader.metrics()["kvd_keys"] else "the follower lacks keys")
 
 
 def huge_values(store: Store) -> None:
@@ -199,7 +201,7 @@ def backup(store: Store) -> None:
     with tempfile.TemporaryDirectory(dir=store.report.directory) as location:
         for action in ("create", "verify"):
             result = store.leader().kvcli("backup", action, location)
-            expect(result.returncode == 0, f"kvcli backup {action} failed: {result.stdout}")
+            expect(result.returncode == 0, describe(result))
 
     for node in store.nodes:
         node.request("POST", "/v1/admin/snapshot?wait=true")

@@ -5,9 +5,10 @@ import time
 from collections.abc import Iterable, Iterator
 from functools import partial
 
-from ..checks import Failure, expect, wait_until
+from harness.checks import Failure, expect, wait_while
+from harness.resp import Command, is_error
+
 from ..node import Node
-from ..resp import Command, is_error
 from ..values import value
 
 PIPELINE_COMMANDS_MAX = 2000
@@ -84,7 +85,7 @@ def write_with_retries(node: Node, commands: Iterable[Command]) -> None:
         return None if error is None else f"writes still fail: {error}"
 
     for pipeline in pipelines(commands, PIPELINE_COMMANDS_MAX):
-        wait_until(partial(find_problem, pipeline))
+        wait_while(partial(find_problem, pipeline))
 
 
 def wait_until_writable(node: Node) -> None:
