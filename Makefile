@@ -108,19 +108,7 @@ clean: ## Remove build output, but keep ./data
 	$(CARGO) clean
 	rm -f kvcli kvd
 
-# A prerequisite `has-PROGRAM` reports a missing program before a long build starts.
-PACKAGE_OF_dh := debhelper
-PACKAGE_OF_ip := iproute2
-PACKAGE_OF_tc := iproute2
-PACKAGE_OF_unshare := util-linux
-PACKAGE_OF_nft := nftables
-PACKAGE_OF_wirefilter := vde-switch vde-wirefilter
-PACKAGE_OF_etcd := etcd-server
-PACKAGE_OF_etcdctl := etcd-client
-has-%:
-	@command -v $* >/dev/null || { echo "$* is missing: apt-get install $(or $(PACKAGE_OF_$*),$*)"; exit 1; }
-
-LIST_TARGETS := awk -F ':.*\#\# ' '/^[a-z-]+:.*\#\# / { printf "  make %-20s %s\n", $$1, $$2 }'
+LIST_TARGETS := awk -F ':.*\#\# ' '/^[A-Za-z-]+:.*\#\# / { printf "  make %-20s %s\n", $$1, $$2 }'
 
 help:
 	@$(LIST_TARGETS) Makefile
@@ -128,4 +116,4 @@ help:
 help-all: ## List all commands, including long tests, benchmarks and releases
 	@$(LIST_TARGETS) $(MAKEFILE_LIST)
 
-include mk/verify.mk mk/bench.mk mk/console.mk mk/containers.mk mk/examples.mk mk/platforms.mk mk/release.mk mk/supply.mk mk/switching.mk mk/upstash.mk
+include mk/programs.mk mk/checks.mk mk/suites.mk mk/verify.mk mk/bench.mk mk/platforms.mk mk/release.mk

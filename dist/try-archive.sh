@@ -13,10 +13,6 @@ debian=$(dirname "$1")/debian-nss
 if [ "${2:-}" != inside ]; then
     [ "$(id -u)" = 0 ] || fail 'this test needs root to install a Debian system; run: sudo make test-release'
     if [ ! -d "$debian" ]; then
-        if ! command -v debootstrap >/dev/null; then
-            apt-get update
-            apt-get install --yes --no-install-recommends debootstrap
-        fi
         rm -rf "$debian.new"
         debootstrap --variant=minbase --include=libnss-myhostname trixie "$debian.new"
         mv "$debian.new" "$debian"

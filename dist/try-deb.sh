@@ -6,12 +6,6 @@ set -euo pipefail
     echo 'error: this test needs root to start a Debian container; run: sudo make test-release' >&2
     exit 1
 }
-for tool in debootstrap lintian systemd-nspawn; do
-    command -v "$tool" >/dev/null && continue
-    apt-get update
-    apt-get install --yes --no-install-recommends debootstrap lintian systemd-container
-    break
-done
 
 lintian --fail-on error,warning "$1"
 

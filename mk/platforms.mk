@@ -2,12 +2,9 @@
 
 .PHONY: test-portable check-macos test-arm64
 
-# A toolchain with the standard library for macOS, and with its source, from which the one for arm64 Linux is built.
-CROSS := $(abspath $(TARGET_DIR)/peers/rust-1.96)
-CROSS_CARGO := RUSTC=$(CROSS)/bin/rustc $(CROSS)/bin/cargo
-
-$(CROSS)/bin/zig:
-	$(call install-from-conda,$(CROSS),rust=1.96.0 rust-src=1.96.0 rust-std-aarch64-apple-darwin=1.96.0 zig=0.15.2)
+# The Rust toolchain for other platforms is installed together with zig.
+CROSS = $(patsubst %/bin/zig,%,$(call program,zig))
+CROSS_CARGO = RUSTC=$(CROSS)/bin/rustc $(CROSS)/bin/cargo
 
 # These tests find a server through /proc, in another data directory or after its pid file was deleted.
 LINUX_TESTS := a_server_is_found_also_when_its_files_are_gone address_in_use_error_names_the_other_kvd \
@@ -28,17 +25,15 @@ test-portable: ## Run `make test` with the fallbacks that replace Linux's system
 	$(call run-tests,--features kvd-platform/portable,$(addprefix --skip ,$(LINUX_TESTS)))
 
 # jemalloc includes a header of macOS that zig lacks, but uses nothing from it.
-check-macos: $(CROSS)/bin/zig ## Type-check kvd and kvcli for macOS on arm64, and compile their C libraries; installs Rust and zig
+check-macos: ## Type-check kvd and kvcli for macOS on arm64, and compile their C libraries
 	install -D -m 644 /dev/null $(CROSS)/macos/sys/syscall.h
 	HEADERS=$(CROSS)/macos ZIG=$(CROSS)/bin/zig CC_aarch64_apple_darwin=$(abspath dist/cc-macos.sh) AR_aarch64_apple_darwin='$(CROSS)/bin/zig ar' \
 		RUSTFLAGS=-Dwarnings $(CROSS_CARGO) check --locked --target aarch64-apple-darwin --target-dir $(TARGET_DIR)/cross -p kvd -p kvcli
 
-PACKAGE_OF_aarch64-linux-gnu-gcc := gcc-aarch64-linux-gnu libc6-dev-arm64-cross
-PACKAGE_OF_qemu-aarch64 := qemu-user
 ARM64 := aarch64-unknown-linux-gnu
 
 # The option -Zbuild-std is unstable. RUSTC_BOOTSTRAP makes a stable toolchain accept it.
-test-arm64: has-aarch64-linux-gnu-gcc has-qemu-aarch64 has-curl $(CROSS)/bin/zig ## Build kvd and kvcli for Linux on arm64, and run them under qemu-user; installs Rust
+test-arm64: has-aarch64-linux-gnu-gcc has-qemu-aarch64 has-curl ## Build kvd and kvcli for Linux on arm64, and run them under qemu-user
 	RUSTC_BOOTSTRAP=1 CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc $(CROSS_CARGO) build -Zbuild-std \
 		--locked --profile quick --target $(ARM64) --target-dir $(TARGET_DIR)/cross -p kvd -p kvcli
 	bash dist/try-arm64.sh $(TARGET_DIR)/cross/$(ARM64)/quick

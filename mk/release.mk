@@ -1,6 +1,6 @@
 # Builds and tests of release artifacts.
 
-.PHONY: profile dist deb image release test-release test-reproducible test-sources uninstall
+.PHONY: profile dist deb image release test-release test-reproducible test-sources release-check uninstall
 
 # Static binaries run on any Linux. The image is built from their archive. The package has the same files, but its binaries use the
 # system's C library, with its name services and its security updates.
@@ -15,23 +15,19 @@ PGO := $(abspath $(TARGET_DIR)/pgo)
 PROFDATA ?= $(PGO)/kvd.profdata
 
 # llvm-profdata must match the compiler's LLVM. `rustup component add llvm-tools` installs it in the toolchain.
-LLVM_MAJOR := $(shell rustc -vV 2>/dev/null | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-LLVM_TOOLS := $(abspath $(TARGET_DIR)/peers/llvm-$(LLVM_MAJOR))
-LLVM_PROFDATA ?= $(firstword $(wildcard $(shell rustc --print sysroot 2>/dev/null)/lib/rustlib/*/bin/llvm-profdata) $(LLVM_TOOLS)/bin/llvm-profdata)
+LLVM_PROFDATA ?= $(or $(firstword $(wildcard $(shell rustc --print sysroot)/lib/rustlib/*/bin/llvm-profdata)),$(call program,llvm-profdata))
 
-$(LLVM_TOOLS)/bin/llvm-profdata:
-	@command -v micromamba >/dev/null || { echo "llvm-profdata is missing: run rustup component add llvm-tools, or set LLVM_PROFDATA to its path"; exit 1; }
-	micromamba create --quiet --yes --prefix $(LLVM_TOOLS) --channel conda-forge llvm-tools=$(LLVM_MAJOR)
-
-profile: bench-libraries $(filter $(LLVM_TOOLS)/%,$(LLVM_PROFDATA)) ## Record the profile for `make dist` with an instrumented kvd; installs llvm-profdata
+# Records the profile with an instrumented kvd.
+profile:
 	$(LLVM_PROFDATA) --version >/dev/null
 	bash dist/build.sh $(TRIPLE) static -Cprofile-generate=$(PGO)/counts --bin kvd
 	rm -rf $(PGO)
-	python3 -B bench/commands.py --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --libraries $(LIBRARIES) --work $(PGO)/data >/dev/null
-	python3 -B bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
+	$(PYTHON) bench/commands.py --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
+	$(PYTHON) bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
 	$(LLVM_PROFDATA) merge --output $(PGO)/kvd.profdata $(PGO)/counts
 
-dist: $(if $(filter file,$(origin PROFDATA)),profile) ## Build static binaries, and pack them with everything that `make install` installs
+# Builds static binaries, and packs them with everything that `make install` installs.
+dist: $(if $(filter file,$(origin PROFDATA)),profile)
 	install -D -m 644 $(PROFDATA) $(PGO)/used.profdata
 	bash dist/build.sh $(TRIPLE) static -Cprofile-use=$(PGO)/used.profdata
 	rm -rf $(DIST)/kvd[-_]* $(DIST)/SHA256SUMS
@@ -51,17 +47,17 @@ dist: $(if $(filter file,$(origin PROFDATA)),profile) ## Build static binaries, 
 	rm $(DIST)/files
 	rm -r $(PACKED)
 
-deb: has-dh dist ## Build a package for Debian and Ubuntu; needs debhelper
+deb: has-dh dist
 	bash dist/build.sh $(TRIPLE) dynamic -Cprofile-use=$(PGO)/used.profdata
 	bash dist/deb.sh $(PACKED).tar.gz $(TARGET_DIR)/$(TRIPLE)/release
 
-image: has-podman dist ## Build a container image; needs podman
+image: has-podman dist
 	bash dist/image.sh $(PACKED).tar.gz
 
-release: has-dh has-podman deb image ## Build the archive, the package and the image, with checksums and a bill of materials
+release: has-dh has-podman deb image ## Build the archive, the package and the image, with checksums and a bill of materials; `dist`, `deb` and `image` build one of them
 	cd $(DIST) && sha256sum kvd[-_]* > SHA256SUMS && cat SHA256SUMS
 
-test-release: ## Test the built release, including the package under systemd; needs root
+test-release: has-debootstrap has-lintian has-systemd-nspawn ## Test the built release, including the package under systemd; needs root
 	@[ -e $(PACKED).tar.gz ] || { echo "there is no release in $(DIST): run make release first. If you use CARGO_TARGET_DIR, pass it as an argument to make"; exit 1; }
 	bash dist/try-archive.sh $(PACKED).tar.gz
 	for package in $(wildcard $(DIST)/kvd_*.deb); do bash dist/try-deb.sh $$package || exit; done
@@ -72,6 +68,9 @@ test-reproducible: release ## Rebuild the last commit in another directory and c
 
 test-sources: ## Test `cargo install`, the packaged libraries and kvd-client as a git dependency; takes 15 minutes
 	bash dist/try-sources.sh
+
+release-check: ## Run CI in a fresh clone and the long tests, then build and test the release; resumes, or runs only STAGES=NAME; needs root
+	MAKEFLAGS= CARGO_TARGET_DIR=$(TARGET_DIR) bash dist/release-check.sh $(STAGES)
 
 uninstall: ## Remove what `make install` installed
 	rm -f $(DESTDIR)$(PREFIX)/bin/kvd $(DESTDIR)$(PREFIX)/bin/kvcli $(DESTDIR)$(PREFIX)/lib/systemd/system/kvd.service

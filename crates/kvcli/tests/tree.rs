@@ -1,5 +1,5 @@
 //! Stores real files under their paths and reads them back. By default the test uses an evenly spread sample of the
-//! system's headers and programs; with `KVD_TREE=all` (`make tree`) it uses all of them.
+//! system's headers and programs; with `KVD_TREE=all` it uses all of them.
 
 use std::env;
 use std::fs;

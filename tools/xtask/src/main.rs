@@ -1,9 +1,7 @@
 //! Development tasks, run as `cargo xtask COMMAND` and usually through the Makefile.
 
 mod budgets;
-mod packages;
 mod parts;
-mod test_clients;
 mod tidy;
 mod vendored;
 
@@ -22,8 +20,6 @@ enum Command {
     Budgets(budgets::Options),
     /// Write the bill of materials and the licences of the release builds.
     Parts(parts::Options),
-    /// Test kvd with redis-cli, redis-py and redis-benchmark.
-    TestClients(test_clients::Options),
 }
 
 fn main() -> ExitCode {
@@ -31,7 +27,6 @@ fn main() -> ExitCode {
         Command::Tidy => tidy::run(),
         Command::Budgets(options) => budgets::run(&options),
         Command::Parts(options) => parts::run(&options),
-        Command::TestClients(options) => test_clients::run(&options),
     };
     result.unwrap_or_else(|error| {
         anstream::eprintln!("error: {error:#}");

@@ -44,6 +44,7 @@ const RULES: &[Rule] = &[
     rule("impls", "a type of the server or the store has impl blocks in at most five files", impls::impls),
     rule("boundaries", "modules do not use the names that are forbidden in their layer", layers::boundaries),
     rule("places", "no machine-specific paths or package registry hosts", text::places),
+    rule("servers", "no Python file outside the harness starts a server", text::servers),
     rule("links", "relative links in Markdown resolve", docs::links),
     rule("decisions", "ARCHITECTURE.md links every decision record", docs::decisions),
     rule("targets", "every make target that a document names exists", docs::targets),

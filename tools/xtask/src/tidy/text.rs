@@ -1,4 +1,4 @@
-//! Line-based rules: file length, line width, whitespace, and forbidden paths and hosts.
+//! Line-based rules: file length, line width, whitespace, forbidden paths and hosts, and scripts that start servers.
 
 use super::{Tree, Violation};
 
@@ -65,6 +65,15 @@ pub(super) fn places(tree: &Tree) -> Vec<Violation> {
     })
 }
 
+/// Reports Python code that starts kvd without the harness.
+pub(super) fn servers(tree: &Tree) -> Vec<Violation> {
+    let scripts = tree.named(".py").filter(|(file, _)| !file.path.starts_with("tests/harness/"));
+    each_line(scripts, |_, line| {
+        let starts_server = line.contains("\"serve\"") || line.contains("'serve'");
+        starts_server.then(|| "start the server with `Server` or `new_cluster` from tests/harness".to_owned())
+    })
+}
+
 /// Returns a violation for each line where `advice(path, line)` returns a message.
 fn each_line<'a>(
     files: impl Iterator<Item = (&'a super::tree::File, &'a str)>,
@@ -110,6 +119,13 @@ mod tests {
         assert_eq!(lines(whitespace, "a.md", "no newline"), [1]);
         assert_eq!(lines(whitespace, "a.md", "two newlines\n\n"), [2]);
         assert_eq!(lines(whitespace, "crates/x/tests/out.txt", "recorded \n\n"), [0; 0]);
+    }
+
+    #[test]
+    fn server_that_is_started_outside_the_harness_is_reported() {
+        let text = "import os\nrun(kvd, \"serve\")\nrun(kvd, 'serve')\n";
+        assert_eq!(lines(servers, "bench/a.py", text), [2, 3]);
+        assert_eq!(lines(servers, "tests/harness/server.py", text), [0; 0]);
     }
 
     #[test]

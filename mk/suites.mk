@@ -1,0 +1,72 @@
+# The tests with outside programs. tests/README.md describes them and their options.
+
+.PHONY: pytest test-compat test-clients test-cluster-clients test-libraries test-workers test-sentinel test-examples \
+	test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console
+
+# $(call only,PARAMETER,VALUES) selects tests by a parameter. The modes `plain` and `partitioned` have other names in the harness.
+only = $(addprefix --only=$1=,$(patsubst partitioned,partitions,$(patsubst plain,cluster,$2)))
+FAILOVER_OPTIONS = $(call only,mode,$(MODE)) $(addprefix --library=,$(LIBRARY)) $(addprefix --count=,$(COUNT))
+
+short-tests = $(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) -m 'not long'
+long-tests = $(PYTHON) -m pytest --bin-dir=$(RELEASE_BIN) --capture=no
+
+pytest: $(DEBUG_BUILD) ## Run the Python tests that ARGS selects, as in ARGS=tests/clients/test_failover.py
+	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) $(or $(ARGS),tests -m 'not long')
+
+test-compat: $(DEBUG_BUILD) ## Run the programs and open the data of earlier releases
+	$(short-tests) tests/test_compat.py
+
+test-clients: $(DEBUG_BUILD) ## Test with redis-cli, redis-py, three libraries, Upstash's clients, redis-benchmark, curl and openssl
+	$(short-tests) tests/clients
+
+test-cluster-clients: $(DEBUG_BUILD) ## Run clients of Redis Cluster against three nodes with partitions
+	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) tests/clients/test_cluster_clients.py
+
+# A debug build is too slow for BullMQ's largest scripts, which must finish within the default time limit.
+test-libraries: $(RELEASE_BUILD) ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; takes 6 minutes
+	$(PYTHON) tests/clients/libraries/run.py --bin-dir $(RELEASE_BIN) --work $(TARGET_DIR)/test-libraries $(SUITE)
+
+test-workers: $(RELEASE_BUILD) ## Run Celery, BullMQ and Sidekiq through leader changes; takes 15 minutes
+	$(long-tests) tests/clients/workers $(FAILOVER_OPTIONS) $(call only,change,$(CHANGE)) $(addprefix --rate=,$(RATE))
+
+test-sentinel: $(RELEASE_BUILD) ## Run Sentinel clients while the leader is killed, stopped and isolated; takes 5 minutes
+	$(long-tests) tests/clients/sentinel $(FAILOVER_OPTIONS) $(call only,fault,$(FAULT))
+
+test-examples: $(DEBUG_BUILD) ## Run the examples, and clients that are generated from openapi.json
+	$(short-tests) tests/examples
+
+test-monitoring: $(DEBUG_BUILD) ## Test the metrics, alert rules and dashboard with promtool and Prometheus
+	$(short-tests) tests/deploy/test_monitoring.py
+
+test-chart: $(RELEASE_BUILD) ## Run the chart against the Kubernetes API server under load, or ONLY=standalone, cluster or partitioned; needs root
+	$(long-tests) tests/deploy/test_chart.py $(call only,mode,$(ONLY))
+
+test-compose: $(RELEASE_BUILD) ## Run the services of the Compose file under load, with and without partitions; needs root
+	$(long-tests) tests/deploy/test_compose.py
+
+# These variables can name builds of your own.
+REDIS_SERVER ?= $(call program,redis-7.4)
+VALKEY_SERVER ?= $(call program,valkey-server)
+WEED ?= $(call program,weed)
+
+test-commands: debug-build ## Compare random commands with Redis 7.4 (more with SEEDS=0..100), and COMMAND with Valkey, and check the cases of bench-commands
+	REDIS_SERVER=$(abspath $(REDIS_SERVER)) KVD=$(abspath $(TARGET_DIR)/debug/kvd) \
+		$(CARGO) test --locked --test operations -- --ignored against_redis
+	VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) $(CARGO) test --locked --test server -- --ignored agree_with_valkey
+	$(PYTHON) bench/commands.py --check --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/bench-commands
+
+test-switching: debug-build ## Test moving data and passwords between kvd, Redis and Valkey
+	REDIS_SERVER=$(call program,redis-8.8) VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) \
+		$(CARGO) test --locked --test cli --test server -- --ignored switching::
+
+test-backups: debug-build ## Test backups with an S3 server, failing requests and killed leaders
+	WEED=$(abspath $(WEED)) $(CARGO) test --locked --test cli -- --ignored backups::s3
+
+CONSOLE_PROGRAMS := has-console-packages $(if $(CHROMIUM),,has-chromium)
+
+test-console: $(CONSOLE_PROGRAMS) has-nginx $(DEBUG_BUILD) ## Test the web console in Chromium
+	cd console && BIN_DIR=$(abspath $(DEBUG_BIN)) SCREENSHOTS=$(abspath $(TARGET_DIR)/console-screenshots) \
+		node --test --test-reporter=spec --test-concurrency=2 tests/*.test.js
+
+bench-console: $(CONSOLE_PROGRAMS) has-wrk $(RELEASE_BUILD)
+	cd console && BIN_DIR=$(abspath $(RELEASE_BIN)) KEYS=$(KEYS) node tests/bench.js
