@@ -25,8 +25,6 @@ pub(crate) enum Command {
     Engine(EngineOptions),
     /// Measure the memory use and speed of one map, and print the result as JSON
     Memory(MemoryOptions),
-    /// Measure each map with each allocator, and update the raw data and the report
-    Allocators(AllocatorOptions),
     /// Compare cache hit ratios with exact LRU, the optimal policy, Valkey and Redis, and update the raw data and the report
     Eviction(EvictionOptions),
     /// Compare the engine with other maps on half gets and half sets, and print each measurement as JSON
@@ -154,33 +152,6 @@ pub(crate) struct MemoryOptions {
     /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 0.15)]
     pub(crate) seconds_per_cell: f64,
-    /// Label for the allocator settings, copied into the result
-    #[arg(long, default_value = "")]
-    pub(crate) variant: String,
-}
-
-#[derive(Clone, Args)]
-pub(crate) struct AllocatorOptions {
-    /// Path to a kvd-bench binary; repeat once per allocator
-    #[arg(long = "binary", required = true)]
-    pub(crate) binaries: Vec<PathBuf>,
-    /// Maps to measure; `floor` is skipped because it is not a map
-    #[arg(long, value_delimiter = ',', value_enum, default_values_t = SideName::value_variants().to_vec())]
-    pub(crate) sides: Vec<SideName>,
-    /// Number of keys to load
-    #[arg(long, value_parser = count, default_value = "10m")]
-    pub(crate) keys: usize,
-    /// Value size in bytes
-    #[arg(long, default_value_t = 64, value_parser = value_bytes)]
-    pub(crate) value_bytes: usize,
-    /// Number of rounds; each round measures every map with every allocator
-    #[arg(long, default_value_t = 2)]
-    pub(crate) rounds: u32,
-    /// Duration of each measurement, in seconds
-    #[arg(long, default_value_t = 0.15)]
-    pub(crate) seconds_per_cell: f64,
-    #[command(flatten)]
-    pub(crate) paths: Paths,
 }
 
 #[derive(Clone, Args)]
@@ -200,9 +171,9 @@ pub(crate) struct EvictionOptions {
     /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = value_bytes)]
     pub(crate) value_bytes: usize,
-    /// Directory whose */bin is searched for the newest Valkey and Redis, in addition to PATH
+    /// Directory whose */bin is searched for the newest Valkey and Redis, in addition to PATH; repeatable
     #[arg(long, default_value = "target/peers")]
-    pub(crate) peers: PathBuf,
+    pub(crate) peers: Vec<PathBuf>,
     /// Skip third-party servers
     #[arg(long)]
     pub(crate) without_peers: bool,

@@ -13,18 +13,8 @@ use crate::allocator;
 /// The load average above which a warning is printed.
 const LOAD_QUIET_MAX: f32 = 0.5;
 /// Crates whose versions appear in the report.
-const CRATES: [&str; 10] = [
-    "dashmap",
-    "hashbrown",
-    "kvd-engine",
-    "libmimalloc-sys",
-    "papaya",
-    "parking_lot",
-    "rapidhash",
-    "scc",
-    "seize",
-    "tikv-jemalloc-sys",
-];
+const CRATES: [&str; 9] =
+    ["dashmap", "hashbrown", "kvd-engine", "papaya", "parking_lot", "rapidhash", "scc", "seize", "tikv-jemalloc-sys"];
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Machine {

@@ -25,7 +25,6 @@ fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Engine(options) => scenarios::engine(&options.settled()),
         Command::Memory(options) => scenarios::memory(&options),
-        Command::Allocators(options) => scenarios::allocators(&options),
         Command::Eviction(options) => scenarios::eviction(&options),
         Command::Maps(options) => scenarios::maps(&options),
         Command::Journal(options) => scenarios::journal(&options),

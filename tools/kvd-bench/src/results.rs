@@ -55,13 +55,10 @@ pub(crate) struct Latency {
     pub(crate) max: u64,
 }
 
-/// Memory use and speed of one map with one allocator, measured in a separate process.
+/// Memory use and speed of one map, measured in a separate process.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MemoryResult {
     pub(crate) side: SideName,
-    pub(crate) allocator: String,
-    /// Label of the allocator settings, or empty for the defaults.
-    pub(crate) variant: String,
     pub(crate) keys: usize,
     /// Memory use after the initial load.
     pub(crate) loaded: Footprint,
@@ -102,16 +99,6 @@ pub(crate) struct EngineResults {
     pub(crate) growth: Vec<Growth>,
     /// Scheduling pauses of the host itself, measured by one thread per core that only reads the clock.
     pub(crate) noise: Vec<Latency>,
-    pub(crate) memory: Vec<MemoryResult>,
-}
-
-/// The output of `kvd-bench allocators`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AllocatorResults {
-    pub(crate) machine: Machine,
-    pub(crate) command: String,
-    pub(crate) value_bytes: usize,
-    /// One result per map, allocator, variant and round.
     pub(crate) memory: Vec<MemoryResult>,
 }
 
@@ -174,10 +161,6 @@ impl Paths {
 
     pub(crate) fn engine(&self) -> PathBuf {
         self.raw("engine.json")
-    }
-
-    pub(crate) fn allocators(&self) -> PathBuf {
-        self.raw("allocators.json")
     }
 
     pub(crate) fn report(&self) -> &Path {

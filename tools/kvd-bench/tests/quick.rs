@@ -49,25 +49,6 @@ fn quick_engine_run_covers_all_scenarios() {
     assert_eq!(fs::read_to_string(&report).unwrap(), text);
 }
 
-#[test]
-fn allocator_benchmark_writes_its_section() {
-    let directory = tempfile::tempdir().unwrap();
-    let report = directory.path().join("benchmarks.md");
-
-    let assert = bench()
-        .args(["allocators", "--binary", env!("CARGO_BIN_EXE_kvd-bench"), "--keys", "1k", "--rounds", "1"])
-        .args(["--seconds-per-cell", "0.001", "--sides", "kvd,shards,floor", "--raw-dir"])
-        .arg(directory.path())
-        .arg("--report")
-        .arg(&report)
-        .assert();
-    assert.success();
-
-    let text = fs::read_to_string(&report).unwrap();
-    assert!(text.contains("\n## Allocators\n"), "{text}");
-    assert!(text.contains("| kvd | 1 k |") && text.contains("| shards | 1 k |"), "{text}");
-}
-
 /// Runs a command that must succeed, and returns its standard output.
 fn stdout(command: &mut Command) -> String {
     String::from_utf8(command.assert().success().get_output().stdout.clone()).unwrap()
@@ -114,7 +95,7 @@ fn newest_peers_are_chosen_and_missing_ones_are_explained() {
     install("valkey-server", "Valkey", "9.1.0");
     install("redis-server", "Valkey", "9.1.0");
     let text = errors();
-    assert!(text.contains("Redis is not installed") && text.contains("micromamba create"), "{text}");
+    assert!(text.contains("Redis is not installed") && text.contains("make bench-eviction"), "{text}");
 
     for version in ["7.0.15", "8.10.1", "8.8.0"] {
         install("redis-server", "Redis", version);

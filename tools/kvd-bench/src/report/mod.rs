@@ -1,4 +1,4 @@
-//! Generates the sections of docs/bench/tables.md about the engine, the allocators and eviction from the raw data.
+//! Generates the sections of docs/bench/tables.md about the engine and eviction from the raw data.
 
 mod eviction;
 mod statistics;
@@ -26,7 +26,6 @@ const DIVIDER: &str = "<!-- bench/aims.py writes the sections above this line, a
 pub(crate) fn write(paths: &Paths) -> anyhow::Result<()> {
     let sections = [
         results::read(&paths.engine())?.map(|results| format!("\n## Engine\n\n{}", tables::engine(&results))),
-        results::read(&paths.allocators())?.map(|results| tables::allocators(&results)),
         results::read(&paths.eviction())?.map(|results| format!("\n## Eviction\n\n{}", eviction::section(&results))),
     ];
     let text: String = sections.into_iter().flatten().collect();

@@ -7,7 +7,7 @@ use super::targets::Verdict;
 use crate::keys::Dist;
 use crate::machine::Machine;
 use crate::measure::Work;
-use crate::results::{AllocatorResults, EngineResults, Growth, Latency, MemoryResult, Workload};
+use crate::results::{EngineResults, Growth, Latency, MemoryResult, Workload};
 use crate::sides::SideName;
 
 const SIDES: &str = "\
@@ -56,12 +56,6 @@ pub(super) fn engine(results: &EngineResults) -> String {
     text
 }
 
-pub(super) fn allocators(results: &AllocatorResults) -> String {
-    let facts = machine(&results.machine, &results.command);
-    let section = |table| format!("\n## Allocators\n\n{ALLOCATORS}\n{MEMORY}\n\n{facts}\n{table}");
-    memory(&results.memory).map(section).unwrap_or_default()
-}
-
 const GETS: &str = "\
 Values are nanoseconds per get on each thread. Consecutive gets can overlap in the CPU. A batch reads 16 keys in
 one call.";
@@ -81,8 +75,6 @@ const MEMORY: &str = "\
 The table shows resident bytes per key, excluding the key and value, after loading and after churn. Churn
 overwrites every value with one of 32 to 256 bytes, then removes and reinserts half of the keys. Get and set
 times are for uniformly chosen keys on one thread. Each row is measured in a separate process.";
-const ALLOCATORS: &str =
-    "The memory benchmark is repeated with each allocator, and for kvd with and without huge pages.";
 
 /// Appends a section, unless its table is empty.
 fn section(text: &mut String, title: &str, words: &str, table: Option<String>) {
@@ -201,38 +193,19 @@ fn latencies(rounds: &[Latency]) -> [String; 3] {
 }
 
 fn memory(results: &[MemoryResult]) -> Option<String> {
-    let mut groups: Vec<Vec<&MemoryResult>> = Vec::new();
-    for result in results {
-        let same = |other: &&MemoryResult| {
-            let of =
-                |result: &MemoryResult| (result.side, result.keys, result.allocator.clone(), result.variant.clone());
-            of(result) == of(other)
-        };
-        match groups.iter_mut().find(|group| group.iter().any(same)) {
-            Some(group) => group.push(result),
-            None => groups.push(vec![result]),
-        }
-    }
-
-    let rows = groups.iter().map(|group| {
-        let first = group[0];
-        let each = |figure: fn(&MemoryResult) -> f64| group.iter().map(|result| figure(result)).collect::<Vec<_>>();
-        let all =
-            |ns: fn(&MemoryResult) -> &Vec<f64>| group.iter().flat_map(|result| ns(result).clone()).collect::<Vec<_>>();
-        let allocator = if first.variant.is_empty() { "" } else { ", " };
+    let rows = results.iter().map(|result| {
         vec![
-            first.side.to_string(),
-            statistics::count(first.keys),
-            format!("{}{allocator}{}", first.allocator, first.variant),
-            short(median(&each(|result| result.loaded.overhead_per_key(result.keys)))),
-            short(median(&each(|result| result.churned.overhead_per_key(result.keys)))),
-            cost(&all(|result| &result.get_ns)),
-            cost(&all(|result| &result.set_ns)),
-            short(median(&each(|result| result.huge_page_bytes as f64 / f64::from(1 << 20)))),
+            result.side.to_string(),
+            statistics::count(result.keys),
+            short(result.loaded.overhead_per_key(result.keys)),
+            short(result.churned.overhead_per_key(result.keys)),
+            cost(&result.get_ns),
+            cost(&result.set_ns),
+            short(result.huge_page_bytes as f64 / f64::from(1 << 20)),
         ]
     });
 
-    let head = ["side", "keys", "allocator", "loaded, B", "churned, B", "get, ns", "set, ns", "huge pages, MiB"];
+    let head = ["side", "keys", "loaded, B", "churned, B", "get, ns", "set, ns", "huge pages, MiB"];
     table(&head, rows.collect())
 }
 

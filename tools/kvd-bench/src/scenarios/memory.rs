@@ -2,7 +2,7 @@
 //! reuse memory freed by another.
 
 use std::env;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
@@ -11,14 +11,11 @@ use procfs::process::Process;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::allocator::VARIANTS;
-use crate::args::{AllocatorOptions, EngineOptions, MemoryOptions};
+use crate::args::{EngineOptions, MemoryOptions};
 use crate::keys::{self, Dist, KEY_BYTES};
-use crate::machine::{self, Machine};
 use crate::measure::{self, Job, Work};
-use crate::results::{AllocatorResults, Footprint, MemoryResult};
-use crate::sides::{Access, BATCH, Handle, Side, SideName};
-use crate::{allocator, report, results};
+use crate::results::{Footprint, MemoryResult};
+use crate::sides::{Access, BATCH, Handle, Side};
 
 /// Number of timed rounds of gets and sets.
 const ROUNDS: usize = 5;
@@ -66,17 +63,7 @@ pub(crate) fn measure_memory<S: Side>(options: &MemoryOptions) -> anyhow::Result
     // Skip the slow drop, because the process is about to exit.
     std::mem::forget(side);
 
-    Ok(MemoryResult {
-        side: options.side,
-        allocator: allocator::NAME.to_owned(),
-        variant: options.variant.clone(),
-        keys,
-        loaded,
-        churned,
-        get_ns,
-        set_ns,
-        huge_page_bytes,
-    })
+    Ok(MemoryResult { side: options.side, keys, loaded, churned, get_ns, set_ns, huge_page_bytes })
 }
 
 /// A plan of overwrites and removals, generated before memory is measured.
@@ -157,82 +144,27 @@ pub(super) fn of_engine(options: &EngineOptions) -> anyhow::Result<Vec<MemoryRes
         for side in options.sides.iter().copied().filter(|side| side.is_map()) {
             let value_bytes = options.value_bytes;
             let seconds_per_cell = options.seconds_per_cell;
-            let task = MemoryOptions { side, keys, value_bytes, seconds_per_cell, variant: String::new() };
-            results.push(Child { binary: program.clone(), task, variable: None }.run()?);
+            results.push(in_child(&program, &MemoryOptions { side, keys, value_bytes, seconds_per_cell })?);
         }
     }
     Ok(results)
 }
 
-/// Runs `kvd-bench allocators`, which measures each map with each allocator, and kvd with and without huge pages.
-pub(crate) fn allocators(options: &AllocatorOptions) -> anyhow::Result<()> {
-    let AllocatorOptions { keys, value_bytes, seconds_per_cell, .. } = *options;
-    let mut children: Vec<Child> = Vec::new();
-    for side in options.sides.iter().copied().filter(|side| side.is_map()) {
-        for binary in &options.binaries {
-            let mut add = |variant: &str, variable| {
-                let task = MemoryOptions { side, keys, value_bytes, seconds_per_cell, variant: variant.to_owned() };
-                children.push(Child { binary: binary.clone(), task, variable });
-            };
-            add("", None);
-            if side == SideName::Kvd {
-                let name = allocator_of(binary)?;
-                for (_, variant, key, value) in VARIANTS.into_iter().filter(|(allocator, ..)| *allocator == name) {
-                    add(variant, Some((key, value)));
-                }
-            }
-        }
-    }
-    let machine = Machine::current()?;
+/// Runs `kvd-bench memory` in a child process.
+fn in_child(program: &Path, task: &MemoryOptions) -> anyhow::Result<MemoryResult> {
+    let MemoryOptions { side, keys, value_bytes, seconds_per_cell } = task;
+    let output = Command::new(program)
+        .args(["memory", "--side", &side.flag(), "--keys", &keys.to_string()])
+        .args(["--value-bytes", &value_bytes.to_string()])
+        .args(["--seconds-per-cell", &seconds_per_cell.to_string()])
+        .stderr(Stdio::inherit())
+        .output()
+        .with_context(|| format!("cannot start {}", program.display()))?;
+    ensure!(output.status.success(), "`{} memory` failed for {side}: {}", program.display(), output.status);
 
-    let mut memory = Vec::new();
-    for _ in 0..options.rounds {
-        for child in &children {
-            memory.push(child.run()?);
-        }
-    }
-
-    let results = AllocatorResults { machine, command: machine::command(), value_bytes, memory };
-    results::save(&options.paths.allocators(), &results)?;
-    report::write(&options.paths)
-}
-
-/// Finds out which allocator a binary uses by running a minimal measurement.
-fn allocator_of(binary: &Path) -> anyhow::Result<String> {
-    let keys = 1_000;
-    let value_bytes = 64;
-    let seconds_per_cell = 0.001;
-    let task = MemoryOptions { side: SideName::Shards, keys, value_bytes, seconds_per_cell, variant: String::new() };
-    Ok(Child { binary: binary.to_owned(), task, variable: None }.run()?.allocator)
-}
-
-/// An invocation of `kvd-bench memory` in a child process.
-struct Child {
-    binary: PathBuf,
-    task: MemoryOptions,
-    /// An extra environment variable for the child.
-    variable: Option<(&'static str, &'static str)>,
-}
-
-impl Child {
-    fn run(&self) -> anyhow::Result<MemoryResult> {
-        let Child { binary, task, variable } = self;
-        let output = Command::new(binary)
-            .args(["memory", "--side", &task.side.flag(), "--keys", &task.keys.to_string()])
-            .args(["--value-bytes", &task.value_bytes.to_string(), "--variant", &task.variant])
-            .args(["--seconds-per-cell", &task.seconds_per_cell.to_string()])
-            .envs(*variable)
-            .stderr(Stdio::inherit())
-            .output()
-            .with_context(|| format!("cannot start {}", binary.display()))?;
-        ensure!(output.status.success(), "`{} memory` failed for {}: {}", binary.display(), task.side, output.status);
-
-        let result = serde_json::from_slice(&output.stdout);
-        let result: MemoryResult = result.context("cannot parse the child process's result")?;
-        let MemoryResult { side, allocator, variant, keys, .. } = &result;
-        let [loaded, churned] =
-            [result.loaded, result.churned].map(|footprint| footprint.resident_bytes / *keys as u64);
-        anstream::eprintln!("{side}, {allocator} {variant}, {keys} keys: {loaded} bytes each, {churned} after churn");
-        Ok(result)
-    }
+    let result = serde_json::from_slice(&output.stdout);
+    let result: MemoryResult = result.context("cannot parse the child process's result")?;
+    let [loaded, churned] = [result.loaded, result.churned].map(|footprint| footprint.resident_bytes / *keys as u64);
+    anstream::eprintln!("{side}, {keys} keys: {loaded} bytes each, {churned} after churn");
+    Ok(result)
 }

@@ -17,4 +17,4 @@ pub(crate) use growth::{Grown, grow};
 pub(crate) use journal::journal;
 pub(crate) use load::load;
 pub(crate) use maps::maps;
-pub(crate) use memory::{allocators, measure_memory, memory};
+pub(crate) use memory::{measure_memory, memory};

@@ -6,10 +6,8 @@ use std::{env, fs};
 
 use anyhow::{Context, ensure};
 
-const INSTALL_PEERS: &str = "\
-Install the peers from conda-forge, add the directories of other builds to PATH, or pass --without-peers:
-    micromamba create -p target/peers/valkey -c conda-forge valkey-server
-    micromamba create -p target/peers/redis -c conda-forge redis-server";
+const INSTALL_PEERS: &str =
+    "Run `make bench-eviction`, which installs the peers, or add their directories to PATH, or pass --without-peers";
 
 /// The executable of a server that kvd is compared with.
 pub(super) struct Peer {
@@ -18,11 +16,11 @@ pub(super) struct Peer {
     pub(super) path: PathBuf,
 }
 
-/// Finds the newest Valkey and the newest Redis in `peers/*/bin` and `PATH`.
-pub(super) fn find(peers: &Path) -> anyhow::Result<Vec<Peer>> {
+/// Finds the newest Valkey and the newest Redis in `PATH`, and in `*/bin` of each of `parents`.
+pub(super) fn find(parents: &[PathBuf]) -> anyhow::Result<Vec<Peer>> {
     let mut directories = Vec::new();
-    if peers.exists() {
-        for entry in fs::read_dir(peers).with_context(|| format!("cannot read {}", peers.display()))? {
+    for parent in parents.iter().filter(|parent| parent.exists()) {
+        for entry in fs::read_dir(parent).with_context(|| format!("cannot read {}", parent.display()))? {
             directories.push(entry?.path().join("bin"));
         }
     }
