@@ -9,8 +9,11 @@ from dataclasses import dataclass
 
 from .checks import expect
 from .commands import output
+from .programs import program
 
 BRIDGE = "switch"
+# By default, a bridge takes the lowest address of its ports, which can change whenever a host is added or disconnected.
+BRIDGE_MAC_ADDRESS = "02:00:00:00:00:01"
 IPV4_PREFIX = "10.77.0."
 IPV6_PREFIX = "fd77::"
 
@@ -42,7 +45,7 @@ class Host:
     def drop_packets_from(self, others: Sequence["Host"]) -> None:
         addresses = ", ".join(other.address for other in others)
         chain = f"chain input {{ type filter hook input priority 0; ip saddr {{ {addresses} }} drop; }}"
-        output(*self.launcher, "nft", f"table ip partition {{ {chain}; }}")
+        output(*self.launcher, program("nft"), f"table ip partition {{ {chain}; }}")
 
 
 LOOPBACK = Host("127.0.0.1")
@@ -56,7 +59,7 @@ class Network:
 
         # `ip netns` keeps its files in /run, where only the real root user can write.
         output("mount", "-t", "tmpfs", "tmpfs", "/run")
-        output("ip", "link", "add", "name", BRIDGE, "type", "bridge")
+        output("ip", "link", "add", "name", BRIDGE, "address", BRIDGE_MAC_ADDRESS, "type", "bridge")
         output("ip", "address", "add", f"{IPV4_PREFIX}1/24", "dev", BRIDGE)
         output("ip", "link", "set", BRIDGE, "up")
 
@@ -95,7 +98,7 @@ class Network:
 
     def heal(self) -> None:
         for host in self._hosts:
-            output(*host.launcher, "nft", "flush ruleset")
+            output(*host.launcher, program("nft"), "flush ruleset")
 
 
 def in_new_namespaces(*command: object) -> list[str]:
