@@ -9,7 +9,6 @@ import json
 import os
 import secrets
 import ssl
-import subprocess
 import threading
 import time
 import traceback
@@ -18,55 +17,82 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from load import request
-from sandbox import ENTRYPOINT, GATEWAY, Container, Host, run, wait_until
+from deploy.load import request
+from deploy.sandbox import ENTRYPOINT, Container, Mount, Sandbox
+from harness.checks import wait_until
+from harness.commands import output
+from harness.process import spawn
+from harness.programs import program
 
 Json = dict[str, Any]
 SERVER = "https://127.0.0.1:6443"
 ZONE_LABEL = "topology.kubernetes.io/zone"
+HOOK_TIMEOUT_S = 600
 
 
-def exit_on_error(failure: threading.ExceptHookArgs) -> None:
-    """Fails the test if a background thread raises an exception."""
-    traceback.print_exception(failure.exc_value)
-    os._exit(1)
+def kubernetes_program(name: str) -> Path:
+    """Returns a program that is installed together with the API server."""
+    return program("kube-apiserver").with_name(name)
 
 
 class Kubernetes:
-    def __init__(self, host: Host, tools: Path) -> None:
-        self.host, self.token, self.tools = host, secrets.token_hex(), tools
+    """A running control plane. It uses its default ports, because the test has its own network namespace."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.sandbox = sandbox
+        self.token = secrets.token_hex()
+        self.config = sandbox.lab.directory / "kubeconfig"
         self.pods: dict[str, Pod] = {}
         self.failed_zones: set[str] = set()
-        work, key, config = host.work, host.work / "accounts.key", host.work / "kubeconfig"
-        (work / "tokens.csv").write_text(f"{self.token},admin,admin,system:masters\n")
-        run("openssl", "genrsa", "-out", key, "2048")
+
+        self.write_config()
+        self.start_control_plane()
+
+        # The lab sets this event before it kills any process of the control plane.
+        self.has_ended = threading.Event()
+        sandbox.lab.cleanup.callback(self.has_ended.set)
+        threading.excepthook = self.exit_on_error
+        threading.Thread(target=self.watch_pods, daemon=True).start()
+
+    def write_config(self) -> None:
         cluster = {"name": "test", "cluster": {"server": SERVER, "insecure-skip-tls-verify": True}}
         context = {"name": "test", "context": {"cluster": "test", "user": "test"}}
         user = {"name": "test", "user": {"token": self.token}}
-        config.touch(0o600)
-        config.write_text(json.dumps({"clusters": [cluster], "contexts": [context], "users": [user], "current-context": "test"}))
-        os.environ["KUBECONFIG"] = str(config)
-        self.start("etcd", f"--data-dir={work}/etcd", "--unsafe-no-fsync")
-        self.start(
+        config = {"clusters": [cluster], "contexts": [context], "users": [user], "current-context": "test"}
+        self.config.touch(0o600)
+        self.config.write_text(json.dumps(config))
+
+    def start_control_plane(self) -> None:
+        lab = self.sandbox.lab
+        (lab.directory / "tokens.csv").write_text(f"{self.token},admin,admin,system:masters\n")
+        output(program("openssl"), "genrsa", "-out", lab.directory / "accounts.key", "2048")
+
+        def start(name: str, *arguments: str) -> None:
+            spawn(lab, name, kubernetes_program(name), *arguments)
+
+        start("etcd", "--data-dir=etcd", "--unsafe-no-fsync")
+        start(
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379",
-            f"--cert-dir={work}/certificates",
-            f"--token-auth-file={work}/tokens.csv",
-            f"--advertise-address={GATEWAY}",
-            f"--service-account-key-file={key}",
-            f"--service-account-signing-key-file={key}",
+            "--cert-dir=certificates",
+            "--token-auth-file=tokens.csv",
+            f"--advertise-address={self.sandbox.network.clients.address}",
+            "--service-account-key-file=accounts.key",
+            "--service-account-signing-key-file=accounts.key",
             "--service-account-issuer=test",
             "--service-cluster-ip-range=10.78.0.0/24",
         )
         wait_until("the API server", self.is_up)
-        controllers = "statefulset,job,serviceaccount,garbagecollector,disruption,pvc-protection"
-        self.start("kube-controller-manager", f"--kubeconfig={config}", f"--controllers={controllers}", "--leader-elect=false")
-        threading.excepthook = exit_on_error
-        threading.Thread(target=self.watch_pods, daemon=True).start()
 
-    def start(self, program: str, *arguments: str) -> None:
-        with (self.host.work / "logs" / f"{program}.log").open("w") as log:
-            subprocess.Popen([self.tools / program, *arguments], stdout=log, stderr=log)
+        controllers = "statefulset,job,serviceaccount,garbagecollector,disruption,pvc-protection"
+        start("kube-controller-manager", f"--kubeconfig={self.config}", f"--controllers={controllers}", "--leader-elect=false")
+
+    def exit_on_error(self, failure: threading.ExceptHookArgs) -> None:
+        """Fails the isolated test at once if a background thread raises an exception. After the test, the API server is gone."""
+        if not self.has_ended.is_set():
+            traceback.print_exception(failure.exc_value)
+            print(f"the logs are in {self.sandbox.lab.directory}", flush=True)
+            os._exit(1)
 
     def call(self, method: str, path: str, body: Json | None = None) -> Json:
         """Calls the core API. Returns an empty object if the resource does not exist."""
@@ -131,25 +157,25 @@ class Pod:
         )
         environment = {variable["name"]: self.value_of(variable) for variable in self.spec.get("env", [])}
         volumes = {volume["name"]: self.prepare(volume) for volume in spec["volumes"]}
-        mounts = [(volumes[one["name"]], one["mountPath"], one.get("readOnly", False)) for one in self.spec["volumeMounts"]]
+        mounts = [Mount(volumes[one["name"]], one["mountPath"], one.get("readOnly", False)) for one in self.spec["volumeMounts"]]
         self.update_files()
-        self.container = Container(cluster.host, f"{self.namespace}-{self.name}", environment, mounts, self.user)
+
+        command = [*self.spec.get("command", ENTRYPOINT), *self.spec.get("args", [])]
+        self.container = Container(cluster.sandbox, self.name, command, environment, mounts, self.user)
         host_name = f"{self.name}.{spec.get('subdomain')}.{self.namespace}.svc.cluster.local"
-        cluster.host.set_address(host_name, self.container.address)
-        self.container.start(self.command())
+        cluster.sandbox.set_address(host_name, self.container.address)
+        self.container.start()
+
         if spec["restartPolicy"] == "Never":
-            wait_until("the hook", lambda: self.container.exit_code() is not None, 600)
-            self.report("Succeeded" if self.container.exit_code() == 0 else "Failed")
-            wait_until("the deletion of the hook", self.is_deleted, 600)
+            self.report("Succeeded" if self.container.wait(HOOK_TIMEOUT_S) == 0 else "Failed")
+            wait_until("the deletion of the hook", self.is_deleted, HOOK_TIMEOUT_S)
         else:
             self.supervise()
             self.terminate()
-        self.container.remove()
-        cluster.host.set_address(host_name, None)
-        cluster.call("DELETE", self.path, {"gracePeriodSeconds": 0, "preconditions": {"uid": self.manifest["metadata"]["uid"]}})
 
-    def command(self) -> list[str]:
-        return [*self.spec.get("command", ENTRYPOINT), *self.spec.get("args", [])]
+        cluster.sandbox.network.disconnect(self.container.host)
+        cluster.sandbox.set_address(host_name, None)
+        cluster.call("DELETE", self.path, {"gracePeriodSeconds": 0, "preconditions": {"uid": self.manifest["metadata"]["uid"]}})
 
     def value_of(self, variable: Json) -> str:
         if "value" in variable:
@@ -159,8 +185,8 @@ class Pod:
 
     def prepare(self, volume: Json) -> Path:
         if claim := volume.get("persistentVolumeClaim"):
-            return self.cluster.host.volume(f"{self.namespace}-{claim['claimName']}", self.user)
-        directory = self.cluster.host.volume(f"{self.manifest['metadata']['uid']}-{volume['name']}", self.user)
+            return self.cluster.sandbox.volume(f"{self.namespace}-{claim['claimName']}", self.user)
+        directory = self.cluster.sandbox.volume(f"{self.manifest['metadata']['uid']}-{volume['name']}", self.user)
         self.files.append((directory, volume))
         return directory
 
@@ -207,20 +233,19 @@ class Pod:
                 failures[kind] = 0 if self.probe(kind) else failures[kind] + 1
                 has_failed = failures[kind] >= self.spec[kind]["failureThreshold"]
                 if kind == "livenessProbe" and has_failed:
-                    self.container.stop(0)
+                    self.container.kill()
                 elif kind == "readinessProbe" and (has_failed if self.is_ready else failures[kind] == 0):
                     self.is_ready = not self.is_ready
                     self.report("Running")
-            if self.container.exit_code() is not None and self.zone not in self.cluster.failed_zones and not self.is_deleted():
+            if not self.container.is_running() and self.zone not in self.cluster.failed_zones and not self.is_deleted():
                 self.restarts, failures["livenessProbe"], self.is_ready = self.restarts + 1, 0, False
                 self.report("Running")
                 time.sleep(2)
-                self.container.start(self.command())
+                self.container.start()
 
     def terminate(self) -> None:
         deadline = time.monotonic() + self.manifest["metadata"]["deletionGracePeriodSeconds"]
-        if "lifecycle" in self.spec and self.container.exit_code() is None:
-            hook = self.container.spawn(self.spec["lifecycle"]["preStop"]["exec"]["command"])
-            assert hook.wait(deadline - time.monotonic()) == 0, f"the preStop hook of {self.name} failed"
-        self.container.stop(deadline - time.monotonic())
+        if "lifecycle" in self.spec and self.container.is_running():
+            self.container.execute(*self.spec["lifecycle"]["preStop"]["exec"]["command"], timeout_s=deadline - time.monotonic())
+        self.container.terminate(deadline - time.monotonic())
         self.is_ready = False

@@ -3,12 +3,13 @@
 import http.client
 import json
 import random
-import re
-import socket
 import ssl
 import threading
 import time
 from collections.abc import Callable
+
+from harness.checks import wait_while
+from harness.resp import Connection, is_error
 
 CLIENTS = 3
 TIMEOUT_SECONDS = 15
@@ -42,18 +43,18 @@ def request(
 
 def find_master(address: str) -> str:
     """Returns the HOST:PORT that a node reports to Sentinel clients, or an empty string if it reports no leader."""
-    with socket.create_connection((address, 26679), TIMEOUT_SECONDS) as connection, connection.makefile() as replies:
-        connection.sendall(b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")
-        lines = replies.read().splitlines()
-    return f"{lines[2]}:{lines[4]}" if lines[0] == "*2" else ""
+    with Connection(26679, address) as connection:
+        [reply] = connection.pipeline([("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")])
+    return b":".join(reply).decode() if isinstance(reply, list) else ""
 
 
 def find_slot_owners(address: str, token: str) -> set[str]:
     """Returns the HOST:PORT of each node that a node reports to Redis Cluster clients."""
-    with socket.create_connection((address, 6679), TIMEOUT_SECONDS) as connection, connection.makefile() as replies:
-        connection.sendall(f"AUTH {token}\r\nCLUSTER SLOTS\r\nQUIT\r\n".encode())
-        nodes = re.findall(r"^\$\d+\n(.+)\n:(\d+)$", replies.read(), re.MULTILINE)
-    return {f"{host}:{port}" for host, port in nodes}
+    with Connection(6679, address) as connection:
+        _, ranges = connection.pipeline([("AUTH", token), ("CLUSTER", "SLOTS")])
+    if is_error(ranges):
+        return set()
+    return {f"{host.decode()}:{port}" for _, _, *owners in ranges for host, port, *_ in owners}
 
 
 class Load:
@@ -92,16 +93,16 @@ class Load:
 
     def check(self, step: str, *, may_fail: bool = False) -> None:
         """Checks that writes continue, and that every acknowledged one can be read. `may_fail` tolerates failed requests."""
-        before, deadline = len(self.acknowledged), time.monotonic() + 60
-        while len(self.acknowledged) < before + 20:
-            assert time.monotonic() < deadline, f"{step}: writes have stopped: {self.failures[-3:]}"
-            time.sleep(0.1)
+        goal = len(self.acknowledged) + 20
+        wait_while(lambda: f"{step}: writes have stopped: {self.failures[-3:]}" if len(self.acknowledged) < goal else None, 60)
+
         keys = list(self.acknowledged)
         for first in range(0, len(keys), 1_000):
             some = keys[first : first + 1_000]
             status, text = self.send("POST", "/v1/mget", json.dumps({"keys": some}))
             assert status == 200, f"{step}: {text}"
             assert [item.get("value") for item in json.loads(text)["items"]] == some, f"{step}: acknowledged writes were lost"
+
         failures, self.failures = self.failures, []
         assert not self.stale, f"{step}: reads missed a write: {self.stale[:3]}"
         assert may_fail or not failures, f"{step}: {len(failures)} requests failed twice: {failures[:3]}"
