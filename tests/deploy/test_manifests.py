@@ -1,10 +1,18 @@
-#!/usr/bin/env python3
-"""Checks the manifests that the Helm chart renders without a cluster. test_chart.py covers the chart's lookups."""
+"""Checks the Helm chart and the Compose file without running them. test_chart.py covers the chart's lookups."""
 
-import argparse
-from pathlib import Path
+import tomllib
 
-from sandbox import DIST, run
+import pytest
+
+from deploy.sandbox import CHART, COMPOSE_FILE, DIST
+from harness.commands import ROOT, output, run
+from harness.programs import program
+
+VALUES_OF_EACH_MODE = [
+    "mode=standalone,auth.enabled=false,sentinel.enabled=true",
+    "mode=cluster,tls.secretName=tls,monitoring.podMonitor=true,sentinel.enabled=true,sentinel.auth=true",
+    "mode=partitioned,zones=true,replicas=5,auth.existingSecret=own,settings.history.versions=3",
+]
 
 MONITORED = "tls.secretName=tls,monitoring.podMonitor=true"
 
@@ -24,40 +32,52 @@ CASES: list[tuple[str, str, list[str], list[str]]] = [
     (f"{MONITORED},monitoring.tlsConfig.serverName=kv.example.com", "monitoring", ['"serverName":"kv.example.com"'], ["ca.crt"]),
 ]
 
-INVALID_VALUES = ["userId=0", "userId=nobody", "ipv6=maybe"]
 
-# `helm upgrade --reuse-values` leaves out the values that an earlier chart did not have.
-WITHOUT_NEWER_VALUES = "userId=null,ipv6=null,monitoring.tlsConfig=null"
-
-
-def render(helm: Path, values: str, *options: str) -> str:
-    return run(helm, "template", "kvd", DIST / "helm/kvd", "--set=auth.existingSecret=own", f"--set={values}", *options)
+def template_command(values: str) -> list[object]:
+    """Returns the command that renders the chart. It names a Secret, because a generated one would differ each time."""
+    return [program("helm"), "template", "kvd", CHART, "--set=auth.existingSecret=own", f"--set={values}"]
 
 
-def test(helm: Path) -> None:
-    for values, template, expected, unexpected in CASES:
-        manifest = render(helm, values, f"--show-only=templates/{template}.yaml")
-        for text in expected:
-            assert text in manifest, f"with the values {values!r}, expected {text!r} in:\n{manifest}"
-        for text in unexpected:
-            assert text not in manifest, f"with the values {values!r}, expected no {text!r} in:\n{manifest}"
+@pytest.mark.parametrize("values", VALUES_OF_EACH_MODE)
+def test_chart_passes_lint_and_renders(values: str) -> None:
+    output(program("helm"), "lint", "--quiet", "--strict", CHART, f"--set={values}")
 
-    for values in INVALID_VALUES:
-        try:
-            render(helm, values)
-        except RuntimeError as error:
-            assert "schema" in str(error), error
-        else:
-            raise AssertionError(f"the chart accepts {values}")
-
-    assert render(helm, f"{MONITORED},{WITHOUT_NEWER_VALUES}") == render(helm, MONITORED), "a missing value has another default"
+    rules = f"--set-file=monitoring.rules={DIST / 'monitoring/alerts.yml'}"
+    assert "kind: StatefulSet" in output(program("helm"), "template", "kvd", CHART, f"--set={values}", rules)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--tools", type=Path, required=True, help="the directory of helm")
-    test(parser.parse_args().tools / "helm")
+@pytest.mark.parametrize(("values", "template", "expected", "unexpected"), CASES)
+def test_manifest_follows_values(values: str, template: str, expected: list[str], unexpected: list[str]) -> None:
+    manifest = output(*template_command(values), f"--show-only=templates/{template}.yaml")
+
+    for text in expected:
+        assert text in manifest
+    for text in unexpected:
+        assert text not in manifest
 
 
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("values", ["userId=0", "userId=nobody", "ipv6=maybe"])
+def test_schema_rejects_invalid_values(values: str) -> None:
+    result = run(*template_command(values))
+
+    assert result.returncode != 0
+    assert "schema" in result.stderr
+
+
+def test_missing_values_have_their_defaults() -> None:
+    """`helm upgrade --reuse-values` leaves out the values that an earlier chart did not have."""
+    without_newer_values = f"{MONITORED},userId=null,ipv6=null,monitoring.tlsConfig=null"
+
+    assert output(*template_command(without_newer_values)) == output(*template_command(MONITORED))
+
+
+def test_chart_has_the_version_of_kvd() -> None:
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+
+    assert f"appVersion: {version}" in (CHART / "Chart.yaml").read_text().splitlines()
+
+
+def test_compose_file_is_valid() -> None:
+    result = run(program("docker-compose"), "--file", COMPOSE_FILE, "config", "--quiet")
+
+    assert result.returncode == 0, result.stderr
