@@ -1,22 +1,81 @@
 """Runs each example in both languages, against a standalone server and against a partitioned one that needs a token."""
 
 import json
-import subprocess
+import secrets
 import sys
 import threading
-import time
-import unittest
-from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import groupby, islice
+from subprocess import PIPE, Popen
 from urllib.parse import quote
 
-from servers import EXAMPLES, TIMEOUT_S, Server, run, serve
+import pytest
+import requests
+
+from harness.checks import TIMEOUT_S, wait_until
+from harness.cluster import Mode, new_cluster
+from harness.commands import ENVIRONMENT, ROOT, output
+from harness.process import Lab
+from harness.programs import program
+from harness.server import Server
+
+pytestmark = pytest.mark.parametrize("mode", [Mode.STANDALONE, Mode.PARTITIONS])
+
+EXAMPLES = ROOT / "examples"
 
 # This command holds a lock until its standard input is closed.
 HOLD = ["sh", "-c", 'echo "$FENCING_TOKEN"; cat; exit 7']
 
 
-def read_line(process: subprocess.Popen[str], *, from_stderr: bool = False) -> str:
+@dataclass(frozen=True)
+class Examples:
+    """Runs the examples of one language against a server."""
+
+    language: str
+    server: Server
+
+    def command(self, example: str, *arguments: str) -> list[str]:
+        if self.language == "python":
+            return [sys.executable, "-B", f"python/{example}.py", *arguments]
+
+        program("example-packages")
+        return [str(program("node")), "--import", "tsx", f"typescript/{example}.ts", *arguments]
+
+    def output(self, example: str, *arguments: str) -> str:
+        return output(*self.command(example, *arguments), environment=self.server.client_environment(), directory=EXAMPLES)
+
+    def start(self, example: str, *arguments: str) -> Popen[str]:
+        """Starts an example with a pipe for each stream. It is killed at the end of the test, or at a deadline."""
+        command = self.command(example, *arguments)
+        environment = ENVIRONMENT | self.server.client_environment()
+        process = Popen(command, cwd=EXAMPLES, env=environment, stdin=PIPE, stdout=PIPE, stderr=PIPE, encoding="utf-8")
+        cleanup = self.server.lab.cleanup
+        cleanup.enter_context(process)
+        cleanup.callback(process.kill)
+
+        deadline = threading.Timer(TIMEOUT_S, process.kill)
+        deadline.start()
+        cleanup.callback(deadline.cancel)
+        return process
+
+
+@pytest.fixture
+def server(lab: Lab, mode: Mode) -> Server:
+    token = secrets.token_hex(32) if mode is Mode.PARTITIONS else ""
+    return new_cluster(lab, mode, {"server.workers": 1}, size=1, partitions=4, token=token).start_and_wait().nodes[0]
+
+
+@pytest.fixture(params=["python", "typescript"])
+def language(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def examples(language: str, server: Server) -> Examples:
+    return Examples(language, server)
+
+
+def read_line(process: Popen[str], *, from_stderr: bool = False) -> str:
     stream = process.stderr if from_stderr else process.stdout
     assert stream is not None
     line: str = stream.readline()
@@ -24,126 +83,82 @@ def read_line(process: subprocess.Popen[str], *, from_stderr: bool = False) -> s
     return line.rstrip("\n")
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, "the condition was not met in time"
-        time.sleep(0.05)
+def get(server: Server, target: str) -> requests.Response:
+    """Returns a response with its headers. Its body is read on demand, so it can be a watch."""
+    headers = {"Authorization": f"Bearer {server.token}"} if server.token else {}
+    return server.lab.cleanup.enter_context(requests.get(server.url + target, headers=headers, stream=True, timeout=TIMEOUT_S))
 
 
-class PythonExamples(unittest.TestCase):
-    server: Server
-
-    @classmethod
-    def setUpClass(cls) -> None:
-        cls.server = cls.enterClassContext(serve())
-
-    def command(self, example: str) -> list[str]:
-        return [sys.executable, "-B", f"python/{example}.py"]
-
-    def output(self, example: str, *arguments: str) -> str:
-        return run([*self.command(example), *arguments], self.server.environment()).rstrip("\n")
-
-    def start(self, example: str, *arguments: str) -> subprocess.Popen[str]:
-        """Starts an example, which is killed at the end of the test or at a deadline."""
-        process = subprocess.Popen(
-            [*self.command(example), *arguments],
-            cwd=EXAMPLES,
-            env=self.server.environment(),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            encoding="utf-8",
-        )
-        self.enterContext(process)
-        self.addCleanup(process.kill)
-
-        deadline = threading.Timer(TIMEOUT_S, process.kill)
-        deadline.start()
-        self.addCleanup(deadline.cancel)
-        return process
-
-    def write(self, method: str, route: str, key: str, body: str = "") -> None:
-        self.server.request(method, f"/v1/{route}/{quote(key)}", body).raise_for_status()
-
-    def status(self, route: str, key: str) -> int:
-        return self.server.request("GET", f"/v1/{route}/{quote(key)}").status_code
-
-    def test_config_follows_changes(self) -> None:
-        self.write("PUT", "keys", "New York/city", "Zürich")
-        self.write("PUT", "keys", "New+York/other", "another prefix")
-        config = self.start("config", "New York/")
-        # A reload that finds no change prints the same settings again.
-        versions = (json.loads(line) for line, _ in groupby(iter(lambda: read_line(config), None)))
-        self.assertEqual(next(versions), {"city": "Zürich"})
-
-        self.write("PUT", "keys", "New York/motd", "two\nlines")
-        self.assertEqual(next(versions), {"city": "Zürich", "motd": "two\nlines"})
-
-        self.write("DELETE", "keys", "New York/city")
-        self.assertEqual(next(versions), {"motd": "two\nlines"})
-
-    def test_counter_is_exact(self) -> None:
-        self.assertEqual(self.output("counter", "page views?"), "1")
-        self.assertEqual(self.output("counter", "page views?", str(2**53)), str(2**53 + 1))
-
-    def test_errors_have_the_servers_explanation(self) -> None:
-        self.write("PUT", "keys", "text", "no number")
-        counter = self.start("counter", "text")
-        self.assertIn("not-an-integer", counter.communicate()[1])
-        self.assertEqual(counter.returncode, 1)
-
-    def test_lock_has_one_holder(self) -> None:
-        first = self.start("lock", "nightly report", *HOLD)
-        first_token = int(read_line(first))
-        self.assertIn("Kvd-TTL", self.server.request("GET", "/v1/keys/nightly%20report").headers)
-        second = self.start("lock", "nightly report", *HOLD)
-        self.assertEqual(read_line(second, from_stderr=True), "waiting for the lock")
-
-        first.communicate()
-        self.assertEqual(first.returncode, 7)
-        self.assertGreater(int(read_line(second)), first_token)
-
-        second.communicate()
-        self.assertEqual(self.status("keys", "nightly report"), 404)
-
-    def test_lost_lock_is_not_released(self) -> None:
-        holder = self.start("lock", "lost", *HOLD)
-        read_line(holder)
-        self.write("PUT", "keys", "lost", "the next holder")
-
-        self.assertIn("the lock was lost", holder.communicate()[1])
-        self.assertEqual(holder.returncode, 1)
-        self.assertEqual(self.server.request("GET", "/v1/keys/lost").text, "the next holder")
-
-    def test_worker_resumes_and_acknowledges_jobs(self) -> None:
-        active = "{new images}:active:worker 1"
-        self.write("POST", "add", active, '{"type":"list","members":[{"value":"unfinished"}]}')
-        worker = self.start("job_queue", "new images", "work", "worker 1")
-        self.assertEqual(read_line(worker), "working on unfinished")
-
-        watch = self.enterContext(self.server.request("GET", f"/v1/watch?key={quote(active)}&types=all"))
-        jobs = ["resize Zürich", "crop 8", "crop 8"]
-        self.output("job_queue", "new images", "add", *jobs)
-        for job in jobs:
-            self.assertEqual(read_line(worker), f"working on {job}")
-
-        is_moved = any(b"crop 8" in line for line in islice(watch.iter_lines(), 50))
-        self.assertTrue(is_moved, "a job must be in the worker's list until it is acknowledged")
-        wait_until(lambda: self.status("members", active) == 404)
-        self.assertEqual(self.status("members", "new images"), 404)
+def is_missing(server: Server, route: str, key: str) -> bool:
+    return server.exchange("GET", f"/v1/{route}/{quote(key)}")[0] == 404
 
 
-class TypeScriptExamples(PythonExamples):
-    def command(self, example: str) -> list[str]:
-        return ["node", "--import", "tsx", f"typescript/{example}.ts"]
+def test_config_follows_changes(examples: Examples, server: Server) -> None:
+    server.call("SET", "New York/city", "Zürich")
+    server.call("SET", "New+York/other", "another prefix")
+    config = examples.start("config", "New York/")
+    # A reload that finds no change prints the same settings again.
+    versions = (json.loads(line) for line, _ in groupby(iter(lambda: read_line(config), None)))
+    assert next(versions) == {"city": "Zürich"}
+
+    server.call("SET", "New York/motd", "two\nlines")
+    assert next(versions) == {"city": "Zürich", "motd": "two\nlines"}
+
+    server.call("DEL", "New York/city")
+    assert next(versions) == {"motd": "two\nlines"}
 
 
-class PythonExamplesWithPartitions(PythonExamples):
-    @classmethod
-    def setUpClass(cls) -> None:
-        cls.server = cls.enterClassContext(serve(needs_token=True, partitions=4))
+def test_counter_is_exact(examples: Examples) -> None:
+    assert examples.output("counter", "page views?") == "1"
+    assert examples.output("counter", "page views?", str(2**53)) == str(2**53 + 1)
 
 
-class TypeScriptExamplesWithPartitions(TypeScriptExamples, PythonExamplesWithPartitions):
-    pass
+def test_errors_have_the_servers_explanation(examples: Examples, server: Server) -> None:
+    server.call("SET", "text", "no number")
+    counter = examples.start("counter", "text")
+
+    assert "not-an-integer" in counter.communicate()[1]
+    assert counter.returncode == 1
+
+
+def test_lock_has_one_holder(examples: Examples, server: Server) -> None:
+    first = examples.start("lock", "nightly report", *HOLD)
+    first_token = int(read_line(first))
+    assert "Kvd-TTL" in get(server, "/v1/keys/nightly%20report").headers
+    second = examples.start("lock", "nightly report", *HOLD)
+    assert read_line(second, from_stderr=True) == "waiting for the lock"
+
+    first.communicate()
+    assert first.returncode == 7
+    assert int(read_line(second)) > first_token
+
+    second.communicate()
+    assert is_missing(server, "keys", "nightly report")
+
+
+def test_lost_lock_is_not_released(examples: Examples, server: Server) -> None:
+    holder = examples.start("lock", "lost", *HOLD)
+    read_line(holder)
+    server.call("SET", "lost", "the next holder")
+
+    assert "the lock was lost" in holder.communicate()[1]
+    assert holder.returncode == 1
+    assert server.request("GET", "/v1/keys/lost") == "the next holder"
+
+
+def test_worker_resumes_and_acknowledges_jobs(examples: Examples, server: Server) -> None:
+    active = "{new images}:active:worker 1"
+    server.call("RPUSH", active, "unfinished")
+    worker = examples.start("job_queue", "new images", "work", "worker 1")
+    assert read_line(worker) == "working on unfinished"
+
+    watch = get(server, f"/v1/watch?key={quote(active)}&types=all")
+    jobs = ["resize Zürich", "crop 8", "crop 8"]
+    examples.output("job_queue", "new images", "add", *jobs)
+    for job in jobs:
+        assert read_line(worker) == f"working on {job}"
+
+    is_moved = any(b"crop 8" in line for line in islice(watch.iter_lines(), 50))
+    assert is_moved, "a job must be in the worker's list until it is acknowledged"
+    wait_until("the acknowledgements", lambda: is_missing(server, "members", active))
+    assert is_missing(server, "members", "new images")

@@ -1,73 +1,70 @@
-"""Generates clients with the commands in docs/rest.md, and runs the manual's programs and the scenarios in clients/.
-
-WORK_DIR names a directory for the generated code, and MYPY the path of mypy.
-"""
+"""Generates clients with the commands in docs/rest.md, and runs the manual's programs and the scenarios in clients/."""
 
 import os
 import re
+import secrets
 import shutil
 import sys
-import unittest
 from pathlib import Path
 
-from servers import EXAMPLES, Server, run, serve
+import pytest
+
+from harness.commands import ROOT, output
+from harness.process import Lab, spawn
+from harness.programs import program
+from harness.server import Server
 
 MANUAL_URL = "http://127.0.0.1:7480"
-WORK_DIR = Path(os.environ["WORK_DIR"])
+SCENARIOS = Path(__file__).parent / "clients"
+
+
+@pytest.fixture
+def secure_server(lab: Lab) -> Server:
+    return Server(lab, "secure", token=secrets.token_hex(32)).start_and_wait()
 
 
 def manual_block(heading: str, language: str, server: Server) -> str:
     """Returns the first code block in `language` after a heading of the manual, adapted to the test's server."""
-    manual = (EXAMPLES.parent / "docs/rest.md").read_text()
+    manual = (ROOT / "docs/rest.md").read_text()
     block = re.search(rf"^### {heading}\n.*?^```{language}\n(.*?)^```", manual, re.DOTALL | re.MULTILINE)
     assert block, f"docs/rest.md has no {language} block under {heading}"
     assert MANUAL_URL in block[1], f"the {language} block under {heading} must name the server as {MANUAL_URL}"
     return block[1].replace(MANUAL_URL, server.url)
 
 
-class GeneratedClients(unittest.TestCase):
-    def setUp(self) -> None:
-        self.open_server = self.enterContext(serve())
-        self.secure_server = self.enterContext(serve(needs_token=True))
+def generate(heading: str, server: Server, directory: Path) -> None:
+    """Runs the manual's commands, except for the installations, which the pinned packages replace."""
+    lines = manual_block(heading, "sh", server).splitlines()
+    script = "\n".join(line for line in lines if not line.startswith(("pip install", "npm install")))
 
-    def generate(self, heading: str) -> Path:
-        """Runs the manual's commands in a new directory, which it returns. The pinned packages replace the installations."""
-        directory = WORK_DIR / heading.lower()
-        if directory.exists():
-            shutil.rmtree(directory)
-        directory.mkdir(parents=True)
-        (directory / "node_modules").symlink_to(EXAMPLES / "node_modules")
-        shutil.copy(EXAMPLES / "package.json", directory)
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    # The generator ends before Java's optimizing compiler would pay off.
+    output("sh", "-ec", script, environment={"PATH": path, "JAVA_OPTS": "-XX:TieredStopAtLevel=1"}, directory=directory)
 
-        lines = manual_block(heading, "sh", self.open_server).splitlines()
-        script = "\n".join(line for line in lines if not line.startswith(("pip install", "npm install")))
-        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        # The generator ends before Java's optimizing compiler would pay off.
-        variables = {"PATH": path, "JAVA_OPTS": "-XX:TieredStopAtLevel=1"}
-        run(["sh", "-ec", script], self.open_server.environment() | variables, directory)
-        return directory
 
-    def test_python(self) -> None:
-        directory = self.generate("Python")
-        (directory / "manual.py").write_text(manual_block("Python", "python", self.open_server))
-        shutil.copy(EXAMPLES / "tests/clients/scenario.py", directory)
-        paths = {"PYTHONPATH": "kvd-api", "MYPYPATH": "kvd-api"}
+@pytest.mark.needs("java", "curl")
+def test_python(lab: Lab, server: Server, secure_server: Server) -> None:
+    generate("Python", server, lab.directory)
+    (lab.directory / "kvd_api").symlink_to("kvd-api/kvd_api")
+    (lab.directory / "manual.py").write_text(manual_block("Python", "python", server))
+    shutil.copy(SCENARIOS / "scenario.py", lab.directory)
 
-        printed = run([sys.executable, "manual.py"], self.open_server.environment() | paths, directory)
-        self.assertEqual(printed, "['greeting']\n")
-        run([sys.executable, "scenario.py"], self.secure_server.environment() | paths, directory)
+    # The type check runs while the programs do. Errors within the generated code are not reported.
+    type_check = spawn(lab, "mypy", sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "scenario.py")
+    assert output(sys.executable, "manual.py", directory=lab.directory) == "['greeting']"
+    output(sys.executable, "-m", "pytest", "scenario.py", environment=secure_server.client_environment(), directory=lab.directory)
+    type_check.wait_for_success()
 
-        # Errors within the generated code are not reported.
-        mypy_flags = ["--strict", "--follow-imports=silent", f"--python-executable={sys.executable}"]
-        run([os.environ["MYPY"], *mypy_flags, "scenario.py"], self.open_server.environment() | paths, directory)
 
-    def test_typescript(self) -> None:
-        directory = self.generate("TypeScript")
-        (directory / "manual.ts").write_text(manual_block("TypeScript", "ts", self.open_server))
-        shutil.copy(EXAMPLES / "tests/clients/scenario.ts", directory)
-        shutil.copy(EXAMPLES / "tsconfig.json", directory)
+def test_typescript(lab: Lab, server: Server, secure_server: Server) -> None:
+    (lab.directory / "node_modules").symlink_to(program("example-packages"))
+    for source in [ROOT / "examples/package.json", ROOT / "examples/tsconfig.json", SCENARIOS / "scenario.ts"]:
+        shutil.copy(source, lab.directory)
+    generate("TypeScript", server, lab.directory)
+    (lab.directory / "manual.ts").write_text(manual_block("TypeScript", "ts", server))
 
-        run([directory / "node_modules/.bin/tsc"], self.open_server.environment(), directory)
-        printed = run(["node", "--import", "tsx", "manual.ts"], self.open_server.environment(), directory)
-        self.assertEqual(printed, "hello\n")
-        run(["node", "--import", "tsx", "scenario.ts"], self.secure_server.environment(), directory)
+    type_check = spawn(lab, "tsc", lab.directory / "node_modules/.bin/tsc")
+    node = [program("node"), "--import", "tsx"]
+    assert output(*node, "manual.ts", directory=lab.directory) == "hello"
+    output(*node, "scenario.ts", environment=secure_server.client_environment(), directory=lab.directory)
+    type_check.wait_for_success()
