@@ -1,4 +1,4 @@
-// The BullMQ application of workers.py. Its argument is `produce` or `work`. See workers_libraries.py for its environment.
+// The BullMQ application. Its argument is `produce` or `work`. See applications.py for its environment.
 import { error as logError } from 'node:console';
 import { appendFileSync } from 'node:fs';
 import { argv, env } from 'node:process';

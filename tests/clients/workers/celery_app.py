@@ -1,4 +1,4 @@
-"""The Celery application of workers.py and sentinel.py. See workers_libraries.py for its environment.
+"""The Celery application. See applications.py for its environment.
 
 As a program, its argument is `produce` or `list-reserved`.
 """
@@ -12,8 +12,9 @@ import time
 
 from celery import Celery  # type: ignore[import-not-found]
 from kombu.exceptions import OperationalError  # type: ignore[import-not-found]
-from redis import RedisError  # type: ignore[import-not-found]
-from sentinel_redis_py import MASTER_NAME, SENTINEL_OPTIONS, TIMEOUT_SECONDS, TIMEOUTS
+from redis import RedisError
+
+from clients.sentinel.redis_py_writer import MASTER_NAME, SENTINEL_OPTIONS, TIMEOUT_SECONDS, TIMEOUTS
 
 HASH_TAG = os.environ.get("HASH_TAG", "")
 HELD_QUEUE = os.environ.get("HELD_QUEUE")

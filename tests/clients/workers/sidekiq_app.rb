@@ -1,5 +1,4 @@
-# The Sidekiq application of workers.py and sentinel.py. As a program, it is the producer.
-# See workers_libraries.py for its environment.
+# The Sidekiq application. As a program, it is the producer. See applications.py for its environment.
 require "sidekiq"
 
 PAUSE_SECONDS = Float(ENV.fetch("PAUSE_SECONDS"))
