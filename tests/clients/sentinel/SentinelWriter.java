@@ -1,12 +1,9 @@
-// The Jedis writer of sentinel.py. See sentinel_writers.py for its argument and environment.
-// With the argument `--version`, it prints the version of Jedis instead.
+// The Jedis writer. See writers.py for its argument and environment.
 
 import java.io.IOException;
-import java.io.InputStream;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
-import java.util.Properties;
 import java.util.Set;
 import redis.clients.jedis.Jedis;
 import redis.clients.jedis.JedisSentinelPool;
@@ -16,24 +13,7 @@ public class SentinelWriter {
     private static final String MASTER_NAME = "mymaster";
 
     public static void main(String[] arguments) throws IOException, InterruptedException {
-        if (arguments[0].equals("--version")) {
-            printVersion();
-        } else {
-            write(arguments[0]);
-        }
-    }
-
-    private static void printVersion() throws IOException {
-        Properties properties = new Properties();
-        try (InputStream file = Jedis.class.getResourceAsStream("pom.properties")) {
-            if (file != null) {
-                properties.load(file);
-            }
-        }
-        System.out.print(properties.getProperty("version", "of an unknown version"));
-    }
-
-    private static void write(String name) throws IOException, InterruptedException {
+        String name = arguments[0];
         Path record = Path.of(System.getenv("RECORD"));
         long pauseMs = Math.round(1000 * Double.parseDouble(System.getenv("PAUSE_SECONDS")));
         Set<String> sentinels = Set.of(System.getenv("SENTINELS").split(","));

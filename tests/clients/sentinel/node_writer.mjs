@@ -1,4 +1,4 @@
-// The writers `ioredis` and `node-redis` of sentinel.py. See sentinel_writers.py for the argument and the environment.
+// The writers `ioredis` and `node-redis`. See writers.py for the argument and the environment.
 import { error as logError } from 'node:console';
 import { appendFileSync } from 'node:fs';
 import { argv, env } from 'node:process';

@@ -1,20 +1,21 @@
-"""The redis-py writer of sentinel.py and bench/failover.py. See sentinel_writers.py for its argument and environment."""
+"""The redis-py writer. See writers.py for its argument and environment."""
 
 import itertools
 import os
 import sys
 import time
+from typing import Any
 
-from redis import RedisError  # type: ignore[import-not-found]
-from redis.backoff import NoBackoff  # type: ignore[import-not-found]
-from redis.retry import Retry  # type: ignore[import-not-found]
-from redis.sentinel import Sentinel  # type: ignore[import-not-found]
+from redis import RedisError
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from redis.sentinel import Sentinel
 
 MASTER_NAME = "mymaster"
 
 # Without timeouts, a client waits indefinitely for a server that is stopped or unreachable.
 TIMEOUT_SECONDS = float(os.environ.get("TIMEOUT_SECONDS", "2"))
-TIMEOUTS = {"socket_timeout": TIMEOUT_SECONDS, "socket_connect_timeout": TIMEOUT_SECONDS}
+TIMEOUTS: dict[str, Any] = {"socket_timeout": TIMEOUT_SECONDS, "socket_connect_timeout": TIMEOUT_SECONDS}
 
 # By default, redis-py tries a failed Sentinel three more times, with pauses of several seconds, before it asks the next one.
 SENTINEL_OPTIONS = {**TIMEOUTS, "retry": Retry(NoBackoff(), 0)}

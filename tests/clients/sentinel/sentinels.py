@@ -1,63 +1,45 @@
-"""Starts kvd with Sentinel listeners, and queries Sentinels and their master with redis-cli."""
+"""Starts kvd with Sentinel listeners, and queries Sentinels. Each server has a simulated host, which also has one Sentinel."""
 
-import time
 from collections.abc import Sequence
-from dataclasses import dataclass
-from pathlib import Path
 
-from hosts import Host, Network
-from install import output
-from workers_cluster import POLL_SECONDS, TIMEOUT_SECONDS, Cluster
+from harness.checks import wait_while
+from harness.cluster import Cluster, Mode, new_cluster
+from harness.commands import output
+from harness.network import Host, Network
+from harness.process import Lab
+from harness.programs import program
+from harness.server import Server, Settings
 
 MASTER_NAME = "mymaster"
 SENTINEL_PORT = 26679
-KEYS_PER_READ = 500
 
 
-@dataclass(frozen=True)
-class Master:
-    host: Host
-    port: int
+def start_cluster(lab: Lab, network: Network, mode: Mode, settings: Settings | None = None) -> Cluster[Server]:
+    hosts = [network.add_host() for _ in range(3)]
+    listener: Settings = {"sentinel.listen": f"0.0.0.0:{SENTINEL_PORT}"}
+    return new_cluster(lab, mode, listener | (settings or {}), hosts=hosts).start_and_wait()
 
 
-def start_cluster(bin_dir: Path, network: Network, is_partitioned: bool, flags: Sequence[str] = ()) -> Cluster:
-    listener_flags = [f"--sentinel=0.0.0.0:{SENTINEL_PORT}", "--set=security.insecure_no_auth=true"]
-    return Cluster(bin_dir, is_partitioned, network.servers, [*listener_flags, *flags])
-
-
-def sentinel_addresses(network: Network) -> str:
+def sentinel_addresses(servers: Sequence[Server]) -> str:
     """Returns the value of the clients' variable SENTINELS."""
-    return ",".join(f"{host.address}:{SENTINEL_PORT}" for host in network.servers)
+    return ",".join(f"{server.host.address}:{SENTINEL_PORT}" for server in servers)
 
 
-def ask(host: Host, port: int, *words: str) -> list[str]:
-    """Returns the lines of a response. The request comes from the server's host, so no network partition affects it."""
-    command = [*host.launcher, "redis-cli", "-h", host.address, "-p", str(port), *words]
-    return output(*command, timeout=TIMEOUT_SECONDS).splitlines()
+def ask_sentinel(host: Host, *words: str) -> list[str]:
+    """Returns the lines of a response. The request comes from the Sentinel's host, so no network partition affects it."""
+    return output(*host.launcher, program("redis-cli"), "-h", host.address, "-p", SENTINEL_PORT, *words).splitlines()
 
 
-def wait_for_master(hosts: Sequence[Host]) -> Master:
-    """Waits until the Sentinels on all these hosts report the same master, which must be on one of these hosts."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+def wait_for_master(servers: Sequence[Server]) -> Server:
+    """Waits until the Sentinels of all these servers report the same master, which must be one of these servers."""
+    by_address = {server.resp_address: server for server in servers}
+    reported: list[str] = []
 
-    while True:
-        responses = [ask(host, SENTINEL_PORT, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME) for host in hosts]
-        first = responses[0]
-        for host in hosts:
-            if first[:1] == [host.address] and all(response == first for response in responses):
-                return Master(host, int(first[1]))
+    def find_disagreement() -> str | None:
+        reported[:] = [":".join(ask_sentinel(each.host, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)) for each in servers]
+        if len(set(reported)) == 1 and reported[0] in by_address:
+            return None
+        return f"expected the Sentinels to agree on one of {list(by_address)}, found {reported}"
 
-        if time.monotonic() > deadline:
-            raise SystemExit(f"error: the Sentinels did not agree on a master within {TIMEOUT_SECONDS} s, and report {responses}")
-        time.sleep(POLL_SECONDS)
-
-
-def lost_writes(master: Master, writer_name: str, acknowledged: Sequence[int]) -> list[int]:
-    """Returns the numbers of the acknowledged writes that the master does not have."""
-    lost = []
-
-    for start in range(0, len(acknowledged), KEYS_PER_READ):
-        numbers = acknowledged[start : start + KEYS_PER_READ]
-        values = ask(master.host, master.port, "-e", "MGET", *(f"{writer_name}:{number}" for number in numbers))
-        lost += [number for number, value in zip(numbers, values, strict=True) if value != str(number)]
-    return lost
+    wait_while(find_disagreement)
+    return by_address[reported[0]]

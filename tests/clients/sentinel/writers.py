@@ -1,4 +1,4 @@
-"""Installs the writers of sentinel.py, and describes how to run them.
+"""Describes how to run the writers, which are clients that find the leader through Sentinel.
 
 A writer's argument is its name. It sets the key NAME:NUMBER to NUMBER for the numbers from 0, and goes on to the next number
 after an error. It reads these environment variables:
@@ -10,44 +10,40 @@ after an error. It reads these environment variables:
 """
 
 import os
-from dataclasses import dataclass
+from collections.abc import Sequence
 from pathlib import Path
 
-import install
-from install import HERE
+from harness.programs import program
+from harness.server import Server
 
-WRITERS = ["redis-py", "ioredis", "node-redis", "jedis"]
+HERE = Path(__file__).parent
 
+WRITER_PROGRAMS = {
+    "redis-py": ["libraries-python"],
+    "ioredis": ["test-packages"],
+    "node-redis": ["test-packages"],
+    "jedis": ["javac", "java"],
+}
 
-@dataclass(frozen=True)
-class Writer:
-    version: str
-    command: list[str | Path]
+JEDIS_CLASSPATH = [os.path.abspath(entry) for entry in os.environ.get("JEDIS_CLASSPATH", "").split(os.pathsep) if entry]
 
-
-def redis_py(work: Path) -> Writer:
-    return Writer(install.python_version("redis"), [install.python(work), "-B", HERE / "sentinel_redis_py.py", "redis-py"])
-
-
-def node_writer(work: Path, name: str, package: str) -> Writer:
-    return Writer(install.node_version(package), ["node", install.node(work) / "sentinel.mjs", name])
+KEYS_PER_READ = 500
 
 
-def jedis(work: Path, class_path: str) -> Writer:
-    source = HERE / "SentinelWriter.java"
-
-    def fill(directory: Path) -> None:
-        install.debian("default-jdk-headless", "javac", "-version")
-        install.output("javac", "-classpath", class_path, "-d", directory, source)
-
-    classes = install.once(work / "jedis", class_path + source.read_text(), fill)
-    java = ["java", "-classpath", f"{classes}{os.pathsep}{class_path}", source.stem]
-    return Writer(install.output(*java, "--version"), [*java, "jedis"])
-
-
-def writer(name: str, work: Path, jedis_class_path: str) -> Writer:
+def writer_command(name: str) -> list[object]:
     if name == "redis-py":
-        return redis_py(work)
+        return [program("libraries-python"), "-B", HERE / "redis_py_writer.py", name]
     if name == "jedis":
-        return jedis(work, jedis_class_path)
-    return node_writer(work, name, "redis" if name == "node-redis" else name)
+        return [program("java"), "-classpath", os.pathsep.join(JEDIS_CLASSPATH), HERE / "SentinelWriter.java", name]
+    return [program("node"), HERE / "node_writer.mjs", name]
+
+
+def lost_writes(master: Server, writer_name: str, acknowledged: Sequence[int]) -> list[int]:
+    """Returns the numbers of the acknowledged writes that the master does not have."""
+    lost = []
+
+    for start in range(0, len(acknowledged), KEYS_PER_READ):
+        numbers = acknowledged[start : start + KEYS_PER_READ]
+        values = master.call("MGET", *(f"{writer_name}:{number}" for number in numbers))
+        lost += [number for number, value in zip(numbers, values, strict=True) if value != b"%d" % number]
+    return lost
