@@ -25,11 +25,15 @@ scripts = $(filter-out $(UNCHECKED) tests/compat/%,$(wildcard $(shell git ls-fil
 
 check-scripts: check-python check-shell check-javascript check-chart ## Lint and type-check all Python, JavaScript and shell files, the Helm chart and the GitHub workflow
 
+# The types of these files are checked by their test, which generates the clients that they import.
+SCENARIOS := tests/examples/clients
+
 # The programs of earlier releases are frozen, so they are checked only for syntax errors and undefined names.
 check-python:
 	$(PYTHON) -m ruff check --no-cache --config tests/pyproject.toml $(call scripts,'*.py')
 	$(PYTHON) -m ruff check --no-cache --isolated --select F63,F7,F82 tests/compat
-	$(PYTHON) -m mypy --config-file tests/pyproject.toml --cache-dir $(TARGET_DIR)/mypy $(call scripts,'*.py')
+	$(PYTHON) -m mypy --config-file tests/pyproject.toml --cache-dir $(TARGET_DIR)/mypy \
+		$(filter-out $(SCENARIOS)/%,$(call scripts,'*.py'))
 
 check-shell:
 	$(call program,shellcheck) $(call scripts,'*.sh' '.ci/*')
@@ -42,6 +46,8 @@ OTHER_JAVASCRIPT = $(filter-out console/% examples/%,$(call scripts,'*.js' '*.mj
 check-javascript: has-console-packages has-example-packages has-test-packages
 	cd console && npm run --silent check
 	cd examples && npm run --silent check
+	examples/node_modules/.bin/eslint --config examples/eslint.config.js $(SCENARIOS)
+	examples/node_modules/.bin/prettier --config examples/package.json --check $(SCENARIOS)/*.ts
 	console/node_modules/.bin/eslint --config console/eslint.config.js $(OTHER_JAVASCRIPT)
 	cd console && node_modules/.bin/tsc --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module preserve \
 		--types node $(abspath $(OTHER_JAVASCRIPT))
