@@ -29,7 +29,7 @@ test-libraries: $(RELEASE_BUILD) ## Run the test suites of Redis libraries (or S
 test-workers: $(RELEASE_BUILD) ## Run Celery, BullMQ and Sidekiq through leader changes; takes 15 minutes
 	$(long-tests) tests/clients/workers $(FAILOVER_OPTIONS) $(call only,change,$(CHANGE)) $(addprefix --rate=,$(RATE))
 
-test-sentinel: $(RELEASE_BUILD) ## Run Sentinel clients while the leader is killed, stopped and isolated; takes 5 minutes
+test-sentinel: $(RELEASE_BUILD) ## Run Sentinel clients while the leader is killed, stopped and isolated; takes 10 minutes
 	$(long-tests) tests/clients/sentinel $(FAILOVER_OPTIONS) $(call only,fault,$(FAULT))
 
 test-examples: $(DEBUG_BUILD) ## Run the examples, and clients that are generated from openapi.json

@@ -1,8 +1,10 @@
 """The options, markers and fixtures of all tests. README.md describes them."""
 
 import os
+import re
 import subprocess
 import sys
+from argparse import ArgumentTypeError
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -20,14 +22,21 @@ from harness.server import Server
 ISOLATED_TEST = "KVD_ISOLATED_TEST"
 
 
+def positive(text: str) -> int:
+    number = int(text)
+    if number < 1:
+        raise ArgumentTypeError(f"expected a positive number, found {number}")
+    return number
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--bin-dir", type=Path, default=TARGET_DIR / "debug", help="Set the directory of kvd and kvcli")
     parser.addoption(
         "--only", action="append", default=[], metavar="PARAMETER=VALUE", help="Select tests by a parameter; can be repeated"
     )
     parser.addoption("--library", action="append", default=[], help="Select the libraries that a failover test runs side by side")
-    parser.addoption("--count", type=int, help="Set how often a failover test injects its fault")
-    parser.addoption("--rate", type=int, default=50, help="Set the maximum jobs per second of each producer")
+    parser.addoption("--count", type=positive, help="Set how often a failover test injects its fault")
+    parser.addoption("--rate", type=positive, default=50, help="Set the maximum jobs per second of each producer")
 
 
 @pytest.fixture
@@ -115,13 +124,18 @@ class IsolatedTest(pytest.Item):
         return isolated
 
     def runtest(self) -> None:
+        # The test gets a directory of its own, because pytest deletes all but its three newest temporary directories.
+        directory = TARGET_DIR / "test-runs" / re.sub(r"\W+", "-", self.name).strip("-")
+        directory.parent.mkdir(parents=True, exist_ok=True)
+
         invocation = self.config.invocation_params
-        command = in_new_namespaces(sys.executable, "-m", "pytest", *invocation.args, "--capture=no", "--verbosity=-2")
+        options = [*invocation.args, f"--basetemp={directory}", "--capture=no", "--verbosity=-2"]
+        command = in_new_namespaces(sys.executable, "-m", "pytest", *options)
         environment = os.environ | {ISOLATED_TEST: self.nodeid}
 
         status = subprocess.run(command, cwd=invocation.dir, env=environment, check=False).returncode
         if status != 0:
-            pytest.fail(f"the isolated test exited with status {status}; its output has the reason", pytrace=False)
+            pytest.fail(f"the isolated test exited with status {status}; its logs are in {directory}", pytrace=False)
 
     def reportinfo(self) -> tuple[Path, None, str]:
         return self.path, None, self.name

@@ -56,7 +56,7 @@ class Debian:
     """Packages of the system, in the system's version. They are installed only if the program is not in PATH."""
 
     packages: str
-    # A command that succeeds if the packages are installed, for those that have no program of their own.
+    # A command that succeeds if the packages are installed, for libraries. Its program, such as an interpreter, is the result.
     probe: str = ""
     # If this is false, the user must install the packages, for example because they start a service.
     is_automatic: bool = True

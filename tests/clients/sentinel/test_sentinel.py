@@ -26,7 +26,7 @@ from clients.workers.applications import (
     wait_for_progress,
     wait_while_shrinking,
 )
-from clients.workers.options import parametrize_libraries, positive_option
+from clients.workers.options import parametrize_libraries
 from harness.checks import TIMEOUT_S
 from harness.cluster import Cluster, Mode
 from harness.network import Network
@@ -62,10 +62,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def test_clients_follow_the_leader(
     lab: Lab, network: Network, mode: Mode, fault: str, libraries: list[str], pytestconfig: pytest.Config
 ) -> None:
-    count = positive_option(pytestconfig, "--count", DEFAULT_FAULTS)
+    count = pytestconfig.option.count or DEFAULT_FAULTS
     assert JEDIS_CLASSPATH or "jedis" not in libraries, f"Jedis is missing: {JEDIS_ADVICE}"
 
-    print(f"\n{mode}, {fault}: {count} failovers; a failure leaves its logs in {lab.directory}", flush=True)
+    print(f"\n{mode}, {fault}: {count} failovers", flush=True)
     if not JEDIS_CLASSPATH and not pytestconfig.option.library:
         print(f"!! NOT TESTED HERE: Jedis. To test it, {JEDIS_ADVICE}")
 

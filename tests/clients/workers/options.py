@@ -1,4 +1,4 @@
-"""Checks the options of the failover tests."""
+"""Applies the option `--library` of the failover tests."""
 
 from collections.abc import Mapping, Sequence
 
@@ -13,10 +13,3 @@ def parametrize_libraries(metafunc: pytest.Metafunc, programs: Mapping[str, Sequ
 
     needs = [pytest.mark.needs(*programs[library]) for library in libraries]
     metafunc.parametrize("libraries", [pytest.param(libraries, marks=needs, id=pytest.HIDDEN_PARAM)])
-
-
-def positive_option(config: pytest.Config, name: str, default: int = 1) -> int:
-    value: int | None = config.getoption(name)
-    if value is not None and value < 1:
-        pytest.fail(f"expected a positive {name}, found {value}", pytrace=False)
-    return value or default

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from clients.workers.applications import HASH_TAG, LIBRARY_PROGRAMS, Application, client_environment, log, wait_for_progress
-from clients.workers.options import parametrize_libraries, positive_option
+from clients.workers.options import parametrize_libraries
 from harness.cluster import Cluster, Mode
 from harness.commands import describe
 from harness.process import Lab, spawn
@@ -47,10 +47,10 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def test_workers_survive_leader_changes(
     lab: Lab, cluster: Cluster[Server], change: str, libraries: list[str], pytestconfig: pytest.Config
 ) -> None:
-    count = positive_option(pytestconfig, "--count", DEFAULT_CHANGES)
-    print(f"\n{cluster.mode}, {change}: {count} leader changes; a failure leaves its logs in {lab.directory}", flush=True)
+    count = pytestconfig.option.count or DEFAULT_CHANGES
+    print(f"\n{cluster.mode}, {change}: {count} leader changes", flush=True)
 
-    environment = client_environment(cluster.mode, positive_option(pytestconfig, "--rate"))
+    environment = client_environment(cluster.mode(pytestconfig, "--rate"))
     environment["SERVER_URL"] = start_balancer(lab, cluster)
     applications = [Application(lab, name, environment, WORKERS_PER_LIBRARY) for name in libraries]
     wait_for_progress(applications)
