@@ -1,4 +1,4 @@
-// Tests @upstash/redis and @upstash/ratelimit. run.py passes the server in environment variables.
+// Tests @upstash/redis and @upstash/ratelimit. test_upstash.py passes the server in environment variables.
 
 import assert from "node:assert/strict";
 import process from "node:process";
