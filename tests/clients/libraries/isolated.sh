@@ -1,15 +1,14 @@
 #!/usr/bin/env bash
-# Starts a server and runs tests against it: isolated.sh SERVER DIRECTORY PORT COMMAND... SERVER is redis-server or the path of kvd.
-# The suites use fixed ports and flush any server that they find, so they run in a network namespace with only loopback.
-# They also run in a PID namespace, so that all servers and workers exit with this script.
+# Starts a server and runs tests against it: isolated.sh SERVER DIRECTORY PORT COMMAND... SERVER is the path of redis-server or kvd.
+# The suites use fixed ports and flush any server that they find, so run.py gives this script a network namespace with only loopback.
+# It is also the first process of a PID namespace: it reaps orphaned workers, and all servers and workers exit with it.
 set -euo pipefail
-[ $$ = 1 ] || exec unshare --map-root-user --net --pid --kill-child --mount-proc bash "$0" "$@"
+[ $$ = 1 ] || { echo "error: this script needs its own namespaces, so start it through run.py" >&2; exit 2; }
 server=$1 directory=$2 port=$3
 shift 3
-ip link set lo up
 
-if [ "$server" = redis-server ]; then
-    redis-server --port "$port" --dir "$directory" --save '' --logfile redis.log &
+if [ "${server##*/}" = redis-server ]; then
+    "$server" --port "$port" --dir "$directory" --save '' --logfile redis.log &
     until redis-cli -p "$port" ping >/dev/null 2>&1; do kill -0 $!; done
 else
     KVD_CONFIG=/dev/null "$server" start --data-dir "$directory/data" --listen 127.0.0.1:0 --resp "127.0.0.1:$port"

@@ -12,8 +12,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from xml.etree import ElementTree
 
-import install
-from suites import KNOWN, SUITES
+from clients.libraries.install import HERE, WORK_DIR
+from clients.libraries.suites import KNOWN, SUITES
+from harness import commands
+from harness.checks import Failure
+from harness.network import in_new_namespaces
+from harness.programs import program
 
 PART_SECONDS_MAX = 600
 
@@ -48,7 +52,7 @@ def read_php(log):
     return {name: Result(state.lower(), "\n".join(re.findall(rf".*\({name}\).*", text))) for name, state in states}
 
 
-def run(part, server, directory, work):
+def run(part, server, directory):
     """Runs a part against a new server, and returns the results by test name."""
     directory.mkdir(parents=True)
     report, log = directory / "report.xml", directory / "output.log"
@@ -58,12 +62,12 @@ def run(part, server, directory, work):
         "HOME": directory,
         "LANG": "C.UTF-8",
         "SERVER_URL": f"redis://127.0.0.1:{part.port}",
-        "PYTHONPYCACHEPREFIX": work / "bytecode",
+        "PYTHONPYCACHEPREFIX": WORK_DIR / "bytecode",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
         **part.environment,
     }
     tests = [str(word).replace("{report}", str(report)) for word in part.command]
-    command = ["bash", install.HERE / "isolated.sh", server, directory, str(part.port), *tests]
+    command = in_new_namespaces("bash", HERE / "isolated.sh", server, directory, part.port, *tests)
     with open(log, "w") as file:
         streams = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file}
         try:
@@ -101,22 +105,23 @@ def judge(part, tests):
     return line
 
 
-def run_on_both(part, kvd, directory, work):
+def run_on_both(part, kvd, directory):
+    servers = (program("redis-server"), kvd)
     with ThreadPoolExecutor() as pool:
-        sides = list(pool.map(lambda server: run(part, server, directory / Path(server).name, work), ("redis-server", kvd)))
+        sides = list(pool.map(lambda server: run(part, server, directory / server.name), servers))
     return {name: [side.get(name, NOT_RUN) for side in sides] for name in sides[0] | sides[1]}
 
 
-def compare(suite, part, kvd, work):
-    directory = work / "runs" / suite / part.name
+def compare(suite, part, kvd):
+    directory = WORK_DIR / "runs" / suite / part.name
     if directory.exists():
         shutil.rmtree(directory)
     try:
-        tests = run_on_both(part, kvd, directory, work)
+        tests = run_on_both(part, kvd, directory)
         line = judge(part, tests)
         # Many library tests depend on timing and occasionally fail on either server. The summary lists each retry.
         if not part.is_scenario and (failed := line.get("unexplained", {}).keys() & tests):
-            again = run_on_both(part, kvd, directory / "again", work)
+            again = run_on_both(part, kvd, directory / "again")
             line = judge(part, tests | {name: again[name] for name in failed & again.keys()}) | {"repeated": sorted(failed)}
     except Broken as error:
         line = {"unexplained": {"all": str(error)}}
@@ -132,31 +137,33 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suites", nargs="*", help=f"default: all of {', '.join(SUITES)}")
     parser.add_argument("--bin-dir", type=Path, default="target/release", help="directory that contains kvd")
-    parser.add_argument("--work", type=Path, default="target/test-libraries", help="directory for libraries and logs")
     parser.add_argument("--summary", type=Path, default="docs/bench/libraries.json", help="written by a run of all suites")
     parser.add_argument("--jobs", type=int, default=4, help="number of parts to run in parallel; they mostly wait")
     options = parser.parse_args()
-    kvd, work = (options.bin_dir / "kvd").resolve(), options.work.resolve()
+    kvd = (options.bin_dir / "kvd").resolve()
     if unknown := set(options.suites) - set(SUITES):
         parser.error(f"there is no suite {unknown.pop()}; choose from {', '.join(SUITES)}")
     if not kvd.exists():
         parser.error(f"{kvd} is missing: build it, or give --bin-dir")
-    install.debian("redis-server", "redis-server", "--version")
-    install.debian("iproute2", "ip", "-V")
-    if subprocess.run(["unshare", "--map-root-user", "--net", "true"]).returncode != 0:
+    for name in ("redis-server", "redis-cli", "unshare", "ip"):
+        program(name)
+    if commands.run(*in_new_namespaces("true")).returncode != 0:
         sys.exit("error: the suites need network namespaces: allow user namespaces, or run this as root")
 
-    parts = [(suite, part) for suite in dict.fromkeys(options.suites or SUITES) for part in SUITES[suite](work)]
+    parts = [(suite, part) for suite in dict.fromkeys(options.suites or SUITES) for part in SUITES[suite]()]
     with ThreadPoolExecutor(options.jobs) as pool:
-        lines = list(pool.map(lambda entry: compare(*entry, kvd, work), parts))
+        lines = list(pool.map(lambda entry: compare(*entry, kvd), parts))
     if not options.suites:
-        redis = re.search(r"v=(\S+)", install.output("redis-server", "--version"))[1]
-        summary = {"kvd": install.output(kvd, "--version").strip(), "redis-server": redis, "parts": lines}
+        redis = re.search(r"v=(\S+)", commands.output(program("redis-server"), "--version"))[1]
+        summary = {"kvd": commands.output(kvd, "--version"), "redis-server": redis, "parts": lines}
         options.summary.write_text(json.dumps(summary, indent=1) + "\n")
     if count := sum(len(line.get("unexplained", ())) for line in lines):
-        sys.exit(f"error: {count} results are not explained; the logs are in {work / 'runs'}")
+        sys.exit(f"error: {count} results are not explained; the logs are in {WORK_DIR / 'runs'}")
     print(f"{sum(line['tests'] for line in lines)} tests, no unexplained difference")
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except Failure as failure:
+        sys.exit(f"error: {failure}")

@@ -1,10 +1,13 @@
 """Defines the library tests to run and their known differences. Each suite installs its dependencies and returns its parts."""
 
+import json
 import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import install
+from clients.libraries import install
+from harness.commands import output
+from harness.programs import program
 
 # Tests that may fail without the error for a feature that kvd leaves out: the reason, text that the failure must contain, and
 # the test names.
@@ -37,27 +40,33 @@ PYTEST = ("-m", "pytest")
 PYTEST_WITHOUT_WAITING = ("-u", "-c", "import os, pytest; os._exit(pytest.main())")
 
 
-def pytest_command(work, *arguments, launcher=PYTEST):
+def pytest_command(*arguments, launcher=PYTEST):
     plugins = ["pytest_asyncio.plugin", "pytest_mock", "pytest_timeout"]
     options = ["-oaddopts=", "-ocache_dir={report}.cache", "-ofilterwarnings=ignore", "--timeout=60", "--tb=short"]
     options += [f"-p{plugin}" for plugin in plugins]
-    return [install.python(work), *launcher, "--junitxml={report}", *options, *arguments]
+    return [program("libraries-python"), *launcher, "--junitxml={report}", *options, *arguments]
 
 
-def pytest(work, package, name, *arguments, fixtures="", launcher=PYTEST, **more):
-    directory = install.python_source(work, package, fixtures)
-    command = pytest_command(work, *arguments, launcher=launcher)
+def pytest(package, name, *arguments, fixtures="", launcher=PYTEST, **more):
+    directory = install.python_source(package, fixtures)
+    command = pytest_command(*arguments, launcher=launcher)
     return Part(name, install.python_version(package), "pytest", directory, command, **more)
 
 
-def python_scenarios(work, package, group):
-    command = pytest_command(work, f"scenarios.py::{group}")
-    return Part("scenarios", install.python_version(package), "pytest", install.HERE, command, is_scenario=True)
+def pytest_scenarios(version, tests):
+    # The settings and fixtures in tests/ belong to another virtual environment.
+    command = pytest_command("--noconftest", f"--config-file={os.devnull}", "--rootdir=.", tests)
+    return Part("scenarios", version, "pytest", install.HERE, command, is_scenario=True)
 
 
-def node_scenarios(work, package, file):
+def python_scenarios(package, group):
+    return pytest_scenarios(install.python_version(package), f"scenarios.py::{group}")
+
+
+def node_scenarios(package, file):
     command = ["node", "--test", "--test-timeout=500000", "--test-reporter=junit", "--test-reporter-destination={report}", file]
-    return Part("scenarios", install.node_version(package), "node", install.node(work), command, is_scenario=True)
+    version = json.loads((program("test-packages") / package / "package.json").read_text())["version"]
+    return Part("scenarios", version, "node", install.HERE, command, is_scenario=True)
 
 
 # The tests of redis-py that are named after a command on collections, or after a kind of collection.
@@ -71,9 +80,9 @@ COLLECTION_TESTS = " or ".join(
 )
 
 
-def redis_py(work):
+def redis_py():
     def part(name, protocol, *tests):
-        return pytest(work, "redis", f"{name}-resp{protocol}", f"--protocol={protocol}", "-m", "not onlycluster", *tests)
+        return pytest("redis", f"{name}-resp{protocol}", f"--protocol={protocol}", "-m", "not onlycluster", *tests)
 
     for protocol in (2, 3):
         for name in ("lock", "pipeline", "scripting", "pubsub"):
@@ -81,28 +90,28 @@ def redis_py(work):
         yield part("collections", protocol, "tests/test_commands.py", "tests/test_hash.py", "-k", COLLECTION_TESTS)
     yield part("asyncio", 3, *(f"tests/test_asyncio/test_{name}.py" for name in ("lock", "pipeline", "scripting")))
     yield part("cache", 3, "tests/test_cache.py::TestCache")
-    yield python_scenarios(work, "redis", "TestRedisPy")
+    yield python_scenarios("redis", "TestRedisPy")
 
 
-def django_redis(work):
+def django_redis():
     # Django reads its settings once in a process. The other settings need sentinels or a socket, or only encode values differently.
     for name, settings in (("default", "sqlite"), ("herd", "sqlite_herd"), ("sharded", "sqlite_sharding")):
         chosen = f"[{settings}] or [{settings}- or -{settings}]"
         if name == "sharded":
             # This client does not support sorted sets with any server.
             chosen = f"({chosen}) and not sorted_sets"
-        yield pytest(work, "django-redis", name, "-pxdist.plugin", "-k", chosen, "tests")
-    yield python_scenarios(work, "django-redis", "TestDjangoRedis")
+        yield pytest("django-redis", name, "-pxdist.plugin", "-k", chosen, "tests")
+    yield python_scenarios("django-redis", "TestDjangoRedis")
 
 
-def dogpile(work):
+def dogpile():
     # With this variable set, a broken server fails the tests. Without it, they are skipped.
     tests = ["tests/cache/test_redis_backend.py", "-k", "not RedisConnectionTest"]
-    yield pytest(work, "dogpile.cache", "backend", *tests, environment={"DOGPILE_REDIS_PORT": "6379"})
+    yield pytest("dogpile.cache", "backend", *tests, environment={"DOGPILE_REDIS_PORT": "6379"})
 
 
-def aiocache(work):
-    yield pytest(work, "aiocache", "acceptance", "-m", "redis", "tests/acceptance")
+def aiocache():
+    yield pytest("aiocache", "acceptance", "-m", "redis", "tests/acceptance")
 
 
 # The tests of `limits` start a server through Docker. This fixture skips that step, because the server is already running.
@@ -116,56 +125,56 @@ def docker_services():
 """
 
 
-def limits(work):
+def limits():
     options = ["-ppytest_lazy_fixtures.plugin", "-m", "redis", "-k", "not uds"]
     for name, tests in (
         ("sync", ["tests/test_storage.py", "tests/test_strategy.py"]),
         ("async", ["tests/aio/test_storage.py", "tests/aio/test_strategy.py"]),
         ("concurrency", ["tests/integration"]),
     ):
-        yield pytest(work, "limits", name, *options, *tests, fixtures=NO_DOCKER, port=7379)
+        yield pytest("limits", name, *options, *tests, fixtures=NO_DOCKER, port=7379)
 
 
-def celery(work):
+def celery():
     environment = {"TEST_BROKER": "redis://127.0.0.1:6379/2", "TEST_BACKEND": "redis://127.0.0.1:6379/1", "C_FORCE_ROOT": "1"}
     canvas = [f"t/integration/test_canvas.py::test_{name}" for name in ("link_error", "result_set", "group")]
     # These test the worker's log and its control messages, and fail with redis-server too.
     tasks = ["t/integration/test_tasks.py", "-k", "not test_trace_log_arguments and not test_revoked_by_headers_complex_canvas"]
     for name, tests in (("tasks", tasks), ("canvas", canvas)):
-        yield pytest(work, "celery", name, "-pcelery.contrib.pytest", *tests, environment=environment)
+        yield pytest("celery", name, "-pcelery.contrib.pytest", *tests, environment=environment)
 
 
-def kombu(work):
+def kombu():
     # Some test classes need a Sentinel.
     tests = ["t/integration/test_redis.py", "t/integration/test_redis_brpop_qos.py", "-k", "not Sentinel"]
-    yield pytest(work, "kombu", "transport", *tests)
+    yield pytest("kombu", "transport", *tests)
 
 
-def rq(work):
+def rq():
     # The tests start `rq` as a program.
-    environment = {"PATH": f"{install.python(work).parent}:{os.environ['PATH']}"}
+    environment = {"PATH": f"{program('libraries-python').parent}:{os.environ['PATH']}"}
     workers = ["tests/test_worker.py", "tests/test_worker_pool.py", "tests/test_spawn_worker.py"]
-    yield pytest(work, "rq", "workers", *workers, launcher=PYTEST_WITHOUT_WAITING, environment=environment)
-    yield pytest(work, "rq", "queues", "tests", *(f"--ignore={file}" for file in workers), environment=environment)
+    yield pytest("rq", "workers", *workers, launcher=PYTEST_WITHOUT_WAITING, environment=environment)
+    yield pytest("rq", "queues", "tests", *(f"--ignore={file}" for file in workers), environment=environment)
 
 
-def huey(work):
-    yield pytest(work, "huey", "storage", "huey/tests/test_storage.py", "-k", "Redis")
+def huey():
+    yield pytest("huey", "storage", "huey/tests/test_storage.py", "-k", "Redis")
 
 
-def channels_redis(work):
-    yield pytest(work, "channels_redis", "layers", "tests/test_core.py", "tests/test_pubsub.py")
+def channels_redis():
+    yield pytest("channels_redis", "layers", "tests/test_core.py", "tests/test_pubsub.py")
 
 
-def sidekiq(work):
-    install.debian("ruby-sidekiq", "ruby", "-rsidekiq", "-e", "")
-    version = install.output("ruby", "-rsidekiq", "-e", "print Sidekiq::VERSION")
-    yield Part("scenarios", version, "pytest", install.HERE, pytest_command(work, "sidekiq_scenarios.py"), is_scenario=True)
+def sidekiq():
+    ruby = program("sidekiq")
+    yield pytest_scenarios(output(ruby, "-rsidekiq", "-e", "print Sidekiq::VERSION"), "sidekiq_scenarios.py")
 
 
-def php_sessions(work):
-    version, directory = install.phpredis(work)
-    command = ["php", "tests/TestRedis.php", "--nocolors", "--test", "testSession"]
+def php_sessions():
+    version = output(program("php"), "-r", "echo phpversion('redis');")
+    directory = install.phpredis_source(version)
+    command = [program("php"), "tests/TestRedis.php", "--nocolors", "--test", "testSession"]
     # Without arguments, the processes that the tests start look for a module that was built in the source tree.
     yield Part("sessions", version, "php", directory, command, environment={"TEST_PHP_ARGS": "-q"})
 
@@ -183,9 +192,9 @@ SUITES = {
     "redis-py": redis_py,
     "huey": huey,
     "channels_redis": channels_redis,
-    "bullmq": lambda work: [node_scenarios(work, "bullmq", "bullmq.mjs")],
+    "bullmq": lambda: [node_scenarios("bullmq", "bullmq.mjs")],
     "sidekiq": sidekiq,
-    "rate-limiter-flexible": lambda work: [node_scenarios(work, "rate-limiter-flexible", "flexible.mjs")],
-    "express-rate-limit": lambda work: [node_scenarios(work, "express-rate-limit", "express.mjs")],
-    "node-redis": lambda work: [node_scenarios(work, "redis", "node_redis.mjs")],
+    "rate-limiter-flexible": lambda: [node_scenarios("rate-limiter-flexible", "flexible.mjs")],
+    "express-rate-limit": lambda: [node_scenarios("express-rate-limit", "express.mjs")],
+    "node-redis": lambda: [node_scenarios("redis", "node_redis.mjs")],
 }
