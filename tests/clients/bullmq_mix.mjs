@@ -1,5 +1,6 @@
-// The BullMQ mix: a producer and a worker. The last argument is the server's port. Each input line requests a run as
-// {"count": jobs, "rate": jobs per second or null}. Each output line has the latencies of a run in microseconds.
+// The BullMQ mix of bench/commands.py: a producer and a worker. The last argument is the server's port. Each input line
+// requests a run as {"count": jobs, "rate": jobs per second or null}. Each output line has the latencies of a run in
+// microseconds.
 import { error as logError, log } from "node:console";
 import { performance } from "node:perf_hooks";
 import { argv, exit, stdin } from "node:process";
