@@ -117,6 +117,24 @@ fn start_floor(value_bytes: &str) -> (Child, Value) {
 }
 
 #[test]
+fn floor_serves_after_it_was_suspended() {
+    let (mut floor, startup) = start_floor("64");
+    let load =
+        ["load", startup["listen"][0].as_str().unwrap(), "--keys", "100", "--connections", "1", "--requests", "1"];
+    let suspend = format!("kill -STOP {0} && sleep 0.1 && kill -CONT {0}", floor.id());
+
+    let before = bench().args(load).assert();
+    let suspension = Command::new("sh").args(["-c", &suspend]).assert();
+    let after = bench().args(load).assert();
+    floor.kill().unwrap();
+    floor.wait().unwrap();
+
+    before.success();
+    suspension.success();
+    after.success();
+}
+
+#[test]
 fn load_ends_after_a_number_of_requests_or_at_each_input_line() {
     let (mut floor, startup) = start_floor("64");
     let load = ["load", startup["listen"][0].as_str().unwrap(), "--keys", "100", "--connections", "3"];

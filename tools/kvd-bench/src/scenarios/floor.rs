@@ -62,7 +62,8 @@ pub(crate) fn floor(options: &FloorOptions) -> anyhow::Result<()> {
     let mut buffer = vec![0; READ_BYTES];
     loop {
         events.clear();
-        epoll::wait(&ready, rustix::buffer::spare_capacity(&mut events), None)?;
+        // The wait is interrupted when a benchmark suspends this process and resumes it.
+        rustix::io::retry_on_intr(|| epoll::wait(&ready, rustix::buffer::spare_capacity(&mut events), None))?;
         for event in &events {
             let id = event.data.u64() as usize;
             if let Some(listener) = listeners.get(id) {
