@@ -1,15 +1,27 @@
 """A pipelining Redis client on top of hiredis. It never retries, so the caller sees the outcome of every attempt."""
 
+import re
 import socket
 from collections.abc import Sequence
 from typing import Any, Self
 
 import hiredis
 
-from .checks import TIMEOUT_S, expect
+from .checks import TIMEOUT_S, Failure, expect
 
 Argument = str | int | bytes | memoryview
 Command = tuple[Argument, ...]
+
+ARRAY_LENGTH = re.compile(rb"\n\*(\d+)")
+ERROR = re.compile(rb"\n(-.*)\r")
+# Also matches the replies of a command that found nothing to do: nulls, empty arrays, and integers below 1.
+ERROR_OR_EMPTY = re.compile(rb"\n(-.*|[:$*]-\d|[:*]0)\r")
+
+
+def encode(*arguments: Argument) -> bytes:
+    # The annotations of hiredis wrongly allow only tuples of one element.
+    encoded: bytes = hiredis.pack_command(arguments)  # type: ignore[arg-type]
+    return encoded
 
 
 def is_error(reply: object, prefix: str = "") -> bool:
@@ -31,19 +43,59 @@ class Connection:
     def close(self) -> None:
         self._socket.close()
 
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
     def send(self, commands: Sequence[Command]) -> None:
-        # The annotations of hiredis wrongly allow only tuples of one element.
-        self._socket.sendall(b"".join(map(hiredis.pack_command, commands)))  # type: ignore[arg-type]
+        self.send_encoded(b"".join(encode(*command) for command in commands))
+
+    def send_encoded(self, commands: bytes) -> None:
+        self._socket.sendall(commands)
 
     def receive(self) -> Any:
         """Returns the next reply. An error reply is returned, not raised."""
         while (reply := self._reader.gets()) is False:
-            chunk = self._socket.recv(1 << 16)
-            if not chunk:
-                raise ConnectionError("the server closed the connection")
-            self._reader.feed(chunk)
+            self._reader.feed(self._receive_chunk())
 
         return reply
+
+    def receive_result(self) -> Any:
+        """Returns the next reply. Fails if it is an error, or an array with an error, as EXEC can return."""
+        reply = self.receive()
+        for part in reply if isinstance(reply, list) else [reply]:
+            if isinstance(part, hiredis.ReplyError):
+                raise Failure(f"expected a result, found {part}")
+        return reply
+
+    def skip(self, replies: int, forbidden: re.Pattern[bytes] = ERROR) -> None:
+        """Discards all outstanding replies, none of which `receive` may have seen. Fails if a line matches `forbidden`.
+
+        Counting lines is faster than parsing them, so one Python thread can keep a server busy. It requires RESP2, and that no
+        string contains a line break or starts with `$`, `*`, `:` or `-`.
+        """
+        missing_lines = replies
+        unfinished = b"\n"
+
+        while missing_lines:
+            received = unfinished + self._receive_chunk()
+            last_break = received.rfind(b"\n")
+            unfinished = received[last_break:]
+            # Each of these lines is complete, and follows a line break.
+            lines = received[: last_break + 1]
+            if match := forbidden.search(lines):
+                raise Failure(f"expected a result, found {match[1].decode()}")
+
+            missing_lines -= lines.count(b"\n") - 1
+            if b"$" in lines:
+                missing_lines += lines.count(b"\n$") - lines.count(b"\n$-")
+            if b"*" in lines:
+                missing_lines += sum(map(int, ARRAY_LENGTH.findall(lines)))
+
+    def _receive_chunk(self) -> bytes:
+        chunk = self._socket.recv(1 << 16)
+        if not chunk:
+            raise ConnectionError("the server closed the connection")
+        return chunk
 
     def pipeline(self, commands: Sequence[Command]) -> list[Any]:
         self.send(commands)
