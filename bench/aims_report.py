@@ -5,6 +5,8 @@ import statistics
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, TypedDict
 
+import driver
+
 # `kvd-bench` writes the sections that follow this line. Keep it equal to DIVIDER in tools/kvd-bench/src/report/mod.rs.
 DIVIDER = "<!-- bench/aims.py writes the sections above this line, and kvd-bench those below. -->\n"
 
@@ -180,8 +182,7 @@ def ratios(metrics: list[Metric], name: str, side: str) -> list[float]:
     """Divides a side's value in each round by the best value of the alternatives to kvd, unless that value is zero."""
     better = max if name.endswith("/s") else min
     alternatives = [metric["values"] for metric in metrics if metric["name"] == name and not is_kvd(metric["side"])]
-    best_values = [better(round_values) for round_values in zip(*alternatives, strict=True)]
-    return [value / best for value, best in zip(values(metrics, name, side), best_values, strict=False) if best]
+    return driver.ratios(values(metrics, name, side), *alternatives, better=better)
 
 
 def short(number: float) -> str:
@@ -203,9 +204,7 @@ def count(number: int) -> str:
 
 
 def table(head: list[str], rows: list[list[str]]) -> str:
-    lines = [f"| {' | '.join(row)} |\n" for row in [head, *rows]]
-    lines.insert(1, f"|{'---|' * len(head)}\n")
-    return "".join(lines)
+    return driver.table(head, rows, text_columns=len(head))
 
 
 def targets_table(benchmarks: dict[str, Results]) -> str:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import aims_report
+import driver
 from workloads import catalog
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
@@ -47,9 +48,6 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
   .loss { fill: #f0883e }
 }"""
 
-# The cost of each server in one round.
-Round = dict[str, float]
-
 
 class Bar(NamedTuple):
     label: str
@@ -64,14 +62,9 @@ class Group(NamedTuple):
     bars: list[Bar]
 
 
-def median_ratio(rounds: list[Round]) -> float:
-    """Compares kvd with the better peer of each round, and returns the median."""
-    ratios = []
-    for costs in rounds:
-        better_peer = min(cost for server, cost in costs.items() if server != "kvd")
-        ratios.append(costs["kvd"] / better_peer)
-
-    return statistics.median(ratios)
+def median_ratio(costs: dict[str, list[float]]) -> float:
+    """Compares kvd with the better peer of each round. `costs` has each server's costs by round."""
+    return driver.median_ratio(costs["kvd"], *(rounds for server, rounds in costs.items() if server != "kvd"))
 
 
 def rest_group() -> Group:
@@ -108,19 +101,13 @@ def redis_group() -> Group:
         "Resident memory per key, 2 million keys",
     ]
 
-    bars = []
-    for label in labels:
-        servers = results["rows"][label]
-        rounds = [dict(zip(servers, costs, strict=True)) for costs in zip(*servers.values(), strict=True)]
-        bars.append(Bar(label, median_ratio(rounds)))
-
+    bars = [Bar(label, median_ratio(results["rows"][label])) for label in labels]
     return Group("Redis protocol", "make bench-redis", results["processor"], bars)
 
 
 def cpu_ratio(rounds: list[dict[str, dict[str, float]]]) -> float:
     """Returns the ratio of CPU time for one case or mix of commands.json."""
-    cpu_times = [{server: sample["cpu_us"] for server, sample in samples.items()} for samples in rounds]
-    return median_ratio(cpu_times)
+    return median_ratio({server: [samples[server]["cpu_us"] for samples in rounds] for server in rounds[0]})
 
 
 def commands_group() -> Group:
@@ -235,4 +222,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    driver.run(main)

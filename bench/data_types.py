@@ -1,24 +1,25 @@
-#!/usr/bin/env python3
 """Compares the CPU time and memory of collections and large strings with the newest Valkey and Redis.
 
-The servers run as in peers.py. For each type and size, the servers are filled once, and the rounds then alternate between them.
-Names and values have 14 bytes. A ratio is the median of kvd's result divided by that of each round's better peer.
+The servers run as in `make bench-redis`. For each type and size, the servers are filled once, and the rounds then alternate
+between them. Names and values have 14 bytes. A ratio is the median of kvd's result divided by that of each round's better peer.
 """
 
-import argparse
-import contextlib
 import os
-import socket
-import statistics
-import subprocess
-import sys
-import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 
-from peers import CORES, INSTALL, Program, Server, encode, expect, newest, output, wait_until
+import driver
+from driver import CORES, Program, expect_equal
+from workloads.store import Store, pipe
+
+from harness.checks import wait_until
+from harness.commands import output
+from harness.process import temporary_lab
+from harness.programs import TESTS, program
+from harness.resp import encode
+from harness.usage import resident_bytes
 
 NAME, VALUE, REQUESTS, PER_COMMAND = "m:__rand_int__", "v:__rand_int__", 160_000, 100
 
@@ -64,15 +65,6 @@ TYPES = [
 ]
 
 
-def pipe(server: Server, chunks: Iterable[bytes]) -> None:
-    """Sends encoded commands, and fails if any reply is an error."""
-    command = [str(server.tools / "valkey-cli"), "-p", str(server.port), "--pipe"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as client:
-        assert client.stdin is not None
-        client.stdin.writelines(chunks)
-    expect("the exit status of valkey-cli --pipe", client.returncode, 0)
-
-
 def additions(kind: DataType, key: str, size: int) -> Iterator[bytes]:
     """Returns the encoded commands that add `size` members."""
     count = 1 if kind.add == "XADD" else PER_COMMAND
@@ -83,35 +75,30 @@ def additions(kind: DataType, key: str, size: int) -> Iterator[bytes]:
         yield template % tuple(number for number in range(first, first + count) for _ in range(places))
 
 
-def fill(server: Server, kind: DataType, size: int, commands: list[bytes], keys: int) -> float:
+def fill(server: Store, kind: DataType, size: int, commands: list[bytes], keys: int) -> float:
     """Fills a server, and returns its resident memory per member."""
-    before = server.resident_bytes()
+    before = resident_bytes(server.pid)
     pipe(server, commands)
-    expect("members", server.ask(kind.length, f"key{keys - 1}"), str(size))
+    expect_equal("members", server.call(kind.length, f"key{keys - 1}"), size)
     server.wait_for_background_work()
     # Give the server time to return its buffers.
     time.sleep(3)
-    return (server.resident_bytes() - before) / (size * keys)
+    return (resident_bytes(server.pid) - before) / (size * keys)
 
 
 def print_row(title: str, size: int, unit: str, results: list[list[float]]) -> None:
-    ratio = statistics.median(ours / min(theirs) for ours, *theirs in zip(*results, strict=True))
-    medians = map(statistics.median, results)
-    cells = "".join((f" {median:,.0f}" if median >= 100 else f" {median:#.3g}") + f" {unit} |" for median in medians)
-    print(f"| {title} | {size:,} |{cells} {ratio:.2f} |", flush=True)
+    driver.print_row(title, f"{size:,}", *driver.comparison_cells(results, unit))
 
 
-def alternate(servers: list[Server], rounds: int, measure: Callable[[Server], float]) -> list[list[float]]:
-    results: list[list[float]] = [[] for _ in servers]
-    for turn in range(rounds):
-        for offset in range(len(servers)):
-            at = (turn + offset) % len(servers)
-            with servers[at].alone(servers):
-                results[at].append(measure(servers[at]))
-    return results
+def alternate(servers: list[Store], rounds: int, measure: Callable[[Store], float]) -> list[list[float]]:
+    def measure_alone(server: Store) -> float:
+        with server.alone(servers):
+            return measure(server)
+
+    return list(driver.alternate(rounds, servers, measure_alone).values())
 
 
-def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) -> None:
+def compare_type(servers: list[Store], kind: DataType, size: int, rounds: int) -> None:
     # A stream takes a command for each entry, so small streams are repeated less often.
     keys = max(1, MEMBERS_MIN // size // (5 if kind.add == "XADD" else 1))
     commands = [command for key in range(keys) for command in additions(kind, f"key{key}", size)]
@@ -125,7 +112,7 @@ def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) 
         # The writes of one key in a pipeline can share a commit.
         commits_min = 0 if sequence == kind.read else REQUESTS // (32 if used == 1 else 4)
 
-        def measure(server: Server, load: str = load, commits_min: int = commits_min) -> float:
+        def measure(server: Store, load: str = load, commits_min: int = commits_min) -> float:
             with server.committing(commits_min):
                 return server.cpu_us(REQUESTS, lambda: server.benchmark(REQUESTS, 16, *load.split(), keys=size))
 
@@ -133,15 +120,15 @@ def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) 
         print_row(title + (", two keys in turn" if used > 1 else ""), size, "us", alternate(servers, rounds, measure))
 
 
-def compare_strings(servers: list[Server], rounds: int) -> None:
-    def append(server: Server, depth: int) -> float:
-        server.ask("DEL", "log")
+def compare_strings(servers: list[Store], rounds: int) -> None:
+    def append(server: Store, depth: int) -> float:
+        server.call("DEL", "log")
         with server.committing(20_000):
             return server.cpu_us(20_000, lambda: server.benchmark(20_000, depth, "APPEND", "log", "x" * 32, connections=1))
 
-    def setbit(server: Server) -> float:
-        server.ask("SETBIT", "bits", 2**26, 1)
-        words = ["SETBIT", "bits", 2**25, 1, ";", "SETBIT", "bits", 2**25, 0]
+    def setbit(server: Store) -> float:
+        server.call("SETBIT", "bits", 2**26, 1)
+        words = f"SETBIT bits {2**25} 1 ; SETBIT bits {2**25} 0".split()
         with server.committing(16_000):
             return server.cpu_us(32_000, lambda: server.benchmark(32_000, 16, *words))
 
@@ -150,21 +137,20 @@ def compare_strings(servers: list[Server], rounds: int) -> None:
     print_row("SETBIT", 2**26, "us", alternate(servers, rounds, setbit))
 
 
-def compare_jobs(servers: list[Server], libraries: Path, rounds: int) -> None:
-    if not (libraries / "python").is_dir():
-        sys.exit(f"error: {libraries} has no libraries. Install them with: make test-libraries")
-    programs = {
-        "RQ": [str(libraries.absolute() / "python/bin/python"), "-c", RQ_JOBS],
-        "BullMQ": ["node", "--input-type=module", "--eval", BULLMQ_JOBS],
+def compare_jobs(servers: list[Store], rounds: int) -> None:
+    program("test-packages")
+    clients: dict[str, list[object]] = {
+        "RQ": [program("libraries-python"), "-c", RQ_JOBS],
+        "BullMQ": [program("node"), "--input-type=module", "--eval", BULLMQ_JOBS],
     }
-    for name, program in programs.items():
+    for name, client in clients.items():
 
-        def measure(server: Server, program: list[str] = program) -> float:
+        def measure(server: Store, client: list[object] = client) -> float:
             def load() -> None:
-                printed = subprocess.check_output([*program, str(server.port)], cwd=libraries / "node", text=True)
-                expect("finished jobs", printed.strip(), str(JOBS))
+                # Node.js resolves the imports of an evaluated module from the working directory.
+                expect_equal("finished jobs", output(*client, server.resp_port, directory=TESTS), str(JOBS))
 
-            server.ask("FLUSHALL")
+            server.call("FLUSHALL")
             # Adding a job and finishing it are separate commits.
             with server.committing(2 * JOBS):
                 return server.cpu_us(JOBS, load)
@@ -172,30 +158,32 @@ def compare_jobs(servers: list[Server], libraries: Path, rounds: int) -> None:
         print_row(f"A job through {name}", JOBS, "us", alternate(servers, rounds, measure))
 
 
-def longest_get_ms(server: Server, work: Callable[[], object]) -> float:
+def longest_get_ms(server: Store, work: Callable[[], object]) -> float:
     """Returns the longest latency of consecutive GETs of a small key while `work` runs."""
-    worker, longest = threading.Thread(target=work), 0.0
-    with socket.create_connection(("127.0.0.1", server.port)) as connection:
-        worker.start()
-        while worker.is_alive():
+    longest = 0.0
+    with server.connect() as connection, ThreadPoolExecutor() as threads:
+        worker = threads.submit(work)
+        while not worker.done():
             begun = time.perf_counter()
-            connection.sendall(encode("GET", "other"))
-            expect("the reply to GET", connection.recv(16), b"$-1\r\n")
+            expect_equal("the reply to GET", connection.call("GET", "other"), None)
             longest = max(longest, time.perf_counter() - begun)
             time.sleep(0.000_2)
+
+    worker.result()
     return longest * 1e3
 
 
-def report_delays(server: Server, size: int) -> None:
-    def remove(*words: object) -> None:
-        expect("the reply", server.ask(*words), "1")
+def report_delays(server: Store, size: int) -> None:
+    def remove(*words: str | int) -> None:
+        expect_equal("the reply", server.call(*words), 1)
         time.sleep(3)
 
     commands = list(additions(TYPES[0], "big", size))
-    print(f"\n| Longest GET of another key, beside a hash of {size:,} fields | Latency |\n|---|--:|")
+    print()
+    driver.print_header(f"Longest GET of another key, beside a hash of {size:,} fields", "Latency")
     cases: list[tuple[str, bool, Callable[[], object]]] = [
         ("Nothing else, for 3 seconds", True, lambda: time.sleep(3)),
-        ("Snapshot", False, lambda: server.ask("SAVE")),
+        ("Snapshot", False, lambda: server.call("SAVE")),
         ("DEL", False, lambda: remove("DEL", "big")),
         ("Expiry", True, lambda: remove("PEXPIRE", "big", 100)),
     ]
@@ -203,11 +191,11 @@ def report_delays(server: Server, size: int) -> None:
         if needs_fill:
             pipe(server, commands)
             time.sleep(3)
-            wait_until("the snapshot", lambda: "rdb_bgsave_in_progress:1" not in server.ask("INFO", "persistence"))
-        print(f"| {title} | {longest_get_ms(server, work):.1f} ms |", flush=True)
+            wait_until("the snapshot", lambda: not server.info("persistence")["rdb_bgsave_in_progress"])
+        driver.print_row(title, f"{longest_get_ms(server, work):.1f} ms")
 
 
-def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
+def report_scaling(kvd: Program, rounds: int) -> None:
     """Two clients each overwrite the fields of a hash of their own. They send prepared bytes, and share the server's cores."""
     size = 100_000
     writes = [
@@ -215,60 +203,49 @@ def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
         for key in range(2)
     ]
 
-    def rate(cores: list[int]) -> float:
-        os.sched_setaffinity(0, cores)
-        with contextlib.ExitStack() as stack:
-            server = Server(stack, kvd, tools, cores=cores)
-            clients = [threading.Thread(target=pipe, args=(server, [commands])) for commands in writes]
+    def rate(core_count: int) -> float:
+        with driver.pinned(CORES[:core_count]), temporary_lab(kvd.path.parent) as lab:
+            server = Store(lab, kvd, cores=CORES[:core_count])
             # The writes of one key in a pipeline can share a commit.
-            with server.committing(len(clients)):
+            with server.committing(len(writes)), ThreadPoolExecutor(len(writes)) as threads:
                 begun = time.monotonic()
-                for client in clients:
-                    client.start()
-                for client in clients:
-                    client.join()
+                for client in [threads.submit(pipe, server, [commands]) for commands in writes]:
+                    client.result()
                 took = time.monotonic() - begun
-            expect("fields", [server.ask("HLEN", f"key{key}") for key in range(2)], [str(size)] * 2)
+
+            expect_equal("fields", [server.call("HLEN", f"key{key}") for key in range(2)], [size] * 2)
             return 1 / took
 
-    ratio = statistics.median(rate(CORES[:2]) / rate(CORES[:1]) for _ in range(rounds))
+    ratio = driver.median_ratio(*driver.alternate(rounds, [2, 1], rate).values())
     print(f"\nHSET on two hashes with two cores, relative to one core: {ratio:.2f}")
 
 
 def main() -> None:
     parts = [kind.name for kind in TYPES] + ["string", "jobs", "delays", "scaling"]
-    parser = argparse.ArgumentParser(description=__doc__, epilog=INSTALL, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd")
-    parser.add_argument("--peers", type=Path, default="target/peers", help="a directory whose */bin is searched, like PATH")
-    parser.add_argument("--libraries", type=Path, default="target/test-libraries", help="as installed by make test-libraries")
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--sizes", type=int, nargs="+", default=[100, 100_000, 5_000_000], help="multiples of 100")
-    parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="the parts to run")
+    parser = driver.new_parser(__doc__, rounds=5, parts=parts, has_peers=True)
+    parser.add_argument("--sizes", type=int, nargs="+", default=[100, 100_000, 5_000_000], help="Set sizes, in multiples of 100")
     options = parser.parse_args()
-    directories = [*options.peers.glob("*/bin"), *map(Path, os.get_exec_path())]
-    path, valkey = (options.bin_dir / "kvd").resolve(), newest("Valkey", directories)
-    programs = [Program("kvd", output(path, "--version").split()[-1], path), valkey, newest("Redis", directories)]
-    tools = valkey.path.parent
+    driver.expect_two_cores()
+    kvd = driver.find_kvd(options.bin_dir)
+    programs = [kvd, *driver.find_peers(options.peers)]
     os.sched_setaffinity(0, CORES[1:])
 
-    print("| Work | Size |" + "".join(f" {program.name} {program.version} |" for program in programs) + " kvd / better peer |")
-    print("|---|" + "--:|" * (len(programs) + 2))
+    driver.print_header("Work", "Size", *programs, "kvd / better peer")
     for kind in (kind for kind in TYPES if kind.name in options.only):
         for size in options.sizes:
-            with contextlib.ExitStack() as stack:
-                compare_type([Server(stack, program, tools) for program in programs], kind, size, options.rounds)
-    if "string" in options.only:
-        with contextlib.ExitStack() as stack:
-            compare_strings([Server(stack, program, tools) for program in programs], options.rounds)
-    if "jobs" in options.only:
-        with contextlib.ExitStack() as stack:
-            compare_jobs([Server(stack, program, tools) for program in programs], options.libraries, options.rounds)
+            with temporary_lab(options.bin_dir) as lab:
+                compare_type([Store(lab, build) for build in programs], kind, size, options.rounds)
+    for name, compare in (("string", compare_strings), ("jobs", compare_jobs)):
+        if name in options.only:
+            with temporary_lab(options.bin_dir) as lab:
+                compare([Store(lab, build) for build in programs], options.rounds)
+
     if "delays" in options.only:
-        with contextlib.ExitStack() as stack:
-            report_delays(Server(stack, programs[0], tools, cores=CORES), 2 * max(options.sizes))
+        with temporary_lab(options.bin_dir) as lab:
+            report_delays(Store(lab, kvd, cores=CORES), 2 * max(options.sizes))
     if "scaling" in options.only:
-        report_scaling(programs[0], tools, options.rounds)
+        report_scaling(kvd, options.rounds)
 
 
 if __name__ == "__main__":
-    main()
+    driver.run(main)

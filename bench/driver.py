@@ -12,7 +12,7 @@ import resource
 import statistics
 import subprocess
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from http.client import HTTPException
 from pathlib import Path
@@ -75,6 +75,11 @@ def new_parser(
     if has_output:
         add("--output", type=Path, help="Write the results of every round to this file, as JSON")
     return parser
+
+
+def add_kvd_bench_option(parser: argparse.ArgumentParser) -> None:
+    default = TARGET_DIR / "release/kvd-bench"
+    parser.add_argument("--kvd-bench", type=absolute_path, default=default, help="Set the path of the load generator")
 
 
 def absolute_path(text: str) -> Path:
@@ -215,7 +220,7 @@ def print_row(*cells: object) -> None:
     print(table_row(cells), end="", flush=True)
 
 
-def write_json(path: Path | None, results: dict[str, object], indent: int | None = 1) -> None:
+def write_json(path: Path | None, results: Mapping[str, object], indent: int | None = 1) -> None:
     """Writes the results and the processor's name, if --output has named a file."""
     if path:
         path.write_text(json.dumps({"processor": processor(), **results}, indent=indent) + "\n")

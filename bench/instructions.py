@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Counts the instructions, locked instructions and cache misses per request of kvd's worker thread, with valgrind.
 
 The counts do not depend on the machine's load. The server has a journal. Each case uses random keys and changing values, and a
@@ -9,28 +8,27 @@ written. Their counts include timers and heartbeats, so they grow on a busy mach
 would slow the node down until it loses its leaderships.
 """
 
-import argparse
-import binascii
-import contextlib
 import itertools
 import json
-import os
 import random
 import shutil
-import subprocess
-import sys
-import tempfile
 import time
-import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from partitions import SLOTS, free_ports, succeeds
-from peers import encode, output
-from workloads.resp import BenchmarkError, Connection
+import driver
+from workloads.http_pipeline import HttpPipeline, encode_http
 from workloads.scripts import TOKEN_BUCKET, sha
+
+from harness.checks import Failure, wait_while
+from harness.cluster import SLOTS, Cluster, Mode, slot_of
+from harness.commands import output
+from harness.process import Lab, temporary_lab
+from harness.programs import program
+from harness.resp import Argument, encode
+from harness.server import UNAVAILABLE, Server, Settings
 
 KEYS = 4_096
 VALUE_BYTES = 64
@@ -60,17 +58,11 @@ def value() -> str:
     return f"{next(SERIAL):0{VALUE_BYTES}}"
 
 
-def http(line: str, body: str = "", content_type: str = "application/json") -> bytes:
-    """Encodes a request. `Session.exchange` adds the token."""
-    headers = f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\n" if body else ""
-    return f"{line} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n{body}".encode()
-
-
-def fill(command: str, name: str, count: int, *words: object) -> list[bytes]:
+def fill(command: str, name: str, count: int, *words: Argument) -> list[bytes]:
     return [encode(command, f"{name}:{number:06}", *words) for number in range(count)]
 
 
-def fill_members(command: str, name: str, keys: int, size: int, member: Callable[[int], list[object]]) -> list[bytes]:
+def fill_members(command: str, name: str, keys: int, size: int, member: Callable[[int], list[Argument]]) -> list[bytes]:
     """Returns the commands that create collections of `size` members each."""
     requests = []
     for first in range(0, size, 500):
@@ -118,7 +110,11 @@ def get_string() -> bytes:
 
 
 def get_over_http() -> bytes:
-    return http(f"GET /v1/keys/{key('key')}")
+    return encode_http(f"GET /v1/keys/{key('key')}")
+
+
+def mset_over_http() -> bytes:
+    return encode_http("POST /v1/mset", json.dumps({"items": [{"key": name, "value": value()} for name in distinct_keys()]}))
 
 
 def count_in_multi() -> bytes:
@@ -191,7 +187,7 @@ CASES = [
     Case(
         "put",
         "PUT, not pipelined",
-        lambda: http(f"PUT /v1/keys/{key('key')}", value(), "application/octet-stream"),
+        lambda: encode_http(f"PUT /v1/keys/{key('key')}", value(), "application/octet-stream"),
         fill_strings,
         depth=1,
         is_http=True,
@@ -199,7 +195,7 @@ CASES = [
     Case(
         "mget",
         "`mget` of 100 keys as JSON",
-        lambda: http("POST /v1/mget", json.dumps({"keys": distinct_keys()})),
+        lambda: encode_http("POST /v1/mget", json.dumps({"keys": distinct_keys()})),
         fill_strings,
         commits_min=0,
         depth=1,
@@ -209,7 +205,7 @@ CASES = [
     Case(
         "mset",
         "`mset` of 100 keys as JSON",
-        lambda: http("POST /v1/mset", json.dumps({"items": [{"key": name, "value": value()} for name in distinct_keys()]})),
+        mset_over_http,
         fill_strings,
         depth=1,
         is_http=True,
@@ -224,163 +220,120 @@ CASES = [
 
 def callgrind(work: Path, *options: str) -> list[str]:
     """Returns the start of a command that writes its profiles to `work`."""
-    command = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--collect-bus=yes"]
+    command = [str(program("valgrind")), "--quiet", "--tool=callgrind", "--instr-atstart=no", "--collect-bus=yes"]
     return [*command, "--compress-strings=no", f"--callgrind-out-file={work}/profile", *options]
 
 
-def profile(pid: int, work: Path, send: Callable[[], None], revision: Callable[[], int], commits_min: float) -> list[Path]:
+def profile(server: Server, send: Callable[[], None], revision: Callable[[], int], commits_min: float) -> list[Path]:
     """Counts one call of `send` in an instrumented process, and returns the profiles."""
+    work = server.lab.directory
     for stale in work.glob("profile.*"):
         stale.unlink()
 
     before = revision()
     # The first run warms up the server and the simulated caches.
     send()
-    output("callgrind_control", "--zero", pid)
+    output("callgrind_control", "--zero", server.pid)
     send()
-    output("callgrind_control", "--dump", pid)
+    output("callgrind_control", "--dump", server.pid)
 
     commits = revision() - before
     if commits < 2 * commits_min:
-        raise BenchmarkError(f"expected at least {2 * commits_min:.0f} commits in two runs, found {commits}")
+        raise Failure(f"expected at least {2 * commits_min:.0f} commits in two runs, found {commits}")
     return list(work.glob("profile.*"))
 
 
 class Session:
-    """A server under callgrind, with one connection for each protocol."""
+    """A standalone server under callgrind, with one connection for each protocol."""
 
-    def __init__(self, stack: contextlib.ExitStack, kvd: Path, fsync: str, has_tokens: bool) -> None:
-        self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        settings = self.work / "kvd.toml"
-        settings.write_text(f'storage.dir = "{self.work}/data"\nstorage.snapshot_journal_bytes = "64GiB"\n')
-        secret = ""
-        if has_tokens:
-            settings.write_text(f'{settings.read_text()}security.tokens = "{self.work}/tokens.toml"\n')
-            secret = output(kvd, "token", "create", "bench", "--read", "--write", "--config", settings)
-        self.authorization = f"Authorization: Bearer {secret}\r\n".encode() if secret else b""
-
-        library = self.work / "slow_clock.so"
+    def __init__(self, lab: Lab, fsync: str, has_tokens: bool) -> None:
+        library = lab.directory / "slow_clock.so"
         output("cc", "-O2", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_clock.c"))
-        command = callgrind(self.work, "--separate-threads=yes", "--cache-sim=yes", *CACHES)
-        command += [str(kvd), "serve", "--config", str(settings), "--workers", "1", "--fsync", fsync, "--log-format", "json"]
-        command += ["--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0"]
-        log = stack.enter_context((self.work / "log").open("w"))
-        environment = {"PATH": os.environ["PATH"], "LD_PRELOAD": str(library)}
         # valgrind counts `rep movsb` once for each byte, so glibc must copy with vector instructions instead.
-        environment["GLIBC_TUNABLES"] = "glibc.cpu.x86_rep_movsb_threshold=1000000000"
-        self.process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment))
-        stack.callback(self.process.kill)
+        environment = {"LD_PRELOAD": str(library), "GLIBC_TUNABLES": "glibc.cpu.x86_rep_movsb_threshold=1000000000"}
+        wrapper = callgrind(lab.directory, "--separate-threads=yes", "--cache-sim=yes", *CACHES)
+        settings: Settings = {"server.workers": 1, "storage.fsync": fsync, "storage.snapshot_journal_bytes": "64GiB"}
+        self.server = Server(lab, settings=settings, wrapper=wrapper, environment=environment)
 
-        assert self.process.stdout is not None
-        line = self.process.stdout.readline()
-        if not line:
-            raise BenchmarkError(f"kvd did not start: {(self.work / 'log').read_text()}")
-        addresses = json.loads(line)
-        self.http = stack.enter_context(contextlib.closing(Connection(port_of(addresses["listen"]))))
-        self.resp = stack.enter_context(contextlib.closing(Connection(port_of(addresses["resp"]))))
-        if secret:
-            self.load([encode("AUTH", secret)])
+        if has_tokens:
+            self.server.configure({"security.tokens": str(lab.directory / "tokens.toml")})
+            self.server.token = output(lab.kvd, "token", "create", "bench", "--read", "--write", "--config", self.server.config)
+
+        self.server.start_and_wait()
+        self.http = HttpPipeline(lab.cleanup, self.server)
+        self.resp = lab.cleanup.enter_context(self.server.connect())
 
     def load(self, requests: list[bytes]) -> None:
         for first in range(0, len(requests), 64):
             pipeline = requests[first : first + 64]
-            self.resp.send(b"".join(pipeline))
+            self.resp.send_encoded(b"".join(pipeline))
             for _ in pipeline:
-                self.resp.read()
-
-    def exchange(self, requests: list[bytes]) -> bytes:
-        """Sends HTTP requests in one write, checks their statuses, and returns the last body."""
-        self.http.send(b"".join(request.replace(b"\r\n", b"\r\n" + self.authorization, 1) for request in requests))
-        body = b""
-        for _ in requests:
-            status, *headers = iter(self.http.reader.readline, b"\r\n")
-            lengths = [int(header.split(b":")[1]) for header in headers if header.lower().startswith(b"content-length:")]
-            body = self.http.reader.read(sum(lengths))
-            if not status.startswith(b"HTTP/1.1 2"):
-                raise BenchmarkError(f"expected a success, found {status.decode().strip()} {body.decode()}")
-        return body
+                self.resp.receive_result()
 
     def revision(self) -> int:
-        return int(json.loads(self.exchange([http("GET /v1/stats")]))["revision"])
+        [stats] = self.http.exchange([encode_http("GET /v1/stats")])
+        return int(json.loads(stats)["revision"])
 
     def send(self, case: Case) -> None:
         for _ in range(case.requests // case.depth):
             pipeline = [case.request() for _ in range(case.depth)]
             if case.is_http:
-                self.exchange(pipeline)
+                self.http.exchange(pipeline)
                 continue
 
-            self.resp.send(b"".join(pipeline))
-            if None in [self.resp.read() for _ in range(case.depth * case.replies)]:
-                raise BenchmarkError("expected a result, found a null")
+            self.resp.send_encoded(b"".join(pipeline))
+            if None in [self.resp.receive_result() for _ in range(case.depth * case.replies)]:
+                raise Failure("expected a result, found a null")
 
     def measure(self, case: Case) -> Path:
         """Runs a case, and returns the profile of the worker thread."""
         self.load(case.setup())
-        output("callgrind_control", "--instr=on", self.process.pid)
-        threads = profile(self.process.pid, self.work, lambda: self.send(case), self.revision, case.commits_min * case.requests)
-        output("callgrind_control", "--instr=off", self.process.pid)
+        output("callgrind_control", "--instr=on", self.server.pid)
+        threads = profile(self.server, lambda: self.send(case), self.revision, case.commits_min * case.requests)
+        output("callgrind_control", "--instr=off", self.server.pid)
 
         runtimes = [path for path in threads if "tokio::runtime::io::driver" in path.read_text()]
         return max(runtimes, key=lambda path: totals(path)["Ir"])
 
 
-class Cluster:
+class ClusterSession:
     """Three nodes, of which the first runs under callgrind and has the client's connection.
 
     It uses only settings and routes that release 0.1.2 has, so that it can compare old builds too.
     """
 
-    def __init__(self, stack: contextlib.ExitStack, kvd: Path, partitions: int) -> None:
-        self.work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    def __init__(self, lab: Lab, partitions: int) -> None:
         self.partitions = partitions
-        ports = free_ports(3 * NODES)
-        resp_ports, self.http_ports = ports[:NODES], ports[NODES : 2 * NODES]
-        self.addresses = [f"127.0.0.1:{port}" for port in ports[2 * NODES :]]
-        secret = self.work / "secret"
-        secret.touch(mode=0o600)
-        secret.write_text(os.urandom(32).hex())
+        settings: Settings = {"server.workers": 1, "cluster.election_timeout": f"{ELECTION_SECONDS}s"}
+        self.measured = Server(lab, "measured", settings, wrapper=callgrind(lab.directory, "--fair-sched=yes"))
+        self.others = [Server(lab, f"node{number}", settings) for number in range(1, NODES)]
+        for node in Cluster([self.measured, *self.others], Mode.PARTITIONS if partitions else Mode.CLUSTER, partitions).nodes:
+            node.start()
+        self.wait_for("the nodes", self.is_healthy)
 
-        self.pids = []
-        for node, address in enumerate(self.addresses):
-            command = callgrind(self.work, "--fair-sched=yes") if node == 0 else []
-            command += [str(kvd), "serve", "--workers", "1", "--data-dir", f"{self.work}/data-{node}"]
-            command += ["--listen", f"127.0.0.1:{self.http_ports[node]}", "--resp", f"127.0.0.1:{resp_ports[node]}"]
-            command += ["--nodes", ",".join(self.addresses), "--cluster", address, f"--set=cluster.secret_file={secret}"]
-            command += [f"--set=cluster.election_timeout={ELECTION_SECONDS}s"]
-            command += [f"--partitions={partitions}"] if partitions else []
-            log = stack.enter_context((self.work / f"log-{node}").open("w"))
-            environment = {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
-            process = stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log, env=environment))
-            stack.callback(process.kill)
-            self.pids.append(process.pid)
-
-        self.wait_until("the nodes", self.is_healthy)
         # Instrumenting stalls the node, which can cost it its leaderships.
-        output("callgrind_control", "--instr=on", self.pids[0])
+        output("callgrind_control", "--instr=on", self.measured.pid)
         time.sleep(2 * ELECTION_SECONDS)
-        self.wait_until("the instrumented node", self.is_healthy)
-        self.wait_until("the leaders", self.are_leaders_placed if partitions else self.take_leadership)
-        self.resp = stack.enter_context(contextlib.closing(Connection(resp_ports[0])))
+        self.wait_for("the instrumented node", self.is_healthy)
+        self.wait_for("the leaders", self.are_leaders_placed if partitions else self.take_leadership)
+
+        self.resp = lab.cleanup.enter_context(self.measured.connect())
         # The server closes a new connection that stays silent.
-        self.resp.send(encode("PING"))
-        self.resp.read()
+        self.resp.call("PING")
 
-    def log_tail(self) -> str:
-        return "\n".join((self.work / "log-0").read_text().splitlines()[-20:])
+    def wait_for(self, what: str, is_done: Callable[[], bool]) -> None:
+        def find_problem() -> str | None:
+            self.measured.expect_running()
+            try:
+                return None if is_done() else f"still waiting for {what}. {self.measured.log_tail()}"
+            except UNAVAILABLE as error:
+                return f"still waiting for {what}: {error}"
 
-    def wait_until(self, what: str, is_done: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + FORMATION_SECONDS
-        while not succeeds(is_done)():
-            if time.monotonic() > deadline:
-                raise BenchmarkError(f"timed out waiting for {what}\n{self.log_tail()}")
-            time.sleep(0.5)
+        wait_while(find_problem, FORMATION_SECONDS, interval_s=0.5)
 
     def call(self, path: str, method: str = "GET") -> Any:
         """Sends a request to a node that is not measured."""
-        request = urllib.request.Request(f"http://127.0.0.1:{self.http_ports[1]}/v1/{path}", method=method)
-        with urllib.request.urlopen(request, timeout=30) as response:
-            return json.loads(response.read() or "null")
+        return json.loads(self.others[0].request(method, f"/v1/{path}", timeout_s=30) or "null")
 
     def is_healthy(self) -> bool:
         health = self.call("health")
@@ -390,7 +343,8 @@ class Cluster:
         return all(place["leader"] == place["wanted"][0] for place in self.call("partitions")["partitions"])
 
     def first_member(self) -> Any:
-        return next(member for member in self.call("cluster")["members"] if member["address"] == self.addresses[0])
+        members = self.call("cluster")["members"]
+        return next(member for member in members if member["address"] == self.measured.cluster_address)
 
     def take_leadership(self) -> bool:
         """Returns whether the first node is the leader, and otherwise asks for a transfer."""
@@ -412,7 +366,7 @@ class Cluster:
 
     def partition_of(self, request: bytes) -> int:
         name = request.split(b"\r\n")[4]
-        return binascii.crc_hqx(name, 0) % SLOTS * self.partitions // SLOTS
+        return slot_of(name.decode()) * self.partitions // SLOTS
 
     def revision(self) -> int:
         """Returns the number of commits in all groups."""
@@ -427,26 +381,22 @@ class Cluster:
         """Runs a case, and returns the profile of all threads of the first node."""
         led = self.led_partitions()
         if not led:
-            raise BenchmarkError("expected the measured node to be a leader, found a follower")
+            raise Failure("expected the measured node to be a leader, found a follower")
         requests = (request for request in iter(case.request, None) if self.partition_of(request) in led)
 
         def send() -> None:
             for _ in range(case.requests // case.depth):
-                self.resp.send(b"".join(itertools.islice(requests, case.depth)))
+                self.resp.send_encoded(b"".join(itertools.islice(requests, case.depth)))
                 self.resp.skip(case.depth)
 
         try:
-            [path] = profile(self.pids[0], self.work, send, self.revision, case.commits_min * case.requests)
-        except BenchmarkError as error:
-            raise BenchmarkError(f"{error}\n{self.log_tail()}") from error
+            [path] = profile(self.measured, send, self.revision, case.commits_min * case.requests)
+        except Failure as error:
+            raise Failure(f"{error}\n{self.measured.log_tail()}") from error
 
         if self.led_partitions() != led:
-            raise BenchmarkError("a leader changed during the measurement; run it again on a quieter machine")
+            raise Failure("a leader changed during the measurement; run it again on a quieter machine")
         return path
-
-
-def port_of(addresses: str | list[str]) -> int:
-    return int((addresses if isinstance(addresses, str) else addresses[0]).rpartition(":")[2])
 
 
 def totals(profile: Path) -> dict[str, int]:
@@ -456,46 +406,38 @@ def totals(profile: Path) -> dict[str, int]:
     return dict(zip(lines["events"].split(), counts, strict=False))
 
 
-def report(subject: Session | Cluster, case: Case, profiles: Path | None) -> None:
+def report(subject: Session | ClusterSession, case: Case, profiles: Path | None) -> None:
     """Measures a case, and prints its row of the table."""
     try:
         path = subject.measure(case)
-    except BenchmarkError as error:
-        raise BenchmarkError(f"{case.title}: {error}") from error
+    except Failure as error:
+        raise Failure(f"{case.title}: {error}") from error
 
     events = totals(path)
     misses = events["ILmr"] + events["DLmr"] + events["DLmw"] if "ILmr" in events else None
     cells = ["" if count is None else f"{count / case.requests:,.0f}" for count in (events["Ir"], events["Ge"], misses)]
-    print("|", " | ".join([case.title, *cells]), "|", flush=True)
+    driver.print_row(case.title, *cells)
     if profiles:
         profiles.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, profiles / case.name)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("kvd", nargs="?", type=Path, default="target/release/kvd", help="the server's binary")
-    parser.add_argument("--tokens", action="store_true", help="send a token with every request, and skip the clusters")
-    parser.add_argument("--only", nargs="+", choices=[case.name for case in CASES], help="the cases to run")
-    parser.add_argument("--profiles", type=Path, help="a directory that gets each case's profile, for callgrind_annotate")
+    parser = driver.new_parser(__doc__, parts=[case.name for case in CASES])
+    parser.add_argument("--tokens", action="store_true", help="Send a token with every request, and skip the clusters")
+    parser.add_argument("--profiles", type=Path, help="Copy each case's profile to this directory, for callgrind_annotate")
     options = parser.parse_args()
-    cases = [case for case in CASES if not options.only or case.name in options.only]
+    cases = [case for case in CASES if case.name in options.only]
     if options.tokens:
         cases = [case for case in cases if case.partitions is None]
 
-    print("| Request | Instructions | Locked instructions | L2 misses |\n|---|--:|--:|--:|")
-    kvd = options.kvd.absolute()
+    driver.print_header("Request", "Instructions", "Locked instructions", "L2 misses")
     for (fsync, partitions), group in itertools.groupby(cases, lambda case: (case.fsync, case.partitions)):
-        with contextlib.ExitStack() as stack:
-            subject = Session(stack, kvd, fsync, options.tokens) if partitions is None else Cluster(stack, kvd, partitions)
+        with temporary_lab(options.bin_dir) as lab:
+            subject = Session(lab, fsync, options.tokens) if partitions is None else ClusterSession(lab, partitions)
             for case in group:
                 report(subject, case, options.profiles)
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except subprocess.CalledProcessError as error:
-        sys.exit(f"error: {error.cmd[0]} failed: {error.stdout}{error.stderr}")
-    except (BenchmarkError, OSError) as error:
-        sys.exit(f"error: {error}")
+    driver.run(main)

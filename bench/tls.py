@@ -1,117 +1,111 @@
-#!/usr/bin/env python3
 """Measures the cost of TLS: the server's CPU time per GET and per handshake, and its memory per idle connection.
 
-Usage, from the repository's root: bench/tls.py [KVD], with kvcli in kvd's directory. Runs alternate between one server's plain and TLS addresses.
+Rounds alternate between one server's plain and TLS addresses.
 """
 
-import json
-import os
-import pathlib
-import resource
+import contextlib
 import socket
 import ssl
 import statistics
-import subprocess
-import sys
-import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass
 
-ROUNDS, GETS, CONNECTIONS, IDLE = 9, 5_000, 100, 1_000
+import driver
+
+from harness.checks import expect
+from harness.commands import output
+from harness.process import Lab, temporary_lab
+from harness.server import Server
+from harness.usage import resident_bytes, thread_cpu_seconds
+
+GETS = 5_000
+CONNECTIONS = 100
+IDLE = 1_000
 REQUEST = b"GET /v1/keys/key HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
-def cpu_us(server):
-    """Returns the CPU time of all threads, which the kernel counts in nanoseconds."""
-    tasks = pathlib.Path(f"/proc/{server.pid}/task").iterdir()
-    return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1000
+@dataclass(frozen=True)
+class Side:
+    server: Server
+    port: int
+    context: ssl.SSLContext | None = None
+
+    def connect(self) -> socket.socket:
+        plain = socket.create_connection(("127.0.0.1", self.port))
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return self.context.wrap_socket(plain, server_hostname="localhost") if self.context else plain
+
+    def cpu_us(self) -> float:
+        return thread_cpu_seconds(self.server.pid) * 1e6
 
 
-def resident_kb(server):
-    status = pathlib.Path(f"/proc/{server.pid}/status").read_text()
-    return int(status.split("VmRSS:")[1].split()[0])
-
-
-def connect(port, context):
-    plain = socket.create_connection(("127.0.0.1", port))
-    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return context.wrap_socket(plain, server_hostname="localhost") if context else plain
-
-
-def get(connection):
+def get(connection: socket.socket) -> None:
     connection.sendall(REQUEST)
-    answer = connection.recv(4096)
-    assert answer.startswith(b"HTTP/1.1 200 "), answer
+    response = connection.recv(4096)
+    expect(response.startswith(b"HTTP/1.1 200 "), f"expected the status 200, found {response!r}")
 
 
-def cost_of_a_get(server, *side):
-    with connect(*side) as connection:
+def cost_of_a_get(side: Side) -> float:
+    with side.connect() as connection:
         get(connection)
-        before = cpu_us(server)
+        before = side.cpu_us()
         for _ in range(GETS):
             get(connection)
-        return (cpu_us(server) - before) / GETS
+        return (side.cpu_us() - before) / GETS
 
 
-def cost_of_a_connection(server, port, context):
-    """Uses kvcli, whose key exchange matches that of current clients."""
-    url = f"{'https' if context else 'http'}://localhost:{port}"
-    before = cpu_us(server)
+def cost_of_a_connection(side: Side) -> float:
+    """Uses kvcli, whose key exchange matches that of current clients. It finds the CA through the server's configuration."""
+    url = f"{'https' if side.context else 'http'}://localhost:{side.port}"
+    before = side.cpu_us()
     for _ in range(CONNECTIONS):
-        subprocess.run([server.kvcli, "--url", url, "get", "key"], check=True, stdout=subprocess.DEVNULL)
-    return (cpu_us(server) - before) / CONNECTIONS
+        output(side.server.lab.kvcli, "--url", url, "get", "key", environment={"KVD_CONFIG": str(side.server.config)})
+    return (side.cpu_us() - before) / CONNECTIONS
 
 
-def memory_of_a_connection(server, *side):
+def memory_of_a_connection(side: Side) -> float:
     """Keeps the first batch of connections open while measuring the second, which would otherwise reuse its memory."""
-    held = []
-    for _ in range(2):
-        before = resident_kb(server)
-        for _ in range(IDLE):
-            held.append(connect(*side))
-            get(held[-1])
-        grown = resident_kb(server) - before
-    for connection in held:
-        connection.close()
-    return grown / IDLE
+    with contextlib.ExitStack() as held:
+        for _ in range(2):
+            before = resident_bytes(side.server.pid)
+            for _ in range(IDLE):
+                get(held.enter_context(side.connect()))
+            grown = resident_bytes(side.server.pid) - before
+    return grown / 1024 / IDLE
 
 
-def compare(what, unit, measure, server, sides, rounds=ROUNDS):
-    results = [[measure(server, *side) for side in sides] for _ in range(rounds)]
-    plain, tls = (statistics.median(side) for side in zip(*results))
-    ratio = statistics.median(tls / plain for plain, tls in results)
-    print(f"{what}: plain {plain:.1f} {unit}, TLS {tls:.1f} {unit}, ratio {ratio:.2f}, difference {tls - plain:.1f} {unit}")
+def compare(title: str, unit: str, measure: Callable[[Side], float], sides: list[Side], rounds: int) -> None:
+    plain, tls = driver.alternate(rounds, sides, measure).values()
+    plain_median, tls_median = statistics.median(plain), statistics.median(tls)
+    cells = [f"{number:.1f} {unit}" for number in (plain_median, tls_median, tls_median - plain_median)]
+    driver.print_row(title, *cells, f"{driver.median_ratio(tls, plain):.2f}")
 
 
-def main():
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    kvd = str(pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else "target/release/kvd").resolve())
-    with tempfile.TemporaryDirectory() as work:
-        subprocess.run([kvd, "cert", "new", f"{work}/tls", "--host", "localhost"], check=True, capture_output=True)
-        config = pathlib.Path(work, "kvd.toml")
-        config.write_text(
-            'server.listen = ["127.0.0.1:0", "tls:127.0.0.1:0"]\nresp.listen = "off"\n'
-            f'[tls]\ncert = "{work}/tls/server.pem"\nkey = "{work}/tls/server.key"\n'
-        )
-        command = [kvd, "serve", "--config", str(config), "--in-memory", "--log-format", "json"]
-        # Capturing a backtrace for each dropped connection would add to the server's CPU time.
-        quiet = {**os.environ, "RUST_BACKTRACE": "0"}
-        server = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, cwd=work, env=quiet)
-        server.kvcli = str(pathlib.Path(kvd).with_name("kvcli"))
-        os.environ["KVD_CONFIG"] = str(config)
-        try:
-            listen = json.loads(server.stdout.readline())["listen"]
-            ports = [int(address.rsplit(":", 1)[1]) for address in listen]
-            sides = list(zip(ports, [None, ssl.create_default_context(cafile=f"{work}/tls/ca.pem")]))
-            with connect(*sides[0]) as connection:
-                connection.sendall(b"PUT /v1/keys/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 64\r\n\r\n" + b"v" * 64)
-                connection.recv(4096)
-            compare("CPU for a GET", "us", cost_of_a_get, server, sides)
-            compare("CPU for a connection with one GET", "us", cost_of_a_connection, server, sides)
-            compare("memory for an idle connection", "KB", memory_of_a_connection, server, sides, rounds=1)
-        finally:
-            server.terminate()
-            server.wait()
+def start_sides(lab: Lab) -> list[Side]:
+    certificates = lab.directory / "tls"
+    output(lab.kvd, "cert", "new", certificates, "--host", "localhost")
+
+    server = Server(lab, settings={"resp.listen": "off", "storage.in_memory": True})
+    tls_port = lab.reserve_port()
+    server.configure({"server.listen": [server.http_address, f"tls:127.0.0.1:{tls_port}"]})
+    server.configure({"tls.cert": str(certificates / "server.pem"), "tls.key": str(certificates / "server.key")})
+    server.start_and_wait()
+    server.request("PUT", "/v1/keys/key", "v" * 64)
+
+    return [Side(server, server.http_port), Side(server, tls_port, ssl.create_default_context(cafile=certificates / "ca.pem"))]
+
+
+def main() -> None:
+    options = driver.new_parser(__doc__, rounds=9).parse_args()
+    driver.raise_file_limit()
+
+    with temporary_lab(options.bin_dir) as lab:
+        sides = start_sides(lab)
+        driver.print_header("Measurement", "Plain", "TLS", "Difference", "TLS / plain")
+        compare("CPU for a GET", "us", cost_of_a_get, sides, options.rounds)
+        compare("CPU for a connection with one GET", "us", cost_of_a_connection, sides, options.rounds)
+        compare("Memory for an idle connection", "KB", memory_of_a_connection, sides, rounds=1)
 
 
 if __name__ == "__main__":
-    main()
+    driver.run(main)

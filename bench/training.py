@@ -1,25 +1,25 @@
-#!/usr/bin/env python3
 """Trains an instrumented build on the work that commands.py leaves out: REST, bulk transfers, clusters and partitions.
 
 Profile-guided optimization compiles code that has never run for size, so this code would otherwise become slower.
 """
 
-import argparse
 import contextlib
 import http.client
 import json
-import os
-import signal
-import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from partitions import GROUP, System, start_kvd
-from peers import VALUE, Program, encode
+import driver
 from workloads.datasets import key_name
-from workloads.resp import TIMEOUT_SECONDS, BenchmarkError, Connection
+from workloads.store import VALUE
 from workloads.subject import Subject
+
+from harness.checks import TIMEOUT_S, Failure
+from harness.cluster import CLUSTER_MODES, Mode, new_cluster
+from harness.process import Lab, temporary_lab
+from harness.resp import Connection, encode
+from harness.server import Server
 
 CLIENTS = 8
 ROUNDS = 50
@@ -37,7 +37,7 @@ def send_http(connection: http.client.HTTPConnection, method: str, path: str, bo
     response = connection.getresponse()
     content = response.read()
     if response.status >= 300:
-        raise BenchmarkError(f"expected {method} {path} to succeed, found {response.status} {content.decode()}")
+        raise Failure(f"expected {method} {path} to succeed, found {response.status} {content.decode()}")
 
 
 def use_rest(connection: http.client.HTTPConnection, keys: list[str]) -> None:
@@ -50,17 +50,17 @@ def use_rest(connection: http.client.HTTPConnection, keys: list[str]) -> None:
 
 def use_resp(connection: Connection, keys: list[str]) -> None:
     for requests in ([encode("SET", key, VALUE) for key in keys], [encode("GET", key) for key in keys]):
-        connection.send(b"".join(requests))
+        connection.send_encoded(b"".join(requests))
         connection.skip(len(requests))
 
         for request in requests[:4]:
-            connection.send(request)
+            connection.send_encoded(request)
             connection.skip(1)
 
 
-def run_client(client: int, port: int, http_port: int) -> None:
-    rest = http.client.HTTPConnection("127.0.0.1", http_port, timeout=TIMEOUT_SECONDS)
-    with contextlib.closing(rest), contextlib.closing(Connection(port)) as resp:
+def run_client(client: int, resp_server: Server, http_server: Server) -> None:
+    rest = http.client.HTTPConnection(http_server.http_address, timeout=TIMEOUT_S)
+    with contextlib.closing(rest), resp_server.connect() as resp:
         for turn in range(ROUNDS):
             first = (client * ROUNDS + turn) * KEYS_PER_ROUND
             keys = [key_name(key) for key in range(first, first + KEYS_PER_ROUND)]
@@ -68,10 +68,10 @@ def run_client(client: int, port: int, http_port: int) -> None:
             use_resp(resp, keys)
 
 
-def run_clients(ports: list[int], http_ports: list[int]) -> None:
+def run_clients(resp_servers: list[Server], http_servers: list[Server]) -> None:
     with ThreadPoolExecutor(CLIENTS) as pool:
         clients = [
-            pool.submit(run_client, client, ports[client % len(ports)], http_ports[client % len(http_ports)])
+            pool.submit(run_client, client, resp_servers[client % len(resp_servers)], http_servers[client % len(http_servers)])
             for client in range(CLIENTS)
         ]
         for client in clients:
@@ -79,54 +79,49 @@ def run_clients(ports: list[int], http_ports: list[int]) -> None:
 
 
 def export_and_import(server: Subject) -> None:
-    url = f"http://127.0.0.1:{server.http_port}/v1"
-    with urllib.request.urlopen(f"{url}/export", timeout=TIMEOUT_SECONDS) as export:
+    url = f"{server.url}/v1"
+    with urllib.request.urlopen(f"{url}/export", timeout=TIMEOUT_S) as export:
         request = urllib.request.Request(f"{url}/import", export.read(), {"Content-Type": export.headers["Content-Type"]})
 
     server.call("FLUSHALL")
-    urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS).close()
+    urllib.request.urlopen(request, timeout=TIMEOUT_S).close()
 
 
-def train_standalone(kvd: Path, work: Path) -> None:
-    with contextlib.ExitStack() as stack:
-        server = Subject(stack, Program("kvd", "", kvd), work, takes_snapshots=True)
-        run_clients([server.port], [server.http_port])
-        export_and_import(server)
+def train_standalone(lab: Lab) -> None:
+    server = Subject(lab, driver.Program("kvd", "", lab.kvd), takes_snapshots=True)
+    run_clients([server], [server])
+    export_and_import(server)
 
-        # A restart loads the snapshot and replays the journal.
-        server.call("SAVE")
-        run_clients([server.port], [server.http_port])
-        server.stop()
-        server.start()
-        server.stop()
+    # A restart loads the snapshot and replays the journal.
+    server.call("SAVE")
+    run_clients([server], [server])
+    server.stop()
+    server.start_and_wait()
+    server.stop()
 
 
-def train_cluster(kvd: Path, name: str) -> None:
-    with contextlib.ExitStack() as stack:
-        system = start_kvd(System(name, stack, kvd.parent), kvd, PARTITIONS)
-        run_clients(system.ports, system.http_ports)
+def train_cluster(lab: Lab, mode: Mode) -> None:
+    cluster = new_cluster(lab, mode, partitions=PARTITIONS).start_and_wait()
+    cluster.wait_until_balanced()
+    run_clients([cluster.leader()] if mode is Mode.CLUSTER else cluster.nodes, cluster.nodes)
 
-        # An instrumented program writes its counts when it exits.
-        for pid in system.pids:
-            os.kill(pid, signal.SIGTERM)
-            os.waitpid(pid, 0)
+    # An instrumented program writes its counts when it exits.
+    for node in cluster.nodes:
+        node.stop()
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--bin-dir", type=Path, required=True, help="the directory of the instrumented kvd")
-    parser.add_argument("--work", type=Path, required=True, help="a directory on a disk, for the standalone server's data")
+    parser = driver.new_parser(__doc__)
+    parser.add_argument("--work", type=Path, required=True, help="Set a directory on a disk for the standalone server's data")
     options = parser.parse_args()
 
     options.work.mkdir(parents=True, exist_ok=True)
-    kvd = (options.bin_dir / "kvd").resolve()
-    train_standalone(kvd, options.work)
-    train_cluster(kvd, GROUP)
-    train_cluster(kvd, f"kvd, {PARTITIONS} partitions")
+    with temporary_lab(options.bin_dir, options.work) as lab:
+        train_standalone(lab)
+    for mode in CLUSTER_MODES:
+        with temporary_lab(options.bin_dir) as lab:
+            train_cluster(lab, mode)
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except (BenchmarkError, OSError) as error:
-        sys.exit(f"error: {error}")
+    driver.run(main)

@@ -1,1 +1,1 @@
-"""The cases, application mixes and load generators of commands.py."""
+"""The servers, data and load generators that the benchmarks share, and the cases and application mixes of commands.py."""

@@ -7,12 +7,14 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from peers import CONNECTIONS, encode, wait_until
+from harness.checks import Failure, wait_until
+from harness.resp import ERROR, ERROR_OR_EMPTY, Connection, encode
+from harness.usage import thread_cpu_seconds
 
 from .case import Case, Effect
 from .datasets import Dataset, Shape, expand
-from .resp import ERROR, ERROR_OR_EMPTY, BenchmarkError, Connection
 from .scripts import SCRIPTS
+from .store import CONNECTIONS, POLL_INTERVAL_S
 from .subject import MAINTENANCE_SECONDS, Sample, Subject
 
 SUBSCRIBERS = 4
@@ -54,21 +56,20 @@ class Load:
     def prepare(self, stack: contextlib.ExitStack, subject: Subject) -> Callable[[], int]:
         """Connects any further clients. Returns a function that sends the load and returns the number of requests."""
         if self.case.blocks or self.case.serves:
-            waiters = [subject.connect(stack) for _ in range(self.budget.waiters)]
+            waiters = [subject.add_client(stack) for _ in range(self.budget.waiters)]
             if self.case.blocks:
                 return lambda: self.block(subject, waiters, self.case.template)
             self.block(subject, waiters, self.case.serves)
             return lambda: self.serve(subject, waiters)
 
-        subscribers = [subject.connect(stack) for _ in range(SUBSCRIBERS if self.case.subscription else 0)]
+        subscribers = [subject.add_client(stack) for _ in range(SUBSCRIBERS if self.case.subscription else 0)]
         for subscriber in subscribers:
-            subscriber.send(encode(*self.case.subscription.split()))
-            subscriber.read()
+            subscriber.call(*self.case.subscription.split())
         return lambda: self.send_waves(subject, subscribers)
 
     def block(self, subject: Subject, waiters: list[Connection], template: str) -> int:
         for waiter, request in zip(waiters, expand(template, self.shape, len(waiters)), strict=True):
-            waiter.send(request)
+            waiter.send_encoded(request)
 
         subject.wait_until_asleep()
         wait_for_blocked_clients(subject, len(waiters))
@@ -76,7 +77,7 @@ class Load:
 
     def serve(self, subject: Subject, waiters: list[Connection]) -> int:
         for count, pipeline in self.pipelines():
-            subject.control.send(pipeline)
+            subject.control.send_encoded(pipeline)
             self.receive(subject.control, count)
 
         for waiter in waiters:
@@ -92,11 +93,11 @@ class Load:
         width_max = min(CONNECTIONS, self.shape.keys // self.case.depth) if self.case.is_ordered else CONNECTIONS
         width = 1
         requests = 0
-        started = subject.thread_cpu_seconds()
+        started = thread_cpu_seconds(subject.pid)
 
         while wave := list(zip(subject.connections[:width], pipelines, strict=False)):
             for connection, (_, pipeline) in wave:
-                connection.send(pipeline)
+                connection.send_encoded(pipeline)
             # Waiting for the last reply first spares the server from waking this process for each reply.
             for connection, (count, _) in reversed(wave):
                 self.receive(connection, count)
@@ -106,7 +107,7 @@ class Load:
                 subscriber.skip(sent)
             requests += sent
 
-            used_seconds = subject.thread_cpu_seconds() - started
+            used_seconds = thread_cpu_seconds(subject.pid) - started
             if used_seconds >= self.budget.cpu_seconds:
                 break
             pipeline_seconds = max(used_seconds * self.case.depth / requests, 1e-6)
@@ -116,8 +117,8 @@ class Load:
     def receive(self, connection: Connection, requests: int) -> None:
         if not self.has_long_replies:
             connection.skip(requests * self.replies_per_request, ERROR if self.case.allows_empty else ERROR_OR_EMPTY)
-        elif not all(connection.read() for _ in range(requests)):
-            raise BenchmarkError("expected a value, found a null")
+        elif not all(connection.receive_result() for _ in range(requests)):
+            raise Failure("expected a value, found a null")
 
     def measure(self, subject: Subject) -> Sample:
         with contextlib.ExitStack() as stack:
@@ -125,7 +126,7 @@ class Load:
             if self.case.serves:
                 subject.settle()
             journal_before = subject.info("persistence")["aof_current_size"]
-            must_commit = subject.program.name == "kvd" and self.case.effect is not Effect.READS and not self.case.blocks
+            must_commit = not subject.peer and self.case.effect is not Effect.READS and not self.case.blocks
             revision_before = subject.revision() if must_commit else 0
             subject.wait_until_asleep()
             cpu_before = subject.cpu_seconds()
@@ -141,14 +142,14 @@ class Load:
         if self.case.blocks:
             wait_for_blocked_clients(subject, 0)
         if journal_bytes < 0:
-            raise BenchmarkError("expected the journal to grow, found that a snapshot has shortened it; free some disk space")
+            raise Failure("expected the journal to grow, found that a snapshot has shortened it; free some disk space")
         return Sample(cpu_seconds * 1e6 / requests, journal_bytes / requests)
 
     def check_commits(self, commits: int, requests: int) -> None:
         """Fails if most writes have changed nothing. Consecutive writes of one key can share a commit."""
         commits_min = math.ceil(requests / (self.case.depth if self.shape.keys == 1 else 1) / 2)
         if commits < commits_min:
-            raise BenchmarkError(f"expected at least {commits_min} commits for {requests} writes, found {commits}")
+            raise Failure(f"expected at least {commits_min} commits for {requests} writes, found {commits}")
 
     def finish(self, subject: Subject) -> float:
         """Waits for the work that the requests have deferred. Returns the CPU seconds that this process spent on it."""
@@ -157,14 +158,17 @@ class Load:
             return 0
 
         # These cases can release whole values, which kvd frees in its next maintenance pass.
-        if self.case.effect in (Effect.PER_KEY, Effect.ONCE) and subject.program.name == "kvd":
+        if self.case.effect in (Effect.PER_KEY, Effect.ONCE) and not subject.peer:
             time.sleep(self.budget.maintenance_seconds)
         subject.settle()
         return subject.start_writeback()
 
 
 def wait_for_blocked_clients(subject: Subject, count: int) -> None:
-    wait_until(f"{count} blocked clients on {subject.program.name}", lambda: subject.info("clients")["blocked_clients"] == count)
+    def are_blocked() -> bool:
+        return subject.info("clients")["blocked_clients"] == count
+
+    wait_until(f"{count} blocked clients", are_blocked, interval_s=POLL_INTERVAL_S)
 
 
 def setup_requests(case: Case, shape: Shape) -> list[bytes]:

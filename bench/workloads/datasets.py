@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from peers import encode
+from harness.resp import encode
 
 from .scripts import SCRIPTS, sha
 

@@ -7,12 +7,14 @@ import statistics
 import subprocess
 import time
 from collections.abc import Callable
-from pathlib import Path
 
-from peers import check_commits
+from harness.checks import TIMEOUT_S, Failure
+from harness.programs import TESTS, program
+from harness.resp import Connection
+from harness.usage import written_bytes
 
 from .mixes import Mix, Operation
-from .resp import TIMEOUT_SECONDS, BenchmarkError, Connection
+from .store import check_commits
 from .subject import MAINTENANCE_SECONDS, Sample, Subject
 
 # The rates of the latency phase, per second.
@@ -23,12 +25,15 @@ COST_FACTOR = 3
 # The least share of the writes that commit. An EXPIRE changes nothing if it repeats within a millisecond.
 COMMIT_SHARE = 0.9
 
+# This script is among the tests, because Node.js searches for packages in the parents of a script's directory.
+BULLMQ_CLIENT = TESTS / "clients/bullmq_mix.mjs"
+
 
 def receive(connection: Connection, operation: Operation) -> Operation | None:
     """Reads the replies of an operation, and returns the operation that must follow, if any."""
     if not operation.on_miss:
         connection.skip(operation.replies)
-    elif connection.read() is None:
+    elif connection.receive_result() is None:
         return Operation(operation.on_miss, 1)
     return None
 
@@ -39,7 +44,7 @@ def saturate(subject: Subject, operations: list[Operation]) -> None:
     while queue:
         wave = [(connection, queue.popleft()) for connection in subject.connections[: len(queue)]]
         for connection, operation in wave:
-            connection.send(operation.requests)
+            connection.send_encoded(operation.requests)
 
         for connection, operation in reversed(wave):
             if following := receive(connection, operation):
@@ -59,26 +64,26 @@ def pace(subject: Subject, operations: list[Operation]) -> list[float]:
 
     with select.epoll() as poller:
         for connection in idle:
-            poller.register(connection.socket, select.EPOLLIN)
+            poller.register(connection, select.EPOLLIN)
         started = time.perf_counter()
 
         while len(latencies_us) < len(operations):
             due = started + sent / OPERATION_RATE
             delay = time.perf_counter() - due
-            if delay > TIMEOUT_SECONDS:
-                raise BenchmarkError(f"expected {OPERATION_RATE} operations per second, found a delay of {delay:.0f} seconds")
+            if delay > TIMEOUT_S:
+                raise Failure(f"expected {OPERATION_RATE} operations per second, found a delay of {delay:.0f} seconds")
             if delay >= 0 and idle and sent < len(operations):
                 connection = idle.popleft()
-                connection.send(operations[sent].requests)
-                in_flight[connection.socket.fileno()] = (connection, operations[sent], due)
+                connection.send_encoded(operations[sent].requests)
+                in_flight[connection.fileno()] = (connection, operations[sent], due)
                 sent += 1
 
             for descriptor, _ in poller.poll(0):
                 if descriptor not in in_flight:
-                    raise BenchmarkError("expected an idle connection, found it closed or readable")
+                    raise Failure("expected an idle connection, found it closed or readable")
                 connection, operation, scheduled = in_flight.pop(descriptor)
                 if following := receive(connection, operation):
-                    connection.send(following.requests)
+                    connection.send_encoded(following.requests)
                     in_flight[descriptor] = (connection, following, scheduled)
                 else:
                     latencies_us.append((time.perf_counter() - scheduled) * 1e6)
@@ -93,13 +98,13 @@ def measure(subject: Subject, count: int, cost_phase: Callable[[], object], late
     subject.settle()
     subject.start_writeback()
     cpu_before = subject.cpu_seconds()
-    bytes_before = subject.written_bytes()
+    bytes_before = written_bytes(subject.pid)
 
     cost_phase()
     subject.settle()
     writeback_seconds = subject.start_writeback()
     cpu_seconds = subject.cpu_seconds() - cpu_before + writeback_seconds
-    disk_bytes = subject.written_bytes() - bytes_before
+    disk_bytes = written_bytes(subject.pid) - bytes_before
 
     permilles = statistics.quantiles(latency_phase(), n=1_000, method="inclusive")
     return Sample(cpu_seconds * 1e6 / count, disk_bytes / count, p99_us=permilles[989], p999_us=permilles[998])
@@ -113,7 +118,7 @@ def operation_count(seconds: float) -> int:
 def run_mix(subject: Subject, mix: Mix) -> Sample:
     count = len(mix.operations) * COST_FACTOR // (COST_FACTOR + 1)
     subject.load(mix.setup)
-    is_kvd = subject.program.name == "kvd"
+    is_kvd = not subject.peer
     revision_before = subject.revision() if is_kvd else 0
 
     sample = measure(
@@ -122,7 +127,7 @@ def run_mix(subject: Subject, mix: Mix) -> Sample:
 
     stats = subject.info("stats")
     if mix.evicts and not stats["evicted_keys"]:
-        raise BenchmarkError("expected evictions, found none")
+        raise Failure("expected evictions, found none")
     if is_kvd:
         writes = sum(operation.writes for operation in mix.operations)
         if any(operation.on_miss for operation in mix.operations):
@@ -131,25 +136,21 @@ def run_mix(subject: Subject, mix: Mix) -> Sample:
     return sample
 
 
-def run_bullmq(subject: Subject, libraries: Path, seconds: float) -> Sample:
-    if not (libraries / "node/node_modules/bullmq").is_dir():
-        raise BenchmarkError(f"expected BullMQ in {libraries}; install it with: make bench-libraries")
-
-    # Node.js resolves the imports of an evaluated module from the working directory.
-    source = Path(__file__).with_name("bullmq.mjs").read_text()
-    command = ["node", "--input-type=module", "--eval", source, str(subject.port)]
-    pipe = subprocess.PIPE
-    client = subject.stack.enter_context(subprocess.Popen(command, cwd=libraries / "node", stdin=pipe, stdout=pipe, text=True))
-    subject.stack.callback(client.kill)
+def run_bullmq(subject: Subject, seconds: float) -> Sample:
+    program("test-packages")
+    command = [str(program("node")), str(BULLMQ_CLIENT), str(subject.resp_port)]
+    client = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    subject.lab.cleanup.enter_context(client)
+    subject.lab.cleanup.callback(client.kill)
 
     def run_jobs(count: int, rate: int | None = None) -> list[float]:
         assert client.stdout is not None
         print(json.dumps({"count": count, "rate": rate}), file=client.stdin, flush=True)
 
-        is_ready = select.select([client.stdout], [], [], TIMEOUT_SECONDS + count / JOB_RATE)[0]
+        is_ready = select.select([client.stdout], [], [], TIMEOUT_S + count / JOB_RATE)[0]
         line = client.stdout.readline() if is_ready else ""
         if not line:
-            raise BenchmarkError(f"expected {count} completed jobs, but the BullMQ client has failed or timed out")
+            raise Failure(f"expected {count} completed jobs, but the BullMQ client has failed or timed out")
         return list(json.loads(line))
 
     # The first jobs load the scripts, and warm up the JIT compiler of Node.js.

@@ -5,7 +5,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from peers import encode
+from harness.resp import Argument, encode
 
 from .datasets import key_name, member_name
 from .scripts import TOKEN_BUCKET, sha
@@ -88,7 +88,7 @@ def limiter(generator: random.Random, scale: float, count: int) -> Mix:
 def leaderboard(generator: random.Random, scale: float, count: int) -> Mix:
     """Raises a score (50%), reads a player's rank and score (30%), or lists the best ten players (20%)."""
     players = [member_name(player) for player in range(int(100_000 * scale))]
-    scores = [word for player in players for word in (generator.randrange(100_000), player)]
+    scores: list[Argument] = [word for player in players for word in (generator.randrange(100_000), player)]
 
     operations = []
     for player in generator.choices(players, k=count):

@@ -2,9 +2,9 @@
 
 import statistics
 import sys
-from collections.abc import Iterable
-from contextlib import redirect_stdout
 from dataclasses import dataclass, field
+
+import driver
 
 from . import catalog
 from .subject import Sample
@@ -37,13 +37,14 @@ class Row:
     def values(self, server: str, metric: str) -> list[float]:
         return [getattr(samples[server], metric) for samples in self.rounds if server in samples]
 
+    def peers(self, metric: str) -> list[list[float]]:
+        return [self.values(server, metric) for server in self.rounds[0] if server != "kvd"]
+
     def better_peer(self, metric: str) -> list[float]:
-        peers = [self.values(server, metric) for server in self.rounds[0] if server != "kvd"]
-        return [min(values) for values in zip(*peers, strict=True)]
+        return driver.best_by_round(self.peers(metric))
 
     def ratios(self, metric: str) -> list[float]:
-        pairs = zip(self.values("kvd", metric), self.better_peer(metric), strict=False)
-        return [ours / theirs for ours, theirs in pairs if theirs]
+        return driver.ratios(self.values("kvd", metric), *self.peers(metric))
 
     def ratio(self, metric: str) -> float:
         return statistics.median(self.ratios(metric))
@@ -61,18 +62,13 @@ def median_cell(values: list[float]) -> str:
     return f"{median:,.0f}" if median >= 100 or median == 0 else f"{median:.2f}"
 
 
-def print_table(header: list[str], lines: Iterable[list[str]]) -> None:
-    print(f"| {' | '.join(header)} |")
-    print("|---|" + "--:|" * (len(header) - 1))
-    for cells in lines:
-        print(f"| {' | '.join(cells)} |")
-    print(flush=True)
+def print_table(header: list[str], lines: list[list[str]]) -> None:
+    print(driver.table(header, lines), flush=True)
 
 
 def print_verdicts(targets: list[tuple[str, float, float]]) -> None:
     lines = [[title, f"{result:.2f}", f"{limit}", "met" if result <= limit else "**missed**"] for title, result, limit in targets]
-    with redirect_stdout(sys.stderr):
-        print_table(["Target", "Result", "At most", "Verdict"], lines)
+    print(driver.table(["Target", "Result", "At most", "Verdict"], lines), file=sys.stderr)
 
 
 def worst_first(rows: dict[str, Row]) -> list[tuple[str, Row]]:

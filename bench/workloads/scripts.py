@@ -1,4 +1,4 @@
-"""The Lua scripts of the cases and mixes."""
+"""The Lua scripts of the benchmarks."""
 
 import hashlib
 
@@ -11,6 +11,11 @@ local allowed = tokens >= 1 and 1 or 0
 redis.call('HSET', KEYS[1], 'tokens', tokens - allowed, 'time', now)
 redis.call('EXPIRE', KEYS[1], 3600)
 return allowed"""
+
+# A fixed window. The arguments are its seconds and the number of requests that it allows.
+LIMITER = """local count = redis.call('incr', KEYS[1])
+if count == 1 then redis.call('expire', KEYS[1], ARGV[1]) end
+return count <= tonumber(ARGV[2]) and 1 or 0"""
 
 SCRIPTS = {
     "token_bucket": TOKEN_BUCKET,

@@ -3,16 +3,20 @@
 import contextlib
 import ctypes
 import os
-import re
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from peers import CONNECTIONS, Program, Server, encode
+from driver import Program
 
-from .resp import TIMEOUT_SECONDS, BenchmarkError, Connection
+from harness import usage
+from harness.checks import Failure, wait_until
+from harness.process import Lab
+from harness.resp import Argument, Connection, encode
+
+from .store import CONNECTIONS, Store
 
 # kvd collects commits for 5 ms before it writes them, and frees deferred memory every 100 ms.
 FLUSH_SECONDS = 0.006
@@ -33,53 +37,40 @@ class Sample:
     p999_us: float | None = None
 
 
-class Subject(Server):
-    def __init__(self, stack: contextlib.ExitStack, program: Program, work: Path, *, takes_snapshots: bool) -> None:
-        settings = [] if takes_snapshots else ["storage.snapshot_journal_bytes=64GiB"]
-        super().__init__(stack, program, program.path.parent, settings=settings, parent=work.absolute())
-        if program.name == "kvd":
-            stack.callback(self.stop)
-        self.control = self.connect(stack)
-        self.connections = [self.connect(stack) for _ in range(CONNECTIONS)]
+class Subject(Store):
+    def __init__(self, lab: Lab, program: Program, *, takes_snapshots: bool) -> None:
+        super().__init__(lab, program, takes_snapshots=takes_snapshots)
+        if not self.peer:
+            # An instrumented build writes its profile only if it stops gracefully.
+            lab.cleanup.callback(self.stop)
+
+        self.control = self.add_client(lab.cleanup)
+        self.connections = [self.add_client(lab.cleanup) for _ in range(CONNECTIONS)]
         self.warm_up()
 
-        if program.name != "kvd" and not takes_snapshots:
-            self.call("CONFIG", "SET", "save", "", "auto-aof-rewrite-percentage", 0)
-
-    def stop(self) -> None:
-        """Stops the server gracefully, because an instrumented build writes its profile when it exits."""
-        self.process.terminate()
-        self.process.wait(TIMEOUT_SECONDS)
-
-    def connect(self, stack: contextlib.ExitStack) -> Connection:
+    def add_client(self, stack: contextlib.ExitStack) -> Connection:
         """Returns a connection that the server has accepted. Closing `stack` closes it."""
-        connection = stack.enter_context(contextlib.closing(Connection(self.port)))
-        connection.send(encode("PING"))
-        connection.read()
+        connection = stack.enter_context(self.connect())
+        connection.call("PING")
         return connection
 
     def warm_up(self) -> None:
         """Makes the server allocate the buffers of all connections, so that the first case does not pay for their page faults."""
         for connection in self.connections:
-            connection.send(encode("ECHO", "e" * 1_000) * 16)
+            connection.send_encoded(encode("ECHO", "e" * 1_000) * 16)
         for connection in self.connections:
             connection.skip(16)
 
-    def call(self, *words: object) -> Any:
-        self.control.send(encode(*words))
-        return self.control.read()
+    def call(self, *arguments: Argument) -> Any:
+        """Uses an open connection, because accepting a new one would add to the server's CPU time."""
+        return self.control.call(*arguments)
 
     def load(self, requests: Sequence[bytes]) -> None:
         """Runs encoded requests in order."""
         for first in range(0, len(requests), SETUP_DEPTH):
             pipeline = requests[first : first + SETUP_DEPTH]
-            self.control.send(b"".join(pipeline))
+            self.control.send_encoded(b"".join(pipeline))
             self.control.skip(len(pipeline))
-
-    def info(self, section: str) -> dict[str, int]:
-        """Returns the integer fields of a section of INFO."""
-        fields = re.findall(r"(\w+):(\d+)\r", self.call("INFO", section).decode())
-        return {name: int(value) for name, value in fields}
 
     def command_flags(self) -> dict[str, list[bytes]]:
         """Returns the flags of each command. A subcommand has a name such as `XINFO STREAM`."""
@@ -87,31 +78,14 @@ class Subject(Server):
         subcommands = [subcommand for command in commands for subcommand in command[9]]
         return {command[0].decode().upper().replace("|", " "): command[2] for command in commands + subcommands}
 
-    def written_bytes(self) -> int:
-        """Returns the bytes that the process and its finished children have written to storage."""
-        return int(re.findall(r"\nwrite_bytes: (\d+)", Path(f"/proc/{self.process.pid}/io").read_text())[0])
-
-    def is_busy(self) -> bool:
-        """Returns whether a thread is runnable or waits for the disk."""
-        for thread in Path(f"/proc/{self.process.pid}/task").iterdir():
-            # A thread can exit after it has been listed.
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                if (thread / "stat").read_text().rpartition(") ")[2][0] in "RD":
-                    return True
-        return False
-
     def wait_until_asleep(self) -> None:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while self.is_busy():
-            if time.monotonic() > deadline:
-                raise BenchmarkError(f"expected an idle server, found it busy after {TIMEOUT_SECONDS} seconds")
-            time.sleep(0.001)
+        wait_until("an idle server", lambda: not usage.is_busy(self.pid), interval_s=0.001)
 
     def settle(self) -> None:
         """Waits until the server has written its journal, and has finished any snapshot or log rewrite."""
         while True:
             self.wait_until_asleep()
-            if self.program.name == "kvd":
+            if not self.peer:
                 time.sleep(FLUSH_SECONDS)
                 self.wait_until_asleep()
 
@@ -127,7 +101,7 @@ class Subject(Server):
         Otherwise, the server would do this work in its next fsync, during another case.
         """
         seconds = 0.0
-        for path in self.directory.rglob("*"):
+        for path in self.data_dir.rglob("*"):
             # kvd can delete a journal segment at any time.
             with contextlib.suppress(FileNotFoundError):
                 if path.is_file():
@@ -139,8 +113,8 @@ class Subject(Server):
         """Adds the names of the work and the server to errors."""
         try:
             yield
-        except (BenchmarkError, OSError) as error:
-            raise BenchmarkError(f"{title}, on {self.program.name}: {error}") from error
+        except (Failure, OSError) as error:
+            raise Failure(f"{title}, on {self.program.name}: {error}") from error
 
 
 def write_back(path: Path) -> float:
