@@ -1,9 +1,8 @@
-// The go-redis client for cluster.py. Arguments: a port and keys to set to their own names. Without any, it prints its version.
+// The go-redis client for test_cluster_clients.py. Arguments: a port and keys to set to their own names.
 package main
 
 import (
 	"context"
-	"fmt"
 	"log"
 	"os"
 
@@ -11,10 +10,6 @@ import (
 )
 
 func main() {
-	if len(os.Args) == 1 {
-		fmt.Print(redis.Version())
-		return
-	}
 	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{"127.0.0.1:" + os.Args[1]}})
 	ctx, keys := context.Background(), os.Args[2:]
 	for _, key := range keys {

@@ -1,4 +1,5 @@
-// Node.js clients for cluster.py. Arguments: `ioredis`, `node-redis` or `plain`, a port, and keys to set to their own names.
+// Node.js clients for test_cluster_clients.py.
+// Arguments: `ioredis`, `node-redis` or `plain`, a port, and keys to set to their own names.
 import assert from 'node:assert/strict';
 import Redis from 'ioredis';
 import { createCluster } from 'redis';

@@ -1,4 +1,4 @@
-"""The redis-py client for cluster.py. Arguments: `cluster` or `plain`, a port, and keys to set to their own names."""
+"""The redis-py client for test_cluster_clients.py. Arguments: `cluster` or `plain`, a port, and keys to set to their own names."""
 
 import sys
 
