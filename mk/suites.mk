@@ -24,7 +24,7 @@ test-cluster-clients: $(DEBUG_BUILD) ## Run clients of Redis Cluster against thr
 
 # A debug build is too slow for BullMQ's largest scripts, which must finish within the default time limit.
 test-libraries: $(RELEASE_BUILD) ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; takes 6 minutes
-	$(PYTHON) tests/clients/libraries/run.py --bin-dir $(RELEASE_BIN) --work $(TARGET_DIR)/test-libraries $(SUITE)
+	$(PYTHON) tests/clients/libraries/run.py --bin-dir $(RELEASE_BIN) $(SUITE)
 
 test-workers: $(RELEASE_BUILD) ## Run Celery, BullMQ and Sidekiq through leader changes; takes 15 minutes
 	$(long-tests) tests/clients/workers $(FAILOVER_OPTIONS) $(call only,change,$(CHANGE)) $(addprefix --rate=,$(RATE))
