@@ -42,6 +42,8 @@ check-shell:
 
 # The console and the examples have their own settings. All other JavaScript follows the console's.
 OTHER_JAVASCRIPT = $(filter-out console/% examples/%,$(call scripts,'*.js' '*.mjs'))
+# This test imports a script of UNCHECKED, which tsc would check with it.
+TYPED_JAVASCRIPT = $(filter-out tests/clients/libraries/bullmq.mjs,$(OTHER_JAVASCRIPT))
 
 check-javascript: has-console-packages has-example-packages has-test-packages
 	cd console && npm run --silent check
@@ -50,7 +52,7 @@ check-javascript: has-console-packages has-example-packages has-test-packages
 	examples/node_modules/.bin/prettier --config examples/package.json --check $(SCENARIOS)/*.ts
 	console/node_modules/.bin/eslint --config console/eslint.config.js $(OTHER_JAVASCRIPT)
 	cd console && node_modules/.bin/tsc --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module preserve \
-		--types node $(abspath $(OTHER_JAVASCRIPT))
+		--types node $(abspath $(TYPED_JAVASCRIPT))
 
 # Lints the chart in each mode, checks what it renders, and validates the Compose file.
 check-chart:
