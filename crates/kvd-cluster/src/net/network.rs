@@ -4,14 +4,16 @@
 //! `is_superseded` answers some requests without sending them, so openraft can overestimate how recently it heard from a
 //! follower. No read may therefore rely on its ReadIndex, and lease reads also check `followers`.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::{Stream, StreamExt as _};
 use openraft::OptionalSend;
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
@@ -38,6 +40,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long a busy leader may wait before it announces a commit to followers.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(50);
+
+type AppendResponse = Result<AppendResult<Types>, RPCError<Types>>;
 
 #[derive(Clone)]
 pub(crate) struct Network {
@@ -187,6 +191,20 @@ fn unreachable(error: &io::Error) -> Unreachable<Types> {
     Unreachable::from_string(error)
 }
 
+/// Drops each response that acknowledges the same entry as the previous response, which happens when a request only announces a
+/// commit. openraft would wake its core task and rebuild its metrics, but neither the follower's progress nor the lease would
+/// advance. Each heartbeat has a stream of its own, so its response is never dropped.
+fn skip_repeated_acknowledgements(responses: impl Stream<Item = AppendResponse>) -> impl Stream<Item = AppendResponse> {
+    let mut previous = None;
+    responses.filter(move |response| {
+        let is_repeated = match response {
+            Ok(Ok(acknowledged)) => previous.replace(*acknowledged) == Some(*acknowledged),
+            _ => false,
+        };
+        ready(!is_repeated)
+    })
+}
+
 impl RaftNetworkFactory<Types> for Network {
     type Network = Client;
 
@@ -206,17 +224,25 @@ impl RaftNetworkFactory<Types> for Network {
 impl RaftNetworkV2<Types> for Client {
     type SnapshotData = SnapshotSource;
 
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<Types>, _: RPCOption) -> AppendResponse {
         let result = match self.kind {
             Kind::Heartbeat => self.append(rpc).await,
             _ if self.is_superseded(&rpc).await => Ok(Ok(rpc.prev_log_id)),
             _ => self.append_unless_purged(rpc).await,
         };
         result.map_err(|error| unreachable(&error).into())
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResponse>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let opening = stream_append_sequential(self, requests, option);
+        Box::pin(async move { Ok(Box::pin(skip_repeated_acknowledgements(opening.await?)) as BoxStream<'s, _>) })
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
@@ -274,5 +300,26 @@ impl RaftNetworkV2<Types> for Client {
 
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(self.network.pause())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+
+    use super::*;
+    use crate::protocol::types::LogId;
+
+    #[tokio::test]
+    async fn only_repeated_acknowledgements_are_skipped() {
+        let id = |index| LogId::from(LogPosition { term: 1, index });
+        let acknowledged = |index| Ok(Ok(Some(id(index))));
+        let conflict = || Ok(Err(AppendError::Conflict { log_id: id(2), hint: None }));
+        let failure = || Err(unreachable(&io::Error::other("timed out")).into());
+        let responses =
+            [Ok(Ok(None)), acknowledged(1), acknowledged(1), acknowledged(2), acknowledged(2), conflict(), failure()];
+
+        let passed: Vec<_> = skip_repeated_acknowledgements(stream::iter(responses)).collect().await;
+        assert_eq!(passed, [Ok(Ok(None)), acknowledged(1), acknowledged(2), conflict(), failure()]);
     }
 }
