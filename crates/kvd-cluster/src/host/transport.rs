@@ -4,7 +4,7 @@
 //! The rules of [`PeerPool`] still apply. Each group has one request of each kind in flight, and a timeout closes neither the
 //! connection nor the attempt to open it.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -67,7 +67,7 @@ struct ConnectionState {
 pub(super) struct NodePool {
     links: Links,
     runtime: Handle,
-    nodes: Mutex<HashMap<String, Connections>>,
+    nodes: Mutex<BTreeMap<String, Connections>>,
 }
 
 impl NodePool {

@@ -3,7 +3,7 @@
 //!
 //! Client requests and the Raft messages of partitions use separate connections of this kind.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -68,35 +68,42 @@ impl RpcPool {
     }
 }
 
-/// A handle of a connection. The pool and the connection's task each own one, and dropping either closes the connection.
+/// A handle of a connection. The pool and the connection's tasks own handles, and dropping any of them closes the connection.
 pub struct RpcConnection(Arc<Mutex<Option<Open>>>);
 
-/// The state of an open connection. Dropping it fails all pending calls and stops the connection's task.
+/// The state of an open connection. Dropping it fails all pending calls and stops the connection's tasks.
 struct Open {
     requests: UnboundedSender<(u64, GatherBuffer)>,
     last_id: u64,
-    pending: HashMap<u64, oneshot::Sender<Vec<u8>>>,
-    _stop: oneshot::Sender<()>,
+    pending: BTreeMap<u64, oneshot::Sender<Vec<u8>>>,
+    _stops: [oneshot::Sender<()>; 2],
 }
 
 impl RpcConnection {
     pub(crate) fn start(stream: impl Duplex + 'static, flush: Flush) -> RpcConnection {
         let (requests, queue) = unbounded_channel();
-        let (_stop, stopped) = oneshot::channel();
-        let state = Arc::new(Mutex::new(Some(Open { requests, last_id: 0, pending: HashMap::new(), _stop })));
-        let connection = RpcConnection(Arc::clone(&state));
-        let (reader, writer) = tokio::io::split(stream);
+        let (stop_reading, reading_stopped) = oneshot::channel();
+        let (stop_writing, writing_stopped) = oneshot::channel();
+        let open = Open { requests, last_id: 0, pending: BTreeMap::new(), _stops: [stop_reading, stop_writing] };
+        let state = Arc::new(Mutex::new(Some(open)));
+        let handle = || RpcConnection(Arc::clone(&state));
 
-        tokio::spawn(async move {
-            let reading = read_frames(reader, |id, response| connection.complete(id, response));
-            let exchange = async { tokio::try_join!(reading, write_frames(writer, queue, flush)) };
-            tokio::select! {
-                biased;
-                _ = stopped => {}
-                Err(error) = exchange => debug!(%error, "a connection to another node was closed"),
-            }
-        });
+        // Each direction has its own task. In a shared task, every request would also poll the TLS stream for responses.
+        let (reader, writer) = tokio::io::split(stream);
+        let connection = handle();
+        let reading = read_frames(reader, move |id, response| connection.complete(id, response));
+        tokio::spawn(handle().close_after(reading, reading_stopped));
+        tokio::spawn(handle().close_after(write_frames(writer, queue, flush), writing_stopped));
         RpcConnection(state)
+    }
+
+    /// Runs one direction of the connection until it fails or is stopped, and then closes the connection by dropping this handle.
+    async fn close_after(self, transfer: impl Future<Output = io::Result<()>>, stopped: oneshot::Receiver<()>) {
+        tokio::select! {
+            biased;
+            _ = stopped => {}
+            Err(error) = transfer => debug!(%error, "a connection to another node was closed"),
+        }
     }
 
     /// Sends a request and returns a receiver for its response. Returns `None`, without sending, if the connection is
