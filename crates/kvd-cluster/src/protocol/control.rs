@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kvd_journal::{Encoded, NOTE_BYTES_MAX};
 use kvd_types::Revision;
 use minicbor::bytes::ByteVec;
-use minicbor::{Decode, Encode};
+use minicbor::{Decode, Encode, Encoder};
 
 use crate::protocol::halt::Halt;
 use crate::protocol::layout::Layout;
@@ -224,9 +224,9 @@ pub(crate) const MESSAGE_BYTES: usize = 256;
 
 /// Encodes a value as CBOR.
 pub(crate) fn to_bytes(value: &impl Encode<()>) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(MESSAGE_BYTES);
-    minicbor::encode(value, &mut bytes).expect("encoding into a Vec cannot fail");
-    bytes
+    let mut encoder = Encoder::new(Vec::with_capacity(MESSAGE_BYTES));
+    encoder.encode(value).expect("encoding into a Vec cannot fail");
+    encoder.into_writer()
 }
 
 /// Decodes a CBOR value. Fails if the data is malformed or needs a newer version of kvd.

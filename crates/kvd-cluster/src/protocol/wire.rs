@@ -321,7 +321,7 @@ impl PeerRequest {
     /// Encodes the request without copying the large values of its entries, which every follower would need once more.
     pub(crate) fn gather(&self) -> GatherBuffer {
         let entries = if let PeerRequest::Append(append) = self { &append.entries[..] } else { &[] };
-        entry_bytes::gather(self, entries.iter().flat_map(|entry| entry.bytes.shared_parts()))
+        entry_bytes::gather(self, entries.iter().map(|entry| &entry.bytes))
     }
 }
 

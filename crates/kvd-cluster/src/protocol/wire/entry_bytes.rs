@@ -1,7 +1,6 @@
 //! Encodes a log entry as a CBOR byte string without copying its large values.
 
 use std::convert::Infallible;
-use std::iter::Peekable;
 
 use bytes::Bytes;
 use kvd_journal::GatherBuffer;
@@ -23,26 +22,39 @@ pub(super) fn decode<C>(decoder: &mut Decoder<'_>, _: &mut C) -> Result<GatherBu
     Ok(decoder.bytes()?.to_vec().into())
 }
 
-/// Encodes `message`. `shared` lists the parts of its entries that must not be copied, in the order of the encoding.
-pub(super) fn gather<'a>(message: &impl Encode<()>, shared: impl Iterator<Item = &'a Bytes>) -> GatherBuffer {
-    let mut writer = GatherWriter { buffer: Vec::with_capacity(MESSAGE_BYTES).into(), shared: shared.peekable() };
-    minicbor::encode(message, &mut writer).expect("encoding into memory cannot fail");
-    writer.buffer
+/// Encodes `message` without copying the shared parts of its `entries`, which must be in the order of the encoding.
+pub(super) fn gather<'a>(message: &impl Encode<()>, entries: impl Iterator<Item = &'a GatherBuffer>) -> GatherBuffer {
+    let mut shared = Vec::new();
+    let mut capacity = MESSAGE_BYTES;
+    for entry in entries {
+        shared.extend(entry.shared_parts());
+        capacity += entry.len() - entry.shared_parts().map(Bytes::len).sum::<usize>();
+    }
+
+    let mut encoder = Encoder::new(GatherWriter { buffer: Vec::with_capacity(capacity).into(), shared: &shared });
+    encoder.encode(message).expect("encoding into memory cannot fail");
+    encoder.into_writer().buffer
 }
 
 /// minicbor passes only slices to a writer, so this writer recognizes the shared parts by their addresses.
-struct GatherWriter<I: Iterator> {
+struct GatherWriter<'a> {
     buffer: GatherBuffer,
-    shared: Peekable<I>,
+    /// The shared parts that have not been written yet.
+    shared: &'a [&'a Bytes],
 }
 
-impl<'a, I: Iterator<Item = &'a Bytes>> Write for GatherWriter<I> {
+impl Write for GatherWriter<'_> {
     type Error = Infallible;
 
+    // Most writes have a constant length of a few bytes, which needs no call of `memcpy` once it is inlined.
+    #[inline(always)]
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
-        match self.shared.next_if(|part| std::ptr::eq(&part[..], bytes)) {
-            Some(part) => self.buffer.push(part),
-            None => self.buffer.tail().extend_from_slice(bytes),
+        match self.shared {
+            [part, rest @ ..] if std::ptr::eq(&part[..], bytes) => {
+                self.buffer.push(part);
+                self.shared = rest;
+            }
+            _ => self.buffer.tail().extend_from_slice(bytes),
         }
         Ok(())
     }
