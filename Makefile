@@ -52,16 +52,19 @@ stop: ## Stop the server that `make run` started
 # the dependencies the features that the tests need, so that they are compiled only once.
 define run-tests
 	$(CARGO) build --locked $1 --bins --tests
-	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
-		set -x; $(CARGO) nextest run --locked $1 -- $2; \
-	else \
-		echo "cargo-nextest is not installed, so the tests run more slowly with cargo test"; \
-		set -x; $(CARGO) test --locked $1 --tests -- $2; \
-	fi
+	@CARGO='$(CARGO)' sh mk/test.sh $1 -- $2
 endef
 
-test: ## Test the product, with a tenth of each randomised test
-	$(call run-tests,,)
+FULL_SIZE_TESTS = $(shell grep '^[a-z]' .config/full-size-tests.txt)
+
+# The two profiles compile most dependencies alike, so the first build of the tests starts from a copy of the build of `make run`.
+# Cargo rebuilds whatever does not match.
+test: ## Test the product, without its slowest tests and with a tenth of each randomised test
+	@echo "On two cores, the first build and the tests take about $(if $(KVD_TEST_FULL),15,7) minutes."
+	@if [ -e $(TARGET_DIR)/quick ] && [ ! -e $(TARGET_DIR)/debug ]; then \
+		cd $(TARGET_DIR) && rm -rf copy && cp -Rp quick copy && mv copy debug; \
+	fi
+	$(call run-tests,,$(if $(KVD_TEST_FULL),,$(addprefix --skip ,$(FULL_SIZE_TESTS))))
 
 # The large models of kvd-two-phase need an optimised build, so only `make models` runs them. Only `make test-commands` runs
 # the tests that compare commands with Redis or Valkey, `make test-switching` those that move data to or from them, and
@@ -69,7 +72,7 @@ test: ## Test the product, with a tenth of each randomised test
 test-full test-slow: export KVD_TEST_FULL := 1
 test-full: test test-slow ## Run all tests at full size
 
-test-slow: ## Run the tests that `make test` leaves out: the slow ones, the documentation's and the tools'
+test-slow: ## Run the tests that CI leaves out: the slow ones, the documentation's and the tools'
 	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis --skip agree_with_valkey --skip backups::s3 --skip switching::)
 	$(CARGO) test --locked --doc
 	$(call run-tests,$(TOOLS),)
