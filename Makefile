@@ -19,14 +19,25 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-full test-slow check fix install clean help help-all
+.PHONY: build build-quick run stop test test-full test-slow check fix install clean help help-all
 
 build: ## Build release binaries of kvd and kvcli
 	$(CARGO) build --release --locked -p kvd -p kvcli
 
+# Cargo shares nothing between the directories of two profiles. This rule therefore applies the settings of `quick` to `dev`, and
+# keeps the intermediate files with those of `make test`, so that most dependencies are compiled once for both.
+QUICK := $(TARGET_DIR)/quick
+build-quick:
+	@mkdir -p $(QUICK)
+	@sed -n '/^inherits/d; /^\[profile.quick\]/,$$p' Cargo.toml | sed 's/^\[profile.quick/[profile.dev/' > $(QUICK)/profile.toml
+	CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --config $(QUICK)/profile.toml --target-dir $(QUICK) --locked -p kvd -p kvcli
+	@cd $(QUICK) && ln -sf debug/kvd debug/kvcli .
+
+build-%:
+	$(CARGO) build --profile $* --locked -p kvd -p kvcli
+
 # A running server is not restarted, because that is the user's decision.
-run: ## Build quickly and start the server in the background, with its data in ./data
-	$(CARGO) build --profile $(PROFILE) --locked -p kvd -p kvcli
+run: build-$(PROFILE) ## Build quickly and start the server in the background, with its data in ./data
 	@if status=$$($(TRIED)/kvd status --data-dir $(DATA) 2>/dev/null); then \
 		echo "kvd is running already. To restart it with this build: make stop run"; \
 		echo "$$status"; \
@@ -57,13 +68,8 @@ endef
 
 FULL_SIZE_TESTS = $(shell grep '^[a-z]' .config/full-size-tests.txt)
 
-# The two profiles compile most dependencies alike, so the first build of the tests starts from a copy of the build of `make run`.
-# Cargo rebuilds whatever does not match.
 test: ## Test the product, without its slowest tests and with a tenth of each randomised test
-	@echo "On two cores, the first build and the tests take about $(if $(KVD_TEST_FULL),15,7) minutes."
-	@if [ -e $(TARGET_DIR)/quick ] && [ ! -e $(TARGET_DIR)/debug ]; then \
-		cd $(TARGET_DIR) && rm -rf copy && cp -Rp quick copy && mv copy debug; \
-	fi
+	@echo "On two cores, the tests take about $(if $(KVD_TEST_FULL),10,4) minutes, after a first build of about 5 minutes."
 	$(call run-tests,,$(if $(KVD_TEST_FULL),,$(addprefix --skip ,$(FULL_SIZE_TESTS))))
 
 # The large models of kvd-two-phase need an optimised build, so only `make models` runs them. Only `make test-commands` runs
