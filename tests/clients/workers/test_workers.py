@@ -50,7 +50,7 @@ def test_workers_survive_leader_changes(
     count = pytestconfig.option.count or DEFAULT_CHANGES
     print(f"\n{cluster.mode}, {change}: {count} leader changes", flush=True)
 
-    environment = client_environment(cluster.mode(pytestconfig, "--rate"))
+    environment = client_environment(cluster.mode, pytestconfig.option.rate)
     environment["SERVER_URL"] = start_balancer(lab, cluster)
     applications = [Application(lab, name, environment, WORKERS_PER_LIBRARY) for name in libraries]
     wait_for_progress(applications)
