@@ -78,6 +78,4 @@ def test_chart_has_the_version_of_kvd() -> None:
 
 
 def test_compose_file_is_valid() -> None:
-    result = run(program("docker-compose"), "--file", COMPOSE_FILE, "config", "--quiet")
-
-    assert result.returncode == 0, result.stderr
+    output(program("docker-compose"), "--file", COMPOSE_FILE, "config", "--quiet")

@@ -39,8 +39,7 @@ def check_restore(source: Store, target: Store, workload: Workload, load: Callab
 
 def check_key_count(target: Store, backup_keys: int, histories: list[list[State]]) -> None:
     """Detects an incomplete restore of a cache, in which the model allows any key to be missing."""
-    with target.nodes[0].connect() as connection:
-        restored_keys = connection.call("DBSIZE")
+    restored_keys = target.nodes[0].call("DBSIZE")
 
     expiring_keys = sum(any(state.expires_at < math.inf for state in states) for states in histories)
     expect(

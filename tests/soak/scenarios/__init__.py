@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from harness.cluster import Mode
+from harness.cluster import CLUSTER_MODES, Mode
 
 from ..options import Options
 from ..report import Report
@@ -32,7 +32,6 @@ def in_modes(
 
 
 UNPARTITIONED = (Mode.STANDALONE, Mode.CLUSTER)
-REPLICATED = (Mode.CLUSTER, Mode.PARTITIONS)
 
 SCENARIOS = [
     *in_modes("rounding", resident.rounding, 768, UNPARTITIONED),
@@ -41,7 +40,7 @@ SCENARIOS = [
     *in_modes("fragmentation", resident.fragmentation, 256, UNPARTITIONED),
     *in_modes("replay", resident.replay, 192, UNPARTITIONED),
     *in_modes("slow-readers", resident.slow_readers, 64),
-    *in_modes("catch-up", resident.catch_up, 192, REPLICATED),
+    *in_modes("catch-up", resident.catch_up, 192, CLUSTER_MODES),
     *in_modes("huge-values", resident.huge_values, 256),
     *in_modes("backup", resident.backup, 192),
     *in_modes("idle-worker", release.idle_worker, 16, UNPARTITIONED),
@@ -60,8 +59,8 @@ SCENARIOS = [
     Scenario("shrink-partitions", capacity.shrink, Setup(Mode.PARTITIONS, 100, cluster_size=5)),
     *in_modes("disk-growth", disks.growth, 64),
     *in_modes("disk-shrinkage", disks.shrinkage, 256),
-    *in_modes("disk-full-quorum", disks.full_quorum, 256, REPLICATED),
-    *in_modes("disk-full-restart", disks.full_restart, 256, REPLICATED),
+    *in_modes("disk-full-quorum", disks.full_quorum, 256, CLUSTER_MODES),
+    *in_modes("disk-full-restart", disks.full_restart, 256, CLUSTER_MODES),
     *in_modes("refusals-memory", refusals.memory, 32),
     *in_modes("refusals-disk", refusals.disk, 256),
 ]

@@ -32,8 +32,7 @@ def concurrent_eviction(store: Store) -> None:
 def cache_and_queue(store: Store) -> None:
     """Runs a cache beside a growing queue under the volatile policy, until the queue has displaced the whole cache."""
     node = store.leader()
-    with node.connect() as connection:
-        connection.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+    node.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
 
     def cached(prefix: str) -> Iterator[Command]:
         return ((*command, "EX", "3600") for command in strings(prefix, 20_000, store.memory_max))
@@ -48,9 +47,8 @@ def cache_and_queue(store: Store) -> None:
 
     jobs = queued_bytes // 1000 + fill(node, pushes("queue", 1000, store.memory_max))
     store.report.note(f"full at {mib(1000 * jobs)} of jobs")
-    with node.connect() as connection:
-        length = connection.call("LLEN", "queue")
-        keys = connection.call("DBSIZE")
+    length = node.call("LLEN", "queue")
+    keys = node.call("DBSIZE")
     expect(length == jobs, f"expected {jobs} jobs in the queue, found {length}")
     expect(keys == 1, f"a write was refused although {keys} keys remain")
 
@@ -85,8 +83,7 @@ def one_queue(store: Store) -> None:
     jobs = 200_000
     write(node, pushes("queue", 1000, jobs * 1000))
 
-    with node.connect() as connection:
-        length = connection.call("LLEN", "queue")
+    length = node.call("LLEN", "queue")
     expect(length == jobs, f"expected {jobs} jobs in the queue, found {length}")
 
 

@@ -120,8 +120,7 @@ def replay(store: Store) -> None:
     node.start()
     store.wait_until_synced()
 
-    with node.connect() as connection:
-        members = connection.call("ZCARD", "ranking")
+    members = node.call("ZCARD", "ranking")
     expect(members == 800_000, f"expected 800000 members after the restart, found {members}")
 
 
@@ -136,8 +135,7 @@ def slow_readers(store: Store) -> None:
             reader.send([("LRANGE", "list", 0, -1)])
         time.sleep(8)
 
-    with node.connect() as connection:
-        length = len(connection.call("LRANGE", "list", 0, -1))
+    length = len(node.call("LRANGE", "list", 0, -1))
     expect(length == 12_000, f"expected 12000 elements, found {length}")
 
 
@@ -190,8 +188,7 @@ def huge_values(store: Store) -> None:
     overwrite("after the restart")
 
     for node in store.nodes:
-        with node.connect() as connection:
-            expect(connection.call("GET", "huge") == huge_value, f"{node.name} returns a different value")
+        expect(node.call("GET", "huge") == huge_value, f"{node.name} returns a different value")
 
 
 def backup(store: Store) -> None:
@@ -212,6 +209,5 @@ def backup(store: Store) -> None:
         node.start()
     store.wait_until_synced()
 
-    with store.leader().connect() as connection:
-        found = connection.call("DBSIZE")
+    found = store.leader().call("DBSIZE")
     expect(found == keys, f"expected {keys} keys after the restart, found {found}")
