@@ -198,9 +198,6 @@ class Run:
         for name, key in (("p50", "p50_us"), ("p99.9", "p99_9_us"), ("Maximum", "longest_us")):
             self.record(f"{name} latency {period}, us", side.name, results[key])
 
-    def installed(self, sides: list[Side]) -> list[Side]:
-        return [side for side in sides if side.program in self.programs]
-
     def new_lab(self, stack: contextlib.ExitStack) -> Lab:
         return stack.enter_context(temporary_lab(self.options.bin_dir, self.options.dir))
 
@@ -210,7 +207,7 @@ class Run:
     def filled_stores(self, sides: list[Side], keys: int) -> list[tuple[Side, SideStore]]:
         """Starts a store for each side on the server core, and sets its keys."""
         stores = []
-        for side in self.installed(sides):
+        for side in sides:
             store = self.start(self.stack, side, SERVER_CORES)
             store.fill(range(keys))
             stores.append((side, store))
@@ -218,7 +215,7 @@ class Run:
 
     def new_stores(self, sides: list[Side], cores: list[int]) -> Iterator[tuple[Side, SideStore]]:
         """Yields an empty store for each side in each of at most SLOW_ROUNDS_MAX rounds. Only one store runs at a time."""
-        for side in turns(min(self.options.rounds, SLOW_ROUNDS_MAX), self.installed(sides)):
+        for side in turns(min(self.options.rounds, SLOW_ROUNDS_MAX), sides):
             with self.stack.enter_context(contextlib.ExitStack()) as stack:
                 yield side, self.start(stack, side, cores)
 
@@ -347,7 +344,7 @@ def redis_route(run: Run) -> None:
 def durable(run: Run) -> None:
     # With this few keys, memory access does not affect the results.
     keys = 100_000
-    for side in turns(run.options.rounds, run.installed([KVD_RESP, KVD_HTTP, VALKEY, REDIS])):
+    for side in turns(run.options.rounds, [KVD_RESP, KVD_HTTP, VALKEY, REDIS]):
         with contextlib.ExitStack() as stack:
             store = run.start(stack, side, CORES, syncs_always=True)
             endpoint = store.endpoint(side)
@@ -535,11 +532,10 @@ def find_programs(options: argparse.Namespace) -> dict[str, Program]:
     if "http" in with_servers:
         programs.append(driver.identify("epoll loop", options.kvd_bench))
 
-    if not options.without_peers:
-        if with_servers - {"http", "redis-route"}:
-            programs += driver.find_peers(options.peers)
-        if "http" in with_servers and (fasthttp := build_fasthttp(options.dir)):
-            programs.append(fasthttp)
+    if with_servers - {"http", "redis-route"}:
+        programs += driver.find_peers(options.peers)
+    if "http" in with_servers and (fasthttp := build_fasthttp(options.dir)):
+        programs.append(fasthttp)
 
     for build in programs:
         print(f"using {build} ({build.path})", file=sys.stderr)
@@ -582,7 +578,6 @@ def parse_options() -> argparse.Namespace:
     parser = driver.new_parser(__doc__, rounds=5, parts=BENCHMARKS, has_peers=True)
     driver.add_kvd_bench_option(parser)
     add = parser.add_argument
-    add("--without-peers", action="store_true", help="Skip third-party servers")
     add("--dir", type=Path, help="Set a directory on a real disk for temporary data (default: the parent of --bin-dir)")
     add("--output-dir", type=Path, help="Set the directory of aims.json and tables.md (default: docs/bench)")
     add("--keys", type=int, default=1_000_000, help="Set the number of keys, at least 100")

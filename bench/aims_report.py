@@ -260,5 +260,4 @@ def write(path: Path, benchmarks: dict[str, Results]) -> None:
             text += f"\n## {title}\n\n{description}\n\n{metrics_table(results['metrics'])}\n{setup_line(results)}\n"
 
     engine_sections = path.read_text().partition(DIVIDER)[2] if path.exists() else ""
-    path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"{text}\n{DIVIDER}{engine_sections}")
