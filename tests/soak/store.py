@@ -47,8 +47,12 @@ class Store(Cluster[Node]):
 
         names = [f"{setup.name}{number + 1}" for number in range(setup.cluster_size if self.clustered else 1)]
         disk_size = disk_bound(self.memory_max) + 16 * MIB
-        nodes = [Node(self.lab, name, settings | setup.settings, disk_size, options.file_system) for name in names]
+        nodes = [Node(self.lab, name, settings, disk_size, options.file_system) for name in names]
         super().__init__(nodes, setup.mode, PARTITIONS)
+
+        # A setup's own settings come last, because they can replace the number of partitions.
+        for node in nodes:
+            node.configure(setup.settings)
 
         bound = memory_bound(self.memory_max, self.clustered, self.partitioned) + setup.code_allowance
         history = "history.versions" in setup.settings
