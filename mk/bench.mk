@@ -33,7 +33,7 @@ bench_only = $(if $(ONLY),--only $(bench_parts))
 # $(call benchmark,SCRIPT) is the command that runs bench/SCRIPT.py.
 benchmark = $(PYTHON) bench/$1.py --bin-dir $(RELEASE_BIN) $(ARGS)
 # $(call bench_output,FILE) replaces the published raw data, but only in a complete run with the usual options.
-bench_output = $(if $(ONLY)$(ARGS),,--output docs/bench/$1)
+bench_output = $(if $(ONLY)$(ROUNDS)$(ARGS),,--output docs/bench/$1)
 
 bench-redis: $(RELEASE_BUILD) #: Measure the README's comparison with Valkey and Redis; takes 10 minutes
 	$(call benchmark,peers) $(bench_peers) $(bench_rounds) $(bench_only) $(call bench_output,redis.json)
@@ -86,10 +86,11 @@ bench-cluster: $(bench_trial_programs) has-etcdctl $(RELEASE_BUILD) #: Compare a
 	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(RELEASE_BIN) $(ARGS)
 
 # kvd-trials runs these parts of bench-partitions. `costs` is all of bench/partitions.py, and any other name is a part of it.
+# ARGS is meant for that script, so it selects only `costs` by default.
 bench_trial_names := throughput capacity move empty across
-bench_trial_parts = $(filter $(bench_trial_names),$(or $(bench_parts),$(bench_trial_names)))
+bench_trial_parts = $(filter $(bench_trial_names),$(or $(bench_parts),$(if $(ARGS),,$(bench_trial_names))))
 bench_cost_parts = $(filter-out $(bench_trial_names),$(or $(bench_parts),costs))
-bench_cost_options = $(if $(filter costs,$(bench_cost_parts)),$(if $(ARGS),,--output docs/bench/partition-costs.json),--only $(bench_cost_parts))
+bench_cost_options = $(if $(filter costs,$(bench_cost_parts)),$(if $(ROUNDS)$(ARGS),,--output docs/bench/partition-costs.json),--only $(bench_cost_parts))
 
 bench-partitions: $(if $(bench_trial_parts),$(bench_trial_programs)) $(RELEASE_BUILD) #: Compare partitions with one group and Valkey (ONLY=costs), and measure 1 to 12 nodes (ONLY=throughput,capacity,move,empty,across); takes 20 minutes and 8 GiB
 	$(if $(bench_cost_parts),$(call benchmark,partitions) $(bench_peers) $(bench_rounds) $(bench_cost_options))

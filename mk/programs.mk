@@ -10,6 +10,9 @@ has-%:
 
 PYTHON = $(call program,python) -B
 
+# If the environment has one of these variables, make would otherwise expand it for every recipe, and so install its program.
+unexport PYTHON CROSS CROSS_CARGO
+
 # BIN_DIR names prebuilt binaries. Without it, short tests use those of `make test`, and long ones use those of `make build`.
 DEBUG_BIN := $(or $(BIN_DIR),$(TARGET_DIR)/debug)
 DEBUG_BUILD := $(if $(BIN_DIR),,debug-build)

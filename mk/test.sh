@@ -4,7 +4,7 @@
 set -eu
 cargo=${CARGO:-cargo}
 
-if "$cargo" nextest --version >/dev/null 2>&1; then
+if $cargo nextest --version >/dev/null 2>&1; then
     set -- nextest run --locked "$@"
 else
     echo "cargo-nextest is not installed, so the tests run more slowly with cargo test"
@@ -19,7 +19,7 @@ trap 'exit 130' INT TERM
 started=$(date +%s)
 {
     status=0
-    "$cargo" "$@" 2>&1 || status=$?
+    $cargo "$@" 2>&1 || status=$?
     echo "$status" >"$work/status"
 } | tee "$work/log"
 status=$(cat "$work/status")
