@@ -131,6 +131,7 @@ def main() -> None:
     programs = [driver.find_kvd(options.bin_dir), *driver.find_peers(options.peers)]
     os.sched_setaffinity(0, CORES[1:])
 
+    print("Times are the server's CPU time per request, unless a row says otherwise. Below a ratio of 1, kvd is better.\n")
     driver.print_header("Work", *programs, "kvd / better peer")
     rows = {}
     for name, workload, unit, titles in CASES:

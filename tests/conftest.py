@@ -42,6 +42,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.fixture
 def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
     """Yields a lab whose processes are killed after the test. If the test fails, its directory is kept."""
+    request.node.add_report_section("setup", "directory", f"The servers' settings, logs and data are in {tmp_path}")
     with ExitStack() as cleanup:
         yield Lab(request.config.option.bin_dir.resolve(), tmp_path, cleanup)
 
@@ -101,6 +102,8 @@ def select_by_parameters(items: list[pytest.Item], choices: list[str]) -> list[p
 
     for name, values in chosen.items():
         known = {found for item in items if (found := parameter(item, name)) is not None}
+        if not known:
+            raise pytest.UsageError(f"no selected test has the parameter {name}; write --only as in --only mode=cluster")
         if unknown := values - known:
             raise pytest.UsageError(f"expected {name} to be one of {sorted(known)}, found {min(unknown)}")
         items = [item for item in items if parameter(item, name) in values]

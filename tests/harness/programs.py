@@ -223,7 +223,7 @@ PROGRAMS: dict[str, Conda | Debian | DebianFiles | Pip | Npm] = {
 @functools.cache
 def program(name: str) -> Path:
     """Returns the path of a program, and installs it first if necessary."""
-    expect(name in PROGRAMS, f"there is no program named {name}: add it to the table in {__file__}")
+    expect(name in PROGRAMS, f"there is no program named {name}: use a name from the table in {__file__}, or add one")
     return PROGRAMS[name].install(name)
 
 
