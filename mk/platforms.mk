@@ -27,7 +27,7 @@ test-portable: ## Run `make test` with the fallbacks that replace Linux's system
 # jemalloc includes a header of macOS that zig lacks, but uses nothing from it.
 check-macos: ## Type-check kvd and kvcli for macOS on arm64, and compile their C libraries
 	install -D -m 644 /dev/null $(CROSS)/macos/sys/syscall.h
-	HEADERS=$(CROSS)/macos ZIG=$(CROSS)/bin/zig CC_aarch64_apple_darwin=$(abspath dist/cc-macos.sh) AR_aarch64_apple_darwin='$(CROSS)/bin/zig ar' \
+	MACOS_HEADERS=$(CROSS)/macos ZIG=$(CROSS)/bin/zig CC_aarch64_apple_darwin=$(abspath dist/cc-macos.sh) AR_aarch64_apple_darwin='$(CROSS)/bin/zig ar' \
 		RUSTFLAGS=-Dwarnings $(CROSS_CARGO) check --locked --target aarch64-apple-darwin --target-dir $(TARGET_DIR)/cross -p kvd -p kvcli
 
 ARM64 := aarch64-unknown-linux-gnu
