@@ -35,6 +35,11 @@ def peak_resident_bytes(pid: int) -> int:
     return int(peak[1]) * 1024 if peak else 0
 
 
+def reset_peak_resident_bytes(pid: int) -> None:
+    """Lowers the peak to the current resident size (see proc_pid_clear_refs(5))."""
+    Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
 def written_bytes(pid: int) -> int:
     """Returns the bytes that a process and its exited children have written to storage."""
     return int(Path(f"/proc/{pid}/io").read_text().partition("\nwrite_bytes:")[2].split()[0])

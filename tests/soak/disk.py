@@ -6,7 +6,7 @@ import subprocess
 import threading
 from pathlib import Path
 
-from .bounds import MIB
+from harness.bounds import MIB
 
 # Without an inode for every few blocks, without reserved blocks and with a small journal, files can use almost the whole image.
 MKFS = ["mkfs.ext4", "-q", "-b", "4096", "-N", "16384", "-m", "0", "-J", "size=8"]

@@ -12,9 +12,9 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from harness.bounds import disk_bound, mib
 from harness.server import UNAVAILABLE
 
-from .bounds import disk_bound, mib
 from .node import Node
 from .usage import read_usage
 

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 
+from harness.bounds import DISK_GRACE_S, MIB, disk_bound, memory_bound
 from harness.checks import expect, wait_until
 from harness.cluster import Cluster, Mode
 from harness.process import Lab
 from harness.server import Settings
 
-from .bounds import DISK_GRACE_S, MIB, disk_bound, memory_bound
 from .monitor import Monitor
 from .node import Node
 from .options import Options

@@ -6,9 +6,9 @@ every two cycles, so both windows have the same faults.
 
 from statistics import fmean
 
+from harness.bounds import MIB
 from harness.checks import expect
 
-from ..bounds import MIB
 from ..monitor import Sample
 from ..report import Report
 

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
+from harness.bounds import DISK_GRACE_S, MIB
 from harness.cluster import Mode
 from harness.server import Settings
 
-from ..bounds import DISK_GRACE_S, MIB
 from ..store import PARTITIONS, Setup
 
 # This limit gives disks of about 560 MiB. The long run writes ten times that size.

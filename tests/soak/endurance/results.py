@@ -9,9 +9,9 @@ import matplotlib
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
+from harness.bounds import MIB
 from harness.cluster import Mode
 
-from ..bounds import MIB
 from ..monitor import Sample
 
 TITLES = {Mode.STANDALONE: "Standalone", Mode.CLUSTER: "Cluster", Mode.PARTITIONS: "Partitions"}

@@ -4,10 +4,10 @@ import threading
 import time
 from contextlib import ExitStack, closing
 
+from harness.bounds import mib
 from harness.checks import expect, wait_while
 from harness.cluster import Mode
 
-from ..bounds import mib
 from ..node import Node
 from ..options import Options
 from ..store import Store, running_store

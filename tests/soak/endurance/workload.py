@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
-from ..bounds import MIB
+from harness.bounds import MIB
+
 from .kinds import SINGLE_ITEM, Item, Kind, add_command, trim_command
 from .model import State, Write
 from .plan import Phase

@@ -35,6 +35,8 @@ UNPARTITIONED = (Mode.STANDALONE, Mode.CLUSTER)
 
 SCENARIOS = [
     *in_modes("rounding", resident.rounding, 768, UNPARTITIONED),
+    # At this size, the fixed part of the memory bound is too small to hide a wrong factor.
+    *in_modes("gibibyte", resident.gibibyte, 1024, [Mode.STANDALONE]),
     *in_modes("collection-cache", resident.collection_cache, 128, [Mode.STANDALONE], evict=True),
     *in_modes("shifting-cache", resident.shifting_cache, 256, [Mode.STANDALONE], evict=True),
     *in_modes("fragmentation", resident.fragmentation, 256, UNPARTITIONED),

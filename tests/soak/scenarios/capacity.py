@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+from harness.bounds import MIB, disk_bound, mib
 from harness.checks import expect
 from harness.resp import Command, is_error
 
-from ..bounds import MIB, disk_bound, mib
 from ..store import Store
 from .writes import fill, pushes, strings, wait_until_writable, write, write_until_error, write_with_retries
 

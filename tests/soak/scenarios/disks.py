@@ -4,10 +4,10 @@ import time
 from collections.abc import Iterator
 from http.client import HTTPException
 
+from harness.bounds import DISK_GRACE_S, MIB
 from harness.checks import expect, wait_while
 from harness.resp import Command
 
-from ..bounds import DISK_GRACE_S, MIB
 from ..store import Store
 from .writes import overwrites, strings, wait_until_writable, write, write_with_retries
 

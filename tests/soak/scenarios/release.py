@@ -2,10 +2,10 @@
 
 import time
 
+from harness.bounds import MIB, RELEASE_S, memory_bound, mib
 from harness.checks import expect
 from harness.resp import is_error
 
-from ..bounds import MIB, RELEASE_S, memory_bound, mib
 from ..store import Store
 from ..usage import read_usage
 from ..values import value

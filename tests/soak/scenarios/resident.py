@@ -7,11 +7,11 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
+from harness.bounds import MIB, RELEASE_S, disk_bound, mib
 from harness.checks import expect, wait_while
 from harness.commands import describe
 from harness.resp import Command
 
-from ..bounds import MIB, RELEASE_S, disk_bound, mib
 from ..store import Store
 from ..values import value
 from .writes import fill, pushes, strings, wait_until_writable, write, write_with_retries
@@ -46,6 +46,29 @@ def rounding(store: Store) -> None:
     """Fills the store with records that are just above one of the allocator's size classes."""
     fill_with_strings(store)
     store.wait_until_synced()
+
+
+def gibibyte(store: Store) -> None:
+    """Fills a large store, and then overwrites, reads, snapshots and reloads it while it is nearly full."""
+    node = store.leader()
+    write(node, pushes("list", 1000, 12_000_000))
+    write(node, strings("spare", 50_000, store.memory_max // 20))
+    keys = fill_with_strings(store)
+    node.request("DELETE", "/v1/keys?prefix=spare:")
+
+    with ExitStack() as cleanup:
+        for _ in range(30):
+            cleanup.enter_context(node.connect()).send([("LRANGE", "list", 0, -1)])
+
+        node.request("POST", "/v1/admin/snapshot")
+        write_with_retries(node, awkward_strings(keys // 2))
+    store.report.note(f"before the restart, {store.monitor.figures(node)}")
+
+    keys_before = node.call("DBSIZE")
+    node.stop()
+    node.start_and_wait()
+    keys_after = node.call("DBSIZE")
+    expect(keys_after == keys_before, f"expected {keys_before} keys after the restart, found {keys_after}")
 
 
 def collection_cache(store: Store) -> None:
