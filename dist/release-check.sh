@@ -14,31 +14,43 @@ STAGE_MINUTES_MAX=40
 
 # Each line has the name of a stage and its command. Later stages reuse the builds of earlier ones.
 STAGES=(
-    "ci-checks             ci checks"
-    "ci-tests              ci tests"
-    "ci-suites             ci suites"
-    "ci-readme             ci readme"
-    "build                 make build"
-    "soak-standalone       make soak ONLY=scenarios-standalone"
-    "soak-cluster          make soak ONLY=scenarios-cluster"
-    "soak-partitions       make soak ONLY=scenarios-partitions"
-    "soak-long             make soak ONLY=long"
-    "cluster-faults        make cluster-faults SUMMARY=$target/cluster-faults.json"
-    "upgrade-from-release  make cluster-upgrade ONLY=release"
-    "upgrade-chain         make cluster-upgrade ONLY=chain"
-    "crash-power           make crash KVD_CRASH_TESTS=every_crash"
-    "crash-files           make crash KVD_CRASH_TESTS=any_workload_left"
-    "crash-disk            make crash KVD_CRASH_TESTS=full_disk::"
-    "crash-kills           make crash KVD_CRASH_TESTS=kill_under_load"
-    "loom                  make loom"
-    "libraries             make test-libraries"
-    "chart                 make test-chart"
-    "portable              make test-portable"
-    "macos                 make check-macos"
-    "arm64                 make test-arm64"
-    "profile               make profile"
-    "release               make release PROFDATA=$target/pgo/kvd.profdata"
-    "test-release          make test-release"
+    "ci-checks                  ci checks"
+    "ci-tests                   ci tests"
+    "ci-suites                  ci suites"
+    "ci-readme                  ci readme"
+    "build                      make build"
+    "soak-standalone            make soak ONLY=scenarios-standalone"
+    "soak-cluster               make soak ONLY=scenarios-cluster"
+    "soak-partitions            make soak ONLY=scenarios-partitions"
+    "soak-long                  make soak ONLY=long"
+    "memory-standalone-read     make test-memory FULL=1 MODE=standalone BEHAVIOUR=read"
+    "memory-standalone-no-read  make test-memory FULL=1 MODE=standalone BEHAVIOUR=no-read"
+    "memory-standalone-partial  make test-memory FULL=1 MODE=standalone BEHAVIOUR=partial"
+    "memory-leader-read         make test-memory FULL=1 MODE=leader BEHAVIOUR=read"
+    "memory-leader-no-read      make test-memory FULL=1 MODE=leader BEHAVIOUR=no-read"
+    "memory-leader-partial      make test-memory FULL=1 MODE=leader BEHAVIOUR=partial"
+    "memory-follower-read       make test-memory FULL=1 MODE=follower BEHAVIOUR=read"
+    "memory-follower-no-read    make test-memory FULL=1 MODE=follower BEHAVIOUR=no-read"
+    "memory-follower-partial    make test-memory FULL=1 MODE=follower BEHAVIOUR=partial"
+    "memory-partitions-read     make test-memory FULL=1 MODE=partitions BEHAVIOUR=read"
+    "memory-partitions-no-read  make test-memory FULL=1 MODE=partitions BEHAVIOUR=no-read"
+    "memory-partitions-partial  make test-memory FULL=1 MODE=partitions BEHAVIOUR=partial"
+    "cluster-faults             make cluster-faults SUMMARY=$target/cluster-faults.json"
+    "upgrade-from-release       make cluster-upgrade ONLY=release"
+    "upgrade-chain              make cluster-upgrade ONLY=chain"
+    "crash-power                make crash KVD_CRASH_TESTS=every_crash"
+    "crash-files                make crash KVD_CRASH_TESTS=any_workload_left"
+    "crash-disk                 make crash KVD_CRASH_TESTS=full_disk::"
+    "crash-kills                make crash KVD_CRASH_TESTS=kill_under_load"
+    "loom                       make loom"
+    "libraries                  make test-libraries"
+    "chart                      make test-chart"
+    "portable                   make test-portable"
+    "macos                      make check-macos"
+    "arm64                      make test-arm64"
+    "profile                    make profile"
+    "release                    make release PROFDATA=$target/pgo/kvd.profdata"
+    "test-release               make test-release"
 )
 
 fail() {
@@ -81,12 +93,12 @@ print_summary() {
     for stage in "${STAGES[@]}"; do
         name=${stage%% *}
         if [[ ! -e $records/$name ]]; then
-            printf '%-22s not passed\n' "$name"
+            printf '%-26s not passed\n' "$name"
             continue
         fi
 
         minutes=$(<"$records/$name")
-        printf '%-22s passed in %d min' "$name" "$minutes"
+        printf '%-26s passed in %d min' "$name" "$minutes"
         ((minutes <= STAGE_MINUTES_MAX)) || printf '  warning: over %d min' "$STAGE_MINUTES_MAX"
         echo
     done

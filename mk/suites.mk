@@ -1,7 +1,7 @@
 # The tests with outside programs. tests/README.md describes them and their options.
 
 .PHONY: pytest test-compat test-clients test-cluster-clients test-libraries test-workers test-sentinel test-examples \
-	test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console
+	test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console test-memory
 
 # $(call only,PARAMETER,VALUES) selects tests by a parameter. The modes `plain` and `partitioned` have other names in the harness.
 only = $(addprefix --only=$1=,$(patsubst partitioned,partitions,$(patsubst plain,cluster,$2)))
@@ -10,8 +10,9 @@ FAILOVER_OPTIONS = $(call only,mode,$(MODE)) $(addprefix --library=,$(LIBRARY)) 
 short-tests = $(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) -m 'not long'
 long-tests = $(PYTHON) -m pytest --bin-dir=$(RELEASE_BIN) --capture=no
 
+# The default leaves out the memory bound, which a debug build does not keep.
 pytest: $(DEBUG_BUILD) ## Run the Python tests that ARGS selects, as in ARGS=tests/clients/test_failover.py
-	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) $(or $(ARGS),tests -m 'not long')
+	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) $(or $(ARGS),tests -m 'not long' --ignore=tests/memory/test_bound.py)
 
 test-compat: $(DEBUG_BUILD) ## Run the programs and open the data of earlier releases
 	$(short-tests) tests/test_compat.py
@@ -43,6 +44,10 @@ test-chart: $(RELEASE_BUILD) ## Run the chart against the Kubernetes API server 
 
 test-compose: $(RELEASE_BUILD) ## Run the services of the Compose file under load, with and without partitions; needs root
 	$(long-tests) tests/deploy/test_compose.py
+
+test-memory: $(RELEASE_BUILD) ## Test the memory bound under large requests and stalled clients: a sample, CASE=NAME, or all cases with FULL=1
+	$(PYTHON) -m pytest --bin-dir=$(RELEASE_BIN) tests/memory $(if $(FULL)$(CASE),,-m 'not long') $(if $(NO_KILL),--no-kill) \
+		$(call only,mode,$(patsubst cluster,leader follower,$(MODE))) $(call only,behaviour,$(BEHAVIOUR)) $(call only,case,$(CASE)) $(ARGS)
 
 # These variables can name builds of your own.
 REDIS_SERVER ?= $(call program,redis-7.4)

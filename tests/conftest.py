@@ -37,6 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--library", action="append", default=[], help="Select the libraries that a failover test runs side by side")
     parser.addoption("--count", type=positive, help="Set how often a failover test injects its fault")
     parser.addoption("--rate", type=positive, default=50, help="Set the maximum jobs per second of each producer")
+    parser.addoption("--no-kill", action="store_true", help="Keep a node running above its memory bound, to measure its peak")
 
 
 @pytest.fixture
@@ -89,7 +90,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return
 
     selected = select_by_parameters(items, config.option.only)
-    config.hook.pytest_deselected(items=[item for item in items if item not in selected])
+    kept = set(selected)
+    config.hook.pytest_deselected(items=[item for item in items if item not in kept])
     items[:] = [IsolatedTest.replacing(item) if item.get_closest_marker("isolated") else item for item in selected]
 
 

@@ -1,0 +1,53 @@
+"""The data that the cases find in the store. Keys that a case creates must start with NEW_PREFIX."""
+
+from enum import Enum
+
+from .templates import key
+
+NEW_PREFIX = "new"
+
+# Each entry has a key, and the commands that create it. If a case changes that key, the commands run again.
+Contents = dict[str, list[str]]
+
+COMMON: Contents = {
+    key("small"): ["set @small KILOBYTE"],
+    key("value"): ["set @value VALUE"],
+    key("control"): ["set @control CONTROL"],
+    # SETRANGE splits a string into pages, which a GET has to copy.
+    key("paged"): ["set @paged VALUE", "setrange @paged 1 x"],
+    key("text"): ["setrange @text 2999 a"],
+    key("hll"): ["pfadd @hll [#]"],
+    key("page"): ["rpush @page [KILOBYTE]200"],
+    key("list"): ["rpush @list [MEMBER#]"],
+    key("hash"): ["hset @hash [# MEMBER#]"],
+    key("set"): ["sadd @set [MEMBER#]"],
+    key("zset"): ["zadd @zset [0 MEMBER#]"],
+    key("geo"): ["geoadd @geo [13.# 52.# MEMBER#]"],
+    key("stream"): [
+        *(f"xadd @stream {number}-0 [# MEMBER#]10" for number in range(1, 4001)),
+        "xgroup create @stream idle 0",
+        "xgroup create @stream busy 0",
+        "xreadgroup group busy consumer streams @stream >",
+    ],
+    key("wide-list"): ["rpush @wide-list VALUE"],
+    key("wide-hash"): ["hset @wide-hash field VALUE"],
+    # These keys have no hash tag, so a request for many of them crosses partitions.
+    "k0": ["mset [k# v]10000"],
+    "w0": ["mset [w# KILOBYTE]4000"],
+}
+
+SORTED_SETS: Contents = {
+    key(name): [f"zadd @{name} [# {name}:{batch:03}:{'m' * 26}#]10000" for batch in range(42)] for name in ("one", "two")
+}
+
+
+class Dataset(Enum):
+    """The contents of a store, and the share of `memory.max` up to which other keys fill it."""
+
+    COMMON = (COMMON, 0.9)
+    SORTED_SETS = (SORTED_SETS, 0.9)
+    EMPTY = (Contents(), 0.0)
+
+    def __init__(self, contents: Contents, fullness: float) -> None:
+        self.contents = contents
+        self.fullness = fullness

@@ -1,0 +1,112 @@
+"""Sends each case to a nearly full store, in each topology and with each behaviour of the clients."""
+
+import asyncio
+import re
+import resource
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+from harness.checks import Failure, expect
+from harness.server import UNAVAILABLE, Server
+from memory.case import Case
+from memory.cases import CASES
+from memory.load import Behaviour, Load
+from memory.store import Store, Topology
+from memory.stores import Stores
+
+CASES_BY_NAME = {case.name: case for case in CASES}
+
+FULL_STORE = re.compile(r"507|(400 command-failed: )?(OOM|EXECABORT .*OOM)")
+
+# CI runs these combinations. All others are marked as `long`.
+SAMPLE = {
+    Topology.STANDALONE: {
+        Behaviour.READ: "many-lranges many-sets open-transactions escaped-mget escaped-redis one-zunionstore one-mset",
+        Behaviour.NO_READ: "many-lranges many-gets escaped-mget escaped-redis subscribe-messages",
+        Behaviour.PARTIAL: "many-sets exec-values post-mset-value",
+    },
+    Topology.LEADER: {Behaviour.READ: "many-sets", Behaviour.NO_READ: "many-lranges"},
+    Topology.FOLLOWER: {Behaviour.READ: "escaped-mget", Behaviour.NO_READ: "many-gets", Behaviour.PARTIAL: "many-sets"},
+    Topology.PARTITIONS: {Behaviour.READ: "mget-reply", Behaviour.NO_READ: "many-lranges", Behaviour.PARTIAL: "many-sets"},
+}
+
+
+def combinations() -> Iterator[object]:
+    for topology in Topology:
+        for case in CASES:
+            for behaviour in Behaviour:
+                is_sampled = case.name in SAMPLE[topology].get(behaviour, "").split()
+                yield pytest.param(topology, behaviour, case.name, marks=() if is_sampled else pytest.mark.long)
+
+
+@pytest.fixture(scope="session")
+def stores(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stores]:
+    # Some cases need more connections than the usual soft limit on descriptors allows.
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+
+    kept = Stores(pytestconfig, tmp_path_factory)
+    yield kept
+    kept.discard()
+
+
+@pytest.mark.parametrize(("mode", "behaviour", "case"), list(combinations()))
+def test_the_bound_holds(stores: Stores, mode: Topology, behaviour: Behaviour, case: str) -> None:
+    store = stores.get(mode, CASES_BY_NAME[case].dataset)
+
+    problems = []
+    try:
+        run_case(store, CASES_BY_NAME[case], behaviour)
+    except (Failure, *UNAVAILABLE) as error:
+        problems.append(str(error) or repr(error))
+    if store.cap.is_exceeded():
+        problems.insert(0, "the bound was exceeded")
+
+    summary = f"{case} ({behaviour}, {mode}): {store.cap.describe()}"
+    print(summary)
+    if problems:
+        stores.discard()
+        pytest.fail(f"{summary}: {'; '.join(problems)}. The logs are in {store.cluster.nodes[0].lab.directory}", pytrace=False)
+
+    store.cap.reset()
+
+
+def run_case(store: Store, case: Case, behaviour: Behaviour) -> None:
+    store.fill()
+    entry = store.entry()
+
+    with ExitStack() as clients:
+        load = Load(case, entry, store.cluster.nodes, clients)
+        if behaviour is Behaviour.READ:
+            asyncio.run(load.read(case.clients))
+        else:
+            asyncio.run(load.stall(behaviour, partial(store.probe, entry)))
+
+    store.wait_until_released()
+    if behaviour is Behaviour.READ:
+        check_errors(store, entry, case, load.errors)
+
+    store.restore()
+    store.expect_large_read(entry)
+
+
+def check_errors(store: Store, entry: Server, case: Case, errors: set[str]) -> None:
+    """Accepts the errors that the case declares, and those of a full store if a lone client gets them too."""
+    undeclared = {error for error in errors if not (case.errors and re.match(case.errors, error))}
+    unexpected = sorted(error for error in undeclared if not FULL_STORE.match(error))
+    expect(not unexpected, f"clients that read got these errors: {unexpected[:3]}")
+    if not undeclared:
+        return
+
+    # The lone client repeats the requests, because the clients together may have added more data than fits.
+    with ExitStack() as clients:
+        load = Load(case, entry, store.cluster.nodes, clients)
+        for _ in range(case.clients):
+            asyncio.run(load.read(1))
+            if any(map(FULL_STORE.match, load.errors)):
+                return
+
+    raise Failure(f"clients that read got an error that a lone client does not get: {min(undeclared)}")
