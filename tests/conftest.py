@@ -38,6 +38,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--count", type=positive, help="Set how often a failover test injects its fault")
     parser.addoption("--rate", type=positive, default=50, help="Set the maximum jobs per second of each producer")
     parser.addoption("--no-kill", action="store_true", help="Keep a node running above its memory bound, to measure its peak")
+    parser.addoption("--code-mib", type=int, default=0, help="Raise the memory bound for the code of an unoptimised build")
 
 
 @pytest.fixture

@@ -85,7 +85,8 @@ class Load:
 
     async def _wait_while_moving(self, tasks: list[asyncio.Task[None]]) -> None:
         pending = set(tasks)
-        deadline = time.monotonic() + 5 * TIMEOUT_S
+        # A feed moves bytes even if no client receives anything.
+        deadline = time.monotonic() + (1 if self._case.feed else 5) * TIMEOUT_S
 
         while pending:
             moved_bytes = self._moved_bytes

@@ -45,7 +45,7 @@ class Topology(StrEnum):
 
 
 class Store:
-    def __init__(self, lab: Lab, topology: Topology, dataset: Dataset, kill: bool) -> None:
+    def __init__(self, lab: Lab, topology: Topology, dataset: Dataset, kill: bool, code_allowance: int) -> None:
         self.topology = topology
         self.dataset = dataset
         self.cluster = new_cluster(lab, topology.mode, {"memory.max": MEMORY_MAX}).start_and_wait()
@@ -53,7 +53,7 @@ class Store:
 
         # The store has few partitions, so it does not get the margin that 64 partitions need.
         bound = memory_bound(MEMORY_MAX, clustered=topology.mode is not Mode.STANDALONE, partitioned=False)
-        self.cap = Cap(self.cluster.nodes, bound, kill)
+        self.cap = Cap(self.cluster.nodes, bound + code_allowance, kill)
         lab.cleanup.callback(self.cap.stop)
 
         self._contents = dict(dataset.contents)

@@ -5,6 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from harness.bounds import MIB
 from harness.process import Lab
 
 from .datasets import Dataset
@@ -23,9 +24,10 @@ class Stores:
             return self._store
 
         self.discard()
-        lab = Lab(self._config.option.bin_dir.resolve(), self._directories.mktemp(topology), self._cleanup)
+        options = self._config.option
+        lab = Lab(options.bin_dir.resolve(), self._directories.mktemp(topology), self._cleanup)
         self._cleanup.callback(remove_data, lab)
-        self._store = Store(lab, topology, dataset, kill=not self._config.option.no_kill)
+        self._store = Store(lab, topology, dataset, kill=not options.no_kill, code_allowance=options.code_mib * MIB)
         return self._store
 
     def discard(self) -> None:
