@@ -4,6 +4,9 @@ use std::time::{Duration, Instant};
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
 
+use crate::disk_usage::set;
+use crate::stalled_clients::process_bytes;
+
 fn connect(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
 }
@@ -200,5 +203,33 @@ fn a_member_of_a_cache_starts_and_evicts_after_its_limit_is_lowered() {
             nodes[0].restart();
             assert_evicts_its_excess(&nodes[0]);
         }
+    }
+}
+
+#[test]
+fn a_member_replays_large_entries_within_its_memory_bound() {
+    const KEYS: usize = 50;
+    const BOUND_MIB: u64 = 384 * 115 / 100 + 128;
+    let mut nodes = Nodes::unpartitioned_with(1, &["--max-memory", "384MiB"]);
+    let mut connection = connect(&nodes[0]);
+    let [old_value, new_value] = ["o", "n"].map(|letter| letter.repeat(6 << 20));
+
+    for key in 0..KEYS {
+        set(&mut connection, key, &old_value);
+    }
+    assert_eq!(connection.run_line("SAVE"), "OK");
+    for key in 0..KEYS {
+        set(&mut connection, key, &new_value);
+    }
+    nodes[0].kill();
+
+    nodes[0].restart();
+    let mut connection = connect(&nodes[0]);
+    set(&mut connection, KEYS, "small");
+    let peak_mib = process_bytes(&nodes[0], "VmHWM:") >> 20;
+    assert!(peak_mib <= BOUND_MIB, "the member used {peak_mib} MiB\n{}", nodes[0].log());
+
+    for key in 0..KEYS {
+        assert_eq!(connection.run_line(&format!("GETRANGE key{key} -1 -1")), r#""n""#);
     }
 }

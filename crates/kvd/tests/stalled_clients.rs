@@ -85,7 +85,7 @@ impl Request {
     }
 }
 
-fn process_bytes(server: &Server, field: &str) -> u64 {
+pub(crate) fn process_bytes(server: &Server, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     line.split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10

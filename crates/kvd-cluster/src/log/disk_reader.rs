@@ -8,15 +8,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kvd_journal::{Disk, Error, LogEntry, entries_between};
 use kvd_types::Revision;
 
+use super::outline::Outline;
 use crate::protocol::control::LogPosition;
+use crate::protocol::entry::from_log;
 
 /// The part of the log that is loaded into memory at startup.
 #[derive(Default)]
 pub(crate) struct LoadedLog {
     pub(crate) newest: VecDeque<LogEntry>,
     pub(crate) newest_bytes: usize,
-    /// The last entry of each term.
-    pub(crate) ends: Vec<LogPosition>,
+    pub(crate) outline: Outline,
+    pub(crate) last: Option<LogPosition>,
 }
 
 impl LoadedLog {
@@ -34,11 +36,10 @@ impl LoadedLog {
         }
 
         entries_between(disk, Revision(purged), last, &mut |entry| {
-            let at = LogPosition { term: entry.term.into(), index: entry.index.0 };
-            match loaded.ends.last_mut().filter(|end| end.term == at.term) {
-                Some(end) => *end = at,
-                None => loaded.ends.push(at),
-            }
+            let undecodable = |cause| Error::Io { action: "read", file: "the log".to_owned(), cause };
+            let decoded = from_log(entry.clone()).map_err(undecodable)?;
+            loaded.outline.push(&decoded);
+            loaded.last = Some(LogPosition::from(&decoded.log_id));
 
             loaded.newest_bytes += entry.encoded.memory_bytes();
             loaded.newest.push_back(entry);

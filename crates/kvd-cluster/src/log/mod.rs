@@ -5,28 +5,34 @@
 //! |---|---|
 //! | `disk_reader` | Reads entries that are no longer cached |
 //! | `inbox` | The writer's queue of commands |
+//! | `outline` | The IDs and memberships, which openraft reads instead of whole entries |
 //! | `storage` | openraft's storage traits |
 //! | `threads` | The threads that run the writers |
 //! | `writer` | Disk writes and group commit |
 
 mod disk_reader;
 mod inbox;
+mod outline;
 mod storage;
 mod threads;
 mod writer;
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::Stream;
+use futures_util::stream::{self, TryStreamExt as _};
 use kvd_journal::{Disk, Error, JournalSpace, LogEntry, Purpose, Reservation, ReserveError, Snapshots, Writer};
 use kvd_types::Revision;
 use tokio::sync::{Notify, oneshot, watch};
 
 use self::inbox::{Command, Inbox};
+use self::outline::Outline;
 pub(crate) use self::threads::SharedThread;
 pub(crate) use self::writer::Store;
 use self::writer::{Appended, LogWriter};
@@ -77,8 +83,7 @@ struct State {
     /// The cached entries, contiguous up to the last entry of the log.
     newest: VecDeque<LogEntry>,
     newest_bytes: usize,
-    /// The last entry of each term, as found at startup.
-    ends: Vec<LogPosition>,
+    outline: Outline,
     last: Option<LogPosition>,
     /// The last purged entry. No entry up to it is read again.
     purged: Option<LogPosition>,
@@ -118,10 +123,10 @@ impl Log {
         let reported_term = AtomicU64::new(reported_term(&hard_state));
 
         let state = State {
-            last: loaded.ends.last().copied().or(purged),
+            last: loaded.last.or(purged),
             newest: loaded.newest,
             newest_bytes: loaded.newest_bytes,
-            ends: loaded.ends,
+            outline: loaded.outline,
             purged,
             hard_state,
             durable: writer.durable().0,
@@ -318,6 +323,16 @@ impl Log {
         state.trim(self.0.newest_bytes_max);
     }
 
+    /// Returns the whole entries in `start..end`. The stream holds about `READ_BYTES` of them at a time.
+    pub(crate) fn stream(&self, start: u64, end: u64) -> impl Stream<Item = io::Result<Entry>> + Send {
+        let read_part = move |start| async move {
+            let entries = if start < end { self.read(start, end, READ_BYTES)? } else { Vec::new() };
+            let last = entries.last().map(|entry| entry.log_id.index());
+            Ok::<_, io::Error>(last.map(|last| (stream::iter(entries.into_iter().map(Ok)), last + 1)))
+        };
+        stream::try_unfold(start, read_part).try_flatten()
+    }
+
     /// Closes the log after its queued commands. This blocks.
     pub(crate) fn close(&self) {
         self.send(Command::Close);
@@ -361,8 +376,7 @@ impl Log {
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (mut entries, on_disk) = {
             let state = self.state();
-            let start = start.max(state.purged.map_or(0, |purged| purged.index + 1));
-            let end = end.min(state.last.map_or(0, |last| last.index + 1));
+            let Range { start, end } = state.existing(start, end);
             let kept_from = state.newest.front().map_or(end, |entry| entry.index.0);
             let first_kept = kept_from.min(end);
 
@@ -407,6 +421,13 @@ fn reported_term(state: &HardState) -> u64 {
 }
 
 impl State {
+    /// Returns the indexes in `start..end` that are neither purged nor beyond the end of the log.
+    fn existing(&self, start: u64, end: u64) -> Range<u64> {
+        let start = start.max(self.purged.map_or(0, |purged| purged.index + 1));
+        let end = end.min(self.last.map_or(0, |last| last.index + 1));
+        start..end
+    }
+
     /// Evicts durable entries beyond `bytes_max`. A replica's share of the cache can be smaller than one batch, so entries that
     /// are about to be applied may take up to `READ_BYTES`.
     fn trim(&mut self, bytes_max: usize) {

@@ -4,8 +4,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 
-use futures_util::Stream;
-use futures_util::stream::{self, TryStreamExt as _};
 use kvd_types::Revision;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -32,28 +30,14 @@ pub(super) fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl RaftLogReader<Types> for Log {
+    /// Returns entries with a placeholder for each proposal. `outline` explains why.
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        self.entries_stream(range).await.try_collect().await
-    }
-
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let log = self.clone();
         let (start, end) = bounds(&range);
-        let next = move |start| {
-            let log = log.clone();
-            async move {
-                let entries = if start < end { log.read(start, end, READ_BYTES)? } else { Vec::new() };
-                let last = entries.last().map(|entry| entry.log_id.index());
-                Ok::<_, io::Error>(last.map(|last| (stream::iter(entries.into_iter().map(Ok)), last + 1)))
-            }
-        };
-        Box::pin(stream::try_unfold(start, next).try_flatten())
+        let state = self.state();
+        Ok(state.outline.entries(state.existing(start, end)))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -65,10 +49,11 @@ impl RaftLogReader<Types> for Log {
         let first = range.start().index();
         let last = range.end();
         let state = self.state();
-        let ends = state.ends.iter().filter(|end| first <= end.index && end.index < last.index());
-        Ok(ends.map(|end| LogId::from(*end)).chain([*last]).collect())
+        let ends = state.outline.term_ends().filter(|end| first <= end.index && end.index < last.index());
+        Ok(ends.map(LogId::from).chain([*last]).collect())
     }
 
+    /// Returns whole entries, up to about `READ_BYTES`. openraft uses only this method for replication.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         if start >= end {
             return Ok(Vec::new());
@@ -122,9 +107,13 @@ impl RaftLogStorage<Types> for Log {
             EntryPayload::Normal(proposal) => proposal.take_reservation(),
             _ => None,
         };
-        let entries: Vec<_> = entries.into_iter().map(|entry| (to_log(&entry), reservation(&entry))).collect();
+        let appended: Vec<Entry> = entries.into_iter().collect();
+        let entries: Vec<_> = appended.iter().map(|entry| (to_log(entry), reservation(entry))).collect();
 
         let mut state = self.state();
+        for entry in &appended {
+            state.outline.push(entry);
+        }
         for (entry, _) in &entries {
             state.newest_bytes += entry.encoded.memory_bytes();
             state.last = Some(LogPosition { term: entry.term.into(), index: entry.index.0 });
@@ -148,6 +137,7 @@ impl RaftLogStorage<Types> for Log {
             }
 
             state.last = after;
+            state.outline.truncate_after(last);
             while let Some(newest) = state.newest.pop_back_if(|newest| newest.index.0 > last) {
                 state.newest_bytes -= newest.encoded.memory_bytes();
             }
@@ -166,6 +156,7 @@ impl RaftLogStorage<Types> for Log {
         let purged = LogPosition::from(&log_id);
         let mut state = self.state();
         state.purged = Some(purged);
+        state.outline.purge(purged.index);
         if state.last.is_none_or(|last| last.index < purged.index) {
             state.last = state.purged;
         }

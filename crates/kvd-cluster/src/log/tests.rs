@@ -6,7 +6,7 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use kvd_failpoints::{Fault, inject_in_process};
 use kvd_journal::{Disk, Options, Policy};
 use kvd_testkit::disk::SimDisk;
@@ -16,11 +16,13 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
 
-use super::{Log, SharedThread};
+use super::{Log, READ_BYTES, SharedThread};
 use crate::log::Store;
 use crate::offline::bootstrap::join;
-use crate::protocol::control::{HardState, LogPosition, WireVote, from_bytes};
-use crate::protocol::types::{Entry, LogId, Outcome, StoredMembership, Types, Vote};
+use crate::protocol::control::{ControlEntry, HardState, LogPosition, Tokens, WireVote, from_bytes};
+use crate::protocol::types::{
+    Entry, LogId, Membership, Outcome, Proposal, StoredMembership, Types, Vote, payload_bytes,
+};
 
 /// A stub store for testing the log on its own.
 struct Alone;
@@ -248,6 +250,57 @@ async fn replication_does_not_skip_purged_entries() {
 
     assert_eq!(log.limited_get_log_entries(2, 6).await.unwrap().len(), 0);
     assert_eq!(log.limited_get_log_entries(3, 6).await.unwrap().len(), 3);
+}
+
+fn proposal(term: u64, index: u64, bytes: usize) -> Entry {
+    let control = ControlEntry::Tokens(Tokens::from([(String::new(), Some("x".repeat(bytes)))]));
+    let payload = EntryPayload::Normal(Proposal::new(control.entry([]), None));
+    Entry { log_id: LogId::new_term_index(term, index), payload }
+}
+
+fn total_bytes(entries: &[Entry]) -> usize {
+    entries.iter().map(payload_bytes).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_read_of_openraft_is_bounded_in_bytes() {
+    let mut log = open(&SimDisk::new());
+    let appended: Vec<Entry> = (1..=10).map(|index| proposal(1, index, 1 << 20)).collect();
+    log.append(appended.clone(), IOFlushed::noop()).await.unwrap();
+
+    let replayed = log.try_get_log_entries(1..11).await.unwrap();
+    let applied: Vec<Entry> = log.entries_stream(1..11).await.try_collect().await.unwrap();
+    let replicated = log.limited_get_log_entries(1, 11).await.unwrap();
+    assert_eq!([replayed.len(), applied.len(), replicated.len()], [10, 10, 3]);
+    assert_eq!(total_bytes(&replicated), total_bytes(&appended[..3]));
+    for entries in [replayed, applied, replicated] {
+        assert!(total_bytes(&entries) <= READ_BYTES);
+    }
+
+    let whole: Vec<Entry> = log.stream(1, 11).try_collect().await.unwrap();
+    assert_eq!(total_bytes(&whole), total_bytes(&appended));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_outline_follows_truncations_and_purges() {
+    let id = LogId::new_term_index;
+    let membership = Entry { log_id: id(2, 5), payload: EntryPayload::Membership(Membership::default()) };
+    let mut log = open(&SimDisk::new());
+
+    let first = [filler(1, 1), proposal(1, 2, 1), proposal(1, 3, 1), proposal(2, 4, 1), membership, proposal(2, 6, 1)];
+    log.append(first, IOFlushed::noop()).await.unwrap();
+    log.append([filler(3, 7), proposal(3, 8, 1)], IOFlushed::noop()).await.unwrap();
+    log.truncate_after(Some(id(2, 6))).await.unwrap();
+    log.append([proposal(2, 7, 1), proposal(4, 8, 1)], IOFlushed::noop()).await.unwrap();
+    log.purge(id(1, 2)).await.unwrap();
+
+    let entries = log.try_get_log_entries(..).await.unwrap();
+    let ids: Vec<LogId> = entries.iter().map(|entry| entry.log_id).collect();
+    assert_eq!(ids, [id(1, 3), id(2, 4), id(2, 5), id(2, 6), id(2, 7), id(4, 8)]);
+
+    let memberships = entries.iter().filter(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
+    assert_eq!(Vec::from_iter(memberships.map(|entry| entry.log_id)), [id(2, 5)]);
+    assert_eq!(log.get_key_log_ids(id(1, 3)..=id(4, 8)).await.unwrap(), [id(1, 3), id(2, 7), id(4, 8)]);
 }
 
 #[test]

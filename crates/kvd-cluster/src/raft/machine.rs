@@ -2,10 +2,11 @@
 //! itself.
 
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, TryStreamExt as _};
 use kvd_journal::IncomingSnapshot;
 use kvd_types::Revision;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -98,18 +99,27 @@ impl RaftStateMachine<Types> for Machine {
         Ok((Some(LogPosition { term: metadata.term, index }.into()), metadata.membership()))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
+    async fn apply<Strm>(&mut self, placeholders: Strm) -> io::Result<()>
     where
         Strm: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
+        // openraft passes the log's outline, which lacks the contents of the proposals.
+        let placeholders: Vec<_> = placeholders.try_collect().await?;
+        let Some(start) = placeholders.first().map(|(first, _)| first.log_id.index()) else { return Ok(()) };
+        let mut entries = pin!(self.log.stream(start, start + placeholders.len() as u64));
+
         let mut last_yield = Instant::now();
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
+        for (placeholder, responder) in placeholders {
             // A halted member leaves its store unchanged. Returning an error would prevent openraft, and thus the whole
             // node, from starting.
             if self.log.halt().is_some() {
                 continue;
             }
+
+            let log_id = placeholder.log_id;
+            let entry = entries.try_next().await?.filter(|entry| entry.log_id == log_id);
+            let entry =
+                entry.ok_or_else(|| io::Error::other(format!("the committed entry {log_id} is not in the log")))?;
 
             let outcome = match offload_if_large(APPLY_COST * payload_bytes(&entry), || self.applier.apply(&entry)) {
                 Ok(outcome) => outcome,

@@ -17,11 +17,20 @@ impl Engine {
     pub fn limit_follower_memory(&self, worker: &mut Worker) {
         let store = self.store(worker);
         if store.memory_max.get() != u64::MAX {
+            // Large values that were replaced otherwise wait for maintenance, which does not run while a member replays its log.
+            while has_excess_garbage(store, worker) && clean_up(store, worker) {}
+
             while shed(store, worker) {
                 clean_up(store, worker);
             }
         }
     }
+}
+
+/// Returns whether the store is full, and a significant part of its memory is only waiting to be freed.
+fn has_excess_garbage(store: &EngineState, worker: &mut Worker) -> bool {
+    store.collector.retired_bytes() > in_flight_bytes_max(store)
+        && Memory::of(store, &mut worker.reader).free_bytes() == 0
 }
 
 /// Frees some memory that no write of this store would ask for, because the store is a follower or because other stores of its
