@@ -134,6 +134,9 @@ impl Engine {
     pub fn age(&self, elapsed_ms: u64) {
         self.0.recent_strings.age(elapsed_ms);
         self.0.last_refusal.age(elapsed_ms);
+        if let Some(journal) = self.0.durable.get() {
+            journal.space.last_refusal().age(elapsed_ms);
+        }
     }
 
     /// Starts rehashing all keys with a collision-resistant hash. The store does this automatically when it detects

@@ -8,6 +8,7 @@ use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
 use crate::batch_size::BatchSize;
+use crate::disk_refusal::DiskRefusal;
 use crate::error::{Error, ReserveError};
 use crate::record::record_bytes;
 
@@ -50,6 +51,7 @@ pub struct JournalSpace {
     wanted: AtomicU64,
     /// Reservations of at least this size fail as disk-full. `u64::MAX` while the disk has space.
     refused: AtomicU64,
+    last_refusal: DiskRefusal,
     /// The size of new segments, if it exceeds the size in the writer's options.
     segment_bytes: AtomicU64,
     /// Whether the writer must start a new segment, even if the current one has space.
@@ -78,6 +80,7 @@ impl JournalSpace {
             durable: AtomicU64::new(durable.0),
             wanted: AtomicU64::new(0),
             refused: AtomicU64::new(u64::MAX),
+            last_refusal: DiskRefusal::default(),
             segment_bytes: AtomicU64::new(0),
             is_rotation_requested: AtomicBool::new(false),
             state: AtomicU8::new(OPEN),
@@ -162,6 +165,11 @@ impl JournalSpace {
     pub fn is_full(&self) -> bool {
         self.refused.load(Ordering::Acquire) != u64::MAX // pairs with the atomic stores in `refuse_from` and `refuse_none`
             || self.state.load(Ordering::Acquire) == STALLED // Acquire: pairs with the atomic stores in `stall` and `resume`
+    }
+
+    /// Returns the last refusal of a large reservation, which outlasts [`is_full`](JournalSpace::is_full).
+    pub fn last_refusal(&self) -> &DiskRefusal {
+        &self.last_refusal
     }
 
     /// Returns why committed data cannot currently be written, if the journal is stalled.

@@ -100,6 +100,7 @@ mod batch;
 mod batch_size;
 mod cursor;
 mod disk;
+mod disk_refusal;
 mod entry;
 mod error;
 mod features;
@@ -128,6 +129,7 @@ pub use batch::{Batch, COPIED_BYTES_MIN, EncodeBuffer, Encoded, HUGE_BYTES_MIN, 
 pub use batch_size::{BatchSize, NOTE_BYTES_MAX, TooLarge};
 pub use cursor::EffectCursor;
 pub use disk::{Disk, DiskFile, DiskLock};
+pub use disk_refusal::DiskRefusal;
 pub use entry::{EntryCommit, LogEntry};
 pub use error::{Error, ReserveError};
 pub use gather::GatherBuffer;

@@ -1,11 +1,12 @@
 //! Tests that `kvcli status` and the metrics say when writes are refused, and why.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use kvd_testkit::{Launch, Nodes, RawConnection, RawResponse, RespConnection, RespReply, Server, on_terminal};
 
 use crate::cluster::trio::eventually;
-use crate::disk_usage::{kvcli, move_to_mount};
+use crate::disk_usage::{kvcli, move_to_mount, set};
 use crate::mounts::fill;
 
 const SMALL: &[&str] = &["--max-memory", "16MiB"];
@@ -84,6 +85,50 @@ fn check_disk(server: &mut Server) {
 
     fs::remove_file(filler).unwrap();
     wait_for_report(server, "disk", false);
+}
+
+/// Leaves enough disk space for small writes, and checks that the refusal of a large write stays visible while they succeed.
+fn check_nearly_full_disk(server: &mut Server) {
+    let Some(mount) = move_to_mount(server, 60) else { return };
+    let mut client = RespConnection::open(server.resp_address());
+    set(&mut client, 0, "small");
+    let filler = fill(&mount);
+    let filler_file = fs::File::options().write(true).open(&filler).unwrap();
+    filler_file.set_len(filler_file.metadata().unwrap().len() - (3 << 20)).unwrap();
+    drop(filler_file);
+    wait_for_report(server, "disk", false);
+
+    let large = "x".repeat(4 << 20);
+    let reply = client.command(&["SET", "large", &large]).to_string();
+    assert!(reply.contains("the disk is full"), "{reply}");
+
+    // The journal counts as full for a moment, and a partition's report can be a few seconds old.
+    let refused_at = Instant::now();
+    while refused_at.elapsed() < Duration::from_secs(4) {
+        set(&mut client, 0, "small");
+        wait_for_status(server, "/readyz?synced", 200);
+    }
+    check_report(server, "disk", true).unwrap();
+
+    fs::remove_file(filler).unwrap();
+    wait_for_report(server, "disk", false);
+    assert!(refused_at.elapsed() < Duration::from_secs(55), "the report ended only because it was a minute old");
+    assert_eq!(client.command(&["SET", "large", &large]), RespReply::Simple("OK".into()));
+}
+
+#[test]
+fn a_standalone_server_reports_that_only_large_writes_are_refused() {
+    check_nearly_full_disk(&mut Server::start());
+}
+
+#[test]
+fn a_cluster_reports_that_only_large_writes_are_refused() {
+    check_nearly_full_disk(&mut Nodes::unpartitioned(1)[0]);
+}
+
+#[test]
+fn partitions_report_that_only_large_writes_are_refused() {
+    check_nearly_full_disk(&mut Nodes::start(12, 1)[0]);
 }
 
 #[test]

@@ -74,7 +74,9 @@ impl Cluster {
             return Some(problem("log-failed", detail));
         }
 
-        if self.log.is_full() {
+        // A follower cannot skip a large entry, even if it has space for smaller ones.
+        let is_stuck = self.log.has_rejected_entry() && self.engine.is_refusing_large_writes();
+        if self.log.is_full() || is_stuck {
             return Some(problem("disk-full", "the member's disk is full. It resumes when space is freed"));
         }
         let (_, failure) = self.download().failure.clone()?;

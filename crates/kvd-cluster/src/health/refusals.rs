@@ -11,6 +11,8 @@ const MEMORY_FULL: &str = "the memory limit is reached. Delete keys, or raise me
 
 const DISK_FULL: &str = "the disk is full. Writes resume when space is freed";
 
+const DISK_NEARLY_FULL: &str = "the disk is too full for large writes. They resume when space is freed";
+
 /// Returns the code and the description of each reason why a standalone store or a leader refuses writes.
 pub fn store_refusals(engine: &Engine) -> Vec<(&'static str, String)> {
     let mut refusals = Vec::from_iter(journal_refusal(engine));
@@ -33,7 +35,8 @@ fn journal_refusal(engine: &Engine) -> Option<(&'static str, String)> {
     match durability.pause {
         Some(Pause::System(reason)) => Some(("resources", reason)),
         Some(Pause::Space(reason) | Pause::Unwritten(reason)) => Some(("disk", reason)),
-        None => durability.is_full.then(|| ("disk", DISK_FULL.to_owned())),
+        None if durability.is_full => Some(("disk", DISK_FULL.to_owned())),
+        None => engine.is_refusing_large_writes().then(|| ("disk", DISK_NEARLY_FULL.to_owned())),
     }
 }
 

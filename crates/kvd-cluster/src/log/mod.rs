@@ -96,6 +96,8 @@ struct State {
     failure: Option<String>,
     /// Whether the log writer thread is waiting for disk space.
     is_blocked: bool,
+    /// Whether an entry from the leader has found no disk space since the last append.
+    has_rejected_entry: bool,
     is_closing: bool,
     /// Whether a task is waiting to write the commit index.
     is_commit_index_due: bool,
@@ -133,6 +135,7 @@ impl Log {
             applied: 0,
             failure: None,
             is_blocked: false,
+            has_rejected_entry: false,
             is_closing: false,
             is_commit_index_due: false,
             waiting: 0,
@@ -239,6 +242,10 @@ impl Log {
         self.0.space.is_full() || self.state().is_blocked
     }
 
+    pub(crate) fn has_rejected_entry(&self) -> bool {
+        self.state().has_rejected_entry
+    }
+
     /// Pauses the writer thread while the disk is full. Returns false if the member is shutting down and the thread
     /// must give up.
     pub(crate) fn wait_for_space(&self, pause: Duration) -> bool {
@@ -277,6 +284,10 @@ impl Log {
                     if allocated.await.is_err() {
                         return Err(ReserveError::Failed);
                     }
+                }
+                Err(error @ ReserveError::DiskFull { .. }) => {
+                    self.state().has_rejected_entry = true;
+                    return Err(error);
                 }
                 reserved => return reserved,
             }

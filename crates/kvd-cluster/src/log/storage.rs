@@ -111,6 +111,7 @@ impl RaftLogStorage<Types> for Log {
         let entries: Vec<_> = appended.iter().map(|entry| (to_log(entry), reservation(entry))).collect();
 
         let mut state = self.state();
+        state.has_rejected_entry = false;
         for entry in &appended {
             state.outline.push(entry);
         }

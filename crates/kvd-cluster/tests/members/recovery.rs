@@ -160,6 +160,27 @@ async fn a_write_that_no_follower_can_store_ends_in_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_keeps_its_alarm_while_a_large_entry_does_not_fit() {
+    let _alone = INJECTION_LOCK.read().await;
+    let group = group_of(3).await;
+    let (leader, followers) = group.roles().await;
+    let follower = followers[0];
+    let disk = &group.disks[&follower];
+    disk.set_capacity(disk.used() + (1 << 20));
+    group.put("large", &"x".repeat(3 << 20)).await;
+    group.alarm(follower, "disk-full").await;
+
+    // Without further attempts to append the entry, the journal no longer counts as full.
+    group.network.cut(leader, follower);
+    let has_no_alarm = async || group.running[&follower].cluster.own_alarm().is_none().then_some(());
+    let ended = tokio::time::timeout(Duration::from_secs(1), until("the end of the alarm", has_no_alarm)).await;
+    assert!(ended.is_err(), "the alarm has ended, although the entry does not fit");
+
+    disk.set_capacity(u64::MAX / 2);
+    until("the end of the alarm", has_no_alarm).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_has_failed_is_replaced() {
     let _alone = INJECTION_LOCK.read().await;
     let group = group_of(3).await;

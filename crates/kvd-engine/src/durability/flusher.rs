@@ -388,6 +388,12 @@ impl Engine {
         self.journal().snapshots.disk_free_bytes()
     }
 
+    /// Returns whether the disk still lacks the space for a large write that was refused within the last minute.
+    pub fn is_refusing_large_writes(&self) -> bool {
+        let Some(journal) = self.parts().durable.get() else { return false };
+        journal.space.last_refusal().still_applies(|| journal.snapshots.disk_free_bytes())
+    }
+
     /// Returns the durability status, or `None` if the store has no journal.
     pub fn durability(&self) -> Option<Durability> {
         let journal = self.parts().durable.get()?;

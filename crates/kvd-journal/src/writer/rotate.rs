@@ -144,6 +144,7 @@ impl Writer {
             match self.rotate(more, usual, kept_free) {
                 Ok(()) => {
                     self.space.set_headroom(headroom(&self.options, usual));
+                    self.space.last_refusal().note_allocated(more);
                     // Clear the disk-full state only after the full allocation succeeds, so that the disk counts as
                     // full during retries.
                     if more == needed {
@@ -151,7 +152,12 @@ impl Writer {
                     }
                     return Ok(true);
                 }
-                Err(error @ Error::DiskFull { .. }) => {
+                Err(error @ Error::DiskFull { needed: disk_bytes, .. }) => {
+                    // If even `low` bytes are missing, the journal stays full until it gets them.
+                    if more == needed && requested > low {
+                        self.space.last_refusal().record(wanted, disk_bytes, self.disk.free_bytes());
+                    }
+
                     // One oversized reservation must not block the others, so retry with half the size.
                     let less = low.max(more / 2);
                     if less == more || less <= free {
