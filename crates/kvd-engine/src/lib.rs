@@ -193,7 +193,7 @@ pub use kvd_journal::EffectCursor;
 pub use memory::buffers::Buffers;
 pub use memory::heap::{Defragmentation, Heap};
 pub use memory::policy::MemoryPolicy;
-pub use memory::pool::MemoryPool;
+pub use memory::pool::{MemoryPool, PoolReservation};
 pub use memory::usage::tolerated_bytes;
 pub use stats::{DatabaseTotals, Operations, Stats, Totals, WatchStats};
 pub use store::{Engine, Worker};

@@ -12,6 +12,10 @@ fn open_two(memory_policy: MemoryPolicy) -> [Engine; 2] {
     [Engine::open(config.clone()), Engine::open(config)]
 }
 
+fn open_in(pool: MemoryPool) -> Engine {
+    Engine::open(Config { memory_pool: Some(pool), memory_bytes_max: SHARE_BYTES, ..Config::default() })
+}
+
 fn set(engine: &Engine, number: u64, len: usize) -> Result<Reply, Error> {
     let key = Key::new(number.to_string().into_bytes()).unwrap();
     engine.execute(&mut engine.worker(), &Command::Set(Set::new(key, vec![0; len])))
@@ -70,10 +74,12 @@ fn withheld_memory_stays_unused() {
 }
 
 #[test]
-fn memory_that_is_withheld_for_a_loading_store_counts_once() {
-    let [serving, loading] = open_two(MemoryPolicy::Reject);
-    serving.set_in_service(true);
-    serving.withhold_memory(POOL_BYTES / 2);
+fn memory_that_is_reserved_for_a_loading_store_counts_once() {
+    let pool = MemoryPool::new(POOL_BYTES, Buffers::default());
+    let reservation = pool.reservation();
+    reservation.reserve(POOL_BYTES / 2);
+    let serving = open_in(pool);
+    let loading = open_in(reservation.pool());
     set(&loading, 0, POOL_BYTES as usize / 4).unwrap();
     settled_bytes(&loading);
 
@@ -82,12 +88,33 @@ fn memory_that_is_withheld_for_a_loading_store_counts_once() {
 }
 
 #[test]
+fn a_reservation_outlives_its_store() {
+    let pool = MemoryPool::new(POOL_BYTES, Buffers::default());
+    let reservation = pool.reservation();
+    let serving = open_in(pool);
+    let closed = open_in(reservation.pool());
+    set(&closed, 0, POOL_BYTES as usize / 2).unwrap();
+    let closed_bytes = settled_bytes(&closed);
+    drop(closed);
+
+    fill(&serving);
+    assert!((settled_bytes(&serving) + closed_bytes).abs_diff(POOL_BYTES) < 10_000);
+
+    let reopened = open_in(reservation.pool());
+    set(&reopened, 0, POOL_BYTES as usize / 4).unwrap();
+    settled_bytes(&reopened);
+    assert!(matches!(set(&serving, u64::MAX, 100_000), Err(Error::MemoryFull { .. })));
+
+    reservation.reserve(0);
+    set(&serving, u64::MAX, 100_000).unwrap();
+}
+
+#[test]
 fn a_store_in_service_counts_in_addition_to_the_withheld_memory() {
     let [engine, other] = open_two(MemoryPolicy::Reject);
     engine.withhold_memory(POOL_BYTES / 2);
     set(&other, 0, POOL_BYTES as usize / 4).unwrap();
     let other_bytes = settled_bytes(&other);
-    other.set_in_service(true);
 
     fill(&engine);
     assert!((settled_bytes(&engine) + other_bytes).abs_diff(POOL_BYTES / 2) < 10_000);

@@ -79,16 +79,6 @@ impl Engine {
         }
     }
 
-    /// Says whether the amounts that are withheld from the other stores of the pool take this store's size into account.
-    ///
-    /// A store is out of service until the first call. While it is loaded or closed, its node withholds memory for it as for any
-    /// replica that it lacks, so its size is deducted from those amounts instead of being counted twice.
-    pub fn set_in_service(&self, is_in_service: bool) {
-        if let Some(pool) = &self.parts().pool {
-            pool.set_in_service(is_in_service);
-        }
-    }
-
     /// Returns whether [`maintain`](Engine::maintain) may have to free memory for the other stores of the pool.
     pub fn is_pool_nearly_full(&self) -> bool {
         is_pool_nearly_full(self.parts())

@@ -6,10 +6,13 @@
 //!
 //! A store that evicts only keys with an expiry is guaranteed no share, because the other stores may have no such keys. Instead,
 //! all stores that have such keys evict when the pool is full, and a write may overfill the pool slightly in the meantime.
+//!
+//! A store's size counts through a [`PoolReservation`]. A node keeps one for each partition, so that the memory of a replica
+//! stays reserved while the replica is closed and loaded again.
 
 // These are standard atomics even in model checker builds. They are only sizes, so all accesses are relaxed.
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::memory::buffers::Buffers;
 
@@ -18,15 +21,17 @@ const PUBLISHED_STEP_BYTES: u64 = 4 << 10;
 
 /// The memory that several stores share. Clones refer to the same pool.
 #[derive(Clone, Debug)]
-pub struct MemoryPool(Arc<Shared>);
+pub struct MemoryPool {
+    shared: Arc<Shared>,
+    /// The reservation of the stores that are opened with this handle. Without one, each store gets its own.
+    reservation: Option<Arc<PoolReservation>>,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
     bytes_max: AtomicU64,
-    /// The sum of the published sizes. Concurrent updates can briefly make it negative.
-    store_bytes: AtomicI64,
-    /// The part of `store_bytes` that belongs to stores that are out of service.
-    out_of_service_bytes: AtomicI64,
+    /// The sum of the bytes that the reservations count.
+    store_bytes: AtomicU64,
     buffers: Buffers,
     /// See [`MemoryPool::set_other_nodes`].
     remote_buffer_bytes: AtomicU64,
@@ -38,43 +43,115 @@ struct Shared {
 impl MemoryPool {
     /// Creates a pool of `bytes_max` bytes, towards which `buffers` also count.
     pub fn new(bytes_max: u64, buffers: Buffers) -> MemoryPool {
-        MemoryPool(Arc::new(Shared { bytes_max: AtomicU64::new(bytes_max), buffers, ..Shared::default() }))
+        let shared = Arc::new(Shared { bytes_max: AtomicU64::new(bytes_max), buffers, ..Shared::default() });
+        MemoryPool { shared, reservation: None }
+    }
+
+    /// Creates an empty reservation.
+    pub fn reservation(&self) -> Arc<PoolReservation> {
+        let pool = Arc::clone(&self.shared);
+        Arc::new(PoolReservation { pool, sizes: Mutex::default(), unused_bytes: AtomicU64::new(0) })
     }
 
     pub fn set_limit(&self, bytes_max: u64) {
-        self.0.bytes_max.store(bytes_max, Ordering::Relaxed); // Relaxed: only a size
+        self.shared.bytes_max.store(bytes_max, Ordering::Relaxed); // Relaxed: only a size
     }
 
     /// Describes the other nodes to the stores that evict. These stores reserve `buffer_bytes`, the largest buffers of any node.
     /// `can_wait` says whether the other nodes' leaders evict down to this pool's limit, so that waiting for them helps.
     pub fn set_other_nodes(&self, buffer_bytes: u64, can_wait: bool) {
-        self.0.remote_buffer_bytes.store(buffer_bytes, Ordering::Relaxed); // Relaxed: only a size
-        self.0.can_wait.store(can_wait, Ordering::Relaxed); // Relaxed: the flag guards no other data
+        self.shared.remote_buffer_bytes.store(buffer_bytes, Ordering::Relaxed); // Relaxed: only a size
+        self.shared.can_wait.store(can_wait, Ordering::Relaxed); // Relaxed: the flag guards no other data
     }
+}
+
+/// The part of a pool that belongs to one partition. It counts as the larger of the reserved bytes and its store's size.
+///
+/// A store that is dropped leaves its size reserved, until the next call of [`reserve`](PoolReservation::reserve).
+#[derive(Debug)]
+pub struct PoolReservation {
+    pool: Arc<Shared>,
+    sizes: Mutex<Sizes>,
+    /// The reserved bytes that no store uses. Writes read them without locking `sizes`.
+    unused_bytes: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Sizes {
+    reserved_bytes: u64,
+    /// The sum of the published sizes. A closed store can still exist when its successor is opened.
+    used_bytes: u64,
+}
+
+impl Sizes {
+    fn counted_bytes(&self) -> u64 {
+        self.reserved_bytes.max(self.used_bytes)
+    }
+}
+
+impl PoolReservation {
+    /// Returns the pool, for opening a store that counts through this reservation.
+    pub fn pool(self: &Arc<PoolReservation>) -> MemoryPool {
+        MemoryPool { shared: Arc::clone(&self.pool), reservation: Some(Arc::clone(self)) }
+    }
+
+    /// Keeps `bytes` of the pool from the other stores, even while this reservation's store is smaller or does not exist.
+    pub fn reserve(&self, bytes: u64) {
+        self.update(|sizes| sizes.reserved_bytes = bytes);
+    }
+
+    /// Like [`reserve`](PoolReservation::reserve), but never raises the reserved bytes.
+    pub fn shrink_to(&self, bytes: u64) {
+        self.update(|sizes| sizes.reserved_bytes = sizes.reserved_bytes.min(bytes));
+    }
+
+    /// Returns the size of the reservation's store in bytes, even if that is still loading or already closed.
+    pub fn used_bytes(&self) -> u64 {
+        locked(&self.sizes).used_bytes
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Sizes)) {
+        let mut sizes = locked(&self.sizes);
+        let before = sizes.counted_bytes();
+        change(&mut sizes);
+
+        // A decrease wraps around, and so does the addition.
+        let growth = sizes.counted_bytes().wrapping_sub(before);
+        self.pool.store_bytes.fetch_add(growth, Ordering::Relaxed); // Relaxed: only a size
+        self.unused_bytes.store(sizes.counted_bytes() - sizes.used_bytes, Ordering::Relaxed); // Relaxed: only a size
+    }
+}
+
+impl Drop for PoolReservation {
+    fn drop(&mut self) {
+        self.reserve(0);
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One store's account in a pool.
 pub(crate) struct PoolAccount {
     pool: Arc<Shared>,
+    reservation: Arc<PoolReservation>,
+    /// Changes only while the reservation is locked.
     published_bytes: AtomicU64,
     /// See [`Engine::withhold_memory`](crate::Engine::withhold_memory).
     withheld_bytes: AtomicU64,
-    /// See [`Engine::set_in_service`](crate::Engine::set_in_service).
-    is_in_service: AtomicBool,
-    /// This store's part of the pool's `out_of_service_bytes`.
-    out_of_service_bytes: AtomicI64,
     /// Whether the store is counted in `expiring_stores`.
     is_expiring: AtomicBool,
 }
 
 impl PoolAccount {
     pub(crate) fn new(pool: MemoryPool) -> PoolAccount {
+        let reservation = pool.reservation.clone().unwrap_or_else(|| pool.reservation());
         PoolAccount {
-            pool: pool.0,
+            pool: pool.shared,
+            reservation,
             published_bytes: AtomicU64::new(0),
             withheld_bytes: AtomicU64::new(0),
-            is_in_service: AtomicBool::new(false),
-            out_of_service_bytes: AtomicI64::new(0),
             is_expiring: AtomicBool::new(false),
         }
     }
@@ -90,24 +167,11 @@ impl PoolAccount {
 
     pub(crate) fn publish(&self, bytes: u64) {
         if bytes.abs_diff(self.published_bytes()) >= PUBLISHED_STEP_BYTES {
-            let before = self.published_bytes.swap(bytes, Ordering::Relaxed); // Relaxed: only a size
-            self.pool.store_bytes.fetch_add(bytes as i64 - before as i64, Ordering::Relaxed); // Relaxed: only a size
-
-            // Relaxed: the flag guards no other data.
-            if !self.is_in_service.load(Ordering::Relaxed) {
-                self.publish_out_of_service(bytes);
-            }
+            self.reservation.update(|sizes| {
+                let before = self.published_bytes.swap(bytes, Ordering::Relaxed); // Relaxed: only a size
+                sizes.used_bytes = sizes.used_bytes - before + bytes;
+            });
         }
-    }
-
-    pub(crate) fn set_in_service(&self, is_in_service: bool) {
-        self.is_in_service.store(is_in_service, Ordering::Relaxed); // Relaxed: the flag guards no other data
-        self.publish_out_of_service(if is_in_service { 0 } else { self.published_bytes() });
-    }
-
-    fn publish_out_of_service(&self, bytes: u64) {
-        let before = self.out_of_service_bytes.swap(bytes as i64, Ordering::Relaxed); // Relaxed: only a size
-        self.pool.out_of_service_bytes.fetch_add(bytes as i64 - before, Ordering::Relaxed); // Relaxed: only a size
     }
 
     /// Publishes whether the store has keys with an expiry.
@@ -126,19 +190,13 @@ impl PoolAccount {
         self.withheld_bytes.store(bytes, Ordering::Relaxed); // Relaxed: only a size
     }
 
-    /// Returns the bytes of the pool that stores use, or that are withheld from this store.
+    /// Returns the bytes of the pool that stores use, that are reserved for other stores, or that are withheld from this store.
     fn stored_bytes(&self) -> u64 {
-        let store_bytes = self.pool.store_bytes.load(Ordering::Relaxed).max(0); // Relaxed: only a size
-        store_bytes as u64 + self.withheld_bytes()
-    }
+        let store_bytes = self.pool.store_bytes.load(Ordering::Relaxed); // Relaxed: only a size
+        let own_unused_bytes = self.reservation.unused_bytes.load(Ordering::Relaxed); // Relaxed: only a size
+        let withheld_bytes = self.withheld_bytes.load(Ordering::Relaxed); // Relaxed: only a size
 
-    /// Returns the withheld bytes, less those that the pool already counts for other stores that are out of service.
-    fn withheld_bytes(&self) -> u64 {
-        let all_bytes = self.pool.out_of_service_bytes.load(Ordering::Relaxed); // Relaxed: only a size
-        let own_bytes = self.out_of_service_bytes.load(Ordering::Relaxed); // Relaxed: only a size
-        let counted_bytes = (all_bytes - own_bytes).max(0) as u64;
-
-        self.withheld_bytes.load(Ordering::Relaxed).saturating_sub(counted_bytes) // Relaxed: only a size
+        store_bytes.saturating_sub(own_unused_bytes) + withheld_bytes
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
@@ -171,7 +229,9 @@ impl PoolAccount {
 impl Drop for PoolAccount {
     fn drop(&mut self) {
         self.publish_expiring(false);
-        self.publish_out_of_service(0);
-        self.pool.store_bytes.fetch_sub(self.published_bytes() as i64, Ordering::Relaxed); // Relaxed: only a size
+        self.reservation.update(|sizes| {
+            sizes.reserved_bytes = sizes.reserved_bytes.max(self.published_bytes());
+            sizes.used_bytes -= self.published_bytes();
+        });
     }
 }

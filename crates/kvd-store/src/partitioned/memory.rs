@@ -3,6 +3,8 @@
 //! A node's replicas share its memory through a [`MemoryPool`](kvd_engine::MemoryPool), and followers never refuse a write. If a
 //! follower's node holds more data than the leader's, the leader therefore leaves that difference unused. The partitions that
 //! both nodes hold cancel out, so the delay of the reports matters only for the others.
+//!
+//! A node also reserves memory for each replica that it is about to copy or load. Such a partition counts as held.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,10 +87,23 @@ fn update_pool(node: &Node) {
 
 fn update_replicas(node: &Node, nodes: &BTreeMap<String, BTreeSet<u16>>) {
     let replicas = node.replicas();
-    let local_partitions = replicas.iter().map(|replica| replica.number).collect();
-    let withheld = withheld_bytes(&local_partitions, nodes.values(), &partition_sizes(node));
-    let share = node.memory_share();
+    let open_partitions = replicas.iter().map(|replica| replica.number).collect();
+    let assigned_partitions = nodes.get(&node.address).cloned().unwrap_or_default();
+    let sizes = partition_sizes(node);
+    let reserved = reserved_bytes(&open_partitions, &assigned_partitions, &sizes);
 
+    // Memory that moves between a reservation and the withheld amounts must not count twice, even briefly. Reservations therefore
+    // shrink before those amounts change, and grow afterwards.
+    let mut local_bytes = 0;
+    for (number, reservation) in (0..).zip(&node.reservations) {
+        let index = usize::from(number);
+        reservation.shrink_to(reserved[index]);
+        let is_open = open_partitions.contains(&number);
+        local_bytes += if is_open { sizes[index] } else { reserved[index].max(reservation.used_bytes()) };
+    }
+
+    let withheld = withheld_bytes(local_bytes, nodes.values(), &sizes);
+    let share = node.memory_share();
     for replica in &replicas {
         let engine = replica.engine();
         engine.withhold_memory(withheld[usize::from(replica.number)]);
@@ -98,10 +113,18 @@ fn update_replicas(node: &Node, nodes: &BTreeMap<String, BTreeSet<u16>>) {
         }
     }
 
-    // A replica that has just been opened enters service only now that no other replica withholds memory for it.
-    for replica in &replicas {
-        replica.engine().set_in_service(!replica.is_closed());
+    for (reservation, bytes) in node.reservations.iter().zip(reserved) {
+        reservation.reserve(bytes);
     }
+}
+
+/// Returns the memory to reserve for each partition. An open replica needs none, because it counts with its own size.
+fn reserved_bytes(open: &BTreeSet<u16>, assigned: &BTreeSet<u16>, sizes: &[u64]) -> Vec<u64> {
+    let mut reserved = vec![0; sizes.len()];
+    for number in assigned.difference(open) {
+        reserved[usize::from(*number)] = sizes[usize::from(*number)];
+    }
+    reserved
 }
 
 /// Returns the partitions that each node holds or is about to get. A node that is down counts too, because it must catch up.
@@ -133,13 +156,8 @@ pub(super) fn partition_sizes(node: &Node) -> Vec<u64> {
 }
 
 /// Returns, for each partition, how much more data its fullest node holds than the local node.
-fn withheld_bytes<'n>(
-    local: &BTreeSet<u16>,
-    nodes: impl Iterator<Item = &'n BTreeSet<u16>>,
-    sizes: &[u64],
-) -> Vec<u64> {
+fn withheld_bytes<'n>(local_bytes: u64, nodes: impl Iterator<Item = &'n BTreeSet<u16>>, sizes: &[u64]) -> Vec<u64> {
     let total = |partitions: &BTreeSet<u16>| partitions.iter().map(|number| sizes[usize::from(*number)]).sum::<u64>();
-    let local_bytes = total(local);
 
     let mut withheld = vec![0; sizes.len()];
     for partitions in nodes {
@@ -159,7 +177,14 @@ mod tests {
     #[test]
     fn a_partition_leaves_room_for_its_fullest_node() {
         let nodes = [BTreeSet::from([0, 1, 2]), BTreeSet::from([0, 3]), BTreeSet::from([1]), BTreeSet::from([0, 2, 3])];
-        let withheld = withheld_bytes(&nodes[0], nodes.iter(), &[10, 20, 5, 70]);
+        let withheld = withheld_bytes(10 + 20 + 5, nodes.iter(), &[10, 20, 5, 70]);
         assert_eq!(withheld[..3], [50, 0, 50]);
+    }
+
+    #[test]
+    fn memory_is_reserved_for_the_assigned_partitions_that_are_not_open() {
+        let open = BTreeSet::from([0, 1]);
+        let assigned = BTreeSet::from([1, 2]);
+        assert_eq!(reserved_bytes(&open, &assigned, &[10, 20, 5, 70]), [0, 0, 5, 0]);
     }
 }

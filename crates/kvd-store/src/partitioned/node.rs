@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use kvd_cluster::rpc::RpcPool;
 use kvd_cluster::{Cluster, Host, Layout, Links, MemberInfo, Throttle};
 use kvd_config::Config;
-use kvd_engine::{Buffers, Engine, MemoryPool};
+use kvd_engine::{Buffers, Engine, MemoryPool, PoolReservation};
 use kvd_journal::Redo;
 use kvd_rest::reads::Reads;
 use kvd_two_phase::LamportClock;
@@ -73,6 +73,8 @@ pub struct Node {
     maintenance: SharedMaintenance,
     /// The memory that the replicas share.
     pub(crate) memory: MemoryPool,
+    /// Each partition's part of `memory`, indexed by partition number.
+    pub(crate) reservations: Box<[Arc<PoolReservation>]>,
     /// The RPC connections used by tasks on `runtime`.
     pub(crate) calls: RpcPool,
     /// This node's current status report.
@@ -98,6 +100,7 @@ impl Node {
         let Some(layout) = cluster.layout() else { return Ok(None) };
         let partitions = u16::try_from(layout.placement.len()).ok().and_then(Partitions::new);
         let partitions = partitions.context("the store has more partitions than this version of kvd supports")?;
+        let memory = MemoryPool::new(config.memory.bytes_max(), storage.buffers.clone());
 
         Ok(Some(Arc::new(Node {
             partitions,
@@ -107,7 +110,8 @@ impl Node {
             host: Host::start(&cluster, member.links().clone(), member.runtime().clone())
                 .context("cannot start a thread")?,
             maintenance: SharedMaintenance::start(storage)?,
-            memory: MemoryPool::new(config.memory.bytes_max(), storage.buffers.clone()),
+            reservations: (0..partitions.count()).map(|_| memory.reservation()).collect(),
+            memory,
             lamport_clock: Arc::new(LamportClock::new(cluster.id())),
             cluster,
             storage: Arc::clone(storage),
@@ -176,7 +180,7 @@ impl Node {
         let durability = config.durability.context("a cluster member requires on-disk storage")?;
         // One replica can need the node's entire memory.
         engine.memory_bytes_max = self.memory_bytes_max();
-        engine.memory_pool = Some(self.memory.clone());
+        engine.memory_pool = Some(self.reservations[usize::from(number)].pool());
         // The replica can start to evict before the node's tasks run, so it needs the cluster's policy now.
         engine.memory_policy = self.cluster.engine().memory_policy();
 

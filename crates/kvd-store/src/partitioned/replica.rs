@@ -170,7 +170,6 @@ impl Replica {
         let _span = span(self.number).entered();
         self.is_closed.store(true, Ordering::Release); // Release: pairs with the load in `is_closed`
         self.closing.notify_waiters();
-        self.engine().set_in_service(false);
         if let Some(state) = &*locked(&self.participant_state) {
             state.end();
         }
