@@ -149,6 +149,9 @@ impl Relocator {
 
 #[cfg(test)]
 mod tests {
+    use std::env;
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -157,11 +160,22 @@ mod tests {
         assert_eq!(read(c"opt.tcache_max"), 16_384);
     }
 
+    /// jemalloc ignores the options that it has removed without a warning, and some options have no control to read them back.
+    /// With `confirm_conf`, it prints each option that it accepts at startup.
+    #[test]
+    fn jemalloc_ignores_no_option() {
+        let mut test = Command::new(env::current_exe().unwrap());
+        test.arg("jemalloc_uses_the_options").env("_RJEM_MALLOC_CONF", "confirm_conf:true");
+        let printed = String::from_utf8(test.output().unwrap().stderr).unwrap();
+
+        for option in crate::OPTIONS_TEXT.trim_end_matches('\0').split(',') {
+            assert!(printed.contains(&format!("Set conf value: {option}\n")), "jemalloc ignores {option}:\n{printed}");
+        }
+    }
+
     #[test]
     fn the_store_counts_the_sizes_that_jemalloc_hands_out() {
-        // The sizes of large blocks depend on the page size.
-        let bytes_max = if read(c"arenas.page") == 4_096 { 300_000 } else { 16_384 };
-        for bytes in 9..bytes_max {
+        for bytes in 9..1_200_000 {
             // SAFETY: the size is not 0.
             assert_eq!(kvd_tree::allocated_bytes(bytes), unsafe { tikv_jemalloc_sys::nallocx(bytes, 0) }, "{bytes}");
         }

@@ -1,7 +1,7 @@
 //! The global allocator: jemalloc, behind a small cache for each worker thread.
 //!
-//! jemalloc places blocks below 16 KiB in *slabs*, which are runs of pages with blocks of one size. A slab is freed only when all
-//! of its blocks are. [`Usage`] shows how much memory that wastes, and [`Relocator`] finds the blocks that should move.
+//! jemalloc places blocks below four pages in *slabs*, which are runs of pages with blocks of one size. A slab is freed only when
+//! all of its blocks are. [`Usage`] shows how much memory that wastes, and [`Relocator`] finds the blocks that should move.
 
 mod control;
 mod mappings;
@@ -21,23 +21,21 @@ const ALWAYS_ALIGNED: usize = 8;
 const QUANTUM: usize = 16;
 
 /// jemalloc's options, as a C string. Each arena and each thread's cache holds unused memory, so there is one arena per core
-/// instead of four, and the caches are smaller but are trimmed less often. They hold blocks of up to 16 KiB, because each
-/// write to a shorter string copies it.
+/// instead of four, and the caches hold blocks of up to 16 KiB instead of 32 KiB. They need that size, because each write to a
+/// shorter string copies it. A cache is trimmed after 4 MiB of allocations instead of 64 KiB, which saves CPU time.
 /// Freed pages return to the operating system after a second instead of ten.
 macro_rules! options {
     ($further:literal) => {
-        concat!(
-            "narenas_ratio:1,tcache_max:16384,tcache_nslots_small_max:64,tcache_gc_incr_bytes:4194304,dirty_decay_ms:1000",
-            $further,
-            "\0"
-        )
+        concat!("narenas_ratio:1,tcache_max:16384,tcache_gc_incr_bytes:4194304,dirty_decay_ms:1000", $further, "\0")
     };
 }
 
 /// Only Linux has transparent huge pages. Elsewhere, jemalloc would print a warning.
+const OPTIONS_TEXT: &str = if kvd_platform::IS_LINUX { options!(",thp:always") } else { options!("") };
+
 // SAFETY: jemalloc declares this symbol as a weak pointer to a C string, which programs may define.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &u8 = &if kvd_platform::IS_LINUX { options!(",thp:always") } else { options!("") }.as_bytes()[0];
+static OPTIONS: &u8 = &OPTIONS_TEXT.as_bytes()[0];
 
 pub struct Jemalloc;
 
