@@ -277,5 +277,9 @@ impl Engine {
         self.0.closed.store(true, Ordering::Release);
         // Commits check `closed` under the sequencer lock, so none can succeed after this thread has taken that lock.
         drop(self.0.sequencer.enter());
+
+        if let Some(pool) = &self.0.pool {
+            pool.end_maintenance();
+        }
     }
 }

@@ -1,7 +1,11 @@
 //! Tests stores that share a memory limit.
 
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
 use kvd_engine::{Buffers, Config, Engine, MemoryPolicy, MemoryPool};
-use kvd_types::{Command, Error, Key, Reply, Set};
+use kvd_types::{Command, Delete, Error, Key, Reply, Set};
 
 const POOL_BYTES: u64 = 4 << 20;
 const SHARE_BYTES: u64 = POOL_BYTES / 4;
@@ -134,4 +138,62 @@ fn a_cache_takes_its_share_back_from_a_larger_one() {
     }
     assert_eq!(small.stats().totals.keys, 900);
     assert!(settled_bytes(&small) + settled_bytes(&large) <= POOL_BYTES);
+}
+
+/// Opens two stores that keep history. The second one has been maintained, and then nearly fills the pool.
+fn open_two_with_history() -> [Engine; 2] {
+    let memory_pool = Some(MemoryPool::new(POOL_BYTES, Buffers::default()));
+    let config = Config { memory_pool, memory_bytes_max: SHARE_BYTES, history: 1, ..Config::default() };
+    let [writer, other] = [Engine::open(config.clone()), Engine::open(config)];
+
+    settled_bytes(&other);
+    for number in 0..38 {
+        set(&other, number, 100_000).unwrap();
+    }
+    [writer, other]
+}
+
+fn start_large_write(engine: &Engine) -> Receiver<Result<Reply, Error>> {
+    let engine = engine.clone();
+    let (sender, receiver) = channel();
+    thread::spawn(move || sender.send(set(&engine, 0, SHARE_BYTES as usize)));
+    receiver
+}
+
+#[test]
+fn a_write_waits_until_other_stores_have_dropped_their_history() {
+    let [writer, other] = open_two_with_history();
+    for number in 0..38 {
+        let key = Key::new(number.to_string().into_bytes()).unwrap();
+        other.execute(&mut other.worker(), &Command::Delete(Delete::new(key))).unwrap();
+    }
+
+    let write = start_large_write(&writer);
+    assert_eq!(write.recv_timeout(Duration::from_millis(1_500)), Err(RecvTimeoutError::Timeout));
+
+    settled_bytes(&other);
+    write.recv().unwrap().unwrap();
+}
+
+#[test]
+fn a_write_is_refused_once_other_stores_have_nothing_to_drop() {
+    for is_closed in [false, true] {
+        let [writer, other] = open_two_with_history();
+        if is_closed {
+            other.close();
+        }
+
+        let started = Instant::now();
+        let write = start_large_write(&writer);
+        let written = loop {
+            if !is_closed {
+                settled_bytes(&other);
+            }
+            if let Ok(written) = write.recv_timeout(Duration::from_millis(10)) {
+                break written;
+            }
+        };
+        assert!(matches!(written, Err(Error::MemoryFull { .. })), "{written:?}");
+        assert!(started.elapsed() < Duration::from_secs(5), "the write waited for the whole timeout");
+    }
 }

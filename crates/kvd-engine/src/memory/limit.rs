@@ -38,12 +38,10 @@ const IN_FLIGHT_SHARE: u64 = 32;
 /// A write may exceed its estimate up to the free memory divided by this number, which leaves room for concurrent writes.
 const GRANT_SHARE: u64 = 16;
 
-/// How long a write waits for the other stores of its pool to evict, and how often it checks. Their leaders can be remote.
+/// The longest time that a write waits for the other stores of its pool to evict or to drop history, and how often it checks.
+/// Their leaders can be remote.
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// How long the first write that does not fit waits for the other stores of its pool to drop history.
-const SHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The free memory below which the stores of a small pool drop their caches. It must last for the writes until they have done so.
 const SHED_MARGIN_BYTES: u64 = 8 << 20;
@@ -167,7 +165,12 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
     let mut is_flushed = false;
     let mut is_eviction_useful = None;
     let mut waited = Duration::ZERO;
+    let mut shed_request = None;
     loop {
+        // Check this before measuring, so that the measurement includes all that the other stores have freed.
+        let have_others_shed =
+            shed_request.zip(store.pool.as_ref()).is_some_and(|(request, pool)| pool.have_others_shed(request));
+
         // Clean up one slice at a time, and stop as soon as the write fits.
         let more_to_free = clean_up(store, worker);
         let memory = Memory::of(store, &mut worker.reader);
@@ -227,11 +230,13 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
         }
 
         // The next maintenance of the pool's other stores drops the history of their deleted keys.
-        let awaits_history = store.keeps_history() && is_pool_nearly_full(store) && waited < SHED_TIMEOUT;
+        let awaits_history = store.keeps_history() && is_pool_nearly_full(store) && !have_others_shed;
         // Their evictions free the pool only up to its limit, which does not help a large write.
-        let awaits_eviction =
-            volatile_pool(store).is_some() && needed < in_flight_bytes_max(store) && waited < POOL_TIMEOUT;
-        if (awaits_history || awaits_eviction) && !is_refusing(store, &memory) {
+        let awaits_eviction = volatile_pool(store).is_some() && needed < in_flight_bytes_max(store);
+        if (awaits_history || awaits_eviction) && waited < POOL_TIMEOUT && !is_refusing(store, &memory) {
+            if awaits_history && shed_request.is_none() {
+                shed_request = store.pool.as_ref().map(PoolAccount::request_shedding);
+            }
             std::thread::sleep(POOL_POLL_INTERVAL);
             waited += POOL_POLL_INTERVAL;
             continue;

@@ -3,6 +3,7 @@
 use crate::memory::limit::{
     drop_caches, in_flight_bytes_max, is_pool_nearly_full, is_pool_overdrawn, is_refusing, is_replicated, revoke_reader,
 };
+use crate::memory::pool::PoolAccount;
 use crate::memory::usage::{Memory, clean_up};
 use crate::memory::{evict, version_gc};
 use crate::store::{Engine, EngineState, Worker};
@@ -64,10 +65,13 @@ fn evict_for_old_versions(store: &EngineState, worker: &mut Worker) {
 
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &EngineState, worker: &mut Worker) -> bool {
+    let shed_request = store.pool.as_ref().map_or(0, PoolAccount::newest_shed_request);
+    let may_shed = is_replicated(store) || store.pool.is_some();
+
     store.recent_strings.trim(&store.changes);
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
     let more_to_evict = evict::evict_in_background(store, worker);
-    let more_to_free = clean_up(store, worker) || is_replicated(store) && shed(store, worker);
+    let more_to_free = clean_up(store, worker) || may_shed && shed(store, worker);
 
     if !more_to_free && !more_to_evict && is_pool_overdrawn(store) {
         evict_for_old_versions(store, worker);
@@ -77,5 +81,9 @@ pub(crate) fn maintain(store: &EngineState, worker: &mut Worker) -> bool {
     store.recent_strings.note_free_memory(memory.free_bytes(), &store.changes);
     // Forget a refusal whose cause has gone, even if nobody asks for the status.
     is_refusing(store, &memory);
+
+    if let Some(pool) = store.pool.as_ref().filter(|_| !more_to_free && store.check_open().is_ok()) {
+        pool.note_shed(shed_request);
+    }
     more_to_free || more_to_move || more_to_evict
 }

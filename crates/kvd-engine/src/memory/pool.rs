@@ -10,9 +10,9 @@
 //! A store's size counts through a [`PoolReservation`]. A node keeps one for each partition, so that the memory of a replica
 //! stays reserved while the replica is closed and loaded again.
 
-// These are standard atomics even in model checker builds. They are only sizes, so all accesses are relaxed.
+// These are standard types even in model checker builds, because they guard no data of the stores.
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::memory::buffers::Buffers;
 
@@ -38,6 +38,10 @@ struct Shared {
     can_wait: AtomicBool,
     /// The number of stores that have keys with an expiry. Concurrent updates can briefly make it negative.
     expiring_stores: AtomicI64,
+    /// The number of the newest request to shed memory. See [`PoolAccount::request_shedding`].
+    shed_request: AtomicU64,
+    /// The `served_request` of each store.
+    served_requests: Mutex<Vec<Weak<AtomicU64>>>,
 }
 
 impl MemoryPool {
@@ -142,17 +146,27 @@ pub(crate) struct PoolAccount {
     withheld_bytes: AtomicU64,
     /// Whether the store is counted in `expiring_stores`.
     is_expiring: AtomicBool,
+    /// The newest request to shed memory that the store's maintenance has served, or `u64::MAX` if it is not maintained.
+    served_request: Arc<AtomicU64>,
 }
 
 impl PoolAccount {
     pub(crate) fn new(pool: MemoryPool) -> PoolAccount {
         let reservation = pool.reservation.clone().unwrap_or_else(|| pool.reservation());
+        let served_request = Arc::new(AtomicU64::new(u64::MAX));
+
+        let mut served_requests = locked(&pool.shared.served_requests);
+        served_requests.retain(|served| served.strong_count() > 0);
+        served_requests.push(Arc::downgrade(&served_request));
+        drop(served_requests);
+
         PoolAccount {
             pool: pool.shared,
             reservation,
             published_bytes: AtomicU64::new(0),
             withheld_bytes: AtomicU64::new(0),
             is_expiring: AtomicBool::new(false),
+            served_request,
         }
     }
 
@@ -184,6 +198,33 @@ impl PoolAccount {
     /// Returns whether any store of the pool had keys with an expiry at its last maintenance.
     pub(crate) fn has_expiring_keys(&self) -> bool {
         self.pool.expiring_stores.load(Ordering::Relaxed) > 0 // Relaxed: only a count
+    }
+
+    /// Returns a number with which [`have_others_shed`](PoolAccount::have_others_shed) recognizes maintenance that starts later.
+    pub(crate) fn request_shedding(&self) -> u64 {
+        self.pool.shed_request.fetch_add(1, Ordering::Relaxed) + 1 // Relaxed: the number guards no other data
+    }
+
+    pub(crate) fn newest_shed_request(&self) -> u64 {
+        self.pool.shed_request.load(Ordering::Relaxed) // Relaxed: the number guards no other data
+    }
+
+    /// Records that maintenance that started after `request` has left nothing to free, and has published the store's size.
+    pub(crate) fn note_shed(&self, request: u64) {
+        self.served_request.store(request, Ordering::Release); // Release: pairs with the load in `have_others_shed`
+    }
+
+    /// Stops other stores from waiting for this store's maintenance.
+    pub(crate) fn end_maintenance(&self) {
+        self.note_shed(u64::MAX);
+    }
+
+    /// Returns whether every other store that is maintained has freed all that it can since `request`.
+    pub(crate) fn have_others_shed(&self, request: u64) -> bool {
+        let served_requests = locked(&self.pool.served_requests);
+        let stores = served_requests.iter().filter_map(Weak::upgrade);
+        let mut others = stores.filter(|served| !Arc::ptr_eq(served, &self.served_request));
+        others.all(|served| served.load(Ordering::Acquire) >= request) // Acquire: pairs with the store in `note_shed`
     }
 
     pub(crate) fn withhold(&self, bytes: u64) {
