@@ -11,7 +11,7 @@ use siphasher::sip::SipHasher13;
 use crate::awaited::Awaited;
 use crate::blocked::BlockedClients;
 use crate::command::allowance::Allowance;
-use crate::command::counts::Counts;
+use crate::command::counts::CountsId;
 use crate::command::list_cache::ListCache;
 use crate::command::moment::Moment;
 use crate::commit::change_feed::ChangeFeed;
@@ -58,6 +58,7 @@ pub(crate) struct EngineState {
     pub(crate) epoch: Epoch,
     /// The hasher for temporary tables of keys that clients choose.
     pub(crate) keyed_hasher: SipHasher13,
+    pub(crate) counts_id: CountsId,
     pub(crate) limits: Limits,
     /// The maximum number of keys in an interactive transaction. See [`Config::update_keys_max`].
     pub(crate) update_keys_max: usize,
@@ -138,7 +139,6 @@ pub struct Worker {
     pub(crate) throttle_debt: Duration,
     /// The number of members that an operation may visit, and its source of randomness.
     pub(crate) allowance: Allowance,
-    pub(crate) counts: Counts,
     pub(crate) writer: crate::commit::sequencer::Writer,
     /// Whether the worker is applying a replicated commit.
     pub(crate) is_applying: bool,
@@ -250,6 +250,7 @@ impl Engine {
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,
             keyed_hasher: SipHasher13::new_with_keys(config.hash_key[0], config.hash_key[1]),
+            counts_id: CountsId::unique(),
             update_keys_max: config.update_keys_max.min(config.limits.batch_items_max),
             limits: config.limits,
             durable: OnceLock::new(),
@@ -302,7 +303,6 @@ impl Engine {
             encode_buffer: EncodeBuffer::default(),
             lane: LaneWriter::new(number),
             allowance: Allowance::new(self.0.keyed_hasher.hash(&number.to_le_bytes())),
-            counts: Counts::default(),
             replies: Vec::new(),
             points,
             position: Position::NONE,

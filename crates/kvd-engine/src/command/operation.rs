@@ -44,7 +44,7 @@ fn read_one(
     worker.counters.get(found.is_some());
 
     let environment = worker.allowance.environment(&store.account, now);
-    let mut memo = VersionCount { counts: &mut worker.counts, hasher: &store.keyed_hasher, key, revision };
+    let mut memo = VersionCount { store: store.counts_id, hasher: &store.keyed_hasher, key, revision };
     let mut operands = Operands::new(&operation.keys, |_| found.map(|found| found.value_ref()), environment);
     operands.set_memo(&mut memo);
     Ok(Reply::Answered { revision, answer: operation.run(&mut operands, &store.limits)?, changed: false })

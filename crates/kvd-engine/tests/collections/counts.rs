@@ -1,4 +1,4 @@
-//! Tests the counts of HyperLogLogs that a worker remembers.
+//! Tests the counts of HyperLogLogs that a thread remembers.
 
 use super::*;
 
