@@ -175,7 +175,8 @@ def stats(node: Server) -> Any:
 
 def client_buffer_bytes(node_stats: Any) -> int:
     """Leaves out the changes that are retained for watches, which stay when the clients have left."""
-    return int(node_stats["memory"]["buffers"] - node_stats["watch"]["retained_bytes"])
+    charged = sum(node_stats["client_memory"][f"{purpose}_bytes"] for purpose in ("connection", "forwarded", "transaction"))
+    return int(max(charged, node_stats["memory"]["buffers"] - node_stats["watch"]["retained_bytes"]))
 
 
 def data_bytes(node_stats: Any) -> int:

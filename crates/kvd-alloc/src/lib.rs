@@ -6,6 +6,7 @@
 mod control;
 mod mappings;
 mod recent;
+mod thread;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_int;
@@ -15,6 +16,7 @@ use tikv_jemalloc_sys::{MALLOCX_ALIGN, MALLOCX_ZERO, malloc, mallocx, rallocx, s
 pub use control::{Relocator, Usage, flush_thread_cache, release_all_unused, release_long_unused};
 pub use mappings::keep_pages_mapped;
 pub use recent::Reuse;
+pub use thread::ThreadGrowth;
 
 /// The alignment in bytes that jemalloc guarantees for blocks of any size, and for those of at least `QUANTUM` bytes.
 const ALWAYS_ALIGNED: usize = 8;

@@ -1,4 +1,4 @@
-//! Handles keys that expire during a large commit.
+//! Handles the temporary memory of a large commit, and the keys that expire during it.
 //!
 //! A commit normally retries if one of its keys expires before it reaches the sequencer. A commit of a million cache
 //! entries would never finish that way. Unconditional sets and deletes produce the same state whether or not the old
@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use kvd_types::{Command, Condition, Delete, Error, Key, Now, Reply, Set, Ttl};
+use kvd_types::{Command, Condition, Delete, Error, Key, Now, Reply, Set, Ttl, scratch};
 
 use crate::command::current::Current;
 use crate::store::Worker;
@@ -15,10 +15,22 @@ use crate::store::Worker;
 /// The largest number of keys for which a commit may retry without limit.
 pub(crate) const SMALL_KEYS_MAX: usize = 10_000;
 
+/// A commit of up to this many keys reserves no temporary memory, so that small deletes never wait for it.
+const UNRESERVED_KEYS_MAX: usize = 64;
+
+/// The temporary memory of a commit for each key: its hash, lock, current version, mutation, effect and version node.
+const KEY_BYTES: usize = 448;
+
 const TRIES_MAX: u32 = 8;
 
 const KEYS_KEEP_EXPIRING: &str = "keys of this transaction expired during every attempt to commit it, so nothing \
      was changed: use fewer keys, or only unconditional sets and deletes";
+
+/// Reserves the temporary memory for a client's commit of this many keys.
+#[inline]
+pub(crate) fn reserve(keys: usize) -> Result<(), Error> {
+    scratch::reserve(if keys > UNRESERVED_KEYS_MAX { keys * KEY_BYTES } else { 0 })
+}
 
 /// Rejects a large commit that has been retried too often.
 pub(crate) fn check_tries(worker: &Worker, keys: usize, tries: u32) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use kvd_types::collections::{Contents, Draft, Kind};
-use kvd_types::{Answer, Error, Item, Operands, Wait};
+use kvd_types::{Answer, Error, Item, Operands, Wait, scratch};
 
 use crate::arguments::integer;
 
@@ -41,6 +41,19 @@ pub(crate) fn charge_all(operands: &Operands, contents: &Contents) -> Result<(),
 pub(crate) fn charge_share(operands: &Operands, contents: Option<&Contents>, count: usize) -> Result<(), Error> {
     let average_bytes = contents.map_or(0, |contents| contents.member_bytes() / contents.len().max(1));
     operands.charge(count.saturating_mul(1 + average_bytes / BYTES_PER_MEMBER))
+}
+
+/// Reserves the memory for a list of `count` items.
+#[inline]
+pub(crate) fn reserve_items<T>(count: usize) -> Result<(), Error> {
+    scratch::reserve(count.saturating_mul(size_of::<T>()))
+}
+
+/// Reserves the memory for storing `count` members with these names as a new collection: its nodes, its edits, and the list from
+/// which they are built. A sorted set has each member in two trees.
+pub(crate) fn reserve_collection(kind: Kind, count: usize, name_bytes: usize) -> Result<(), Error> {
+    let (copies, overhead_bytes) = if kind == Kind::SortedSet { (4, 112) } else { (3, 40) };
+    scratch::reserve(copies * name_bytes + count * overhead_bytes)
 }
 
 /// Writes the reply of a pop that finds nothing, and asks to run the command again when a key changes.
@@ -87,18 +100,41 @@ pub(crate) fn order_integers(names: &mut [Cow<[u8]>]) {
 }
 
 /// Visits the members of a set in the order of SMEMBERS.
-pub(crate) fn visit_set(set: &Contents, mut visit: impl FnMut(&[u8])) {
+pub(crate) fn visit_set(set: &Contents, mut visit: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
     if let Some(numbers) = ordered_integers(set) {
         for number in numbers {
-            visit(itoa::Buffer::new().format(number).as_bytes());
+            visit(itoa::Buffer::new().format(number).as_bytes())?;
         }
-        return;
+        return Ok(());
     }
 
     let mut members = set.members(0..set.len());
     while let Some((name, _)) = members.next_pair() {
-        visit(name);
+        visit(name)?;
     }
+    Ok(())
+}
+
+/// Makes room for `more` items in a list that can grow as large as a collection.
+#[inline]
+pub(crate) fn make_room<T>(list: &mut Vec<T>, more: usize) -> Result<(), Error> {
+    if list.capacity() - list.len() >= more { Ok(()) } else { grow(list, more) }
+}
+
+#[cold]
+fn grow<T>(list: &mut Vec<T>, more: usize) -> Result<(), Error> {
+    let more = more.max(list.len() / 2).max(16);
+    reserve_items::<T>(list.len() + more)?;
+    list.reserve_exact(more);
+    Ok(())
+}
+
+/// Appends an item to a list that can grow as large as a collection.
+#[inline]
+pub(crate) fn push<T>(list: &mut Vec<T>, item: T) -> Result<(), Error> {
+    make_room(list, 1)?;
+    list.push(item);
+    Ok(())
 }
 
 /// Byte strings in one buffer. They outlive the collection that they were copied from.
@@ -110,25 +146,32 @@ pub(crate) struct Strings {
 impl Strings {
     /// Reserves space for `count` short strings.
     pub(crate) fn with_capacity(count: usize) -> Strings {
+        let count = count.min(RESERVED_NAMES_MAX);
         Strings { bytes: Vec::with_capacity(16 * count), ends: Vec::with_capacity(count) }
     }
 
-    pub(crate) fn copy_of<'s>(strings: impl ExactSizeIterator<Item = &'s [u8]>) -> Strings {
+    pub(crate) fn copy_of<'s>(strings: impl ExactSizeIterator<Item = &'s [u8]>) -> Result<Strings, Error> {
         let mut copy = Strings::with_capacity(strings.len());
         for string in strings {
-            copy.push(string);
+            copy.push(string)?;
         }
-        copy
+        Ok(copy)
     }
 
     #[inline]
-    pub(crate) fn push(&mut self, string: &[u8]) {
+    pub(crate) fn push(&mut self, string: &[u8]) -> Result<(), Error> {
+        make_room(&mut self.bytes, string.len())?;
         self.bytes.extend_from_slice(string);
-        self.ends.push(self.bytes.len());
+        push(&mut self.ends, self.bytes.len())
     }
 
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
+    }
+
+    /// Returns the total length of the strings.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     #[inline]
@@ -137,7 +180,7 @@ impl Strings {
         &self.bytes[start..self.ends[index]]
     }
 
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         (0..self.len()).map(|index| self.get(index))
     }
 }

@@ -147,14 +147,14 @@ fn write_result(output: &mut Output, format: ReplyFormat, now: Now, reply: Reply
         ReplyFormat::Ok | ReplyFormat::Set => output.ok(),
         ReplyFormat::SetIfAbsent => output.integer(1),
         ReplyFormat::Length => output.count(entry.map_or(0, Entry::size)),
-        ReplyFormat::Range { start, end } => {
-            output.value(&entry.map_or(Bytes::new(), |entry| part(entry, range(entry.size(), start, end))))
-        }
+        ReplyFormat::Range { start, end } => match entry {
+            Some(Entry { collection: Some(pages), .. }) => output.page_range(pages, range(pages.len(), start, end)),
+            Some(Entry { value, .. }) => output.value(&value.slice(range(value.len(), start, end))),
+            None => output.bulk(b""),
+        },
         ReplyFormat::Integer => output.integer_text(entry.map_or(b"0", |entry| &entry.value)),
         ReplyFormat::Count | ReplyFormat::Deleted => output.count(count(&reply)),
-        ReplyFormat::Digest => {
-            of_key(output, entry, |output, entry| output.bulk(digest(&part(entry, 0..entry.size())).as_bytes()))
-        }
+        ReplyFormat::Digest => of_key(output, entry, |output, entry| output.bulk(digest(&whole(entry)).as_bytes())),
         ReplyFormat::Changed => output.integer(i64::from(matches!(reply, Reply::Modified { changed: true, .. }))),
         ReplyFormat::Expiry { in_seconds, is_absolute } => {
             let to_ms = if is_absolute { Now::wall_ms_at } else { Now::left_ms };
@@ -195,19 +195,17 @@ pub fn is_string(entry: &Entry) -> bool {
     entry.string_len().is_some()
 }
 
-/// Returns a part of a string. The part of a paged string is copied.
-fn part(entry: &Entry, range: Range<usize>) -> Bytes {
+/// Returns the value of a string. A paged string is copied.
+fn whole(entry: &Entry) -> Bytes {
     match entry.value_ref() {
-        ValueRef::String(_) => entry.value.slice(range),
-        pages => pages.string_range(range).into_owned().into(),
+        ValueRef::String(_) => entry.value.clone(),
+        pages => pages.string_range(0..entry.size()).into_owned().into(),
     }
 }
 
 /// Returns the string of a key, or `None` if the key is missing. Fails if the key has another type.
 pub fn string(entry: Option<Entry>) -> Result<Option<Bytes>, Error> {
-    entry
-        .map(|entry| if is_string(&entry) { Ok(part(&entry, 0..entry.size())) } else { Err(Error::WrongType) })
-        .transpose()
+    entry.map(|entry| if is_string(&entry) { Ok(whole(&entry)) } else { Err(Error::WrongType) }).transpose()
 }
 
 /// Writes the entry's value, or null if there is no entry.

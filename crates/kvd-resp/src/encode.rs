@@ -1,10 +1,10 @@
 //! Encodes replies in RESP2 or RESP3.
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 
 use bytes::Bytes;
 use kvd_types::output;
-use kvd_types::{Answer, Collection, Item};
+use kvd_types::{Answer, Collection, Item, Items};
 
 use crate::{double, number};
 
@@ -206,10 +206,17 @@ impl Output {
         self.extend(b"\r\n");
     }
 
+    /// Works like [`Output::bulk`], for one of the many strings that a reply can have.
+    #[inline]
+    pub fn element(&mut self, bytes: &[u8]) {
+        self.make_room(bytes.len());
+        self.bulk(bytes);
+    }
+
     /// Writes a bulk string, sharing `bytes` instead of copying if it is large.
     pub fn value(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARED_BYTES {
-            return self.bulk(bytes);
+            return self.element(bytes);
         }
         self.number(b'$', bytes.len());
         self.share(bytes.clone());
@@ -218,8 +225,13 @@ impl Output {
 
     /// Writes a paged string as a bulk string.
     pub fn pages(&mut self, string: &Collection) {
-        self.number(b'$', string.len());
-        self.share_pages(string);
+        self.page_range(string, 0..string.len());
+    }
+
+    /// Writes a range of a paged string as a bulk string. The range must lie within the string.
+    pub fn page_range(&mut self, string: &Collection, range: Range<usize>) {
+        self.number(b'$', range.len());
+        self.share_pages(string, range);
         self.extend(b"\r\n");
     }
 
@@ -293,14 +305,19 @@ impl Output {
         self.items(&mut answer.items(), 1);
     }
 
+    /// Works like [`Output::answer`], and frees the answer meanwhile.
+    pub fn large_answer(&mut self, answer: Answer) {
+        self.items(&mut answer.into_items(), 1);
+    }
+
     /// Writes the next `count` items with their contents.
-    fn items<'a>(&mut self, items: &mut impl Iterator<Item = Item<'a>>, mut count: usize) {
+    fn items(&mut self, items: &mut impl Items, mut count: usize) {
         while count > 0
-            && let Some(item) = items.next()
+            && let Some(item) = items.next_item()
         {
             count -= 1;
             match (item, self.protocol) {
-                (Item::Bytes(bytes), _) => self.bulk(bytes),
+                (Item::Bytes(bytes), _) => self.element(bytes),
                 (Item::Integer(number), _) => self.integer(number),
                 (Item::Double(number), _) => self.double(number),
                 (Item::Decimal(text), Protocol::Resp2) => self.bulk(text.as_bytes()),
@@ -391,10 +408,11 @@ mod tests {
     fn large_values_are_shared_and_small_ones_copied() {
         let mut output = Output::default();
         output.value(&Bytes::from_static(b"small"));
-        assert_eq!(output.own_len(), output.len());
+        assert_eq!(output.chunk(), b"$5\r\nsmall\r\n");
 
-        output.value(&Bytes::from(vec![7; SHARED_BYTES]));
-        assert_eq!(output.own_len(), output.len() - SHARED_BYTES);
+        let stored = Bytes::from(vec![7; SHARED_BYTES]);
+        output.value(&stored);
+        assert!(!stored.is_unique() && output.held_bytes() < SHARED_BYTES);
         assert!(bytes(output).ends_with(b"\x07\r\n"));
     }
 

@@ -21,15 +21,8 @@ use crate::requests::{Argument, KEPT_ARGUMENTS};
 pub use crate::requests::{Request, Requests};
 pub use kvd_types::LARGE_BYTES;
 
-/// The initial allocation for a large argument, in bytes, before any of its data has arrived.
-const FIRST_BYTES: usize = 64 << 10;
-
-/// The maximum ratio of the physical memory used by a large argument's buffer to the bytes received so far. Growing the
-/// buffer copies it, so it grows at most twice.
-const GROWTH_MAX: usize = 16;
-
-/// The huge page size: the most memory that the OS commits at once when a large allocation is touched.
-const PAGE_BYTES_MAX: usize = 2 << 20;
+/// The maximum capacity of the argument list of an idle connection.
+const IDLE_ARGUMENTS_MAX: usize = 64;
 
 /// The maximum number of keys in a command, transaction or script, unless the user configures a limit.
 pub const KEYS_MAX_DEFAULT: usize = 1 << 21;
@@ -87,6 +80,8 @@ pub struct Parser {
     announced: usize,
     /// The total size of the current request's complete large arguments.
     kept: usize,
+    /// The total size of the large arguments that have not been taken yet, including `kept`.
+    large_bytes: usize,
     /// The number of bytes in the input buffer that have already been copied to the buffers of large arguments.
     copied: usize,
     /// The offset in the input at which the last complete request ends.
@@ -95,19 +90,6 @@ pub struct Parser {
     arguments: Vec<Argument>,
     /// The index in `arguments` at which each complete request ends.
     ends: Vec<usize>,
-}
-
-/// Grows the buffer of a `len`-byte argument if it is full, and returns its free capacity. The full length is reserved
-/// only after enough data has arrived.
-fn spare_capacity(large: &mut Vec<u8>, len: usize) -> usize {
-    if large.len() == large.capacity() && large.len() < len {
-        // The OS backs a large allocation with physical memory one page at a time, so reserving the full length
-        // initially costs at most one huge page.
-        let may_reserve_all = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
-        let capacity = if may_reserve_all { len } else { PAGE_BYTES_MAX / GROWTH_MAX };
-        large.reserve_exact(capacity - large.len());
-    }
-    large.capacity().min(len) - large.len()
 }
 
 /// Returns the range of the bulk string whose length line starts at `at`, if it is complete and has at most 999 bytes.
@@ -132,6 +114,7 @@ impl Parser {
             is_skipping: false,
             announced: 0,
             kept: 0,
+            large_bytes: 0,
             copied: 0,
             consumed: 0,
             arguments: Vec::new(),
@@ -167,12 +150,13 @@ impl Parser {
         self.missing > 0 || self.at < input.len()
     }
 
-    /// Returns the buffer for the rest of the current large argument. The caller must fill it before reading any other
-    /// input.
+    /// Returns the buffer for the rest of the current large argument, and allocates it. The caller must fill it before reading any
+    /// other input.
     pub fn large(&mut self) -> Option<Limit<&mut Vec<u8>>> {
         let large = self.large.as_mut()?;
         let len = self.bulk?;
-        let missing = spare_capacity(large, len);
+        let missing = len - large.len();
+        large.reserve_exact(missing);
         (missing > 0).then(|| large.limit(missing))
     }
 
@@ -182,11 +166,34 @@ impl Parser {
         self.kept == 0 && self.large.is_none() && !self.is_skipping
     }
 
-    /// Returns the memory that the current request uses outside the input buffer. This counts memory that the OS may
-    /// have committed, not just the bytes received.
+    /// Returns the memory that the current request uses outside the input buffer.
+    #[inline]
     pub fn kept_bytes(&self) -> usize {
-        let backed = |large: &Vec<u8>| large.len().next_multiple_of(PAGE_BYTES_MAX).min(large.capacity());
-        self.kept + self.large.as_ref().map_or(0, backed) + self.arguments.len() * size_of::<Argument>() - self.copied
+        self.kept + self.large.as_ref().map_or(0, Vec::len) + self.arguments.len() * size_of::<Argument>() - self.copied
+    }
+
+    /// Returns the number of complete arguments of the current request.
+    pub fn arguments(&self) -> usize {
+        self.arguments.len()
+    }
+
+    /// Returns the memory of the list of arguments.
+    pub fn list_bytes(&self) -> usize {
+        self.arguments.capacity() * size_of::<Argument>()
+    }
+
+    /// Returns the total length of the current request's large arguments, including the whole of an incomplete one.
+    pub fn announced_large_bytes(&self) -> usize {
+        self.kept + self.large.as_ref().and(self.bulk).unwrap_or(0)
+    }
+
+    /// Frees what a connection does not need between requests.
+    #[inline]
+    pub fn shrink(&mut self) {
+        if self.arguments.capacity() > IDLE_ARGUMENTS_MAX && self.arguments.is_empty() {
+            self.arguments = Vec::new();
+            self.ends = Vec::new();
+        }
     }
 
     /// Returns the total argument length that the current request has declared, and the length of its current argument.
@@ -202,6 +209,7 @@ impl Parser {
         self.bulk = self.bulk.map(|len| len - received);
         self.is_skipping = true;
         self.kept = 0;
+        self.large_bytes = 0;
         self.copied = 0;
         self.arguments = Vec::new();
     }
@@ -230,6 +238,7 @@ impl Parser {
         } else {
             requests.arguments.extend(self.arguments.drain(..complete_arguments));
         }
+        requests.large_bytes = std::mem::replace(&mut self.large_bytes, self.kept) - self.kept;
         requests.ends.clear();
         std::mem::swap(&mut self.ends, &mut requests.ends);
 
@@ -349,22 +358,19 @@ impl Parser {
             None => {
                 let Some(len) = self.bulk_len(input)? else { return Ok(false) };
                 self.bulk = Some(len);
-                self.large = (len >= LARGE_BYTES).then(|| Vec::with_capacity(len.min(FIRST_BYTES)));
+                self.large = (len >= LARGE_BYTES).then(Vec::new);
                 len
             }
         };
 
         let end = match &mut self.large {
             Some(large) => {
-                while self.at < input.len() {
-                    let available = spare_capacity(large, len).min(input.len() - self.at);
-                    if available == 0 {
-                        break;
-                    }
-                    large.extend_from_slice(&input[self.at..self.at + available]);
-                    self.at += available;
-                    self.copied += available;
-                }
+                // The rest is allocated only once the caller has reserved its memory.
+                let available = (len - large.len()).min(input.len() - self.at);
+                large.reserve_exact(available);
+                large.extend_from_slice(&input[self.at..self.at + available]);
+                self.at += available;
+                self.copied += available;
                 if large.len() < len {
                     return Ok(false);
                 }
@@ -382,6 +388,7 @@ impl Parser {
         self.arguments.push(match self.large.take() {
             Some(large) => {
                 self.kept += large.len();
+                self.large_bytes += large.len();
                 Argument::Own(Bytes::from(large))
             }
             None => Argument::Here(self.at..end),

@@ -26,6 +26,8 @@ pub struct Requests {
     pub(crate) arguments: Vec<Argument>,
     /// The index in `arguments` at which each request ends.
     pub(crate) ends: Vec<usize>,
+    /// The total length of the large arguments, if the requests were parsed or copied at once.
+    pub(crate) large_bytes: usize,
 }
 
 impl Requests {
@@ -35,6 +37,16 @@ impl Requests {
 
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
+    }
+
+    pub fn large_bytes(&self) -> usize {
+        self.large_bytes
+    }
+
+    /// Returns the memory of the requests, without their large arguments.
+    #[inline]
+    pub fn held_bytes(&self) -> usize {
+        self.input.len() + self.arguments.capacity() * size_of::<Argument>() + self.ends.capacity() * size_of::<usize>()
     }
 
     pub fn get(&self, index: usize) -> Request<'_> {
@@ -52,6 +64,7 @@ impl Requests {
         self.arguments.clear();
         self.arguments.shrink_to(KEPT_ARGUMENTS);
         self.ends.clear();
+        self.large_bytes = 0;
     }
 
     /// Replaces the contents with a single request that holds copies of `arguments`. The previous buffer is reused if
@@ -72,6 +85,7 @@ impl Requests {
         self.arguments.extend(arguments.iter().map(|argument| {
             // The store retains a large value's allocation, so that allocation must not include other arguments.
             if argument.len() >= LARGE_BYTES {
+                self.large_bytes += argument.len();
                 return Argument::Own(Bytes::copy_from_slice(argument));
             }
             input.extend_from_slice(argument);

@@ -74,12 +74,13 @@ fn http_and_tls_are_detected() {
 }
 
 #[test]
-fn large_value_is_accounted_by_committed_memory() {
+fn large_value_reports_its_announced_and_its_received_size() {
     let mut parser = Parser::new(&Limits::DEFAULT);
     assert_eq!(parser.parse(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$67108864\r\n", 1), Ok(true));
 
     let mut received = 0;
-    for (until, expected) in [(1, 64 << 10), (600_000, 2 << 20), (3_000_000, 4 << 20), (64 << 20, 64 << 20)] {
+    for until in [1, 600_000, 3_000_000, 64 << 20] {
+        assert_eq!(parser.announced_large_bytes(), 64 << 20);
         while received < until {
             let mut rest = parser.large().expect("the value is still incomplete");
             let len = rest.remaining_mut().min(until - received);
@@ -87,7 +88,7 @@ fn large_value_is_accounted_by_committed_memory() {
             received += len;
         }
         let counted = parser.kept_bytes();
-        assert!((expected..expected + 1_000).contains(&counted), "{counted} for {until}");
+        assert!((until..until + 1_000).contains(&counted), "{counted} for {until}");
     }
 }
 

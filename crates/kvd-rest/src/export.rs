@@ -90,6 +90,16 @@ pub struct KeyRecords {
 }
 
 impl KeyRecords {
+    pub fn is_collection(&self) -> bool {
+        self.lines.is_some()
+    }
+
+    /// Estimates the memory for encoding a key's next record. JSON uses base64 for a value that escapes would make longer.
+    pub fn memory_bytes(item: &PageItem) -> usize {
+        let value_bytes = item.entry.string_len().unwrap_or(0);
+        2 * (item.key.len() + value_bytes + value_bytes / 3)
+    }
+
     /// `now` is used to convert the key's expiry to wall-clock time, and to omit expired fields.
     pub fn new(format: Format, PageItem { key, mut entry }: PageItem, now: Now) -> KeyRecords {
         entry.join_pages();

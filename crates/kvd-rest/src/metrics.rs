@@ -8,7 +8,8 @@ use bytes::Bytes;
 use http::Response;
 
 use super::body::{
-    BackupStats, ClusterAnswer, DatabaseStats, HealthAlarm, HealthAnswer, PartitionsAnswer, StatsAnswer,
+    BackupStats, ClientMemoryStats, ClusterAnswer, DatabaseStats, HealthAlarm, HealthAnswer, PartitionsAnswer,
+    StatsAnswer,
 };
 use super::response::ResponseBuilder;
 
@@ -60,12 +61,12 @@ impl ResponseBuilder {
         &self,
         version: &str,
         stats: &StatsAnswer,
-        backup: Option<BackupStats>,
+        (backup, client_memory): (Option<BackupStats>, &ClientMemoryStats),
         timings: &Timings,
         cluster: OfCluster<'_>,
         refusals: &[HealthAlarm],
     ) -> Response<Bytes> {
-        self.text(CONTENT_TYPE, text(version, stats, backup, timings, cluster, refusals).into())
+        self.text(CONTENT_TYPE, text(version, stats, backup, client_memory, timings, cluster, refusals).into())
     }
 }
 
@@ -74,6 +75,7 @@ fn text(
     version: &str,
     stats: &StatsAnswer,
     backup: Option<BackupStats>,
+    client_memory: &ClientMemoryStats,
     timings: &Timings,
     cluster: OfCluster<'_>,
     refusals: &[HealthAlarm],
@@ -115,6 +117,7 @@ fn text(
     text.one("kvd_memory_retired_bytes", GAUGE, "Memory held for readers of removed entries.", memory.retired);
     text.one("kvd_memory_buffers_bytes", GAUGE, "Memory of in-flight request bodies and commits.", memory.buffers);
     text.some("process_resident_memory_bytes", GAUGE, "Resident memory size in bytes.", memory.rss);
+    text.client_memory(client_memory);
 
     text.one("kvd_connections", GAUGE, "Open connections.", stats.connections);
     let failures = stats.auth_failures;
@@ -194,6 +197,37 @@ impl Text {
         });
         each("kvd_database_key_bytes", "Total size of the keys in the database.", |database| database.key_bytes);
         each("kvd_database_value_bytes", "Total size of the values in the database.", |database| database.value_bytes);
+    }
+
+    fn client_memory(&mut self, memory: &ClientMemoryStats) {
+        self.family("kvd_client_memory_bytes", GAUGE, "Memory that clients make the server hold, by purpose.");
+        for (purpose, bytes) in [
+            ("connections", memory.connection_bytes),
+            ("forwarded", memory.forwarded_bytes),
+            ("transactions", memory.transaction_bytes),
+            ("messages", memory.message_bytes),
+        ] {
+            self.sample("kvd_client_memory_bytes", &[("purpose", purpose)], bytes);
+        }
+
+        let largest_bytes = memory.largest.first().map_or(0, |holder| holder.bytes);
+        self.one(
+            "kvd_client_memory_largest_bytes",
+            GAUGE,
+            "Memory of the connection that holds the most.",
+            largest_bytes,
+        );
+        let help = "Memory that the connections may hold together before large requests wait.";
+        self.one("kvd_client_memory_budget_bytes", GAUGE, help, memory.budget_bytes);
+        self.one("kvd_client_memory_waiting", GAUGE, "Requests that are waiting for memory.", memory.waiting);
+        self.one(
+            "kvd_client_memory_waits_total",
+            COUNTER,
+            "Times that a request had to wait for memory.",
+            memory.waits,
+        );
+        let help = "Connections that were closed because other clients needed their memory.";
+        self.one("kvd_client_memory_closed_total", COUNTER, help, memory.closed);
     }
 
     fn refusals(&mut self, refusals: &[HealthAlarm]) {

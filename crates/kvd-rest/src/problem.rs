@@ -214,9 +214,9 @@ impl Problem {
         Problem::new(REQUEST_TIMEOUT, "timed out waiting for the request body")
     }
 
-    /// Returns the 503 error for a body that was not read because buffered bodies have reached `inbound_bytes_max`.
+    /// Returns the 503 error for an attempt that the clients' budget has refused. The server normally waits and repeats it.
     pub fn busy() -> Problem {
-        Problem::new(BUSY, "too many request bodies are in memory; nothing was changed")
+        Problem::new(BUSY, "other requests are using the server's memory; nothing was changed")
     }
 
     /// Returns a non-retryable 507 error for data that would not fit even in an empty store.
@@ -230,11 +230,20 @@ impl Problem {
     pub fn body_without_room(bytes: Option<u64>, max: usize) -> Problem {
         let bytes = bytes.map_or("too many bytes".to_owned(), |bytes| format!("{bytes} bytes"));
         let detail = format!(
-            "the request body has {bytes}: all request bodies together can use at most {max} bytes of memory; \
+            "the request body has {bytes}: a request body can use at most {max} bytes of memory; \
              nothing was changed. Send less data at once, or raise limits.inbound_bytes_max or memory.max. Request \
              bodies are limited to memory.max, or to half of it with eviction enabled"
         );
         Problem::never_fits(detail)
+    }
+
+    /// Returns the 507 error for a request whose body, intermediate results or response do not fit beside the stored data.
+    pub fn request_without_room(needed_bytes: usize, free_bytes: usize) -> Problem {
+        let detail = format!(
+            "the request needs at least {needed_bytes} bytes of memory while it runs, but only {free_bytes} are free; \
+             nothing was changed. Send or request less data at once, delete keys, or raise memory.max"
+        );
+        Problem::new(MEMORY_FULL, detail)
     }
 
     /// Returns the 507 error for an import item that exceeds the memory budget.

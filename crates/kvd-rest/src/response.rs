@@ -17,9 +17,9 @@ use kvd_types::{Command, ContentType, Entry, Etag, ItemFailure, Modify, Reply, R
 
 use self::value::written_value;
 use super::body::{
-    BackupStats, BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer,
-    InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiSetAnswer, ReloadAnswer, SetItem, StatsAnswer,
-    StatsWithBackup, TtlAnswer, TypedResult, TypedTransactionAnswer, encode_entries,
+    AddedStats, BackupStats, BeginAnswer, ClientMemoryStats, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer,
+    ImportAnswer, IncrementAnswer, InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiSetAnswer, ReloadAnswer,
+    ServerStats, SetItem, StatsAnswer, TtlAnswer, TypedResult, TypedTransactionAnswer, encode_entries,
 };
 use super::collections::MemberRequest;
 use super::condition::TagList;
@@ -246,9 +246,14 @@ impl ResponseBuilder {
         self.message(Revision(stats.revision), stats)
     }
 
-    /// Like [`stats`](Self::stats), for a server with scheduled backups.
-    pub fn stats_with_backup(&self, stats: StatsAnswer, backup: BackupStats) -> Response<Bytes> {
-        self.message(Revision(stats.revision), &StatsWithBackup { stats, backup })
+    /// Like [`stats`](Self::stats), with the fields that describe the server instead of its store.
+    pub fn server_stats(
+        &self,
+        stats: StatsAnswer,
+        backup: Option<BackupStats>,
+        client_memory: ClientMemoryStats,
+    ) -> Response<Bytes> {
+        self.message(Revision(stats.revision), &ServerStats { stats, added: AddedStats { backup, client_memory } })
     }
 
     pub fn tokens(&self, toml: String) -> Response<Bytes> {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::Method;
-use kvd_rest::body::{BackupStats, Format, Message, StatsAnswer};
+use kvd_rest::body::{BackupStats, ClientMemoryStats, Format, Message, StatsAnswer};
 use kvd_rest::code::CODES;
 use kvd_rest::openapi;
 use serde_json::{Map, Value, json};
@@ -416,5 +416,6 @@ fn stats_schema_matches_the_response() {
     let stats = StatsAnswer { databases: [(1, Default::default())].into(), ..StatsAnswer::default() };
     let mut stats: Value = serde_json::from_slice(&stats.encode(Format::Json, false)).unwrap();
     stats["backup"] = json!(BackupStats { interval_s: 1, last_success_s: None, failures: 0 });
+    stats["client_memory"] = json!(ClientMemoryStats::default());
     compare(&document()["components"]["schemas"]["Stats"], &stats, "stats");
 }

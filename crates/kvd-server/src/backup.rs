@@ -9,7 +9,7 @@ use kvd_rest::authorization::UNCONFIRMED;
 use kvd_rest::body::Format;
 use kvd_rest::copies::{MIRROR_KEY, RESTORE_KEY, incomplete_copy};
 use kvd_rest::export::Export;
-use kvd_store::{CommandRef, Context, Exporting, Principal, Store, StoreError, blocking, list_tokens};
+use kvd_store::{Account, CLIENTS, CommandRef, Context, Exporting, Principal, Store, StoreError, list_tokens};
 use kvd_types::{Command, Key, ReadOnly};
 use tokio::sync::mpsc::{self, Sender, UnboundedSender};
 use tokio::sync::oneshot;
@@ -111,15 +111,18 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
 
     let origin = |revision| Reply::Origin(Origin { store: store.epoch().to_string(), revision, tokens });
     let export = Export { prefix: Key::empty(), all_databases: true, sorted: false, format: Format::Cbor };
-    match store.export(&Context::new(&Principal::Anyone, &server.config.limits), export, true).await? {
+    let account = Account::new(&CLIENTS, None);
+    match store.export(&Context::new(&Principal::Anyone, &server.config.limits), export, Some(&account)).await? {
         Exporting::Local { revision, first: mut next, .. } => {
             send(replies, origin(revision.0)).await;
-            while let Some(chunk) = next.take() {
+            while let Some((chunk, charge)) = next.take() {
+                // A slow backup cannot be closed like a stalled client, so it must not keep a loan while it waits.
+                drop(charge);
                 send(replies, Reply::Chunk(chunk.text)).await;
                 if let Some(exporter) = chunk.rest
                     && !replies.is_closed()
                 {
-                    next = Some(blocking::run(move |awaited| exporter.next_chunk(&awaited)).await??);
+                    next = Some(exporter.next_chunk_for(&account).await?);
                 }
             }
             Ok(())

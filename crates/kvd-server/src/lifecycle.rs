@@ -10,6 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use kvd_cluster::OnTokens;
+use kvd_config::MemoryPolicy;
 use kvd_config::{Address, Config};
 use kvd_store::heap::{self, HeapSettings};
 use kvd_store::{
@@ -90,6 +91,8 @@ fn serve(
     let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists() || may_join && !has_data(&config.data_dir);
     heap::start(HeapSettings {
         memory_bytes_max: config.memory.bytes_max(),
+        evicts: config.memory.policy != MemoryPolicy::Reject,
+        workers: config.workers,
         is_member: expects_cluster(config),
         is_partitioned: may_be_node,
     })?;
@@ -234,7 +237,7 @@ fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow
     });
 
     let wait_for_network = &|runtime: &Runtime| runtime.block_on(network_wait::before_joining(config, show));
-    Backend::open(config, OpenHooks { buffers: &server.buffers, show, on_tokens, wait_for_network })
+    Backend::open(config, OpenHooks { buffers: &kvd_store::BUFFERS, show, on_tokens, wait_for_network })
 }
 
 /// Drains the workers and closes the store. Returns `next` unless that fails.

@@ -8,12 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use arc_swap::ArcSwapOption;
 use kvd_backup::Schedule;
 use kvd_cluster::Tokens as Agreed;
-use kvd_config::{Address, Config, ReadsDefault};
-use kvd_engine::Buffers;
+use kvd_config::{Address, Config, MemoryPolicy, ReadsDefault};
 use kvd_rest::reads::Reads;
 use kvd_rest::settings::SettingEntry;
 use kvd_store::{
-    Allowance, Auth, AuthCache, Backend, Budget, ClientAddresses, Member, Outbound, Store, StoreError, locked,
+    Allowance, Auth, AuthCache, BUFFERS, Backend, CLIENTS, ClientAddresses, Member, Store, StoreError, locked,
 };
 use kvd_types::Revision;
 use tokio::sync::mpsc::UnboundedSender;
@@ -23,6 +22,7 @@ use tokio::time::Instant;
 use crate::activity::{Activity, Recorder};
 use crate::contention::ContentionQueue;
 use crate::memory_settings::MemorySettings;
+use crate::net::holders::Holders;
 use crate::net::tls::Tls;
 use crate::pubsub::channels::Channels;
 use crate::slow_log_settings;
@@ -56,12 +56,12 @@ pub(crate) struct ServerState {
     /// Gives priority to jobs that conflict repeatedly.
     pub(crate) contention: ContentionQueue,
     memory: Mutex<MemorySettings>,
-    /// The memory used by requests and responses. It counts towards the store's memory limit.
-    pub(crate) buffers: Buffers,
-    pub(crate) inbound: Budget,
-    pub(crate) outbound: Arc<Outbound>,
+    /// The size of the largest request, which follows the memory settings.
+    request_bytes_max: AtomicUsize,
     /// The number of open connections per worker.
     pub(crate) connections: Box<[Connections]>,
+    /// The connections that hold the most memory.
+    pub(crate) holders: Holders,
     /// The number of REST connections whose pop is waiting for an element.
     pub(crate) waiting_pops: Connections,
     pub(crate) activity: Arc<Activity>,
@@ -84,8 +84,8 @@ pub(crate) struct WorkerState {
     /// A coarse clock, which advances at least once a second.
     pub(crate) clock: Rc<Cell<Instant>>,
     pub(crate) recorder: Recorder,
-    /// This worker's private share of the inbound budget.
-    pub(crate) allowance: Allowance,
+    /// This worker's allowance in the clients' budget.
+    pub(crate) allowance: Arc<Allowance>,
     store: OnceCell<Store>,
     /// The number of error responses so far, used to generate their IDs.
     problems: Cell<u64>,
@@ -112,7 +112,7 @@ impl ServerState {
         sentinel: &[Address],
         reload_requests: UnboundedSender<ReloadResponder>,
     ) -> anyhow::Result<ServerState> {
-        let buffers = Buffers::default();
+        CLIENTS.set_shared_bytes_max(config.limits.inbound_bytes_max);
         let tls = Tls::new(config)?;
         if let Some(tls) = &tls {
             tls.log_warnings();
@@ -135,12 +135,11 @@ impl ServerState {
                 ReadsDefault::Local => Reads::Local(Revision(0)),
             },
             tls: ArcSwapOption::from_pointee(tls),
-            channels: Arc::new(Channels::new(config, &buffers)),
+            channels: Arc::new(Channels::new(config, &BUFFERS)),
             memory: Mutex::new(MemorySettings::new(config)),
-            inbound: Budget::new(config.limits.inbound_bytes_max, config.workers, buffers.clone()),
-            outbound: Outbound::new(config.memory.max, buffers.clone()),
-            buffers,
+            request_bytes_max: config.limits.inbound_bytes_max.into(),
             connections: (0..config.workers).map(|_| Connections::default()).collect(),
+            holders: Holders::new(config.workers),
             waiting_pops: Connections::default(),
             activity: Arc::new(Activity::new(config)),
             started: Instant::now(),
@@ -221,13 +220,22 @@ impl ServerState {
         change(&mut settings);
 
         let memory = settings.current();
-        self.inbound.set_bytes_max(settings.inbound_bytes_max());
-        kvd_store::heap::change(|heap| heap.memory_bytes_max = memory.bytes_max());
-        self.outbound.set_memory_max(memory.max);
+        self.request_bytes_max.store(settings.inbound_bytes_max(), Ordering::Relaxed); // Relaxed: the limit publishes no other data.
+        CLIENTS.set_shared_bytes_max(settings.inbound_bytes_max());
+        kvd_store::heap::change(|heap| {
+            heap.memory_bytes_max = memory.bytes_max();
+            heap.evicts = memory.policy != MemoryPolicy::Reject;
+        });
         self.channels.mailboxes.set_memory_bytes_max(memory.bytes_max());
         if let Some(backend) = self.backend.get() {
             backend.set_memory(&memory);
         }
+    }
+
+    /// Returns the size of the largest request that the limits allow.
+    #[inline]
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        self.request_bytes_max.load(Ordering::Relaxed) // Relaxed: the limit publishes no other data.
     }
 
     /// Returns the name of the durability policy.
@@ -285,7 +293,7 @@ impl WorkerState {
             auth,
             clock,
             recorder,
-            allowance: Allowance::default(),
+            allowance: Arc::default(),
             store: OnceCell::new(),
             problems: Cell::new(0),
         }

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 
 use kvd_engine::MemoryPolicy;
-use kvd_rest::body::{InfoAnswer, InfoLimits, StatsAnswer};
+use kvd_rest::body::{ClientMemoryStats, InfoAnswer, InfoLimits, MemoryHolder, StatsAnswer};
 use kvd_rest::metrics::{Buckets, OperationTimings, Timings};
 use kvd_store::timing::{Distribution, FSYNCS, RAFT_COMMITS, SNAPSHOTS};
-use kvd_store::{Backend, every};
+use kvd_store::{Access, Backend, CLIENTS, PEERS, Principal, TRANSACTIONS, every};
 
 use crate::activity::{INTERVAL, Protocol};
+use crate::net::holders::Holder;
 use crate::state::ServerState;
 
 /// Fills in the fields that describe the process.
@@ -19,6 +20,30 @@ pub(crate) fn with_process(server: &ServerState, mut stats: StatsAnswer) -> Stat
     stats.auth_failures = server.auth.failures.count();
     stats.certificate_expires_s = server.tls.load().as_ref().map(|tls| tls.expires_s);
     stats.uptime_s = server.started.elapsed().as_secs();
+    stats
+}
+
+/// Returns the memory that clients hold. Only an admin sees their addresses.
+pub(crate) fn client_memory(server: &ServerState, principal: &Principal) -> ClientMemoryStats {
+    let [connections, forwarded, transactions] = [&CLIENTS, &PEERS, &TRANSACTIONS].map(|budget| budget.stats());
+    let is_admin = principal.check_permission(&Access::Settings).is_ok();
+    let describe = |holder: Holder| {
+        let mut described = MemoryHolder::default();
+        described.client = holder.address.filter(|_| is_admin).map(|address| address.to_string());
+        described.bytes = holder.bytes as u64;
+        described
+    };
+
+    let mut stats = ClientMemoryStats::default();
+    stats.budget_bytes = connections.shared_bytes as u64;
+    stats.connection_bytes = connections.held_bytes as u64;
+    stats.forwarded_bytes = forwarded.held_bytes as u64;
+    stats.transaction_bytes = transactions.held_bytes as u64;
+    stats.message_bytes = server.channels.subscription_bytes.bytes() + server.channels.mailboxes.message_bytes.bytes();
+    stats.waiting = (connections.waiting + forwarded.waiting + transactions.waiting) as u64;
+    stats.waits = connections.waits + forwarded.waits + transactions.waits;
+    stats.closed = connections.closed_clients;
+    stats.largest = server.holders.largest().into_iter().map(describe).collect();
     stats
 }
 
@@ -71,7 +96,7 @@ pub(crate) fn info(server: &ServerState, backend: &Backend) -> InfoAnswer {
         epoch: store.epoch.to_string(),
         revision: store.revision,
         limits: InfoLimits {
-            inbound_bytes_max: server.inbound.bytes_max() as u64,
+            inbound_bytes_max: server.request_bytes_max() as u64,
             history_versions: store.history_versions as u64,
             memory_bytes_max: store.memory_bytes_max,
             memory_policy: store.memory_bytes_max.map(|_| policy_name(store.memory_policy).into()),

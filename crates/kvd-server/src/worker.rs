@@ -122,7 +122,8 @@ async fn serve(
     let reuse = Reuse::begin();
     let worker = Rc::new(WorkerState::new(index, &resp.server));
     let server = Arc::clone(&worker.server);
-    let mut timeouts = Timeouts::new(&server.config.limits, server.connections.len(), Rc::clone(&worker.clock));
+    let mut timeouts =
+        Timeouts::new(&server.config.limits, server.connections.len(), Rc::clone(&worker.clock), &worker.allowance);
 
     if index == 0 {
         tokio::task::spawn_local(maintain(Rc::clone(&worker)));
@@ -136,6 +137,7 @@ async fn serve(
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),
             now = timeouts.sweep() => {
                 protocols.rest.sweep(now);
+                server.holders.publish(index, timeouts.holders());
                 services.worker.recorder.rearm();
                 reuse.release();
             }

@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use kvd_engine::{Awaited, Waiter};
 use tracing::error;
 
+use crate::budget::claims::Claims;
 use crate::error::StoreError;
 
 /// The size from which a request is parsed, executed or encoded on a blocking thread. Parsing this much takes about a
@@ -41,6 +42,16 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'st
         error!(%error, "a request failed");
         StoreError::Internal
     })
+}
+
+/// Works like [`run`], and adds what `work` allocates to the current request's claims. `work` must stop without any effect if a
+/// [reservation](kvd_types::scratch::reserve) fails. This function then fails with [`StoreError::NoResponseMemory`].
+pub async fn run_metered<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'static) -> Result<T, StoreError> {
+    let Some(claims) = Claims::current() else { return run(work).await };
+
+    let metering = Arc::clone(&claims);
+    let result = run(move |awaited| metering.metered(|| work(awaited))).await?;
+    if claims.refusal().is_some() { Err(StoreError::NoResponseMemory) } else { Ok(result) }
 }
 
 /// Runs `work` on the blocking thread pool if it processes at least [`LONG_WORK_BYTES`], and on this thread otherwise.

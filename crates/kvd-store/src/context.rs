@@ -26,7 +26,7 @@ pub struct Context<'a> {
     pub writer: Option<&'a str>,
     /// The position of the client's earlier writes that are not acknowledged yet. The request's reads see them.
     pub unacknowledged: Position,
-    /// The request's share of the inbound budget, which is released when the request ends.
+    /// The size of the request's body, which stays in memory until the request ends.
     pub request_bytes: usize,
     /// Whether the response contains the revisions of a write. Across partitions, that costs one more round trip.
     pub needs_revisions: bool,
@@ -106,8 +106,6 @@ pub struct Receipt {
 pub struct Executed {
     pub result: Result<Reply, Error>,
     pub receipt: Receipt,
-    /// Whether memory for the response has already been reserved in the response budget.
-    pub is_reserved: bool,
     /// Set if the command spanned partitions.
     pub partitions: Option<Box<PartitionVersions>>,
 }

@@ -6,6 +6,7 @@ use kvd_types::{Database, Error, Key, LimitExceeded, Revision};
 
 use self::render::RemoteError;
 use crate::auth::authorize::Denied;
+use crate::budget::account::NoRoom;
 
 /// The reason why the store did not complete a request.
 #[derive(Clone, Debug)]
@@ -21,8 +22,10 @@ pub enum StoreError {
     NoLeader,
     /// This member did not reach the revision that a local read asked for.
     Behind(Revision),
-    /// The response budget is exhausted, and nothing was done. The request runs again once memory is available.
+    /// The clients' budget is exhausted, and nothing was done. The request runs again once memory is available.
     NoResponseMemory,
+    /// The request does not fit in the process even alone, and nothing was done.
+    NoRoom(NoRoom),
     /// A watch asked for commits that are no longer retained.
     CommitsNotKept(String),
     /// A bug in the server. The details are logged.

@@ -8,6 +8,8 @@
 //! | Free blocks between used ones | Records move to denser pages. Near the bound, writers slow down until that is done. |
 //! | Free parts of huge pages | The process gets no further huge pages. |
 //!
+//! The thread also tells the clients' budgets how much memory the process has left.
+//!
 //! The allocator belongs to the process, so the thread runs until the process ends. It also covers stores that are loading.
 
 use std::sync::{LazyLock, Mutex};
@@ -21,6 +23,8 @@ use kvd_engine::{Defragmentation, Heap};
 use kvd_platform::ResidentMemory;
 use tracing::{debug, warn};
 
+use crate::budget::sizes::Sizes;
+use crate::budget::{self, BUFFERS, CLIENTS};
 use crate::util::locked;
 
 /// The process is near its bound if it has less left than this many bytes plus `memory.max` divided by `MARGIN_SHARE`.
@@ -48,6 +52,14 @@ const FUTILE_MOVES_MAX: u64 = 2_048;
 /// Below this limit, huge pages waste too large a part of the memory.
 const HUGE_PAGES_LIMIT_MIN: u64 = 256 << 20;
 
+/// The documented memory beyond the bound for each connection and each worker.
+const CONNECTION_BYTES: u64 = 8 << 10;
+const WORKER_BYTES: u64 = 1 << 20;
+
+/// A node with a small `memory.max` needs about this much for each partition, up to `NODE_BYTES_MAX` above that limit.
+const PARTITION_BYTES: u64 = 768 << 10;
+const NODE_BYTES_MAX: u64 = 176 << 20;
+
 /// The stores of this process.
 pub(crate) static HEAP: LazyLock<Heap> = LazyLock::new(Heap::default);
 
@@ -59,11 +71,46 @@ static SETTINGS: Mutex<Option<HeapSettings>> = Mutex::new(None);
 pub struct HeapSettings {
     /// `memory.max`, or `u64::MAX` if there is no limit.
     pub memory_bytes_max: u64,
+    /// Whether the memory policy evicts keys.
+    pub evicts: bool,
+    pub workers: usize,
     pub is_member: bool,
     pub is_partitioned: bool,
 }
 
 impl HeapSettings {
+    /// Returns the sizes for the clients' budgets. Their bound includes the documented exceptions, because refusing requests would
+    /// not help against those.
+    fn sizes(&self, resident_bytes: u64) -> Sizes {
+        let memory_max = self.memory_bytes_max;
+        if memory_max == u64::MAX {
+            return Sizes::UNLIMITED;
+        }
+
+        let stores = if resident_bytes > memory_max { HEAP.stored_bytes() } else { Vec::new() };
+        let data_bytes = memory_max.max(stores.iter().sum());
+        let usual_bound = resident_bytes_max(data_bytes, self.is_member);
+        let partition_bytes = stores.len().saturating_sub(1) as u64 * PARTITION_BYTES;
+        let node_bound = (usual_bound + partition_bytes).min(data_bytes + NODE_BYTES_MAX);
+        let thread_bytes = self.workers.saturating_sub(2) as u64 * WORKER_BYTES;
+        let bound = usual_bound.max(node_bound) + thread_bytes + CLIENTS.accounts() as u64 * CONNECTION_BYTES;
+
+        let evictable = if self.evicts { memory_max / 2 } else { 0 };
+        let [memory_max, bound, evictable, resident] =
+            [memory_max, bound, evictable, resident_bytes].map(|bytes| bytes as usize);
+        Sizes { memory_max, bound, evictable, resident, held_elsewhere: 0 }
+    }
+
+    fn publish(&self, resident_bytes: u64) {
+        let sizes = self.sizes(resident_bytes);
+        BUFFERS.exempt_requests(sizes.exempt_bytes() as u64);
+
+        let held_bytes: usize = budget::all().iter().map(|budget| budget.held()).sum();
+        for budget in budget::all() {
+            budget.observe(Sizes { held_elsewhere: held_bytes.saturating_sub(budget.held()), ..sizes });
+        }
+    }
+
     /// Returns whether huge pages are worth their memory. With them, an empty node with 64 partitions would use twice as much.
     fn allows_huge_pages(&self) -> bool {
         !self.is_partitioned && self.memory_bytes_max >= HUGE_PAGES_LIMIT_MIN
@@ -88,6 +135,7 @@ pub fn start(settings: HeapSettings) -> anyhow::Result<()> {
 pub fn change(change: impl FnOnce(&mut HeapSettings)) {
     if let Some(settings) = &mut *locked(&SETTINGS) {
         change(settings);
+        settings.publish(resident_memory().bytes);
     }
 }
 
@@ -97,6 +145,17 @@ pub fn resident_memory() -> ResidentMemory {
         let bytes = Usage::measure().total;
         ResidentMemory { bytes, anonymous_bytes: bytes }
     })
+}
+
+/// Returns the resident memory in bytes. If that exceeds `bytes_max`, first returns the free pages to the operating system.
+pub(crate) fn resident_bytes_within(bytes_max: usize) -> usize {
+    let bytes = resident_memory().bytes as usize;
+    if bytes <= bytes_max {
+        return bytes;
+    }
+
+    kvd_alloc::release_all_unused();
+    resident_memory().bytes as usize
 }
 
 /// Whether the process may get transparent huge pages, or `None` if kvd must not or cannot change that.
@@ -156,6 +215,7 @@ impl Monitor {
             } else if usage.unused > 0 {
                 kvd_alloc::release_long_unused();
             }
+            settings.publish(if is_near_bound { resident_memory().bytes } else { resident.bytes });
 
             let unknown_bytes = resident.anonymous_bytes.saturating_sub(usage.total);
             let wastes_huge_pages = unknown_bytes > 2 * WASTE_BYTES_MIN + usage.allocated / 64;
@@ -168,7 +228,9 @@ impl Monitor {
             if is_fragmented || self.pass.is_some() {
                 self.defragment(&usage, is_near_bound);
             } else if is_near_limit
-                && (is_near_bound && usage.unused > 0 || usage.allocated.abs_diff(allocated_before) > CHANGE_BYTES)
+                && (is_near_bound && usage.unused > 0
+                    || usage.allocated.abs_diff(allocated_before) > CHANGE_BYTES
+                    || budget::all().iter().any(|budget| budget.is_in_use()))
             {
                 thread::sleep(BUSY_PERIOD);
             } else if settings.memory_bytes_max == u64::MAX {

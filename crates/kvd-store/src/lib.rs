@@ -13,7 +13,7 @@
 //! | `waiting` | The queueing of clients that wait for members |
 //! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
 //! | `auth`, `token_admin`, `watch_guard` | Tokens and permissions |
-//! | `budget` | Memory budgets for requests and responses |
+//! | `budget` | The memory that clients make the server hold |
 //! | `timing` | Histograms, and the durations of fsyncs, Raft commits and snapshots |
 //! | `data_dir`, `damage` | File names in the data directory, and advice on damaged files |
 
@@ -55,10 +55,12 @@ pub use self::backend::addresses::{ClientAddresses, ClientOrigin};
 pub use self::backend::discovery::{Discovery, DiscoveryError, Located};
 pub use self::backend::open::{OpenHooks, check_standalone_data};
 pub use self::backend::status::{RequestedSnapshots, StoreInfo};
-pub use self::budget::counted::{COUNTED_BYTES_MIN, Counted, counted_bytes};
-pub use self::budget::inbound::{Allowance, Budget, Reserved};
-pub use self::budget::outbound;
-pub use self::budget::outbound::{Account, Claims, FREE_BYTES, LazyAccount, Outbound};
+pub use self::budget::account::{Account, Allowance, Charge, NoRoom};
+pub use self::budget::claims::{self, Claims, Refusal};
+pub use self::budget::counted::Counted;
+pub use self::budget::ledger::{Budget, BudgetStats, STALLED_TIMEOUT};
+pub use self::budget::sizes::{SMALL_BYTES, TURN_BYTES_MAX};
+pub use self::budget::{BUFFERS, CLIENTS, PEERS, TRANSACTIONS};
 pub use self::context::{BeforeLongRun, CommandRef, Context, Executed, Receipt, StoreRevision, replica_epoch};
 pub use self::damage::explain_damage;
 pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, expects_cluster, has_data, secret_file};
@@ -69,6 +71,7 @@ pub use self::local::export::Chunk;
 pub use self::local::optimistic::Optimistic;
 pub use self::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};
 pub use self::local::storage::{CLUSTER, Partition};
+pub use self::local::transactions::Reservation;
 pub use self::offline::OfflineDir;
 pub use self::offline_export::OfflineExport;
 pub use self::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
@@ -76,6 +79,7 @@ pub use self::partitioned::codec::resp_batch::{BatchResponse, Published, RespBat
 pub use self::partitioned::commits::{MergedWatch, Polled};
 pub use self::partitioned::directory::{init_first_node, is_replica_complete};
 pub use self::partitioned::endpoints::Viewpoint;
+pub use self::partitioned::export::MergedExport;
 pub use self::partitioned::gets::KEYS_MAX as GETS_MAX;
 pub use self::partitioned::map::{Map, Report};
 pub use self::partitioned::node::Node;

@@ -31,12 +31,13 @@ mod partition;
 mod read_only;
 mod reply;
 mod revision;
+pub mod scratch;
 #[allow(missing_docs)]
 pub mod text;
 mod time;
 mod value;
 
-pub use answer::{Answer, Item, OpenItem, Wait};
+pub use answer::{Answer, Item, Items, OpenItem, Wait};
 pub use command::{
     Check, Command, Condition, Cursor, Delete, ExpiryCondition, List, ListSorted, ListValues, Modify, OnFailure,
     Rollback, Rule, Set, Transaction, Transfer,

@@ -2,13 +2,20 @@
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
+use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::Collection;
+use crate::{Collection, LARGE_BYTES};
 
 /// Below this size, copying data is cheaper than referencing it.
 const COPIED_BYTES_MAX: usize = 256 << 10;
+
+/// The size of the pieces of a large result.
+pub const PIECE_BYTES: usize = 256 << 10;
+
+/// The space that a piece keeps for the framing and the short items that follow a string.
+const FRAMING_BYTES: usize = 1 << 10;
 
 /// The data queued for one connection. Its [`Buf`] implementation yields the unsent bytes.
 #[derive(Debug, Default)]
@@ -27,17 +34,19 @@ struct Part {
     bytes: Bytes,
     /// Whether the bytes reference the store's memory.
     is_shared: bool,
+    /// The memory that the bytes keep allocated, which does not shrink as they are sent.
+    allocated_bytes: usize,
 }
 
 /// One of the [slices](crate::collections::Contents::slices) of a paged string.
 struct Page {
     string: Collection,
-    offset: usize,
+    range: Range<usize>,
 }
 
 impl AsRef<[u8]> for Page {
     fn as_ref(&self) -> &[u8] {
-        self.string.slices(self.offset..usize::MAX).next().unwrap_or_default()
+        self.string.slices(self.range.clone()).next().unwrap_or_default()
     }
 }
 
@@ -52,10 +61,13 @@ impl Output {
         self.parts_bytes + self.tail.len() - self.sent
     }
 
-    /// Returns the number of unsent bytes, excluding those shared with the store.
-    pub fn own_len(&self) -> usize {
-        let shared = self.parts.iter().filter(|part| part.is_shared).map(|part| part.bytes.len()).sum::<usize>();
-        self.len() - shared
+    /// Returns the memory that only this output keeps allocated. That includes the values that the store has dropped since they
+    /// were shared.
+    #[inline]
+    pub fn held_bytes(&self) -> usize {
+        let is_held = |part: &&Part| !part.is_shared || part.bytes.is_unique();
+        let part_bytes: usize = self.parts.iter().filter(is_held).map(|part| part.allocated_bytes).sum();
+        self.tail.capacity() + self.parts.capacity() * size_of::<Part>() + part_bytes
     }
 
     /// Returns the unsent bytes if they are contiguous.
@@ -86,6 +98,13 @@ impl Output {
         self.tail.truncate(self.sent + len - self.parts_bytes);
     }
 
+    /// Frees the memory of an empty output.
+    #[cold]
+    pub fn free(&mut self) {
+        debug_assert!(self.is_empty());
+        *self = Output::default();
+    }
+
     /// Clears the write buffer and keeps its capacity.
     fn clear_tail(&mut self) {
         self.tail.clear();
@@ -104,14 +123,45 @@ impl Output {
         self.tail.extend_from_slice(bytes);
     }
 
-    /// Moves the first `len` bytes of `other` to this buffer. Shared chunks are not copied.
+    /// Prepares for a string of `bytes`, and starts a new piece if the current one is full. An output that grows this way is never
+    /// copied, and is freed piece by piece as it is sent.
+    #[inline]
+    pub fn make_room(&mut self, bytes: usize) {
+        if self.tail.len() + bytes + FRAMING_BYTES > PIECE_BYTES {
+            self.start_piece(bytes);
+        }
+    }
+
+    #[cold]
+    fn start_piece(&mut self, bytes: usize) {
+        self.end_tail();
+        self.tail = BytesMut::with_capacity(PIECE_BYTES.max(bytes + FRAMING_BYTES));
+    }
+
+    /// Turns the unsent bytes of the write buffer into a chunk.
+    fn end_tail(&mut self) {
+        let mut bytes = self.tail.split().freeze();
+        let allocated_bytes = bytes.len();
+        bytes.advance(std::mem::take(&mut self.sent));
+        self.push(Part { bytes, is_shared: false, allocated_bytes });
+    }
+
+    /// Moves the first `len` bytes of `other` to this buffer. Large chunks are not copied.
     pub fn take_from(&mut self, other: &mut Output, mut len: usize) {
         assert!(len <= other.len(), "len exceeds the length of the source");
+        if other.tail.len() >= COPIED_BYTES_MAX {
+            other.end_tail();
+            other.tail = BytesMut::new();
+        }
 
         while len > 0 {
             let chunk_len = len.min(other.chunk().len());
             match other.parts.front() {
-                Some(part) if part.is_shared => self.share(part.bytes.slice(..chunk_len)),
+                Some(part) if part.is_shared || chunk_len >= LARGE_BYTES => {
+                    self.end_tail();
+                    let bytes = part.bytes.slice(..chunk_len);
+                    self.push(Part { bytes, is_shared: part.is_shared, allocated_bytes: chunk_len });
+                }
                 _ => self.extend(&other.chunk()[..chunk_len]),
             }
             other.advance(chunk_len);
@@ -119,24 +169,29 @@ impl Output {
         }
     }
 
-    /// Appends bytes from the store without copying them.
-    pub fn share(&mut self, bytes: Bytes) {
-        let mut before = self.tail.split().freeze();
-        before.advance(std::mem::take(&mut self.sent));
-        self.push(Part { bytes: before, is_shared: false });
-        self.push(Part { bytes, is_shared: true });
+    /// Appends a large buffer without copying it.
+    pub fn append(&mut self, bytes: Vec<u8>) {
+        self.end_tail();
+        self.push(Part { allocated_bytes: bytes.len(), bytes: bytes.into(), is_shared: false });
     }
 
-    /// Appends a paged string. The pages of a large string are not copied.
-    pub fn share_pages(&mut self, string: &Collection) {
-        let mut offset = 0;
-        for slice in string.slices(0..usize::MAX) {
-            if string.len() < COPIED_BYTES_MAX {
+    /// Appends bytes from the store without copying them.
+    pub fn share(&mut self, bytes: Bytes) {
+        self.end_tail();
+        self.push(Part { allocated_bytes: bytes.len(), bytes, is_shared: true });
+    }
+
+    /// Appends a range of a paged string. The pages of a large range are not copied.
+    pub fn share_pages(&mut self, string: &Collection, range: Range<usize>) {
+        let mut offset = range.start;
+        for slice in string.slices(range.clone()) {
+            let end = offset + slice.len();
+            if range.len() < COPIED_BYTES_MAX {
                 self.extend(slice);
             } else {
-                self.share(Bytes::from_owner(Page { string: string.clone(), offset }));
+                self.share(Bytes::from_owner(Page { string: string.clone(), range: offset..end }));
             }
-            offset += slice.len();
+            offset = end;
         }
     }
 
@@ -215,7 +270,7 @@ mod tests {
         let expected = [&expected[..], b"end"].concat();
 
         assert!(output.parts.iter().any(|part| part.bytes.as_ptr() == large.as_ptr()), "copied");
-        assert_eq!((output.len(), output.own_len()), (expected.len(), 18));
+        assert_eq!(output.len(), expected.len());
 
         let mut sent = Vec::new();
         while output.has_remaining() {
@@ -226,6 +281,35 @@ mod tests {
             sent.extend(written);
         }
         assert_eq!(sent, expected);
+    }
+
+    #[test]
+    fn a_shared_value_counts_once_the_store_has_dropped_it() {
+        let large = Bytes::from(vec![7; 50_000]);
+        let mut output = Output::default();
+        output.share(large.clone());
+        assert!(output.held_bytes() < 1_000);
+
+        drop(large);
+        output.advance(49_000);
+        assert!(output.held_bytes() >= 50_000);
+    }
+
+    #[test]
+    fn a_large_output_is_moved_and_freed_in_pieces() {
+        let mut source = Output::default();
+        for _ in 0..4_000 {
+            source.make_room(1_000);
+            source.extend(&[7; 1_000]);
+        }
+        let first = source.chunk().as_ptr();
+
+        let mut output = Output::default();
+        output.take_from(&mut source, 4_000_000);
+        assert_eq!((output.chunk().as_ptr(), output.len()), (first, 4_000_000));
+
+        output.advance(3_000_000);
+        assert!((1_000_000..1_000_000 + 2 * PIECE_BYTES).contains(&output.held_bytes()));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Limits the work of a command on collections, and seeds its random choices.
 
 use kvd_types::collections::MemoryAccount;
-use kvd_types::{Collection, Environment, Error, Limits, Now};
+use kvd_types::{Collection, Environment, Error, Limits, Now, scratch};
 
 /// The number of members that a command may visit on a thread that serves other clients. It takes about a millisecond.
 const BRIEF_MEMBERS_MAX: usize = 4_096;
@@ -59,6 +59,9 @@ impl Allowance {
     pub(crate) fn encode_whole(&self, collection: &Collection, limits: &Limits) -> Result<Vec<u8>, Error> {
         limits.check_batch_bytes(collection.member_bytes())?;
         self.check_copy(collection.member_bytes().max(collection.len().saturating_mul(BYTES_PER_MEMBER)))?;
+
+        // The commit builds the collection again from the edits, and journals them.
+        scratch::reserve(2 * collection.member_bytes() + collection.node_bytes())?;
 
         let mut pieces = collection.pieces(PIECE_BYTES);
         let mut edits = pieces.next().unwrap_or_default();

@@ -14,7 +14,7 @@
 //! History depends only on commits, not on time. A read at a given revision always returns the same result or fails,
 //! and an expired key exists until the commit that removes it.
 
-use kvd_types::{Entry, Error, HistoryItem, Key, Reply, Revision};
+use kvd_types::{Entry, Error, HistoryItem, Key, Reply, Revision, scratch};
 
 use crate::command::paged;
 use crate::index::{Content, HistoryLimits, HistoryVersion, KeyHistory};
@@ -50,6 +50,9 @@ pub(crate) fn get_at(
     revision: Revision,
 ) -> Result<Reply, Error> {
     let entry = entry_at(store, worker, key, revision, || store.sequencer.visible())?;
+    scratch::reserve(
+        entry.as_ref().filter(|entry| entry.collection.is_some()).and_then(Entry::string_len).unwrap_or(0),
+    )?;
     // The expiry of a past version is meaningless now.
     let entry = entry.map(|entry| Entry { expiry: None, ..paged::joined(entry) });
     worker.counters.get(entry.is_some());

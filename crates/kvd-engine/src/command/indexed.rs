@@ -3,7 +3,7 @@
 
 use kvd_failpoints::failpoint;
 use kvd_tree::{Tree, prefix_end};
-use kvd_types::{Error, Key, ListSorted, PageItem, SortedPage};
+use kvd_types::{Error, Key, ListSorted, PageItem, SortedPage, scratch};
 
 use crate::command::names::{PAGE_BYTES_MAX, item_bytes, listed_name};
 use crate::command::read::{BATCH_KEYS, get_in};
@@ -80,11 +80,12 @@ pub(crate) fn sorted_page(
             }
 
             bytes += cost;
+            scratch::check(bytes + count * size_of::<PageItem>())?;
             key.truncate(name.len());
             if is_folder {
                 page.prefixes.push(to_key(key));
             } else {
-                page.items.push(PageItem { key: to_key(key), entry: found.listed(list.values) });
+                page.items.push(PageItem { key: to_key(key), entry: found.listed(list.values)? });
             }
         }
     }

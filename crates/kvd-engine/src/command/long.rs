@@ -5,7 +5,7 @@
 //!
 //! A SORT that reads keys which it does not name cannot lock them. The server therefore runs it like a script, with a time limit.
 
-use kvd_types::{Command, Error, Reply};
+use kvd_types::{Command, Error, Reply, scratch};
 
 use crate::store::{Engine, Worker};
 use crate::txn::batch_transaction::fill_in_revision;
@@ -25,6 +25,8 @@ pub(super) fn execute(
     // A transaction cannot contain a rollback.
     let attempts = if matches!(command, Command::Rollback(_)) { 0 } else { CONFLICTS_MAX };
     for _ in 0..attempts {
+        // A command that has found no memory must return to its caller.
+        scratch::reserve(0)?;
         match optimistically(engine, worker, command) {
             Ok(result) => return result,
             Err(Abort::Rejected(error)) => return Err(error),

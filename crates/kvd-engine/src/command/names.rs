@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kvd_types::{Error, Key, ListSorted, ListValues};
+use kvd_types::{Error, Key, ListSorted, ListValues, scratch};
 
 use crate::command::list_cache::{Names, cost};
 use crate::command::read::{Found, alive};
@@ -96,6 +96,7 @@ fn scan(
         }
         drop(guard);
 
+        scratch::check(collector.bytes)?;
         if bucket % CHECK_BUCKETS == 0 || from.is_none() {
             store.list_cache.count_examined(std::mem::take(&mut examined));
             pinned.check()?;

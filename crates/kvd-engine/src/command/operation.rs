@@ -11,6 +11,7 @@ use crate::command::{read, string_outcome};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Committed};
 use crate::commit::string_delta;
+use crate::large_commit;
 use crate::memory::admit;
 use crate::stats::Tally;
 use crate::store::{EngineState, Worker};
@@ -63,6 +64,7 @@ fn read_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>
 
 /// Runs an operation with all its keys locked, and commits what it changes.
 fn write_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
+    large_commit::reserve(operation.keys.len())?;
     let keys: Vec<&Key<'_>> = operation.keys.iter().map(|operand| &operand.key).collect();
     let demand = estimate(store, worker, operation);
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());

@@ -4,14 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_types::{Collection, Command, Database, Entry, Error, Expiry, Key, ListValues, Now, Reply, Revision, ValueRef};
+use kvd_types::{
+    Collection, Command, Database, Entry, Error, Expiry, Key, ListValues, Now, Reply, Revision, ValueRef, scratch,
+};
 
+use crate::SHARED_BYTES;
 use crate::command::{get_and_write, paged};
 use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Version};
 use crate::memory::reclaim::Guard;
 use crate::store::{EngineState, Worker};
 use crate::txn::pinned::Pinned;
+
+/// The memory of a multi-get for each key, apart from its value.
+const MULTI_GET_KEY_BYTES: usize =
+    size_of::<Hashed<'_>>() + size_of::<Option<Found<'_>>>() + size_of::<Option<Entry>>();
 
 /// The maximum number of keys for an optimistic multi-get, which may read all keys twice and compare. Larger multi-gets
 /// pin a revision.
@@ -66,8 +73,11 @@ impl<'g> Found<'g> {
     }
 
     /// Returns the entry for a listing. A paged string is joined only if the listing has values.
-    pub(crate) fn listed(&self, values: ListValues) -> Entry {
-        if values == ListValues::Full { paged::joined(self.entry()) } else { self.entry() }
+    pub(crate) fn listed(&self, values: ListValues) -> Result<Entry, Error> {
+        let entry = self.entry();
+        let is_joined = values == ListValues::Full && entry.collection.is_some();
+        scratch::reserve(entry.string_len().filter(|_| is_joined).unwrap_or(0))?;
+        Ok(if is_joined { paged::joined(entry) } else { entry })
     }
 
     /// Returns an owned entry. A large value is shared instead of copied.
@@ -288,6 +298,7 @@ pub(crate) fn multi_get(
     keys: &[Key<'_>],
     require_all: bool,
 ) -> Result<Reply, Error> {
+    scratch::reserve(keys.len() * MULTI_GET_KEY_BYTES)?;
     let keys = &hash_all(store, worker, keys);
     if keys.hashed.len() <= COLLECT_KEYS_MAX {
         for _ in 0..COLLECT_ROUNDS {
@@ -408,14 +419,18 @@ fn copy(store: &EngineState, found: &[Option<Found<'_>>]) -> Result<Vec<Option<E
     let mut count = 0;
     let mut packed_bytes = 0;
     let mut other_bytes = 0;
+    let mut shared_bytes = 0;
     for found in found.iter().flatten() {
         count += 1;
         match found.value() {
             value if is_packed(value) => packed_bytes += value.len(),
+            value if value.len() >= SHARED_BYTES => shared_bytes += value.len(),
             _ => other_bytes += found.value_ref().string_len().unwrap_or(0),
         }
     }
-    store.limits.check_answer(count, packed_bytes + other_bytes)?;
+    store.limits.check_answer(count, packed_bytes + other_bytes + shared_bytes)?;
+    // The response copies these values once more.
+    scratch::reserve(2 * (packed_bytes + other_bytes))?;
 
     let mut packed = Vec::with_capacity(packed_bytes);
     for value in found.iter().flatten().map(Found::value).filter(|value| is_packed(value)) {

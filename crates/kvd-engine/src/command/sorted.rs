@@ -8,7 +8,7 @@
 //! Only names are cached. Each page reads its keys at its own revision and skips deleted keys. A key created after the
 //! scan may be missed, but a key that exists throughout the listing is always returned.
 
-use kvd_types::{Error, Key, ListSorted, PageItem, Reply, SortedPage};
+use kvd_types::{Error, Key, ListSorted, PageItem, Reply, SortedPage, scratch};
 
 use crate::command::indexed;
 use crate::command::list_cache::{Name, Names, State};
@@ -56,7 +56,7 @@ fn page(
             Some(names) if !names.are_used_up() => names,
             used_up => names::find(store, worker, list, builder.resume_after(), pinned, used_up)?,
         };
-        let is_full = builder.fill(store, worker, &mut next, pinned);
+        let is_full = builder.fill(store, worker, &mut next, pinned)?;
         // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
         // missing key.
         pinned.check()?;
@@ -104,7 +104,13 @@ impl PageBuilder<'_> {
     }
 
     /// Moves entries from `names` onto the page. Returns whether the page is full and more entries follow.
-    fn fill(&mut self, store: &EngineState, worker: &mut Worker, names: &mut Names, pinned: &Pinned) -> bool {
+    fn fill(
+        &mut self,
+        store: &EngineState,
+        worker: &mut Worker,
+        names: &mut Names,
+        pinned: &Pinned,
+    ) -> Result<bool, Error> {
         let index = store.index_of(self.list.prefix.database());
         for step in 0_usize.. {
             if step % BATCH_KEYS == 0 {
@@ -126,21 +132,22 @@ impl PageBuilder<'_> {
             let cost = item_bytes(self.list, name, found, is_folder);
             let count = self.page.items.len() + self.page.prefixes.len();
             if count >= self.list.limit.max(1) || count > 0 && self.bytes + cost > PAGE_BYTES_MAX {
-                return true;
+                return Ok(true);
             }
 
             self.bytes += cost;
+            scratch::check(self.bytes + count * size_of::<PageItem>())?;
             if let Some(shown) = &mut self.shown {
                 shown.push((name.into(), is_folder.then(|| key.into())));
             }
-            let entry = (!is_folder).then(|| found.listed(self.list.values));
+            let entry = (!is_folder).then(|| found.listed(self.list.values)).transpose()?;
             drop(guard);
             match (names.take_first(index.database), entry) {
                 (Some(key), Some(entry)) => self.page.items.push(PageItem { key, entry }),
                 (folder, _) => self.page.prefixes.extend(folder),
             }
         }
-        false
+        Ok(false)
     }
 }
 

@@ -2,8 +2,9 @@
 //! Both return the same order, so one cursor serves both.
 
 use kvd_failpoints::failpoint;
-use kvd_types::{Cursor, Error, Key, List, Page, PageItem, Reply};
+use kvd_types::{Cursor, Error, Key, List, Page, PageItem, Reply, scratch};
 
+use crate::SHARED_BYTES;
 use crate::command::indexed;
 use crate::command::read::{Found, ReadPoint, alive};
 use crate::index::{At, Reordered};
@@ -45,7 +46,7 @@ pub(crate) fn list_at(
         match page(store, worker, list, pinned) {
             Ok(page) => {
                 pinned.check()?;
-                return Ok(page);
+                return page;
             }
             // After a rehash the first page can be retried, but an existing cursor is invalid.
             Err(Reordered) if list.cursor.is_none() => {}
@@ -54,7 +55,13 @@ pub(crate) fn list_at(
     }
 }
 
-fn page(store: &EngineState, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Reordered> {
+/// The inner error means that the page has found no memory.
+fn page(
+    store: &EngineState,
+    worker: &mut Worker,
+    list: &List<'_>,
+    pinned: &Pinned,
+) -> Result<Result<Page, Error>, Reordered> {
     let horizon = At(pinned.revision);
     let database = list.prefix.database();
     let index = store.index_of(database);
@@ -80,6 +87,7 @@ fn page(store: &EngineState, worker: &mut Worker, list: &List<'_>, pinned: &Pinn
     });
 
     let mut previous = None;
+    let mut held_bytes = 0;
     loop {
         // Unpin between buckets so that a long scan does not block memory reclamation.
         let guard = worker.reader.pin();
@@ -98,7 +106,7 @@ fn page(store: &EngineState, worker: &mut Worker, list: &List<'_>, pinned: &Pinn
             // Never end a page between equal hashes, because a cursor cannot distinguish them.
             if budget.is_spent() && (previous != cursor_at(hash) || failpoint!(PageEndsBetweenEqual)) {
                 page.cursor = cursor_at(hash);
-                return Ok(page);
+                return Ok(Ok(page));
             }
 
             previous = cursor_at(hash);
@@ -109,17 +117,21 @@ fn page(store: &EngineState, worker: &mut Worker, list: &List<'_>, pinned: &Pinn
                 let bytes = record.key().len() + record.value_ref().string_len().unwrap_or(0);
                 budget.bytes = budget.bytes.saturating_sub(bytes);
                 let key = Key::new(record.key().to_vec()).expect("stored keys are valid").in_database(database);
-                page.items.push(PageItem { key, entry: Found(version).listed(list.values) });
+                held_bytes += size_of::<PageItem>() + key.len() + record.value().len().min(SHARED_BYTES);
+                match scratch::check(held_bytes).and_then(|()| Found(version).listed(list.values)) {
+                    Ok(entry) => page.items.push(PageItem { key, entry }),
+                    Err(error) => return Ok(Err(error)),
+                }
             }
         }
         drop(guard);
 
         // Count the bucket itself against the page's budget, so that a run of empty buckets also ends the page.
         budget.records = budget.records.saturating_sub(RECORDS_PER_BUCKET);
-        let Some(next) = next else { return Ok(page) };
+        let Some(next) = next else { return Ok(Ok(page)) };
         if budget.is_spent() || is_indexed {
             page.cursor = cursor_at(next);
-            return Ok(page);
+            return Ok(Ok(page));
         }
         from = next;
     }

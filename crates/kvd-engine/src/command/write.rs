@@ -5,10 +5,12 @@ use kvd_types::{Delete, Error, Reason, Reply, Set};
 use crate::command::current::Current;
 use crate::command::decide::{Deletes, Sets};
 use crate::commit::mutation::{CapacityDemand, Mutation};
+use crate::large_commit;
 use crate::memory::admit;
 use crate::store::{EngineState, Worker};
 
 pub(crate) fn multi_set(store: &EngineState, worker: &mut Worker, sets: &[Set<'_>]) -> Result<Reply, Error> {
+    large_commit::reserve(sets.len())?;
     let batch = Sets::new(sets)?;
     let demand = sets.iter().fold(CapacityDemand::NONE, CapacityDemand::set);
 
@@ -29,6 +31,7 @@ pub(crate) fn multi_delete(
     deletes: &[Delete<'_>],
     require_all: bool,
 ) -> Result<Reply, Error> {
+    large_commit::reserve(deletes.len())?;
     let batch = Deletes::new(deletes, require_all)?;
     let demand = batch.keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
 

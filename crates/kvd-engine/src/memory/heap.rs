@@ -31,6 +31,9 @@ struct Shared {
 pub(crate) trait Relocate: Send + Sync {
     /// Visits the next few hundred allocations, and returns whether more remain.
     fn relocate(&self, cursor: &mut Cursor, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> bool;
+
+    /// Returns the memory that the store uses, without the buffers outside it.
+    fn stored_bytes(&self) -> u64;
 }
 
 /// The position of a pass within one store.
@@ -61,6 +64,12 @@ impl Heap {
     /// Starts a pass through all stores, including those that are still loading.
     pub fn defragment(&self) -> Defragmentation {
         Defragmentation { stores: self.stores().clone(), cursor: Cursor::default() }
+    }
+
+    /// Returns the memory that each store uses, without the buffers outside it.
+    pub fn stored_bytes(&self) -> Vec<u64> {
+        let stores = self.stores().clone();
+        stores.iter().filter_map(Weak::upgrade).map(|store| store.stored_bytes()).collect()
     }
 
     /// Sets or removes a limit on the bytes per second that each thread writes. Reads and deletes are never delayed.

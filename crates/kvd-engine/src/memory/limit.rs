@@ -20,7 +20,7 @@ use kvd_types::Error;
 use crate::commit::position::Position;
 use crate::durability::flusher;
 use crate::memory::pool::PoolAccount;
-use crate::memory::usage::{Memory, clean_up};
+use crate::memory::usage::{Memory, clean_up, keeps_versions};
 use crate::memory::{evict, version_gc};
 use crate::ordering;
 use crate::store::{Engine, EngineState, Worker};
@@ -42,6 +42,9 @@ const GRANT_SHARE: u64 = 16;
 /// Their leaders can be remote.
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How often a write waits for the commits of other writers before it is refused.
+const FLUSHES_MAX: u32 = 64;
 
 /// The free memory below which the stores of a small pool drop their caches. It must last for the writes until they have done so.
 const SHED_MARGIN_BYTES: u64 = 8 << 20;
@@ -163,6 +166,8 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
     let is_replicated_cache = store.eviction.evicts() && is_replicated(store);
     // Whether the commits have been flushed since the last eviction.
     let mut is_flushed = false;
+    let mut flushed_revision = store.sequencer.last();
+    let mut flushes = 0;
     let mut is_eviction_useful = None;
     let mut waited = Duration::ZERO;
     let mut shed_request = None;
@@ -205,6 +210,8 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
 
         if !is_flushed && fits_after_flush {
             // A flush frees queued commits, and versions that are retained until their removal is durable.
+            flushed_revision = store.sequencer.last();
+            flushes += 1;
             if !flush(store)? {
                 return Err(refuse(store, needed, memory.used));
             }
@@ -227,6 +234,13 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
         // Without a pool, other writers can have evicted all keys for writes that are still being replicated.
         if is_replicated_cache && store.eviction.evicts_any_key() && (store.pool.is_some() || fits_after_flush) {
             return Ok(());
+        }
+
+        // Other writers can have used the memory that the flush has freed, for commits that are now in flight themselves.
+        let is_overtaken = fits_after_flush && store.sequencer.last() != flushed_revision;
+        if is_overtaken && flushes < FLUSHES_MAX && !keeps_versions(store) {
+            is_flushed = false;
+            continue;
         }
 
         // The next maintenance of the pool's other stores drops the history of their deleted keys.

@@ -241,7 +241,7 @@ impl PoolAccount {
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.stored_bytes() + self.pool.buffers.bytes()
+        self.stored_bytes() + self.pool.buffers.limited_bytes()
     }
 
     /// Returns the excess that a writer can wait for. It leaves out the buffers, which the writer's own thread may have to drain.
@@ -258,7 +258,7 @@ impl PoolAccount {
     /// Returns the bytes that a store that evicts any key may use now. That is at least its share, less its part of the buffers.
     pub(crate) fn cache_limit(&self, share_bytes: u64) -> u64 {
         let remote_buffer_bytes = self.pool.remote_buffer_bytes.load(Ordering::Relaxed); // Relaxed: only a size
-        let buffer_bytes = self.pool.buffers.bytes().max(remote_buffer_bytes);
+        let buffer_bytes = self.pool.buffers.limited_bytes().max(remote_buffer_bytes);
         let used_by_others = self.stored_bytes().saturating_sub(self.published_bytes()) + buffer_bytes;
 
         let shares = (self.bytes_max() / share_bytes.max(1)).max(1);

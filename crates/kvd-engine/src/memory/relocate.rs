@@ -3,6 +3,7 @@
 use std::any::Any;
 
 use crate::memory::heap::{Cursor, Relocate};
+use crate::memory::usage::Memory;
 use crate::store::EngineState;
 
 /// The number of buckets and allocations after which a step ends.
@@ -13,6 +14,12 @@ const VISITS_PER_STEP: usize = 1_024;
 const DUPLICATED_BYTES_MAX: u64 = 4 << 20;
 
 impl Relocate for EngineState {
+    fn stored_bytes(&self) -> u64 {
+        let (mut reader, _trash) = self.collector.join();
+        let memory = Memory::of(self, &mut reader);
+        memory.used - memory.fixed
+    }
+
     fn relocate(&self, cursor: &mut Cursor, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> bool {
         if self.check_open().is_err() {
             return false;

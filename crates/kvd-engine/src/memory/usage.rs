@@ -100,16 +100,14 @@ impl Memory {
         let watched = store.changes.bytes();
         let keys = store.sequencer.used_bytes() + store.sequencer.node_bytes() + store.index_bytes(&guard);
         let queue = store.sequencer.queue_bytes();
-        let fixed = queue + store.buffers.bytes() + watched + store.transactions_bytes();
+        let fixed = queue + store.buffers.limited_bytes() + watched + store.transactions_bytes();
         // The frequency sketch is not part of `fixed`, because it shrinks with the number of keys.
         let used = keys + store.eviction.bytes() + held + retired + fixed;
 
         let mut max = store.memory_max.get();
         if let Some(pool) = &store.pool {
             // Other stores must not evict keys or refuse writes because of memory that replication is about to free.
-            let keeps_versions =
-                store.keeps_history() || store.sequencer.oldest_read_point() < store.sequencer.visible().0;
-            pool.publish(used - retired - queue - if keeps_versions { 0 } else { held });
+            pool.publish(used - retired - queue - if keeps_versions(store) { 0 } else { held });
             max = if store.eviction.evicts_any_key() { pool.cache_limit(max) } else { pool.limit() };
         }
         Memory { max, used, held, retired, queue, fixed }
@@ -128,6 +126,11 @@ impl Memory {
     pub(crate) fn permanent_bytes(&self) -> u64 {
         self.fixed - self.queue
     }
+}
+
+/// Returns whether old versions outlast the commits that replace them, because of the history or a reader.
+pub(crate) fn keeps_versions(store: &EngineState) -> bool {
+    store.keeps_history() || store.sequencer.oldest_read_point() < store.sequencer.visible().0
 }
 
 /// Frees one slice of unneeded versions and retired memory, which takes at most tens of milliseconds. Returns whether

@@ -11,14 +11,17 @@ use std::slice;
 use kvd_failpoints::failpoint;
 use kvd_types::{
     Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction, Transfer,
+    scratch,
 };
 
+use crate::SHARED_BYTES;
 use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, paged, read};
 use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, CommitAbort, Mutations};
+use crate::large_commit;
 use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{EngineState, Worker};
@@ -55,6 +58,7 @@ pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: 
 fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
     let Transaction { checks, commands, .. } = transaction;
     let named = Named::by(transaction)?;
+    large_commit::reserve(named.keys.len() + commands.len() / 2)?;
     let unlocked_failures = failpoint!(ChecksBeforeLock).then(|| {
         let current: Vec<_> = checks.iter().map(|check| read::read_unlocked(store, worker, &check.key)).collect();
         condition::failures(
@@ -141,6 +145,7 @@ pub(crate) fn execute_branch(
     let mut replies = Vec::with_capacity(commands.len());
     let mut values = 0;
     let mut bytes = 0;
+    let mut copied_bytes = 0;
     for (index, command) in commands.iter().enumerate() {
         let reply = overlay::execute(keys, store, command);
         match &reply {
@@ -157,6 +162,7 @@ pub(crate) fn execute_branch(
                 let (reply_values, reply_bytes) = values_of(command, reply);
                 values += reply_values;
                 bytes += reply_bytes;
+                copied_bytes += copied_bytes_of(reply);
             }
             Err(Error::TooLong) => return Err(Error::TooLong),
             // The later commands may rely on this one, and Redis would have run it.
@@ -168,9 +174,21 @@ pub(crate) fn execute_branch(
         }
 
         store.limits.check_answer(values, bytes)?;
+        scratch::admit_reply(copied_bytes)?;
         replies.push(reply);
     }
     Ok(replies)
+}
+
+/// Returns the bytes of a reply that are copies of stored data. The reply shares large values with the store.
+fn copied_bytes_of(reply: &Reply) -> usize {
+    let copied = |entry: &Entry| if entry.value.len() < SHARED_BYTES { entry.value.len() } else { 0 };
+    match reply {
+        Reply::Got { entry, .. } => entry.iter().map(copied).sum(),
+        Reply::MultiGot { entries, .. } => entries.iter().flatten().map(copied).sum(),
+        Reply::Answered { answer, .. } => answer.size(),
+        _ => 0,
+    }
 }
 
 /// The distinct keys that a transaction names.

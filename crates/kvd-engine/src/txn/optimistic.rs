@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kvd_failpoints::failpoint;
-use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule};
+use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule, scratch};
 
 use self::keys::{Keys, TrackedKey};
 use self::supplied::{NOT_SUPPLIED, members_not_supplied};
@@ -29,6 +29,7 @@ use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
 use crate::commit::protocol::CommitAbort;
 use crate::index::{At, Newest};
+use crate::large_commit;
 use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{Engine, EngineState, Worker};
@@ -279,6 +280,8 @@ impl OptimisticTxn {
             return Ok(self.start_position);
         }
 
+        large_commit::reserve(tracked_keys.len())?;
+
         let store = self.engine.parts();
         let worker = &mut self.worker;
         let leadership_epoch = self.start_position.leadership_epoch();
@@ -364,6 +367,7 @@ impl OptimisticTxn {
         }
 
         limits.check_batch_items(self.keys.named()).and(limits.check_batch_bytes(bytes)).map_err(Error::from)?;
+        scratch::reserve(0)?;
         let needed = bytes as u64;
         let most = self.engine.write_bytes_max();
         if needed > most {

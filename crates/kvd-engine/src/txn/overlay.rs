@@ -10,7 +10,7 @@
 use kvd_types::collections::{Draft, Edit};
 use kvd_types::{
     Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed,
-    Reply, Revision, Rule, Set, Transfer, Transferred, Ttl,
+    Reply, Revision, Rule, Set, Transfer, Transferred, Ttl, scratch,
 };
 
 use crate::command::allowance::Allowance;
@@ -180,9 +180,11 @@ fn multi_get(
     names: &[Key<'_>],
     require_all: bool,
 ) -> Result<Reply, Error> {
+    scratch::reserve(names.len() * size_of::<Option<Entry>>())?;
     let entries = read_all(keys, names.iter())?;
     let found = entries.iter().flatten();
-    store.limits.check_answer(found.clone().count(), found.filter_map(Entry::string_len).sum())?;
+    store.limits.check_answer(found.clone().count(), found.clone().filter_map(Entry::string_len).sum())?;
+    scratch::reserve(found.filter(|entry| entry.collection.is_some()).filter_map(Entry::string_len).sum())?;
 
     let entries: Vec<_> = entries.into_iter().map(|entry| entry.map(paged::joined)).collect();
     let missing: Vec<usize> = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
@@ -311,6 +313,7 @@ fn transfer(keys: &mut impl Overlay, store: &EngineState, transfer: &Transfer<'_
 pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &EngineState) -> Result<Write, Error> {
     if entry.collection.is_some() {
         allowance.check_copy(entry.size())?;
+        scratch::reserve(entry.string_len().unwrap_or(0))?;
     }
 
     let Entry { value, collection, content_type, expiry, .. } = paged::joined(entry);

@@ -9,7 +9,7 @@ mod text;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kvd_types::{Entry, Etag, Key, Revision};
+use kvd_types::{Entry, Etag, Key, Revision, scratch};
 use serde::{Deserialize, Serialize};
 
 use self::item_ref::ItemRef;
@@ -99,8 +99,21 @@ impl AnswerWire<'_> {
         /// The estimated encoded size of an item without its key and value, in bytes.
         const ITEM_BYTES: usize = 160;
 
-        let bytes: usize =
+        /// The size from which a response is measured exactly, so that it is not copied as it grows.
+        const MEASURED_BYTES_MIN: usize = 256 << 10;
+
+        let mut bytes: usize =
             items.clone().map(|item| ITEM_BYTES + item.key.len() + item.value.map_or(0, <[u8]>::len)).sum();
+        if format == Format::Json && bytes >= MEASURED_BYTES_MIN {
+            let value_bytes = |item: &ItemRef<'_>| item.value.map_or(0, |value| text::encoded_len(value, base64));
+            bytes =
+                items.clone().map(|item| ITEM_BYTES + text::encoded_len(item.key, false) + value_bytes(&item)).sum();
+        }
+        if scratch::reserve(bytes).is_err() {
+            // The request runs again.
+            return Vec::new();
+        }
+
         let mut to = Vec::with_capacity(ITEM_BYTES + bytes);
         match format {
             Format::Json => text::encode(self, items, base64, &mut to),

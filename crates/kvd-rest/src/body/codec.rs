@@ -1,5 +1,6 @@
 //! Encodes and decodes bodies as JSON or CBOR, and locates the invalid part of a rejected body.
 
+use std::io;
 use std::marker::PhantomData;
 
 use percent_encoding::utf8_percent_encode;
@@ -12,10 +13,13 @@ use super::cbor::{check_shape, unmarked};
 use crate::code::MALFORMED_BODY;
 use crate::path::RESERVED;
 use crate::problem::Problem;
-use kvd_types::text;
+use kvd_types::{scratch, text};
 
 /// The maximum number of bytes of untrusted input quoted in an error.
 const QUOTE_BYTES_MAX: usize = 400;
+
+/// The space that a growing body keeps free for the fields that follow.
+const TRAILER_BYTES: usize = 512;
 
 /// An error for a body that does not follow the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,10 +57,69 @@ impl From<InvalidMessage> for Problem {
     }
 }
 
+/// Encodes a message. If a [reservation](scratch::reserve) fails, the result is incomplete, and its request is run again.
 pub(crate) fn encode(format: Format, message: &impl Serialize) -> Vec<u8> {
-    match format {
-        Format::Json => serde_json::to_vec(message).expect("all map keys are strings"),
-        Format::Cbor => minicbor_serde::to_vec(message).expect("writing to a Vec cannot fail"),
+    let mut body = Body { bytes: Vec::with_capacity(128), is_refused: false };
+    let is_complete = match format {
+        Format::Json => serde_json::to_writer(&mut body, message).is_ok(),
+        Format::Cbor => message.serialize(&mut minicbor_serde::Serializer::new(&mut body)).is_ok(),
+    };
+    assert!(is_complete || body.is_refused, "all messages can be encoded");
+    body.bytes
+}
+
+/// A body that reserves its memory as it grows.
+struct Body {
+    bytes: Vec<u8>,
+    is_refused: bool,
+}
+
+impl Body {
+    #[inline]
+    fn extend(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.bytes.capacity() - self.bytes.len() < bytes.len() {
+            self.grow(bytes.len())?;
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    #[cold]
+    fn grow(&mut self, bytes: usize) -> io::Result<()> {
+        // A large string is usually followed by only a few short fields.
+        let more = (bytes + TRAILER_BYTES).max(self.bytes.len() / 2);
+        self.is_refused = scratch::reserve(self.bytes.len() + more).is_err();
+        if self.is_refused {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+
+        self.bytes.reserve_exact(more);
+        Ok(())
+    }
+}
+
+impl io::Write for Body {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.extend(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.extend(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl minicbor::encode::Write for Body {
+    type Error = io::Error;
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.extend(bytes)
     }
 }
 

@@ -4,6 +4,9 @@
 /// The size of the vector registers that every x86-64 and AArch64 processor has.
 const BLOCK: usize = 16;
 
+/// The length of the longest escape, such as `\u0000`.
+pub(crate) const ESCAPE_BYTES_MAX: usize = 6;
+
 const ONES: u64 = u64::from_ne_bytes([1; 8]);
 const HIGH_BITS: u64 = 0x80 * ONES;
 const ZEROS: u64 = b'0' as u64 * ONES;
@@ -77,6 +80,24 @@ pub(super) fn is_plain_ascii(bytes: &[u8]) -> bool {
         marks |= mark(word);
     }
     marks & HIGH_BITS == 0
+}
+
+/// Returns the length of `text` in a JSON string, without the quotes.
+pub(crate) fn escaped_len(text: &[u8]) -> usize {
+    let escaped_bytes = |byte| match byte {
+        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 2,
+        ..b' ' => ESCAPE_BYTES_MAX,
+        _ => 1,
+    };
+
+    let mut len = 0;
+    for chunk in text.utf8_chunks() {
+        len += chunk.valid().bytes().map(escaped_bytes).sum::<usize>();
+        if !chunk.invalid().is_empty() {
+            len += char::REPLACEMENT_CHARACTER.len_utf8();
+        }
+    }
+    len
 }
 
 /// Appends a number in decimal.

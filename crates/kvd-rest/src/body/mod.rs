@@ -14,7 +14,7 @@
 //! | `record`, `line` | Records of `/v1/export` and `/v1/import` |
 //! | `commit`, `patch` | Events of `/v1/watch` |
 //! | `change` | Records that go from `/v1/watch` to `/v1/import` |
-//! | `report` | `/v1/stats`, `/v1/info` and `/v1/whoami` |
+//! | `report`, `client_memory` | `/v1/stats`, `/v1/info` and `/v1/whoami` |
 //! | `health` | `/v1/health` |
 //! | `problem_wire` | Error responses |
 //! | `item`, `field` | Batch items and individual fields |
@@ -27,13 +27,14 @@ mod answer_wire;
 mod bounded;
 mod cbor;
 mod change;
+mod client_memory;
 mod codec;
 mod commit;
 mod field;
 mod health;
 mod history;
 mod item;
-mod json_text;
+pub(crate) mod json_text;
 mod line;
 mod member;
 mod member_write;
@@ -51,6 +52,7 @@ mod typed_answer;
 pub use answer::{
     Found, GetItem, ItemMeta, ListAnswer, ListItem, Listing, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
 };
+pub use client_memory::{ClientMemoryStats, MemoryHolder};
 pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
 pub use field::NoBatchForm;
@@ -61,7 +63,7 @@ pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_rev
 pub use patch::TypedCommit;
 pub use plain::commands::{Commands, InvalidCommand, Shape};
 pub use record::ImportAnswer;
-pub(crate) use report::StatsWithBackup;
+pub(crate) use report::{AddedStats, ServerStats};
 pub use report::{
     BackupStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits,
     MemoryStats, OperationStats, ReloadAnswer, Restrictions, StatsAnswer, WatchStats, WhoamiAnswer, WhoamiDetails,

@@ -7,7 +7,7 @@ use kvd_types::{LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limits, URL_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{InvalidMessage, decode_response, encode};
-use super::{Format, Message};
+use super::{ClientMemoryStats, Format, Message};
 
 /// The response to `GET /v1/stats`. Statistics that do not apply to the server are 0 or `None`.
 ///
@@ -80,25 +80,27 @@ pub struct BackupStats {
     pub failures: u64,
 }
 
-/// The response to `GET /v1/stats` with the field `backup`. Adding that field to [`StatsAnswer`] would break its users.
-pub(crate) struct StatsWithBackup {
+/// The whole response to `GET /v1/stats`.
+pub(crate) struct ServerStats {
     pub(crate) stats: StatsAnswer,
-    pub(crate) backup: BackupStats,
+    pub(crate) added: AddedStats,
 }
 
-impl Message for StatsWithBackup {
+/// The fields of `GET /v1/stats` that would break the users of [`StatsAnswer`] if they were added to it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AddedStats {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) backup: Option<BackupStats>,
+    pub(crate) client_memory: ClientMemoryStats,
+}
+
+impl Message for ServerStats {
     fn encode(&self, format: Format, _: bool) -> Vec<u8> {
-        encode_merged(format, &self.stats, &BTreeMap::from([("backup", &self.backup)]))
+        encode_merged(format, &self.stats, &self.added)
     }
 
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        #[derive(Deserialize)]
-        struct Added {
-            backup: BackupStats,
-        }
-
-        let Added { backup } = decode_response(format, body)?;
-        Ok(StatsWithBackup { stats: decode_response(format, body)?, backup })
+        Ok(ServerStats { stats: decode_response(format, body)?, added: decode_response(format, body)? })
     }
 }
 

@@ -9,16 +9,18 @@ use kvd_types::Limits;
 use kvd_types::output::Output;
 
 use super::{RedisRequest, Shape};
+use crate::body::json_text::{ESCAPE_BYTES_MAX, escaped_len};
 
 /// A result of up to this many bytes is sent even if the response is full, so that a client learns the result of each write.
 const SHORT_RESULT_BYTES: usize = 512;
 
-/// The length of the longest escape in JSON, such as `\u0000`.
-const ESCAPE_BYTES_MAX: usize = 6;
-
 /// The error that replaces a result for which the response has no capacity.
 const TOO_LARGE: &str = "ERR the command was executed, but its result was dropped because the response would exceed \
      limits.batch_bytes_max; request less data at once, and read binary data with Upstash-Encoding: base64";
+
+/// The error that replaces a result for which the server has no memory.
+const NO_ROOM: &str = "OOM the command was executed, but its result was dropped because the server has too little free memory \
+     for the response; request less data at once, and read binary data with Upstash-Encoding: base64";
 
 /// The result of a whole request.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,6 +43,8 @@ pub struct ReplyEncoder {
     bytes_max: usize,
     /// Whether a result has been dropped.
     has_overflowed: bool,
+    /// The error that replaces a dropped result.
+    overflow_error: &'static str,
     /// The number of replies that precede the reply to EXEC and have not arrived yet.
     queued: usize,
     failure: Option<Outcome>,
@@ -93,24 +97,6 @@ fn skip(replies: &mut Output, mut count: usize) {
     }
 }
 
-/// Returns the length of `text` in a JSON string, without the quotes.
-fn escaped_len(text: &[u8]) -> usize {
-    let escaped_bytes = |byte| match byte {
-        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 2,
-        ..b' ' => ESCAPE_BYTES_MAX,
-        _ => 1,
-    };
-
-    let mut len = 0;
-    for chunk in text.utf8_chunks() {
-        len += chunk.valid().bytes().map(escaped_bytes).sum::<usize>();
-        if !chunk.invalid().is_empty() {
-            len += char::REPLACEMENT_CHARACTER.len_utf8();
-        }
-    }
-    len
-}
-
 impl ReplyEncoder {
     /// Creates the encoder for `replies` replies. In a transaction, they include those to MULTI and EXEC.
     pub fn new(request: RedisRequest, replies: usize, limits: &Limits) -> ReplyEncoder {
@@ -120,6 +106,7 @@ impl ReplyEncoder {
             json: Vec::new(),
             bytes_max: limits.batch_bytes_max.max(limits.value_bytes_max.saturating_add(SHORT_RESULT_BYTES)),
             has_overflowed: false,
+            overflow_error: TOO_LARGE,
             queued: if request.shape == Shape::Transaction { replies - 1 } else { 0 },
             failure: None,
             open_arrays: Vec::new(),
@@ -141,10 +128,36 @@ impl ReplyEncoder {
         self.has_overflowed || self.spare_bytes() == 0
     }
 
+    /// Estimates by how much `replies` will make the response grow. The framing of RESP counts as escaped text, which covers that of
+    /// JSON.
+    pub fn appended_bytes_max(&self, replies: &Output) -> usize {
+        let bytes = if self.is_base64 { 3 * replies.len() / 2 } else { replies.chunks().map(escaped_len).sum() };
+        bytes.min(self.spare_bytes() + self.spare_bytes() / 3) + SHORT_RESULT_BYTES
+    }
+
+    /// Returns the size of the allocation that [`ReplyEncoder::reserve`] would make, or `bytes` if it needs none.
+    pub fn reallocated_bytes(&self, bytes: usize) -> usize {
+        let len = self.json.len();
+        if self.json.capacity() - len >= bytes { bytes } else { len + bytes }
+    }
+
+    /// Makes room for `bytes` more.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.json.reserve(bytes);
+    }
+
+    /// Makes the response full, for lack of memory.
+    pub fn drop_large_results(&mut self) {
+        self.bytes_max = self.json.len();
+        self.overflow_error = NO_ROOM;
+    }
+
     /// Consumes all of `replies`, which must be complete.
     pub fn append(&mut self, replies: &mut Output) {
-        // JSON is rarely more than twice as long as RESP.
-        self.json.reserve((2 * replies.len()).min(self.spare_bytes()));
+        if self.json.capacity() == 0 {
+            // JSON is rarely more than twice as long as RESP.
+            self.json.reserve((2 * replies.len()).min(self.spare_bytes()));
+        }
 
         while replies.has_remaining() {
             if self.shape == Shape::Pipeline {
@@ -184,7 +197,7 @@ impl ReplyEncoder {
         }
 
         match self.shape {
-            Shape::Single if self.has_overflowed => return Outcome::Failed(TOO_LARGE.to_owned()),
+            Shape::Single if self.has_overflowed => return Outcome::Failed(self.overflow_error.to_owned()),
             Shape::Single => {}
             _ if self.json.is_empty() => self.json.extend_from_slice(b"[]"),
             _ => self.json.push(b']'),
@@ -209,7 +222,7 @@ impl ReplyEncoder {
         if !self.write_value(replies, end_max) {
             self.has_overflowed = true;
             self.json.truncate(start);
-            self.write_error(TOO_LARGE.as_bytes());
+            self.write_error(self.overflow_error.as_bytes());
         } else if !is_error {
             self.json.push(b'}');
         }

@@ -4,24 +4,27 @@
 
 use std::cell::{Cell, OnceCell};
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use kvd_store::{LazyAccount, every};
+use kvd_store::{Account, Allowance, CLIENTS, STALLED_TIMEOUT, every};
 use kvd_types::Limits;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Interval};
-use tracing::debug;
+use tracing::{debug, warn};
 
+use super::holders::Holder;
 use super::liveness;
 
 /// How often slow work checks whether its client is still connected.
 pub(crate) const DISCONNECT_CHECK_PERIOD: Duration = Duration::from_millis(500);
 
-/// How long a client may stop reading while its response holds memory that other clients need.
-const STALLED_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// A client has stalled if it sends and reads less than this many bytes in [`STALLED_TIMEOUT`].
+const PROGRESS_BYTES_MIN: usize = 8 << 10;
 
 /// How long a client may take to authenticate, if authentication is required.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,9 +45,12 @@ enum Phase {
     Idle,
     /// Waiting for the rest of a partially received request header. The timeout is `header_timeout`.
     Head,
-    /// Waiting for the server's response, for a request body (which has its own timeout), or for a RESP client's next
-    /// request. This phase has no timeout.
+    /// Waiting for the server's response. This phase has no timeout.
     Request,
+    /// Waiting for a request body, which has its own timeout.
+    Body,
+    /// Waiting for a RESP client's next request, or for the turn of its blocking command. This phase has no timeout.
+    Resting,
     /// Waiting for the client to read the data sent to it. The timeout is `body_idle_timeout`.
     Unread,
     /// Waiting for the rest of a partially received RESP request. The timeout is `body_idle_timeout`.
@@ -72,18 +78,25 @@ pub(crate) struct ConnectionTimer {
     is_auth_optional: Cell<bool>,
     /// The TCP socket, for as long as the sweep should check that its remote host responds.
     tcp_descriptor: Cell<Option<RawFd>>,
-    /// The connection's account in the response budget.
-    pub(crate) account: LazyAccount,
+    /// The connection's account in the clients' budget.
+    pub(crate) account: Arc<Account>,
+    /// The bytes that the client has sent or read since `progressed_at`.
+    moved_bytes: Cell<usize>,
+    /// The last sweep at which the client had made progress, or was not expected to.
+    progressed_at: Cell<Instant>,
+    /// The client's address, for the log.
+    pub(crate) address: Cell<Option<SocketAddr>>,
 }
 
 /// A guard that is held for the duration of a streaming response.
 pub(crate) struct Streaming(Rc<ConnectionTimer>);
 
 impl ConnectionTimer {
-    fn new(clock: Rc<Cell<Instant>>) -> Rc<ConnectionTimer> {
+    fn new(clock: Rc<Cell<Instant>>, allowance: Arc<Allowance>) -> Rc<ConnectionTimer> {
         Rc::new(ConnectionTimer {
             phase: Cell::new(Phase::Idle),
             since: Cell::new(clock.get()),
+            progressed_at: Cell::new(clock.get()),
             clock,
             is_streaming: Cell::new(false),
             is_endless: Cell::new(false),
@@ -92,7 +105,9 @@ impl ConnectionTimer {
             unauthenticated_since: Cell::new(None),
             is_auth_optional: Cell::new(false),
             tcp_descriptor: Cell::new(None),
-            account: LazyAccount::default(),
+            account: Account::new(&CLIENTS, Some(allowance)),
+            moved_bytes: Cell::new(0),
+            address: Cell::new(None),
         })
     }
 
@@ -135,6 +150,47 @@ impl ConnectionTimer {
     /// Records that a request is partially received.
     pub(crate) fn rest_is_due(&self) {
         self.enter(Phase::PartialRequest);
+    }
+
+    /// Records that the server waits for the rest of a request's header.
+    pub(crate) fn head_is_due(&self) {
+        self.enter(Phase::Head);
+    }
+
+    /// Records that the server waits for a request's body.
+    pub(crate) fn body_is_due(&self) {
+        self.enter(Phase::Body);
+    }
+
+    /// Records that the connection may be silent for any time.
+    pub(crate) fn rests(&self) {
+        self.enter(Phase::Resting);
+    }
+
+    /// Records that the client has sent or read this many bytes.
+    #[inline]
+    pub(crate) fn has_moved(&self, bytes: usize) {
+        self.moved_bytes.set(self.moved_bytes.get().wrapping_add(bytes));
+    }
+
+    /// Returns whether the client makes no progress while it holds memory that others need. Call this at every sweep.
+    fn has_stalled(&self, now: Instant) -> bool {
+        let phase = self.phase.get();
+        let holds_nothing = phase == Phase::Resting && self.account.held_bytes() == 0;
+        let is_excused = holds_nothing || matches!(phase, Phase::Request | Phase::Stream | Phase::Idle);
+        // Each short request completes, however slowly they follow each other.
+        let progress_bytes_min = if phase == Phase::Resting { 1 } else { PROGRESS_BYTES_MIN };
+        if is_excused || self.moved_bytes.get() >= progress_bytes_min {
+            self.moved_bytes.set(0);
+            self.progressed_at.set(now);
+        }
+
+        now.saturating_duration_since(self.progressed_at.get()) > STALLED_TIMEOUT
+            && if phase == Phase::Resting {
+                self.account.blocks_others_while_idle()
+            } else {
+                self.account.blocks_others()
+            }
     }
 
     /// Records that the client has not read the data sent to it.
@@ -182,7 +238,8 @@ impl ConnectionTimer {
     }
 
     /// Records that the socket has accepted some data.
-    pub(crate) fn has_written(&self) {
+    pub(crate) fn has_written(&self, bytes: usize) {
+        self.has_moved(bytes);
         if self.phase.get() == Phase::Unread {
             self.enter(self.at_rest());
             if let Some(waker) = self.unblocked.take() {
@@ -233,6 +290,7 @@ pub(crate) struct Timeouts {
     ticks: Interval,
     /// The time of the last tick, used as a coarse clock for `since`.
     clock: Rc<Cell<Instant>>,
+    allowance: Arc<Allowance>,
     connections: Vec<Weak<ConnectionTimer>>,
     /// The unauthenticated connections, oldest first.
     unauthenticated: VecDeque<Weak<ConnectionTimer>>,
@@ -243,7 +301,12 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     /// Creates the timeouts for one of `workers` workers, which share the connection limit. Each sweep advances `clock`.
-    pub(crate) fn new(limits: &Limits, workers: usize, clock: Rc<Cell<Instant>>) -> Timeouts {
+    pub(crate) fn new(
+        limits: &Limits,
+        workers: usize,
+        clock: Rc<Cell<Instant>>,
+        allowance: &Arc<Allowance>,
+    ) -> Timeouts {
         let idle = limits.keep_alive_timeout;
         let head = limits.header_timeout;
         let unread = limits.body_idle_timeout;
@@ -259,6 +322,7 @@ impl Timeouts {
             unread: unread + tick,
             ticks,
             clock,
+            allowance: Arc::clone(allowance),
             connections: Vec::new(),
             unauthenticated: VecDeque::new(),
             unauthenticated_max: (limits.connections_max / UNAUTHENTICATED_SHARE / workers).max(UNAUTHENTICATED_MIN),
@@ -268,7 +332,7 @@ impl Timeouts {
 
     /// Creates the timer for a new connection.
     pub(crate) fn begin(&self) -> Rc<ConnectionTimer> {
-        ConnectionTimer::new(Rc::clone(&self.clock))
+        ConnectionTimer::new(Rc::clone(&self.clock), Arc::clone(&self.allowance))
     }
 
     /// Starts a connection's authentication deadline. If too many connections are unauthenticated, closes the oldest so
@@ -291,6 +355,13 @@ impl Timeouts {
     pub(crate) fn register(&mut self, timer: &Rc<ConnectionTimer>, connection: AbortHandle) {
         timer.abort_handle.get_or_init(|| connection);
         self.connections.push(Rc::downgrade(timer));
+    }
+
+    /// Returns the memory of each connection.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = Holder> {
+        let holder =
+            |timer: Rc<ConnectionTimer>| Holder { address: timer.address.get(), bytes: timer.account.held_bytes() };
+        self.connections.iter().filter_map(Weak::upgrade).map(holder)
     }
 
     /// Waits for the next tick, closes the connections that have timed out, and returns the tick's time.
@@ -316,12 +387,28 @@ impl Timeouts {
                 return false;
             }
 
+            if timer.has_stalled(now) {
+                let client = timer.address.get().map(tracing::field::display);
+                let cause = match timer.phase.get() {
+                    Phase::Unread => "does not read its responses",
+                    Phase::Resting => "is idle",
+                    _ => "does not send the rest of its request",
+                };
+                warn!(
+                    client,
+                    bytes = timer.account.held_bytes(),
+                    "closed a connection that {cause}, because other clients need its memory"
+                );
+                CLIENTS.count_closed_client();
+                timer.abort();
+                return false;
+            }
+
             let limit = match timer.phase.get() {
                 Phase::Idle => self.idle,
                 Phase::Head => self.head,
-                Phase::Unread if timer.account.blocks_others() => self.unread.min(STALLED_TIMEOUT),
                 Phase::Unread | Phase::PartialRequest => self.unread,
-                Phase::Request | Phase::Stream => return true,
+                Phase::Request | Phase::Body | Phase::Resting | Phase::Stream => return true,
             };
             let has_timed_out = now.saturating_duration_since(timer.since.get()) > limit;
             if has_timed_out {

@@ -36,7 +36,7 @@ pub(crate) struct Mailboxes {
     /// The server's buffer memory.
     pub(crate) buffers: Buffers,
     /// The memory used by all queued push messages.
-    message_bytes: Buffers,
+    pub(crate) message_bytes: Buffers,
     share_bytes: AtomicUsize,
     /// How many connections were closed because they would have missed a message.
     pub(crate) disconnected: AtomicU64,
@@ -127,6 +127,11 @@ impl Mailbox {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed) // Relaxed: the flag can be stale unless the caller holds the queue's lock
+    }
+
+    /// Returns the size of the backlog.
+    pub(crate) fn bytes(&self) -> usize {
+        locked(&self.queue).bytes
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -243,7 +248,7 @@ impl<'s> PushSender<'s> {
 
     #[cold]
     fn disconnect_slowest(&self) {
-        let bytes = |mailbox: &Mailbox| locked(&mailbox.queue).bytes;
+        let bytes = Mailbox::bytes;
         let mut mailboxes: Vec<_> = locked(&self.mailboxes.all).iter().filter_map(Weak::upgrade).collect();
         mailboxes.sort_by_cached_key(|mailbox| Reverse((mailbox.is_closed(), bytes(mailbox))));
 

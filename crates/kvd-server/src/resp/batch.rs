@@ -6,8 +6,7 @@ use kvd_redis::Plan;
 use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
-use kvd_store::outbound;
-use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, Store, WatchedKey};
+use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, SMALL_BYTES, Store, WatchedKey, claims};
 use kvd_types::Wait;
 
 use super::commands::sizes::Sizes;
@@ -18,10 +17,10 @@ use super::jobs::commands::plan;
 use super::pipeline::{Pause, Pipeline};
 use super::route::needs_clock;
 use super::scripts;
-use super::service::Service;
+use super::service::{SHORT_READ_BYTES, Service};
 use super::session::blocked::Blocked;
 use super::session::login::Login;
-use super::session::{Notification, OUTPUT_BYTES_MAX, Session};
+use super::session::{Notification, Session};
 
 /// Executes a batch, and waits until its responses may be sent. `plans` are the parsed requests, or empty if the batch comes
 /// from another node. Returns `None` if nothing was done, and the batch must be sent again.
@@ -50,12 +49,12 @@ pub(crate) async fn run(
     session.database = batch.database;
     session.receipt = receipt;
     session.output.set_protocol(if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
-    let buffers = session.acquire_buffers();
+    let buffers = session.acquire_buffers(SHORT_READ_BYTES);
 
     let mut wait = None;
     let count = execute(&mut session, store, batch, plans, &mut wait).await;
     let len = session.output.len();
-    if outbound::is_refused() || !batch.may_write && !outbound::claim(len) {
+    if claims::is_refused() || !batch.may_write && (count == 1 || batch.watched.is_some()) && !claims::claim(len) {
         return None;
     }
 
@@ -110,7 +109,7 @@ fn with_subscriber_counts(batch: &RespBatch, response: Bytes, counts: &Subscribe
     corrected.into()
 }
 
-/// Executes the requests, and returns how many ran. Stops when the output is full, when the response budget refuses a
+/// Executes the requests, and returns how many ran. Stops when the output is full, when the budget refuses a
 /// request, or before a script that this server has not cached. Sets `wait` if a blocking command has found nothing.
 async fn execute(
     session: &mut Session<'_>,
@@ -132,12 +131,11 @@ async fn execute(
         batch.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| cached_scripts.has(digest))
     };
     // Only writes need an estimate. Reads reserve their exact response size afterwards.
-    let mut sizes = if batch.may_write { Sizes::new(session, usize::MAX) } else { None };
+    let mut sizes = if batch.may_write { Sizes::new(session) } else { None };
     let mut estimate = |request: Request<'_>, plan| sizes.as_mut().map_or(0, |sizes| sizes.of(&request, plan));
 
     if let Some(watched) = &batch.watched {
-        if !requests.iter().all(may_run)
-            || !outbound::admit(requests.iter().map(|request| estimate(request, None)).sum())
+        if !requests.iter().all(may_run) || !claims::admit(requests.iter().map(|request| estimate(request, None)).sum())
         {
             return 0;
         }
@@ -148,7 +146,6 @@ async fn execute(
                     &specs,
                     requests,
                     watched.iter().map(WatchedKey::check).collect(),
-                    None,
                 ))
                 .await
             }
@@ -162,17 +159,15 @@ async fn execute(
     let mut count = 0;
     // Run the requests one at a time. These responses are copied, so a chunk of large values would use a lot of memory.
     for request in requests.iter() {
-        if session.output.len() >= OUTPUT_BYTES_MAX
-            || !may_run(request)
-            || !outbound::admit(estimate(request, plans.get(count)))
-        {
+        if session.is_output_full() || !may_run(request) || !claims::admit(estimate(request, plans.get(count))) {
             break;
         }
         if let Some(ticket) = batch.ticket {
             *wait = Box::pin(blocking::attempt_for_node(session, &request.in_database(database), ticket)).await;
-            return usize::from(!outbound::is_refused());
+            return usize::from(!claims::is_refused());
         }
 
+        let start = session.output.len();
         pipeline.rest = count..count + 1;
         pipeline.planned = plans.get(count).cloned();
         // Only WAIT blocks here. It names no key, so the batch holds no latch.
@@ -180,16 +175,27 @@ async fn execute(
         while let Some(Blocked { waiting, .. }) = blocked {
             blocked = waiting.await(session).await;
         }
-        if outbound::is_refused() {
+        if claims::is_refused() {
+            break;
+        }
+
+        // A large reply that finds no memory starts the next batch, so that a refusal concerns only its own request.
+        let len = session.output.len();
+        let is_covered = claims::covers(len);
+        if !is_covered && !batch.may_write && count > 0 && len - start > SMALL_BYTES {
+            session.output.truncate(start);
             break;
         }
         count += 1;
+        if !is_covered {
+            break;
+        }
     }
 
     if count > 0 {
-        // The requests that ran must not be retried, so clear the response budget's rejection and report success. The next
+        // The requests that ran must not be retried, so clear the refusal and report success. The next
         // RPC resumes at the rejected request.
-        outbound::take_refusal();
+        claims::take_refusal();
     }
     count
 }

@@ -14,12 +14,11 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{WRONG_TYPE, refusal};
 use kvd_resp::parse::{LARGE_BYTES, Request};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_store::outbound;
-use kvd_store::{BeforeLongRun as _, CommandRef, Executed, Receipt, Store};
+use kvd_store::{BeforeLongRun as _, CommandRef, Executed, Receipt, Store, claims};
 use kvd_types::{Answer, Collection, Command, Error, Key, Kind, Modify, Now, OnFailure, Reply, Rule, Transaction};
 
 use super::long_run::LongRun;
-use super::session::{OUTPUT_BYTES_MAX, Session};
+use super::session::Session;
 
 /// The maximum number of commands in a chunk.
 pub(crate) const CHUNK: usize = 16;
@@ -82,7 +81,7 @@ impl<'r> Chunk<'r> {
         // Allocate the full capacity at once to avoid reallocations.
         self.gets.reserve_exact(self.capacity - self.gets.len());
         self.gets.push(key);
-        self.gets.len() < CHUNK || self.run(session)
+        self.gets.len() < CHUNK && !session.is_frugal() || self.run(session)
     }
 
     /// Adds a request's commands. Returns `false` if the chunk has stalled.
@@ -110,7 +109,7 @@ impl<'r> Chunk<'r> {
         self.kinds.reserve_exact(self.capacity - self.kinds.len());
         self.commands.push(command);
         self.kinds.push(kind);
-        self.commands.len() < CHUNK || self.run(session)
+        self.commands.len() < CHUNK && !session.is_frugal() || self.run(session)
     }
 
     /// Executes the commands in the chunk, and empties it. Returns `false` if the chunk has stalled instead.
@@ -159,11 +158,12 @@ impl<'r> Chunk<'r> {
         let shared = &session.service.shared;
         let Some(store) = session.store else { return true };
 
-        while self.is_stalled && session.output.len() < OUTPUT_BYTES_MAX {
+        while self.is_stalled && !session.is_output_full() {
+            session.settle();
             // The whole chunk is one turn in the lanes.
             let turn = shared.server.contention.turn(&self.commands).await;
             session.refresh_auth();
-            if self.run_commands(session, store) || session.output.len() >= OUTPUT_BYTES_MAX {
+            if self.run_commands(session, store) || session.is_output_full() {
                 break;
             }
 
@@ -264,9 +264,13 @@ fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_
 }
 
 /// Returns whether a request would stall the thread's other connections, because it has thousands of short arguments or
-/// writes at a large offset. A single large value is cheap, because it is not copied.
+/// writes at a large offset. A single large value is cheap, unless it is copied into a collection. `large_bytes` is the size of the
+/// large arguments in the request's pipeline.
 #[inline]
-pub(crate) fn is_long(request: &Request<'_>, commands: &Commands<'_>) -> bool {
+pub(crate) fn is_long(request: &Request<'_>, commands: &Commands<'_>, large_bytes: usize) -> bool {
+    if large_bytes >= LONG_WORK_BYTES && matches!(commands, Commands::One(Command::Operation(_))) {
+        return request.bytes() >= LONG_WORK_BYTES;
+    }
     if let Commands::One(Command::Modify(Modify { rule: Rule::SetRange { offset, .. }, .. })) = commands {
         return *offset >= LONG_WORK_BYTES;
     }
@@ -295,31 +299,23 @@ async fn run_long(
     }
 }
 
-/// Writes the result of an operation. A large result is encoded on a blocking thread, and counts against the response budget
-/// until it has been sent.
+/// Writes the result of an operation. A large result is encoded on a blocking thread, piece by piece.
 pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
     if answer.size() < LONG_WORK_BYTES {
         return session.output.answer(&answer);
     }
 
     let mut output = Output::new(session.output.protocol());
-    let account = session.account();
-    let _charged = account.map(|account| account.charge(answer.size()));
     let encoding = blocking::run(move |_| {
-        output.answer(&answer);
-        drop(answer);
-        output.take_all()
+        output.large_answer(answer);
+        output
     });
-
-    match (Box::pin(encoding).await, account) {
-        // The connection sends a response of this size before it runs another command, so it never waits for memory that it
-        // holds itself.
-        (Ok(encoded), Some(account)) if encoded.len() >= OUTPUT_BYTES_MAX => {
-            session.output.share(account.track(encoded))
+    match Box::pin(encoding).await {
+        Ok(mut encoded) => {
+            let len = encoded.len();
+            session.output.take_from(&mut encoded, len);
         }
-        (Ok(encoded), None) => session.output.share(encoded),
-        (Ok(encoded), _) => session.output.extend(&encoded),
-        (Err(error), _) => session.output.error(&session.error(error)),
+        Err(error) => session.output.error(&session.error(error)),
     }
 }
 
@@ -351,29 +347,41 @@ pub(crate) async fn execute_with(
         drop(Box::pin(session.server.contention.turn(slice::from_ref(&command))).await);
     }
 
+    let is_long = is_long && session.store.is_some_and(Store::has_keys);
     let (brief, long);
-    let command = if is_long && session.store.is_some_and(Store::has_keys) {
-        long_run.prepare(&command).await;
-        session.refresh_auth();
+    let command = if is_long {
         long = Arc::new(command.into_owned());
         CommandRef::Long(&long)
     } else {
-        long_run.take_turn();
         brief = command;
         CommandRef::Brief(&brief)
     };
 
-    match session.execute(command, needs_values, long_run).await {
-        // A forwarded read is sent again once its sender has the memory, so do not encode its result in vain.
-        Ok(Executed { result: Ok(reply), .. }) if !long_run.admits(&command, &reply) => None,
+    let attempt = async |session: &mut Session<'_>| {
+        if is_long {
+            long_run.prepare(&command).await;
+            session.refresh_auth();
+        } else {
+            long_run.take_turn();
+        }
+
+        let executed = session.execute(command, needs_values, long_run).await;
+        if claims::is_refused() {
+            long_run.release();
+        }
+        executed
+    };
+    let executed = session.bounded(attempt).await;
+
+    match executed.unwrap_or_else(|no_room| Err(session.error(no_room))) {
         Ok(Executed { result, receipt: Receipt { position, .. }, partitions, .. }) => {
             if let Ok(reply) = &result {
                 session.note_writes(&command, reply, position);
             }
             Some((result, position, partitions.map(|versions| versions.now).or(session.store.map(Store::now))?))
         }
-        // The sender of a forwarded batch waits for response memory and then sends the request again.
-        Err(_) if outbound::is_refused() => None,
+        // The sender of a forwarded batch waits for memory and then sends the request again.
+        Err(_) if claims::is_refused() => None,
         Err(error) => {
             session.write_error(&error);
             None

@@ -11,7 +11,7 @@ use std::task::{Poll, Waker};
 
 use kvd_redis::{CommandSpec, Kill, Unblock};
 use kvd_resp::encode::Protocol;
-use kvd_store::locked;
+use kvd_store::{Account, locked};
 use kvd_types::Database;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -46,6 +46,8 @@ pub(crate) struct Client {
     /// The server's address, or `None` for a Unix socket.
     pub(crate) local: Option<SocketAddr>,
     since: Instant,
+    /// The connection's account in the clients' budget.
+    account: Option<Arc<Account>>,
     /// Whether the connection is sending push messages while its blocking command waits.
     is_delivering: AtomicBool,
     /// Aborts the connection's task from any thread.
@@ -63,6 +65,8 @@ pub(crate) struct Listening {
     pub(crate) channels: usize,
     pub(crate) patterns: usize,
     pub(crate) shard_channels: usize,
+    /// The memory of the subscriptions.
+    pub(crate) name_bytes: usize,
     /// The tracking flags shown by CLIENT LIST, or an empty string if key tracking is off.
     pub(crate) tracking_flags: &'static str,
     /// The ID of the connection that receives this connection's invalidations, or 0.
@@ -115,12 +119,12 @@ pub(crate) struct Registered<'s> {
 
 impl Client {
     pub(crate) fn new(
-        info: Option<&ConnectionInfo>,
+        connection: Option<(&ConnectionInfo, &Arc<Account>)>,
         now: Instant,
         abort_handle: Option<AbortHandle>,
         waker: Waker,
     ) -> Client {
-        let (address, local) = info.map_or((None, None), |info| (info.address, info.local));
+        let (address, local) = connection.map_or((None, None), |(info, _)| (info.address, info.local));
         let info = ClientInfo {
             user: "default".to_owned(),
             name: String::new(),
@@ -139,6 +143,7 @@ impl Client {
             address,
             local,
             since: now,
+            account: connection.map(|(_, account)| Arc::clone(account)),
             is_delivering: AtomicBool::new(false),
             abort_handle,
             info: Mutex::new(info),
@@ -174,7 +179,7 @@ impl Client {
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
         let db = info.database;
         let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let Listening { channels, patterns, shard_channels, tracking_flags, redirect } = info.listening;
+        let Listening { channels, patterns, shard_channels, name_bytes, tracking_flags, redirect } = info.listening;
 
         let flag = |is_true, flag| if is_true { flag } else { "" };
         let flags = [
@@ -186,10 +191,13 @@ impl Client {
         .concat();
         let flags = if flags.is_empty() { "N" } else { &flags };
         let redirect = if info.listening.is_tracking() { redirect } else { -1 };
+        let message_bytes = self.mailbox.get().map_or(0, |mailbox| mailbox.bytes());
+        let held_bytes = self.account.as_ref().map_or(0, |account| account.held_bytes()) + message_bytes + name_bytes;
 
         format!(
             "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db={db} sub={channels} psub={patterns} \
-             ssub={shard_channels} multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
+             ssub={shard_channels} multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={} \
+             tot-mem={held_bytes}",
             shown(self.address),
             shown(self.local),
             info.name,
@@ -229,8 +237,12 @@ impl Clients {
     }
 
     /// Creates an entry that other connections cannot see.
-    pub(crate) fn unlisted(&self, info: Option<&ConnectionInfo>, now: Instant) -> Registered<'_> {
-        Registered { clients: self, entry: Arc::new(Client::new(info, now, None, Waker::noop().clone())), id: 0 }
+    pub(crate) fn unlisted(
+        &self,
+        connection: Option<(&ConnectionInfo, &Arc<Account>)>,
+        now: Instant,
+    ) -> Registered<'_> {
+        Registered { clients: self, entry: Arc::new(Client::new(connection, now, None, Waker::noop().clone())), id: 0 }
     }
 
     /// Aborts the connections that match the filter, and returns their IDs. The connection `caller_id` is not aborted,

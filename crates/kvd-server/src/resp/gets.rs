@@ -8,7 +8,7 @@ use kvd_resp::plain_get;
 use kvd_store::{GETS_MAX, Store};
 
 use super::chunk::{CHUNK, can_read_visible, run_gets};
-use super::session::{OUTPUT_BYTES_MAX, Session};
+use super::session::Session;
 use crate::activity::{Finished, Protocol, RequestLabel, SeeKey};
 
 /// The request bytes handled on the fast path before switching to the normal path, which yields to other connections.
@@ -25,7 +25,7 @@ pub(crate) fn answer_plain_gets(session: &mut Session<'_>, input: &[u8]) -> usiz
     session.last_command = Some(kvd_redis::GET);
 
     let mut answered = 0;
-    while session.output.len() < OUTPUT_BYTES_MAX && answered < ANSWERED_BYTES_MAX {
+    while !session.is_output_full() && answered < ANSWERED_BYTES_MAX {
         let mut keys = [&[][..]; CHUNK];
         let mut count = 0;
         while count < CHUNK
@@ -79,7 +79,7 @@ pub(crate) fn store_for_partitioned_gets<'s>(session: &mut Session<'s>, input: &
 pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &Store, input: &[u8]) -> usize {
     let mut answered = 0;
     let mut keys = Vec::new();
-    while session.output.len() < OUTPUT_BYTES_MAX && answered < ANSWERED_BYTES_MAX {
+    while !session.is_output_full() && answered < ANSWERED_BYTES_MAX {
         let mut end = answered;
         keys.clear();
         while keys.len() < GETS_MAX
@@ -92,6 +92,7 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
             break;
         }
 
+        session.settle();
         // The client's permissions may have changed while the previous GETs waited.
         session.refresh_auth();
         let started = Instant::now();
@@ -119,6 +120,7 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
         });
         session.service.traffic.requests.add(keys.len());
         session.last_command = Some(kvd_redis::GET);
+        session.refresh_turn();
         answered = end;
     }
 

@@ -1,6 +1,7 @@
 //! Runs the Redis commands of an HTTP request. The request gets a session of its own, and uses the same request loop as a
 //! connection. The replies are converted to JSON whenever a connection would send them.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,11 +13,10 @@ use kvd_resp::parse::{Request, Requests};
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::{InvalidCommand, Outcome, RedisRequest, ReplyEncoder, Shape};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_store::outbound::{FREE_BYTES, Reservation, encoded_bytes};
-use kvd_store::{LazyAccount, NO_LEADER, Principal};
+use kvd_store::{Account, Charge, NO_LEADER, Principal};
 
 use super::pipeline::{Pause, Pipeline};
-use super::service::Service;
+use super::service::{SHORT_READ_BYTES, Service};
 use super::session::blocked::Blocked;
 use super::session::login::Login;
 use super::session::{Origin, Session};
@@ -28,11 +28,14 @@ const COMMANDS_PER_TURN: usize = 1_024;
 const RESPONSE_FULL: &str = "ERR the command was not executed, because the response has reached limits.batch_bytes_max; \
      send it again in another request";
 
+const NO_ROOM: &str = "OOM the command was not executed, because the response has used up the free memory; send it again in \
+     another request";
+
 /// The sender of an HTTP request.
 pub(crate) struct HttpClient<'a> {
     pub(crate) info: &'a ConnectionInfo,
-    /// The connection's account in the response budget.
-    pub(crate) account: &'a LazyAccount,
+    /// The connection's account in the clients' budget.
+    pub(crate) account: &'a Arc<Account>,
     pub(crate) principal: &'a Principal,
     /// The version of the authenticator in which `principal` is valid.
     pub(crate) auth_version: u64,
@@ -41,7 +44,6 @@ pub(crate) struct HttpClient<'a> {
 /// A request that is being executed.
 struct Execution<'s, 'r> {
     session: Session<'s>,
-    account: &'s LazyAccount,
     requests: &'r Requests,
     invalid: &'r [InvalidCommand],
     is_transaction: bool,
@@ -49,7 +51,7 @@ struct Execution<'s, 'r> {
     /// `None` only while a blocking thread uses the encoder.
     encoder: Option<ReplyEncoder>,
     /// The charge for the response so far.
-    _charged: Option<Reservation>,
+    charge: Charge,
     /// The error for the commands that have not started, if they must not run.
     stopped: Option<&'static str>,
 }
@@ -65,8 +67,12 @@ pub(crate) async fn run(
     let now = service.worker.clock.get();
     let origin = Origin { info: client.info, account: client.account, is_http: true };
     let login = Login::of(client.principal.clone(), client.auth_version, now);
-    let mut session =
-        Session::new(service, Some(origin), login, service.shared.clients.unlisted(Some(client.info), now));
+    let mut session = Session::new(
+        service,
+        Some(origin),
+        login,
+        service.shared.clients.unlisted(Some((client.info, client.account)), now),
+    );
     session.database = request.database;
     // WAIT must not wait for its timeout.
     session.is_ending = true;
@@ -75,26 +81,25 @@ pub(crate) async fn run(
     if session.is_follower {
         return Err(Problem::no_leader());
     }
-    let buffers = session.acquire_buffers();
+    let buffers = session.acquire_buffers(SHORT_READ_BYTES);
     service.traffic.requests.add(requests.len());
 
     let encoder = ReplyEncoder::new(request, requests.len(), &session.server.config.limits);
     let mut execution = Execution {
         session,
-        account: client.account,
         requests,
         invalid,
         is_transaction: request.shape == Shape::Transaction,
         pipeline: Pipeline::new(requests, Some(Instant::now())),
         encoder: Some(encoder),
-        _charged: None,
+        charge: client.account.charge(),
         stopped: None,
     };
     let outcome = execution.run().await?;
     execution.session.release_buffers(buffers);
 
     match outcome {
-        Outcome::Done(json) => Ok(client.account.get(&service.worker.server.outbound).track(json)),
+        Outcome::Done(json) => Ok(client.account.track(json)),
         Outcome::Failed(error) | Outcome::Aborted(error) if error == NO_LEADER => Err(Problem::no_leader()),
         Outcome::Failed(error) if is_unknown_outcome(error.as_bytes()) => Err(Problem::outcome_unknown()),
         Outcome::Failed(error) => Err(Problem::command_failed(error)),
@@ -222,6 +227,7 @@ impl<'s> Execution<'s, '_> {
         let mut waited = Duration::ZERO;
         if self.session.must_wait() {
             let start = Instant::now();
+            self.session.settle();
             self.session.wait_visible().await;
             waited = start.elapsed();
         }
@@ -241,11 +247,15 @@ impl<'s> Execution<'s, '_> {
         self.session.output.take_errors(|_, message| recorder.count_resp_error(message));
 
         let mut encoder = self.encoder.take().expect("no conversion is in progress");
-        if encoder.bytes() + self.session.output.len() < FREE_BYTES.min(LONG_WORK_BYTES) {
+        self.session.refresh_turn();
+        if encoder.bytes() + self.session.output.len() < self.session.turn_bytes.min(LONG_WORK_BYTES) {
             encoder.append(&mut self.session.output);
         } else {
             encoder = Box::pin(self.append_large(encoder)).await?;
         }
+
+        self.charge.set(encoder.bytes());
+        self.session.settle();
 
         if encoder.is_full() {
             self.stopped.get_or_insert(RESPONSE_FULL);
@@ -254,19 +264,33 @@ impl<'s> Execution<'s, '_> {
         Ok(())
     }
 
-    /// Adds the buffered replies to a response that counts against the response budget.
+    /// Adds the buffered replies to the response, once the budget has the memory. If the process has no room, errors replace the
+    /// large results.
     async fn append_large(&mut self, mut encoder: ReplyEncoder) -> Result<ReplyEncoder, Problem> {
-        let account = self.account.get(&self.session.server.outbound);
         let mut replies = std::mem::take(&mut *self.session.output);
+        let mut reply_charge = self.charge.account().charge();
+        reply_charge.set(replies.held_bytes());
+        self.session.settle();
+
         let bytes = replies.len();
-        let _reserved = account.reserve(encoded_bytes(bytes.min(encoder.spare_bytes()))).await;
+        let measuring = blocking::run_if_long(bytes, move || (encoder.appended_bytes_max(&replies), encoder, replies));
+        let json_bytes;
+        (json_bytes, encoder, replies) = measuring.await?;
+
+        // A response that has to grow is copied.
+        let needed_bytes = encoder.bytes() + encoder.reallocated_bytes(json_bytes);
+        match self.charge.reserve(needed_bytes).await {
+            Ok(()) => encoder.reserve(json_bytes),
+            Err(_) => {
+                encoder.drop_large_results();
+                self.stopped.get_or_insert(NO_ROOM);
+            }
+        }
 
         let converting = blocking::run_if_long(bytes, move || {
             encoder.append(&mut replies);
             encoder
         });
-        let encoder = converting.await?;
-        self._charged = Some(account.charge(encoder.bytes()));
-        Ok(encoder)
+        Ok(converting.await?)
     }
 }

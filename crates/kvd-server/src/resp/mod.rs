@@ -51,7 +51,7 @@ mod traffic;
 use std::rc::Rc;
 use std::sync::Arc;
 
-pub(crate) use self::connection::{OVER_BUDGET, serve};
+pub(crate) use self::connection::serve;
 pub(crate) use self::info::REDIS_VERSION;
 pub(crate) use self::service::Service;
 pub(crate) use self::session::login::{Login, client_credentials};

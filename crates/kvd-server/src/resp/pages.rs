@@ -6,6 +6,7 @@ use kvd_redis::glob;
 use kvd_resp::encode::Output;
 use kvd_types::{
     Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListSorted, ListValues, Page, PageItem, Reply,
+    scratch,
 };
 
 use super::cursors::{self, Cursors};
@@ -119,6 +120,8 @@ impl Pages<'_> {
             };
             keys.extend(page.items.into_iter().filter(has_type).map(|item| item.key));
 
+            scratch::reserve(keys.iter().map(|key| key.len()).sum())?;
+
             let Some(next) = page.cursor else { return Ok((0, keys)) };
             let rounded = cursors::round_down(next);
             // Return only if the rounded cursor is past the starting position, so that the scan makes progress. This
@@ -177,6 +180,8 @@ impl Pages<'_> {
             bytes += found.iter().map(|key| key.len()).sum::<usize>();
             keys.extend(found);
             limits.check_reply_bytes(bytes)?;
+            // The list can be copied as it grows, and the keys are copied into the reply.
+            scratch::reserve(bytes + keys.len() * size_of::<Key<'_>>())?;
             if cursor.is_none() && sorted.after.is_none() || !continues() {
                 return Ok(keys);
             }
@@ -230,7 +235,7 @@ pub(crate) fn filter_by_pattern<'k>(
 pub(crate) fn write_keys(output: &mut Output, keys: &[Key<'_>]) {
     output.array(keys.len());
     for key in keys {
-        output.bulk(key.as_bytes());
+        output.element(key.as_bytes());
     }
 }
 

@@ -5,17 +5,17 @@ use std::ops::Range;
 use std::time::Instant;
 
 use kvd_redis::reply::ReplyFormat;
-use kvd_redis::{Action, Commands, Flags, Plan};
+use kvd_redis::{Action, CommandSpec, Commands, Flags, Group, Plan};
 use kvd_resp::error::{LOADING, NO_AUTH};
-use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_resp::parse::{Request, Requests};
 use kvd_store::Store;
 
 use super::chunk::{self, CHUNK, Chunk};
 use super::commands::{actions, procedure, transaction};
 use super::forward::parts::Pending;
 use super::route::{self, Next};
+use super::session::Session;
 use super::session::blocked::Blocked;
-use super::session::{OUTPUT_BYTES_MAX, Session};
 use super::stopwatch::Stopwatch;
 
 /// Requests that are being executed.
@@ -25,6 +25,8 @@ pub(crate) struct Pipeline<'r> {
     pub(crate) rest: Range<usize>,
     /// The plan of the next request, if it has already been parsed.
     pub(crate) planned: Option<Plan<'r>>,
+    /// The latest request that has reserved memory for a copy of its large arguments.
+    admitted: Option<usize>,
     /// The requests that wait to run together, in this store or in partitions.
     chunk: Chunk<'r>,
     pending: Pending<'r>,
@@ -59,6 +61,7 @@ impl<'r> Pipeline<'r> {
             requests,
             rest: 0..requests.len(),
             planned: None,
+            admitted: None,
             chunk: Chunk::new(requests.len()),
             pending: Pending::default(),
             stopwatch: Stopwatch::new(start),
@@ -77,10 +80,23 @@ impl<'r> Pipeline<'r> {
             }
 
             while !self.rest.is_empty() && !session.should_close {
-                if session.output.len() >= OUTPUT_BYTES_MAX {
+                if session.is_output_full() {
                     return Pause::Full;
                 }
                 let request = self.requests.get(self.rest.start);
+                if self.requests.large_bytes() > session.turn_bytes && self.admitted != Some(self.rest.start) {
+                    if !self.chunk.run(session) {
+                        continue 'stalled;
+                    }
+                    match Box::pin(self.admit_large(session, &request)).await {
+                        Some(true) => self.admitted = Some(self.rest.start),
+                        Some(false) => {
+                            self.rest.start += 1;
+                            continue;
+                        }
+                        None => return Pause::Full,
+                    }
+                }
 
                 // The rare futures are boxed so that they do not add to the size of every connection.
                 if session.needs_slow_path {
@@ -109,9 +125,6 @@ impl<'r> Pipeline<'r> {
                 }
 
                 self.rest.start += 1;
-                if request.len() > CHUNK && session.server.outbound.is_full() {
-                    Box::pin(self.wait_for_memory(session, &request)).await;
-                }
                 match self.step(session, request) {
                     Rest::Nothing if self.stopwatch.lap_len(self.rest.start - self.chunk.len()) < CHUNK => continue,
                     Rest::Nothing => {}
@@ -184,7 +197,8 @@ impl<'r> Pipeline<'r> {
                 }
             }
             Ok(Plan::Data(commands, format))
-                if !chunk::is_long(&request, &commands) && session.store.is_some_and(Store::has_keys) =>
+                if !chunk::is_long(&request, &commands, self.requests.large_bytes())
+                    && session.store.is_some_and(Store::has_keys) =>
             {
                 if !self.chunk.push(session, commands, format) {
                     return Rest::Stalled;
@@ -213,18 +227,24 @@ impl<'r> Pipeline<'r> {
         Rest::Stalled
     }
 
-    /// Delays an MGET of many keys until the response budget has capacity. Small values are copied into the response, so many
-    /// of them can use a lot of memory.
-    async fn wait_for_memory(&mut self, session: &mut Session<'_>, request: &Request<'_>) {
-        let is_mget = request.get(0).eq_ignore_ascii_case(b"mget") && !session.login.is_unauthenticated();
-        if let Some(account) = session.account()
-            && is_mget
-        {
-            self.chunk.run(session);
-            // Wait for capacity, then drop the reservation. If the client does not read the response, the connection charges
-            // its actual size to the response budget.
-            drop(account.reserve(request.len() * LARGE_BYTES).await);
-            session.refresh_auth();
+    /// Waits for the memory to copy a request's large arguments, unless the store will only share them. Returns whether the request
+    /// may run, or `None` if the output must be sent first. Otherwise it has written the error.
+    async fn admit_large(&mut self, session: &mut Session<'_>, request: &Request<'_>) -> Option<bool> {
+        let is_local = session.store.is_some_and(Store::has_keys) && !session.is_follower;
+        let is_set =
+            |spec: &CommandSpec| spec.name.contains("set") && spec.group == Group::String && spec.name != "setrange";
+        let is_shared = session.queue.is_some() || is_local && kvd_redis::find(request).is_ok_and(is_set);
+        let Some(memory) = session.memory.as_mut().filter(|_| !is_shared) else { return Some(true) };
+
+        let bytes = memory.values.bytes() + request.bytes() - request.short_bytes();
+        let reserved = memory.values.reserve(bytes).await;
+        session.refresh_auth();
+        let Err(no_room) = reserved else { return Some(true) };
+
+        if !self.pending.drain(session).await {
+            return None;
         }
+        transaction::reject(session, request, &session.error(no_room));
+        Some(false)
     }
 }

@@ -30,8 +30,8 @@ pub(crate) struct Service {
     pub(crate) run_batch: RunBatch,
     pub(super) traffic: Arc<WorkerCounters>,
     pub(super) jobs: Jobs,
-    /// A pool of unused buffers.
-    buffers: RefCell<Vec<IoBuffers>>,
+    /// The unused buffers for short reads, and those for long reads.
+    pools: [RefCell<Pool>; 2],
 }
 
 /// The I/O buffers of an active connection. Idle connections have none.
@@ -41,10 +41,37 @@ pub(super) struct IoBuffers {
     pub(super) input: BytesMut,
     pub(super) requests: Requests,
     pub(super) output: Output,
+    /// The most space that a read has reserved in `input`.
+    read_bytes: usize,
+    /// The memory that the buffers had when they entered a pool.
+    pooled_bytes: usize,
 }
 
-/// The size of the buffer pool, which exceeds the usual number of active connections on one thread.
-const BUFFERS_MAX: usize = 64;
+impl IoBuffers {
+    #[inline]
+    pub(super) fn prepare_read(&mut self, bytes: usize) {
+        self.read_bytes = self.read_bytes.max(bytes);
+        self.input.reserve(bytes);
+    }
+
+    #[inline]
+    pub(super) fn input_bytes(&self) -> usize {
+        self.input.capacity() + self.requests.held_bytes()
+    }
+}
+
+#[derive(Default)]
+struct Pool {
+    buffers: Vec<IoBuffers>,
+    bytes: usize,
+}
+
+/// The buffer space for a socket read, and for that of a client that sends only short requests.
+pub(super) const READ_BYTES: usize = 16 << 10;
+pub(super) const SHORT_READ_BYTES: usize = 1 << 10;
+
+/// The size of each pool of buffers, which suffices for the usual number of active connections on one thread.
+const POOL_BYTES_MAX: usize = 1 << 20;
 
 impl Service {
     pub(super) fn new(worker: &Rc<WorkerState>, shared: Arc<Shared>, run_batch: RunBatch) -> Service {
@@ -55,22 +82,32 @@ impl Service {
             run_batch,
             traffic,
             jobs: Jobs::default(),
-            buffers: RefCell::default(),
+            pools: Default::default(),
         }
     }
 
-    pub(super) fn acquire_buffers(&self) -> IoBuffers {
-        self.buffers.borrow_mut().pop().unwrap_or_default()
+    /// Returns buffers for reads of `read_bytes`.
+    #[inline]
+    pub(super) fn acquire_buffers(&self, read_bytes: usize) -> IoBuffers {
+        let pool = &mut *self.pools[usize::from(read_bytes > SHORT_READ_BYTES)].borrow_mut();
+        let Some(buffers) = pool.buffers.pop() else { return IoBuffers::default() };
+        pool.bytes -= buffers.pooled_bytes;
+        buffers
     }
 
-    /// Returns empty buffers to the pool.
-    pub(super) fn release_buffers(&self, buffers: IoBuffers) {
-        let mut kept = self.buffers.borrow_mut();
-        if kept.len() < BUFFERS_MAX
-            && buffers.input.capacity() <= KEPT_BYTES_MAX
-            && buffers.output.capacity() <= KEPT_BYTES_MAX
-        {
-            kept.push(buffers);
+    /// Returns empty buffers to a pool.
+    #[inline]
+    pub(super) fn release_buffers(&self, mut buffers: IoBuffers) {
+        // A split leaves only a part of the input's capacity visible.
+        let is_long = buffers.read_bytes > SHORT_READ_BYTES;
+        let input_bytes = buffers.input_bytes().max(buffers.read_bytes);
+        let output_bytes = buffers.output.held_bytes();
+        buffers.pooled_bytes = size_of::<IoBuffers>() + input_bytes + output_bytes;
+
+        let pool = &mut *self.pools[usize::from(is_long)].borrow_mut();
+        if input_bytes.max(output_bytes) <= KEPT_BYTES_MAX && pool.bytes + buffers.pooled_bytes <= POOL_BYTES_MAX {
+            pool.bytes += buffers.pooled_bytes;
+            pool.buffers.push(buffers);
         }
     }
 }

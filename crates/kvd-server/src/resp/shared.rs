@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use kvd_redis::lcs::TABLE_BYTES_MAX;
 use kvd_store::{Partition, ScriptCommand};
 use kvd_types::{Partitions, Revision};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -24,10 +23,8 @@ pub(crate) struct Shared {
     pub(crate) baseline: Baseline,
     pub(crate) scripts: Scripts,
     pub(crate) long_jobs: LongJobs,
-    /// Permits for commands that visit many members of a collection.
+    /// Permits for commands that run on a blocking thread.
     pub(crate) long_commands: Semaphore,
-    /// The memory budget for LCS comparisons, one permit per byte. A comparison waits if too little is free.
-    pub(crate) comparisons: Arc<Semaphore>,
     /// The feed of committed changes, which runs only while a connection needs it.
     pub(crate) feed: Mutex<Weak<Feed>>,
     /// The relay, which replaces `feed` on a partitioned node. The lock is held while the relay starts.
@@ -46,7 +43,6 @@ impl Shared {
             scripts: Scripts::default(),
             long_jobs: LongJobs::default(),
             long_commands: Semaphore::new(RUNS_MAX),
-            comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
             feed: Mutex::default(),
             relay: tokio::sync::Mutex::default(),
             publish_orders: (0..=Partitions::MAX).map(|_| Arc::default()).collect(),

@@ -19,15 +19,20 @@ use tokio::sync::oneshot;
 use super::activity::{self, Caller};
 use super::service::Service;
 use super::streams::with_revisions;
+use crate::net::timeouts::ConnectionTimer;
 use crate::state::{ServerState, State};
 use crate::status;
+
+/// The most memory that a parser needs for each byte of its input, including the copies in an error message.
+const TOML_FACTOR: usize = 100;
+const JSON_FACTOR: usize = 5;
 
 /// Serves a status or administration request.
 pub(super) async fn serve(
     service: &Service,
     operation: RequestKind<'_>,
     builder: &ResponseBuilder,
-    body: &mut Incoming,
+    (body, timer): (&mut Incoming, &ConnectionTimer),
     mut principal: Rc<Principal>,
     caller: Caller<'_>,
 ) -> Result<Response<Bytes>, Problem> {
@@ -63,10 +68,7 @@ pub(super) async fn serve(
     Ok(match operation {
         RequestKind::Stats => {
             let stats = status::with_process(server, store.stats().await);
-            match backup() {
-                Some(backup) => builder.stats_with_backup(stats, backup),
-                None => builder.stats(&stats),
-            }
+            builder.server_stats(stats, backup(), status::client_memory(server, &principal))
         }
         RequestKind::Info => builder.info(&status::info(server, backend)),
         RequestKind::Partitions => builder.cluster(revision, &backend.placement().unwrap_or_default()),
@@ -84,7 +86,7 @@ pub(super) async fn serve(
             builder.metrics(
                 env!("CARGO_PKG_VERSION"),
                 &stats,
-                backup(),
+                (backup(), &status::client_memory(server, &principal)),
                 &status::timings(server, backend),
                 members.as_ref().map(|members| (members, &health, placement.as_ref())),
                 &health.writes_refused,
@@ -111,14 +113,16 @@ pub(super) async fn serve(
         RequestKind::Tokens => builder.tokens(list_tokens(store, &server.auth).await),
         RequestKind::Settings => builder.settings(&locked(&server.listed_settings)),
         RequestKind::CreateTokens => {
-            let (text, _reserved) = service.read_body(body, Limit::BatchBytes, &mut principal).await?;
+            let (text, mut charge) = service.read_body(body, Limit::BatchBytes, timer, &mut principal).await?;
+            charge.reserve(TOML_FACTOR * text.len()).await?;
             // The client may have lost its permission while it sent the body.
             principal.check_permission(&access)?;
             create_tokens(store, &server.auth, &text).await.map(|()| builder.done())?
         }
         RequestKind::Access => builder.access(Box::pin(store.read_only(&principal)).await?.as_ref()),
         RequestKind::SetAccess => {
-            let (text, _reserved) = service.read_body(body, Limit::BatchBytes, &mut principal).await?;
+            let (text, mut charge) = service.read_body(body, Limit::BatchBytes, timer, &mut principal).await?;
+            charge.reserve(JSON_FACTOR * text.len()).await?;
             Box::pin(store.set_read_only(&principal, parse_access(&text)?)).await.map(|()| builder.done())?
         }
         RequestKind::RevokeToken(name) => revoke_token(store, &server.auth, &name).await.map(|()| builder.done())?,

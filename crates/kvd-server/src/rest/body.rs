@@ -1,8 +1,9 @@
-//! Reads HTTP request bodies within the inbound budget, and writes response bodies in chunks, without copying.
+//! Reads HTTP request bodies within the clients' budget, and writes response bodies in chunks, without copying.
 
 use std::convert::Infallible;
 use std::error::Error;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -10,15 +11,21 @@ use http::header::TRANSFER_ENCODING;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use kvd_engine::Buffers;
 use kvd_rest::problem::Problem;
-use kvd_rest::request::takes_no_body;
-use kvd_store::{Allowance, Budget, COUNTED_BYTES_MIN, Reserved, counted_bytes};
+use kvd_rest::request::{RequestKind, takes_no_body};
+use kvd_store::{Account, Charge};
 use kvd_types::{Limit, LimitExceeded, Limits};
 use tokio::time::timeout;
 
+use crate::net::timeouts::ConnectionTimer;
+use crate::state::ServerState;
+
 /// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+/// A short item takes this many times its length once it is parsed. The number of items is limited, and so is their total.
+const PARSED_FACTOR: usize = 8;
+const PARSED_ITEMS_BYTES_MAX: usize = 3 << 20;
 
 /// The state of a request's body before the request is routed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,56 +71,90 @@ pub(super) async fn inspect(request: &mut Request<Incoming>, limits: &Limits) ->
 /// The result has its own exactly sized allocation, so a stored value never keeps a socket buffer alive.
 ///
 /// # Errors
-/// Returns 413 if the body exceeds the limit, and 507 if it exceeds the entire budget. A declared length is checked
-/// before reading. Returns 408 if the client stalls, 503 if other requests have exhausted the budget, and 400 if the
-/// client disconnects.
-pub(crate) async fn read<'a>(
+/// Returns 413 if the body exceeds the limit, and 507 if it does not fit in memory. A declared length is checked before
+/// reading. Returns 408 if the client stalls, and 400 if it disconnects.
+pub(crate) async fn read(
     body: &mut Incoming,
     limit: Limit,
-    limits: &Limits,
-    budget: &'a Budget,
-    allowance: &'a Allowance,
-) -> Result<(Bytes, Reserved<'a>), Problem> {
+    server: &ServerState,
+    timer: &ConnectionTimer,
+) -> Result<(Bytes, Charge), Problem> {
+    let limits = &server.config.limits;
+    let memory_bytes_max = server.request_bytes_max();
     let bytes_max = if limit == Limit::ValueBytes { limits.value_bytes_max } else { limits.batch_bytes_max };
     let too_large = |actual| Problem::from(LimitExceeded { limit, max: bytes_max as u64, actual, item: None });
     let announced = body.size_hint().exact();
     if announced.is_some_and(|length| length > bytes_max as u64) {
         return Err(too_large(announced));
     }
-    if announced.is_some_and(|length| budget.never_fits(length)) {
-        return Err(Problem::body_without_room(announced, budget.bytes_max()));
+    if announced.is_some_and(|length| length > memory_bytes_max as u64) {
+        return Err(Problem::body_without_room(announced, memory_bytes_max));
     }
 
-    let mut reserved = announced.and_then(|length| budget.allow(allowance, length)).unwrap_or_else(|| budget.reserve());
+    let mut charge = timer.account.charge();
     let mut read = Vec::new();
-    while let Some(frame) =
-        timeout(limits.body_idle_timeout, body.frame()).await.map_err(|_| Problem::request_timeout())?
-    {
-        // Ignore HTTP trailers.
-        let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
+    while let Some(data) = next_data(body, limits, timer).await? {
         let length = read.len() + data.len();
         if length > bytes_max {
             return Err(too_large(None));
         }
-        if budget.never_fits(length as u64) {
-            return Err(Problem::body_without_room(None, budget.bytes_max()));
-        }
-        if !reserved.grow(data.len()) {
-            return Err(Problem::busy());
+        if length > memory_bytes_max {
+            return Err(Problem::body_without_room(None, memory_bytes_max));
         }
 
-        if read.is_empty() && body.is_end_stream() {
-            return Ok((Bytes::copy_from_slice(&data), reserved));
-        }
-        if read.capacity() == 0 {
-            // Reserving the declared length is cheap, because pages are only touched when data arrives.
-            read.reserve_exact(announced.map_or(0, |length| length as usize));
+        if length > read.capacity() {
+            // A body of unknown length is copied as it grows.
+            let capacity = announced.map_or(length.max(read.len() / 2 * 3).min(bytes_max), |length| length as usize);
+            charge.reserve_beyond(read.len(), read.len() + capacity).await?;
+            read.reserve_exact(capacity - read.len());
+            charge.set(capacity);
         }
         read.extend_from_slice(&data);
+        if body.is_end_stream() {
+            break;
+        }
     }
 
     read.shrink_to_fit();
-    Ok((Bytes::from(read), reserved))
+    Ok((Bytes::from(read), charge))
+}
+
+/// Reserves the memory for the commands of a body with this length, and for forwarding it.
+pub(super) async fn reserve_parsed(
+    length: usize,
+    operation: &RequestKind<'_>,
+    timer: &ConnectionTimer,
+) -> Result<Charge, Problem> {
+    // Members are parsed, and then copied into the arguments of a Redis command.
+    let copies = if matches!(operation, RequestKind::ChangeMembers(_) | RequestKind::Acknowledge(_)) { 3 } else { 1 };
+
+    let mut charge = timer.account.charge_for_data();
+    charge.reserve(copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX)).await?;
+    Ok(charge)
+}
+
+/// Waits for the next bytes of a body. Returns `None` at its end.
+pub(super) async fn next_data(
+    body: &mut Incoming,
+    limits: &Limits,
+    timer: &ConnectionTimer,
+) -> Result<Option<Bytes>, Problem> {
+    timer.body_is_due();
+    let result = loop {
+        match timeout(limits.body_idle_timeout, body.frame()).await {
+            Err(_) => break Err(Problem::request_timeout()),
+            Ok(None) => break Ok(None),
+            Ok(Some(Err(_))) => break Err(Problem::incomplete_body()),
+            // Ignore HTTP trailers.
+            Ok(Some(Ok(frame))) => {
+                if let Ok(data) = frame.into_data() {
+                    break Ok(Some(data));
+                }
+            }
+        }
+    };
+    timer.request_begins();
+    result
 }
 
 /// Reads a body of at most `bytes_max` bytes, which is too small to count against the budget. A longer body fails
@@ -154,10 +195,13 @@ pub(crate) struct ChunkedBody {
 }
 
 impl ChunkedBody {
-    pub(crate) fn new(whole: Bytes, buffers: &Buffers) -> ChunkedBody {
-        // A value whose allocation is shared with the store already counts towards the store's memory usage.
-        let is_counted = whole.len() >= COUNTED_BYTES_MIN && whole.is_unique();
-        ChunkedBody { rest: if is_counted { counted_bytes(whole, buffers) } else { whole } }
+    pub(crate) fn new(whole: Bytes) -> ChunkedBody {
+        ChunkedBody { rest: whole }
+    }
+
+    /// Charges the body to `account` until it has been sent, unless the store shares it.
+    pub(crate) fn track(&mut self, account: &Arc<Account>) {
+        self.rest = account.track(std::mem::take(&mut self.rest));
     }
 }
 

@@ -6,29 +6,22 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use kvd_engine::Buffers;
-use kvd_store::{Account, StoreError, counted_bytes};
+use kvd_store::{Account, StoreError};
 use tokio::sync::mpsc::{Receiver, Sender};
 use tracing::warn;
 
 use crate::net::timeouts::{ConnectionTimer, Streaming};
-use crate::state::ServerState;
-
-/// The frame size, in bytes, from which a frame counts against the response budget. Smaller frames are exempt, so the
-/// client of an export of small values may pause even while that budget is exhausted.
-const USUAL_FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// A streaming response body that ends when its writer is dropped.
 pub(crate) struct ChannelBody {
     frames: Receiver<Result<Bytes, StreamAborted>>,
     /// Prevents the connection from being treated as idle.
-    _streaming: Streaming,
+    streaming: Streaming,
 }
 
 /// The producer side of a `ChannelBody` body.
 pub(crate) struct Writer {
     frames: Sender<Result<Bytes, StreamAborted>>,
-    buffers: Buffers,
     pub(crate) account: Arc<Account>,
 }
 
@@ -39,11 +32,11 @@ pub(crate) struct Writer {
 pub(crate) struct StreamAborted(StoreError);
 
 /// Creates a streaming body, and the writer that produces it.
-pub(crate) fn channel(server: &ServerState, timer: &ConnectionTimer, streaming: Streaming) -> (ChannelBody, Writer) {
+pub(crate) fn channel(timer: &ConnectionTimer, streaming: Streaming) -> (ChannelBody, Writer) {
     let (sender, frames) = tokio::sync::mpsc::channel(1);
-    let account = Arc::clone(timer.account.get(&server.outbound));
-    let body = ChannelBody { frames, _streaming: streaming };
-    let writer = Writer { frames: sender, buffers: server.buffers.clone(), account };
+    let account = Arc::clone(&timer.account);
+    let body = ChannelBody { frames, streaming };
+    let writer = Writer { frames: sender, account };
     (body, writer)
 }
 
@@ -51,15 +44,10 @@ impl Writer {
     /// Sends a frame after the client has consumed the previous one. The frame is dropped if the client has
     /// disconnected.
     pub(crate) async fn write(&self, text: Vec<u8>) {
-        let text = if text.len() < USUAL_FRAME_BYTES_MAX {
-            counted_bytes(text, &self.buffers)
-        } else {
-            self.account.track(text.into())
-        };
-        self.send(text).await;
+        self.send(self.account.track(text.into())).await;
     }
 
-    /// Like `write`, for a frame whose memory is already counted.
+    /// Like `write`, for a frame whose memory already has a charge.
     pub(super) async fn send(&self, frame: Bytes) {
         if let Ok(permit) = self.frames.reserve().await {
             permit.send(Ok(frame));
@@ -93,6 +81,10 @@ impl Body for ChannelBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, StreamAborted>>> {
+        // hyper would buffer about 400 KiB for a client that has stopped reading.
+        if self.streaming.is_blocked(context) {
+            return Poll::Pending;
+        }
         self.frames.poll_recv(context).map(|frame| frame.map(|frame| frame.map(Frame::data)))
     }
 }

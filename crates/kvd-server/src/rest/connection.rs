@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::FusedFuture;
 use http::Request;
+use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use tokio::sync::watch;
@@ -37,8 +38,9 @@ pub(crate) async fn serve(
     timer: Rc<ConnectionTimer>,
     stopping: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
+    timer.address.set(info.address);
     let client = service.client_state(info, is_private);
-    let socket = Socket::new(stream, &timer, &service.spare, &service.server.buffers);
+    let socket = Socket::new(stream, &timer, &service.spare);
     let mut stop_signal = pin!(stop_requested(&stopping).fuse());
 
     // Received bytes of requests that have not been handled yet.
@@ -86,7 +88,10 @@ async fn serve_with_hyper(
         // Boxed, because hyper reserves space for this future for as long as it has the connection.
         Box::pin(async move {
             timer.request_begins();
-            let (response, is_read) = edge::serve(service, request, socket, client, timer).await;
+            let (mut response, is_read) = edge::serve(service, request, socket, client, timer).await;
+            if let Either::Left(body) = response.body_mut() {
+                body.track(&timer.account);
+            }
             timer.request_ends();
             socket.request_ends(is_read);
             Ok::<_, Infallible>(response)

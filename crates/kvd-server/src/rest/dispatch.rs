@@ -9,7 +9,6 @@ use http::header::CONNECTION;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, Version};
 use hyper::body::Incoming;
-use kvd_engine::SHARED_BYTES;
 use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
 use kvd_rest::import::ImportReader;
@@ -17,7 +16,7 @@ use kvd_rest::problem::Problem;
 use kvd_rest::queue;
 use kvd_rest::redis::needs_error_field;
 use kvd_rest::request::{self, RequestKind};
-use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
+use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, SMALL_BYTES, Store};
 use kvd_types::Limit;
 
 use super::activity::Caller;
@@ -167,7 +166,8 @@ async fn answer(
             connection.timing.discard();
         }
         let caller = Caller { headers: &head.headers, info: &client.info };
-        let response = admin::serve(service, request.operation, &request.response_builder, incoming, principal, caller);
+        let body = (incoming, &**connection.timer);
+        let response = admin::serve(service, request.operation, &request.response_builder, body, principal, caller);
         return Ok(service.buffered(Box::pin(response).await?));
     }
 
@@ -202,7 +202,7 @@ async fn answer(
             connection.timing.count_only();
             let reader = ImportReader::new(file).with_target(database);
             Box::pin(import::import(
-                &service.worker,
+                (&service.worker, connection.timer),
                 store,
                 (&principal, request.writer),
                 reader,
@@ -212,23 +212,32 @@ async fn answer(
             .await
         }
         RequestKind::Redis(commands) => {
-            let (body, _reserved) = service.read_body(incoming, Limit::BatchBytes, &mut principal).await?;
+            let (body, _charge) =
+                service.read_body(incoming, Limit::BatchBytes, connection.timer, &mut principal).await?;
             Box::pin(redis::serve(service, (connection, client), &principal, commands, body)).await
         }
         _ => {
-            let (body, mut _reserved) = match request.operation.body_limit() {
+            let (body, mut _charge) = match request.operation.body_limit() {
                 Some(limit) => {
                     let start = Instant::now();
-                    let read = service.read_body(incoming, limit, &mut principal).await;
+                    let read = service.read_body(incoming, limit, connection.timer, &mut principal).await;
                     connection.timing.exclude_since(start);
-                    read.map(|(body, reserved)| (body, Some(reserved)))?
+                    read.map(|(body, charge)| (body, Some(charge)))?
                 }
                 None => (Bytes::new(), None),
             };
-            if body.len() >= SHARED_BYTES && matches!(request.operation, RequestKind::Put(_)) && store.has_keys() {
-                // A large value is not copied, so from here on it counts as store memory instead.
-                _reserved = None;
-            }
+            let is_shared = matches!(request.operation, RequestKind::Put(_)) && store.has_keys();
+            let _data_charge = match body.len() {
+                ..=SMALL_BYTES => None,
+                bytes if is_shared => {
+                    // A large value is not copied, so from here on it counts as store memory instead.
+                    let mut charge = connection.timer.account.charge_for_data();
+                    charge.set(bytes);
+                    _charge = None;
+                    Some(charge)
+                }
+                bytes => Some(Box::pin(body::reserve_parsed(bytes, &request.operation, connection.timer)).await?),
+            };
             let origin = Origin { worker: &service.worker, head, connection: Some(connection) };
             keys::serve(origin, store, &principal, request, body).await
         }

@@ -2,8 +2,8 @@
 
 use std::pin::pin;
 
-use kvd_engine::Buffers;
-use kvd_store::{Chunk, blocking, counted_bytes};
+use bytes::Bytes;
+use kvd_store::{Charge, Chunk};
 use tokio::time::{Instant, interval_at};
 
 use super::channel_body::Writer;
@@ -17,15 +17,20 @@ const PROBE_BYTES: usize = 64;
 const FRAME_BYTES_MAX: usize = 256 << 10;
 
 /// Sends `chunk` and all that follow it. A chunk is built once the previous one has been sent.
-pub(super) async fn run(mut chunk: Chunk, buffers: Buffers, writer: Writer) {
+pub(super) async fn run((mut chunk, mut charge): (Chunk, Charge), writer: Writer) {
     loop {
-        let mut text = counted_bytes(chunk.text, &buffers);
+        let kept_bytes = charge.bytes().saturating_sub(chunk.text.len());
+        let mut text = writer.account.track(chunk.text.into());
+        charge.set(kept_bytes);
+
         while text.len() > PROBE_BYTES {
             writer.send(text.split_to((text.len() - PROBE_BYTES).min(FRAME_BYTES_MAX))).await;
         }
 
+        // The remaining bytes must not keep the whole chunk.
+        text = Bytes::copy_from_slice(&text);
         let Some(exporter) = chunk.rest else { return writer.send(text).await };
-        let mut building = pin!(blocking::run(move |awaited| exporter.next_chunk(&awaited)));
+        let mut building = pin!(exporter.next_chunk_for(&writer.account));
         let mut probes = interval_at(Instant::now() + DISCONNECT_CHECK_PERIOD, DISCONNECT_CHECK_PERIOD);
         let built = loop {
             tokio::select! {
@@ -37,8 +42,8 @@ pub(super) async fn run(mut chunk: Chunk, buffers: Buffers, writer: Writer) {
         };
 
         writer.send(text).await;
-        chunk = match built.and_then(|built| Ok(built?)) {
-            Ok(chunk) => chunk,
+        (chunk, charge) = match built {
+            Ok(built) => built,
             Err(error) => return writer.abort(error).await,
         };
     }

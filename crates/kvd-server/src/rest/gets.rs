@@ -12,7 +12,7 @@ use http::{HeaderValue, Method};
 use kvd_engine::Found;
 use kvd_rest::plain_get::{HeadWriter, Next, Value};
 use kvd_rest::problem::Problem;
-use kvd_store::{Principal, Store};
+use kvd_store::{CLIENTS, Principal, SMALL_BYTES, Store};
 use kvd_types::output::Output;
 use kvd_types::{Collection, Database, Key};
 use tokio::time::Instant;
@@ -27,11 +27,11 @@ use crate::state::{State, WorkerState};
 /// The buffer space reserved for each socket read, in bytes.
 const READ_BYTES: usize = 16 << 10;
 
+/// The space for each read while the clients' budget is exhausted.
+const SHORT_READ_BYTES: usize = 1 << 10;
+
 /// The number of keys that are looked up together.
 const CHUNK: usize = 16;
-
-/// The amount of unsent output, in bytes, at which lookups pause until the client reads its responses.
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 /// The largest capacity, in bytes, of a buffer that is kept for reuse.
 const KEPT_BYTES_MAX: usize = 256 << 10;
@@ -88,13 +88,16 @@ impl FastPath {
         timer: &ConnectionTimer,
         read: Bytes,
     ) -> io::Result<Remaining> {
-        let mut buffers = self.buffers.take().unwrap_or_default();
+        // A client that stalls keeps the buffers, so it gets small ones while the budget is exhausted.
+        let is_frugal = CLIENTS.turn_bytes() == SMALL_BYTES;
+        let read_bytes = if is_frugal { SHORT_READ_BYTES } else { READ_BYTES };
+        let mut buffers = if is_frugal { None } else { self.buffers.take() }.unwrap_or_default();
         let Buffers { input, output } = &mut *buffers;
         input.extend_from_slice(&read);
 
         let remaining = loop {
             if input.is_empty() {
-                input.reserve(READ_BYTES);
+                input.reserve(read_bytes);
                 match socket.read(input).await? {
                     Some(0) => break Remaining::End,
                     Some(_) => {}
@@ -110,7 +113,7 @@ impl FastPath {
             }
 
             // The rest of an incomplete request may have arrived by now. If not, let hyper wait for it.
-            input.reserve(READ_BYTES);
+            input.reserve(read_bytes);
             if !is_part
                 || self.worker.server.state() == State::Stopping
                 || !matches!(socket.read(input).await?, Some(1..))
@@ -146,7 +149,12 @@ impl FastPath {
 
         let receipt = store.receipt(self.worker.server.reads);
         let mut is_newest = false;
-        let is_confirmed = async || store.barrier(receipt).await.is_ok();
+        let input_bytes = input.capacity();
+        let is_confirmed = async |output: &Output| {
+            let mut charge = timer.account.charge();
+            charge.set(input_bytes + output.held_bytes());
+            store.barrier(receipt).await.is_ok()
+        };
         let mut held = HeldGets::begin(store);
 
         let is_part = loop {
@@ -154,12 +162,12 @@ impl FastPath {
             answered += length;
             held.add(count);
             match follows {
-                NextInput::Any if output.len() < OUTPUT_BYTES_MAX => {}
+                NextInput::Any if output.len() < CLIENTS.turn_bytes() => {}
                 // If leadership cannot be confirmed, leave the requests to the normal path in `serve_with_hyper`.
-                NextInput::Any if !is_newest && store.confirms_reads() && !is_confirmed().await => break false,
+                NextInput::Any if !is_newest && store.confirms_reads() && !is_confirmed(output).await => break false,
                 NextInput::Any => {
                     held.record(&self.worker, self.get, client, &input[sent..answered]);
-                    socket.send(output, &self.worker.server.buffers).await?;
+                    socket.send(output, input_bytes).await?;
                     sent = answered;
                     held = HeldGets::begin(store);
                 }
@@ -176,9 +184,9 @@ impl FastPath {
                 },
                 NextInput::Part => break true,
                 NextInput::Other => match self.answer_put(store, &input[answered..], client, timer, output).await {
-                    Some(length) if output.len() < OUTPUT_BYTES_MAX => answered += length,
+                    Some(length) if output.len() < CLIENTS.turn_bytes() => answered += length,
                     Some(length) => {
-                        socket.send(output, &self.worker.server.buffers).await?;
+                        socket.send(output, input_bytes).await?;
                         answered += length;
                         sent = answered;
                     }
@@ -187,7 +195,7 @@ impl FastPath {
             }
         };
 
-        if answered > sent && !is_newest && store.confirms_reads() && !is_confirmed().await {
+        if answered > sent && !is_newest && store.confirms_reads() && !is_confirmed(output).await {
             output.truncate(0);
             input.drain(..sent);
             held.pass_on(client);
@@ -195,7 +203,7 @@ impl FastPath {
         }
 
         held.record(&self.worker, self.get, client, &input[sent..answered]);
-        socket.send(output, &self.worker.server.buffers).await?;
+        socket.send(output, input_bytes).await?;
         input.drain(..answered);
         Ok(is_part)
     }
@@ -222,6 +230,7 @@ impl FastPath {
             return (0, 0, if may_ask && is_get() { NextInput::Late } else { NextInput::Other });
         }
 
+        let count_max = if CLIENTS.turn_bytes() == SMALL_BYTES { 1 } else { CHUNK };
         let mut keys = [const { Key::empty() }; CHUNK];
         let mut count = 0;
         let mut length = 0;
@@ -229,7 +238,7 @@ impl FastPath {
         let mut chunk_principal: Option<Rc<Principal>> = None;
         auth.read(|authenticator| {
             let mut reader = client.reader(authenticator.version);
-            while count < CHUNK {
+            while count < count_max {
                 let (key, bytes, authorization) = match reader.read(&input[length..], &authenticator.hosts) {
                     Next::Get(key, bytes, authorization) => (key, bytes, authorization),
                     Next::Incomplete => return follows = NextInput::Part,
@@ -316,7 +325,7 @@ impl FastPath {
             return heads.failed_get(&Problem::not_a_string(collection.kind()), &self.worker.next_problem_id(), output);
         };
         write_head(store, found, len, heads, output);
-        output.share_pages(collection);
+        output.share_pages(collection, 0..collection.len());
     }
 }
 

@@ -3,16 +3,16 @@
 
 use bytes::Bytes;
 use http::Response;
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use kvd_rest::body::ImportAnswer;
 use kvd_rest::import::{ImportChunk, ImportMode, ImportPart, ImportReader};
 use kvd_rest::problem::Problem;
 use kvd_rest::response::ResponseBuilder;
-use kvd_store::{CommandRef, Context, Importing, Principal, Reserved, Store, StoreRevision, blocking};
-use kvd_types::{Command, Delete, Key};
-use tokio::time::timeout;
+use kvd_store::{Charge, CommandRef, Context, Importing, Principal, Store, StoreRevision, blocking};
+use kvd_types::{Command, Delete, KEY_BYTES_CEILING, Key};
 
+use super::body::next_data;
+use crate::net::timeouts::ConnectionTimer;
 use crate::state::WorkerState;
 
 /// The number of bytes buffered before parsing. A longer item is buffered until it is complete.
@@ -21,11 +21,15 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Input of at least this size is freed before its items are stored, so that a large value is not held in memory twice.
 const LARGE_BYTES: usize = 2 * PIECE_BYTES;
 
+/// The maximum size of an item without its value. Most of it is the key, because JSON may escape each byte as six.
+const ITEM_OVERHEAD_BYTES_MAX: usize = 6 * KEY_BYTES_CEILING + 4096;
+
 /// The number of bytes of a key that an error quotes.
 const NAME_BYTES_MAX: usize = 200;
 
 struct Importer<'a> {
     worker: &'a WorkerState,
+    timer: &'a ConnectionTimer,
     store: &'a Store,
     principal: &'a Principal,
     writer: Option<&'a str>,
@@ -37,7 +41,7 @@ struct Importer<'a> {
 
 /// Imports the file in `body`. After a failure, the error says how many items were imported.
 pub(super) async fn import(
-    worker: &WorkerState,
+    (worker, timer): (&WorkerState, &ConnectionTimer),
     store: &Store,
     (principal, writer): (&Principal, Option<&str>),
     reader: ImportReader,
@@ -46,6 +50,7 @@ pub(super) async fn import(
 ) -> Result<Response<Bytes>, Problem> {
     let mut importer = Importer {
         worker,
+        timer,
         store,
         principal,
         writer,
@@ -79,20 +84,28 @@ pub(super) async fn import(
     }
 }
 
-/// Uploaded bytes that have not been imported yet, and their memory reservation.
-struct Pending<'a> {
+/// Uploaded bytes that have not been imported yet.
+struct Pending {
     bytes: Vec<u8>,
-    reserved: Reserved<'a>,
+    charge: Charge,
+    /// The charge for the items that are parsed from the bytes, which also covers the copy when the buffer grows.
+    parsed: Charge,
 }
 
-impl Pending<'_> {
-    /// Appends `data`, or returns `false` if the memory budget does not allow it.
-    fn take(&mut self, data: &[u8]) -> bool {
-        let has_capacity = self.reserved.resize_for_item(self.bytes.len() + data.len());
-        if has_capacity {
-            self.bytes.extend_from_slice(data);
-        }
-        has_capacity
+impl Pending {
+    /// Appends `data`, once the budget has the memory.
+    async fn take(&mut self, data: &[u8]) -> Result<(), Problem> {
+        let length = self.bytes.len() + data.len();
+        self.parsed.reserve_beyond(0, length + length.min(PIECE_BYTES)).await?;
+        self.charge.reserve_beyond(self.bytes.len(), length).await?;
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+
+    /// Frees the memory of the input that has been imported.
+    fn shrink(&mut self) {
+        self.bytes.shrink_to_fit();
+        self.charge.set(self.bytes.len());
     }
 }
 
@@ -100,25 +113,24 @@ impl Importer<'_> {
     /// Imports the body until it ends or an error occurs.
     async fn read_all(&mut self, body: &mut Incoming) -> Result<(), Problem> {
         let server = &self.worker.server;
-        let mut read = Pending { bytes: Vec::new(), reserved: server.inbound.reserve() };
+        let account = &self.timer.account;
+        let mut read = Pending { bytes: Vec::new(), charge: account.charge(), parsed: account.charge_for_data() };
+
+        // Base64 makes a value one third larger in the file than in memory.
+        let item_bytes_max = (server.request_bytes_max() / 3).saturating_mul(4).saturating_add(ITEM_OVERHEAD_BYTES_MAX);
         let mut enough = PIECE_BYTES;
         loop {
-            let frame = timeout(server.config.limits.body_idle_timeout, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| Problem::request_timeout())? else {
+            let Some(data) = next_data(body, &server.config.limits, self.timer).await? else {
                 return self.consume(&mut read, true).await;
             };
 
-            // Ignore HTTP trailers.
-            let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
-            if !read.take(&data) {
-                // The memory budget is exhausted. Commit the items that are fully received, to free their part of the input
-                // buffer.
+            if read.bytes.len() + data.len() > item_bytes_max || read.take(&data).await.is_err() {
+                // Commit the items that are fully received, to free their part of the input buffer.
                 self.consume(&mut read, false).await?;
-                if !read.take(&data) {
-                    let needed = read.bytes.len() + data.len();
-                    let max = server.inbound.item_bytes_max();
-                    return Err(if needed > max { Problem::item_without_room(max) } else { Problem::busy() });
+                if read.bytes.len() + data.len() > item_bytes_max {
+                    return Err(Problem::item_without_room(item_bytes_max));
                 }
+                read.take(&data).await?;
             }
 
             if read.bytes.len() >= enough {
@@ -131,7 +143,7 @@ impl Importer<'_> {
     }
 
     /// Stores all complete items, and removes their input from `read`. `is_end` means that no more input follows.
-    async fn consume(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
+    async fn consume(&mut self, read: &mut Pending, is_end: bool) -> Result<(), Problem> {
         let mut start = 0;
         let items_max = self.progress.batch_items;
         loop {
@@ -152,8 +164,7 @@ impl Importer<'_> {
             }
             if parsed >= LARGE_BYTES {
                 // Release the memory of the parsed input, because the store accounts for the large value from now on.
-                read.bytes.shrink_to_fit();
-                read.reserved.resize(read.bytes.len());
+                read.shrink();
             }
 
             if !commands.is_empty() {
@@ -168,6 +179,9 @@ impl Importer<'_> {
 
             self.progress.counts.items = self.reader.items();
             if parsed == 0 || decode_error.is_some() {
+                // Other clients may be waiting for the memory.
+                read.shrink();
+                read.parsed.set(0);
                 return decode_error.map_or(Ok(()), Err);
             }
         }

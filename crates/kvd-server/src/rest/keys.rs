@@ -15,12 +15,12 @@ use kvd_rest::request::{Batch, Request, RequestKind};
 use kvd_rest::response::{ResponseBuilder, StoreContext};
 use kvd_rest::transaction::TransactionId;
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_store::outbound::{self, LazyAccount, Outbound, encoded_bytes};
+use kvd_store::claims::{self, encoded_bytes};
 use kvd_store::{
-    Access, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, Store, StoreError,
-    StoreRevision,
+    Access, CLIENTS, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, SMALL_BYTES,
+    Store, StoreError, StoreRevision,
 };
-use kvd_types::{Command, List, ListSorted, Reply};
+use kvd_types::{Command, List, ListSorted, Reply, scratch};
 use tracing::error;
 
 use super::increment::increment_member;
@@ -48,6 +48,12 @@ pub(super) struct Connection<'a> {
     pub(super) timing: &'a Timing<'a>,
 }
 
+/// The typical size of an item in a response, without its key and value.
+const ITEM_BYTES: usize = 100;
+
+/// JSON can escape each byte of a value as six.
+const ENCODED_FACTOR_MAX: usize = 6;
+
 type Answer = Result<Response<Bytes>, Problem>;
 
 /// Serves a request whose body has been read.
@@ -69,7 +75,6 @@ pub(super) async fn serve(
 
     // Only a request that may be forwarded needs its body after parsing.
     let forwarded_body = if store.has_keys() { Bytes::new() } else { body.clone() };
-    let may_be_large = !store.has_keys() || matches!(operation, RequestKind::Batch(_)) || builder.returns_members();
 
     let (brief, long);
     let command = match operation {
@@ -126,19 +131,20 @@ pub(super) async fn serve(
     }
 
     let is_list = matches!(*command, Command::List(_) | Command::ListSorted(_));
-    let bounded_connection = if may_be_large || is_list { origin.connection } else { None };
-    let Some(Connection { socket, timer, .. }) = bounded_connection else {
-        let account = origin.connection.map(|connection| (&connection.timer.account, &server.outbound));
-        return execute(store, &cx, command, &builder, account).await;
+    let is_small =
+        store.has_keys() && matches!(*command, Command::Set(_) | Command::Delete(_)) && transaction.is_none();
+    let Some(Connection { socket, timer, .. }) = origin.connection.filter(|_| !is_small) else {
+        return execute(store, &cx, command, &builder).await;
     };
 
-    // The response may need a large copy of stored data, so it counts against the response budget. The request may be rerun
-    // if it has changed nothing.
+    // The request may need a large copy of stored data, so it runs within the client's budget. It may be rerun if it has changed
+    // nothing.
     let bounded = Box::pin(async {
-        let account = timer.account.get(&server.outbound);
+        let attended = transaction.and_then(|id| store.attend(principal, id));
+        let account = attended.as_ref().map_or(&timer.account, |attended| attended.account());
         let (response, _claims) =
-            account.bounded(async || route(origin, store, &cx, command, &builder, &forwarded_body).await).await;
-        Ok(response?.map(|body| account.track(body)))
+            account.bounded(async || route(origin, store, &cx, command, &builder, &forwarded_body).await).await?;
+        Ok(response?.map(|body| timer.account.track(body)))
     });
     if is_list { socket.while_connected(origin.head.version == Version::HTTP_11, bounded).await } else { bounded.await }
 }
@@ -170,7 +176,7 @@ async fn route(
         Route::Everywhere if !access.writes() => {
             return Box::pin(list(origin.head, store, cx, &command, builder)).await;
         }
-        _ => return execute(store, cx, command, builder, None).await,
+        _ => return execute(store, cx, command, builder).await,
     };
 
     let forwarding = async {
@@ -195,7 +201,7 @@ async fn route(
         let inner = Context { principal, transaction: subtransaction, ..*cx };
         let request = Forwarded::new(origin.head, body.clone(), cx, &access, subtransaction);
         let local = async |replica: &Store| {
-            forwarded_response(origin.worker, replica, execute(replica, &inner, command, builder, None).await)
+            forwarded_response(origin.worker, replica, execute(replica, &inner, command, builder).await)
         };
         Ok(store.forward(Group::Partition(partition), &request, local).await?.into())
     };
@@ -211,17 +217,10 @@ pub(super) fn forwarded_response(worker: &WorkerState, replica: &Store, answer: 
     }
 }
 
-/// Executes a command, waits until its result may be sent, and encodes the response. A request that has no claims on the
-/// response budget passes its `account`, in case it must copy a paged string.
-async fn execute(
-    store: &Store,
-    cx: &Context<'_>,
-    command: CommandRef<'_>,
-    builder: &ResponseBuilder,
-    account: Option<(&LazyAccount, &Arc<Outbound>)>,
-) -> Answer {
+/// Executes a command, waits until its result may be sent, and encodes the response.
+async fn execute(store: &Store, cx: &Context<'_>, command: CommandRef<'_>, builder: &ResponseBuilder) -> Answer {
     let executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
-    respond(store, command, executed, builder, account).await
+    respond(store, command, executed, builder).await
 }
 
 /// Waits until a command's result may be sent, and encodes the response.
@@ -230,46 +229,48 @@ pub(super) async fn respond(
     command: CommandRef<'_>,
     executed: Executed,
     builder: &ResponseBuilder,
-    account: Option<(&LazyAccount, &Arc<Outbound>)>,
 ) -> Answer {
-    store.barrier(executed.receipt).await?;
-
-    // Report a TTL that was just set exactly as given, without subtracting the time since the write.
-    let access = Access::Commands(slice::from_ref(&command));
-    let context = StoreContext {
-        epoch: store.epoch(),
-        now: if store.uses_ttl(&access) { store.command_time() } else { store.now() },
-    };
     let bytes = match &executed.result {
         Ok(reply) if builder.returns_members() => builder.member_bytes(reply),
         result => result.as_ref().map_or(0, copied_bytes),
     };
-    if bytes < LONG_WORK_BYTES && matches!(command, CommandRef::Brief(_)) {
+    let access = Access::Commands(slice::from_ref(&command));
+
+    // A read's result stays in memory while it waits.
+    if bytes > SMALL_BYTES && !access.writes() {
+        let is_claimed =
+            if store.is_replica() { claims::claim(bytes) } else { claims::claim_working(bytes.min(LONG_WORK_BYTES)) };
+        if !is_claimed {
+            return Err(Problem::busy());
+        }
+    }
+    store.barrier(executed.receipt).await?;
+
+    // Report a TTL that was just set exactly as given, without subtracting the time since the write.
+    let context = StoreContext {
+        epoch: store.epoch(),
+        now: if store.uses_ttl(&access) { store.command_time() } else { store.now() },
+    };
+    if bytes < LONG_WORK_BYTES.min(CLIENTS.turn_bytes()) && matches!(command, CommandRef::Brief(_)) {
         return encode(context, &command, executed, builder);
     }
 
     let encoding = async {
-        let reserved = if executed.is_reserved {
-            None
-        } else if access.writes() {
-            outbound::wait_for(encoded_bytes(bytes)).await
-        } else if let Some((account, budget)) = account
-            && bytes >= outbound::FREE_BYTES
-        {
-            Some(account.get(budget).reserve(bytes).await)
-        } else if outbound::claim(encoded_bytes(bytes)) {
-            None
-        } else {
-            return Err(Problem::busy());
-        };
-
+        let writes = access.writes();
         let command = command.to_shared();
         let builder = builder.clone();
-        let response = blocking::run(move |_| encode(context, &command, executed, &builder)).await??;
-        Ok(match reserved {
-            Some(reserved) => response.map(|body| reserved.attach(body)),
-            None => response,
-        })
+        if !writes {
+            return blocking::run_metered(move |_| {
+                // A paged string is joined without a reservation of its own.
+                scratch::reserve(bytes).map_err(|_| Problem::busy())?;
+                encode(context, &command, executed, &builder)
+            })
+            .await?;
+        }
+
+        // A write on a replica holds latches, so it has claimed its response before it committed.
+        let _charge = if store.is_replica() { None } else { claims::insist(ENCODED_FACTOR_MAX * bytes).await };
+        blocking::run(move |_| encode(context, &command, executed, &builder)).await?
     };
     Box::pin(encoding).await
 }
@@ -315,9 +316,13 @@ fn copied_bytes(reply: &Reply) -> usize {
     };
     match reply {
         Reply::Got { entry: Some(entry), .. } if entry.collection.is_some() => value_bytes(reply),
-        Reply::MultiGot { entries, .. } => entries.iter().flatten().map(|entry| entry.value.len()).sum(),
-        Reply::Page(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),
-        Reply::SortedPage(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),
+        Reply::MultiGot { entries, .. } => {
+            entries.iter().map(|entry| ITEM_BYTES + entry.as_ref().map_or(0, |entry| entry.value.len())).sum()
+        }
+        Reply::Page(page) => page.items.iter().map(|item| ITEM_BYTES + item.key.len() + item.entry.value.len()).sum(),
+        Reply::SortedPage(page) => {
+            page.items.iter().map(|item| ITEM_BYTES + item.key.len() + item.entry.value.len()).sum()
+        }
         Reply::Transaction { replies, .. } => replies.iter().flatten().map(value_bytes).sum(),
         _ => 0,
     }
@@ -336,7 +341,7 @@ async fn list(
     let cursor = ListCursor::of_request(&head.uri, &head.headers, partitions, is_sorted)?.unwrap_or_default();
     let merged = store.list(cx, command, cursor).await.map_err(|error| problem(error, command, builder))?;
 
-    if !outbound::claim(encoded_bytes(merged.bytes)) {
+    if !claims::claim(encoded_bytes(merged.bytes)) {
         return Err(Problem::busy());
     }
     let builder = builder.clone();

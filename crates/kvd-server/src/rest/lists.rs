@@ -9,7 +9,11 @@ use kvd_rest::collections::{End, Member, MembersChanged, PAGE_BYTES};
 use kvd_rest::member_writes::{finish, if_met};
 use kvd_rest::problem::Problem;
 use kvd_rest::queue::{Acknowledgement, ListPop};
-use kvd_types::{Answer, Call, Command, Error, Item, Key, Kind, Operation, OperationFn};
+use kvd_types::{Answer, Call, Command, Error, Item, Key, Kind, Operation, OperationFn, scratch};
+
+/// The memory for encoding the popped elements: the copies of their bytes, and the size of each element in the wire format.
+const ENCODING_COPIES: usize = 2;
+const ENCODED_MEMBER_BYTES: usize = 400;
 
 /// Builds the command that pops or moves elements, without waiting.
 pub(super) fn pop_command(pop: &ListPop) -> Command<'static> {
@@ -76,10 +80,12 @@ fn pop_elements(call: &mut Call) -> Result<(), Error> {
         let answer = run(call, command)?;
         let Some(Item::Bytes(element)) = answer.items().next() else { unreachable!("the list is not empty") };
         bytes += element.len();
+        scratch::check(bytes)?;
         popped.members.push(Member::Value(Bytes::copy_from_slice(element)));
     }
 
     popped.count = popped.members.len() as u64;
+    scratch::reserve(ENCODING_COPIES * bytes + popped.members.len() * ENCODED_MEMBER_BYTES)?;
     finish(call.keys, popped, call.reply)
 }
 

@@ -77,7 +77,7 @@ pub(super) async fn run(
                 index,
                 (Ok(Polled::Events(events, reached, timelines) | Polled::Records(events, reached, timelines)), claims),
             )))) => {
-                _reserved = Some(claims);
+                _reserved = claims;
                 let timelines = Timelines(timelines.unwrap_or_default());
                 let position = |revision| WatchPosition { revision, timeline: timelines.id_at(revision) };
 

@@ -23,7 +23,7 @@ use kvd_rest::problem::Problem;
 use kvd_rest::queue;
 use kvd_rest::reads::{self, Reads};
 use kvd_rest::request::{is_about_keys, is_local};
-use kvd_store::{LEADER_TIMEOUT, Member, STOPPING, Store, StoreError};
+use kvd_store::{Charge, LEADER_TIMEOUT, Member, STOPPING, Store, StoreError};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -34,6 +34,13 @@ use super::interruption::Interruption;
 use super::service::Service;
 use super::shared_stream::SharedStream;
 use crate::net::timeouts::{ConnectionTimer, Streaming};
+
+/// The size of hyper's buffers on a connection to the leader. It also limits the head of a response.
+const UPSTREAM_BUFFER_BYTES: usize = 128 << 10;
+
+/// The memory of all buffers between a client and the leader, including those of TLS, in each direction.
+const REQUEST_BUFFER_BYTES: usize = 512 << 10;
+const RESPONSE_BUFFER_BYTES: usize = 256 << 10;
 
 /// The hop-by-hop headers, which a proxy must not forward.
 const HOP_BY_HOP_HEADERS: [HeaderName; 4] = [CONNECTION, HeaderName::from_static("keep-alive"), TE, UPGRADE];
@@ -70,7 +77,9 @@ pub(crate) struct Relayed {
     /// The state of a proxied watch. `None` for any other response.
     watch: Option<RelayedWatch>,
     /// Prevents the connection from being treated as idle.
-    _streaming: Streaming,
+    streaming: Streaming,
+    /// The charge for the buffers of a long response.
+    charge: Charge,
 }
 
 /// The state of a proxied watch. It tracks event boundaries, so that this member can end the stream between events and
@@ -196,6 +205,10 @@ pub(super) async fn proxy(
     remove_hops(&mut head.headers);
     head.headers.remove(EXPECT);
     let without_body = || Request::from_parts(head.clone(), Either::Right(Empty::new()));
+
+    // The leader may stop reading, and the body then fills this member's buffers.
+    let mut charge = timer.account.charge();
+    charge.insist(body.as_ref().map_or(0, |body| buffer_bytes(body, REQUEST_BUFFER_BYTES))).await;
     let mut request = body.map_or_else(without_body, |body| Request::from_parts(head.clone(), Either::Left(body)));
 
     loop {
@@ -245,7 +258,17 @@ pub(super) async fn proxy(
                     timer.set_authenticated();
                 }
                 client.upstream.set((!is_half_closed).then_some((peer, sender)));
-                return Ok(relay(response, timer, member));
+                charge.set(0);
+                charge
+                    .insist(
+                        response
+                            .body()
+                            .size_hint()
+                            .exact()
+                            .map_or(0, |_| buffer_bytes(response.body(), RESPONSE_BUFFER_BYTES)),
+                    )
+                    .await;
+                return Ok(relay(response, timer, member, charge));
             }
             Err(mut error) => match error.take_message() {
                 Some(unsent) if Instant::now() < deadline => unsent,
@@ -262,7 +285,7 @@ pub(super) async fn proxy(
 /// because a crashed machine never closes it.
 async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<LeaderSender, Problem> {
     let mut stream = SharedStream::new(stream);
-    let handshake = http1::handshake(TokioIo::new(stream.clone()));
+    let handshake = http1::Builder::new().max_buf_size(UPSTREAM_BUFFER_BYTES).handshake(TokioIo::new(stream.clone()));
     let (requests, connection) = handshake.await.map_err(|_| Problem::no_leader())?;
     let half_close = Rc::new(Notify::new());
     let sender = LeaderSender { requests, half_close: Rc::clone(&half_close) };
@@ -300,7 +323,12 @@ async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<
     Ok(sender)
 }
 
-fn relay(response: Response<Incoming>, timer: &Rc<ConnectionTimer>, member: &Arc<Member>) -> Response<Relayed> {
+fn relay(
+    response: Response<Incoming>,
+    timer: &Rc<ConnectionTimer>,
+    member: &Arc<Member>,
+    charge: Charge,
+) -> Response<Relayed> {
     let (mut head, body) = response.into_parts();
     remove_hops(&mut head.headers);
     head.headers.remove(TRANSFER_ENCODING);
@@ -313,7 +341,12 @@ fn relay(response: Response<Incoming>, timer: &Rc<ConnectionTimer>, member: &Arc
     let stopping = async move { member.watches_end().await };
     let watch =
         is_endless.then(|| RelayedWatch { stopping: Some(Box::pin(stopping)), tail: EVENT_END, has_ended: false });
-    Response::from_parts(head, Relayed { body, watch, _streaming: timer.stream_begins(is_endless) })
+    Response::from_parts(head, Relayed { body, watch, streaming: timer.stream_begins(is_endless), charge })
+}
+
+/// Returns how much of a body the buffers can hold, which have `bytes_max` together.
+fn buffer_bytes(body: &Incoming, bytes_max: usize) -> usize {
+    body.size_hint().exact().map_or(bytes_max, |length| length.min(bytes_max as u64) as usize)
 }
 
 fn remove_hops(headers: &mut HeaderMap) {
@@ -363,11 +396,17 @@ impl Body for Relayed {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let Relayed { body, watch, .. } = &mut *self;
-        match watch {
+        let Relayed { body, watch, streaming, charge } = &mut *self;
+        // hyper would buffer about 400 KiB for a client that has stopped reading.
+        if streaming.is_blocked(context) {
+            return Poll::Pending;
+        }
+
+        let frame = match watch {
             Some(watch) => watch.poll_frame(body, context),
             None => Pin::new(body).poll_frame(context),
-        }
+        };
+        frame.map_ok(|frame| frame.map_data(|data| charge.account().track_slice(data)))
     }
 
     fn is_end_stream(&self) -> bool {

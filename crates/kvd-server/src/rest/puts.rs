@@ -7,7 +7,7 @@ use kvd_engine::Position;
 use kvd_rest::plain_put::{self, PlainPut};
 use kvd_rest::problem::Problem;
 use kvd_rest::response::ResponseBuilder;
-use kvd_store::{Allowance, Receipt, Store};
+use kvd_store::{Receipt, Store};
 use kvd_types::output::Output;
 use kvd_types::{Command, Key, Reply};
 
@@ -82,13 +82,6 @@ impl FastPath {
         })?;
         timer.set_authenticated();
 
-        // The body is held only while the command runs, so it is the only one in the space set aside for small bodies. Without
-        // such space, it must fit in the shared budget.
-        let inbound = &self.worker.server.inbound;
-        let bytes = set.value.len();
-        if inbound.allow(&Allowance::default(), bytes as u64).is_none() && !inbound.reserve().grow(bytes) {
-            return None;
-        }
         let command = Command::Set(set);
         self.worker.server.config.limits.check(&command).ok()?;
         if self.worker.server.contention.must_wait(slice::from_ref(&command)) {

@@ -6,7 +6,7 @@ use kvd_resp::parse::Requests;
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::{self, Commands, InvalidCommand, RedisRequest, Shape};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_store::{Principal, Reserved};
+use kvd_store::{Charge, Principal};
 use kvd_types::Limits;
 
 use super::client::HttpClientState;
@@ -31,7 +31,8 @@ pub(super) async fn serve(
     let auth_version = service.worker.auth.version();
     let limits = &service.server.config.limits;
 
-    let _reserved = if body.len() < COUNTED_BODY_BYTES_MIN { None } else { Some(reserve(service, &body).await?) };
+    let _reserved =
+        if body.len() < COUNTED_BODY_BYTES_MIN { None } else { Some(reserve(service, connection, &body).await?) };
     let (requests, invalid) = if body.len() < LONG_WORK_BYTES {
         parse(request.shape, &body, limits)?
     } else {
@@ -45,25 +46,22 @@ pub(super) async fn serve(
     commands::run(&service.resp, client, request, &requests, &invalid).await.map(redis::respond)
 }
 
-/// Counts the arguments of a body against the inbound budget. Short arguments need far more memory than their JSON.
-async fn reserve<'s>(service: &'s Service, body: &Bytes) -> Result<Reserved<'s>, Problem> {
-    let budget = &service.server.inbound;
+/// Reserves the memory for the arguments of a body. Short arguments need far more memory than their JSON, and long ones are decoded
+/// and then copied.
+async fn reserve(service: &Service, connection: Connection<'_>, body: &Bytes) -> Result<Charge, Problem> {
     let counted = body.clone();
     let arguments = blocking::run_if_long(body.len(), move || Commands::count_arguments(&counted)).await?;
-    let bytes = arguments * ARGUMENT_OVERHEAD_BYTES;
+    let overhead_bytes = arguments * ARGUMENT_OVERHEAD_BYTES;
 
-    // Allow the few arguments around a value that fills the whole budget.
-    let mut reserved = budget.reserve();
-    if bytes < COUNTED_BODY_BYTES_MIN {
-        return Ok(reserved);
+    // Allow the few arguments around a value that has the maximum size.
+    let bytes_max = service.server.request_bytes_max();
+    if overhead_bytes >= COUNTED_BODY_BYTES_MIN && body.len() + overhead_bytes > bytes_max {
+        return Err(Problem::body_without_room(None, bytes_max));
     }
-    if budget.never_fits((body.len() + bytes) as u64) {
-        return Err(Problem::body_without_room(None, budget.bytes_max()));
-    }
-    if !reserved.grow(bytes) {
-        return Err(Problem::busy());
-    }
-    Ok(reserved)
+
+    let mut charge = connection.timer.account.charge_for_data();
+    charge.reserve(2 * body.len() + overhead_bytes).await?;
+    Ok(charge)
 }
 
 fn parse(shape: Shape, body: &[u8], limits: &Limits) -> Result<(Requests, Vec<InvalidCommand>), Problem> {

@@ -17,7 +17,7 @@ use kvd_rest::origin::Admission;
 use kvd_rest::problem::Problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::request::is_public;
-use kvd_store::{Guards, Principal, Reserved};
+use kvd_store::{Charge, Guards, Principal};
 use kvd_types::{KEY_HEAD_BYTES_MAX, Limit, Limits};
 use tokio::time::Instant;
 
@@ -153,11 +153,11 @@ impl Service {
         &self,
         body: &mut Incoming,
         limit: Limit,
+        timer: &ConnectionTimer,
         principal: &mut Rc<Principal>,
-    ) -> Result<(Bytes, Reserved<'_>), Problem> {
+    ) -> Result<(Bytes, Charge), Problem> {
         let version = self.worker.auth.version();
-        let read =
-            body::read(body, limit, &self.server.config.limits, &self.server.inbound, &self.worker.allowance).await?;
+        let read = body::read(body, limit, &self.server, timer).await?;
         if self.worker.auth.version() != version {
             *principal = Rc::new(self.worker.auth.refresh(principal).ok_or_else(Problem::wrong_token)?);
         }
@@ -165,7 +165,7 @@ impl Service {
     }
 
     pub(super) fn buffered(&self, response: Response<Bytes>) -> Response<Outgoing> {
-        response.map(|body| Either::Left(ChunkedBody::new(body, &self.server.buffers)))
+        response.map(|body| Either::Left(ChunkedBody::new(body)))
     }
 }
 

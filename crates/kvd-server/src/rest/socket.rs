@@ -15,12 +15,12 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
-use kvd_engine::Buffers;
-use kvd_store::Counted;
+use kvd_store::{Charge, SMALL_BYTES};
 use kvd_types::output::Output;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::interval;
 
 use crate::net::stream::Stream;
@@ -33,6 +33,10 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// The maximum number of bytes buffered during one poll.
 const WAITING_BYTES_MAX: usize = 64 << 10;
+
+/// The size of hyper's read buffer at first, and the most that it holds in that buffer and in the chunks of a body.
+const READ_BUFFER_BYTES_MIN: usize = 8 << 10;
+const READ_BUFFER_BYTES_MAX: usize = 512 << 10;
 
 /// An interim response that probes whether a half-closed client is still reading. Clients ignore it, while a closed
 /// socket replies with a reset that the next check detects.
@@ -81,13 +85,24 @@ struct Shared {
     /// Whether the client disconnected while its response was being computed.
     is_disconnected: bool,
     spare: Spare,
-    /// The memory counter to which `waiting` is charged while the client is not reading.
-    buffers: Buffers,
-    counted: Option<Counted>,
+    /// The charge for `waiting` while the client is not reading.
+    output_charge: Charge,
+    /// The number of bytes that hyper has received since the end of the previous request.
+    received_bytes: usize,
+    /// Whether hyper has not parsed the head of the next request yet.
+    is_in_head: bool,
+    input_charge: InputCharge,
+}
+
+/// The charge for hyper's read buffer.
+enum InputCharge {
+    Held(Charge),
+    /// The connection reads no more until this future returns a larger charge.
+    Awaited(LocalBoxFuture<'static, Charge>),
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Stream, timer: &Rc<ConnectionTimer>, spare: &Spare, buffers: &Buffers) -> Socket {
+    pub(crate) fn new(stream: Stream, timer: &Rc<ConnectionTimer>, spare: &Spare) -> Socket {
         Socket(Rc::new(RefCell::new(Shared {
             stream: TokioIo::new(stream),
             timer: Rc::clone(timer),
@@ -98,8 +113,10 @@ impl Socket {
             is_blocked: false,
             is_disconnected: false,
             spare: Rc::clone(spare),
-            buffers: buffers.clone(),
-            counted: None,
+            output_charge: timer.account.charge(),
+            received_bytes: 0,
+            is_in_head: true,
+            input_charge: InputCharge::Held(timer.account.charge()),
         })))
     }
 
@@ -118,20 +135,21 @@ impl Socket {
         .await
     }
 
-    /// Writes all of `output` to the socket.
-    pub(crate) async fn send(&self, output: &mut Output, buffers: &Buffers) -> io::Result<()> {
-        // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared
-        // counter.
-        let mut _counted = None;
+    /// Writes all of `output` to the socket. `input_bytes` is the size of the caller's other buffer.
+    pub(crate) async fn send(&self, output: &mut Output, input_bytes: usize) -> io::Result<()> {
         while write_output::has_unsent(self.borrow().stream.inner(), output) {
-            let is_taken = write_output::write(self.borrow().stream.inner_mut(), output)?.is_some();
-            if !is_taken {
+            let written = write_output::write(self.borrow().stream.inner_mut(), output)?;
+            if let Some(bytes) = written {
+                self.borrow().timer.has_moved(bytes);
+            } else {
                 self.borrow().timer.reading_is_due();
-                _counted = Some(Counted::new(buffers, output.own_len()));
+                self.borrow().output_charge.set(input_bytes + output.held_bytes());
                 poll_fn(|context| self.borrow().stream.inner_mut().poll_write_ready(context)).await?;
                 self.borrow().timer.request_begins();
             }
         }
+
+        self.borrow().output_charge.set(0);
         Ok(())
     }
 
@@ -139,6 +157,7 @@ impl Socket {
     pub(crate) fn pass_to_hyper(&self, read: Bytes) {
         let mut shared = self.borrow();
         shared.read = read;
+        shared.is_in_head = true;
         shared.stage = Stage::Request;
     }
 
@@ -178,6 +197,7 @@ impl Socket {
     /// Records that hyper has started a request.
     pub(crate) fn request_begins(&self) {
         let mut shared = self.borrow();
+        shared.is_in_head = false;
         if shared.stage != Stage::Kept {
             shared.stage = Stage::Request;
         }
@@ -186,6 +206,9 @@ impl Socket {
     /// Records that a response is ready. `is_read` says whether the request body was read to the end.
     pub(crate) fn request_ends(&self, is_read: bool) {
         let mut shared = self.borrow();
+        shared.received_bytes = 0;
+        shared.is_in_head = is_read;
+        shared.charge_input();
         if shared.stage != Stage::Kept {
             shared.stage = if is_read { Stage::Answered } else { Stage::Kept };
         }
@@ -225,17 +248,62 @@ impl Socket {
 }
 
 impl Shared {
+    /// Estimates hyper's memory for the input so far. Its buffer doubles whenever a read fills it.
+    fn input_bytes(&self) -> usize {
+        if self.received_bytes <= SMALL_BYTES {
+            0
+        } else {
+            (READ_BUFFER_BYTES_MIN + 2 * self.received_bytes).min(READ_BUFFER_BYTES_MAX)
+        }
+    }
+
+    fn has_read(&mut self, bytes: usize) {
+        self.timer.has_read();
+        self.timer.has_moved(bytes);
+        self.received_bytes += bytes;
+        self.charge_input();
+    }
+
+    fn charge_input(&mut self) {
+        let bytes = self.input_bytes();
+        if let InputCharge::Held(charge) = &mut self.input_charge {
+            charge.set(bytes);
+        }
+    }
+
+    /// Waits until the budget has memory for more of a long head. A body has a reservation of its own.
+    fn poll_reserve_head(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let bytes = 2 * self.input_bytes();
+        if let InputCharge::Held(charge) = &mut self.input_charge {
+            if !self.is_in_head || charge.try_reserve(bytes) {
+                return Poll::Ready(());
+            }
+
+            let mut charge = std::mem::replace(charge, self.timer.account.charge());
+            self.timer.request_begins();
+            self.input_charge = InputCharge::Awaited(Box::pin(async move {
+                charge.insist(bytes).await;
+                charge
+            }));
+        }
+
+        if let InputCharge::Awaited(reserving) = &mut self.input_charge {
+            self.input_charge = InputCharge::Held(ready!(reserving.as_mut().poll(context)));
+            self.timer.head_is_due();
+        }
+        Poll::Ready(())
+    }
+
     /// Writes the buffered data to the socket. Returns `Ready` once the OS has accepted all of it.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.waiting.is_empty() {
             let result = Pin::new(&mut self.stream).poll_write(context, &self.waiting);
             if result.is_pending() {
-                // Count the buffer only when the socket blocks, to avoid updating a shared counter for every write.
-                self.counted = Some(Counted::new(&self.buffers, self.waiting.capacity()));
+                self.output_charge.set(self.waiting.capacity());
                 self.is_full = true;
             } else if self.is_full {
                 self.is_full = false;
-                self.counted = None;
+                self.output_charge.set(0);
             }
 
             let sent = ready!(self.after_write(result))?;
@@ -298,10 +366,9 @@ impl Shared {
     }
 
     fn after_write(&self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if result.is_pending() {
-            self.timer.cannot_write();
-        } else {
-            self.timer.has_written();
+        match &result {
+            Poll::Pending => self.timer.cannot_write(),
+            Poll::Ready(written) => self.timer.has_written(written.as_ref().copied().unwrap_or(0)),
         }
         result
     }
@@ -317,7 +384,7 @@ impl Read for Socket {
         if !this.read.is_empty() {
             let bytes = this.read.len().min(buffer.remaining());
             buffer.put_slice(&this.read.split_to(bytes));
-            this.timer.has_read();
+            this.has_read(bytes);
             return Poll::Ready(Ok(()));
         }
 
@@ -327,11 +394,31 @@ impl Read for Socket {
             return Poll::Pending;
         }
 
-        let result = Pin::new(&mut this.stream).poll_read(context, buffer);
-        if result.is_ready() {
-            this.timer.has_read();
-        }
-        result
+        ready!(this.poll_reserve_head(context));
+        let mut counting = TokioIo::new(Counting { stream: this.stream.inner_mut(), bytes: 0 });
+        ready!(Pin::new(&mut counting).poll_read(context, buffer))?;
+        let bytes = counting.inner().bytes;
+        this.has_read(bytes);
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Counts the bytes of a read, which hyper's buffer does not reveal.
+struct Counting<'s> {
+    stream: &'s mut Stream,
+    bytes: usize,
+}
+
+impl AsyncRead for Counting<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut *self.stream).poll_read(context, buffer))?;
+        self.bytes = buffer.filled().len() - before;
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -389,9 +476,14 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let timer =
-            Timeouts::new(&Limits::DEFAULT, 1, Rc::new(std::cell::Cell::new(tokio::time::Instant::now()))).begin();
-        (Socket::new(Stream::Tcp(stream), &timer, &Spare::default(), &Buffers::default()), client)
+        let timer = Timeouts::new(
+            &Limits::DEFAULT,
+            1,
+            Rc::new(std::cell::Cell::new(tokio::time::Instant::now())),
+            &Default::default(),
+        )
+        .begin();
+        (Socket::new(Stream::Tcp(stream), &timer, &Spare::default()), client)
     }
 
     /// Runs endless work until the client is detected as disconnected.

@@ -11,7 +11,7 @@ use kvd_rest::partitions::EventId;
 use kvd_rest::problem::Problem;
 use kvd_rest::response::ResponseBuilder;
 use kvd_rest::watch::{self, Watch};
-use kvd_store::{Context, Exporting, Principal, Store, StoreError, StoreRevision, Watching};
+use kvd_store::{Context, Exporting, MergedExport, Principal, Store, StoreError, StoreRevision, Watching};
 
 use super::body::{Outgoing, streamed};
 use super::service::Service;
@@ -59,10 +59,10 @@ pub(super) async fn watch(
     Ok(head.map(|()| match watching {
         Watching::Local(watch) => {
             let options = WatchOptions { filter, base64, all_types, as_import, timelines, epoch };
-            streamed(service.watches.begin(watch, options, guard, &service.server.buffers, streaming))
+            streamed(service.watches.begin(watch, options, guard, &timer.account, streaming))
         }
         Watching::Merged(watch) => {
-            let (body, writer) = channel_body::channel(&service.server, timer, streaming);
+            let (body, writer) = channel_body::channel(timer, streaming);
             tokio::task::spawn_local(merged_watch::run(Arc::clone(&service.server), watch, epoch, guard, writer));
             streamed(body)
         }
@@ -81,7 +81,7 @@ pub(super) async fn export(
         reads: builder.reads(service.server.reads),
         ..Context::new(principal, &service.server.config.limits)
     };
-    let exporting = store.export(&cx, export.clone(), !builder.is_head()).await?;
+    let exporting = store.export(&cx, export.clone(), (!builder.is_head()).then_some(&timer.account)).await?;
 
     let (revision, databases) = match &exporting {
         Exporting::Local { revision, databases, .. } => (StoreRevision::Whole(*revision), *databases),
@@ -92,8 +92,8 @@ pub(super) async fn export(
     let streaming = || service.export_begins(principal, timer, cx.reads);
     let body = match exporting {
         Exporting::Local { first, .. } => first.map(|first| {
-            let (body, writer) = channel_body::channel(&service.server, timer, streaming());
-            tokio::task::spawn_local(super::export::run(first, service.server.buffers.clone(), writer));
+            let (body, writer) = channel_body::channel(timer, streaming());
+            tokio::task::spawn_local(super::export::run(first, writer));
             streamed(body)
         }),
         Exporting::Merged(merged) if builder.is_head() => {
@@ -101,8 +101,10 @@ pub(super) async fn export(
             None
         }
         Exporting::Merged(merged) => {
-            let (body, writer) = channel_body::channel(&service.server, timer, streaming());
+            let (body, writer) = channel_body::channel(timer, streaming());
             tokio::task::spawn_local(async move {
+                let mut charge = writer.account.charge_for_data();
+                charge.insist(MergedExport::MEMORY_BYTES).await;
                 if let Err(error) =
                     merged.stream(async |text| writer.write(text).await, || writer.is_disconnected()).await
                 {

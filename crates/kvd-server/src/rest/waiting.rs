@@ -78,7 +78,7 @@ impl WaitingPop<'_> {
         let server = &*worker.server;
         let deadline = Instant::now() + self.pop.wait.unwrap_or_default();
         let interruption = Interruption { server, socket: connection.socket, is_proxied };
-        let account = connection.timer.account.get(&server.outbound);
+        let account = &connection.timer.account;
 
         let command = lists::pop_command(self.pop);
         let _timed = connection.timing.of_command(&command);
@@ -86,7 +86,7 @@ impl WaitingPop<'_> {
 
         loop {
             let attempt = async || self.attempt(principal, &command, &waiter, interruption).await;
-            let (attempt, claims) = account.bounded(attempt).await;
+            let (attempt, claims) = account.bounded(attempt).await?;
             let Attempt { response, is_empty } = attempt?;
             if !is_empty || Instant::now() >= deadline {
                 return Ok(response.map(|body| account.track(body)));
@@ -264,7 +264,7 @@ impl WaitingPop<'_> {
             }
         }
 
-        match keys::respond(store, command, executed, self.builder, None).await {
+        match keys::respond(store, command, executed, self.builder).await {
             // The leader could not confirm what it has read, but has certainly taken nothing.
             Err(problem) if is_empty && problem.code() == Problem::outcome_unknown().code() => {
                 Err(Problem::no_leader())

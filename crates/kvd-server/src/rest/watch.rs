@@ -8,15 +8,16 @@
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use kvd_engine::{Buffers, Change, EffectCursor};
+use kvd_engine::{Change, EffectCursor};
 use kvd_rest::body::WatchLagged;
 use kvd_rest::watch::{CommitEncoder, Filter, WatchPosition, write_lagged, write_position};
-use kvd_store::{Guard, STOPPING, counted_bytes};
+use kvd_store::{Account, Guard, STOPPING};
 use kvd_types::{Effect, Epoch, Etag, Revision};
 use tokio::time::Instant;
 
@@ -72,7 +73,7 @@ impl Watches {
         watch: kvd_engine::Watch,
         options: WatchOptions,
         guard: Rc<Guard>,
-        buffers: &Buffers,
+        account: &Arc<Account>,
         streaming: Streaming,
     ) -> Events {
         let since = Cell::new(streaming.now());
@@ -86,7 +87,7 @@ impl Watches {
             passed_bytes: 0,
             must_yield: false,
             keep_alive,
-            buffers: buffers.clone(),
+            account: Arc::clone(account),
             streaming,
         }
     }
@@ -117,8 +118,8 @@ pub(crate) struct Events {
     /// Set after a frame, to yield so that the socket can send it before the next is built.
     must_yield: bool,
     keep_alive: Rc<KeepAlive>,
-    /// Accounts for each frame until the socket has accepted it.
-    buffers: Buffers,
+    /// The account that is charged for each frame until the socket has accepted it.
+    account: Arc<Account>,
     /// Prevents the connection from being closed as idle.
     streaming: Streaming,
 }
@@ -155,6 +156,10 @@ enum Pause {
 }
 
 impl Events {
+    fn frame_bytes(&self) -> usize {
+        FRAME_BYTES.min(self.account.turn_bytes())
+    }
+
     /// Writes the available commits, up to the size of one frame.
     fn fill(&mut self, context: &mut Context<'_>, frame: &mut Vec<u8>) -> Result<Pause, Lagged> {
         let mut effects = 0;
@@ -178,7 +183,7 @@ impl Events {
             }
 
             for commit in commits {
-                if !self.write_commit(&commit, frame)? || frame.len() >= FRAME_BYTES {
+                if !self.write_commit(&commit, frame)? || frame.len() >= self.frame_bytes() {
                     return Ok(Pause::Yield);
                 }
                 effects += commit.effects_count();
@@ -227,7 +232,7 @@ impl Events {
 
             let mut is_written = false;
             // Check for a full frame before each change, so that the event is always closed after its last change.
-            while !is_written && frame.len() < FRAME_BYTES {
+            while !is_written && frame.len() < self.frame_bytes() {
                 let before = frame.len();
                 is_written = writing.text.write(writing.whole.as_ref().unwrap_or(&effect), frame);
                 if frame.len() == before {
@@ -329,7 +334,7 @@ impl Body for Events {
             this.keep_alive.since.set(this.streaming.now());
             this.keep_alive.is_due.set(false);
             this.must_yield = true;
-            return Poll::Ready(Some(Ok(Frame::data(counted_bytes(frame, &this.buffers)))));
+            return Poll::Ready(Some(Ok(Frame::data(this.account.track(frame.into())))));
         }
 
         match pause {

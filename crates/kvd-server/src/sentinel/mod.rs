@@ -28,10 +28,9 @@ use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
-use crate::resp::OVER_BUDGET;
 use crate::state::WorkerState;
 
-/// The buffer space reserved for each socket read. An incomplete request of this size does not count against the inbound budget.
+/// The buffer space reserved for each socket read.
 const READ_BYTES: usize = 1 << 10;
 
 /// Serves a connection until either side closes it or the server stops.
@@ -48,7 +47,7 @@ pub(crate) async fn serve(
     let mut parser = Parser::new(&worker.server.config.limits);
     parser.distrust();
     let mut input = BytesMut::new();
-    let mut reservation = worker.server.inbound.reserve();
+    let mut charge = timer.account.charge();
 
     while !session.should_close {
         if parser.is_amid_request(&input) {
@@ -62,8 +61,9 @@ pub(crate) async fn serve(
         input.reserve(READ_BYTES);
         tokio::select! {
             read = socket.read_buf(&mut input) => {
-                if read? == 0 {
-                    return Ok(());
+                match read? {
+                    0 => return Ok(()),
+                    bytes => timer.has_moved(bytes),
                 }
             }
             leader = session.wait_for_other_leader() => session.announce(leader),
@@ -71,11 +71,11 @@ pub(crate) async fn serve(
         }
 
         execute_requests(&mut session, &mut parser, &mut input, &mut socket, timer).await?;
-        if !reservation.resize((input.len() + parser.kept_bytes()).saturating_sub(READ_BYTES)) {
-            session.output.error(OVER_BUDGET);
-            session.should_close = true;
-        }
         send(&mut socket, &mut session.output, timer).await?;
+
+        // The parser's limits keep a request far below the size at which the process has no room.
+        charge.set(input.len() + parser.kept_bytes());
+        charge.insist(charge.bytes() + READ_BYTES).await;
     }
     Ok(())
 }

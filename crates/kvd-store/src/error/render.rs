@@ -2,6 +2,7 @@
 //! errors to each other in rendered form.
 
 use crate::auth::authorize::{Denied, Subject};
+use crate::budget::account::NoRoom;
 use std::fmt;
 
 use kvd_resp::error::{LOADING, NO_AUTH, NO_CHANNEL_PERMISSION, NO_KEY_PERMISSION, RespError, no_permission, refusal};
@@ -30,6 +31,7 @@ impl From<StoreError> for Problem {
             StoreError::NoLeader => Problem::no_leader(),
             StoreError::Behind(revision) => Problem::behind(revision),
             StoreError::NoResponseMemory => Problem::busy(),
+            StoreError::NoRoom(no_room) => no_room.into(),
             StoreError::CommitsNotKept(why) => Problem::commits_not_kept(why),
             StoreError::Internal => Problem::internal(),
             StoreError::TransactionBusy => Problem::transaction_busy(),
@@ -54,6 +56,18 @@ impl From<StoreError> for Problem {
             StoreError::Explained(error, message) => Problem::from(*error).with_detail(message),
             StoreError::Remote(RemoteError(problem, _)) => problem,
         }
+    }
+}
+
+impl From<NoRoom> for Problem {
+    fn from(NoRoom { needed_bytes, free_bytes }: NoRoom) -> Problem {
+        Problem::request_without_room(needed_bytes, free_bytes)
+    }
+}
+
+impl From<NoRoom> for StoreError {
+    fn from(no_room: NoRoom) -> StoreError {
+        StoreError::NoRoom(no_room)
     }
 }
 
@@ -89,6 +103,7 @@ impl StoreError {
             StoreError::InMemory => "ERR cannot take a snapshot because the server runs with --in-memory".into(),
             StoreError::JournalFailed(why) => format!("MISCONF the journal has failed: {why}").into(),
             StoreError::KeysLocked | StoreError::NoResponseMemory => format!("TRYAGAIN {self}").into(),
+            StoreError::NoRoom(_) => format!("OOM {self}").into(),
             StoreError::Remote(RemoteError(_, Some(text))) => text.clone().into(),
             _ if self.is_no_leader() => NO_LEADER.into(),
             _ if self.code() == "outcome-unknown" => format!("MISCONF {self}").into(),

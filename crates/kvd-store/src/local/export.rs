@@ -4,6 +4,8 @@
 //! The exported revision is retained for as long as memory allows. If it is discarded, the response ends without its
 //! final record. The export of a cache continues instead, and omits the keys that have changed, as if they had been evicted.
 
+use std::sync::Arc;
+
 use kvd_engine::{Awaited, Buffers, Engine, MemoryPolicy, SHARED_BYTES, View, Worker};
 use kvd_rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX, is_mirror_state};
 use kvd_rest::export::{Export, ExportEncoder, KeyRecords};
@@ -12,10 +14,16 @@ use kvd_types::{
     Revision,
 };
 
+use crate::blocking;
+use crate::budget::account::{Account, Charge};
 use crate::budget::counted::Counted;
+use crate::error::StoreError;
 
 /// The target size of a chunk. A single large value may exceed it.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// The memory for building a chunk, which is copied as it grows, from a page of values.
+const WORKING_BYTES: usize = 3 * CHUNK_BYTES;
 
 /// The page size when scanning keys without their values.
 const PAGE_ITEMS: usize = 1_000;
@@ -54,6 +62,8 @@ pub struct Exporter {
     source: Source,
     /// The key that is being exported, and its remaining records.
     current: Option<(Key<'static>, KeyRecords)>,
+    /// The next item, if it is too large for the previous chunk.
+    postponed: Option<PageItem>,
     /// Whether the store had any collection when the export started.
     pub(crate) has_collections: bool,
     /// The size of the sort buffer.
@@ -102,7 +112,11 @@ impl Exporter {
         let totals = engine.stats().totals;
         let all_bytes = totals.key_bytes as usize + totals.keys as usize * KEY_OVERHEAD_BYTES;
         let share = engine.memory_limit().map_or(u64::MAX, |(max, _)| max / LIMIT_SHARE);
-        let sorted_bytes = SORTED_BYTES_MIN.max(all_bytes / SORTED_SHARE).min(share as usize).max(SORTED_BYTES_FLOOR);
+        let sorted_bytes = SORTED_BYTES_MIN
+            .max(all_bytes / SORTED_SHARE)
+            .min(share as usize)
+            .min(2 * all_bytes)
+            .max(SORTED_BYTES_FLOOR);
 
         let held = Counted::new(buffers, 0);
         let has_collections = totals.collections > 0;
@@ -114,13 +128,29 @@ impl Exporter {
             text: None,
             source,
             current: None,
+            postponed: None,
             has_collections,
             sorted_bytes,
             held,
         }
     }
 
-    /// Builds the next chunk. This is slow, so call it on a blocking thread.
+    /// Builds the next chunk on a blocking thread, once the client's budget has the memory. The returned charge covers the chunk and
+    /// what the exporter keeps.
+    pub async fn next_chunk_for(self, account: &Arc<Account>) -> Result<(Chunk, Charge), StoreError> {
+        let sorted_bytes = if matches!(self.source, Source::Sorted { .. }) { self.sorted_bytes } else { 0 };
+        let record_bytes = self.postponed.as_ref().map_or(0, KeyRecords::memory_bytes);
+
+        // An export cannot skip a value, however large it is.
+        let mut charge = account.charge_for_data();
+        charge.insist(WORKING_BYTES + sorted_bytes + record_bytes).await;
+        let chunk = blocking::run(move |awaited| self.next_chunk(&awaited)).await??;
+
+        charge.set(chunk.text.len() + chunk.rest.as_ref().map_or(0, Exporter::held_bytes));
+        Ok((chunk, charge))
+    }
+
+    /// Builds the next chunk, which ends before a large value unless it starts with it. This is slow, so call it on a blocking thread.
     ///
     /// Fails if the exported revision was discarded, the index was reordered, or the caller stopped waiting.
     pub fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {
@@ -130,7 +160,11 @@ impl Exporter {
             |buffer: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.revision, self.has_collections, buffer);
         let mut text = self.text.take().unwrap_or_else(|| begin(&mut buffer));
 
+        let mut may_be_large = self.postponed.is_some();
         while buffer.len() < CHUNK_BYTES {
+            if !std::mem::take(&mut may_be_large) && self.is_before_large_value(&mut worker, awaited)? {
+                break;
+            }
             let Some((record, starts_key)) = self.next_record(&mut worker, awaited)? else {
                 text.end(&mut buffer);
                 return Ok(Chunk { text: buffer, rest: None });
@@ -161,6 +195,15 @@ impl Exporter {
         Ok((records, false))
     }
 
+    /// Returns whether the next record needs more memory than a chunk usually does.
+    fn is_before_large_value(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<bool, Error> {
+        if self.current.as_ref().is_some_and(|(_, records)| records.is_collection()) {
+            return Ok(false);
+        }
+        self.postponed = self.next(worker, awaited)?;
+        Ok(self.postponed.as_ref().is_some_and(|item| KeyRecords::memory_bytes(item) > CHUNK_BYTES))
+    }
+
     /// Returns the next record, and whether it is the first record of its key.
     fn next_record(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<(Vec<u8>, bool)>, Error> {
         let mut starts_key = false;
@@ -175,6 +218,10 @@ impl Exporter {
     }
 
     fn next(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
+        if let Some(item) = self.postponed.take() {
+            return Ok(Some(item));
+        }
+
         loop {
             match self.next_in_database(worker, awaited) {
                 Ok(Some(item)) if self.is_omitted(&item) => continue,
@@ -219,7 +266,8 @@ impl Exporter {
                     }
 
                     let Some(cursor) = *next else { return Ok(None) };
-                    let values = ListValues::Full;
+                    // A paged string is joined only when its record is encoded.
+                    let values = ListValues::None;
                     let list = List { prefix: self.export.prefix.borrow(), limit: PAGE_VALUES, cursor, values };
                     let found = list_while(awaited, &self.view, &self.engine, worker, &list)?;
                     *page = found.items.into_iter();

@@ -6,7 +6,7 @@ use std::slice;
 use std::sync::Arc;
 
 use kvd_engine::{Engine, Position, Scope, Worker, Writer};
-use kvd_types::{Command, Error, Key, Reply, Revision};
+use kvd_types::{Command, Error, Key, Reply, Revision, scratch};
 
 use super::optimistic::Optimistic;
 use super::storage::Storage;
@@ -14,7 +14,8 @@ use super::transactions::{Committing, Outcome, TransactionKey};
 use super::visibility_wait::VisibilityWaiters;
 use crate::access::is_read;
 use crate::blocking::{self, LONG_WORK_BYTES};
-use crate::budget::outbound::{Claims, encoded_bytes};
+use crate::budget::CLIENTS;
+use crate::budget::claims::{Claims, encoded_bytes};
 use crate::context::{CommandRef, Context, Executed, Receipt};
 use crate::error::StoreError;
 
@@ -96,10 +97,16 @@ impl Local {
             },
         };
 
+        // An open transaction waits until it may grow. Its lease takes over the memory.
+        let _reserved = match call.transaction {
+            Some(key) => Box::pin(self.storage.transactions.reserve(key, slice::from_ref(&command))).await?,
+            None => None,
+        };
+
         let executed = match command {
-            CommandRef::Brief(command) => {
+            CommandRef::Brief(command) => scratch::briefly(CLIENTS.turn_bytes(), || {
                 self.with_worker(|worker| execute(&self.storage, worker, &call, command, Scope::Brief))
-            }
+            }),
             CommandRef::Long(command) => {
                 Box::pin(self.execute_long(call.clone(), Arc::clone(command), cx.request_bytes)).await
             }
@@ -116,10 +123,8 @@ impl Local {
             }
 
             // The first attempt has already reserved the memory for the response.
-            let is_reserved = call.claims.is_some();
             let call = Call { unacknowledged: Position::NONE, claims: None, ..call };
-            let executed = self.execute_long(call, command.to_shared(), cx.request_bytes).await?;
-            Ok(Executed { is_reserved: is_reserved || executed.is_reserved, ..executed })
+            self.execute_long(call, command.to_shared(), cx.request_bytes).await
         })
         .await
     }
@@ -132,7 +137,7 @@ impl Local {
         request_bytes: usize,
     ) -> Result<Executed, StoreError> {
         let storage = Arc::clone(&self.storage);
-        let work = blocking::run(move |awaited| {
+        let work = blocking::run_metered(move |awaited| {
             let mut worker = storage.engine.worker();
             worker.set_request_bytes(request_bytes);
             worker.scan_while(awaited);
@@ -151,8 +156,11 @@ impl Local {
         mut each: impl FnMut(Result<Reply, Error>, Position),
     ) {
         self.storage.tick_for(commands);
-        self.with_worker(|worker| {
-            self.engine().execute_batch(worker, commands, unacknowledged, |_, result, position| each(result, position));
+        scratch::briefly(CLIENTS.turn_bytes(), || {
+            self.with_worker(|worker| {
+                self.engine()
+                    .execute_batch(worker, commands, unacknowledged, |_, result, position| each(result, position));
+            });
         });
     }
 
@@ -215,9 +223,8 @@ fn execute(
         })
     })?;
 
-    let is_reserved = call.claims.is_some() || storage.partition.is_some() && !is_read(command);
     let receipt = Receipt { position: worker.position(), ..call.receipt };
-    Ok(Executed { result, receipt, is_reserved, partitions: None })
+    Ok(Executed { result, receipt, partitions: None })
 }
 
 /// Returns the size of a key's value. The lookup does not count as an access to the key.

@@ -19,10 +19,14 @@ use kvd_rest::database;
 use kvd_rest::transaction::{Mode, TransactionId};
 use kvd_types::{Check, Command, Database, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
 use tokio::sync::Notify;
+use tracing::warn;
 
 use super::export::Exporter;
 use crate::auth::authorize::Owner;
+use crate::budget::account::{Account, Charge};
 use crate::budget::counted::Counted;
+use crate::budget::ledger::STALLED_TIMEOUT;
+use crate::budget::{CLIENTS, TRANSACTIONS};
 use crate::error::StoreError;
 use crate::util::locked;
 
@@ -87,6 +91,10 @@ struct Open {
     started: Instant,
     /// The transaction's memory usage.
     bytes: usize,
+    /// The charge for `bytes`.
+    charge: Charge,
+    /// Each [`Reservation`] holds a clone of this value.
+    reservations: Arc<()>,
     /// Set if the transaction exports a partition. An export lasts as long as its client reads, so the maximum age does
     /// not apply.
     exporter: Option<Box<Exporter>>,
@@ -123,6 +131,19 @@ pub enum Committing {
     Leased(Box<Lease>),
     /// The transaction was already committed, but the client may have missed the response.
     Ended(Arc<Outcome>),
+}
+
+/// The memory by which a request may grow its transaction. While it exists, the transaction does not count as idle.
+pub struct Reservation {
+    charge: Charge,
+    _counted: Arc<()>,
+}
+
+impl Reservation {
+    /// Returns the transaction's account.
+    pub fn account(&self) -> &Arc<Account> {
+        self.charge.account()
+    }
 }
 
 /// A request's exclusive use of an open transaction. Dropping the lease puts the transaction back.
@@ -187,11 +208,42 @@ impl Transactions {
         let (revision, position, kind) = started?;
 
         let now = Instant::now();
-        let open = Open { kind, database, started: now, bytes: OVERHEAD_BYTES, exporter: None };
+        let charge = Account::new(&TRANSACTIONS, None).charge();
+        let reservations = Arc::default();
+        let open = Open { kind, database, started: now, bytes: OVERHEAD_BYTES, charge, reservations, exporter: None };
         let mut table = locked(&self.table);
         table.bytes += open.bytes;
         table.open.insert(name, Slot::Idle { open, since: now });
         Ok(Begun { name, revision, position })
+    }
+
+    /// Returns an empty reservation, unless the transaction is read-only, busy or has ended.
+    pub(crate) fn attend(&self, name: TransactionKey) -> Option<Reservation> {
+        match locked(&self.table).open.get(&name) {
+            Some(Slot::Idle { open: open @ Open { kind: Kind::ReadWrite(_), .. }, .. }) => Some(Reservation {
+                charge: open.charge.account().charge_for_work(),
+                _counted: Arc::clone(&open.reservations),
+            }),
+            _ => None,
+        }
+    }
+
+    /// Waits until a read-write transaction may grow by a request's commands. Keep the result until the request's lease has ended.
+    pub(crate) async fn reserve(
+        &self,
+        name: TransactionKey,
+        commands: &[Command<'_>],
+    ) -> Result<Option<Reservation>, StoreError> {
+        let Some(mut reservation) = self.attend(name) else { return Ok(None) };
+        let held_bytes = reservation.account().held_bytes();
+
+        // Many small requests add up, so the whole transaction decides whether this one is small.
+        let bytes: usize = commands.iter().map(remembered_bytes).sum();
+        let is_small = held_bytes + bytes <= TRANSACTIONS.turn_bytes();
+        if !is_small {
+            reservation.charge.reserve(bytes.max(TRANSACTIONS.turn_bytes() + 1)).await?;
+        }
+        Ok(Some(reservation))
     }
 
     /// Leases a transaction to a request, and reserves memory for the request's commands. Fails if the transaction does not
@@ -253,11 +305,11 @@ impl Transactions {
         }
     }
 
-    /// Rolls back transactions that are idle or too old, and drops expired outcomes.
+    /// Rolls back transactions that are idle, too old or hold memory that others need, and drops expired outcomes.
     pub fn sweep(&self, now: Instant) {
         let mut table = locked(&self.table);
         let overdue = table.open.extract_if(|_, slot| match slot {
-            Slot::Idle { open, since } => self.is_overdue(open, *since, now),
+            Slot::Idle { open, since } => self.is_overdue(open, *since, now) || open.is_stalled(*since, now),
             Slot::Busy => false,
         });
         // Drop these after unlocking, because each one releases its read snapshot in the engine.
@@ -302,7 +354,7 @@ impl Transactions {
     }
 
     fn is_overdue(&self, open: &Open, since: Instant, now: Instant) -> bool {
-        now.duration_since(since) > self.idle_timeout
+        now.duration_since(since) > self.idle_timeout && !open.is_awaited()
             || open.exporter.is_none() && now.duration_since(open.started) > self.age_max
     }
 
@@ -325,6 +377,24 @@ impl Table {
     fn forget_oldest(&mut self) {
         let oldest = self.ended.pop_front().and_then(|(_, name)| self.outcomes.remove(&name));
         self.outcome_bytes -= oldest.map_or(0, |kept| kept.outcome.bytes());
+    }
+}
+
+impl Open {
+    /// Returns whether a request for this transaction is waiting for memory, or is about to run.
+    fn is_awaited(&self) -> bool {
+        Arc::strong_count(&self.reservations) > 1
+    }
+
+    /// Returns whether the transaction must be rolled back for the sake of others, and logs that.
+    fn is_stalled(&self, since: Instant, now: Instant) -> bool {
+        let is_idle = now.duration_since(since) > STALLED_TIMEOUT && !self.is_awaited();
+        let is_stalled = is_idle && self.charge.bytes() > 0 && self.charge.account().blocks_others();
+        if is_stalled {
+            warn!(bytes = self.bytes, "rolled back an idle transaction, because others are waiting for its memory");
+            CLIENTS.count_closed_client();
+        }
+        is_stalled
     }
 }
 
@@ -368,7 +438,10 @@ impl Lease {
         let mut replies = Vec::with_capacity(commands.len());
         for (index, command) in commands.iter().enumerate() {
             let reply = open.kind.execute(engine, worker, command);
-            replies.push(Ok(reply.map_err(|error| Error::OperationFailed { index, error: Box::new(error) })?));
+            replies.push(Ok(reply.map_err(|error| match error {
+                Error::TooLong if index == 0 => error,
+                error => Error::OperationFailed { index, error: Box::new(error) },
+            })?));
         }
         Ok(Reply::Transaction { revision: open.kind.revision(), failed_checks: Vec::new(), replies })
     }
@@ -434,9 +507,10 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let mut table = locked(&self.transactions.table);
         match self.open.take() {
-            Some(open) => {
+            Some(mut open) => {
                 // Replace the reservation with the actual usage, which may be larger or smaller.
                 let bytes = open.kind.bytes();
+                open.charge.set(bytes);
                 table.bytes = table.bytes - self.bytes + bytes;
                 table.open.insert(self.name, Slot::Idle { open: Open { bytes, ..open }, since: Instant::now() });
             }

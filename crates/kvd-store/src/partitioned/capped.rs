@@ -7,9 +7,8 @@ use std::convert::Infallible;
 use minicbor::Encode;
 use minicbor::encode::Write;
 
-/// The response size limit for the first attempt of an RPC. It exceeds the size at which the responses to a RESP
-/// pipeline are split, so only large values need a second attempt.
-pub(crate) const FIRST_BYTES_MAX: usize = (1 << 20) + (64 << 10);
+/// The size of a response beyond the data that its request has claimed.
+pub(crate) const FRAMING_BYTES: usize = 8 << 10;
 
 /// Encodes a response as CBOR, using at most `bytes_max` bytes. If the encoding does not fit, returns its full size as
 /// the error.

@@ -63,7 +63,7 @@ impl Partitioned {
         }
 
         let receipt = Receipt { position: Position::NONE, leadership: None, reads: cx.reads };
-        Ok(Executed { result, receipt, is_reserved: cx.transaction.is_none(), partitions: Some(Box::new(versions)) })
+        Ok(Executed { result, receipt, partitions: Some(Box::new(versions)) })
     }
 
     /// Fetches the keys of a procedure, calls `run` with them, and commits the write set that it returns.

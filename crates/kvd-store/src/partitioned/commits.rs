@@ -24,7 +24,8 @@ use super::replica::Replica;
 use super::router::{Handler, Partitioned, Target};
 use super::rpc::{Kind, Repetition, Rpc, RpcTarget};
 use crate::blocking::{self, LONG_WORK_BYTES};
-use crate::budget::outbound::{self, Account, Claims};
+use crate::budget::account::Account;
+use crate::budget::claims::{self, Claims};
 use crate::error::StoreError;
 
 /// How long a poll waits for commits. A stopping node may wait this long for the response.
@@ -144,7 +145,7 @@ impl Handler for Commits {
                     let engine = engine.clone();
                     let is_shown =
                         commit.next_effect(&mut EffectCursor::default(), |key| filter.matches(key)).is_some();
-                    if is_shown && !outbound::claim(outbound::encoded_bytes(size)) {
+                    if is_shown && !claims::claim(claims::encoded_bytes(size)) {
                         return None;
                     }
                     blocking::run(move |_| request.event(&engine, &commit)).await.ok()?
@@ -325,14 +326,14 @@ impl MergedWatch {
         Revisions(self.partitions.clone().zip(self.event_id.0.iter().map(|position| position.revision)).collect())
     }
 
-    /// Returns a future that waits for the next commits of the partition with this index in `partitions`, within the response
+    /// Returns a future that waits for the next commits of the partition with this index in `partitions`, within the client's
     /// budget. With `syncs`, it also applies every token revocation that precedes those commits.
     pub fn poll(
         &self,
         index: usize,
         account: &Arc<Account>,
         syncs: bool,
-    ) -> impl Future<Output = (Result<Polled, StoreError>, Arc<Claims>)> + use<> {
+    ) -> impl Future<Output = (Result<Polled, StoreError>, Option<Arc<Claims>>)> + use<> {
         let request = Commits {
             partition: self.partitions.start + index as u16,
             after: self.event_id.0[index].revision.0,
@@ -342,7 +343,12 @@ impl MergedWatch {
         let account = Arc::clone(account);
 
         async move {
-            let (polled, claims) = account.bounded(async || poll_replicas(&store, &request).await).await;
+            let polling = async || poll_replicas(&store, &request).await;
+            let (polled, claims) = match account.bounded(polling).await {
+                Ok((polled, claims)) => (polled, Some(claims)),
+                // A watch cannot skip a commit.
+                Err(_) => (polling().await, None),
+            };
             if syncs && matches!(&polled, Ok(Polled::Events(events, ..)) if !events.is_empty()) {
                 store.nodes.sync().await;
             }

@@ -42,6 +42,9 @@ pub struct MergedExport {
 }
 
 impl MergedExport {
+    /// The memory that an export of short values holds while it runs.
+    pub const MEMORY_BYTES: usize = 2 * RECORDS_BYTES;
+
     /// Opens an authorized export in each partition that it spans.
     pub async fn begin(
         store: &Rc<Partitioned>,

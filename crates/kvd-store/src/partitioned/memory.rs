@@ -57,7 +57,7 @@ fn report_sizes(node: &Node, announced_bytes: &mut u64) {
     let total_bytes: u64 = sizes.values().sum();
     let update = |report: &mut Report| {
         report.replica_bytes = Some(sizes);
-        report.buffer_bytes = Some(node.storage.buffers.bytes());
+        report.buffer_bytes = Some(node.storage.buffers.limited_bytes());
     };
 
     if total_bytes.abs_diff(*announced_bytes) > node.memory_bytes_max() / REPORTED_SHARE {

@@ -6,6 +6,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use kvd_cluster::Leader;
 use kvd_cluster::rpc::RpcPool;
@@ -24,7 +25,8 @@ use super::replica::Replica;
 use super::rpc::{Group, Repetition, Rpc, RpcOutcome, RpcTarget, WirePrincipal, encode_cbor, encode_request};
 use crate::auth::authenticate::AuthCache;
 use crate::blocking;
-use crate::budget::outbound;
+use crate::budget::account::Account;
+use crate::budget::claims::{self, Expected};
 use crate::error::StoreError;
 use crate::local::storage::Storage;
 use crate::replicated::handle::Replicated;
@@ -162,7 +164,7 @@ impl Partitioned {
         let failed = 'retry: loop {
             let mut leader = match self.run_here(group, rpc, &local).await {
                 RpcOutcome::Done(done) => return Ok(done),
-                RpcOutcome::Elsewhere(leader) if !outbound::is_refused() => {
+                RpcOutcome::Elsewhere(leader) if !claims::is_refused() => {
                     leader.or_else(|| self.next_node(group, rpc.needs()))
                 }
                 _ => return Err(StoreError::NoResponseMemory),
@@ -318,28 +320,39 @@ impl Partitioned {
         self: &Rc<Self>,
         group: Group,
         mut rest: Decoder<'_>,
+        account: &Arc<Account>,
         run: impl AsyncFn(&W, &Target<'_>) -> Option<W::Response>,
-    ) -> Result<Vec<u8>, minicbor::decode::Error> {
+    ) -> Result<Bytes, minicbor::decode::Error> {
         let rpc: W = rest.decode()?;
         let run = async |at: &Target<'_>| run(&rpc, at).await;
         // Box the future, or every call would use as much memory as the largest RPC type.
-        let running = Box::pin(self.run_here(group, &rpc, &run));
+        let running = async || Box::pin(self.run_here(group, &rpc, &run)).await;
         if rest.position() == rest.input().len() {
-            return Ok(encode_cbor(&running.await));
+            return Ok(account.track(encode_cbor(&running().await).into()));
         }
 
         let bytes_max = rest.decode()?;
+        let (outcome, _claims) = match account.bounded_to(bytes_max, running).await {
+            Ok((outcome, claims)) => (outcome, Some(claims)),
+            // The other RPCs serve watches and listings, whose responses cannot be made smaller.
+            Err(no_room) => match rpc.failure(&no_room.into()) {
+                Some(failure) => return Ok(encode_cbor(&RpcOutcome::Done(failure)).into()),
+                None => (Ok(running().await), None),
+            },
+        };
+
         // Only limit the encoded response of a read. Rejecting the response of a completed write would make the caller
         // execute the write again.
-        let encoded_max = if rpc.repetition() == Repetition::Read { bytes_max } else { usize::MAX };
-        let encoded =
-            outbound::within(bytes_max, running).await.and_then(|outcome| capped::encode(&outcome, encoded_max));
-        Ok(encoded.unwrap_or_else(|needed| encode_cbor(&RpcOutcome::<()>::TooLarge(needed))))
+        let encoded_max =
+            if rpc.repetition() == Repetition::Read { bytes_max + capped::FRAMING_BYTES } else { usize::MAX };
+        let encoded = outcome.and_then(|outcome| capped::encode(&outcome, encoded_max));
+        let encoded = encoded.unwrap_or_else(|needed| encode_cbor(&RpcOutcome::<()>::TooLarge(needed)));
+        Ok(account.track(encoded.into()))
     }
 }
 
 /// Sends an RPC to a node, and waits for the response for as long as that node keeps sending status reports. Returns
-/// [`RpcOutcome::TooLarge`] only if the response budget refused the memory and nothing was changed.
+/// [`RpcOutcome::TooLarge`] only if the budget refused the memory and nothing was changed.
 pub(crate) async fn send_rpc<W: Rpc>(
     node: &Node,
     pool: &RpcPool,
@@ -347,27 +360,23 @@ pub(crate) async fn send_rpc<W: Rpc>(
     group: Group,
     rpc: &W,
 ) -> Result<RpcOutcome<W::Response>, Failed> {
-    let is_capped =
-        matches!(rpc.repetition(), Repetition::Read | Repetition::IfNoMemory) && outbound::Claims::current().is_some();
+    let is_capped = matches!(rpc.repetition(), Repetition::Read | Repetition::IfNoMemory);
+    let expected = if is_capped { Expected::new() } else { None };
     let mut claimed = 0;
     loop {
         let mut request = encode_request(group, rpc);
-        if is_capped {
-            request.extend(encode_cbor(&(claimed + capped::FIRST_BYTES_MAX)));
+        if let Some(expected) = &expected {
+            request.extend(encode_cbor(&(claimed + expected.bytes())));
         }
 
         let response = exchange(node, pool, address, request).await?;
         let outcome = minicbor::decode(&response).map_err(|_| Failed::OutcomeUnknown)?;
-        let needed = match outcome {
-            RpcOutcome::TooLarge(needed) => needed,
-            _ if rpc.repetition() == Repetition::Read => response.len(),
-            _ => return Ok(outcome),
+        let RpcOutcome::TooLarge(needed) = outcome else {
+            expected.inspect(|expected| expected.note(response.len()));
+            return Ok(outcome);
         };
 
-        if is_capped && !outbound::claim(needed.saturating_sub(claimed)) {
-            return Ok(RpcOutcome::TooLarge(needed));
-        }
-        if !matches!(outcome, RpcOutcome::TooLarge(_)) {
+        if !claims::claim(needed.saturating_sub(claimed)) {
             return Ok(outcome);
         }
         claimed = needed;

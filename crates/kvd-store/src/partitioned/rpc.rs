@@ -104,6 +104,11 @@ pub trait Rpc: Encode<()> + for<'b> Decode<'b, ()> + 'static {
     fn repetition(&self) -> Repetition {
         Repetition::Harmless
     }
+
+    /// Returns the response that reports an error to the client, if the RPC has one.
+    fn failure(&self, _error: &StoreError) -> Option<Self::Response> {
+        None
+    }
 }
 
 /// An RPC that carries a list of independent requests, and returns one response for each.

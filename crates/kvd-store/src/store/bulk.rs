@@ -18,6 +18,7 @@ use super::Store;
 use crate::access::Access;
 use crate::auth::authorize::Principal;
 use crate::blocking;
+use crate::budget::account::{Account, Charge};
 use crate::context::{Context, Receipt, StoreRevision, replica_epoch};
 use crate::error::StoreError;
 use crate::local::delete_prefix::delete_prefix;
@@ -47,7 +48,7 @@ pub enum Exporting {
     Local {
         revision: Revision,
         databases: Databases,
-        first: Option<Chunk>,
+        first: Option<(Chunk, Charge)>,
     },
     Merged(MergedExport),
 }
@@ -155,11 +156,12 @@ impl Store {
     }
 
     /// Starts an export of a consistent snapshot. Errors are detected here wherever possible, before the response starts.
+    /// The data is charged to `account`. Without one, the export has no data.
     pub async fn export(
         &self,
         cx: &Context<'_>,
         export: Export<'static>,
-        needs_data: bool,
+        account: Option<&Arc<Account>>,
     ) -> Result<Exporting, StoreError> {
         let mut databases = export.databases().with(export.prefix.database()).iter();
         databases.try_for_each(|database| cx.principal.authorize(&Access::Scan(database, export.prefix.as_bytes())))?;
@@ -179,9 +181,9 @@ impl Store {
         let databases = storage.used_databases();
 
         let mut first = None;
-        if needs_data {
+        if let Some(account) = account {
             let exporter = Exporter::new(&storage.engine, view, export, &storage.buffers);
-            first = Some(blocking::run(move |awaited| exporter.next_chunk(&awaited)).await??);
+            first = Some(exporter.next_chunk_for(account).await?);
         }
         self.barrier(receipt).await?;
         Ok(Exporting::Local { revision, databases, first })

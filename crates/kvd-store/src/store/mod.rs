@@ -230,16 +230,6 @@ impl Store {
         self.with_worker(|worker| stored_bytes(self.local().engine(), worker, key))
     }
 
-    /// Returns the memory of a key's collection, or 0 if it has none. The lookup does not count as an access to the key.
-    pub fn collection_bytes(&self, key: &Key<'_>) -> usize {
-        match self.with_worker(|worker| self.local().engine().execute(worker, &Command::Peek { key: key.borrow() })) {
-            Ok(Reply::Got { entry: Some(entry), .. }) => {
-                entry.collection.map_or(0, |collection| collection.node_bytes())
-            }
-            _ => 0,
-        }
-    }
-
     #[inline]
     pub fn epoch(&self) -> Epoch {
         self.local().engine().epoch()

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_rest::transaction::TransactionId;
@@ -12,7 +13,8 @@ use tracing::warn;
 use super::Store;
 use crate::access::{Access, Route};
 use crate::auth::authorize::Principal;
-use crate::budget::counted::{COUNTED_BYTES_MIN, counted_bytes};
+use crate::budget::PEERS;
+use crate::budget::account::Account;
 use crate::context::Context;
 use crate::error::StoreError;
 use crate::local::storage::Partition;
@@ -188,16 +190,12 @@ impl Store {
 
     /// Executes an RPC from another node, and returns the encoded response.
     pub async fn serve_rpc(&self, request: &[u8], protocols: &impl Protocols) -> Bytes {
-        let response = dispatch(self.partitioned(), request, protocols).await.unwrap_or_else(|error| {
+        let account = Account::new(&PEERS, None);
+        let response = dispatch(self.partitioned(), request, protocols, &account).await.unwrap_or_else(|error| {
             warn!("another node sent a request that this version of kvd does not understand: {error}");
-            encode_cbor(&RpcOutcome::<()>::Elsewhere(None))
+            encode_cbor(&RpcOutcome::<()>::Elsewhere(None)).into()
         });
-        // The calling node has already reserved memory for this response, so this node only counts it as buffer usage.
-        if response.len() < COUNTED_BYTES_MIN {
-            response.into()
-        } else {
-            counted_bytes(response, &self.local().storage.buffers)
-        }
+        response
     }
 }
 
@@ -218,16 +216,17 @@ async fn dispatch(
     store: &Rc<Partitioned>,
     request: &[u8],
     protocols: &impl Protocols,
-) -> Result<Vec<u8>, minicbor::decode::Error> {
+    account: &Arc<Account>,
+) -> Result<Bytes, minicbor::decode::Error> {
     let mut rest = Decoder::new(request);
     let (kind, group): (Kind, Group) = rest.decode()?;
     macro_rules! dispatch {
         ($($rpc:ident)*) => {
             match kind {
-                Forwarded::KIND => store.serve(group, rest, async |rpc, at| protocols.rest(&store_of(at), rpc).await).await,
-                RespBatch::KIND => store.serve(group, rest, async |rpc, at| protocols.resp(&store_of(at), rpc).await).await,
-                ScriptCommand::KIND => store.serve(group, rest, async |rpc, _| Some(protocols.scripts(*rpc))).await,
-                $($rpc::KIND => store.serve(group, rest, async |rpc: &$rpc, at| rpc.run(at).await).await,)*
+                Forwarded::KIND => store.serve(group, rest, account, async |rpc, at| protocols.rest(&store_of(at), rpc).await).await,
+                RespBatch::KIND => store.serve(group, rest, account, async |rpc, at| protocols.resp(&store_of(at), rpc).await).await,
+                ScriptCommand::KIND => store.serve(group, rest, account, async |rpc, _| Some(protocols.scripts(*rpc))).await,
+                $($rpc::KIND => store.serve(group, rest, account, async |rpc: &$rpc, at| rpc.run(at).await).await,)*
             }
         };
     }

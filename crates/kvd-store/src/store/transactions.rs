@@ -13,7 +13,7 @@ use crate::auth::authorize::Principal;
 use crate::context::{Context, Receipt};
 use crate::error::StoreError;
 use crate::local::optimistic::Optimistic;
-use crate::local::transactions::TransactionKey;
+use crate::local::transactions::{Reservation, TransactionKey};
 use crate::partitioned::transactions;
 
 impl Store {
@@ -35,6 +35,14 @@ impl Store {
         // The transaction reads the newest commits, which a power failure could still undo.
         self.barrier(Receipt { position: begun.position, ..receipt }).await?;
         Ok((begun.name.id, begun.revision))
+    }
+
+    /// Notes that a request for a read-write transaction has arrived. Returns `None` unless this store holds the transaction.
+    ///
+    /// The request must claim its memory on the transaction's account. With two budgets, a request that holds the loan of one could
+    /// wait for a request that holds the loan of the other.
+    pub fn attend(&self, principal: &Principal, id: TransactionId) -> Option<Reservation> {
+        self.local().storage.transactions.attend(TransactionKey { id, owner: principal.owner() })
     }
 
     /// Commits a transaction, or repeats the outcome if it was already committed. Fails with a conflict if a key that the

@@ -10,10 +10,13 @@ use std::borrow::Cow;
 use std::fmt;
 
 pub use self::operands::{CountMemo, Environment, Lookup, Operands, Outcome};
-use crate::{Answer, Error, Key, Kind, Limits};
+use crate::{Answer, Error, Key, Kind, Limits, scratch};
 
 /// The size of the largest answer that is built on a thread that serves other clients.
 const BRIEF_ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// An upper estimate of the memory that a member needs in a collection and in the edits, apart from its bytes.
+const MEMBER_OVERHEAD_BYTES: usize = 16;
 
 /// The function that implements an operation.
 pub type OperationFn = fn(&mut Call<'_, '_>) -> Result<(), Error>;
@@ -81,7 +84,13 @@ impl Operation<'_> {
     /// Calls the function. Fails if its answer has several items and exceeds the limit on the size of a batch.
     #[inline]
     pub fn run(&self, operands: &mut Operands<'_>, limits: &Limits) -> Result<Answer, Error> {
-        let bytes_max = if operands.is_brief() { BRIEF_ANSWER_BYTES_MAX } else { usize::MAX };
+        let mut bytes_max = scratch::brief_bytes_max();
+        if operands.is_brief() {
+            bytes_max = bytes_max.min(BRIEF_ANSWER_BYTES_MAX);
+        } else {
+            self.reserve_members()?;
+        }
+
         let mut answer = Answer::with_limit(bytes_max.min(limits.batch_bytes_max));
         (self.function)(&mut Call { keys: operands, arguments: &self.arguments, reply: &mut answer, limits })?;
 
@@ -90,8 +99,24 @@ impl Operation<'_> {
         }
         if answer.is_incomplete() {
             limits.check_reply_bytes(answer.size())?;
+            // The answer has found no memory. Ask for its whole size, so that the next attempt succeeds.
+            return scratch::reserve(answer.size()).and(Err(Error::TooLong));
+        }
+
+        // The function may have ignored a failed reservation, for example while it encoded a message.
+        scratch::confirm()?;
+        if !operands.is_brief() && self.writes() {
+            scratch::admit_reply(answer.size())?;
         }
         Ok(answer)
+    }
+
+    /// Reserves the memory for storing the arguments, once in a collection and once in its edits.
+    #[cold]
+    fn reserve_members(&self) -> Result<(), Error> {
+        let copies = if self.adds_data { 2 } else { 1 };
+        let bytes: usize = self.arguments.iter().map(|argument| argument.len() + MEMBER_OVERHEAD_BYTES).sum();
+        scratch::reserve(copies * bytes)
     }
 
     /// Copies the keys and arguments if they are borrowed.

@@ -10,7 +10,7 @@ use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
 use smallvec::SmallVec;
 
 use super::OperationKey;
-use crate::{Entry, Error, Ttl, ValueRef};
+use crate::{Entry, Error, Ttl, ValueRef, scratch};
 
 /// The number of bytes whose reading costs as much as visiting a member.
 const BYTES_PER_MEMBER: usize = 256;
@@ -173,11 +173,11 @@ impl<'v> Operands<'v> {
     /// Accounts for visiting `members` members. An operation calls it before any work that can exceed the size of its request.
     ///
     /// # Errors
-    /// [`Error::TooLong`] if the operation must run again on a thread of its own.
+    /// [`Error::TooLong`] if the operation must run again on a thread of its own, or with more memory.
     #[inline]
     pub fn charge(&self, members: usize) -> Result<(), Error> {
         match self.budget.get() {
-            usize::MAX => {}
+            usize::MAX => scratch::reserve(0)?,
             budget if budget < members => return Err(Error::TooLong),
             budget => self.budget.set(budget - members),
         }
@@ -266,7 +266,11 @@ impl<'v> Operands<'v> {
     /// Returns the bytes of [`stored_string`](Self::stored_string), and accounts for reading all of them.
     pub fn whole_string(&self, at: usize) -> Result<Option<Cow<'v, [u8]>>, Error> {
         let string = self.stored_string(at)?;
-        self.charge(string.and_then(ValueRef::string_len).unwrap_or(0) / BYTES_PER_MEMBER)?;
+        let len = string.and_then(ValueRef::string_len).unwrap_or(0);
+        self.charge(len / BYTES_PER_MEMBER)?;
+        if let Some(ValueRef::Collection(_)) = string {
+            scratch::reserve(len)?;
+        }
         Ok(string.and_then(ValueRef::string))
     }
 

@@ -140,12 +140,16 @@ fn total_size_of_in_flight_requests_is_limited() {
         std::thread::yield_now();
     }
 
-    let mut refused = begin();
-    // The server may close the connection while the client is still sending.
-    drop(refused.try_send(&vec![b'x'; 999_999]));
-    let reply = refused.wait_until_closed();
-    let expected = "-ERR the requests of all clients together exceed limits.inbound_bytes_max";
-    assert!(String::from_utf8_lossy(&reply).starts_with(expected) || reply.is_empty(), "{}", reply.escape_ascii());
+    // Further requests exceed the budget one at a time, instead of failing.
+    std::thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| {
+                let mut connection = begin();
+                connection.send(&[&[b'x'; 1_000_000][..], b"\r\n"].concat());
+                assert_eq!(connection.read().to_string(), "OK");
+            });
+        }
+    });
 
     for connection in &mut partial {
         connection.send(b"x\r\n");

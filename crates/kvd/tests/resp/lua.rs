@@ -6,9 +6,14 @@ use std::thread;
 use kvd_testkit::{RawConnection, RespConnection, RespReply, Server, resp_request};
 
 use super::deployments::expect;
+use crate::rest::support::{ask, json};
 
 fn connect(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
+}
+
+fn is_waiting_for_memory(server: &Server) -> bool {
+    json(&ask(server.address(), "GET /v1/stats", b""))["client_memory"]["waiting"] != 0
 }
 
 fn eval(connection: &mut RespConnection, script: &str) -> String {
@@ -106,7 +111,13 @@ fn a_transaction_keeps_its_share_of_memory_while_its_script_runs() {
     assert!(queue(&mut first));
     first.send(&resp_request(&["EXEC"]));
     while !server.log().contains("it runs") {}
-    assert!(!queue(&mut second));
+
+    // The second transaction waits for the memory until the first one has ended.
+    thread::scope(|scope| {
+        scope.spawn(|| assert!(queue(&mut second)));
+        while !is_waiting_for_memory(&server) {}
+        assert_eq!(connect(&server).run_line("SCRIPT KILL"), "OK");
+    });
 }
 
 #[test]
@@ -244,6 +255,24 @@ fn neither_a_swap_nor_the_pending_writes_of_a_script_evict_keys() {
     }
 
     assert_eq!(["SET k v", "DBSIZE"].map(|line| client.run_line(line)), ["OK", "(integer) 101"]);
+
+    // Another large script waits for the memory of the endless one.
+    client.send(&resp_request(&["EVAL", fill, "0"]));
+    while !is_waiting_for_memory(&server) {}
+    assert_eq!(connect(&server).run_line("DBSIZE"), "(integer) 101");
+}
+
+#[test]
+fn the_pending_writes_of_all_scripts_are_limited() {
+    let limits = ["transactions_bytes_max", "batch_bytes_max", "value_bytes_max"]
+        .map(|name| format!("--set=limits.{name}=16MiB"));
+    let server = Server::start_with(&["--in-memory", "--set=script.time_max=1h", &limits[0], &limits[1], &limits[2]]);
+    let [mut client, mut endless] = [connect(&server), connect(&server)];
+    let fill = "local v = ('x'):rep(100000) for i = 1, 100 do redis.call('set', i, v) end";
+
+    endless.send(&resp_request(&["EVAL", &format!("{fill} redis.log(3, 'is filled') while true do end"), "0"]));
+    while !server.log().contains("is filled") {}
+
     assert!(eval(&mut client, fill).ends_with("try again"));
 }
 

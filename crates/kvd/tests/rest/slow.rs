@@ -3,7 +3,7 @@
 
 use kvd_testkit::{Faults, RawConnection, Server};
 
-use crate::rest::support::{ask, client, code};
+use crate::rest::support::{ask, client, code, json};
 
 const SHORT: &[&str] = &[
     "--set",
@@ -80,11 +80,13 @@ fn total_size_of_in_flight_bodies_is_limited() {
     let server = Server::start_with(&args);
 
     // Two clients each send all but the last byte of a 1 MiB body.
-    let mut partial: Vec<RawConnection> = (0..2).map(|_| RawConnection::open(server.address())).collect();
-    for connection in &mut partial {
+    let begin = || {
+        let mut connection = RawConnection::open(server.address());
         connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1048576\r\n\r\n");
         connection.send(&vec![1; (1 << 20) - 1]);
-    }
+        connection
+    };
+    let partial = [begin(), begin()];
 
     // Exclude the commits that are retained for watches.
     let inbound = || {
@@ -95,16 +97,33 @@ fn total_size_of_in_flight_bodies_is_limited() {
         std::thread::yield_now();
     }
 
-    let refused = ask(server.address(), "PUT /v1/keys/b", &[2; 1000]);
-    assert_eq!((refused.status, code(&refused).as_str()), (503, "busy"));
-    assert!(refused.header("retry-after").is_some());
-
-    for connection in &mut partial {
-        connection.send(b"1");
-        assert!(matches!(connection.read_response().status, 201 | 204));
+    // One client at a time may exceed the budget, so the fourth one waits. A small request passes it.
+    let borrower = begin();
+    let mut waiting = RawConnection::open(server.address());
+    let client_memory = || json(&ask(server.address(), "GET /v1/stats", b""))["client_memory"].take();
+    while inbound() < 3 << 20 {
+        std::thread::yield_now();
+    }
+    waiting.send(b"PUT /v1/keys/c HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n");
+    waiting.send(&[2; 100_000]);
+    while client_memory()["waits"] == 0 {
+        std::thread::yield_now();
     }
     assert_eq!(ask(server.address(), "PUT /v1/keys/b", &[2; 1000]).status, 201);
-    assert_eq!(inbound(), 0);
+
+    // The stalled clients are closed, and the waiting request succeeds.
+    assert_eq!(waiting.read_response().status, 201);
+    assert_ne!(client_memory()["closed"], 0);
+    assert!(
+        server.log().contains("does not send the rest of its request, because other clients need"),
+        "{}",
+        server.log()
+    );
+
+    drop((partial, borrower));
+    while inbound() > 0 {
+        std::thread::yield_now();
+    }
 }
 
 #[test]

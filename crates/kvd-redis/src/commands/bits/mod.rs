@@ -7,7 +7,7 @@ mod span;
 use std::iter;
 use std::ops::Range;
 
-use kvd_types::{Call, Error, Item, Ttl, ValueRef};
+use kvd_types::{Call, Error, Item, Ttl, ValueRef, scratch};
 
 use self::field::{Access, Field, Overflow, parse_fields, parse_offset};
 use self::span::Span;
@@ -124,12 +124,18 @@ fn bitop(call: &mut Call) -> Result<(), Error> {
         return Err(invalid("ERR BITOP NOT must be called with a single source key."));
     }
 
-    let mut result = call.keys.whole_string(1)?.unwrap_or_default().into_owned();
+    let first = call.keys.whole_string(1)?.unwrap_or_default();
+    scratch::reserve(first.len())?;
+    let mut result = first.into_owned();
     for source in 2..call.keys.count() {
         let operand = call.keys.stored_string(source)?.unwrap_or(ValueRef::String(&[]));
         let operand_len = operand.string_len().unwrap_or(0);
         charge_bytes(call.keys, result.len().max(operand_len))?;
-        result.resize(result.len().max(operand_len), 0);
+        if operand_len > result.len() {
+            scratch::reserve(operand_len)?;
+            result.reserve_exact(operand_len - result.len());
+            result.resize(operand_len, 0);
+        }
 
         let operand = slices(operand, 0..operand_len);
         match operator {

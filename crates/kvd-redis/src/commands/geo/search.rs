@@ -10,8 +10,8 @@ use super::cell::{Cell, LEVEL_MAX};
 use super::point::{EARTH_RADIUS_METERS, Point, RADIANS_PER_DEGREE, write_distance};
 use super::query::{Form, Query, Shape, Stored};
 use crate::commands::sorted_sets::store;
-use crate::members::{Strings, charge_member};
-use crate::ordering::{number_key, sort_first};
+use crate::members::{Strings, charge_member, push, reserve_items};
+use crate::ordering::{Keyed, number_key, sort_first};
 
 /// Half of the width of the Web Mercator projection.
 const MERCATOR_METERS: f64 = 20_037_726.37;
@@ -56,6 +56,7 @@ pub(super) fn search(call: &mut Call, form: Form) -> Result<(), Error> {
     let wants_nearest = query.count.is_some() && !query.accepts_any;
     if let Some(direction) = query.order.or(wants_nearest.then_some(Direction::Forward)) {
         let sign = if direction == Direction::Forward { 1.0 } else { -1.0 };
+        reserve_items::<(Keyed, Match)>(matches.len())?;
         let mut order = matches.iter().map(|found| number_key(sign * found.meters)).zip(0..).collect();
         sort_first(&mut order, query.count.unwrap_or(usize::MAX), &|_, _| Ordering::Equal);
         matches = order.iter().map(|(_, index)| matches[*index]).collect();
@@ -72,8 +73,7 @@ pub(super) fn search(call: &mut Call, form: Form) -> Result<(), Error> {
     let event = if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" };
     // Of several STORE options, the last one counts.
     let destination = if form == Form::SearchStore { 0 } else { call.keys.count() - 1 };
-    store(call, destination, matches.into_iter().map(scored), event);
-    Ok(())
+    store(call, destination, matches.into_iter().map(scored), event)
 }
 
 fn write_matches(reply: &mut Answer, matches: &[Match], names: &Strings, query: &Query) {
@@ -111,8 +111,8 @@ impl Area {
             {
                 charge_member(keys, name.len())?;
                 if let Some(meters) = self.distance_if_inside(Cell::from_score(score).center()) {
-                    matches.push(Match { name_at: names.len(), score, meters });
-                    names.push(name);
+                    push(&mut matches, Match { name_at: names.len(), score, meters })?;
+                    names.push(name)?;
                 }
             }
         }

@@ -7,8 +7,11 @@ use kvd_types::collections::{Contents, Finder};
 use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{Arguments, SYNTAX, at_least, invalid, is, key_count};
-use crate::members::{RESERVED_NAMES_MAX, Strings, charge_all, charge_member, order_integers};
-use crate::ordering::{sort_first, string_keys};
+use crate::members::{
+    RESERVED_NAMES_MAX, Strings, charge_all, charge_member, make_room, order_integers, push, reserve_collection,
+    reserve_items,
+};
+use crate::ordering::{Keyed, sort_first, string_keys};
 
 /// The number of sets up to which a difference looks up each member of the first set in all others.
 const SEARCHED_SETS_MAX: usize = 4;
@@ -34,7 +37,7 @@ fn visit_common<'c>(
     operands: &Operands,
     sets: &[Option<&'c Contents>],
     limit: usize,
-    mut visit: impl FnMut(Cow<'c, [u8]>),
+    mut visit: impl FnMut(Cow<'c, [u8]>) -> Result<(), Error>,
 ) -> Result<usize, Error> {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return Ok(0) };
     sets.sort_by_key(|set| set.len());
@@ -59,7 +62,7 @@ fn visit_common<'c>(
                 continue 'candidates;
             }
         }
-        visit(name);
+        visit(name)?;
         found += 1;
     }
     Ok(found)
@@ -72,7 +75,7 @@ fn names_of(set: &Contents) -> impl Iterator<Item = Cow<'_, [u8]>> {
 fn intersection<'c>(operands: &Operands, sets: &[Option<&'c Contents>]) -> Result<Names<'c>, Error> {
     let len_max = sets.iter().map(|set| set.map_or(0, Contents::len)).min().unwrap_or(0);
     let mut names = Vec::with_capacity(len_max.min(RESERVED_NAMES_MAX));
-    visit_common(operands, sets, usize::MAX, |name| names.push(name))?;
+    visit_common(operands, sets, usize::MAX, |name| push(&mut names, name))?;
     Ok(names)
 }
 
@@ -88,21 +91,27 @@ fn union<'c>(operands: &Operands, sets: &[Option<&'c Contents>]) -> Result<Names
     for set in sets.iter().flatten() {
         // This bounds the memory that repeated names take.
         if names.len() > 3 * distinct_min {
-            names = sorted_and_distinct(names);
+            names = sorted_and_distinct(names)?;
             distinct_min = distinct_min.max(names.len());
         }
 
-        names.extend(names_of(set));
+        // A name is copied if its set stores it without a common prefix.
+        make_room(&mut names, set.len())?;
+        for name in names_of(set) {
+            operands.charge(0)?;
+            names.push(name);
+        }
         distinct_min = distinct_min.max(set.len());
     }
-    Ok(sorted_and_distinct(names))
+    sorted_and_distinct(names)
 }
 
-fn sorted_and_distinct(mut names: Names<'_>) -> Names<'_> {
+fn sorted_and_distinct(mut names: Names<'_>) -> Result<Names<'_>, Error> {
+    reserve_items::<(Keyed, Cow<[u8]>)>(names.len())?;
     let mut order = string_keys(names.len(), |index| &names[index]);
     sort_first(&mut order, names.len(), &|one, other| names[one].cmp(&names[other]));
     order.dedup_by(|one, other| one.0 == other.0 && names[one.1] == names[other.1]);
-    order.iter().map(|(_, index)| mem::take(&mut names[*index])).collect()
+    Ok(order.iter().map(|(_, index)| mem::take(&mut names[*index])).collect())
 }
 
 fn difference<'c>(operands: &Operands, sets: &[Option<&'c Contents>]) -> Result<Names<'c>, Error> {
@@ -129,7 +138,8 @@ fn difference<'c>(operands: &Operands, sets: &[Option<&'c Contents>]) -> Result<
             }
         }
         if excluded.binary_search(&name).is_err() {
-            names.push(name);
+            operands.charge(0)?;
+            push(&mut names, name)?;
         }
     }
     Ok(names)
@@ -146,7 +156,8 @@ fn reply(operands: &Operands, answer: &mut Answer, combine: Combine) -> Result<(
 }
 
 fn store(operands: &mut Operands, answer: &mut Answer, combine: Combine, event: &str) -> Result<(), Error> {
-    let names = Strings::copy_of(combine(operands, &sets(operands, 1)?)?.iter().map(AsRef::as_ref));
+    let names = Strings::copy_of(combine(operands, &sets(operands, 1)?)?.iter().map(AsRef::as_ref))?;
+    reserve_collection(Kind::Set, names.len(), names.bytes())?;
     answer.count(names.len());
 
     let destination = operands.replace(0, Kind::Set);
@@ -198,6 +209,6 @@ pub(super) fn sintercard(call: &mut Call) -> Result<(), Error> {
     }
 
     let limit = if limit == 0 { usize::MAX } else { limit };
-    call.reply.count(visit_common(call.keys, &sets(call.keys, 0)?, limit, drop)?);
+    call.reply.count(visit_common(call.keys, &sets(call.keys, 0)?, limit, |_| Ok(()))?);
     Ok(())
 }

@@ -3,7 +3,7 @@
 use kvd_types::{Call, Error, Item, Kind};
 
 use crate::arguments::{NOT_POSITIVE, SYNTAX, at_least};
-use crate::members::{charge_all, charge_bytes, visit_set, with_event};
+use crate::members::{charge_all, charge_bytes, reserve_items, visit_set, with_event};
 use crate::random::{random_members, shuffled_ranks};
 use crate::scan::scan;
 
@@ -45,7 +45,10 @@ pub(super) fn smembers(call: &mut Call) -> Result<(), Error> {
     call.reply.push(Item::Set(set.map_or(0, |set| set.len())));
     if let Some(set) = set {
         charge_all(call.keys, set)?;
-        visit_set(set, |name| call.reply.bytes(name));
+        visit_set(set, |name| {
+            call.reply.bytes(name);
+            Ok(())
+        })?;
     }
     Ok(())
 }
@@ -90,6 +93,7 @@ pub(super) fn spop(call: &mut Call) -> Result<(), Error> {
 
     let count = count.unwrap_or(1);
     call.keys.charge(count)?;
+    reserve_items::<Vec<u8>>(count)?;
     let mut names = Vec::with_capacity(count);
     for rank in shuffled_ranks(call.keys, set.len()).take(count) {
         let mut member = set.members(rank..rank + 1);

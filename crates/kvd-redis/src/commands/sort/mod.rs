@@ -3,6 +3,7 @@
 mod options;
 mod pattern;
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -12,7 +13,9 @@ use kvd_types::{Call, Error, Item, Kind, Operands};
 use self::options::Options;
 use self::pattern::resolve;
 use crate::arguments::{Arguments, float, invalid};
-use crate::members::{RESERVED_NAMES_MAX, Strings, charge_all, charge_bytes, charge_member, visit_set};
+use crate::members::{
+    RESERVED_NAMES_MAX, Strings, charge_all, charge_bytes, charge_member, reserve_collection, reserve_items, visit_set,
+};
 use crate::ordering::{Keyed, number_key, sort_first, string_keys};
 use crate::spec::{CommandSpec, commands};
 
@@ -49,6 +52,7 @@ fn sort_in_script(call: &mut Call) -> Result<(), Error> {
 
 fn sort_with(call: &mut Call, mut options: Options) -> Result<(), Error> {
     let (elements, window) = read_source(call.keys, &mut options)?;
+    reserve_items::<Keyed>(elements.len())?;
     let order = if options.keeps_order {
         (0..window.end).map(|index| (0, index)).collect()
     } else if options.is_alphabetic {
@@ -91,9 +95,10 @@ fn store<'e>(call: &mut Call, lookups: impl Iterator<Item = (&'e [u8], &'e [u8])
         charge_member(call.keys, element.len())?;
         let value = resolve(call.keys, pattern, element)?;
         let value = value.as_deref().unwrap_or_default();
-        first_values.push(value);
+        first_values.push(value)?;
         first_bytes += value.len() + size_of::<&[u8]>();
     }
+    reserve_collection(Kind::List, first_values.len(), first_values.bytes())?;
     let list = call.keys.edit(1, Kind::List)?;
     list.fill_list(&first_values.iter().collect::<Vec<_>>());
     check_size(list)?;
@@ -150,7 +155,7 @@ fn read_source(operands: &Operands, options: &mut Options) -> Result<(Strings, R
 
     charge_all(operands, source)?;
     let mut elements = Strings::with_capacity(len);
-    visit_set(source, |name| elements.push(name));
+    visit_set(source, |name| elements.push(name))?;
     Ok((elements, window))
 }
 
@@ -162,13 +167,13 @@ fn copy(operands: &Operands, source: &Contents, ranks: Range<usize>, direction: 
     if source.kind() == Kind::List {
         for element in source.elements(ranks, direction) {
             charge_bytes(operands, element.len())?;
-            elements.push(element);
+            elements.push(element)?;
         }
     } else {
         let mut members = source.by_score(ranks, direction);
         while let Some((name, _)) = members.next_pair() {
             charge_bytes(operands, name.len())?;
-            elements.push(name);
+            elements.push(name)?;
         }
     }
     Ok(elements)
@@ -201,6 +206,7 @@ fn order_by_text(
     count: usize,
     options: &Options,
 ) -> Result<Vec<Keyed>, Error> {
+    reserve_items::<(Option<Cow<[u8]>>, Keyed)>(elements.len())?;
     let mut weights = Vec::with_capacity(elements.len());
     let mut text_bytes = 0;
     for element in elements.iter() {
@@ -211,6 +217,7 @@ fn order_by_text(
                 "ERR the weights of SORT are larger than 512 MiB; sort fewer elements, or use shorter weights",
             ));
         }
+        operands.charge(0)?;
         weights.push(weight);
     }
 

@@ -9,8 +9,8 @@ use kvd_types::{Call, Error, Kind, Operands};
 
 use super::{member, start_members, store};
 use crate::arguments::{Arguments, SYNTAX, float, integer, invalid, is};
-use crate::members::{RESERVED_NAMES_MAX, Strings, charge_all, charge_bytes};
-use crate::ordering::{number_key, sort_first};
+use crate::members::{RESERVED_NAMES_MAX, Strings, charge_all, charge_bytes, push, reserve_items};
+use crate::ordering::{Keyed, number_key, sort_first};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operator {
@@ -144,10 +144,14 @@ impl<'c> Query<'c> {
     }
 
     /// Visits the resulting members in no particular order, for as long as `visit` returns `true`.
-    fn run(&self, operands: &Operands<'_>, visit: &mut dyn FnMut(&[u8], f64) -> bool) -> Result<(), Error> {
+    fn run(
+        &self,
+        operands: &Operands<'_>,
+        visit: &mut dyn FnMut(&[u8], f64) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
         if self.operator == Operator::Union {
             for (name, score) in self.union(operands)? {
-                if !visit(&name, score) {
+                if !visit(&name, score)? {
                     break;
                 }
             }
@@ -176,7 +180,9 @@ impl<'c> Query<'c> {
             } else {
                 scores.all(|score| score.is_none()).then_some(score)
             };
-            if total.is_some_and(|total| !visit(name, total + 0.0)) {
+            if let Some(total) = total
+                && !visit(name, total + 0.0)?
+            {
                 break;
             }
         }
@@ -188,10 +194,18 @@ impl<'c> Query<'c> {
             charge_all(operands, contents)?;
         }
 
+        // A hash table is about half empty.
+        let reserve_table = |len: usize| reserve_items::<(Cow<[u8]>, f64)>(2 * len);
+        reserve_table(self.len_estimate())?;
         let mut totals = HashMap::with_capacity(self.len_estimate());
         for source in &self.sources {
             let Some(contents) = source.contents else { continue };
             for (name, value) in contents.members(0..contents.len()).detached() {
+                if totals.len() == totals.capacity() {
+                    reserve_table(totals.len())?;
+                }
+                operands.charge(0)?;
+
                 let score = zero_if_nan(source.score(value));
                 totals.entry(name).and_modify(|total| *total = self.aggregate.apply(*total, score)).or_insert(score);
             }
@@ -207,7 +221,7 @@ pub(super) fn combine(call: &mut Call, operator: Operator, output: Output) -> Re
         let mut count = 0;
         query.run(call.keys, &mut |_, _| {
             count += 1;
-            count != query.limit
+            Ok(count != query.limit)
         })?;
         call.reply.count(count as usize);
         return Ok(());
@@ -217,12 +231,13 @@ pub(super) fn combine(call: &mut Call, operator: Operator, output: Output) -> Re
     let mut names = Strings::with_capacity(capacity);
     let mut scores = Vec::with_capacity(capacity);
     query.run(call.keys, &mut |name, score| {
-        names.push(name);
-        scores.push(score);
-        true
+        names.push(name)?;
+        push(&mut scores, score)?;
+        Ok(true)
     })?;
 
-    let mut order = scores.iter().map(|score| number_key(*score)).zip(0..).collect();
+    reserve_items::<Keyed>(scores.len())?;
+    let mut order: Vec<Keyed> = scores.iter().map(|score| number_key(*score)).zip(0..).collect();
     sort_first(&mut order, names.len(), &|one, other| names.get(one).cmp(names.get(other)));
     let members = order.iter().map(|(_, index)| (names.get(*index), scores[*index]));
 
@@ -232,10 +247,10 @@ pub(super) fn combine(call: &mut Call, operator: Operator, output: Output) -> Re
             for (name, score) in members {
                 member(call.reply, name, score, query.with_scores);
             }
+            Ok(())
         }
         Operator::Union => store(call, 0, members, "zunionstore"),
         Operator::Intersection => store(call, 0, members, "zinterstore"),
         Operator::Difference => store(call, 0, members, "zdiffstore"),
     }
-    Ok(())
 }

@@ -8,7 +8,8 @@ mod ranges;
 mod samples;
 mod table;
 
-use kvd_types::{Answer, Call, Item, Kind};
+use crate::members::reserve_collection;
+use kvd_types::{Answer, Call, Error, Item, Kind};
 
 pub(super) use self::members::zadd;
 pub(super) use self::table::COMMANDS;
@@ -29,9 +30,10 @@ fn member(answer: &mut Answer, name: &[u8], score: f64, with_score: bool) {
 pub(super) fn store<'m>(
     call: &mut Call,
     destination: usize,
-    members: impl Iterator<Item = (&'m [u8], f64)>,
+    members: impl ExactSizeIterator<Item = (&'m [u8], f64)> + Clone,
     event: &str,
-) {
+) -> Result<(), Error> {
+    reserve_collection(Kind::SortedSet, members.len(), members.clone().map(|(name, _)| name.len()).sum())?;
     let draft = call.keys.replace(destination, Kind::SortedSet);
     draft.fill_sorted_set(members);
 
@@ -39,4 +41,5 @@ pub(super) fn store<'m>(
     if !draft.is_empty() {
         draft.notify(event);
     }
+    Ok(())
 }

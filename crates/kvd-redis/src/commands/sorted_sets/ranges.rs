@@ -8,7 +8,7 @@ use kvd_types::{Call, Error, Item, Kind};
 use super::interval::{By, Interval};
 use super::{member, start_members, store};
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
-use crate::members::{Strings, charge_bytes, charge_share};
+use crate::members::{Strings, charge_bytes, charge_share, reserve_items};
 
 /// The arguments of ZRANGE and its variants.
 struct Query<'a> {
@@ -103,18 +103,18 @@ pub(super) fn zrangestore(call: &mut Call) -> Result<(), Error> {
     call.keys.charge(ranks.len())?;
 
     let mut names = Strings::with_capacity(ranks.len());
+    reserve_items::<f64>(ranks.len())?;
     let mut scores = Vec::with_capacity(ranks.len());
     if let Some(set) = set {
         let mut pairs = set.by_score(ranks, Direction::Forward);
         while let Some((name, score)) = pairs.next_pair() {
             charge_bytes(call.keys, name.len())?;
-            names.push(name);
+            names.push(name)?;
             scores.push(score);
         }
     }
 
-    store(call, 0, names.iter().zip(scores), "zrangestore");
-    Ok(())
+    store(call, 0, names.iter().zip(scores), "zrangestore")
 }
 
 /// Runs ZCOUNT or ZLEXCOUNT.

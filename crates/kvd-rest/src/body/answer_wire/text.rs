@@ -4,7 +4,7 @@
 use super::AnswerWire;
 use super::item_ref::{Details, ItemRef};
 use crate::body::field::Base64;
-use crate::body::json_text::{find_special, is_plain_ascii, write_decimal};
+use crate::body::json_text::{escaped_len, find_special, is_plain_ascii, write_decimal};
 use crate::etag::epoch_text;
 
 /// Appends a response with `items` to `to`. With `base64`, all values are encoded as base64.
@@ -25,6 +25,17 @@ pub(super) fn encode<'a>(
     }
     to.pop_if(|last| *last == b',');
     to.extend_from_slice(&frame[items_start..]);
+}
+
+/// Returns the length of a field that holds these bytes, without its name and quotes.
+pub(super) fn encoded_len(bytes: &[u8], base64: bool) -> usize {
+    if !base64 && is_plain_ascii(bytes) {
+        bytes.len()
+    } else if !base64 && str::from_utf8(bytes).is_ok() {
+        escaped_len(bytes)
+    } else {
+        bytes.len().div_ceil(3) * 4
+    }
 }
 
 /// Appends an item and a comma.

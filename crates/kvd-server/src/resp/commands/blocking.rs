@@ -11,7 +11,7 @@ use kvd_engine::Position;
 use kvd_redis::{Action, BlockingCommand, Plan, Unblock};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
-use kvd_store::{Access, AttemptSite, Store, StoreError, Turn, Waiter};
+use kvd_store::{Access, AttemptSite, SMALL_BYTES, Store, StoreError, Turn, Waiter};
 use kvd_types::{Answer, Command, Error, OnFailure, ReadOnly, Reply, Transaction, Wait};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -23,6 +23,13 @@ use crate::resp::{chunk, jobs};
 
 /// The error for a client that was waiting when the store became read-only.
 const NOW_READ_ONLY: &str = "UNBLOCKED force unblock from blocking operation, the store has become read-only";
+
+/// The memory of a waiting client for each of its keys, and the number of copies of the key's name.
+const QUEUED_KEY_BYTES: usize = 1_100;
+const QUEUED_KEY_COPIES: usize = 5;
+
+/// The number of keys that are a part of the cost of a connection. Workers typically share their few queues, which costs less.
+const UNCHARGED_KEYS: usize = 8;
 
 /// The timeout of a blocking command, and its link to CLIENT UNBLOCK.
 struct Timeout {
@@ -219,6 +226,19 @@ async fn attempt_in_order(
     end_turn(session, turn, attempted).await
 }
 
+/// Waits for the memory that the command needs in the queues of its keys. The charge lasts as long as the request.
+async fn reserve_queues(session: &mut Session<'_>, blocking: &BlockingCommand<'_>) -> Result<(), RespError> {
+    let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
+    let charged_keys = operation.keys.iter().skip(UNCHARGED_KEYS);
+    let bytes: usize = charged_keys.map(|operand| QUEUED_KEY_BYTES + QUEUED_KEY_COPIES * operand.key.len()).sum();
+    let Some(memory) = session.memory.as_mut().filter(|_| bytes > SMALL_BYTES) else { return Ok(()) };
+
+    let reserved = memory.values.reserve(memory.values.bytes().max(bytes)).await;
+    memory.values.end_growth();
+    session.refresh_auth();
+    reserved.map_err(|no_room| session.error(no_room))
+}
+
 /// Runs a blocking command on a standalone server or on the leader of a cluster.
 pub(crate) async fn start<'s>(
     session: &mut Session<'s>,
@@ -226,18 +246,21 @@ pub(crate) async fn start<'s>(
 ) -> Result<Option<Blocked<'s>>, RespError> {
     let waiter = Waiter::new(session.store()?, None, blocking.keys(), blocking.kind, blocking.group.clone());
     let wait = attempt_in_order(session, &local_turn(&waiter), &blocking).await?;
-    Ok(wait.map(|wait| block(session, waiter, LocalExecutor, blocking, wait)))
+    let Some(wait) = wait else { return Ok(None) };
+    block(session, waiter, LocalExecutor, blocking, wait).await.map(Some)
 }
 
 /// Blocks a client whose command has found nothing.
-pub(crate) fn block<'s>(
+pub(crate) async fn block<'s>(
     session: &mut Session<'s>,
     waiter: Waiter<'s>,
     executor: impl Executor + 's,
     blocking: BlockingCommand<'_>,
     wait: Wait,
-) -> Blocked<'s> {
+) -> Result<Blocked<'s>, RespError> {
     let timeout = Timeout::new(session, &wait);
+    reserve_queues(session, &blocking).await?;
+
     let mut command = blocking.command.into_owned();
     let Command::Operation(operation) = &mut command else { unreachable!("a blocking command is an operation") };
     for (position, replacement) in wait.replaced_arguments {
@@ -253,7 +276,7 @@ pub(crate) fn block<'s>(
         Box::new(MovableRequest { arguments, timeout_argument: blocking.timeout_argument, deadline: timeout.deadline })
     });
 
-    Blocked { movable, ..queue_up(waiter, executor, command, timeout) }
+    Ok(Blocked { movable, ..queue_up(waiter, executor, command, timeout) })
 }
 
 /// The end of a wait for the client's turn.

@@ -1,11 +1,8 @@
 //! LCS, which only needs the values of its keys, so that any cluster member can serve it.
 
-use std::sync::Arc;
-
 use kvd_redis::lcs::{self, Lcs};
 use kvd_resp::error::refusal;
-use kvd_store::Counted;
-use kvd_store::blocking;
+use kvd_store::{StoreError, blocking, claims};
 use kvd_types::{Command, Key, Reply};
 
 use crate::resp::chunk;
@@ -34,8 +31,7 @@ pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], optio
         Err(error) => return session.output.error(error),
     };
 
-    let Some(bytes) =
-        lcs::table_bytes(&first, &second).filter(|bytes| !session.server.inbound.never_fits(*bytes as u64))
+    let Some(bytes) = lcs::table_bytes(&first, &second).filter(|bytes| *bytes <= session.server.request_bytes_max())
     else {
         return session.output.error(lcs::TOO_LARGE);
     };
@@ -43,16 +39,19 @@ pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], optio
         return options.write_reply(&mut session.output, &lcs::compare(&first, &second));
     }
 
-    let permits = Arc::clone(&session.service.shared.comparisons).acquire_many_owned(bytes as u32).await;
-    let counted = Counted::new(&session.server.buffers, bytes);
-
-    let comparing = blocking::run(move |_| {
-        // Keep the permits and the accounting until the computation ends, even if the client disconnects.
-        let _held = (permits, counted);
-        lcs::compare(&first, &second)
-    });
-    match comparing.await {
+    let strings = &[first, second];
+    let comparing = async |_: &mut Session<'_>| {
+        if !claims::claim_working(bytes) {
+            return Err(StoreError::NoResponseMemory);
+        }
+        // The thread keeps the claims until the computation ends, even if the client disconnects.
+        let [first, second] = strings.clone();
+        blocking::run_metered(move |_| lcs::compare(&first, &second)).await
+    };
+    match session.bounded(comparing).await.map_err(StoreError::from).flatten() {
         Ok(common) => options.write_reply(&mut session.output, &common),
+        // The sender of a forwarded batch waits for memory and then sends the request again.
+        Err(_) if claims::is_refused() => {}
         Err(error) => session.output.error(&session.error(error)),
     }
 }

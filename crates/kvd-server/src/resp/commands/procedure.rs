@@ -5,8 +5,7 @@ use kvd_engine::Scope;
 use kvd_redis::{Action, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
-use kvd_store::outbound;
-use kvd_store::{Access, Claims, Group, Store, StoreError};
+use kvd_store::{Access, Account, CLIENTS, Claims, Group, Store, StoreError, claims};
 use kvd_types::Check;
 use tokio::sync::mpsc;
 
@@ -55,21 +54,12 @@ pub(crate) async fn run(
     parts: &[Access<'_>],
     checks: Option<&[Check<'static>]>,
 ) -> Result<(), RespError> {
-    let (finished, _claims) = match session.account() {
-        Some(account) => {
-            let run = async || {
-                // The client's permissions may have changed while it waited for memory.
-                session.refresh_auth();
-                finish(session, requests, parts, checks.unwrap_or_default()).await
-            };
-            let (finished, claims) = account.bounded(run).await;
-            (finished, Some(claims))
-        }
-        None => (Box::pin(finish(session, requests, parts, checks.unwrap_or_default())).await, None),
-    };
+    let attempt =
+        async |session: &mut Session<'_>| Box::pin(finish(session, requests, parts, checks.unwrap_or_default())).await;
+    let finished = session.bounded(attempt).await.map_err(|no_room| session.error(no_room))?;
     let mut done = match finished {
-        // The sender of a forwarded batch waits for response memory and then sends the request again.
-        Err(_) if outbound::is_refused() => return Ok(()),
+        // The sender of a forwarded batch waits for memory and then sends the request again.
+        Err(_) if claims::is_refused() => return Ok(()),
         finished => finished?,
     };
 
@@ -169,7 +159,8 @@ async fn forward_questions(service: &Service, mut asked: mpsc::UnboundedReceiver
         let local = async |store: &Store| (service.run_batch)(service, store, &batch, &[]).await;
         let forwarding = Box::pin(node_store.forward(Group::Nodes, &batch, local));
 
-        let response = outbound::within(REPLY_BYTES_MAX, forwarding).await.unwrap_or(Err(StoreError::NoResponseMemory));
+        let response = Account::new(&CLIENTS, None).within(REPLY_BYTES_MAX, forwarding).await;
+        let response = response.map_or(Err(StoreError::NoResponseMemory), |(response, _)| response);
         // Sending fails only if the job has been stopped meanwhile.
         let _ = reply_to.send(response.map(|response| response.answers).map_err(|error| error.to_resp("pubsub")));
     }

@@ -1,11 +1,14 @@
 //! KEYS, SCAN and RANDOMKEY outside a transaction. Long scans run on a blocking thread, and stop if the client disconnects.
 
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+
 use kvd_engine::{Awaited, Engine, Position};
 use kvd_redis::{Action, Scan};
+use kvd_resp::encode::Output;
 use kvd_resp::error::{RespError, refusal};
-use kvd_store::{Store, blocking};
-use kvd_types::Key;
-use std::hash::{BuildHasher as _, RandomState};
+use kvd_store::{Store, StoreError, blocking};
+use kvd_types::{Error, Key, scratch};
 
 use crate::resp::access::access_of_action;
 use crate::resp::cursors::Cursors;
@@ -37,17 +40,16 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
 
     match action {
         Action::Keys(pattern) => {
-            let engine = engine.clone();
             let limits = session.server.config.limits.clone();
-            let pattern = pattern.to_vec();
-            let matching = blocking::run(move |awaited| {
+            let pattern: Arc<[u8]> = (*pattern).into();
+            let matching = move |engine: &Engine, awaited: Awaited| {
                 let mut worker = engine.worker();
-                Pages::View(&engine, &mut worker, engine.view()?)
+                Pages::View(engine, &mut worker, engine.view()?)
                     .matching(database, &limits, &pattern, || awaited.is_awaited())
-            });
-            Ok(Some(Blocked::reply(async { Ok(matching.await??) }, |output, keys| write_keys(output, &keys))))
+            };
+            Ok(Some(in_background(session, engine, matching, |output, keys| write_keys(output, &keys))))
         }
-        Action::Scan(scan) => scan_page(session, store, engine, scan).await,
+        Action::Scan(scan) => scan_page(session, store, engine, scan),
         _ => {
             let hash = RandomState::new().hash_one(());
             let key = store
@@ -63,7 +65,31 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
     }
 }
 
-async fn scan_page<'s>(
+/// Runs a scan on a blocking thread, within the client's budget, and then writes its result.
+fn in_background<'s, T: Send + 'static>(
+    session: &Session<'s>,
+    engine: &Engine,
+    scan: impl Fn(&Engine, Awaited) -> Result<T, Error> + Clone + Send + 'static,
+    write: impl FnOnce(&mut Output, T) + 's,
+) -> Blocked<'s> {
+    let account = session.account();
+    let engine = engine.clone();
+    let attempt = async move || {
+        let engine = engine.clone();
+        let scan = scan.clone();
+        Ok(blocking::run_metered(move |awaited| scan(&engine, awaited)).await??)
+    };
+
+    let scanning = async move {
+        // A forwarded batch already has the claims of its sender.
+        let Some(account) = account else { return Ok((attempt().await?, None)) };
+        let (result, claims): (Result<T, StoreError>, _) = account.bounded(attempt).await?;
+        Ok((result?, Some(claims)))
+    };
+    Blocked::reply(scanning, |output, (result, _claims)| write(output, result))
+}
+
+fn scan_page<'s>(
     session: &mut Session<'s>,
     store: &Store,
     engine: &Engine,
@@ -71,29 +97,34 @@ async fn scan_page<'s>(
 ) -> Result<Option<Blocked<'s>>, RespError> {
     let request = ScanRequest::new(scan, session.database);
     let cursors = Cursors::of(store);
-    let scanned = if scan.count <= SHORT_SCAN {
-        store.with_worker(|worker| Pages::Visible(engine, worker).scan(&request, cursors))
-    } else {
-        let engine = engine.clone();
-        let scanning = blocking::run(move |_| Pages::Visible(&engine, &mut engine.worker()).scan(&request, cursors));
-        scanning.await.map_err(|error| session.error(error))?
-    };
-    let (next, keys) = scanned.map_err(|error| refusal(&error))?;
 
-    let keys = match scan.pattern {
-        Some(pattern) if is_long_match(pattern, &keys) => {
-            let pattern = pattern.to_vec();
-            // The result of a cancelled match is never used.
-            let matching = blocking::run(move |awaited: Awaited| {
-                filter_by_pattern(&pattern, keys, || awaited.is_awaited()).unwrap_or_default()
-            });
-            return Ok(Some(Blocked::reply(matching, move |output, keys| write_scan(output, next, &keys))));
+    if scan.count <= SHORT_SCAN {
+        let scanning = || store.with_worker(|worker| Pages::Visible(engine, worker).scan(&request, cursors));
+        match scratch::briefly(session.turn_bytes, scanning) {
+            Ok((next, keys)) if !scan.pattern.is_some_and(|pattern| is_long_match(pattern, &keys)) => {
+                let keys = matching(scan.pattern, keys, || true);
+                session.begin_response(Position::NONE);
+                write_scan(&mut session.output, next, &keys);
+                return Ok(None);
+            }
+            Ok(_) | Err(Error::TooLong) => {}
+            Err(error) => return Err(refusal(&error)),
         }
-        Some(pattern) => filter_by_pattern(pattern, keys, || true).expect("this match cannot be cancelled"),
-        None => keys,
-    };
+    }
 
-    session.begin_response(Position::NONE);
-    write_scan(&mut session.output, next, &keys);
-    Ok(None)
+    let request = Arc::new(request);
+    let pattern: Option<Arc<[u8]>> = scan.pattern.map(Arc::from);
+    let scanning = move |engine: &Engine, awaited: Awaited| {
+        let (next, keys) = Pages::Visible(engine, &mut engine.worker()).scan(&request, cursors)?;
+        Ok((next, matching(pattern.as_deref(), keys, || awaited.is_awaited())))
+    };
+    Ok(Some(in_background(session, engine, scanning, |output, (next, keys)| write_scan(output, next, &keys))))
+}
+
+/// Returns the keys that match a pattern, if there is one. The result of a cancelled match is never used.
+fn matching(pattern: Option<&[u8]>, keys: Vec<Key<'static>>, continues: impl Fn() -> bool) -> Vec<Key<'static>> {
+    match pattern {
+        Some(pattern) => filter_by_pattern(pattern, keys, continues).unwrap_or_default(),
+        None => keys,
+    }
 }

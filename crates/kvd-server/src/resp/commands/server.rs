@@ -6,12 +6,12 @@ use kvd_redis::{Action, ClientAttribute, Hello, Kill};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_rest::body::StatsAnswer;
-use kvd_store::{Access, Backend, Principal, Published, RequestedSnapshots, ScriptCommand};
+use kvd_store::{Access, Backend, Principal, Published, RequestedSnapshots, ScriptCommand, TURN_BYTES_MAX};
 use kvd_types::Database;
 
 use super::{configure, diagnostics, tracking};
 use crate::resp::common::{self, Caller};
-use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
+use crate::resp::session::Session;
 use crate::resp::{info, settings};
 
 /// EXEC builds all its responses in memory, so the total size of responses to connection and server commands is
@@ -30,7 +30,7 @@ pub(crate) async fn answer(session: &mut Session<'_>, action: &Action<'_>) {
 /// Executes a command inside EXEC. `action_bytes` accumulates the size of such responses.
 pub(crate) async fn answer_queued(session: &mut Session<'_>, action: &Action<'_>, action_bytes: &mut usize) {
     // SELECT must always succeed, because later commands have already run in its database.
-    if *action_bytes >= OUTPUT_BYTES_MAX && !matches!(action, Action::Select(_)) {
+    if *action_bytes >= TURN_BYTES_MAX && !matches!(action, Action::Select(_)) {
         return session.output.error(RESPONSES_TOO_LARGE);
     }
     let before = session.output.len();

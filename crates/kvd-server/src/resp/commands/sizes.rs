@@ -1,4 +1,4 @@
-//! Estimates the size of a response before its request runs, so that a write can wait for the response budget.
+//! Estimates the size of a response before its request runs, so that a write can wait for its memory.
 
 use kvd_redis::reply::ReplyFormat;
 use kvd_redis::{Action, Plan};
@@ -15,15 +15,13 @@ pub(crate) struct Sizes<'s> {
     store: &'s Store,
     /// The database of the next request.
     database: Database,
-    /// Values of this size or more are not counted, because the response shares them with the store.
-    shared_bytes: usize,
 }
 
 impl<'s> Sizes<'s> {
     /// Returns an estimator for a session's next requests, or `None` if the client cannot read any value.
-    pub(crate) fn new(session: &Session<'s>, shared_bytes: usize) -> Option<Sizes<'s>> {
+    pub(crate) fn new(session: &Session<'s>) -> Option<Sizes<'s>> {
         session.login.principal.check_permission(&Access::Transaction).ok()?;
-        Some(Sizes { store: session.store?, database: session.database, shared_bytes })
+        Some(Sizes { store: session.store?, database: session.database })
     }
 
     /// Returns the current size of the values that a request returns. Scripts reserve their own memory and count as zero.
@@ -49,7 +47,7 @@ impl<'s> Sizes<'s> {
         ) {
             access_of(plan, self.database).each_key(&mut |database, key, _| {
                 let bytes = Key::new(key).map_or(0, |key| self.store.value_bytes(&key.in_database(database)));
-                sizes.extend((bytes < self.shared_bytes).then_some(bytes));
+                sizes.push(bytes);
             });
         }
 

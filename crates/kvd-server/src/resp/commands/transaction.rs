@@ -5,21 +5,19 @@ use kvd_engine::Position;
 use kvd_redis::reply::{self, ReplyFormat};
 use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::error::{self, RespError, never_fits, refusal};
-use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_resp::parse::{Request, Requests};
 use kvd_store::blocking::LONG_WORK_BYTES;
-use kvd_store::outbound::FREE_BYTES;
-use kvd_store::{Access, Principal, Reserved, Store, StoreError};
+use kvd_store::{Access, Principal, Store, StoreError};
 use kvd_types::{
     Check, Command, Condition, Database, Error, KEY_BYTES_CEILING, Key, LimitExceeded, OnFailure, Reply, Transaction,
 };
 use std::slice;
 
-use super::sizes::Sizes;
 use super::{procedure, server};
 use crate::resp::access::{access_of, access_of_action, check_inside};
 use crate::resp::chunk;
 use crate::resp::session::Session;
-use crate::resp::session::queue::{OVER_BUDGET, Queue, check_ops};
+use crate::resp::session::queue::{Queue, check_ops};
 
 /// One element of the EXEC response.
 enum Element<'q> {
@@ -73,9 +71,8 @@ pub(crate) fn multi(session: &mut Session<'_>) -> Result<(), RespError> {
 
     let requests = Requests::default();
     let specs = Vec::new();
-    let held = session.server.inbound.reserve();
     let database = session.database;
-    session.queue = Some(Queue { requests, specs, bytes: 0, kept_bytes: 0, database, has_failed: false, held });
+    session.queue = Some(Queue { requests, specs, bytes: 0, kept_bytes: 0, database, has_failed: false });
     session.client.info().queued = Some(0);
     session.ok();
     Ok(())
@@ -107,7 +104,14 @@ fn check_key_lengths(spec: &CommandSpec, request: &Request<'_>) -> Result<(), Re
     result
 }
 
+/// Fails if the connection has found no memory for more transaction state.
+pub(crate) fn check_room(session: &mut Session<'_>) -> Result<(), RespError> {
+    let no_room = session.memory.as_mut().and_then(|memory| memory.no_room.take());
+    no_room.map_or(Ok(()), |no_room| Err(session.error(no_room)))
+}
+
 fn add(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<'_>) -> Result<(), RespError> {
+    check_room(session)?;
     let limits = &session.server.config.resp_limits;
     let over = |error: LimitExceeded| refusal(&Error::LimitExceeded(error));
     let Some(queue) = &mut session.queue else { unreachable!("only called between MULTI and EXEC") };
@@ -123,11 +127,9 @@ fn add(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<
     limits.check_batch_bytes(bytes).map_err(over)?;
 
     let kept_bytes = queue.kept_bytes + request.kept_bytes();
-    if !queue.held.resize_with(&session.service.worker.allowance, kept_bytes) {
-        let inbound = &session.server.inbound;
-        let available = inbound.bytes_max().saturating_sub(queue.kept_bytes);
-        let is_final = inbound.never_fits(kept_bytes as u64);
-        return Err(if is_final { never_fits(request.bytes(), available) } else { OVER_BUDGET.into() });
+    let bytes_max = session.server.request_bytes_max();
+    if kept_bytes > bytes_max {
+        return Err(never_fits(request.bytes(), bytes_max.saturating_sub(queue.kept_bytes)));
     }
 
     queue.bytes = bytes;
@@ -161,6 +163,7 @@ pub(crate) fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Result<(),
         return Err(error::WATCH_IN_MULTI.into());
     }
 
+    check_room(session)?;
     let store = session.store()?;
     let mut position = session.receipt.position;
     for key in keys.into_iter().map(Key::into_owned) {
@@ -189,7 +192,7 @@ pub(crate) fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Result<(),
 }
 
 /// Ends the transaction, and returns its queue and preconditions. Fails if EXEC must not run them.
-pub(crate) fn begin_exec<'s>(session: &mut Session<'s>) -> Result<(Queue<'s>, Vec<Check<'static>>), RespError> {
+pub(crate) fn begin_exec(session: &mut Session<'_>) -> Result<(Queue, Vec<Check<'static>>), RespError> {
     // An EXEC without MULTI keeps the watched keys.
     session.queue.as_ref().ok_or(error::EXEC_WITHOUT_MULTI)?;
     let checks = session.watched.take();
@@ -197,30 +200,20 @@ pub(crate) fn begin_exec<'s>(session: &mut Session<'s>) -> Result<(Queue<'s>, Ve
 }
 
 pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
-    let (mut queue, checks) = begin_exec(session)?;
+    let (queue, checks) = begin_exec(session)?;
     session.store()?;
 
-    if session.server.outbound.is_full()
-        && let Some(mut sizes) = Sizes::new(session, LARGE_BYTES)
-        && let Some(account) = session.account()
-        && let bytes @ FREE_BYTES.. = queue.requests.iter().map(|request| sizes.of(&request, None)).sum()
-    {
-        // Wait for capacity in the response budget, then drop the reservation. The connection later charges the actual size of
-        // the response.
-        drop(Box::pin(account.reserve(bytes)).await);
-        session.refresh_auth();
-    }
-    run_queued(session, &queue.specs, &queue.requests, checks, Some(&mut queue.held)).await;
+    let _charged = session.charge_queue(&queue);
+    run_queued(session, &queue.specs, &queue.requests, checks).await;
     Ok(())
 }
 
-/// Runs these requests as a transaction and writes the EXEC response. `held` is their reservation in the inbound budget.
+/// Runs these requests as a transaction and writes the EXEC response.
 pub(crate) async fn run_queued(
     session: &mut Session<'_>,
     specs: &[&'static CommandSpec],
     requests: &Requests,
     checks: Vec<Check<'static>>,
-    held: Option<&mut Reserved<'_>>,
 ) {
     let mut commands = Vec::with_capacity(specs.len());
     let mut only_counts = Vec::with_capacity(specs.len());
@@ -288,12 +281,9 @@ pub(crate) async fn run_queued(
         return;
     }
 
-    // From here on, large values count as store memory. A job keeps its reservation, because it may wait a long time.
-    if let Some(held) = held {
-        held.resize(0);
-    }
-
-    let is_long = requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
+    let copies_arguments = commands.iter().any(|command| matches!(command, Command::Operation(_)));
+    let copied_bytes = |request: Request<'_>| if copies_arguments { request.bytes() } else { request.short_bytes() };
+    let is_long = requests.iter().map(copied_bytes).sum::<usize>() >= LONG_WORK_BYTES;
     let command = if clears {
         commands.remove(0)
     } else {

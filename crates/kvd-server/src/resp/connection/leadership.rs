@@ -108,6 +108,7 @@ impl Connection<'_> {
     pub(super) async fn go_to_leader(&mut self, handover: Handover, input: &[u8]) -> io::Result<Option<BytesMut>> {
         let mut unexecuted = BytesMut::from(Bytes::from(handover.requests));
         unexecuted.extend_from_slice(input);
+        self.session.charge_input(unexecuted.capacity(), 0);
 
         // Proxying a proxied connection again would add a hop with each change of leader.
         if self.session.is_proxied() && (self.session.is_follower || self.mobility.must_move()) {

@@ -1,12 +1,14 @@
 //! The I/O loop of a RESP connection. It reads requests, passes them to the request loop, sends each pipeline's responses in one
-//! write, and enforces per-client memory limits.
+//! write, and charges its buffers to the clients' budget.
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `input` | Reserving memory for what the client sends |
 //! | `output` | Sending responses and push messages |
 //! | `waiting` | Waiting for a blocked request |
 //! | `leadership` | Moving or closing the connection when the leader changes |
 
+mod input;
 mod leadership;
 mod output;
 mod waiting;
@@ -19,10 +21,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
 use kvd_redis::ReplyMode;
-use kvd_resp::error::never_fits;
-use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError};
-use kvd_store::{Admission, Reserved, Store};
-use kvd_types::RECORD_OVERHEAD_BYTES;
+use kvd_resp::parse::{Parser, ProtocolError};
+use kvd_store::Admission;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
@@ -40,9 +40,6 @@ use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::State;
 
-/// The buffer space reserved for each socket read, in bytes.
-const READ_BYTES: usize = 16 << 10;
-
 /// The maximum number of requests in a batch. It limits how long one client can delay the others.
 const REQUESTS_MAX: usize = 1_024;
 
@@ -50,22 +47,14 @@ const REQUESTS_MAX: usize = 1_024;
 /// incomplete requests.
 const IDLE_BYTES_MAX: usize = 64 << 10;
 
-/// The bytes of an incomplete request that do not count against the inbound budget. They leave space for the framing
-/// around a maximum-size value.
-const UNCOUNTED_BYTES: usize = 4 << 10;
-
-/// The error for an incomplete request that does not fit in the inbound budget.
-pub(crate) const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory \
-    left under memory.max. This connection will be closed; reconnect and try again";
-
 /// A client's socket, and its session.
 struct Connection<'s> {
     socket: Stream,
     timer: &'s ConnectionTimer,
     stopping: &'s watch::Receiver<bool>,
     session: Session<'s>,
-    /// The incomplete request's reservation in the inbound budget.
-    held: Reserved<'s>,
+    /// The number of short reads after which the connection stops using large buffers.
+    short_reads_left: u8,
     mobility: &'s Mobility,
     /// Delays a leadership transfer while requests are in flight.
     admission: Option<Admission<'s>>,
@@ -112,7 +101,10 @@ async fn serve_requests(
     let now = timer.now();
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let member_id = server.member().map_or(0, |member| member.cluster().id());
-    let client = service.shared.clients.register(Client::new(Some(info), now, timer.abort_handle(), waker), member_id);
+    let client = service
+        .shared
+        .clients
+        .register(Client::new(Some((info, &timer.account)), now, timer.abort_handle(), waker), member_id);
 
     let login = service.worker.auth.read(|authenticator| Login::new(authenticator, Some(info), now));
     client.info().user = login.principal.name().to_owned();
@@ -122,9 +114,10 @@ async fn serve_requests(
 
     let origin = Origin { info, account: &timer.account, is_http: false };
     let session = Session::new(service, Some(origin), login, client);
-    let held = server.inbound.reserve();
-    let mut connection = Connection { socket, timer, stopping: &stopping, session, held, mobility, admission: None };
-    timer.request_begins();
+    let mut connection =
+        Connection { socket, timer, stopping: &stopping, session, short_reads_left: 0, mobility, admission: None };
+    timer.address.set(info.address);
+    timer.rests();
 
     let mut parser = Parser::new(&server.config.limits);
     let mut server_stops = pin!(stop_requested(&stopping));
@@ -141,15 +134,26 @@ async fn serve_requests(
             () = connection.session.client.wait_for_message() => {}
         }
 
-        let mut buffers = connection.session.acquire_buffers();
+        connection.session.refresh_turn();
+        let mut buffers = connection.session.acquire_buffers(connection.read_bytes());
         let mut is_amid_request = false;
         // Keep the buffers as long as they hold an incomplete request.
         loop {
+            if connection.keeps_input(is_amid_request) && (is_amid_request || !connection.session.client.has_messages())
+            {
+                tokio::select! {
+                    biased;
+                    reserved = Box::pin(connection.reserve_input(&mut parser, &buffers)) => reserved?,
+                    () = &mut end_signal => return connection.end(&parser, &buffers.input).await,
+                }
+            }
+
+            let read_bytes = connection.read_bytes();
             let read = async {
                 match parser.large() {
                     Some(mut rest) => connection.socket.read_buf(&mut rest).await,
                     None => {
-                        buffers.input.reserve(READ_BYTES);
+                        buffers.prepare_read(read_bytes);
                         connection.socket.read_buf(&mut buffers.input).await
                     }
                 }
@@ -173,11 +177,15 @@ async fn serve_requests(
             if bytes == 0 {
                 return Ok(());
             }
-            service.traffic.received_bytes.add(bytes);
+            connection.note_read(bytes);
             timer.request_begins();
 
             let session = &mut connection.session;
-            let answered = match if is_amid_request { None } else { Some(answer_plain_gets(session, &buffers.input)) } {
+            let takes_fast_path = !is_amid_request && !session.is_frugal();
+            if !is_amid_request {
+                session.set_input_bytes(buffers.input_bytes());
+            }
+            let answered = match takes_fast_path.then(|| answer_plain_gets(session, &buffers.input)) {
                 Some(0) if let Some(store) = store_for_partitioned_gets(session, &buffers.input) => {
                     Box::pin(answer_partitioned_gets(session, store, &buffers.input)).await
                 }
@@ -209,10 +217,13 @@ async fn serve_requests(
             timer.rest_is_due();
         }
 
+        parser.shrink();
         let session = &mut connection.session;
         session.release_buffers(buffers);
         if session.queue.as_ref().map_or(0, |queue| queue.kept_bytes) + session.watched.bytes > IDLE_BYTES_MAX {
             timer.rest_is_due();
+        } else {
+            timer.rests();
         }
     }
 }
@@ -240,14 +251,14 @@ impl<'s> Connection<'s> {
             } else {
                 parser.trust(limits);
                 // A follower parses one request at a time, so that the remaining input can be proxied unchanged.
-                if self.session.is_follower { 1 } else { REQUESTS_MAX }
+                if self.session.is_follower || self.session.is_frugal() { 1 } else { REQUESTS_MAX }
             };
 
             let parsed = parser.parse(&buffers.input, requests_max);
             parser.take(&mut buffers.input, &mut buffers.requests);
-            if !buffers.requests.is_empty() {
-                // The request is complete. From here on, a large value counts as store memory instead.
-                self.held.resize(0);
+            let has_requests = !buffers.requests.is_empty();
+            if has_requests {
+                self.charge_requests(buffers);
             }
             self.session.service.traffic.requests.add(buffers.requests.len());
 
@@ -258,7 +269,7 @@ impl<'s> Connection<'s> {
                 let mut waited = Duration::ZERO;
                 if self.session.must_wait() {
                     let start = Instant::now();
-                    drop(self.wait_for_commits().await);
+                    self.wait_for_commits().await;
                     waited = start.elapsed();
                 }
                 pipeline.stopwatch.record(&self.session, &buffers.requests, waited);
@@ -299,6 +310,9 @@ impl<'s> Connection<'s> {
 
             drop(pipeline);
             buffers.requests.clear();
+            if has_requests && handover.is_none() {
+                self.release_requests(parser, buffers);
+            }
             if was_unauthenticated && !self.session.login.is_unauthenticated() {
                 self.timer.set_authenticated();
             }
@@ -316,7 +330,7 @@ impl<'s> Connection<'s> {
 
             match &parsed {
                 _ if self.session.should_close => {}
-                Ok(true) => self.reserve_partial_request(parser, &buffers.input),
+                Ok(true) => self.check_partial_request(parser, &buffers.input),
                 Ok(false) => {}
                 Err(error) => {
                     if let ProtocolError::Malformed(_) = error {
@@ -340,47 +354,9 @@ impl<'s> Connection<'s> {
                 break;
             }
             // Let other connections run.
+            self.session.settle();
             tokio::task::yield_now().await;
         }
         Ok(None)
-    }
-
-    /// Counts the incomplete request against the inbound budget. A request that can never fit is rejected and skipped.
-    fn reserve_partial_request(&mut self, parser: &mut Parser, input: &[u8]) {
-        if !parser.is_amid_request(input) {
-            self.held.resize(0);
-            return;
-        }
-
-        let mut bytes = (input.len() + parser.kept_bytes()).saturating_sub(UNCOUNTED_BYTES);
-        if let Some((announced, value)) = parser.announced().filter(|(announced, _)| *announced >= LARGE_BYTES) {
-            let is_over = self.session.server.inbound.never_fits(bytes as u64);
-            let value_bytes_max = if is_over { 0 } else { self.request_bytes_max().saturating_sub(announced - value) };
-            if value > value_bytes_max || is_over {
-                self.session.fail_queue();
-                self.session.write_error(&never_fits(value, value_bytes_max));
-                self.session.replies.end_skip();
-                parser.skip();
-                bytes = 0;
-            }
-        }
-
-        if !self.held.resize(bytes) {
-            self.session.write_error(OVER_BUDGET);
-            self.session.should_close = true;
-        }
-    }
-
-    /// Returns the size in bytes of the largest request that would fit on an empty, idle server.
-    fn request_bytes_max(&self) -> usize {
-        let stored = self
-            .session
-            .service
-            .worker
-            .store()
-            .map_or(u64::MAX, Store::write_bytes_max)
-            .saturating_sub(RECORD_OVERHEAD_BYTES);
-        let inbound = self.session.server.inbound.bytes_max().saturating_add(UNCOUNTED_BYTES / 2);
-        usize::try_from(stored).unwrap_or(usize::MAX).min(inbound)
     }
 }

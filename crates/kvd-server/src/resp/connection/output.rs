@@ -3,8 +3,6 @@
 use std::io;
 
 use kvd_resp::error::is_unknown_outcome;
-use kvd_store::Counted;
-use kvd_store::outbound::{FREE_BYTES, Reservation};
 
 use super::Connection;
 use crate::net::write_output;
@@ -12,21 +10,18 @@ use crate::resp::session::Session;
 use crate::resp::session::pushes::WRITE_BYTES;
 
 impl Connection<'_> {
-    /// Waits for the commits on which the buffered responses depend. Large output is first charged to the response budget,
-    /// because many connections can hold large responses while they wait for the same commit.
-    pub(super) async fn wait_for_commits(&mut self) -> Option<Reservation> {
-        let Connection { timer, session, .. } = self;
-        let is_large = session.output.len() >= FREE_BYTES && session.output.own_len() >= FREE_BYTES;
-        let charged = is_large.then(|| timer.account.get(&session.server.outbound).charge(session.output.own_len()));
-        session.wait_visible().await;
-        charged
+    /// Waits for the commits on which the buffered responses depend.
+    pub(super) async fn wait_for_commits(&mut self) {
+        self.session.settle();
+        self.session.wait_visible().await;
     }
 
     /// Sends all buffered responses, after waiting for their commits.
     pub(super) async fn send(&mut self) -> io::Result<()> {
-        let mut charged = if self.session.must_wait() { self.wait_for_commits().await } else { None };
+        if self.session.must_wait() {
+            self.wait_for_commits().await;
+        }
         let Connection { socket, timer, session, .. } = self;
-        let server = session.server;
 
         if session.replies.muted_from.is_some() {
             session.discard_muted();
@@ -34,29 +29,29 @@ impl Connection<'_> {
         }
         review_errors(session);
 
-        // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared counter.
-        let mut _counted = None;
         while write_output::has_unsent(socket, &session.output) {
             if let Some(bytes) = write_output::write(socket, &mut session.output)? {
                 session.service.traffic.sent_bytes.add(bytes);
+                timer.has_moved(bytes);
                 timer.request_begins();
             } else {
                 timer.reading_is_due();
-                match session.output.own_len() {
-                    // Keep the existing charge, because the buffer does not shrink until all of it is sent.
-                    _ if charged.is_some() => {}
-                    bytes if bytes < FREE_BYTES => _counted = Some(Counted::new(&server.buffers, bytes)),
-                    bytes => charged = Some(timer.account.get(&server.outbound).charge(bytes)),
-                }
+                session.settle();
                 socket.writable().await?;
             }
+        }
+
+        session.refresh_turn();
+        if session.output.capacity() > session.turn_bytes {
+            // The client may stall at any later response, and would then keep the whole buffer.
+            session.output.free();
         }
         Ok(())
     }
 
     /// Sends all responses, then the push messages queued so far.
     pub(super) async fn deliver(&mut self) -> io::Result<()> {
-        self.session.wait_visible().await;
+        self.wait_for_commits().await;
         self.session.discard_muted();
         // CLIENT REPLY does not mute pushes.
         let was_muted = self.session.replies.muted_from.take().is_some();
@@ -66,7 +61,7 @@ impl Connection<'_> {
         let mailbox = self.session.client.mailbox();
         let mut remaining = mailbox.count();
         loop {
-            let messages = mailbox.take(WRITE_BYTES);
+            let messages = mailbox.take(WRITE_BYTES.min(self.session.turn_bytes));
             self.session.write_pushes(&mailbox, &messages);
             self.send().await?;
             mailbox.sent(&messages);

@@ -70,6 +70,7 @@ impl<'s> Connection<'s> {
 
     /// Awaits the work of a request. Fails if the connection fails.
     async fn wait_busy(&mut self, waiting: LocalBoxFuture<'s, Resume<'s>>) -> io::Result<Resume<'s>> {
+        self.session.settle();
         tokio::select! {
             biased;
             resume = waiting => Ok(resume),
@@ -85,7 +86,11 @@ impl<'s> Connection<'s> {
             self.mobility.is_pinned.set(true);
         }
 
+        self.session.output.free();
+        self.session.settle();
+        self.timer.rests();
         let resume = self.wait_for_turn(waiting).await?;
+        self.timer.request_begins();
         if self.needs_admission() {
             self.admit().await;
         }

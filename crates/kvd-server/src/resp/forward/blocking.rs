@@ -37,7 +37,8 @@ pub(crate) async fn start<'s>(
 
     let waiter = Waiter::new(store, Some(number), blocking.keys(), blocking.kind, blocking.group.clone());
     let wait = PartitionExecutor.attempt(session, &waiter, &blocking.command).await?;
-    Ok(wait.map(|wait| block(session, waiter, PartitionExecutor, blocking.clone(), wait)))
+    let Some(wait) = wait else { return Ok(None) };
+    block(session, waiter, PartitionExecutor, blocking.clone(), wait).await.map(Some)
 }
 
 /// Forwards each attempt to the leader of the keys' partition.

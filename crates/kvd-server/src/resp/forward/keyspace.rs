@@ -7,14 +7,14 @@ use kvd_redis::{Action, Scan};
 use kvd_resp::answers;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
-use kvd_store::{Access, Group};
+use kvd_store::{Access, Group, TURN_BYTES_MAX};
 use std::hash::{BuildHasher as _, RandomState};
 
 use super::layout;
 use super::parts::{Part, pass, store_of};
 use crate::resp::access::access_of_action;
 use crate::resp::cursors;
-use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
+use crate::resp::session::Session;
 
 /// The maximum number of partitions that are queried concurrently. It bounds the memory used by responses.
 const AT_ONCE: usize = 16;
@@ -104,7 +104,7 @@ async fn scan_all(
     let mut count = 0;
     let mut next = 0;
     for partition in partitions.into_iter().filter(|partition| *partition >= first) {
-        if count >= scan.count || pages.iter().map(Bytes::len).sum::<usize>() >= OUTPUT_BYTES_MAX {
+        if count >= scan.count || pages.iter().map(Bytes::len).sum::<usize>() >= TURN_BYTES_MAX {
             next = cursors::join(partition, 0);
             break;
         }

@@ -12,13 +12,12 @@ use kvd_resp::encode::Protocol;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_rest::reads::Reads;
-use kvd_store::outbound::{self, FREE_BYTES};
-use kvd_store::{Access, Account, BatchResponse, Group, Published, RespBatch, Route, Store, StoreError};
+use kvd_store::{Access, Account, BatchResponse, CLIENTS, Group, Published, RespBatch, Route, Store, StoreError};
 use tracing::warn;
 
 use crate::resp::access::{access_of, publishing};
 use crate::resp::service::Service;
-use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
+use crate::resp::session::Session;
 
 /// Where a batch runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +36,7 @@ pub(crate) struct Part<'r> {
     plans: Vec<Plan<'r>>,
     /// The responses that have not been passed to the client yet.
     pub(crate) done: BatchResponse,
-    /// The client's account in the response budget.
+    /// The client's account in the clients' budget.
     account: Arc<Account>,
 }
 
@@ -129,7 +128,7 @@ impl Part<'_> {
         let is_resp3 = session.output.protocol() == Protocol::Resp3;
         let batch = RespBatch::new(&session.login.principal, session.database, is_resp3, session.receipt.reads);
         // The session of a forwarded batch has no account. It forwards only the messages of its commits.
-        let account = session.account().map_or_else(|| session.server.outbound.account(), Arc::clone);
+        let account = session.account().map_or_else(|| Account::new(&CLIENTS, None), Arc::clone);
         Part { destination, batch, plans: Vec::new(), done: BatchResponse::default(), account }
     }
 
@@ -162,7 +161,7 @@ impl Part<'_> {
     /// Runs this part's requests before their responses are needed. A request with a large response is left for [`Part::ask`],
     /// so that a pipeline does not buffer a large response from every partition.
     async fn prefetch(&mut self, service: &Service, store: &Store) {
-        if let Ok(done) = outbound::within(OUTPUT_BYTES_MAX + FREE_BYTES, self.run(service, store)).await {
+        if let Some((done, _claims)) = self.account.within(self.account.turn_bytes(), self.run(service, store)).await {
             self.accept(done, service);
         }
     }
@@ -170,8 +169,10 @@ impl Part<'_> {
     /// Sends the remaining requests until the next response is available.
     async fn ask(&mut self, service: &Service, store: &Store) {
         while self.done.answers.is_empty() {
-            let (done, _claims) = self.account.bounded(async || self.run(service, store).await).await;
-            self.accept(done, service);
+            match self.account.bounded(async || self.run(service, store).await).await {
+                Ok((done, _claims)) => self.accept(done, service),
+                Err(no_room) => self.accept(self.batch.first_refused(&StoreError::from(no_room).to_resp("")), service),
+            }
         }
     }
 
@@ -228,16 +229,20 @@ impl<'r> Pending<'r> {
             return true;
         }
 
+        session.settle();
         if !std::mem::replace(&mut self.is_sent, true) && self.parts.len() > 1 {
             join_all(self.parts.iter_mut().map(|part| part.prefetch(session.service, store))).await;
         }
 
         while let Some((index, missing)) = self.order.front_mut() {
-            if session.output.len() >= OUTPUT_BYTES_MAX {
+            if session.is_output_full() {
                 return false;
             }
 
             let part = &mut self.parts[*index];
+            if part.done.answers.is_empty() {
+                session.settle();
+            }
             Box::pin(part.ask(session.service, store)).await;
             if !part.done.messages.is_empty() {
                 Box::pin(publish_all(session, &std::mem::take(&mut part.done.messages))).await;

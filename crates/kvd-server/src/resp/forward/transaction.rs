@@ -9,15 +9,15 @@ use kvd_redis::{Action, CommandSpec, Plan};
 use kvd_resp::answers;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
-use kvd_store::{Access, Group, Route};
+use kvd_store::{Access, Group, Route, TURN_BYTES_MAX};
 use kvd_types::Key;
 
 use super::parts::{self, Destination, Part, pass, store_of};
 use super::{layout, messages};
 use crate::resp::access::{access_of, check_inside};
 use crate::resp::commands::server;
-use crate::resp::commands::transaction::{begin_exec, plan_queued};
-use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
+use crate::resp::commands::transaction::{begin_exec, check_room, plan_queued};
+use crate::resp::session::Session;
 
 pub(crate) async fn watch(
     session: &mut Session<'_>,
@@ -25,6 +25,7 @@ pub(crate) async fn watch(
     request: &Request<'_>,
     keys: &[Key<'_>],
 ) -> Result<(), RespError> {
+    check_room(session)?;
     let store = store_of(session);
     let partitions = store.partitions().expect("only a partitioned store routes requests");
     let earlier = Access::Watch(session.watched.first().map_or(&[], slice::from_ref)).route(partitions);
@@ -49,6 +50,7 @@ pub(crate) async fn watch(
 
 pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Result<(), RespError> {
     let (queue, checks) = begin_exec(session)?;
+    let _charged = session.charge_queue(&queue);
     let store = store_of(session);
     let partitions = store.partitions().expect("only a partitioned store routes requests");
 
@@ -113,7 +115,7 @@ async fn answer_keyless(
     action_bytes: &mut usize,
 ) {
     match plan {
-        Ok(Plan::Action(Action::Messages(_))) if *action_bytes < OUTPUT_BYTES_MAX => {
+        Ok(Plan::Action(Action::Messages(_))) if *action_bytes < TURN_BYTES_MAX => {
             let before = session.output.len();
             messages::ask_nodes_leader(session, request).await.unwrap_or_else(|error| session.output.error(&error));
             *action_bytes += session.output.len() - before;

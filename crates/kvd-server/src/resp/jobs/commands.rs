@@ -19,7 +19,7 @@ use kvd_resp::parse::{Request, Requests};
 use kvd_rest::body::StatsAnswer;
 use kvd_rest::reads::Reads;
 use kvd_script::{Halt, Host};
-use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, RespBatch, StoreError};
+use kvd_store::{Access, Backend, Optimistic, Principal, Published, RespBatch, SMALL_BYTES, StoreError};
 use kvd_types::{Command, Database, Error, Key, Reply};
 use tracing::{debug, info, warn};
 
@@ -40,10 +40,6 @@ const LOGGED_BYTES_MAX: usize = 1 << 10;
 
 /// The maximum number of lines that one run may log.
 const LOGGED_LINES_MAX: usize = 100;
-
-/// The minimum number of copies of a large result while a job runs: one in Lua or the job's output, and one in the
-/// response.
-const COPIES: usize = 2;
 
 const SORT_LEAVES_SLOT: &str = "ERR in a partitioned store, a BY or GET pattern of SORT needs the hash tag of the sorted key \
     before its '*', as in SORT {user1}:ids BY {user1}:weight:*; nothing was done";
@@ -194,13 +190,11 @@ impl Context {
         (self.call, self.messages) = Default::default();
     }
 
-    /// Reserves memory in the response budget for the copies of a large result. Fails if the budget is exhausted.
+    /// Claims the memory for a result that the job copies into its response. Fails if the budget is exhausted.
+    #[inline]
     pub(crate) fn reserve_copies(&self, bytes: usize) -> Result<(), Stop> {
-        let needed = bytes * COPIES;
         match &self.client.claims {
-            // Request twice the memory that is needed, so that a job whose response keeps growing is rerun only a few
-            // times.
-            Some(claims) if bytes >= FREE_BYTES && !claims.covers(needed) => Err(Stop::Budget(2 * needed)),
+            Some(claims) if bytes > SMALL_BYTES && !claims.covers(bytes) => Err(Stop::Budget(bytes)),
             _ => Ok(()),
         }
     }

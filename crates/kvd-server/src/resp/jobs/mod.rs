@@ -20,7 +20,7 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
 use kvd_script::{Digest, Failure, Script};
-use kvd_store::{Access, FREE_BYTES, Store, outbound};
+use kvd_store::{Access, CLIENTS, Refusal, Store, claims};
 use kvd_types::{Check, Error};
 use tokio::time::timeout;
 
@@ -52,6 +52,8 @@ const CONFLICTS_BEFORE_MANY_LANES: u32 = 3;
 /// The number of arguments for which a job without a script gets one additional `script.time_max` of running time.
 const ARGUMENTS_PER_TIME_MAX: usize = 25_000;
 
+const NO_MEMORY: &str = "TRYAGAIN not enough memory for the request; nothing has changed";
+
 /// The job state shared by the connections of one worker.
 #[derive(Default)]
 pub(crate) struct Jobs {
@@ -78,8 +80,8 @@ impl Jobs {
         let job = Job { requests: &[request], checks: &[], deadline: started + BRIEF, supplied: None };
         let mut runner = self.runner.borrow_mut();
         let runner = runner.get_or_insert_with(|| Runner::new(shared));
-        // A large response must wait for the response budget.
-        let is_small = |output_bytes| output_bytes < FREE_BYTES;
+        // A large response must wait for the clients' budget.
+        let is_small = |output_bytes| output_bytes < CLIENTS.turn_bytes();
         let result = store.with_optimistic(|transaction| runner.run(transaction, &job, client, is_small));
         self.busy.set(self.busy.get() + started.elapsed());
 
@@ -140,6 +142,7 @@ impl Jobs {
 
             match result {
                 Ok(done) => return Ok(done),
+                Err(_) if claims::is_refused() => return Err(NO_MEMORY.into()),
                 Err(Stop::Abort(Abort::Conflict(key))) => {
                     conflicts += 1;
                     if conflicts >= CONFLICTS_BEFORE_LONG {
@@ -177,10 +180,10 @@ impl Jobs {
                 Err(Stop::Abort(Abort::Rejected(error))) => return Err(refusal(&error)),
                 Err(Stop::Refused(refusal)) => return Err(refusal),
                 Err(Stop::Budget(bytes)) => {
-                    // Record the response budget's rejection here rather than on the job's thread, which can outlive a
-                    // request that has timed out.
-                    outbound::refuse(bytes);
-                    return Err("TRYAGAIN not enough memory for the response; nothing has changed".into());
+                    // Record the refusal here rather than on the job's thread, which can outlive a request that has timed out.
+                    claims::admit(bytes);
+                    claims::refuse(Refusal::Budget(bytes));
+                    return Err(NO_MEMORY.into());
                 }
             }
         }

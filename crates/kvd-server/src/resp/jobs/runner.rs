@@ -13,7 +13,7 @@ use kvd_resp::error::NO_SCRIPT;
 use kvd_resp::parse::Request;
 use kvd_rest::authorization::ClientCredentials;
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
-use kvd_store::{FREE_BYTES, Optimistic, Principal};
+use kvd_store::{Optimistic, Principal, SMALL_BYTES};
 use kvd_types::Error;
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ const BRIEF_MEMORY_BYTES: usize = 2 << 20;
 const BRIEF_SCRIPT_BYTES_MAX: usize = 64 << 10;
 
 /// The most Lua memory that a blocking thread keeps for its next job.
-const KEPT_MEMORY_BYTES_MAX: usize = 4 << 20;
+const KEPT_MEMORY_BYTES_MAX: usize = 1 << 20;
 
 thread_local! {
     /// The runner of this blocking thread's previous job. It saves creating a Lua state and compiling the script again.
@@ -151,8 +151,8 @@ impl Runner {
             let context = self.context.borrow();
             context.transaction.check_work(output.len())?;
             self.shared.server.config.limits.check_answer(index + 1, output.len()).map_err(Error::from)?;
-            if output.len() >= FREE_BYTES {
-                context.reserve_copies(output.own_len())?;
+            if output.len() > SMALL_BYTES {
+                context.reserve_copies(output.len().min(output.held_bytes()))?;
             }
             if index + 1 < job.requests.len() {
                 context.limit.check()?;
@@ -316,13 +316,17 @@ impl Runner {
 
         let mut reply = std::mem::take(&mut self.reply);
         let result = self.interpreter().run(script, &run, &mut reply);
-        output.extend(&reply);
         if reply.contains(&b'-') {
             output.note_foreign_replies();
         }
         let returned_error = reply.starts_with(b"-");
-        reply.clear();
-        self.reply = reply;
+        if reply.len() < KEPT_BYTES_MAX {
+            output.extend(&reply);
+            reply.clear();
+            self.reply = reply;
+        } else {
+            output.append(reply);
+        }
 
         let mut context = self.context.borrow_mut();
         if result.is_ok() && !returned_error {

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd_resp::parse::Requests;
 use kvd_store::{Store, blocking};
+use kvd_types::scratch;
 use tokio::time::timeout_at;
 
 use super::memory::LuaMemory;
@@ -66,9 +67,13 @@ pub(crate) async fn run(
             requests.push(request);
         }
 
-        let running = blocking::run(move |_| {
+        let running = blocking::run_metered(move |_| {
             // Keep the permit until the job ends, even if the client disconnects.
             let _permit = permit;
+            if has_script && shared.server.config.script_bytes_max.is_none() {
+                // Lua's limit omits the rounding of its blocks, and the script's reply.
+                scratch::reserve(lua_memory.bytes() / 2 * 3)?;
+            }
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, supplied };
             Runner::on_blocking_thread(&shared, Arc::clone(&on_thread.0), lua_memory, |runner| {
                 runner.run(transaction(), &job, client, |_| on_thread.claim()).1

@@ -85,7 +85,7 @@ pub(crate) enum Stop {
     Time,
     /// A script has run out of Lua memory. Contains the memory for the next run.
     Memory(LuaMemory),
-    /// The response memory budget is exhausted. Contains the number of bytes that the job needs to reserve.
+    /// The clients' budget is exhausted. Contains the size of the result that the job must copy.
     Budget(usize),
     /// The run failed with this error for the client.
     Refused(RespError),

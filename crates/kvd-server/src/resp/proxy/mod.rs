@@ -45,6 +45,7 @@ fn encode_request<'a>(to: &mut Vec<u8>, arguments: impl ExactSizeIterator<Item =
     to.extend(format!("*{}\r\n", arguments.len()).into_bytes());
     for argument in arguments {
         to.extend(format!("${}\r\n", argument.len()).into_bytes());
+        to.reserve(argument.len() + 2);
         to.extend_from_slice(argument);
         to.extend_from_slice(b"\r\n");
     }
@@ -126,8 +127,9 @@ pub(crate) async fn proxy(
 
     let mut unsent = BytesMut::from(session.replies.restoring_request());
     unsent.unsplit(input);
+    let release_input = || session.charge_input(0, 0);
     let returned = tokio::select! {
-        returned = relay::relay(socket, &mut upstream, &marker, unsent, stop_requested(stopping)) => returned?,
+        returned = relay::relay(socket, &mut upstream, &marker, (unsent, release_input), stop_requested(stopping)) => returned?,
         () = member.wait_leader_change_with_grace(&leader) => None,
     };
     let Some(returned) = returned else { return Ok(None) };

@@ -13,7 +13,7 @@ use super::hand_back::Marker;
 const READ_BYTES: usize = 8 << 10;
 
 /// Relays `unsent` and the client's later requests to the leader, and its responses to the client. Once `stop` completes, no
-/// more requests are relayed, but the responses to the earlier ones still are.
+/// more requests are relayed, but the responses to the earlier ones still are. `on_sent` is called when `unsent` has been sent.
 ///
 /// Returns `None` when the leader closes the connection. If the leader hands the connection back, returns the bytes that
 /// follow the marker, and then the requests that have not been sent.
@@ -21,7 +21,7 @@ pub(super) async fn relay(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
     leader: &mut (impl AsyncRead + AsyncWrite + Unpin),
     marker: &Marker,
-    mut unsent: BytesMut,
+    (mut unsent, on_sent): (BytesMut, impl FnOnce()),
     stop: impl Future<Output = ()>,
 ) -> io::Result<Option<Vec<u8>>> {
     let (mut from_client, mut to_client) = tokio::io::split(client);
@@ -29,7 +29,7 @@ pub(super) async fn relay(
 
     let sending = async {
         let sent = tokio::select! {
-            sent = relay_requests(&mut from_client, &mut to_leader, &mut unsent) => sent,
+            sent = relay_requests(&mut from_client, &mut to_leader, &mut unsent, on_sent) => sent,
             () = stop => Ok(()),
         };
         // The leader finishes the requests that it has received, and then closes its side.
@@ -58,15 +58,17 @@ async fn relay_requests(
     client: &mut (impl AsyncRead + Unpin),
     leader: &mut (impl AsyncWrite + Unpin),
     unsent: &mut BytesMut,
+    on_sent: impl FnOnce(),
 ) -> io::Result<()> {
+    // The first request can be large, and an idle connection must not keep its memory.
+    leader.write_all_buf(unsent).await?;
+    *unsent = BytesMut::new();
+    on_sent();
+
     loop {
         leader.write_all_buf(unsent).await?;
         leader.flush().await?;
 
-        // The first request can be large, and an idle connection must not keep its memory.
-        if unsent.try_reclaim(4 * READ_BYTES) {
-            *unsent = BytesMut::new();
-        }
         unsent.reserve(READ_BYTES);
         if client.read_buf(unsent).await? == 0 {
             return Ok(());

@@ -5,12 +5,14 @@
 //! |---|---|
 //! | `responses`, `reply_mode` | Holding back replies until their commits are visible, and CLIENT REPLY |
 //! | `login` | Authentication |
+//! | `memory` | The charges in the clients' budget |
 //! | `queue` | The state of MULTI and WATCH |
 //! | `pushes`, `subscriptions`, `tracking` | Push messages: their order, subscriptions, and client-side caching |
 //! | `blocked` | Requests that wait |
 
 pub(crate) mod blocked;
 pub(crate) mod login;
+pub(crate) mod memory;
 pub(crate) mod pushes;
 pub(crate) mod queue;
 pub(crate) mod reply_mode;
@@ -27,11 +29,12 @@ use kvd_redis::CommandSpec;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
 use kvd_rest::reads::Reads;
-use kvd_store::{Access, Account, CommandRef, Context, Executed, LazyAccount, Published, Receipt, Store, StoreError};
+use kvd_store::{Access, Account, CLIENTS, CommandRef, Context, Executed, Published, Receipt, Store, StoreError};
 use kvd_types::{Database, Key, Revision};
 use tokio::time::Instant;
 
 use self::login::Login;
+use self::memory::Memory;
 use self::pushes::Listener;
 use self::queue::{Queue, Watched};
 use self::reply_mode::Replies;
@@ -42,9 +45,6 @@ use super::service::{IoBuffers, Service};
 use crate::net::connection_info::ConnectionInfo;
 use crate::pubsub::order::Turn;
 use crate::state::ServerState;
-
-/// The amount of unsent output, in bytes, at which execution pauses until the client reads its responses.
-pub(crate) const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 /// The state of one client.
 pub(crate) struct Session<'s> {
@@ -58,6 +58,10 @@ pub(crate) struct Session<'s> {
     /// This session's entry in the client registry.
     pub(crate) client: Registered<'s>,
     pub(crate) output: Output,
+    /// `None` in the session of a forwarded batch.
+    pub(crate) memory: Option<Memory>,
+    /// The amount of unsent output, in bytes, at which execution pauses until the client reads its responses.
+    pub(crate) turn_bytes: usize,
     /// The database chosen with SELECT.
     pub(crate) database: Database,
     /// The most recent command.
@@ -67,9 +71,9 @@ pub(crate) struct Session<'s> {
     /// How often that fast path will be skipped.
     pub(crate) gets_to_skip: u8,
     /// The commands queued by MULTI. `None` outside a transaction.
-    pub(crate) queue: Option<Queue<'s>>,
+    pub(crate) queue: Option<Queue>,
     /// The WATCH conditions that must hold for EXEC.
-    pub(crate) watched: Watched<'s>,
+    pub(crate) watched: Watched,
     /// The read consistency level, and what the buffered responses must wait for.
     pub(crate) receipt: Receipt,
     /// The buffered responses that must pass the store's barrier, if any.
@@ -116,8 +120,8 @@ pub(crate) type Outbox = Vec<(Notification, bool)>;
 #[derive(Clone, Copy)]
 pub(crate) struct Origin<'s> {
     pub(crate) info: &'s ConnectionInfo,
-    /// The connection's account in the response budget.
-    pub(crate) account: &'s LazyAccount,
+    /// The connection's account in the clients' budget.
+    pub(crate) account: &'s Arc<Account>,
     /// Whether the commands have arrived in an HTTP request.
     pub(crate) is_http: bool,
 }
@@ -138,12 +142,14 @@ impl<'s> Session<'s> {
             login,
             client,
             output: Output::default(),
+            memory: origin.map(|origin| Memory::new(origin.account)),
+            turn_bytes: CLIENTS.turn_bytes(),
             database: Database::ZERO,
             last_command: None,
             gets_started: None,
             gets_to_skip: 0,
             queue: None,
-            watched: Watched::new(&server.inbound, &service.worker.allowance),
+            watched: Watched::default(),
             receipt: Receipt { position: Position::NONE, leadership: None, reads: server.reads },
             waiting: None,
             confirms: false,
@@ -187,7 +193,7 @@ impl<'s> Session<'s> {
 
     /// Returns the [`LongRun`] for one command. `publishes` says whether messages will follow the command's commit.
     pub(crate) fn long_run(&self, publishes: bool) -> LongRun<'s> {
-        LongRun::new(&self.service.shared, self.store, self.lazy_account(), publishes)
+        LongRun::new(&self.service.shared, self.store, publishes)
     }
 
     /// Authorizes a command that the server executes without the store.
@@ -205,13 +211,8 @@ impl<'s> Session<'s> {
         error.into().to_resp(self.last_command.map_or("", |spec| spec.name))
     }
 
-    /// Returns the client's account in the response budget. A forwarded batch has none, because its sender accounts for it.
+    /// Returns the client's account. A forwarded batch has none, because it runs with the claims of its sender.
     pub(crate) fn account(&self) -> Option<&'s Arc<Account>> {
-        Some(self.lazy_account()?.get(&self.server.outbound))
-    }
-
-    /// Like `account`, but does not create the account.
-    pub(crate) fn lazy_account(&self) -> Option<&'s LazyAccount> {
         Some(self.origin?.account)
     }
 
@@ -241,8 +242,8 @@ impl<'s> Session<'s> {
     }
 
     /// Borrows I/O buffers from the worker's pool.
-    pub(crate) fn acquire_buffers(&mut self) -> IoBuffers {
-        let mut buffers = self.service.acquire_buffers();
+    pub(crate) fn acquire_buffers(&mut self, read_bytes: usize) -> IoBuffers {
+        let mut buffers = self.service.acquire_buffers(read_bytes);
         let protocol = self.output.protocol();
         std::mem::swap(&mut self.output, &mut buffers.output);
         self.output.set_protocol(protocol);
@@ -254,6 +255,8 @@ impl<'s> Session<'s> {
         let protocol = self.output.protocol();
         buffers.output = std::mem::replace(&mut self.output, Output::new(protocol));
         self.service.release_buffers(buffers);
+        self.set_input_bytes(0);
+        self.settle();
     }
 
     /// Refreshes the session's view of the store: whether it has loaded, whether this member leads, and what responses must
@@ -302,7 +305,7 @@ impl<'s> Session<'s> {
     }
 
     /// Ends the transaction, clears the watched keys, and returns the queue.
-    pub(crate) fn end_transaction(&mut self) -> Option<Queue<'s>> {
+    pub(crate) fn end_transaction(&mut self) -> Option<Queue> {
         self.client.info().queued = None;
         self.watched.take();
         self.queue.take()

@@ -84,6 +84,7 @@ impl<'s> Session<'s> {
             channels: listener.subscriptions.count(Naming::Channel),
             patterns: listener.subscriptions.count(Naming::Pattern),
             shard_channels: listener.subscriptions.count(Naming::Shard),
+            name_bytes: listener.subscriptions.bytes(),
             tracking_flags: listener.tracking.as_ref().map_or("", Tracking::flags),
             redirect: listener.tracking.as_ref().map_or(0, Tracking::redirect_id),
         });

@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 use kvd_redis::CommandSpec;
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
-use kvd_store::{Allowance, Budget, Reserved};
 use kvd_types::{Check, Condition, Database, Error, Key, Limit, LimitExceeded, Limits};
 
-/// The error for an exhausted inbound budget.
-pub(crate) const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory \
-     left under memory.max; try again";
+/// The memory of a watched key, apart from its name.
+const WATCHED_KEY_BYTES: usize = 128;
 
 /// The requests queued since MULTI.
-pub(crate) struct Queue<'s> {
+pub(crate) struct Queue {
     pub(crate) requests: Requests,
     pub(crate) specs: Vec<&'static CommandSpec>,
     /// The total size of the arguments.
@@ -24,11 +22,9 @@ pub(crate) struct Queue<'s> {
     pub(crate) database: Database,
     /// Whether a request was rejected while queuing, which makes EXEC fail.
     pub(crate) has_failed: bool,
-    /// The queue's reservation in the inbound budget.
-    pub(crate) held: Reserved<'s>,
 }
 
-impl Queue<'_> {
+impl Queue {
     /// Returns the queued requests with their command specifications.
     pub(crate) fn queued(&self) -> impl Iterator<Item = (&'static CommandSpec, Request<'_>)> {
         self.specs.iter().copied().zip(self.requests.iter())
@@ -36,28 +32,24 @@ impl Queue<'_> {
 }
 
 /// The watched keys and the conditions that must hold for EXEC.
-pub(crate) struct Watched<'s> {
+#[derive(Default)]
+pub(crate) struct Watched {
     conditions: BTreeMap<Key<'static>, Condition>,
     /// The total length of the watched keys.
     pub(crate) bytes: usize,
-    /// The keys' reservation in the inbound budget.
-    pub(crate) held: Reserved<'s>,
-    allowance: &'s Allowance,
 }
 
-impl<'s> Watched<'s> {
-    pub(crate) fn new(budget: &'s Budget, allowance: &'s Allowance) -> Watched<'s> {
-        Watched { conditions: BTreeMap::new(), bytes: 0, held: budget.reserve(), allowance }
+impl Watched {
+    #[inline]
+    pub(crate) fn kept_bytes(&self) -> usize {
+        self.bytes + self.conditions.len() * WATCHED_KEY_BYTES
     }
 
-    /// Checks the limits and reserves memory for one more watched key.
-    fn reserve(&mut self, key: &Key<'_>, limits: &Limits) -> Result<(), RespError> {
+    /// Checks the limits for one more watched key, and counts it.
+    fn count(&mut self, key: &Key<'_>, limits: &Limits) -> Result<(), RespError> {
         let bytes = self.bytes + key.len();
         let is_within = check_ops(limits, self.conditions.len() + 1).and(limits.check_batch_bytes(bytes));
         is_within.map_err(|error| refusal(&Error::LimitExceeded(error)))?;
-        if !self.held.resize_with(self.allowance, bytes) {
-            return Err(OVER_BUDGET.into());
-        }
         self.bytes = bytes;
         Ok(())
     }
@@ -66,7 +58,7 @@ impl<'s> Watched<'s> {
     /// if a limit is exceeded.
     pub(crate) fn add(&mut self, Check { key, condition }: Check<'static>, limits: &Limits) -> Result<(), RespError> {
         if !self.conditions.contains_key(&key) {
-            self.reserve(&key, limits)?;
+            self.count(&key, limits)?;
             self.conditions.insert(key, condition);
         }
         Ok(())
@@ -84,7 +76,6 @@ impl<'s> Watched<'s> {
         }
 
         self.bytes = 0;
-        self.held.resize(0);
         let conditions = std::mem::take(&mut self.conditions);
         conditions.into_iter().map(|(key, condition)| Check { key, condition }).collect()
     }

@@ -84,6 +84,10 @@ impl<'s> Subscriptions<'s> {
         self.names[naming as usize].len()
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.memory.bytes
+    }
+
     pub(crate) fn total(&self) -> usize {
         self.names.iter().map(BTreeSet::len).sum()
     }

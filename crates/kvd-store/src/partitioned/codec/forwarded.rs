@@ -216,6 +216,10 @@ impl Rpc for Forwarded {
             AccessKind::Begin => Repetition::Harmless,
         }
     }
+
+    fn failure(&self, error: &StoreError) -> Option<ForwardedResponse> {
+        Some(Problem::from(error.clone()).respond("forwarded").into())
+    }
 }
 
 impl<C> Encode<C> for Headers {

@@ -15,6 +15,7 @@ use minicbor::{Decode, Encode};
 
 use crate::access::Access;
 use crate::auth::authorize::Principal;
+use crate::error::StoreError;
 use crate::partitioned::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 
 /// A batch of RESP requests that run in order.
@@ -215,6 +216,11 @@ impl RespBatch {
         let answers = format!("-{text}\r\n").repeat(if self.watched.is_some() { 1 } else { count });
         BatchResponse { count, answers: answers.into(), ..BatchResponse::default() }
     }
+
+    /// Returns a response in which only the first request fails, or else the whole transaction.
+    pub fn first_refused(&self, text: &str) -> BatchResponse {
+        self.refused(if self.watched.is_some() { self.requests.len() } else { 1 }, text)
+    }
 }
 
 impl Rpc for RespBatch {
@@ -236,6 +242,10 @@ impl Rpc for RespBatch {
 
     fn repetition(&self) -> Repetition {
         if self.may_write { Repetition::IfNoMemory } else { Repetition::Read }
+    }
+
+    fn failure(&self, error: &StoreError) -> Option<BatchResponse> {
+        Some(self.first_refused(&error.to_resp("")))
     }
 }
 

@@ -28,7 +28,7 @@ use self::steps::LeaderNetwork;
 use super::admission::Weight;
 use super::router::{Failed, Partitioned, no_response};
 use super::rpc::{Group, WirePrincipal};
-use crate::budget::outbound;
+use crate::budget::claims::{self, Refusal};
 use crate::error::StoreError;
 
 /// How a request accesses its keys.
@@ -93,25 +93,25 @@ impl Partitioned {
             Intent::LocalRead | Intent::Read => {
                 let found = self.admission.run(weight, pin!(kvd_two_phase::read(&network, lamport_clock, plan))).await;
                 let found = found.map_err(|failure| self.error_of(failure))?;
-                if !outbound::claim(outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
+                if !claims::claim(claims::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
                     return Err(StoreError::NoResponseMemory);
                 }
                 (work(found).await.0, PerPartition::new())
             }
             Intent::Write | Intent::WriteWithRevisions => {
                 let admitted = async |found: PerPartition<ReadResult>| {
-                    let bytes = outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum());
+                    let bytes = claims::encoded_bytes(found.values().map(ReadResult::bytes).sum());
                     let admission = check_access(&found, writer);
-                    let worked = if outbound::admit(bytes) { Some(work(found).await) } else { None };
+                    let worked = if claims::admit(bytes) { Some(work(found).await) } else { None };
 
                     // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
                     // refused request, which would include the RPCs that release the locks.
-                    match (outbound::take_refusal(), worked) {
+                    match (claims::take_refusal(), worked) {
                         (None, Some((done, changes))) => match admission {
                             Err(refusal) if !changes.is_empty() => (Ok(Err(refusal)), PerPartition::new()),
                             _ => (Ok(Ok(done)), changes),
                         },
-                        (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),
+                        (refusal, _) => (Err(refusal.unwrap_or(Refusal::Budget(bytes))), PerPartition::new()),
                     }
                 };
                 let written = self
@@ -120,8 +120,8 @@ impl Partitioned {
                     .await;
                 match written.map_err(|failure| self.error_of(failure))? {
                     (Ok(done), applied) => (done?, applied),
-                    (Err(needed), _) => {
-                        outbound::refuse(needed);
+                    (Err(refusal), _) => {
+                        claims::refuse(refusal);
                         return Err(StoreError::NoResponseMemory);
                     }
                 }

@@ -1,0 +1,142 @@
+//! Reserves the memory for a connection's input before it is read.
+
+use std::io;
+
+use kvd_resp::error::never_fits;
+use kvd_resp::parse::{LARGE_BYTES, Parser};
+use kvd_store::{NoRoom, SMALL_BYTES, Store};
+use kvd_types::RECORD_OVERHEAD_BYTES;
+
+use super::Connection;
+use crate::resp::service::{IoBuffers, READ_BYTES, SHORT_READ_BYTES};
+
+/// The bytes of a request that do not count against `limits.inbound_bytes_max`. They leave space for the framing around a
+/// maximum-size value.
+const UNCOUNTED_BYTES: usize = 4 << 10;
+
+/// The memory that a short argument needs while its request runs, besides the parser's own.
+const PLANNED_ARGUMENT_BYTES: usize = 80;
+
+/// A long request reserves its memory in steps of this size.
+const STEP_BYTES: usize = 256 << 10;
+
+/// The number of short reads after which a connection stops using large buffers.
+const SHORT_READS_MAX: u8 = 64;
+
+impl Connection<'_> {
+    /// Returns how much to read at once. Most clients send short requests, and a blocked client keeps its buffer.
+    #[inline]
+    pub(super) fn read_bytes(&self) -> usize {
+        if self.short_reads_left > 0 && !self.session.is_frugal() { READ_BYTES } else { SHORT_READ_BYTES }
+    }
+
+    #[inline]
+    pub(super) fn note_read(&mut self, bytes: usize) {
+        self.short_reads_left =
+            if bytes >= SHORT_READ_BYTES / 2 { SHORT_READS_MAX } else { self.short_reads_left.saturating_sub(1) };
+        self.session.service.traffic.received_bytes.add(bytes);
+        self.timer.has_moved(bytes);
+    }
+
+    /// Returns whether the next read needs a reservation, because the session keeps what it has read before.
+    #[inline]
+    pub(super) fn keeps_input(&self, is_amid_request: bool) -> bool {
+        is_amid_request || self.session.transaction_bytes() > SMALL_BYTES
+    }
+
+    /// Waits until the client has sent more, and until the budget has memory for it. A request for which the process has no room is
+    /// rejected and skipped.
+    pub(super) async fn reserve_input(&mut self, parser: &mut Parser, buffers: &IoBuffers) -> io::Result<()> {
+        // A client that has nothing to send must count as stalled, and not as waiting for memory.
+        self.session.settle();
+        self.socket.readable().await?;
+        self.timer.request_begins();
+        self.session.refresh_turn();
+
+        let is_amid_request = parser.is_amid_request(&buffers.input);
+        if let Err(no_room) = self.reserve_next_read(parser, buffers).await {
+            let is_request_too_large =
+                parser.announced().is_some_and(|(bytes, _)| bytes >= self.session.transaction_bytes());
+            if is_amid_request && is_request_too_large {
+                self.skip_request(parser, &self.session.error(no_room));
+                self.send().await?;
+            } else if let Some(memory) = &mut self.session.memory {
+                memory.no_room = Some(no_room);
+            }
+        }
+
+        if is_amid_request {
+            self.timer.rest_is_due();
+        }
+        Ok(())
+    }
+
+    async fn reserve_next_read(&mut self, parser: &Parser, buffers: &IoBuffers) -> Result<(), NoRoom> {
+        // A request runs with a copy of its short arguments.
+        let short_bytes = buffers.input.len() + self.read_bytes();
+        let mut bytes = 2 * short_bytes + parser.arguments() * PLANNED_ARGUMENT_BYTES + parser.list_bytes();
+        if bytes > STEP_BYTES {
+            bytes = bytes.next_multiple_of(STEP_BYTES);
+        }
+        bytes += parser.announced_large_bytes();
+
+        // EXEC needs as much again as the queue.
+        let transaction_bytes = self.session.transaction_bytes();
+        let used_bytes = buffers.input.len() + parser.kept_bytes() + transaction_bytes;
+        let Some(memory) = &mut self.session.memory else { return Ok(()) };
+        memory.buffers.reserve_beyond(used_bytes, bytes + 2 * transaction_bytes).await?;
+        memory.input_bytes = bytes + transaction_bytes;
+        Ok(())
+    }
+
+    /// Records the memory of the parsed requests. They keep what was reserved while they arrived.
+    #[inline]
+    pub(super) fn charge_requests(&mut self, buffers: &IoBuffers) {
+        let Some(memory) = &mut self.session.memory else { return };
+        let value_bytes = buffers.requests.large_bytes();
+        let input_bytes = memory.input_bytes.saturating_sub(value_bytes).max(buffers.input_bytes());
+        memory.input_bytes = input_bytes;
+        if value_bytes > 0 {
+            self.session.charge_input(input_bytes, value_bytes);
+        }
+    }
+
+    /// Records that the parsed requests have been freed.
+    #[inline]
+    pub(super) fn release_requests(&mut self, parser: &Parser, buffers: &IoBuffers) {
+        let Some(memory) = &mut self.session.memory else { return };
+        memory.values.set(0);
+        memory.input_bytes = buffers.input_bytes() + parser.kept_bytes();
+    }
+
+    /// Rejects and skips an incomplete request that would not fit even in an empty, idle server.
+    pub(super) fn check_partial_request(&mut self, parser: &mut Parser, input: &[u8]) {
+        let Some((announced, value)) = parser.announced().filter(|_| parser.is_amid_request(input)) else { return };
+        let bytes = input.len() + parser.kept_bytes();
+        if announced.max(bytes) < LARGE_BYTES {
+            return;
+        }
+
+        let is_over = bytes.saturating_sub(UNCOUNTED_BYTES) > self.session.server.request_bytes_max();
+        let value_bytes_max = if is_over { 0 } else { self.request_bytes_max().saturating_sub(announced - value) };
+        if value > value_bytes_max || is_over {
+            self.skip_request(parser, &never_fits(value, value_bytes_max));
+        }
+    }
+
+    fn skip_request(&mut self, parser: &mut Parser, error: &str) {
+        self.session.fail_queue();
+        self.session.write_error(error);
+        self.session.replies.end_skip();
+        self.session.set_input_bytes(0);
+        parser.skip();
+    }
+
+    /// Returns the size in bytes of the largest request that would fit on an empty, idle server.
+    fn request_bytes_max(&self) -> usize {
+        let write_bytes_max = self.session.service.worker.store().map_or(u64::MAX, Store::write_bytes_max);
+        let stored = write_bytes_max.saturating_sub(RECORD_OVERHEAD_BYTES);
+        let inbound = self.session.server.request_bytes_max().saturating_add(UNCOUNTED_BYTES / 2);
+        usize::try_from(stored).unwrap_or(usize::MAX).min(inbound)
+    }
+}

@@ -1,0 +1,68 @@
+//! Derives the size of a budget from `memory.max` and from the resident memory of the process.
+
+/// The memory that a client may hold without a charge. It is a part of the cost of a connection.
+pub const SMALL_BYTES: usize = 4 << 10;
+
+/// What a client may allocate without asking, while little of the budget is in use and while much is.
+pub const TURN_BYTES_MAX: usize = 1 << 20;
+pub(super) const TURN_BYTES_BUSY: usize = 64 << 10;
+
+/// The clients share at least this many bytes plus `memory.max` divided by `SHARED_SHARE`.
+const SHARED_BYTES_MIN: usize = 8 << 20;
+const SHARED_SHARE: usize = 12;
+
+/// A loan of this many bytes plus `memory.max` divided by `LOAN_SHARE` is never refused.
+const LOAN_BYTES_MIN: usize = 24 << 20;
+const LOAN_SHARE: usize = 64;
+
+/// The distance from the bound at which no further large work starts.
+const MARGIN_BYTES: usize = 12 << 20;
+
+/// The state of the process's memory, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    /// `memory.max`, or `usize::MAX` if there is no limit.
+    pub(crate) memory_max: usize,
+    /// The resident memory that the process must not exceed.
+    pub(crate) bound: usize,
+    /// How much a cache evicts at most to make room for a request.
+    pub(crate) evictable: usize,
+    pub(crate) resident: usize,
+    /// What the other budgets of the process hold.
+    pub(crate) held_elsewhere: usize,
+}
+
+impl Sizes {
+    pub(crate) const UNLIMITED: Sizes =
+        Sizes { memory_max: usize::MAX, bound: usize::MAX, evictable: 0, resident: 0, held_elsewhere: 0 };
+
+    /// Returns the memory that the clients share. They may also use the part of `memory.max` that is free.
+    pub(super) fn shared_bytes(&self) -> usize {
+        self.shared_bytes_min().max(self.memory_max.saturating_sub(self.resident))
+    }
+
+    fn shared_bytes_min(&self) -> usize {
+        SHARED_BYTES_MIN + self.memory_max / SHARED_SHARE
+    }
+
+    pub(super) fn assured_loan_bytes(&self) -> usize {
+        LOAN_BYTES_MIN + self.memory_max / LOAN_SHARE
+    }
+
+    /// Returns how much the clients may hold before they displace stored data. A tiny store has no such allowance.
+    pub(crate) fn exempt_bytes(&self) -> usize {
+        let bytes_max = self.memory_max.saturating_sub(SHARED_BYTES_MIN) / 2;
+        bytes_max.min(self.shared_bytes_min() + self.assured_loan_bytes())
+    }
+
+    /// Returns these sizes for the borrower. It must leave room for the `running_bytes` of other clients, which may not have been
+    /// allocated yet. The waiters release nothing before it has finished, so it may use a part of the margin in their place.
+    pub(super) fn for_borrower(self, waiting_bytes: usize, running_bytes: usize) -> Sizes {
+        Sizes { bound: (self.bound + waiting_bytes.min(MARGIN_BYTES / 2)).saturating_sub(running_bytes), ..self }
+    }
+
+    /// Returns by how much the process may grow. It is 0 near the bound.
+    pub(crate) fn room(&self) -> usize {
+        self.bound.saturating_sub(MARGIN_BYTES).saturating_sub(self.resident)
+    }
+}

@@ -1,0 +1,219 @@
+//! Tests a budget against a simulated process, with a paused clock.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use kvd_engine::Buffers;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::account::{Account, Charge};
+use super::claims::claim;
+use super::ledger::{Budget, Process, ROOM_TIMEOUT};
+use super::sizes::{SMALL_BYTES, Sizes, TURN_BYTES_MAX};
+
+const MIB: usize = 1 << 20;
+
+/// A full server. Its clients share 18 MiB, and the process has room for 60 MiB.
+const FULL: Sizes =
+    Sizes { memory_max: 120 * MIB, bound: 202 * MIB, evictable: 0, resident: 130 * MIB, held_elsewhere: 0 };
+const SHARED_BYTES: usize = 18 * MIB;
+
+/// A budget, and the resident memory that it measures.
+struct Server {
+    budget: &'static Budget,
+    process: Arc<Process>,
+    resident: Arc<AtomicUsize>,
+}
+
+impl Server {
+    fn full() -> Server {
+        let resident = Arc::new(AtomicUsize::new(FULL.resident));
+        let measured = Arc::clone(&resident);
+        let process = Process::new(move |_| measured.load(SeqCst));
+        let budget = Box::leak(Box::new(Budget::new(Buffers::default(), &process)));
+        budget.observe(FULL);
+        Server { budget, process, resident }
+    }
+
+    fn set_resident(&self, resident: usize) {
+        self.resident.store(resident, SeqCst);
+        self.budget.observe(Sizes { resident, ..FULL });
+    }
+
+    fn account(&self) -> Arc<Account> {
+        Account::new(self.budget, None)
+    }
+
+    /// Returns a new client's reservation, which must need no wait.
+    #[track_caller]
+    fn reserved(&self, bytes: usize) -> Charge {
+        let mut charge = self.account().charge_for_work();
+        assert!(charge.try_reserve(bytes));
+        charge
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_client_at_a_time_exceeds_the_shared_part() {
+    let server = Server::full();
+    let shared = server.reserved(SHARED_BYTES);
+    let loan = server.reserved(30 * MIB);
+
+    let mut third = server.account().charge();
+    let mut reserving = Box::pin(third.reserve(30 * MIB));
+    assert!(timeout(Duration::from_secs(60), &mut reserving).await.is_err());
+    assert_eq!(server.budget.stats().waiting, 1);
+    assert!(shared.account().blocks_others() && loan.account().blocks_others());
+
+    drop(loan);
+    assert_eq!(reserving.await, Ok(()));
+    assert_eq!(server.budget.stats().held_bytes, SHARED_BYTES + 30 * MIB);
+    assert!(!shared.account().blocks_others());
+}
+
+#[test]
+fn small_work_passes_an_exhausted_budget() {
+    let server = Server::full();
+    let mut stalled = server.account().charge();
+    stalled.set(2 * SHARED_BYTES);
+    let _loan = server.reserved(2 * MIB);
+    assert_eq!(server.budget.turn_bytes(), SMALL_BYTES);
+
+    let mut charge = server.account().charge();
+    assert!(charge.try_reserve(SMALL_BYTES));
+    assert!(!charge.try_reserve(SMALL_BYTES + 1));
+    assert!(!charge.account().blocks_others());
+
+    drop(stalled);
+    assert_eq!(server.budget.turn_bytes(), TURN_BYTES_MAX);
+}
+
+#[test]
+fn the_exempt_amount_belongs_to_the_worker() {
+    let server = Server::full();
+    let allowance = Arc::default();
+
+    let mut charges: Vec<_> =
+        (0..100).map(|_| Account::new(server.budget, Some(Arc::clone(&allowance))).charge()).collect();
+    for charge in &mut charges {
+        charge.set(64 << 10);
+    }
+
+    assert_eq!(server.budget.stats().held_bytes, 100 * (64 << 10) - MIB);
+    assert!(charges.iter().all(|charge| charge.account().held_bytes() == 64 << 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_cannot_fit_alone_fails_at_once() {
+    let server = Server::full();
+    let mut charge = server.account().charge();
+
+    let error = charge.reserve(61 * MIB).now_or_never().unwrap().unwrap_err();
+
+    assert_eq!((error.needed_bytes, error.free_bytes), (61 * MIB, 60 * MIB));
+    assert_eq!(server.budget.stats().held_bytes, 0);
+    server.reserved(60 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_work_waits_near_the_bound_whatever_the_charges_say() {
+    let server = Server::full();
+    let mut charge = server.account().charge();
+    server.set_resident(195 * MIB);
+
+    let mut reserving = Box::pin(charge.reserve(MIB));
+    assert!(timeout(ROOM_TIMEOUT / 2, &mut reserving).await.is_err());
+
+    server.set_resident(FULL.resident);
+    assert_eq!(timeout(Duration::from_millis(50), reserving).await, Ok(Ok(())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_waits_for_room_needs_the_memory_of_other_budgets() {
+    let server = Server::full();
+    let other_budget = Box::leak(Box::new(Budget::new(Buffers::default(), &server.process)));
+    let mut idle = Account::new(other_budget, None).charge();
+    idle.set(10 * MIB);
+    server.set_resident(180 * MIB);
+    assert!(!idle.account().blocks_others());
+
+    let mut charge = server.account().charge();
+    let mut reserving = Box::pin(charge.reserve(15 * MIB));
+    assert!(timeout(ROOM_TIMEOUT / 2, &mut reserving).await.is_err());
+
+    assert!(idle.account().blocks_others());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lasting_shortage_does_not_stop_the_server() {
+    let server = Server::full();
+    server.set_resident(195 * MIB);
+    let start = Instant::now();
+
+    for _ in 0..3 {
+        assert_eq!(server.account().charge().reserve(MIB).await, Ok(()));
+    }
+
+    assert!((ROOM_TIMEOUT..2 * ROOM_TIMEOUT).contains(&start.elapsed()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_attempt_is_repeated_after_a_wait() {
+    let server = Server::full();
+    let others = (server.reserved(SHARED_BYTES), server.reserved(30 * MIB));
+    let account = server.account();
+
+    let mut outcomes = Vec::new();
+    let release = async {
+        sleep(Duration::from_secs(1)).await;
+        drop(others);
+    };
+    let (result, ()) = tokio::join!(account.bounded(async || outcomes.push(claim(3 * MIB))), release);
+
+    assert_eq!(outcomes, [false, true]);
+    assert!(account.held_bytes() >= 6 * MIB);
+    drop(result.unwrap());
+    assert_eq!(account.held_bytes(), 0);
+}
+
+/// Clients hold memory while they wait for more, with one or two charges, and some give up at a random time.
+#[tokio::test(start_paused = true)]
+async fn random_clients_all_finish_within_the_budget() {
+    const CHARGE_BYTES_MAX: usize = 10 * MIB;
+
+    for seed in 0..200 {
+        let server = Server::full();
+        let grow = async |account: &Arc<Account>, mut random: fastrand::Rng| {
+            let mut charge = account.charge();
+            while charge.bytes() < CHARGE_BYTES_MAX && random.u8(..4) > 0 {
+                let bytes = random.usize(charge.bytes().max(TURN_BYTES_MAX) + 1..=CHARGE_BYTES_MAX);
+                charge.reserve(bytes).await.unwrap();
+
+                let held_bytes = server.budget.stats().held_bytes;
+                assert!(held_bytes <= SHARED_BYTES + 2 * CHARGE_BYTES_MAX, "seed {seed}: {held_bytes} bytes");
+                sleep(Duration::from_millis(random.u64(..5))).await;
+            }
+        };
+        let client = async |mut random: fastrand::Rng| {
+            let account = server.account();
+            for _ in 0..5 {
+                let patience = Duration::from_millis(if random.u8(..5) == 0 { random.u64(..50) } else { 1 << 30 });
+                let charges = (0..random.usize(1..=2)).map(|_| grow(&account, random.fork()));
+                let is_cancelled = timeout(patience, join_all(charges)).await.is_err();
+                assert!(!is_cancelled || patience.as_secs() == 0, "seed {seed}: a client waits forever");
+            }
+        };
+
+        let mut random = fastrand::Rng::with_seed(seed);
+        join_all((0..20).map(|_| client(random.fork()))).await;
+
+        let stats = server.budget.stats();
+        assert_eq!((stats.held_bytes, stats.waiting, server.budget.buffers.bytes()), (0, 0, 0), "seed {seed}");
+        assert!(stats.waits > 0, "seed {seed}");
+        server.reserved(60 * MIB);
+    }
+}
