@@ -168,6 +168,16 @@ declare namespace Api {
       buffers: number;
       rss: number | null;
     };
+    client_memory: {
+      budget_bytes: number;
+      connection_bytes: number;
+      forwarded_bytes: number;
+      transaction_bytes: number;
+      message_bytes: number;
+      waiting: number;
+      closed: number;
+      largest: { client: string | null; bytes: number }[];
+    };
     backup?: { interval_s: number; last_success_s: number | null; failures: number };
     durability: {
       policy: string;

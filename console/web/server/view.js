@@ -28,6 +28,7 @@ export function ServerView({ info, access, health }) {
       <h1 class="hidden">Server</h1>
       <${Card} title="Server" error=${error}><${Facts} facts=${facts} /><//>
       <${Card} title="Memory" error=${error}>${stats && html`<${Memory} ...${stats.memory} />`}<//>
+      <${Card} title="Held by clients" error=${error}>${stats && html`<${ClientMemory} memory=${stats.client_memory} />`}<//>
       <${Card} title="Your access">${access.whoami && html`<${Permissions} access=${access} />`}<//>
       ${(isCluster || isPartitioned) && html`<${Members} health=${health} isPartitioned=${isPartitioned} />`}
       ${isPartitioned && html`<${Partitions} />`}
@@ -66,6 +67,22 @@ function Memory({ used, limit, index, history, retired, buffers, rss }) {
     "Process (RSS)": size(rss),
   };
   return html`<${Facts} facts=${facts} />`;
+}
+
+/** @param {{ memory: Api.Stats["client_memory"] }} props */
+function ClientMemory({ memory }) {
+  const facts = {
+    Connections: `${size(memory.connection_bytes)} of ${size(memory.budget_bytes)}`,
+    "Forwarded requests": memory.forwarded_bytes > 0 && size(memory.forwarded_bytes),
+    "Open transactions": size(memory.transaction_bytes),
+    Messages: size(memory.message_bytes),
+    "Waiting requests": count(memory.waiting),
+    "Closed connections": count(memory.closed),
+  };
+  const rows = memory.largest.map(({ client, bytes }) => [client ?? "–", size(bytes)]);
+  return html`
+    <${Facts} facts=${facts} />
+    <${Table} columns=${["Client", "Memory#"]} rows=${rows} empty="No connection holds more than a few kilobytes." />`;
 }
 
 /** @param {{ access: ViewProps["access"] }} props */
