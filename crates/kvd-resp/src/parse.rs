@@ -150,8 +150,8 @@ impl Parser {
         self.missing > 0 || self.at < input.len()
     }
 
-    /// Returns the buffer for the rest of the current large argument, and allocates it. The caller must fill it before reading any
-    /// other input.
+    /// Returns the buffer for the rest of the current large argument, and allocates it. The caller must fill it before reading
+    /// any other input.
     pub fn large(&mut self) -> Option<Limit<&mut Vec<u8>>> {
         let large = self.large.as_mut()?;
         let len = self.bulk?;

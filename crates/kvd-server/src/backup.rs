@@ -113,7 +113,8 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
     let export = Export { prefix: Key::empty(), all_databases: true, sorted: false, format: Format::Cbor };
     let account = Account::new(&CLIENTS, None);
     match store.export(&Context::new(&Principal::Anyone, &server.config.limits), export, Some(&account)).await? {
-        Exporting::Local { revision, first: mut next, .. } => {
+        Exporting::Local { revision, first, .. } => {
+            let mut next = first.map(|first| *first);
             send(replies, origin(revision.0)).await;
             while let Some((chunk, charge)) = next.take() {
                 // A slow backup cannot be closed like a stalled client, so it must not keep a loan while it waits.

@@ -220,7 +220,7 @@ impl ServerState {
         change(&mut settings);
 
         let memory = settings.current();
-        self.request_bytes_max.store(settings.inbound_bytes_max(), Ordering::Relaxed); // Relaxed: the limit publishes no other data.
+        self.request_bytes_max.store(settings.inbound_bytes_max(), Ordering::Relaxed); // Relaxed: only a size
         CLIENTS.set_shared_bytes_max(settings.inbound_bytes_max());
         kvd_store::heap::change(|heap| {
             heap.memory_bytes_max = memory.bytes_max();

@@ -15,7 +15,7 @@ use crate::state::ServerState;
 
 /// Fills in the fields that describe the process.
 pub(crate) fn with_process(server: &ServerState, mut stats: StatsAnswer) -> StatsAnswer {
-    stats.memory.rss = Some(kvd_store::heap::resident_memory().bytes);
+    stats.memory.rss = Some(kvd_store::resident_memory().bytes);
     stats.connections = server.connections_open() as u64;
     stats.auth_failures = server.auth.failures.count();
     stats.certificate_expires_s = server.tls.load().as_ref().map(|tls| tls.expires_s);

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use kvd_engine::{Awaited, Waiter};
 use tracing::error;
 
-use crate::budget::claims::Claims;
+use crate::budget::claims::{Claims, Delegation};
 use crate::error::StoreError;
 
 /// The size from which a request is parsed, executed or encoded on a blocking thread. Parsing this much takes about a
@@ -49,9 +49,9 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'st
 pub async fn run_metered<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'static) -> Result<T, StoreError> {
     let Some(claims) = Claims::current() else { return run(work).await };
 
-    let metering = Arc::clone(&claims);
-    let result = run(move |awaited| metering.metered(|| work(awaited))).await?;
-    if claims.refusal().is_some() { Err(StoreError::NoResponseMemory) } else { Ok(result) }
+    let delegation = Delegation::new(claims);
+    let result = run(delegation.metered(work)).await?;
+    if delegation.is_refused() { Err(StoreError::NoResponseMemory) } else { Ok(result) }
 }
 
 /// Runs `work` on the blocking thread pool if it processes at least [`LONG_WORK_BYTES`], and on this thread otherwise.

@@ -8,7 +8,7 @@
 //! | Free blocks between used ones | Records move to denser pages. Near the bound, writers slow down until that is done. |
 //! | Free parts of huge pages | The process gets no further huge pages. |
 //!
-//! The thread also tells the clients' budgets how much memory the process has left.
+//! The thread also reports the free memory of the process to the clients' budgets.
 //!
 //! The allocator belongs to the process, so the thread runs until the process ends. It also covers stores that are loading.
 
@@ -20,11 +20,11 @@ use anyhow::Context as _;
 use kvd_alloc::{Relocator, Usage};
 use kvd_config::resident_bytes_max;
 use kvd_engine::{Defragmentation, Heap};
-use kvd_platform::ResidentMemory;
 use tracing::{debug, warn};
 
 use crate::budget::sizes::Sizes;
 use crate::budget::{self, BUFFERS, CLIENTS};
+use crate::resident::resident_memory;
 use crate::util::locked;
 
 /// The process is near its bound if it has less left than this many bytes plus `memory.max` divided by `MARGIN_SHARE`.
@@ -79,8 +79,8 @@ pub struct HeapSettings {
 }
 
 impl HeapSettings {
-    /// Returns the sizes for the clients' budgets. Their bound includes the documented exceptions, because refusing requests would
-    /// not help against those.
+    /// Returns the sizes for the clients' budgets. Their bound includes the documented exceptions, because refusing requests
+    /// would not help against those.
     fn sizes(&self, resident_bytes: u64) -> Sizes {
         let memory_max = self.memory_bytes_max;
         if memory_max == u64::MAX {
@@ -137,25 +137,6 @@ pub fn change(change: impl FnOnce(&mut HeapSettings)) {
         change(settings);
         settings.publish(resident_memory().bytes);
     }
-}
-
-/// Returns the resident memory of the process, or the allocator's estimate if the system does not report it.
-pub fn resident_memory() -> ResidentMemory {
-    kvd_platform::resident_memory().unwrap_or_else(|| {
-        let bytes = Usage::measure().total;
-        ResidentMemory { bytes, anonymous_bytes: bytes }
-    })
-}
-
-/// Returns the resident memory in bytes. If that exceeds `bytes_max`, first returns the free pages to the operating system.
-pub(crate) fn resident_bytes_within(bytes_max: usize) -> usize {
-    let bytes = resident_memory().bytes as usize;
-    if bytes <= bytes_max {
-        return bytes;
-    }
-
-    kvd_alloc::release_all_unused();
-    resident_memory().bytes as usize
 }
 
 /// Whether the process may get transparent huge pages, or `None` if kvd must not or cannot change that.

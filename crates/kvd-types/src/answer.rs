@@ -33,7 +33,8 @@ pub enum Item<'a> {
 /// never copied as it grows, and can be freed while it is encoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The last piece. For each item, it has a tag and an 8-byte number. The number of a string is its length, and its bytes follow.
+    /// The last piece. For each item, it has a tag and an 8-byte number. The number of a string is its length, and its bytes
+    /// follow.
     encoded: Vec<u8>,
     earlier: Option<Box<Pieces>>,
     /// The length of the last piece at which the answer stops storing items, or `usize::MAX` for no limit.

@@ -123,8 +123,8 @@ impl Output {
         self.tail.extend_from_slice(bytes);
     }
 
-    /// Prepares for a string of `bytes`, and starts a new piece if the current one is full. An output that grows this way is never
-    /// copied, and is freed piece by piece as it is sent.
+    /// Prepares for a string of `bytes`, and starts a new piece if the current one is full. An output that grows this way is
+    /// never copied, and is freed piece by piece as it is sent.
     #[inline]
     pub fn make_room(&mut self, bytes: usize) {
         if self.tail.len() + bytes + FRAMING_BYTES > PIECE_BYTES {

@@ -1,6 +1,7 @@
 //! Bounds the temporary memory of a command.
 //!
-//! Code that is about to allocate in proportion to the stored data calls [`reserve`] first. The thread's caller decides the result:
+//! Code that is about to allocate in proportion to the stored data calls [`reserve`] first. The thread's caller decides the
+//! result:
 //!
 //! | Caller | A reservation succeeds |
 //! |---|---|

@@ -1,9 +1,8 @@
 //! Accounts for memory outside the store, such as network buffers, that counts toward its memory limit.
 
 use std::sync::Arc;
-// The counters publish no other data, so all accesses are relaxed.
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::Relaxed; // Relaxed: the counters publish no other data
 
 /// Shared byte counters for memory outside the store. Clones update the same counters.
 #[derive(Clone, Debug, Default)]

@@ -128,8 +128,8 @@ impl ReplyEncoder {
         self.has_overflowed || self.spare_bytes() == 0
     }
 
-    /// Estimates by how much `replies` will make the response grow. The framing of RESP counts as escaped text, which covers that of
-    /// JSON.
+    /// Estimates by how much `replies` will make the response grow. The framing of RESP counts as escaped text, which covers that
+    /// of JSON.
     pub fn appended_bytes_max(&self, replies: &Output) -> usize {
         let bytes = if self.is_base64 { 3 * replies.len() / 2 } else { replies.chunks().map(escaped_len).sum() };
         bytes.min(self.spare_bytes() + self.spare_bytes() / 3) + SHORT_RESULT_BYTES

@@ -61,8 +61,10 @@ impl<'r> Chunk<'r> {
 
     /// Returns whether a waiting command can stall the chunk.
     pub(crate) fn may_stall(&self, session: &Session<'_>) -> bool {
-        needs_lane(session, &self.commands)
-            || self.commands.iter().any(|command| matches!(command, Command::Operation(_) | Command::Transfer(_)))
+        let is_always_brief = |command: &Command<'_>| {
+            matches!(command, Command::Get { .. } | Command::Set(_) | Command::Delete(_) | Command::Modify(_))
+        };
+        needs_lane(session, &self.commands) || !self.commands.iter().all(is_always_brief)
     }
 
     /// Adds a GET. Returns `false` if the chunk has stalled.
@@ -264,8 +266,8 @@ fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_
 }
 
 /// Returns whether a request would stall the thread's other connections, because it has thousands of short arguments or
-/// writes at a large offset. A single large value is cheap, unless it is copied into a collection. `large_bytes` is the size of the
-/// large arguments in the request's pipeline.
+/// writes at a large offset. A single large value is cheap, unless it is copied into a collection. `large_bytes` is the size of
+/// the large arguments in the request's pipeline.
 #[inline]
 pub(crate) fn is_long(request: &Request<'_>, commands: &Commands<'_>, large_bytes: usize) -> bool {
     if large_bytes >= LONG_WORK_BYTES && matches!(commands, Commands::One(Command::Operation(_))) {

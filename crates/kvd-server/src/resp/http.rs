@@ -264,8 +264,8 @@ impl<'s> Execution<'s, '_> {
         Ok(())
     }
 
-    /// Adds the buffered replies to the response, once the budget has the memory. If the process has no room, errors replace the
-    /// large results.
+    /// Adds the buffered replies to the response, once the budget has the memory. If the process has no free memory, errors
+    /// replace the large results.
     async fn append_large(&mut self, mut encoder: ReplyEncoder) -> Result<ReplyEncoder, Problem> {
         let mut replies = std::mem::take(&mut *self.session.output);
         let mut reply_charge = self.charge.account().charge();

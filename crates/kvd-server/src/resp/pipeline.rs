@@ -227,8 +227,8 @@ impl<'r> Pipeline<'r> {
         Rest::Stalled
     }
 
-    /// Waits for the memory to copy a request's large arguments, unless the store will only share them. Returns whether the request
-    /// may run, or `None` if the output must be sent first. Otherwise it has written the error.
+    /// Waits for the memory to copy a request's large arguments, unless the store will only share them. Returns whether the
+    /// request may run, or `None` if the output must be sent first. Otherwise it has written the error.
     async fn admit_large(&mut self, session: &mut Session<'_>, request: &Request<'_>) -> Option<bool> {
         let is_local = session.store.is_some_and(Store::has_keys) && !session.is_follower;
         let is_set =

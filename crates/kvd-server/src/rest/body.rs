@@ -116,6 +116,7 @@ pub(crate) async fn read(
     }
 
     read.shrink_to_fit();
+    charge.end_growth();
     Ok((Bytes::from(read), charge))
 }
 
@@ -130,6 +131,7 @@ pub(super) async fn reserve_parsed(
 
     let mut charge = timer.account.charge_for_data();
     charge.reserve(copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX)).await?;
+    charge.end_growth();
     Ok(charge)
 }
 

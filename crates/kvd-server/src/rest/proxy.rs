@@ -209,6 +209,7 @@ pub(super) async fn proxy(
     // The leader may stop reading, and the body then fills this member's buffers.
     let mut charge = timer.account.charge();
     charge.insist(body.as_ref().map_or(0, |body| buffer_bytes(body, REQUEST_BUFFER_BYTES))).await;
+    charge.end_growth();
     let mut request = body.map_or_else(without_body, |body| Request::from_parts(head.clone(), Either::Left(body)));
 
     loop {
@@ -258,16 +259,11 @@ pub(super) async fn proxy(
                     timer.set_authenticated();
                 }
                 client.upstream.set((!is_half_closed).then_some((peer, sender)));
+
+                let has_length = response.body().size_hint().exact().is_some();
                 charge.set(0);
-                charge
-                    .insist(
-                        response
-                            .body()
-                            .size_hint()
-                            .exact()
-                            .map_or(0, |_| buffer_bytes(response.body(), RESPONSE_BUFFER_BYTES)),
-                    )
-                    .await;
+                charge.insist(if has_length { buffer_bytes(response.body(), RESPONSE_BUFFER_BYTES) } else { 0 }).await;
+                charge.end_growth();
                 return Ok(relay(response, timer, member, charge));
             }
             Err(mut error) => match error.take_message() {

@@ -46,8 +46,8 @@ pub(super) async fn serve(
     commands::run(&service.resp, client, request, &requests, &invalid).await.map(redis::respond)
 }
 
-/// Reserves the memory for the arguments of a body. Short arguments need far more memory than their JSON, and long ones are decoded
-/// and then copied.
+/// Reserves the memory for the arguments of a body. Short arguments need far more memory than their JSON, and long ones are
+/// decoded and then copied.
 async fn reserve(service: &Service, connection: Connection<'_>, body: &Bytes) -> Result<Charge, Problem> {
     let counted = body.clone();
     let arguments = blocking::run_if_long(body.len(), move || Commands::count_arguments(&counted)).await?;

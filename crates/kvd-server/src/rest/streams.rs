@@ -93,7 +93,7 @@ pub(super) async fn export(
     let body = match exporting {
         Exporting::Local { first, .. } => first.map(|first| {
             let (body, writer) = channel_body::channel(timer, streaming());
-            tokio::task::spawn_local(super::export::run(first, writer));
+            tokio::task::spawn_local(super::export::run(*first, writer));
             streamed(body)
         }),
         Exporting::Merged(merged) if builder.is_head() => {
@@ -105,6 +105,8 @@ pub(super) async fn export(
             tokio::task::spawn_local(async move {
                 let mut charge = writer.account.charge_for_data();
                 charge.insist(MergedExport::MEMORY_BYTES).await;
+                charge.end_growth();
+
                 if let Err(error) =
                     merged.stream(async |text| writer.write(text).await, || writer.is_disconnected()).await
                 {

@@ -73,7 +73,7 @@ pub(crate) async fn serve(
         execute_requests(&mut session, &mut parser, &mut input, &mut socket, timer).await?;
         send(&mut socket, &mut session.output, timer).await?;
 
-        // The parser's limits keep a request far below the size at which the process has no room.
+        // The parser's limits keep a request far below the size at which the process has no free memory.
         charge.set(input.len() + parser.kept_bytes());
         charge.insist(charge.bytes() + READ_BYTES).await;
     }

@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::ledger::{Budget, Grant, Purpose, ROOM_TIMEOUT};
 use super::sizes::SMALL_BYTES;
+use super::{Budget, Grant, Purpose, ROOM_TIMEOUT};
 
 /// The size of a worker's allowance, and of the largest charge that can use it.
 const ALLOWANCE_BYTES: usize = 1 << 20;
 const ALLOWED_BYTES_MAX: usize = 64 << 10;
 
-/// How often the borrower measures the process while it waits for room.
+/// How often the borrower measures the process while it waits for free memory.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The part of one worker's allowance that is in use. Brief, small charges are counted here, so that they write to no cache line that
-/// the workers share.
+/// The part of one worker's allowance that is in use. Brief, small charges are counted here, so that they write to no cache line
+/// that the workers share.
 #[derive(Default)]
 #[repr(align(64))]
 pub struct Allowance(AtomicUsize);
@@ -70,17 +70,17 @@ impl AsRef<[u8]> for Tracked {
 
 impl Account {
     pub fn new(budget: &'static Budget, allowance: Option<Arc<Allowance>>) -> Arc<Account> {
-        budget.accounts.fetch_add(usize::from(allowance.is_some()), Relaxed); // Relaxed: only a count
+        budget.accounts.fetch_add(usize::from(allowance.is_some()), Ordering::Relaxed); // Relaxed: only a count
         Arc::new(Account { budget, allowance, bytes: 0.into(), allowed_bytes: 0.into(), expected_bytes: 0.into() })
     }
 
     pub(super) fn charged_bytes(&self) -> usize {
-        self.bytes.load(Relaxed) // Relaxed: only a size
+        self.bytes.load(Ordering::Relaxed) // Relaxed: only a size
     }
 
     /// Returns the sum of the account's charges.
     pub fn held_bytes(&self) -> usize {
-        self.charged_bytes() + self.allowed_bytes.load(Relaxed) // Relaxed: only a size
+        self.charged_bytes() + self.allowed_bytes.load(Ordering::Relaxed) // Relaxed: only a size
     }
 
     /// See [`Budget::turn_bytes`].
@@ -113,7 +113,8 @@ impl Account {
         }
     }
 
-    /// Returns an empty charge for running a request. It displaces no stored data, because that could refuse the request's own write.
+    /// Returns an empty charge for running a request. It displaces no stored data, because that could refuse the request's own
+    /// write.
     pub(crate) fn charge_for_work(self: &Arc<Self>) -> Charge {
         let mut charge = self.charge_for_data();
         charge.purpose = Purpose::Work;
@@ -151,7 +152,7 @@ impl Account {
 
 impl Drop for Account {
     fn drop(&mut self) {
-        self.budget.accounts.fetch_sub(usize::from(self.allowance.is_some()), Relaxed); // Relaxed: only a count
+        self.budget.accounts.fetch_sub(usize::from(self.allowance.is_some()), Ordering::Relaxed); // Relaxed: only a count
     }
 }
 
@@ -210,7 +211,7 @@ impl Charge {
 
     fn fits_allowance(&self, bytes: usize) -> bool {
         // Relaxed: only a size.
-        let fits = |allowance: &Allowance| allowance.0.load(Relaxed) + bytes <= ALLOWANCE_BYTES;
+        let fits = |allowance: &Allowance| allowance.0.load(Ordering::Relaxed) + bytes <= ALLOWANCE_BYTES;
         bytes <= ALLOWED_BYTES_MAX && self.account.allowance.as_deref().is_some_and(fits)
     }
 
@@ -218,8 +219,8 @@ impl Charge {
     fn set_allowed(&mut self, bytes: usize) {
         let change = bytes.wrapping_sub(self.bytes);
         if let Some(allowance) = self.account.allowance.as_ref().filter(|_| change != 0) {
-            allowance.0.fetch_add(change, Relaxed); // Relaxed: only a size
-            self.account.allowed_bytes.fetch_add(change, Relaxed); // Relaxed: only a size
+            allowance.0.fetch_add(change, Ordering::Relaxed); // Relaxed: only a size
+            self.account.allowed_bytes.fetch_add(change, Ordering::Relaxed); // Relaxed: only a size
         }
         self.bytes = bytes;
         self.is_allowed = bytes > 0;
@@ -311,8 +312,8 @@ impl Charge {
         Box::pin(self.wait(bytes, bytes, unused_bytes)).await
     }
 
-    /// Works like [`Charge::reserve`], for memory that the caller cannot do without. If the process has no room, the account stays the
-    /// borrower, so only one such caller at a time exceeds the bound.
+    /// Works like [`Charge::reserve`], for memory that the caller cannot do without. If the process has no free memory, the
+    /// account stays the borrower, so only one such caller at a time exceeds the bound.
     pub async fn insist(&mut self, bytes: usize) {
         if self.reserve(bytes).await.is_err() {
             self.absorb(self.account.budget.wait(&self.account, usize::MAX / 4, self.purpose).await);
@@ -345,7 +346,8 @@ impl Charge {
         result
     }
 
-    /// Raises the borrower's charge to `bytes`, and waits until the process has room for the part that is not allocated yet.
+    /// Raises the borrower's charge to `bytes`, and waits until the process has free memory for the part that is not allocated
+    /// yet.
     async fn wait_for_room(&mut self, bytes: usize, unused_bytes: usize) -> Result<(), NoRoom> {
         let budget = self.account.budget;
         let needed_bytes = self.account.charged_bytes() + bytes - self.bytes;
@@ -354,7 +356,8 @@ impl Charge {
         loop {
             let sizes = budget.sizes_before(unused_bytes);
             let is_assured = needed_bytes <= sizes.assured_loan_bytes();
-            let no_room = NoRoom { needed_bytes, free_bytes: needed_bytes.saturating_sub(unused_bytes) + sizes.room() };
+            let free_bytes = needed_bytes.saturating_sub(unused_bytes).saturating_add(sizes.room());
+            let no_room = NoRoom { needed_bytes, free_bytes };
             let evictable_bytes = if self.is_buffer { sizes.evictable } else { 0 };
             let reachable_bytes = sizes.room().saturating_add(budget.releasable_bytes() + evictable_bytes);
             if !is_assured && unused_bytes > reachable_bytes {

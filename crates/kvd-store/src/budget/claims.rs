@@ -9,7 +9,8 @@
 //! | Intermediate results on a blocking thread | The allocator's count for that thread, at each [`scratch::reserve`] |
 
 use std::cell::Cell;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use kvd_alloc::ThreadGrowth;
@@ -52,8 +53,8 @@ tokio::task_local! {
 }
 
 impl Account {
-    /// Runs `request`, and retries it after a wait whenever the budget refuses one of its claims. Keep the returned claims until the
-    /// response has a charge of its own.
+    /// Runs `request`, and retries it after a wait whenever the budget refuses one of its claims. Keep the returned claims until
+    /// the response has a charge of its own.
     pub async fn bounded<T>(self: &Arc<Self>, request: impl AsyncFnMut() -> T) -> Result<(T, Arc<Claims>), NoRoom> {
         let (result, claims) = self.bounded_to(usize::MAX, request).await?;
         Ok((result.expect("the response has no limit"), claims))
@@ -82,7 +83,8 @@ impl Account {
         }
     }
 
-    /// Runs `request` once, without waiting. Returns `None` if the budget refuses a claim, or the response would exceed `bytes_max`.
+    /// Runs `request` once, without waiting. Returns `None` if the budget refuses a claim, or the response would exceed
+    /// `bytes_max`.
     pub async fn within<T>(
         self: &Arc<Self>,
         bytes_max: usize,
@@ -104,6 +106,21 @@ impl Claimed {
         let bytes = self.working_bytes + RESPONSE_COPIES * response_bytes;
         let is_covered = response_bytes <= SMALL_BYTES || self.charge.try_reserve(bytes);
         if is_covered { Ok(()) } else { Err(Refusal::Budget(bytes)) }
+    }
+
+    /// Raises the peak of the intermediate results to `bytes`, of which `unused_bytes` have not been allocated yet.
+    fn cover_work(&mut self, bytes: usize, unused_bytes: usize) -> Result<(), Refusal> {
+        self.working_bytes = self.working_bytes.max(bytes);
+
+        let total = self.working_bytes + RESPONSE_COPIES * self.response_bytes;
+        let step = (STEP_BYTES + total / 8).min(total);
+        let is_covered = total <= self.charge.bytes().max(SMALL_BYTES)
+            || self.refusal.is_none()
+                && (self.charge.try_reserve_for(total + step, unused_bytes + step)
+                    || self.charge.try_reserve_for(total, unused_bytes));
+
+        // A retry must get further than this attempt, even if the allocator's count differs slightly.
+        if is_covered { Ok(()) } else { Err(Refusal::Budget(total + total / 16)) }
     }
 
     /// Records the outcome of a claim, and returns whether the attempt may continue. Later claims can only raise a refusal.
@@ -149,8 +166,8 @@ impl Claims {
         claimed.settle(outcome)
     }
 
-    /// Tries to cover a response of `bytes` in addition to the claimed one. Unlike claims, repeated calls do not add up, and a failure
-    /// does not stop the attempt.
+    /// Tries to cover a response of `bytes` in addition to the claimed one. Unlike claims, repeated calls do not add up, and a
+    /// failure does not stop the attempt.
     pub fn covers(&self, bytes: usize) -> bool {
         let claimed = &mut *locked(&self.0);
         claimed.cover(claimed.response_bytes + bytes).is_ok()
@@ -162,70 +179,101 @@ impl Claims {
         let outcome = claimed.cover(claimed.response_bytes + bytes);
         claimed.settle(outcome)
     }
+}
 
-    /// Raises the peak of the intermediate results to `bytes`, of which `unused_bytes` have not been allocated yet.
-    fn work(&self, bytes: usize, unused_bytes: usize) -> bool {
-        let claimed = &mut *locked(&self.0);
-        claimed.working_bytes = claimed.working_bytes.max(bytes);
+/// The right of a blocking thread to claim memory for an attempt. The thread can outlast the attempt, for example after a
+/// script's timeout. Once this value is dropped, the thread's refusals no longer make the request run again.
+pub(crate) struct Delegation {
+    claims: Arc<Claims>,
+    has_ended: Arc<AtomicBool>,
+}
 
-        let total = claimed.working_bytes + RESPONSE_COPIES * claimed.response_bytes;
-        let step = (STEP_BYTES + total / 8).min(total);
-        let is_covered = total <= claimed.charge.bytes().max(SMALL_BYTES)
-            || claimed.refusal.is_none()
-                && (claimed.charge.try_reserve_for(total + step, unused_bytes + step)
-                    || claimed.charge.try_reserve_for(total, unused_bytes));
-
-        // A retry must get further than this attempt, even if the allocator's count differs slightly.
-        claimed.settle(if is_covered { Ok(()) } else { Err(Refusal::Budget(total + total / 16)) })
+impl Delegation {
+    pub(crate) fn new(claims: Arc<Claims>) -> Delegation {
+        Delegation { claims, has_ended: Arc::default() }
     }
 
-    /// Runs `work` on this thread, and claims what it allocates.
-    pub(crate) fn metered<T>(self: Arc<Self>, work: impl FnOnce() -> T) -> T {
-        let earlier_bytes = locked(&self.0).working_bytes;
-        let meter = Meter { claims: self, growth: ThreadGrowth::begin(), earlier_bytes, granted_bytes: 0.into() };
-        scratch::metered(Box::new(meter), work)
+    /// Wraps `work`, so that it claims what it allocates on the thread that calls it.
+    pub(crate) fn metered<A, T, W: FnOnce(A) -> T>(&self, work: W) -> impl FnOnce(A) -> T + use<A, T, W> {
+        let claims = Arc::clone(&self.claims);
+        let has_ended = Arc::clone(&self.has_ended);
+        move |argument| {
+            let earlier_bytes = locked(&claims.0).working_bytes;
+            let meter = Meter {
+                claims,
+                has_ended,
+                growth: ThreadGrowth::begin(),
+                earlier_bytes,
+                granted_bytes: Some(0).into(),
+            };
+            scratch::metered(Box::new(meter), || work(argument))
+        }
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        self.claims.refusal().is_some()
+    }
+}
+
+impl Drop for Delegation {
+    fn drop(&mut self) {
+        let _claimed = locked(&self.claims.0);
+        self.has_ended.store(true, Ordering::Relaxed); // Relaxed: the lock orders the accesses
     }
 }
 
 /// Claims the allocations of one blocking thread.
 struct Meter {
     claims: Arc<Claims>,
+    has_ended: Arc<AtomicBool>,
     growth: ThreadGrowth,
     /// The intermediate results of the attempt's earlier steps.
     earlier_bytes: usize,
-    /// The size up to which this thread needs no further claim. It is 0 after a refusal.
-    granted_bytes: Cell<usize>,
+    /// The size up to which this thread needs no further claim, or `None` after a refusal.
+    granted_bytes: Cell<Option<usize>>,
+}
+
+impl Meter {
+    fn claim(&self, claim: impl FnOnce(&mut Claimed) -> Result<(), Refusal>) -> bool {
+        let claimed = &mut *locked(&self.claims.0);
+        let outcome = claim(claimed);
+
+        // Relaxed: the lock orders the accesses.
+        let is_granted = if self.has_ended.load(Ordering::Relaxed) { outcome.is_ok() } else { claimed.settle(outcome) };
+        if !is_granted {
+            self.granted_bytes.set(None);
+        }
+        is_granted && self.granted_bytes.get().is_some()
+    }
 }
 
 impl scratch::Meter for Meter {
     fn reserve(&self, bytes: usize) -> bool {
         let needed_bytes = self.growth.bytes().saturating_add(bytes);
-        if needed_bytes < self.granted_bytes.get() {
+        if Some(needed_bytes) < self.granted_bytes.get() {
             return true;
         }
 
-        let is_granted = self.claims.work(self.earlier_bytes + needed_bytes, bytes);
-        self.granted_bytes.set(if is_granted { needed_bytes + SMALL_BYTES } else { 0 });
+        let is_granted = self.claim(|claimed| claimed.cover_work(self.earlier_bytes + needed_bytes, bytes));
+        if is_granted {
+            self.granted_bytes.set(Some(needed_bytes + SMALL_BYTES));
+        }
         is_granted
     }
 
     fn admit_reply(&self, bytes: usize) -> bool {
-        let is_admitted = bytes <= SMALL_BYTES || self.claims.admit(bytes);
-        if !is_admitted {
-            self.granted_bytes.set(0);
-        }
-        is_admitted
+        bytes <= SMALL_BYTES || self.claim(|claimed| claimed.cover(claimed.response_bytes + bytes))
     }
 }
 
-/// Claims memory for data that a read is about to copy into its response. If this returns `false`, the caller must not make the copy.
-/// It may return any error instead, because the result is discarded and the read is retried. Writes use [`admit`].
+/// Claims memory for data that a read is about to copy into its response. If this returns `false`, the caller must not make the
+/// copy. It may return any error instead, because the result is discarded and the read is retried. Writes use [`admit`].
 pub fn claim(bytes: usize) -> bool {
     CLAIMS.try_with(|claims| claims.claim(bytes)).unwrap_or(true)
 }
 
-/// Claims memory for the estimated response of a write that has not changed anything yet. If this returns `false`, the caller must not
-/// perform the write, because the whole request will be retried.
+/// Claims memory for the estimated response of a write that has not changed anything yet. If this returns `false`, the caller
+/// must not perform the write, because the whole request will be retried.
 pub fn admit(bytes: usize) -> bool {
     bytes <= SMALL_BYTES || CLAIMS.try_with(|claims| claims.admit(bytes)).unwrap_or(true)
 }
@@ -233,8 +281,9 @@ pub fn admit(bytes: usize) -> bool {
 /// Claims memory for an intermediate result that the current thread is about to allocate. It fails like [`admit`].
 pub fn claim_working(bytes: usize) -> bool {
     let claim = |claims: &Arc<Claims>| {
-        let earlier_bytes = locked(&claims.0).working_bytes;
-        claims.work(earlier_bytes + bytes, bytes)
+        let claimed = &mut *locked(&claims.0);
+        let outcome = claimed.cover_work(claimed.working_bytes + bytes, bytes);
+        claimed.settle(outcome)
     };
     bytes <= SMALL_BYTES || CLAIMS.try_with(claim).unwrap_or(true)
 }
@@ -252,7 +301,7 @@ impl Expected {
     /// Returns `None` if the current task has no claims.
     pub(crate) fn new() -> Option<Expected> {
         let account = Claims::current_account()?;
-        let recent_bytes = account.expected_bytes.load(Relaxed); // Relaxed: only a size
+        let recent_bytes = account.expected_bytes.load(Ordering::Relaxed); // Relaxed: only a size
         let mut charge = account.charge_for_data();
         charge.set(recent_bytes.min(account.turn_bytes()));
         Some(Expected(charge))
@@ -266,12 +315,12 @@ impl Expected {
     pub(crate) fn note(&self, bytes: usize) {
         let recent_bytes = &self.0.account().expected_bytes;
         // Relaxed: only a size.
-        recent_bytes.store((4 * bytes).max(recent_bytes.load(Relaxed) / 8 * 7), Relaxed);
+        recent_bytes.store((4 * bytes).max(recent_bytes.load(Ordering::Relaxed) / 8 * 7), Ordering::Relaxed);
     }
 }
 
-/// Waits for the memory to encode the response of a write that has committed. The caller must hold no lock. Returns `None` at once
-/// if the current task has no claims.
+/// Waits for the memory to encode the response of a write that has committed. The caller must hold no lock. Returns `None` at
+/// once if the current task has no claims.
 pub async fn insist(bytes: usize) -> Option<Charge> {
     let mut charge = Claims::current_account()?.charge_for_data();
     charge.insist(bytes).await;

@@ -1,29 +1,50 @@
 //! Bounds the memory that clients make the server hold. See `docs/decisions/0036-client-memory.md`.
 //!
+//! A reservation is granted if it fits in the *shared part* of the budget. One account at a time, the *borrower*, may exceed that
+//! part for as long as the process has free memory. The borrower never waits in the queue, so clients that hold memory while they
+//! wait for more cannot deadlock: the borrower finishes, fails, or stalls and is closed, and then the loan goes to the next
+//! waiter.
+//!
 //! | Module | Purpose |
 //! |---|---|
 //! | `claims` | The memory of one attempt of a request, which is retried after a wait if it needs more |
-//! | `account` | What one client holds |
-//! | `ledger` | What all clients hold, and who may take more |
+//! | `account` | The charges of one client |
 //! | `sizes` | The size of a budget, and how much memory the process has left |
 //! | `counted` | The server's own tables, which count as stored data instead |
 
 pub(crate) mod account;
 pub mod claims;
 pub(crate) mod counted;
-pub(crate) mod ledger;
 pub(crate) mod sizes;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, LazyLock};
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, LazyLock, Mutex};
+use std::time::Duration;
 
 use kvd_engine::Buffers;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use self::ledger::{Budget, Process};
-use crate::heap;
+use self::account::{Account, Charge};
+use self::sizes::{SMALL_BYTES, Sizes, TURN_BYTES_BUSY, TURN_BYTES_MAX};
+use crate::resident;
+use crate::util::locked;
 
-static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(heap::resident_bytes_within));
+/// How long a client may make no progress while it holds memory that other clients need.
+pub const STALLED_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long large work waits for the process to have free memory. Stalled clients are closed well within this time. A longer
+/// shortage has another cause, and must not stop the server permanently.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A shortage starts again when the process has grown by this many bytes.
+const SHORTAGE_STEP_BYTES: usize = 4 << 20;
+
+static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(resident::bytes_within));
 
 /// The memory outside the stores of this process.
 pub static BUFFERS: LazyLock<Buffers> = LazyLock::new(Buffers::default);
@@ -40,4 +61,421 @@ pub static TRANSACTIONS: LazyLock<Budget> = LazyLock::new(|| Budget::new(Buffers
 
 pub(crate) fn all() -> [&'static Budget; 3] {
     [&CLIENTS, &PEERS, &TRANSACTIONS]
+}
+
+/// The total that a group of clients holds, and the queue of those that wait for more.
+pub struct Budget {
+    /// The sum of all charges, except those in the workers' allowances.
+    held_bytes: OwnLine<AtomicUsize>,
+    published: OwnLine<Published>,
+    state: Mutex<State>,
+    buffers: Buffers,
+    accounts: AtomicUsize,
+    process: Arc<Process>,
+    waits: AtomicU64,
+    closed_clients: AtomicU64,
+}
+
+/// The state that the budgets of one process share.
+struct Process {
+    /// Returns the resident memory. It should first release the unused pages if it would exceed the argument.
+    measure: Box<dyn Fn(usize) -> usize + Send + Sync>,
+    /// Each borrower that waits for the process to have free memory holds a clone of this value.
+    room_waiters: Arc<()>,
+}
+
+#[repr(align(64))]
+struct OwnLine<T>(T);
+
+/// The values that the clients read without the lock. They change rarely, and only under the lock.
+struct Published {
+    turn_bytes: AtomicUsize,
+    /// The total above which a change of a charge can affect the state. It is 0 while every change can.
+    quiet_bytes_max: AtomicUsize,
+    is_contended: AtomicBool,
+    is_near_bound: AtomicBool,
+}
+
+struct State {
+    sizes: Sizes,
+    /// `limits.inbound_bytes_max`, which also limits the shared part.
+    shared_bytes_max: usize,
+    /// Since when the process has had no free memory, and its resident memory at that time.
+    shortage: Option<(Instant, usize)>,
+    waiters: VecDeque<Waiter>,
+    /// Whether the newest waiter gets the next loan. Alternating between the oldest and the newest waiter prevents starvation,
+    /// and keeps a new client from waiting behind a long queue of stalled clients.
+    is_turn_of_newest: bool,
+    loan: Option<Loan>,
+}
+
+struct Waiter {
+    account: Arc<Account>,
+    bytes: usize,
+    purpose: Purpose,
+    granted: oneshot::Sender<Charge>,
+}
+
+struct Loan {
+    account: Arc<Account>,
+    /// The number of the borrower's charges that may still grow.
+    charges: usize,
+}
+
+/// The purpose of a reservation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// Memory that a request keeps while it waits for more, such as its input. It may fill only half of the shared part, so that
+    /// the rest is left for running those requests.
+    Held,
+    Work,
+}
+
+/// The answer to a reservation that does not wait.
+#[derive(PartialEq, Eq)]
+enum Grant {
+    /// The bytes have been added to the account.
+    Shared,
+    /// The account is the borrower, and must check that the process has free memory.
+    Loan,
+    Refused,
+}
+
+/// The state of a budget, for the server's statistics.
+#[derive(Clone, Copy, Debug)]
+pub struct BudgetStats {
+    pub held_bytes: usize,
+    pub shared_bytes: usize,
+    pub waiting: usize,
+    pub waits: u64,
+    pub closed_clients: u64,
+}
+
+impl Process {
+    fn new(measure: impl Fn(usize) -> usize + Send + Sync + 'static) -> Arc<Process> {
+        Arc::new(Process { measure: Box::new(measure), room_waiters: Arc::default() })
+    }
+}
+
+impl Budget {
+    fn new(buffers: Buffers, process: &Arc<Process>) -> Budget {
+        let published = Published {
+            turn_bytes: TURN_BYTES_MAX.into(),
+            quiet_bytes_max: 0.into(),
+            is_contended: false.into(),
+            is_near_bound: false.into(),
+        };
+        let state = State {
+            sizes: Sizes::UNLIMITED,
+            shared_bytes_max: usize::MAX / 2,
+            shortage: None,
+            waiters: VecDeque::new(),
+            is_turn_of_newest: false,
+            loan: None,
+        };
+
+        Budget {
+            held_bytes: OwnLine(0.into()),
+            published: OwnLine(published),
+            state: Mutex::new(state),
+            buffers,
+            accounts: 0.into(),
+            process: Arc::clone(process),
+            waits: 0.into(),
+            closed_clients: 0.into(),
+        }
+    }
+
+    pub fn set_shared_bytes_max(&self, bytes: usize) {
+        self.change(|state| state.shared_bytes_max = bytes.min(usize::MAX / 2));
+    }
+
+    /// Adopts a new measurement of the process.
+    pub(crate) fn observe(&self, sizes: Sizes) {
+        self.change(|state| {
+            state.sizes = sizes;
+            let continues = |(_, resident): &(Instant, usize)| sizes.resident < resident + SHORTAGE_STEP_BYTES;
+            let shortage = state.shortage.filter(continues).unwrap_or_else(|| (Instant::now(), sizes.resident));
+            state.shortage = (sizes.room() == 0).then_some(shortage);
+        });
+    }
+
+    /// Returns how much a client may allocate without waiting. It is [`SMALL_BYTES`] while the budget is exhausted.
+    ///
+    /// A worker serves one client at a time, and charges what the client keeps before it serves the next one. The uncharged
+    /// memory is therefore one such turn for each worker.
+    #[inline]
+    pub fn turn_bytes(&self) -> usize {
+        self.published.0.turn_bytes.load(Ordering::Relaxed) // Relaxed: the size guards no other data
+    }
+
+    /// Returns whether the clients hold enough for the resident memory to change quickly.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.held() >= TURN_BYTES_MAX
+    }
+
+    pub(crate) fn accounts(&self) -> usize {
+        self.accounts.load(Ordering::Relaxed) // Relaxed: only a count
+    }
+
+    /// Returns whether a stalled client with this many bytes should be closed. Near the bound, the charges are evidently too low,
+    /// so every stalled client should.
+    fn needs_back(&self, bytes: usize) -> bool {
+        let Published { is_contended, is_near_bound, .. } = &self.published.0;
+        let is_room_awaited = Arc::strong_count(&self.process.room_waiters) > 1;
+
+        // Relaxed: the flags guard no other data.
+        is_near_bound.load(Ordering::Relaxed)
+            || bytes > SMALL_BYTES && (is_contended.load(Ordering::Relaxed) || is_room_awaited)
+    }
+
+    /// Makes all budgets of the process close their stalled clients, until the result is dropped.
+    fn await_room(&self) -> Arc<()> {
+        Arc::clone(&self.process.room_waiters)
+    }
+
+    fn is_borrower(&self, account: &Arc<Account>) -> bool {
+        locked(&self.state).is_borrower(account)
+    }
+
+    pub fn count_closed_client(&self) {
+        self.closed_clients.fetch_add(1, Ordering::Relaxed); // Relaxed: only a count
+    }
+
+    pub fn stats(&self) -> BudgetStats {
+        let state = locked(&self.state);
+        BudgetStats {
+            held_bytes: self.held(),
+            shared_bytes: state.shared_bytes(),
+            waiting: state.waiters.len(),
+            waits: self.waits.load(Ordering::Relaxed), // Relaxed: only a count
+            closed_clients: self.closed_clients.load(Ordering::Relaxed), // Relaxed: only a count
+        }
+    }
+
+    pub(crate) fn held(&self) -> usize {
+        self.held_bytes.0.load(Ordering::SeqCst) // SeqCst: see `adjust`
+    }
+
+    fn record(&self, account: &Account, change: isize) -> usize {
+        account.bytes.fetch_add(change.cast_unsigned(), Ordering::Relaxed); // Relaxed: the next operation publishes the size
+        self.held_bytes.0.fetch_add(change.cast_unsigned(), Ordering::SeqCst) // SeqCst: see `adjust`
+    }
+
+    /// Changes what an account holds, without asking.
+    fn adjust(&self, account: &Account, change: isize) {
+        let before = self.record(account, change);
+        let highest = before.max(before.wrapping_add_signed(change));
+
+        // SeqCst: `change` first clears this limit and then reads the total, so either it or this thread sees the other's write.
+        if highest >= self.published.0.quiet_bytes_max.load(Ordering::SeqCst) {
+            self.change(|_| {});
+        }
+    }
+
+    /// Reserves `bytes` more for an account, or makes it the borrower. The caller must then call [`Budget::end_loan`].
+    fn try_grant(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Grant {
+        self.change(|state| {
+            if !state.is_borrower(account) && state.fits(self.held(), bytes, purpose) {
+                self.record(account, bytes.cast_signed());
+                Grant::Shared
+            } else if state.is_borrower(account) || state.loan.is_none() && state.waiters.is_empty() {
+                state.lend(account);
+                Grant::Loan
+            } else {
+                Grant::Refused
+            }
+        })
+    }
+
+    /// Waits for `bytes` of the shared part, or else for the loan, which arrives as an empty charge.
+    async fn wait(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Charge {
+        let (granted, grant) = oneshot::channel();
+        let is_borrower = self.change(|state| {
+            let is_borrower = state.is_borrower(account);
+            if is_borrower {
+                state.lend(account);
+            } else {
+                state.waiters.push_back(Waiter { account: Arc::clone(account), bytes, purpose, granted });
+            }
+            is_borrower
+        });
+        if is_borrower {
+            return Charge::granted(account, None);
+        }
+
+        self.waits.fetch_add(1, Ordering::Relaxed); // Relaxed: only a count
+        grant.await.expect("a waiter stays queued until it is granted or cancelled")
+    }
+
+    /// Notes that one of the borrower's charges will not grow any more.
+    fn end_loan(&self) {
+        self.change(|state| state.loan.as_mut().expect("a loan outlasts its charges").charges -= 1);
+    }
+
+    /// Measures the process for the borrower, which is about to allocate `bytes`.
+    fn sizes_before(&self, bytes: usize) -> Sizes {
+        let state = locked(&self.state);
+        if state.sizes.bound == usize::MAX {
+            return state.sizes;
+        }
+        let sizes = state.sizes.for_borrower(state.waiting_bytes(), self.running_bytes(&state));
+        drop(state);
+
+        let resident_max = Sizes { resident: bytes, ..sizes }.room();
+        Sizes { resident: (self.process.measure)(resident_max), ..sizes }
+    }
+
+    /// Returns the allocator's free pages if the clients may need their space, after a grant of `bytes`. Large requests can free
+    /// pages much faster than the process is normally measured.
+    fn release_unused_for(&self, bytes: usize) {
+        if bytes >= TURN_BYTES_MAX / 4 {
+            self.sizes_before(0);
+        }
+    }
+
+    /// Returns what the accounts hold that neither borrow nor wait.
+    fn running_bytes(&self, state: &State) -> usize {
+        self.held().saturating_sub(state.loan_bytes() + state.waiting_bytes())
+    }
+
+    /// Returns by how much the borrower's room can grow while it waits. The running clients count twice, because they also reduce
+    /// the room in [`Sizes::for_borrower`].
+    fn releasable_bytes(&self) -> usize {
+        let state = locked(&self.state);
+        2 * self.running_bytes(&state) + state.sizes.held_elsewhere
+    }
+
+    /// Returns whether the process has had no free memory for so long that waiting is pointless.
+    fn has_lasting_shortage(&self) -> bool {
+        locked(&self.state).has_lasting_shortage()
+    }
+
+    /// Calls `change` with the locked state, and then serves the waiters as far as the budget allows.
+    fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = locked(&self.state);
+        let result = change(&mut state);
+
+        if !state.waiters.is_empty() || state.loan.is_some() {
+            self.published.0.quiet_bytes_max.store(0, Ordering::SeqCst); // SeqCst: see `adjust`
+        }
+        let grants = self.serve_waiters(&mut state);
+        self.publish(&state);
+        drop(state);
+
+        for (granted, charge) in grants {
+            // Sending fails if the waiter has just been cancelled. Dropping the charge then takes the lock again.
+            drop(granted.send(charge));
+        }
+        result
+    }
+
+    fn serve_waiters(&self, state: &mut State) -> Vec<(oneshot::Sender<Charge>, Charge)> {
+        let mut grants = Vec::new();
+        loop {
+            let is_repaid =
+                |loan: &Loan| loan.account.charged_bytes() <= SMALL_BYTES || self.held() <= state.shared_bytes();
+            if state.loan.as_ref().is_some_and(|loan| loan.charges == 0 && is_repaid(loan)) {
+                state.loan = None;
+            }
+
+            while state.waiters.pop_front_if(|waiter| waiter.granted.is_closed()).is_some() {}
+            while state.waiters.pop_back_if(|waiter| waiter.granted.is_closed()).is_some() {}
+            let Some(last) = state.waiters.len().checked_sub(1) else { return grants };
+
+            let ends = if state.is_turn_of_newest { [last, 0] } else { [0, last] };
+            let fits = |waiter: &Waiter| state.fits(self.held(), waiter.bytes, waiter.purpose);
+            let fitting = ends.into_iter().find(|at| fits(&state.waiters[*at]));
+            if let Some(Waiter { account, bytes, granted, .. }) = fitting.and_then(|at| state.waiters.remove(at)) {
+                self.record(&account, bytes.cast_signed());
+                grants.push((granted, Charge::granted(&account, Some(bytes))));
+            } else if state.loan.is_none() {
+                // The borrower must not wait in the queue, so its other reservations leave the queue too.
+                let borrower = Arc::clone(&state.waiters[ends[0]].account);
+                while let Some(at) = state.waiters.iter().position(|waiter| Arc::ptr_eq(&waiter.account, &borrower)) {
+                    state.lend(&borrower);
+                    grants.extend(
+                        state.waiters.remove(at).map(|waiter| (waiter.granted, Charge::granted(&borrower, None))),
+                    );
+                }
+            } else {
+                return grants;
+            }
+            state.is_turn_of_newest = !state.is_turn_of_newest;
+        }
+    }
+
+    fn publish(&self, state: &State) {
+        let shared_bytes = state.shared_bytes();
+        let used_bytes = self.held().saturating_sub(state.loan_bytes());
+        let is_near_bound = state.shortage.is_some() && !state.has_lasting_shortage();
+
+        // Reservations fill the shared part, but must not slow down the clients that need none.
+        let turn_bytes = if is_near_bound || used_bytes > shared_bytes + shared_bytes / 4 {
+            SMALL_BYTES
+        } else if used_bytes > shared_bytes / 4 {
+            TURN_BYTES_BUSY
+        } else {
+            TURN_BYTES_MAX
+        };
+        let is_contended = !state.waiters.is_empty() || turn_bytes == SMALL_BYTES;
+        let is_quiet = turn_bytes == TURN_BYTES_MAX && state.waiters.is_empty() && state.loan.is_none();
+        let quiet_bytes_max = if is_quiet { shared_bytes / 4 } else { 0 };
+
+        // An unchanged value is not written, so that the readers keep the cache line.
+        let published = &self.published.0;
+        for (value, new) in [(&published.turn_bytes, turn_bytes), (&published.quiet_bytes_max, quiet_bytes_max)] {
+            // Relaxed: only the holder of the lock writes these values.
+            if value.load(Ordering::Relaxed) != new {
+                value.store(new, Ordering::Relaxed);
+            }
+        }
+        for (flag, new) in [(&published.is_contended, is_contended), (&published.is_near_bound, is_near_bound)] {
+            // Relaxed: only the holder of the lock writes these flags.
+            if flag.load(Ordering::Relaxed) != new {
+                flag.store(new, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+impl State {
+    fn shared_bytes(&self) -> usize {
+        self.sizes.shared_bytes().min(self.shared_bytes_max)
+    }
+
+    fn is_borrower(&self, account: &Arc<Account>) -> bool {
+        self.loan.as_ref().is_some_and(|loan| Arc::ptr_eq(&loan.account, account))
+    }
+
+    /// Returns what the waiters hold already.
+    fn waiting_bytes(&self) -> usize {
+        self.waiters.iter().map(|waiter| waiter.account.charged_bytes()).sum()
+    }
+
+    fn loan_bytes(&self) -> usize {
+        self.loan.as_ref().map_or(0, |loan| loan.account.charged_bytes())
+    }
+
+    fn lend(&mut self, account: &Arc<Account>) {
+        self.loan.get_or_insert_with(|| Loan { account: Arc::clone(account), charges: 0 }).charges += 1;
+    }
+
+    /// Returns whether the shared part has `bytes` left, and the process has free memory for them even if no charge has been used
+    /// yet.
+    fn fits(&self, held_bytes: usize, bytes: usize, purpose: Purpose) -> bool {
+        // A small loan counts towards the shared part, so that it is repaid as the other clients finish.
+        let large_loan_bytes = Some(self.loan_bytes()).filter(|bytes| *bytes > self.shared_bytes() / 2).unwrap_or(0);
+        let used_bytes = held_bytes.saturating_sub(large_loan_bytes);
+        let used_bytes_max = match purpose {
+            Purpose::Held => self.shared_bytes().min(self.sizes.shared_bytes() / 2),
+            Purpose::Work => self.shared_bytes(),
+        };
+
+        used_bytes + bytes <= used_bytes_max && held_bytes + bytes <= self.sizes.room()
+    }
+
+    fn has_lasting_shortage(&self) -> bool {
+        self.shortage.is_some_and(|(since, _)| since.elapsed() >= ROOM_TIMEOUT)
+    }
 }

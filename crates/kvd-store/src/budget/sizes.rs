@@ -3,7 +3,7 @@
 /// The memory that a client may hold without a charge. It is a part of the cost of a connection.
 pub const SMALL_BYTES: usize = 4 << 10;
 
-/// What a client may allocate without asking, while little of the budget is in use and while much is.
+/// The memory that a client may allocate without asking, while little of the budget is in use and while much is.
 pub const TURN_BYTES_MAX: usize = 1 << 20;
 pub(super) const TURN_BYTES_BUSY: usize = 64 << 10;
 
@@ -25,10 +25,10 @@ pub(crate) struct Sizes {
     pub(crate) memory_max: usize,
     /// The resident memory that the process must not exceed.
     pub(crate) bound: usize,
-    /// How much a cache evicts at most to make room for a request.
+    /// How much a cache evicts at most to free memory for a request.
     pub(crate) evictable: usize,
     pub(crate) resident: usize,
-    /// What the other budgets of the process hold.
+    /// The memory that the other budgets of the process hold.
     pub(crate) held_elsewhere: usize,
 }
 

@@ -2,22 +2,23 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use kvd_engine::Buffers;
+use kvd_types::scratch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::account::{Account, Charge};
-use super::claims::claim;
-use super::ledger::{Budget, Process, ROOM_TIMEOUT};
+use super::claims::{Claims, Delegation, claim};
 use super::sizes::{SMALL_BYTES, Sizes, TURN_BYTES_MAX};
+use super::{Budget, Process, ROOM_TIMEOUT};
 
 const MIB: usize = 1 << 20;
 
-/// A full server. Its clients share 18 MiB, and the process has room for 60 MiB.
+/// A full server. Its clients share 18 MiB, and the process has free memory for 60 MiB.
 const FULL: Sizes =
     Sizes { memory_max: 120 * MIB, bound: 202 * MIB, evictable: 0, resident: 130 * MIB, held_elsewhere: 0 };
 const SHARED_BYTES: usize = 18 * MIB;
@@ -33,14 +34,14 @@ impl Server {
     fn full() -> Server {
         let resident = Arc::new(AtomicUsize::new(FULL.resident));
         let measured = Arc::clone(&resident);
-        let process = Process::new(move |_| measured.load(SeqCst));
+        let process = Process::new(move |_| measured.load(Ordering::Relaxed)); // Relaxed: one thread
         let budget = Box::leak(Box::new(Budget::new(Buffers::default(), &process)));
         budget.observe(FULL);
         Server { budget, process, resident }
     }
 
     fn set_resident(&self, resident: usize) {
-        self.resident.store(resident, SeqCst);
+        self.resident.store(resident, Ordering::Relaxed); // Relaxed: one thread
         self.budget.observe(Sizes { resident, ..FULL });
     }
 
@@ -178,6 +179,21 @@ async fn a_refused_attempt_is_repeated_after_a_wait() {
     assert!(account.held_bytes() >= 6 * MIB);
     drop(result.unwrap());
     assert_eq!(account.held_bytes(), 0);
+}
+
+#[test]
+fn a_thread_that_outlasts_its_attempt_causes_no_retry() {
+    let server = Server::full();
+    let claims = Claims::new(server.account().charge_for_work(), usize::MAX);
+    let too_much = |()| (scratch::reserve(100 * MIB).is_ok(), scratch::confirm().is_ok());
+
+    let abandoned = Delegation::new(Arc::clone(&claims)).metered(too_much);
+    assert_eq!(abandoned(()), (false, false));
+    assert_eq!(claims.refusal(), None);
+
+    let delegation = Delegation::new(claims);
+    assert_eq!(delegation.metered(too_much)(()), (false, false));
+    assert!(delegation.is_refused());
 }
 
 /// Clients hold memory while they wait for more, with one or two charges, and some give up at a random time.

@@ -135,8 +135,8 @@ impl Exporter {
         }
     }
 
-    /// Builds the next chunk on a blocking thread, once the client's budget has the memory. The returned charge covers the chunk and
-    /// what the exporter keeps.
+    /// Builds the next chunk on a blocking thread, once the client's budget has the memory. The returned charge covers the chunk
+    /// and what the exporter keeps.
     pub async fn next_chunk_for(self, account: &Arc<Account>) -> Result<(Chunk, Charge), StoreError> {
         let sorted_bytes = if matches!(self.source, Source::Sorted { .. }) { self.sorted_bytes } else { 0 };
         let record_bytes = self.postponed.as_ref().map_or(0, KeyRecords::memory_bytes);
@@ -150,7 +150,8 @@ impl Exporter {
         Ok((chunk, charge))
     }
 
-    /// Builds the next chunk, which ends before a large value unless it starts with it. This is slow, so call it on a blocking thread.
+    /// Builds the next chunk, which ends before a large value unless it starts with it. This is slow, so call it on a blocking
+    /// thread.
     ///
     /// Fails if the exported revision was discarded, the index was reordered, or the caller stopped waiting.
     pub fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {

@@ -23,9 +23,9 @@ use tracing::warn;
 
 use super::export::Exporter;
 use crate::auth::authorize::Owner;
+use crate::budget::STALLED_TIMEOUT;
 use crate::budget::account::{Account, Charge};
 use crate::budget::counted::Counted;
-use crate::budget::ledger::STALLED_TIMEOUT;
 use crate::budget::{CLIENTS, TRANSACTIONS};
 use crate::error::StoreError;
 use crate::util::locked;
@@ -228,7 +228,8 @@ impl Transactions {
         }
     }
 
-    /// Waits until a read-write transaction may grow by a request's commands. Keep the result until the request's lease has ended.
+    /// Waits until a read-write transaction may grow by a request's commands. Keep the result until the request's lease has
+    /// ended.
     pub(crate) async fn reserve(
         &self,
         name: TransactionKey,

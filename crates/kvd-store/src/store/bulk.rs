@@ -48,7 +48,7 @@ pub enum Exporting {
     Local {
         revision: Revision,
         databases: Databases,
-        first: Option<(Chunk, Charge)>,
+        first: Option<Box<(Chunk, Charge)>>,
     },
     Merged(MergedExport),
 }
@@ -183,7 +183,7 @@ impl Store {
         let mut first = None;
         if let Some(account) = account {
             let exporter = Exporter::new(&storage.engine, view, export, &storage.buffers);
-            first = Some(exporter.next_chunk_for(account).await?);
+            first = Some(Box::new(exporter.next_chunk_for(account).await?));
         }
         self.barrier(receipt).await?;
         Ok(Exporting::Local { revision, databases, first })

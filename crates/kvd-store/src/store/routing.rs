@@ -191,11 +191,10 @@ impl Store {
     /// Executes an RPC from another node, and returns the encoded response.
     pub async fn serve_rpc(&self, request: &[u8], protocols: &impl Protocols) -> Bytes {
         let account = Account::new(&PEERS, None);
-        let response = dispatch(self.partitioned(), request, protocols, &account).await.unwrap_or_else(|error| {
+        dispatch(self.partitioned(), request, protocols, &account).await.unwrap_or_else(|error| {
             warn!("another node sent a request that this version of kvd does not understand: {error}");
             encode_cbor(&RpcOutcome::<()>::Elsewhere(None)).into()
-        });
-        response
+        })
     }
 }
 
@@ -223,8 +222,12 @@ async fn dispatch(
     macro_rules! dispatch {
         ($($rpc:ident)*) => {
             match kind {
-                Forwarded::KIND => store.serve(group, rest, account, async |rpc, at| protocols.rest(&store_of(at), rpc).await).await,
-                RespBatch::KIND => store.serve(group, rest, account, async |rpc, at| protocols.resp(&store_of(at), rpc).await).await,
+                Forwarded::KIND => {
+                    store.serve(group, rest, account, async |rpc, at| protocols.rest(&store_of(at), rpc).await).await
+                }
+                RespBatch::KIND => {
+                    store.serve(group, rest, account, async |rpc, at| protocols.resp(&store_of(at), rpc).await).await
+                }
                 ScriptCommand::KIND => store.serve(group, rest, account, async |rpc, _| Some(protocols.scripts(*rpc))).await,
                 $($rpc::KIND => store.serve(group, rest, account, async |rpc: &$rpc, at| rpc.run(at).await).await,)*
             }

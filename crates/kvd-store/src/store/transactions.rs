@@ -39,8 +39,8 @@ impl Store {
 
     /// Notes that a request for a read-write transaction has arrived. Returns `None` unless this store holds the transaction.
     ///
-    /// The request must claim its memory on the transaction's account. With two budgets, a request that holds the loan of one could
-    /// wait for a request that holds the loan of the other.
+    /// The request must claim its memory on the transaction's account. With two budgets, a request that holds the loan of one
+    /// could wait for a request that holds the loan of the other.
     pub fn attend(&self, principal: &Principal, id: TransactionId) -> Option<Reservation> {
         self.local().storage.transactions.attend(TransactionKey { id, owner: principal.owner() })
     }

@@ -37,6 +37,11 @@ fn check_reply_modes(server: &Server) {
     expect(client, "INCR n; INCR n", &["(integer) 4"]);
     expect(client, "CLIENT REPLY SKIP; CLIENT REPLY SKIP; PING; ECHO x", &["\"x\""]);
 
+    // A command on this many keys must move to another thread for its memory, although its request is short.
+    let client = &mut open(server);
+    let keys: String = (0..3_000).map(|number| format!(" {{s}}{number}")).collect();
+    expect(client, &format!("CLIENT REPLY SKIP; DEL{keys}; ECHO x"), &["\"x\""]);
+
     let client = &mut open(server);
     expect(client, "CLIENT REPLY OFF; SSUBSCRIBE muted; PING", &[r#"["ssubscribe", "muted", (integer) 1]"#]);
     let publish = "MULTI; SPUBLISH muted m; PUBLISH muted m; EXEC";

@@ -12,6 +12,9 @@ use crate::arguments::{Arguments, SYNTAX, float, integer, invalid, is};
 use crate::members::{RESERVED_NAMES_MAX, Strings, charge_all, charge_bytes, push, reserve_items};
 use crate::ordering::{Keyed, number_key, sort_first};
 
+/// Receives a member and its score, and returns whether to continue.
+type Visit<'v> = dyn FnMut(&[u8], f64) -> Result<bool, Error> + 'v;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operator {
     Union,
@@ -144,11 +147,7 @@ impl<'c> Query<'c> {
     }
 
     /// Visits the resulting members in no particular order, for as long as `visit` returns `true`.
-    fn run(
-        &self,
-        operands: &Operands<'_>,
-        visit: &mut dyn FnMut(&[u8], f64) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
+    fn run(&self, operands: &Operands<'_>, visit: &mut Visit<'_>) -> Result<(), Error> {
         if self.operator == Operator::Union {
             for (name, score) in self.union(operands)? {
                 if !visit(&name, score)? {

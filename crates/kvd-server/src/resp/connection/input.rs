@@ -44,8 +44,8 @@ impl Connection<'_> {
         is_amid_request || self.session.transaction_bytes() > SMALL_BYTES
     }
 
-    /// Waits until the client has sent more, and until the budget has memory for it. A request for which the process has no room is
-    /// rejected and skipped.
+    /// Waits until the client has sent more, and until the budget has memory for it. A request for which the process has no free
+    /// memory is rejected and skipped.
     pub(super) async fn reserve_input(&mut self, parser: &mut Parser, buffers: &IoBuffers) -> io::Result<()> {
         // A client that has nothing to send must count as stalled, and not as waiting for memory.
         self.session.settle();
@@ -67,6 +67,9 @@ impl Connection<'_> {
 
         if is_amid_request {
             self.timer.rest_is_due();
+        } else {
+            // The socket may only have seemed readable.
+            self.rest();
         }
         Ok(())
     }

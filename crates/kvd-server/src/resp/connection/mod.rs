@@ -218,17 +218,23 @@ async fn serve_requests(
         }
 
         parser.shrink();
-        let session = &mut connection.session;
-        session.release_buffers(buffers);
-        if session.queue.as_ref().map_or(0, |queue| queue.kept_bytes) + session.watched.bytes > IDLE_BYTES_MAX {
-            timer.rest_is_due();
-        } else {
-            timer.rests();
-        }
+        connection.session.release_buffers(buffers);
+        connection.rest();
     }
 }
 
 impl<'s> Connection<'s> {
+    /// Records that the server waits for the next request. A large transaction must continue in time.
+    #[inline]
+    fn rest(&self) {
+        let session = &self.session;
+        if session.queue.as_ref().map_or(0, |queue| queue.kept_bytes) + session.watched.bytes > IDLE_BYTES_MAX {
+            self.timer.rest_is_due();
+        } else {
+            self.timer.rests();
+        }
+    }
+
     /// Executes all complete requests in the input buffer. Returns the requests that must go to the leader, if any.
     async fn serve_input(&mut self, parser: &mut Parser, buffers: &mut IoBuffers) -> io::Result<Option<Box<Handover>>> {
         let limits = &self.session.server.config.limits;

@@ -29,7 +29,10 @@ use kvd_redis::CommandSpec;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
 use kvd_rest::reads::Reads;
-use kvd_store::{Access, Account, CLIENTS, CommandRef, Context, Executed, Published, Receipt, Store, StoreError};
+use kvd_store::{
+    Access, Account, CLIENTS, Charge, CommandRef, Context, Executed, NoRoom, Published, Receipt, SMALL_BYTES, Store,
+    StoreError,
+};
 use kvd_types::{Database, Key, Revision};
 use tokio::time::Instant;
 
@@ -309,5 +312,88 @@ impl<'s> Session<'s> {
         self.client.info().queued = None;
         self.watched.take();
         self.queue.take()
+    }
+}
+
+/// Charges the session's memory to its client's account.
+impl Session<'_> {
+    /// Returns the memory of the queue of MULTI and of the watched keys.
+    #[inline]
+    pub(crate) fn transaction_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.kept_bytes) + self.watched.kept_bytes()
+    }
+
+    /// Charges what the session holds. Call this before the session waits, because other clients can then run.
+    #[inline]
+    pub(crate) fn settle(&mut self) {
+        let other_bytes = self.output.held_bytes() + self.transaction_bytes();
+        if let Some(memory) = &mut self.memory {
+            memory.buffers.set(memory.input_bytes + other_bytes);
+            memory.claims = None;
+        }
+    }
+
+    /// Records the memory of the input, which the next [`Session::settle`] charges.
+    #[inline]
+    pub(crate) fn set_input_bytes(&mut self, bytes: usize) {
+        if let Some(memory) = &mut self.memory {
+            memory.input_bytes = bytes;
+        }
+    }
+
+    /// Records the memory of the input and of its large arguments, and charges both.
+    pub(crate) fn charge_input(&mut self, input_bytes: usize, value_bytes: usize) {
+        if let Some(memory) = &mut self.memory {
+            memory.values.set(value_bytes);
+            memory.input_bytes = input_bytes;
+        }
+        self.settle();
+    }
+
+    /// Charges a queue that EXEC has taken from the session. Its values are about to become stored data.
+    pub(crate) fn charge_queue(&self, queue: &Queue) -> Option<Charge> {
+        let mut charge = self.account().filter(|_| queue.kept_bytes > SMALL_BYTES)?.charge_for_data();
+        charge.set(queue.kept_bytes);
+        Some(charge)
+    }
+
+    /// Adopts the budget's current limit on what the session may allocate without waiting.
+    #[inline]
+    pub(crate) fn refresh_turn(&mut self) {
+        self.turn_bytes = CLIENTS.turn_bytes();
+    }
+
+    /// Returns whether the budget is exhausted, so that the session must send each reply before it runs the next request.
+    #[inline]
+    pub(crate) fn is_frugal(&self) -> bool {
+        self.turn_bytes == SMALL_BYTES
+    }
+
+    /// Returns whether the output must be sent before further requests run.
+    #[inline]
+    pub(crate) fn is_output_full(&self) -> bool {
+        self.output.len() >= self.turn_bytes
+    }
+
+    /// Runs `attempt` with claims on the client's budget, and again after a wait if they are refused. The claims last until the
+    /// next [`Session::settle`]. A forwarded batch already has the claims of its sender, who also repeats it.
+    pub(crate) async fn bounded<T>(&mut self, mut attempt: impl AsyncFnMut(&mut Self) -> T) -> Result<T, NoRoom> {
+        let Some(account) = self.account() else { return Ok(attempt(self).await) };
+        self.settle();
+
+        let mut has_waited = false;
+        let attempt = async || {
+            if std::mem::replace(&mut has_waited, true) {
+                // The client's permissions may have changed meanwhile.
+                self.refresh_auth();
+            }
+            attempt(self).await
+        };
+        let (result, claims) = account.bounded(attempt).await?;
+
+        if let Some(memory) = &mut self.memory {
+            memory.claims = Some(claims);
+        }
+        Ok(result)
     }
 }
