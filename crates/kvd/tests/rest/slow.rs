@@ -77,53 +77,37 @@ fn total_size_of_in_flight_bodies_is_limited() {
     let limits = ["value_bytes_max=1MiB", "batch_bytes_max=1MiB", "inbound_bytes_max=2MiB"];
     let limits = limits.map(|limit| format!("limits.{limit}"));
     let args: Vec<&str> = limits.iter().flat_map(|limit| ["--set", limit.as_str()]).collect();
-    let server = Server::start_with(&args);
+    // Each worker could allocate one body before it notices the others.
+    let server = Server::start_with(&[&args[..], &["--set", "server.workers=1"]].concat());
+    let client_memory = || json(&ask(server.address(), "GET /v1/stats", b""))["client_memory"].take();
 
-    // Two clients each send all but the last byte of a 1 MiB body.
-    let begin = || {
+    // Each client sends the start of a 1 MiB body, and stalls.
+    let stalled = [(); 6].map(|()| {
         let mut connection = RawConnection::open(server.address());
         connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1048576\r\n\r\n");
-        connection.send(&vec![1; (1 << 20) - 1]);
+        connection.send(&[1; 1000]);
         connection
+    });
+    let memory = loop {
+        let memory = client_memory();
+        if memory["waiting"] != 0 && memory["largest"][0]["bytes"].as_u64() >= Some(1 << 20) {
+            break memory;
+        }
     };
-    let partial = [begin(), begin()];
 
-    // Exclude the commits that are retained for watches.
-    let inbound = || {
-        let stats = client(&server).stats().unwrap();
-        stats.memory.buffers - stats.watch.retained_bytes
-    };
-    while inbound() < (2 << 20) - 2 {
-        std::thread::yield_now();
-    }
-
-    // One client at a time may exceed the budget, so the fourth one waits. A small request passes it.
-    let borrower = begin();
-    let mut waiting = RawConnection::open(server.address());
-    let client_memory = || json(&ask(server.address(), "GET /v1/stats", b""))["client_memory"].take();
-    while inbound() < 3 << 20 {
-        std::thread::yield_now();
-    }
-    waiting.send(b"PUT /v1/keys/c HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n");
-    waiting.send(&[2; 100_000]);
-    while client_memory()["waits"] == 0 {
-        std::thread::yield_now();
-    }
+    // One client may exceed the budget. A small request passes those that wait.
+    assert!(memory["connection_bytes"].as_u64() <= Some(4 << 20), "{memory}");
+    assert!(memory["largest"][0]["client"].as_str().unwrap().starts_with("127.0.0.1:"), "{memory}");
     assert_eq!(ask(server.address(), "PUT /v1/keys/b", &[2; 1000]).status, 201);
 
-    // The stalled clients are closed, and the waiting request succeeds.
-    assert_eq!(waiting.read_response().status, 201);
+    // A large request succeeds once stalled clients have been closed.
+    assert_eq!(ask(server.address(), "PUT /v1/keys/c", &vec![2; 1 << 20]).status, 201);
     assert_ne!(client_memory()["closed"], 0);
-    assert!(
-        server.log().contains("does not send the rest of its request, because other clients need"),
-        "{}",
-        server.log()
-    );
+    let reason = "does not send the rest of its request, because other clients need its memory";
+    assert!(server.log().contains(reason), "{}", server.log());
 
-    drop((partial, borrower));
-    while inbound() > 0 {
-        std::thread::yield_now();
-    }
+    drop(stalled);
+    while client_memory()["connection_bytes"] != 0 {}
 }
 
 #[test]
