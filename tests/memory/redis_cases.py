@@ -138,6 +138,7 @@ REDIS_CASES = [
     *table("result", "save; bgsave", clients=8, errors="ERR .*in progress"),
     *table("key", "get LONG; set newLONG v; del newLONG; keys LONG", depth=70),
     redis("quit-pipeline", *["get @small"] * 1000, "quit", clients=100),
+    redis("scan-page", "scan 0 count 1000", "scan 0", "randomkey", clients=100, depth=10),
     redis("set-huge", "set @new HUGE", clients=4),
     redis("mget-huge", "mget [@paged]30", clients=2),
     redis("evalsha-reply", f"script load '{SCRIPT}'", f"evalsha {SCRIPT_SHA} 1 @paged"),

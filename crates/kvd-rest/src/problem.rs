@@ -240,8 +240,9 @@ impl Problem {
     /// Returns the 507 error for a request whose body, intermediate results or response do not fit beside the stored data.
     pub fn request_without_room(needed_bytes: usize, free_bytes: usize) -> Problem {
         let detail = format!(
-            "the request needs at least {needed_bytes} bytes of memory while it runs, but only {free_bytes} are free; \
-             nothing was changed. Send or request less data at once, delete keys, or raise memory.max"
+            "the request needs at least {needed_bytes} bytes of memory while it runs, but the process can use only \
+             {free_bytes} more; nothing was changed. Send or request less data at once, delete keys, or raise \
+             memory.max"
         );
         Problem::new(MEMORY_FULL, detail)
     }

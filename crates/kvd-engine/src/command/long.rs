@@ -26,7 +26,7 @@ pub(super) fn execute(
     let attempts = if matches!(command, Command::Rollback(_)) { 0 } else { CONFLICTS_MAX };
     for _ in 0..attempts {
         // A command that has found no memory must return to its caller.
-        scratch::reserve(0)?;
+        scratch::confirm()?;
         match optimistically(engine, worker, command) {
             Ok(result) => return result,
             Err(Abort::Rejected(error)) => return Err(error),

@@ -396,7 +396,7 @@ impl Timeouts {
                 };
                 warn!(
                     client,
-                    bytes = timer.account.held_bytes(),
+                    charged_bytes = timer.account.held_bytes(),
                     "closed a connection that {cause}, because other clients need its memory"
                 );
                 CLIENTS.count_closed_client();

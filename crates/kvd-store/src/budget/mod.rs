@@ -218,15 +218,16 @@ impl Budget {
         self.accounts.load(Ordering::Relaxed) // Relaxed: only a count
     }
 
-    /// Returns whether a stalled client with this many bytes should be closed. Near the bound, the charges are evidently too low,
-    /// so every stalled client should.
+    /// Returns whether a stalled client with this many bytes should be closed. If the process itself is short of memory, every
+    /// stalled client should, because it can hold a deleted value for which it has no charge.
     fn needs_back(&self, bytes: usize) -> bool {
         let Published { is_contended, is_near_bound, .. } = &self.published.0;
         let is_room_awaited = Arc::strong_count(&self.process.room_waiters) > 1;
 
         // Relaxed: the flags guard no other data.
-        is_near_bound.load(Ordering::Relaxed)
-            || bytes > SMALL_BYTES && (is_contended.load(Ordering::Relaxed) || is_room_awaited)
+        is_room_awaited
+            || is_near_bound.load(Ordering::Relaxed)
+            || bytes > SMALL_BYTES && is_contended.load(Ordering::Relaxed)
     }
 
     /// Makes all budgets of the process close their stalled clients, until the result is dropped.

@@ -67,6 +67,20 @@ fn scan_returns_every_stable_key_despite_concurrent_changes() {
 }
 
 #[test]
+fn a_page_that_needs_much_memory_moves_to_another_thread() {
+    let server = Server::start_with(&["--in-memory"]);
+    let mut connection = RespConnection::open(server.resp_address());
+    let value = "v".repeat(10_000);
+    for number in 0..300 {
+        assert_eq!(connection.command(&["SET", &number.to_string(), &value]).to_string(), "OK");
+    }
+
+    let (keys, _) = scan(&mut connection, &["COUNT", "1000"], |_| {});
+
+    assert_eq!(keys.len(), 300);
+}
+
+#[test]
 fn cursors_survive_conversion_to_lua_numbers() {
     let server = Server::start();
     let mut connection = RespConnection::open(server.resp_address());

@@ -75,6 +75,10 @@ impl Partitioned {
             return Err(StoreError::OlderNode);
         }
 
+        if !claims::claim_working(wanted.working_bytes()) {
+            return Err(StoreError::NoResponseMemory);
+        }
+
         let is_local = intent == Intent::LocalRead;
         let waits = intent == Intent::WriteWithRevisions;
         let network = LeaderNetwork::new(self, Some(principal), is_local);

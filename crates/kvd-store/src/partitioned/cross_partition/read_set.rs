@@ -41,6 +41,16 @@ impl RequestedKeys {
         RequestedKeys { partitions, parts: PerPartition::new() }
     }
 
+    /// Estimates the memory of the plan, the messages and the read set, without the values.
+    pub(crate) fn working_bytes(&self) -> usize {
+        /// The memory for each key, and the number of copies of its name.
+        const KEY_BYTES: usize = 512;
+        const KEY_COPIES: usize = 5;
+
+        let keys = self.parts.values().flat_map(|request| request.keys.keys());
+        keys.map(|WireKey(key)| KEY_BYTES + KEY_COPIES * key.len()).sum()
+    }
+
     /// Adds the keys of a request. With `needs_values` off, the request only needs to know which keys exist.
     pub(crate) fn add(&mut self, access: &Access<'_>, needs_values: bool) {
         access.each_key(&mut |database, key, needs_value| {
