@@ -288,6 +288,22 @@ pub fn claim_working(bytes: usize) -> bool {
     bytes <= SMALL_BYTES || CLAIMS.try_with(claim).unwrap_or(true)
 }
 
+/// Runs `work`, and forgets its intermediate results if it fails, so that repeated runs do not add up.
+pub async fn repeatable<T, E>(work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    let Some(claims) = Claims::current() else { return work.await };
+    let earlier_bytes = locked(&claims.0).working_bytes;
+    work.await.inspect_err(|_| locked(&claims.0).working_bytes = earlier_bytes)
+}
+
+/// Returns the memory that the current attempt has been granted but does not use, because it is about to wait for other requests.
+pub fn release_unused() {
+    if let Some(claims) = Claims::current() {
+        let claimed = &mut *locked(&claims.0);
+        let bytes = claimed.working_bytes + RESPONSE_COPIES * claimed.response_bytes;
+        claimed.charge.set(bytes.min(claimed.charge.bytes()));
+    }
+}
+
 /// Returns whether the current attempt can have a response of `bytes`. See [`Claims::covers`].
 pub fn covers(bytes: usize) -> bool {
     bytes <= SMALL_BYTES || CLAIMS.try_with(|claims| claims.covers(bytes)).unwrap_or(true)

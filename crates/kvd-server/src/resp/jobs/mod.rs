@@ -134,7 +134,8 @@ impl Jobs {
                 Scope::Long => {
                     let job = Job { requests, checks, deadline: end, supplied: supplied.clone() };
                     let memory = *lua_memory.get_or_insert_with(|| LuaMemory::first(&shared.server));
-                    Box::pin(threads::run(shared, store, &job, client(), memory, &mut priority)).await
+                    Box::pin(claims::repeatable(threads::run(shared, store, &job, client(), memory, &mut priority)))
+                        .await
                 }
             };
             let duration = started.elapsed();

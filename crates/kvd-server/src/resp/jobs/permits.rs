@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kvd_store::claims;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::memory::LuaMemory;
@@ -40,11 +41,19 @@ async fn in_order(semaphore: &Arc<Semaphore>, count: usize) -> OwnedSemaphorePer
 /// Waits until `count` permits for scripts are free at once. Waiting in the semaphore's queue would hold back all free permits,
 /// so one endless script could then block every other script.
 async fn without_blocking_others(jobs: &LongJobs, count: usize) -> OwnedSemaphorePermit {
-    let _turn = jobs.growing.lock().await;
+    let _turn = match jobs.growing.try_lock() {
+        Ok(turn) => turn,
+        Err(_) => {
+            claims::release_unused();
+            jobs.growing.lock().await
+        }
+    };
+
     loop {
         if let Ok(permits) = Arc::clone(&jobs.with_scripts).try_acquire_many_owned(count as u32) {
             return permits;
         }
+        claims::release_unused();
         jobs.released.notified().await;
     }
 }
