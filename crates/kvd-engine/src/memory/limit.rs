@@ -46,6 +46,9 @@ const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often a write waits for the commits of other writers before it is refused.
 const FLUSHES_MAX: u32 = 64;
 
+/// A write of this size waits for those commits even while a reader, such as a snapshot, may be the cause of the shortage.
+const LARGE_WRITE_BYTES: u64 = 256 << 10;
+
 /// The free memory below which the stores of a small pool drop their caches. It must last for the writes until they have done so.
 const SHED_MARGIN_BYTES: u64 = 8 << 20;
 
@@ -238,7 +241,8 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
 
         // Other writers can have used the memory that the flush has freed, for commits that are now in flight themselves.
         let is_overtaken = fits_after_flush && store.sequencer.last() != flushed_revision;
-        if is_overtaken && flushes < FLUSHES_MAX && !keeps_versions(store) {
+        let may_help = if needed < LARGE_WRITE_BYTES { !keeps_versions(store) } else { !store.keeps_history() };
+        if is_overtaken && may_help && flushes < FLUSHES_MAX {
             is_flushed = false;
             continue;
         }
