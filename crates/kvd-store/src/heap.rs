@@ -24,7 +24,7 @@ use tracing::{debug, warn};
 
 use crate::budget::sizes::Sizes;
 use crate::budget::{self, BUFFERS, CLIENTS};
-use crate::resident::resident_memory;
+use crate::resident::counted_memory;
 use crate::util::locked;
 
 /// The process is near its bound if it has less left than this many bytes plus `memory.max` divided by `MARGIN_SHARE`.
@@ -135,7 +135,7 @@ pub fn start(settings: HeapSettings) -> anyhow::Result<()> {
 pub fn change(change: impl FnOnce(&mut HeapSettings)) {
     if let Some(settings) = &mut *locked(&SETTINGS) {
         change(settings);
-        settings.publish(resident_memory().bytes);
+        settings.publish(counted_memory().bytes);
     }
 }
 
@@ -185,7 +185,7 @@ impl Monitor {
         loop {
             let settings = locked(&SETTINGS).expect("the settings exist before the thread starts");
             let usage = Usage::measure();
-            let resident = resident_memory();
+            let resident = counted_memory();
             let bound = resident_bytes_max(settings.memory_bytes_max, settings.is_member);
             let headroom = bound.saturating_sub(resident.bytes);
             let is_near_bound = headroom < settings.memory_bytes_max / MARGIN_SHARE + MARGIN_BYTES;
@@ -196,7 +196,7 @@ impl Monitor {
             } else if usage.unused > 0 {
                 kvd_alloc::release_long_unused();
             }
-            settings.publish(if is_near_bound { resident_memory().bytes } else { resident.bytes });
+            settings.publish(if is_near_bound { counted_memory().bytes } else { resident.bytes });
 
             let unknown_bytes = resident.anonymous_bytes.saturating_sub(usage.total);
             let wastes_huge_pages = unknown_bytes > 2 * WASTE_BYTES_MIN + usage.allocated / 64;
