@@ -280,7 +280,8 @@ impl Charge {
             Grant::Loan => self.absorb(Charge::granted(&self.account, None)),
         }
 
-        let has_room = unused_bytes <= budget.sizes_before(unused_bytes).room();
+        // A result that grows in small steps has already allocated what it asks for, but must stop once no room is left.
+        let has_room = unused_bytes < budget.sizes_before(unused_bytes).room();
         if has_room {
             self.move_to_budget(bytes);
         }
@@ -369,7 +370,9 @@ impl Charge {
             if unused_bytes <= sizes.room() {
                 return Ok(());
             }
-            if Instant::now() >= deadline || budget.has_lasting_shortage() {
+            if Instant::now() >= deadline || budget.is_wait_futile(sizes.resident) {
+                budget.note_futile_wait(sizes.resident);
+
                 // The pages of evicted keys can stay resident, so a cache may show less room than it has made.
                 return if is_assured || needed_bytes <= evictable_bytes { Ok(()) } else { Err(no_room) };
             }

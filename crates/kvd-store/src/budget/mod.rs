@@ -102,6 +102,8 @@ struct State {
     shared_bytes_max: usize,
     /// Since when the process has had no free memory, and its resident memory at that time.
     shortage: Option<(Instant, usize)>,
+    /// The resident memory at which a borrower last waited for free memory in vain.
+    futile_resident: Option<usize>,
     waiters: VecDeque<Waiter>,
     /// Whether the newest waiter gets the next loan. Alternating between the oldest and the newest waiter prevents starvation,
     /// and keeps a new client from waiting behind a long queue of stalled clients.
@@ -169,6 +171,7 @@ impl Budget {
             sizes: Sizes::UNLIMITED,
             shared_bytes_max: usize::MAX / 2,
             shortage: None,
+            futile_resident: None,
             waiters: VecDeque::new(),
             is_turn_of_newest: false,
             loan: None,
@@ -347,9 +350,17 @@ impl Budget {
         2 * self.running_bytes(&state) + state.sizes.held_elsewhere
     }
 
-    /// Returns whether the process has had no free memory for so long that waiting is pointless.
-    fn has_lasting_shortage(&self) -> bool {
-        locked(&self.state).has_lasting_shortage()
+    /// Returns whether waiting for free memory is pointless. That is so after a lasting shortage, or if an earlier wait at this
+    /// resident memory was futile and no client has anything to release.
+    fn is_wait_futile(&self, resident: usize) -> bool {
+        let is_alone = self.releasable_bytes() < TURN_BYTES_MAX;
+        let state = locked(&self.state);
+        let is_unchanged = |futile: usize| futile.abs_diff(resident) < SHORTAGE_STEP_BYTES;
+        state.has_lasting_shortage() || is_alone && state.futile_resident.is_some_and(is_unchanged)
+    }
+
+    fn note_futile_wait(&self, resident: usize) {
+        locked(&self.state).futile_resident = Some(resident);
     }
 
     /// Calls `change` with the locked state, and then serves the waiters as far as the budget allows.

@@ -151,15 +151,28 @@ async fn a_request_that_waits_for_room_needs_the_memory_of_other_budgets() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lasting_shortage_does_not_stop_the_server() {
-    let server = Server::full();
-    server.set_resident(195 * MIB);
-    let start = Instant::now();
+    // The process has no free memory at all, or too little for the requests.
+    for resident in [195 * MIB, 189 * MIB] {
+        let server = Server::full();
+        server.set_resident(resident);
+        let start = Instant::now();
 
-    for _ in 0..3 {
-        assert_eq!(server.account().charge().reserve(MIB).await, Ok(()));
+        for _ in 0..3 {
+            assert_eq!(server.account().charge().reserve(2 * MIB).await, Ok(()));
+        }
+
+        assert!((ROOM_TIMEOUT..2 * ROOM_TIMEOUT).contains(&start.elapsed()));
     }
+}
 
-    assert!((ROOM_TIMEOUT..2 * ROOM_TIMEOUT).contains(&start.elapsed()));
+#[tokio::test(start_paused = true)]
+async fn a_borrower_that_grows_in_small_steps_stops_at_the_margin() {
+    let server = Server::full();
+    let mut loan = server.reserved(30 * MIB);
+
+    assert!(loan.try_reserve_for(31 * MIB, 0));
+    server.set_resident(190 * MIB);
+    assert!(!loan.try_reserve_for(32 * MIB, 0));
 }
 
 #[tokio::test(start_paused = true)]
