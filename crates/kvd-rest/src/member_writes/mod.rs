@@ -11,7 +11,7 @@ use kvd_types::collections::stream;
 use kvd_types::collections::{Direction, Draft};
 use kvd_types::{
     Answer, Call, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn,
-    OperationKey, Properties, Transaction, Ttl,
+    OperationKey, Properties, Transaction, Ttl, scratch,
 };
 
 pub use self::increment::increment;
@@ -289,14 +289,22 @@ fn pop(call: &mut Call) -> Result<(), Error> {
         }
         bytes += member.bytes();
         members.push(member);
+        scratch::check(bytes + members.len() * size_of::<Member>())?;
     }
 
     call.keys.edit(0, kind)?.notify(event);
     finish(call.keys, MembersChanged { count: members.len() as u64, members, ..MembersChanged::default() }, call.reply)
 }
 
+/// The memory for encoding a member: the copies of its bytes, and its size in the wire format.
+const ENCODING_COPIES: usize = 2;
+const ENCODED_MEMBER_BYTES: usize = 400;
+
 /// Writes whether the key still exists, and then the result.
 pub fn finish(operands: &Operands<'_>, changed: MembersChanged, answer: &mut Answer) -> Result<(), Error> {
+    let encoded_bytes = |member: &Member| ENCODING_COPIES * member.bytes() + ENCODED_MEMBER_BYTES;
+    scratch::reserve(changed.members.iter().map(encoded_bytes).sum())?;
+
     let length = operands.any_collection(0)?.map(|contents| page::length(contents, operands.now_ms()));
     answer.count(usize::from(length.is_some()));
     answer.bytes(&MembersChanged { length: length.unwrap_or(0), ..changed }.encode(Format::Cbor, false));

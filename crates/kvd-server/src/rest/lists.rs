@@ -11,10 +11,6 @@ use kvd_rest::problem::Problem;
 use kvd_rest::queue::{Acknowledgement, ListPop};
 use kvd_types::{Answer, Call, Command, Error, Item, Key, Kind, Operation, OperationFn, scratch};
 
-/// The memory for encoding the popped elements: the copies of their bytes, and the size of each element in the wire format.
-const ENCODING_COPIES: usize = 2;
-const ENCODED_MEMBER_BYTES: usize = 400;
-
 /// Builds the command that pops or moves elements, without waiting.
 pub(super) fn pop_command(pop: &ListPop) -> Command<'static> {
     pop_at_most(pop, pop.count)
@@ -85,7 +81,6 @@ fn pop_elements(call: &mut Call) -> Result<(), Error> {
     }
 
     popped.count = popped.members.len() as u64;
-    scratch::reserve(ENCODING_COPIES * bytes + popped.members.len() * ENCODED_MEMBER_BYTES)?;
     finish(call.keys, popped, call.reply)
 }
 
