@@ -29,7 +29,11 @@ SAMPLE = {
         Behaviour.PARTIAL: "many-sets exec-values post-mset-value",
     },
     Topology.LEADER: {Behaviour.READ: "many-sets", Behaviour.NO_READ: "many-lranges"},
-    Topology.FOLLOWER: {Behaviour.READ: "escaped-mget", Behaviour.NO_READ: "many-gets", Behaviour.PARTIAL: "many-sets"},
+    Topology.FOLLOWER: {
+        Behaviour.READ: "escaped-mget srem-arguments",
+        Behaviour.NO_READ: "many-gets",
+        Behaviour.PARTIAL: "many-sets",
+    },
     Topology.PARTITIONS: {Behaviour.READ: "mget-reply", Behaviour.NO_READ: "many-lranges", Behaviour.PARTIAL: "many-sets"},
 }
 

@@ -105,9 +105,10 @@ impl Connection<'_> {
 
     /// Continues with `handover` and `input` on the leader. Returns the input that this member must serve after all, or `None` if
     /// the connection has ended.
-    pub(super) async fn go_to_leader(&mut self, handover: Handover, input: &[u8]) -> io::Result<Option<BytesMut>> {
+    pub(super) async fn go_to_leader(&mut self, handover: Handover, unparsed: Vec<u8>) -> io::Result<Option<BytesMut>> {
         let mut unexecuted = BytesMut::from(Bytes::from(handover.requests));
-        unexecuted.extend_from_slice(input);
+        unexecuted.extend_from_slice(&unparsed);
+        drop(unparsed);
         self.session.charge_input(unexecuted.capacity(), 0);
 
         // Proxying a proxied connection again would add a hop with each change of leader.

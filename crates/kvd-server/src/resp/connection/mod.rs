@@ -19,9 +19,9 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use bytes::Buf as _;
+use bytes::{Buf as _, BytesMut};
 use kvd_redis::ReplyMode;
-use kvd_resp::parse::{Parser, ProtocolError};
+use kvd_resp::parse::{Parser, ProtocolError, Requests};
 use kvd_store::Admission;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
@@ -198,8 +198,14 @@ async fn serve_requests(
                 buffers.input.advance(answered);
                 while let Some(handover) = connection.serve_input(&mut parser, &mut buffers).await? {
                     connection.release_admission();
+
+                    // A proxied connection has no charge, so it must not keep the buffers of its first request.
+                    let unparsed = buffers.input.to_vec();
+                    buffers.input = BytesMut::new();
+                    buffers.requests = Requests::default();
+
                     // Boxed so that this future does not add to the size of every connection.
-                    let Some(input) = Box::pin(connection.go_to_leader(*handover, &buffers.input)).await? else {
+                    let Some(input) = Box::pin(connection.go_to_leader(*handover, unparsed)).await? else {
                         return Ok(());
                     };
                     buffers.input = input;
