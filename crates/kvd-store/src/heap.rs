@@ -56,6 +56,9 @@ const HUGE_PAGES_LIMIT_MIN: u64 = 256 << 20;
 const CONNECTION_BYTES: u64 = 8 << 10;
 const WORKER_BYTES: u64 = 1 << 20;
 
+/// A member keeps this much free for the copies of admitted writes in its Raft log, which no client is charged for.
+const LOG_COPIES_BYTES: u64 = 12 << 20;
+
 /// A node with a small `memory.max` needs about this much for each partition, up to `NODE_BYTES_MAX` above that limit.
 const PARTITION_BYTES: u64 = 768 << 10;
 const NODE_BYTES_MAX: u64 = 176 << 20;
@@ -93,7 +96,9 @@ impl HeapSettings {
         let partition_bytes = stores.len().saturating_sub(1) as u64 * PARTITION_BYTES;
         let node_bound = (usual_bound + partition_bytes).min(data_bytes + NODE_BYTES_MAX);
         let thread_bytes = self.workers.saturating_sub(2) as u64 * WORKER_BYTES;
-        let bound = usual_bound.max(node_bound) + thread_bytes + CLIENTS.accounts() as u64 * CONNECTION_BYTES;
+        let log_bytes = if self.is_member { LOG_COPIES_BYTES } else { 0 };
+        let bound =
+            usual_bound.max(node_bound) - log_bytes + thread_bytes + CLIENTS.accounts() as u64 * CONNECTION_BYTES;
 
         let evictable = if self.evicts { memory_max / 2 } else { 0 };
         let [memory_max, bound, evictable, resident] =
