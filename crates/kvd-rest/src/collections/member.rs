@@ -111,7 +111,7 @@ impl Member {
     }
 
     /// Returns the total length of the member's names and values.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Member::Value(value) | Member::Scored { value, .. } => value.len(),
             Member::Field { field, value, .. } => field.len() + value.len(),

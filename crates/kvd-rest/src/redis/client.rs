@@ -26,6 +26,12 @@ pub fn encode_command(arguments: &[&[u8]]) -> Vec<u8> {
     arguments.iter().copied().map(bytes_to_json).collect::<Value>().to_string().into_bytes()
 }
 
+/// Encodes the body of a request for a pipeline.
+pub fn encode_pipeline<A: AsRef<[u8]>>(commands: &[&[A]]) -> Vec<u8> {
+    let encode = |command: &&[A]| command.iter().map(|argument| bytes_to_json(argument.as_ref())).collect::<Value>();
+    commands.iter().map(encode).collect::<Value>().to_string().into_bytes()
+}
+
 /// Returns a string, or `{"base64":"..."}` if the bytes are not valid UTF-8.
 pub fn bytes_to_json(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
@@ -38,6 +44,12 @@ pub fn bytes_to_json(bytes: &[u8]) -> Value {
 pub fn decode_reply(body: &[u8]) -> Result<RedisReply, String> {
     let response: Value = serde_json::from_slice(body).map_err(|error| error.to_string())?;
     from_json(response.get("result").ok_or("expected the field `result`")?)
+}
+
+/// Works like [`decode_reply`], for the response to a pipeline.
+pub fn decode_replies(body: &[u8]) -> Result<Vec<RedisReply>, String> {
+    let responses: Vec<Value> = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    responses.iter().map(|response| from_json(response.get("result").unwrap_or(response))).collect()
 }
 
 fn from_json(value: &Value) -> Result<RedisReply, String> {

@@ -11,13 +11,15 @@ use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderName, HeaderValue, Response};
 use kvd_types::Database;
 
-pub use self::client::{RedisReply, bytes_to_json, decode_reply, encode_command};
+pub use self::client::{RedisReply, bytes_to_json, decode_replies, decode_reply, encode_command, encode_pipeline};
 pub use self::encoder::{Outcome, ReplyEncoder};
 use crate::body::Format;
 pub use crate::body::{Commands, InvalidCommand, Shape};
 
 /// The path of a single command. The other two routes are below it.
 pub const PATH: &str = "/v1/redis";
+
+pub const PIPELINE_PATH: &str = "/v1/redis/pipeline";
 
 /// The request header that asks for strings in base64.
 pub const UPSTASH_ENCODING: HeaderName = HeaderName::from_static("upstash-encoding");
