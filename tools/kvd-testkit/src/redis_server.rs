@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::nodes::unique_peer_address;
@@ -43,6 +44,7 @@ impl Flavor {
 #[derive(Debug)]
 pub struct RedisServer {
     child: Child,
+    flavor: Flavor,
     address: SocketAddr,
     directory: TempDir,
 }
@@ -58,21 +60,40 @@ impl RedisServer {
         let file = format!("bind {host}\nport {port}\nprotected-mode no\nsave ''\nlogfile log\n{configuration}\n");
         fs::write(directory.path().join("redis.conf"), file).expect("the configuration can be written");
 
-        let mut command = Command::new(flavor.server_program());
-        let child = command.arg("redis.conf").current_dir(&directory).spawn().expect("the server can be run");
-        let mut server = RedisServer { child, address, directory };
+        let server = RedisServer { child: spawn(flavor, &directory), flavor, address, directory };
+        server.when_ready()
+    }
 
+    /// Kills the server, and starts it again with the same address and files.
+    pub fn restart(mut self) -> RedisServer {
+        self.kill();
+        self.child = spawn(self.flavor, &self.directory);
+        self.when_ready()
+    }
+
+    fn when_ready(mut self) -> RedisServer {
         let started = Instant::now();
-        while TcpStream::connect(address).is_err() {
-            let status = server.child.try_wait().expect("the server can be waited for");
-            assert!(
-                status.is_none() && started.elapsed() < START_TIMEOUT,
-                "{flavor:?} did not start: {}",
-                server.log()
-            );
+        while TcpStream::connect(self.address).is_err() {
+            let status = self.child.try_wait().expect("the server can be waited for");
+            let flavor = self.flavor;
+            assert!(status.is_none() && started.elapsed() < START_TIMEOUT, "{flavor:?} did not start: {}", self.log());
             thread::sleep(Duration::from_millis(10));
         }
-        server
+        self
+    }
+
+    pub fn kill(&mut self) {
+        // Both calls fail only if the server has already exited.
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("the server is running");
+    }
+
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -92,10 +113,13 @@ impl RedisServer {
     }
 }
 
+fn spawn(flavor: Flavor, directory: &TempDir) -> Child {
+    let mut command = Command::new(flavor.server_program());
+    command.arg("redis.conf").current_dir(directory).spawn().expect("the server can be run")
+}
+
 impl Drop for RedisServer {
     fn drop(&mut self) {
-        // Both calls fail only if the server has already exited.
-        drop(self.child.kill());
-        drop(self.child.wait());
+        self.kill();
     }
 }

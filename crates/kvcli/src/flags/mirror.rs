@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 /// kvcli takes from KVD_TOKEN, or from the profile that has the store's URL.
 ///
 /// The source can also be Redis or Valkey, as `redis://[USER@]HOST[:PORT]`, or as `rediss://` for TLS. kvcli takes its password
-/// from REDISCLI_AUTH.
+/// from REDISCLI_AUTH. For a Redis Cluster, name any one of its nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -20,7 +20,8 @@ Examples:
   kvcli mirror verify --from old:7480 --to new:7480
   kvcli mirror cutover --from old:7480 --to new:7480
   kvcli mirror check --from redis://old:6379 --to new:7480
-  kvcli mirror run --from redis://old:6379 --to new:7480")]
+  kvcli mirror run --from redis://old:6379 --to new:7480
+  kvcli mirror verify --from new:7480 --to redis://old:6379 --repair")]
 pub(crate) struct Mirror {
     #[command(subcommand)]
     pub(crate) command: MirrorCommand,
@@ -52,6 +53,9 @@ pub(crate) enum MirrorCommand {
         /// The target; separate cluster members with commas
         #[arg(long, value_name = "URL")]
         to: String,
+        /// Follow a Redis source although it may have lost writes, and replace or delete the target's keys to match it
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         tls: SourceTls,
     },
@@ -63,19 +67,25 @@ pub(crate) enum MirrorCommand {
         to: String,
     },
 
-    /// Compare all keys of two kvd stores, and exit with 5 if they differ
+    /// Compare the keys, types, values and expiry times of two stores, and exit with 5 if they differ
     ///
-    /// The mirror can keep running. Keys that the source changes during the comparison are counted as `changing`.
+    /// Each store can be kvd, Redis or Valkey. The mirror can keep running. Keys that the source changes during the comparison
+    /// are counted as `changing`.
     Verify {
-        /// The source
+        /// The source, which can be a Redis URL
         #[arg(long, value_name = "URL")]
         from: String,
-        /// The target
+        /// The target, which can be a Redis URL
         #[arg(long, value_name = "URL")]
         to: String,
+        /// Overwrite or delete the differing keys in the target, and then compare again
+        #[arg(long)]
+        repair: bool,
+        #[command(flatten)]
+        tls: SourceTls,
     },
 
-    /// Make the source read-only, apply its last changes, and open the target for writes
+    /// Compare the stores, make the source read-only, apply its last changes, and open the target for writes
     ///
     /// The cut-over takes over from a running mirror. If it is interrupted, repeat it or use --abort.
     Cutover(Cutover),
@@ -116,10 +126,10 @@ pub(crate) struct Cutover {
 /// The files for a TLS connection to Redis or Valkey.
 #[derive(Debug, Args)]
 pub(crate) struct SourceTls {
-    /// Trust the certificate authorities in this PEM file for a Redis source, instead of the system's
+    /// Trust the certificate authorities in this PEM file for a Redis server, instead of the system's
     #[arg(long, value_name = "FILE")]
     pub(crate) source_cacert: Option<PathBuf>,
-    /// Present this client certificate to a Redis source
+    /// Present this client certificate to a Redis server
     #[arg(long, value_name = "FILE", requires = "source_key")]
     pub(crate) source_cert: Option<PathBuf>,
     /// The private key of --source-cert

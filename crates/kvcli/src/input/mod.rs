@@ -37,7 +37,7 @@ use kvd_types::text;
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use file::FileOptions;
 pub(crate) use import::{ImportSource, open_import};
-pub(crate) use item::{Record, format_by_name};
+pub(crate) use item::{Record, Records, format_by_name};
 pub(crate) use keys::{delimiter, keys, list, one_key, prefix, two_keys};
 pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
 pub(crate) use modify::{append, expiry, increment};

@@ -6,6 +6,7 @@ mod input;
 mod packed;
 mod stream;
 
+use std::ops::RangeInclusive;
 use std::{io, iter};
 
 use kvd_client::{Bytes, Key, Set};
@@ -95,6 +96,7 @@ mod opcode {
     /// The lowest byte value that is treated as an opcode. Value types count up from 0 and opcodes count down from 255,
     /// so this threshold distinguishes an unknown opcode from an unknown value type.
     pub(super) const LOWEST: u8 = 224;
+    pub(super) const HASH_TEMPLATES: u8 = 242;
     /// The opcode for key metadata in Redis. Valkey uses the same number for slot migrations instead.
     pub(super) const KEY_METADATA: u8 = 243;
     pub(super) const SLOT: u8 = 244;
@@ -109,6 +111,8 @@ mod opcode {
     pub(super) const DATABASE: u8 = 254;
     pub(super) const END: u8 = 255;
 }
+
+const HASH_TEMPLATE_TYPES: RangeInclusive<u8> = 29..=32;
 
 /// Why reading stopped before the end of the snapshot.
 enum Stop {
@@ -215,6 +219,7 @@ impl Snapshot {
                     self.skip(&[Part::Number; 3])?;
                 }
                 opcode::KEY_METADATA if !self.is_valkey => self.skip_each(&[Part::Bytes(4), Part::OfModule])?,
+                opcode::HASH_TEMPLATES if !self.is_valkey => return Err(self.hash_templates()),
                 opcode::FIELD => self.read_field()?,
                 opcode::IDLE_TIME => self.skip(&[Part::Number])?,
                 opcode::FREQUENCY => self.skip(&[Part::Bytes(1)])?,
@@ -242,6 +247,10 @@ impl Snapshot {
     /// Reads the value of the key `name`, which has this RDB type. Returns a string, starts reading a collection, or skips the
     /// value.
     fn read_value(&mut self, kind: u8, name: Vec<u8>, ttl: Ttl) -> Result<Option<Set<'static>>, Stop> {
+        if HASH_TEMPLATE_TYPES.contains(&kind) && !self.is_valkey {
+            return Err(self.hash_templates());
+        }
+
         let encoding = Encoding::of(kind, self.is_valkey);
         if kind != 0 && encoding.is_none() {
             if !self.may_skip_keys {
@@ -321,6 +330,15 @@ impl Snapshot {
             "load a copy of the file into a temporary Redis server and delete this key and all other keys of the \
              same type. Then run SAVE and import the new snapshot",
         ))
+    }
+
+    fn hash_templates(&self) -> Stop {
+        let advice = "start `kvcli mirror run`, which reads such hashes from a running server with ordinary commands; Redis \
+            creates no templates if hash-min-template-entries and hash-rdb-load-min-template-entries are 0, and no client \
+            uses HIMPORT";
+        Stop::Rejected(
+            bad(&self.file, "found the hash templates of Redis 8.10, which kvcli cannot decode").hint(advice),
+        )
     }
 
     /// Builds the error with which a mirror stops at a value that kvd cannot store.

@@ -85,12 +85,18 @@ pub(super) fn advised(failure: impl Into<Failure>, advice: &str) -> Failure {
     failure.hint(hint)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the target's memory is full")]
+struct MemoryFull;
+
+pub(super) fn is_memory_full(failure: &Failure) -> bool {
+    failure.error.as_ref().is_some_and(anyhow::Error::is::<MemoryFull>)
+}
+
 /// Replaces the server's message, which advises eviction, deletes or `skip`. None of those suits a restore or a mirror.
 pub(super) fn memory_full(error: &kvd_client::Error) -> Option<Failure> {
-    (error.code() == Some("memory-full")).then(|| {
-        Failure::new(Exit::Limit, anyhow::anyhow!("the target's memory is full"))
-            .hint("raise memory.max on all of its servers")
-    })
+    (error.code() == Some("memory-full"))
+        .then(|| Failure::new(Exit::Limit, MemoryFull).hint("raise memory.max on all of its servers"))
 }
 
 impl From<Error> for Failure {

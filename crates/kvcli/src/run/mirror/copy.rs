@@ -55,7 +55,7 @@ pub(super) struct Copier {
     records: RecordReader,
     selection: Selection,
     /// Whether staging keys are used.
-    can_rename: bool,
+    uses_staging: bool,
     /// Whether the current key is copied.
     is_selected: bool,
     /// The key whose staging key is complete. No more lines are returned until it has been renamed.
@@ -91,7 +91,7 @@ impl Copier {
         }
 
         let replaces = !matches!(self.selection, Selection::All { replaces: false });
-        if replaces && self.can_rename && (head.more || head.part > 0) {
+        if replaces && self.uses_staging && (head.more || head.part > 0) {
             let staging = staging_key(&name);
             if head.part == 0 {
                 lines.delete(&staging);
@@ -132,7 +132,7 @@ pub(super) async fn replace_with_staged(target: &Claim, name: &Name) -> Result<(
         Err(error) if error.code() == Some("read-only") => {
             // This fails too if another writer has taken over.
             database.delete(&staging.key).await?;
-            target.can_rename.set(false);
+            target.uses_staging.set(false);
 
             let error =
                 anyhow!("the target is too old to replace a large collection at once, so its readers can see a part");
@@ -150,8 +150,8 @@ pub(super) async fn copy(
     target: &mut Claim,
     progress: impl Fn(usize) + Clone + Send + 'static,
 ) -> Result<BTreeSet<Name>, Stopped> {
-    let can_rename = target.can_rename.get();
-    let copier = Arc::new(Mutex::new(Copier { records, selection, can_rename, is_selected: false, staged: None }));
+    let uses_staging = target.uses_staging.get();
+    let copier = Arc::new(Mutex::new(Copier { records, selection, uses_staging, is_selected: false, staged: None }));
 
     loop {
         let lines = futures_util::stream::try_unfold(Arc::clone(&copier), |copier| async move {

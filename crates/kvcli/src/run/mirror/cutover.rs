@@ -2,8 +2,8 @@
 //!
 //! | Step | Stored phase | Source | Target |
 //! |---|---|---|---|
-//! | Take over from the mirror, and catch up | `Cutover` | writable | read-only |
-//! | Close the source, and apply its last changes | `Cutover` | read-only | read-only |
+//! | Take over from the mirror, catch up, and compare all keys | `Cutover` | writable | read-only |
+//! | Close the source, apply its last changes, and compare them | `Cutover` | read-only | read-only |
 //! | Record that the target is complete | `Final` | read-only | read-only |
 //! | Open the target, and delete the state | none | read-only | writable |
 //!
@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use kvd_client::{AccessMode, Client};
-use kvd_rest::copies::MIRROR_KEY;
 
 use super::copy::staging_key;
+use super::proof::Proof;
 use super::records::Lines;
 use super::session::Session;
-use super::target::{Phase, State, Target, access_mode, read_state};
-use super::{Backoff, Executor, Stopped, async_client, check_pair, connect};
+use super::target::{Phase, Target, access_mode, is_final, open, read_state, require_mirror};
+use super::{ATTEMPTS_MAX, Backoff, Executor, Stopped, UNFINISHED, async_client, check_pair, connect, key_progress};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cutover, Global};
 use crate::render::Output;
@@ -31,12 +31,10 @@ use crate::run::backup::{advised, tokens};
 /// The source is closed once the mirror catches up within this time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
 
-/// The number of temporary failures after which a cut-over gives up. The pauses add up to about half a minute.
-pub(super) const ATTEMPTS_MAX: usize = 14;
+/// The rounds of catching up that also compare the changed keys. If the source writes faster than that, the pause gets longer.
+const COMPARING_ROUNDS_MAX: usize = 8;
 
 const REASON_PREFIX: &str = "a mirror has moved its data to the store ";
-
-pub(super) const UNFINISHED: &str = "the source may be read-only: repeat the command, or add --abort";
 
 pub(super) fn cutover(
     executor: &Executor,
@@ -138,10 +136,20 @@ async fn finish(
     loop {
         let attempt = async {
             let mut session = Session::start(source, target, Phase::Cutover, output).await?;
+            output.note("comparing all keys")?;
+            let progress = key_progress(output, "compared", source.stats().await?.keys);
+            let proof = Box::pin(Proof::start(source, &mut session, &progress)).await?;
+            drop(progress);
+
+            let mut rounds = 0;
             while closed_at.is_none() {
                 let position = source.recent_position().await?;
                 let started_at = Instant::now();
                 session.reach(&position).await?;
+                if rounds < COMPARING_ROUNDS_MAX {
+                    Box::pin(proof.advance(&mut session)).await?;
+                }
+                rounds += 1;
                 *closed_at = (started_at.elapsed() <= CATCH_UP_MAX).then(Instant::now);
             }
 
@@ -149,6 +157,7 @@ async fn finish(
             // Only a completed change of the mode proves that no write is in flight, so each attempt repeats it.
             source.set_access(&AccessMode::read_only(reason)).await?;
             session.reach(&source.exact_position().await?).await?;
+            Box::pin(proof.finish(&mut session)).await?;
 
             // Storing the position first proves that the target has not lost earlier writes.
             session.save([].iter()).await?;
@@ -166,17 +175,6 @@ async fn finish(
     }
 }
 
-pub(super) async fn is_final(target: &Client) -> Result<bool, Failure> {
-    Ok(read_state(target).await?.is_some_and(|(state, _)| state.phase == Phase::Final))
-}
-
-/// The state is deleted last, so that an interrupted cut-over can be repeated.
-pub(super) async fn open(target: &Client) -> Result<(), Failure> {
-    target.set_access(&AccessMode::read_write()).await?;
-    target.delete(MIRROR_KEY).await?;
-    Ok(())
-}
-
 fn token_changes(from: &Connection, to: &Connection, arguments: &Cutover) -> Result<tokens::Changes, Failure> {
     let wanted = (!arguments.no_tokens).then(|| tokens::current(from)).transpose()?;
     let Some(wanted) = wanted.filter(|wanted| !wanted.by_name.is_empty()) else {
@@ -188,11 +186,6 @@ fn token_changes(from: &Connection, to: &Connection, arguments: &Cutover) -> Res
             .hint("give the target the source's token file, or add --no-tokens"),
         _ => failure,
     })
-}
-
-pub(super) async fn require_mirror(target: &Client) -> Result<State, Failure> {
-    let error = anyhow!("the store in --to is not the target of a mirror, or its cut-over is complete");
-    read_state(target).await?.map(|(state, _)| state).ok_or_else(|| Failure::new(Exit::Conflict, error))
 }
 
 async fn abort(source: &Client, target: &mut Target, reason: &str, output: &mut Output) -> Result<(), Failure> {

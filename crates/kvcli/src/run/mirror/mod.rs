@@ -4,15 +4,19 @@
 //! |---|---|
 //! | `session` | Copies the source and applies its changes, until the first error |
 //! | `copy` | Replaces keys in the target with those of an export |
-//! | `verify` | Compares the two stores |
-//! | `cutover` | Moves the right to write from the source to the target |
-//! | `redis` | Checks, copies and cuts over a Redis or Valkey source |
+//! | `verify`, `comparison` | Compare two stores of any kind, and report the result |
+//! | `exports` | Compares and repairs two kvd stores |
+//! | `cutover`, `proof` | Move the right to write from the source to the target, once the stores are equal |
+//! | `redis` | Checks, copies, compares and cuts over a Redis or Valkey store |
 //! | `target` | The state that the mirror stores in the target, and all writes to the target |
 //! | `records` | Builds the body of an import |
 //! | `spool` | Queues the source's changes in a temporary file |
 
+mod comparison;
 mod copy;
 mod cutover;
+mod exports;
+mod proof;
 mod records;
 mod redis;
 mod session;
@@ -25,22 +29,33 @@ use std::io::Write as _;
 use std::time::{Duration, SystemTime};
 
 use anyhow::anyhow;
+use indicatif::{ProgressBar, ProgressFinish};
 use kvd_client::{Client, Error, Reads, StatusCode};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
-use self::redis::Address;
+use self::redis::{Address, Role};
 use self::session::Session;
 use self::target::{Phase, Target};
+use self::verify::Location;
 use super::Connection;
 use super::backup::{advised, memory_full};
+use super::files::styled;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Global, MirrorCommand};
+use crate::flags::{Global, MirrorCommand, SourceTls};
 use crate::render::{self, Output};
 
 /// The pauses between attempts double from the first duration to the second.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
+
+/// The number of temporary failures after which a cut-over gives up. The pauses add up to about half a minute.
+const ATTEMPTS_MAX: usize = 14;
+
+/// The number of times that a cut-over compares and copies a differing key of a source that takes no writes.
+const COPIES_MAX: usize = 4;
+
+const UNFINISHED: &str = "the source may be read-only: repeat the command, or add --abort";
 
 pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand) -> Result<Exit, Failure> {
     if global.url.is_some() || global.profile.is_some() || global.db.is_some() || global.read.is_some() {
@@ -58,22 +73,18 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
             };
             executor.run(redis::check(&source, &target_at(to)?, output))
         }
-        MirrorCommand::Run { from, to, tls } => match Address::parse(from, tls)? {
-            Some(source) => executor.run(redis::follow(&source, target_at(to)?, output)),
+        MirrorCommand::Run { from, to, accept_loss, tls } => match Address::parse(from, tls)? {
+            Some(source) => executor.run(redis::follow(&source, target_at(to)?, *accept_loss, output)),
+            None if *accept_loss => Err(Failure::usage("--accept-loss applies only to a Redis source")),
             None => {
                 let source = async_client(&connect(global, "--from", from)?)?;
                 executor.run(follow(&source, target_at(to)?, output))
             }
         },
         MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
-        MirrorCommand::Verify { from, .. } if Address::is_redis(from) => {
-            Err(Failure::usage("`kvcli mirror verify` cannot compare a Redis source")
-                .hint("use `kvcli mirror status` to see the lag, and compare INFO KEYSPACE of both servers"))
-        }
-        MirrorCommand::Verify { from, to } => {
-            let source = async_client(&connect(global, "--from", from)?)?;
-            let target = async_client(&connect(global, "--to", to)?)?;
-            executor.run(verify::verify(&source, &target, output))
+        MirrorCommand::Verify { from, to, repair, tls } => {
+            let (source, target) = locate(global, from, to, tls)?;
+            executor.run(verify::verify(&source, &target, *repair, output))
         }
         MirrorCommand::Cutover(arguments) => {
             match Address::parse(arguments.from.as_deref().unwrap_or_default(), &arguments.tls)? {
@@ -83,6 +94,19 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
         }
     }?;
     Ok(Exit::Ok)
+}
+
+/// Returns the two stores of a comparison. Both URLs are checked before the first connection.
+fn locate(global: &Global, from: &str, to: &str, tls: &SourceTls) -> Result<(Location, Location), Failure> {
+    Address::require_use_of(tls, &[from, to])?;
+    let source = Address::parse_as(Role::Source, from, tls)?;
+    let target = Address::parse_as(Role::Target, to, tls)?;
+
+    let locate = |address: Option<Address>, role: Role, url| match address {
+        Some(address) => Ok::<_, Failure>(Location::Redis(address)),
+        None => Ok(Location::Kvd(Box::new(async_client(&connect(global, role.flag(), url)?)?))),
+    };
+    Ok((locate(source, Role::Source, from)?, locate(target, Role::Target, to)?))
 }
 
 /// Runs the mirror's tasks on the current thread.
@@ -106,7 +130,7 @@ fn connect(global: &Global, flag: &str, url: &str) -> Result<Connection, Failure
         return Err(Failure::usage(format!(
             "{flag} must be a kvd store's HTTP address, without a user name or password"
         ))
-        .hint("a Redis URL is allowed only in --from, and must start with redis:// or rediss://"));
+        .hint("a Redis URL must start with redis:// or rediss://, and only `kvcli mirror verify` allows one in --to"));
     }
 
     let connection = Connection::without_tx(&Global { url: Some(url.to_owned()), ..global.clone() })?;
@@ -127,6 +151,27 @@ fn async_client(connection: &Connection) -> Result<Client, Failure> {
 
 fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+fn progress(output: &Output, template: &str) -> ProgressBar {
+    if output.shows_progress() {
+        styled(ProgressBar::no_length().with_finish(ProgressFinish::AndClear), template)
+    } else {
+        ProgressBar::hidden()
+    }
+}
+
+/// Returns a progress bar for work on about `keys` keys. `verb` says what happens to them.
+fn key_progress(output: &Output, verb: &str, keys: u64) -> ProgressBar {
+    let progress = progress(output, &format!("{verb} {{human_pos}} of {{human_len}} keys {{wide_bar}} {{elapsed}}"));
+    progress.set_length(keys);
+    progress
+}
+
+/// Returns the error of a cut-over that has copied a key [`COPIES_MAX`] times in vain.
+fn stays_different() -> Stopped {
+    let advice = "check that nothing writes to the source; `kvcli mirror verify` names the keys";
+    Stopped::conflict("the stores still differ after the differing keys were copied again", advice)
 }
 
 /// The reason why a session has ended.

@@ -165,12 +165,12 @@ pub(super) fn header(format: Format) -> Bytes {
 /// Returns the last records of an import that has `items` other items. They replace the `previous` state, and count the items.
 pub(super) fn ending(format: Format, state: &str, previous: Option<&str>, items: u64) -> Bytes {
     const CONTENT_TYPE: &str = "application/json";
-    let items = items + 1;
+    let trailer = trailer(format, items + 1);
 
     if format == Format::Json {
         let condition = previous.map_or(json!({"absent": true}), |previous| json!({"value": previous}));
         let item = json!({"key": MIRROR_KEY, "value": state, "content_type": CONTENT_TYPE, "if": condition});
-        return format!("{item}\n{{\"end\":true,\"items\":{items}}}\n").into();
+        return [format!("{item}\n").as_bytes(), &trailer].concat().into();
     }
 
     let records = cbor(2 * state.len(), |encoder| {
@@ -180,9 +180,19 @@ pub(super) fn ending(format: Format, state: &str, previous: Option<&str>, items:
             Some(previous) => encoder.str("value")?.bytes(previous.as_bytes())?,
             None => encoder.str("absent")?.bool(true)?,
         };
-        encoder.map(2)?.str("end")?.bool(true)?.str("items")?.u64(items).map(drop)
+        Ok(())
     });
-    records.into()
+    [&records[..], &trailer].concat().into()
+}
+
+/// Returns the last record of an import that has `items` items.
+pub(super) fn trailer(format: Format, items: u64) -> Bytes {
+    match format {
+        Format::Json => format!("{{\"end\":true,\"items\":{items}}}\n").into(),
+        Format::Cbor => {
+            cbor(0, |encoder| encoder.map(2)?.str("end")?.bool(true)?.str("items")?.u64(items).map(drop)).into()
+        }
+    }
 }
 
 /// Returns the CBOR that `encode` writes. `capacity_bytes` is an estimate of its size.

@@ -5,17 +5,16 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use indicatif::{ProgressBar, ProgressFinish};
+use indicatif::ProgressBar;
 use kvd_client::{Client, ExportOptions, Format, ListOptions, ListValues, Position, StatusCode};
 
 use super::copy::{Selection, copy, staging_key};
 use super::records::{Change, Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
 use super::target::{Claim, Phase, Target, absent, databases, evicts, require_no_eviction};
-use super::{Stopped, now_ms};
+use super::{Stopped, now_ms, progress};
 use crate::exit::{Exit, Failure};
 use crate::render::Output;
-use crate::run::files::styled;
 
 /// How often the lag is measured and stored.
 const PROBE_PERIOD: Duration = Duration::from_millis(500);
@@ -25,6 +24,8 @@ const STEP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The number of exports that copy missing keys. Fewer exports need shorter prefixes, which match more of the other keys.
 const EXPORTS_MAX: usize = 8;
+
+const CHANGED_BYTES_MAX: usize = 128 << 20;
 
 const CHANGES_LOST: &str = "the source no longer has the changes that the target needs, so all keys are copied again";
 
@@ -40,6 +41,7 @@ pub(super) struct Session<'a> {
     /// The export of a cache can omit the keys that change while it runs. Up to this position, an edited collection may therefore
     /// still have its value from before the export.
     stale_until: Option<Position>,
+    pub(super) changed: Changed,
     /// The source's positions that the target has not reached, each with the time at which it was read.
     probes: VecDeque<(u64, Position)>,
     probed_at: Option<Instant>,
@@ -56,11 +58,36 @@ struct Plan {
     cleared: BTreeSet<u8>,
 }
 
-pub(super) fn progress(output: &Output, template: &str) -> ProgressBar {
-    if output.shows_progress() {
-        styled(ProgressBar::no_length().with_finish(ProgressFinish::AndClear), template)
-    } else {
-        ProgressBar::hidden()
+/// The keys that have changed since they were last compared.
+pub(super) enum Changed {
+    /// These keys, and the memory that they need.
+    Keys(BTreeSet<Name>, usize),
+    /// Any key, because the session is not part of a cut-over or has seen too many.
+    Unknown,
+}
+
+impl Changed {
+    pub(super) fn may_have(&self, name: &Name) -> bool {
+        match self {
+            Changed::Keys(names, _) => names.contains(name),
+            Changed::Unknown => true,
+        }
+    }
+
+    fn insert(&mut self, name: &Name) {
+        if let Changed::Keys(names, bytes) = self
+            && !name.is_state_key()
+            && names.insert(name.clone())
+        {
+            *bytes += 2 * size_of::<Name>() + name.key.len();
+            if *bytes > CHANGED_BYTES_MAX {
+                *self = Changed::Unknown;
+            }
+        }
+    }
+
+    pub(super) fn extend(&mut self, names: Vec<Name>) {
+        names.iter().for_each(|name| self.insert(name));
     }
 }
 
@@ -106,6 +133,7 @@ impl<'a> Session<'a> {
             position,
             ahead: BTreeMap::new(),
             stale_until,
+            changed: Changed::Unknown,
             probes: VecDeque::new(),
             probed_at: None,
             progress: progress(output, "{spinner} {msg}"),
@@ -119,6 +147,12 @@ impl<'a> Session<'a> {
         }
         require_same(self.source, &self.target).await?;
         self.check_evictions().await
+    }
+
+    /// Makes the next steps copy these keys again.
+    pub(super) fn copy_again(&mut self, names: Vec<Name>) {
+        self.missing.extend(names.iter().cloned());
+        self.changed.extend(names);
     }
 
     fn has_reached(&self, position: &Position) -> bool {
@@ -163,8 +197,10 @@ impl<'a> Session<'a> {
                 let head = Head::parse(record)?;
                 let Some(name) = head.name()? else {
                     plan.cleared.insert(head.db);
+                    self.changed = Changed::Unknown;
                     continue;
                 };
+                self.changed.insert(&name);
 
                 let is_copied = self.ahead.get(&name).is_some_and(|at| at.includes(partition, revision));
                 if is_copied || self.missing.contains(&name) || name.is_state_key() {

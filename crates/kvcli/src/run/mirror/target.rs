@@ -1,7 +1,7 @@
 //! The target of a mirror: its access mode, the state in its reserved key, and the imports that change it.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use kvd_types::Databases;
 use serde::{Deserialize, Serialize};
 
 use super::Stopped;
-use super::records::{Lines, Name, ending, header};
+use super::records::{Lines, Name, ending, header, trailer};
 use crate::exit::{Exit, Failure};
 
 const CUTOVER_SUFFIX: &str = "-cutover";
@@ -52,6 +52,21 @@ pub(super) struct State {
     pub(super) redis: Option<RedisState>,
 }
 
+impl State {
+    fn new(source: &str, phase: Phase) -> State {
+        State {
+            source: source.to_owned(),
+            phase,
+            position: None,
+            uncertain: BTreeSet::new(),
+            synced_at_ms: None,
+            commits_behind: 0,
+            sequence: 0,
+            redis: None,
+        }
+    }
+}
+
 /// The part of the state that only a Redis source has.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RedisState {
@@ -63,6 +78,22 @@ pub(super) struct RedisState {
     pub(super) dump_ms: u64,
     /// The source's settings from before the cut-over changed them.
     pub(super) previous_settings: Option<MinReplicas>,
+    /// The same for the primaries of a cluster, by their URLs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) previous_cluster_settings: BTreeMap<String, MinReplicas>,
+    #[serde(default)]
+    pub(super) histories: Vec<History>,
+}
+
+/// The writes of one Redis primary that the target may have. A text is empty if the server does not report it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct History {
+    pub(super) replication_id: String,
+    pub(super) offset: u64,
+    /// Identifies the process.
+    pub(super) run_id: String,
+    /// Identifies the member of a cluster.
+    pub(super) member_id: Option<String>,
 }
 
 /// The settings `min-replicas-to-write` and `min-replicas-max-lag` of a Redis server.
@@ -79,18 +110,22 @@ pub(super) struct Target {
     claims: u64,
     /// Whether a claim has succeeded.
     has_claimed: bool,
-    can_rename: Rc<Cell<bool>>,
+    uses_staging: Rc<Cell<bool>>,
 }
 
 /// The exclusive right to write to the target.
 pub(super) struct Claim {
     pub(super) client: Client,
+    /// The client without the writer's name, which Redis commands do not accept.
+    pub(super) reader: Client,
     /// The state that the next write stores.
     pub(super) state: State,
     /// The text of the stored state.
     stored: Option<String>,
-    /// Whether the target lets a named writer rename a large collection, which older servers refuse. All claims share it.
-    pub(super) can_rename: Rc<Cell<bool>>,
+    /// Whether the claim belongs to another process or to none, so that this one must not store the state.
+    is_borrowed: bool,
+    /// Whether large collections are staged and renamed. That needs a recent server, and memory for both values. All claims share it.
+    pub(super) uses_staging: Rc<Cell<bool>>,
 }
 
 /// Returns the stored state and its text.
@@ -101,6 +136,27 @@ pub(super) async fn read_state(target: &Client) -> Result<Option<(State, String)
     let invalid =
         |_| Stopped::conflict(&format!("the key {MIRROR_KEY} of the target is not a mirror's state"), START_AGAIN);
     Ok(Some((state.map_err(invalid)?, text)))
+}
+
+pub(super) async fn is_final(target: &Client) -> Result<bool, Failure> {
+    Ok(read_state(target).await?.is_some_and(|(state, _)| state.phase == Phase::Final))
+}
+
+/// The state is deleted last, so that an interrupted cut-over can be repeated.
+pub(super) async fn open(target: &Client) -> Result<(), Failure> {
+    target.set_access(&AccessMode::read_write()).await?;
+    target.delete(MIRROR_KEY).await?;
+    Ok(())
+}
+
+pub(super) async fn require_mirror(target: &Client) -> Result<State, Failure> {
+    let error = anyhow!("the store in --to is not the target of a mirror, or its cut-over is complete");
+    read_state(target).await?.map(|(state, _)| state).ok_or_else(|| Failure::new(Exit::Conflict, error))
+}
+
+pub(super) fn mirrors_another_store(state: &State) -> Stopped {
+    let advice = "check --from; if that store is lost, open the target with `kvcli mirror cutover --force`";
+    Stopped::conflict(&format!("the target mirrors another store, {}", state.source), advice)
 }
 
 /// Returns the access mode, or `None` if an interrupted change has left the partitions with different modes. A server that
@@ -149,7 +205,7 @@ pub(super) async fn absent(client: &Client, db: u8, keys: Vec<Vec<u8>>) -> Resul
 impl Target {
     pub(super) fn new(client: Client) -> Target {
         let identity = format!("{MIRROR_WRITER_PREFIX}{:016x}-", RandomState::new().hash_one(std::process::id()));
-        Target { client, identity, claims: 0, has_claimed: false, can_rename: Rc::new(Cell::new(true)) }
+        Target { client, identity, claims: 0, has_claimed: false, uses_staging: Rc::new(Cell::new(true)) }
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -185,21 +241,14 @@ impl Target {
         }
 
         let (state, stored) = stored.unzip();
-        let state = state.unwrap_or_else(|| State {
-            source: source.unwrap_or_default().to_owned(),
-            phase,
-            position: None,
-            uncertain: BTreeSet::new(),
-            synced_at_ms: None,
-            commits_behind: 0,
-            sequence: 0,
-            redis: None,
-        });
+        let state = state.unwrap_or_else(|| State::new(source.unwrap_or_default(), phase));
         let mut claim = Claim {
             client: self.client.as_writer(writer),
+            reader: self.client.clone(),
             state: State { phase, ..state },
             stored,
-            can_rename: Rc::clone(&self.can_rename),
+            is_borrowed: false,
+            uses_staging: Rc::clone(&self.uses_staging),
         };
 
         claim.save().await?;
@@ -213,10 +262,7 @@ impl Target {
                 Err(Stopped::CutOver)
             }
             None => self.require_empty().await,
-            Some(state) if source.is_some_and(|source| source != state.source) => {
-                let advice = "check --from; if that store is lost, open the target with `kvcli mirror cutover --force`";
-                Err(Stopped::conflict(&format!("the target mirrors another store, {}", state.source), advice))
-            }
+            Some(state) if source.is_some_and(|source| source != state.source) => Err(mirrors_another_store(state)),
             Some(state) if state.phase == Phase::Final || (state.phase, phase) == (Phase::Cutover, Phase::Running) => {
                 Err(Stopped::CutOver)
             }
@@ -265,6 +311,24 @@ impl Target {
 }
 
 impl Claim {
+    /// Returns the right to repair keys beside the target's mirror, if it has one. Only the mirror uses the staging keys.
+    pub(super) async fn borrow(target: &Client) -> Result<Claim, Stopped> {
+        let writer = access_mode(target).await?.and_then(|mode| mode.writer);
+        let client = match writer.filter(|writer| writer.starts_with(MIRROR_WRITER_PREFIX)) {
+            Some(writer) => target.as_writer(writer),
+            None => target.clone(),
+        };
+        let state = State::new("", Phase::Running);
+        Ok(Claim {
+            client,
+            reader: target.clone(),
+            state,
+            stored: None,
+            is_borrowed: true,
+            uses_staging: Rc::default(),
+        })
+    }
+
     /// Stores the state.
     pub(super) async fn save(&mut self) -> Result<(), Stopped> {
         if self.write(Lines::default()).await?.skipped > 0 {
@@ -294,15 +358,17 @@ impl Claim {
         self.state.sequence += 1;
         let text = serde_json::to_string(&self.state).expect("the state has only strings and numbers");
         let previous = self.stored.replace(text.clone());
+        let state = (!self.is_borrowed).then_some((text, previous));
 
-        let rest = stream::try_unfold(Some((Box::pin(lines), 0, text, previous)), move |remaining| async move {
-            let Some((mut source, items, text, previous)) = remaining else { return io::Result::Ok(None) };
-            Ok(Some(match source.try_next().await? {
-                Some(lines) => {
+        let rest = stream::try_unfold(Some((Box::pin(lines), 0, state)), move |remaining| async move {
+            let Some((mut source, items, state)) = remaining else { return io::Result::Ok(None) };
+            Ok(Some(match (source.try_next().await?, state) {
+                (Some(lines), state) => {
                     let items = items + lines.items;
-                    (lines.into_bytes(), Some((source, items, text, previous)))
+                    (lines.into_bytes(), Some((source, items, state)))
                 }
-                None => (ending(format, &text, previous.as_deref(), items), None),
+                (None, Some((text, previous))) => (ending(format, &text, previous.as_deref(), items), None),
+                (None, None) => (trailer(format, items), None),
             }))
         });
         let body = stream::iter([Ok(header(format))]).chain(rest);

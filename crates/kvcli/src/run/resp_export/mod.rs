@@ -18,6 +18,7 @@ use super::Connect;
 use super::files::{export_interrupted, into_file, no_key_with_prefix, spinner, warn_of_other_databases};
 use crate::exit::{Exit, Failure};
 use crate::flags::Export;
+use crate::input::Records;
 use crate::render::Output;
 
 /// The last command of a failed export. A pipeline exits with the status of redis-cli, which would otherwise report success.
@@ -115,6 +116,17 @@ fn write_commands(
 
     let database = connection.selected_database().unwrap_or_default().number();
     Ok(Summary { revision, keys, content_types, database, other_databases })
+}
+
+/// Returns the commands that replace a key with these records, in the Redis protocol.
+pub(super) fn restoring_commands(records: Records) -> Result<Vec<u8>, Failure> {
+    let mut commands = Vec::new();
+    let mut translator = Translator::new(&mut commands);
+    for record in records {
+        translator.write(&record?.into())?;
+    }
+    translator.finish()?;
+    Ok(commands)
 }
 
 fn unreadable(error: anyhow::Error) -> Failure {

@@ -3,12 +3,16 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvd_client::{Bytes, Member};
 use kvd_rest::body::Format;
 use kvd_rest::collections::{StreamState, ValueType};
 use kvd_rest::import::items_at_end;
 use kvd_types::collections::stream::{Consumer, Group, Header, Id};
+use kvd_types::{Kind, Ttl};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+
+use crate::input;
 
 /// The newest version of the export format that this module can read.
 const VERSION_MAX: u64 = 2;
@@ -50,6 +54,60 @@ pub(super) struct ScoredMember {
 pub(super) struct Entry {
     pub(super) id: Id,
     pub(super) fields: Vec<Field>,
+}
+
+impl From<input::Record> for Record {
+    fn from(record: input::Record) -> Record {
+        let (key, ttl, is_first, is_last, value) = match record {
+            input::Record::String(set) => {
+                (set.key, set.ttl, true, true, Value::String { value: set.value.into(), has_content_type: false })
+            }
+            input::Record::Line(line) => {
+                (line.key, line.ttl, line.part == 0, !line.has_more, Value::of(line.kind, line.members, line.state))
+            }
+        };
+
+        let expires_at_ms = if let Ttl::At(at_ms) = ttl { Some(at_ms) } else { None };
+        Record {
+            database: key.database().number(),
+            key: key.as_bytes().to_vec(),
+            expires_at_ms,
+            is_first,
+            is_last,
+            value,
+        }
+    }
+}
+
+impl Value {
+    fn of(kind: Kind, members: Vec<Member>, state: Vec<StreamState>) -> Value {
+        let field =
+            |name: Bytes, value: Bytes, expires_at_ms| Field { name: name.into(), value: value.into(), expires_at_ms };
+        let (mut values, mut fields, mut scored, mut entries) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for member in members {
+            match member {
+                Member::Value(value) => values.push(value.into()),
+                Member::Field { field: name, value, expires_at_ms } => fields.push(field(name, value, expires_at_ms)),
+                Member::Scored { value, score } => {
+                    scored.push(ScoredMember { score: format!("{score:?}"), value: value.into() });
+                }
+                Member::Entry { id: Some(id), fields } => {
+                    let fields = fields.into_iter().map(|(name, value)| field(name, value, None)).collect();
+                    entries.push(Entry { id, fields });
+                }
+                _ => unreachable!("a stored collection has no other members"),
+            }
+        }
+
+        match kind {
+            Kind::Hash => Value::Hash(fields),
+            Kind::Set => Value::Set(values),
+            Kind::List => Value::List(values),
+            Kind::SortedSet => Value::SortedSet(scored),
+            Kind::Stream => Value::Stream { entries, state },
+            Kind::PagedString => unreachable!("a string has no lines"),
+        }
+    }
 }
 
 /// An incremental decoder that checks the header and the trailer of an export.

@@ -50,17 +50,17 @@ fn check_reports_what_applications_would_miss() {
 fn unsuitable_stores_are_refused_and_stay_writable() {
     let nodes = Nodes::start_with(2, 1, &["--set=memory.max=1GB"]);
     let target = &nodes[0];
-    for (configuration, message) in
-        [("cluster-enabled yes", "a Redis Cluster node"), ("rename-command PSYNC ''", "kvcli import")]
-    {
+    for (configuration, code, message) in [
+        ("cluster-enabled yes", 3, "has slots without a working primary"),
+        ("rename-command SCAN ''", 4, "has refused SCAN"),
+    ] {
         let source = start_source(Flavor::Valkey, configuration);
-        for action in ["check", "run", "cutover"] {
-            mirror(&format!("{action} {}", stores(&source.url(), &target.url())), 5, message);
+        for action in ["run", "cutover"] {
+            mirror(&format!("{action} {}", stores(&source.url(), &target.url())), code, message);
         }
     }
 
-    let source = start_source(Flavor::Redis, "user default on nopass ~* &* +@all -psync");
-    mirror(&format!("run {}", stores(&source.url(), &target.url())), 6, "kvcli import");
+    let source = start_source(Flavor::Redis, "");
     assert_eq!(ask(target.resp_address(), "SET own 1"), "OK");
     mirror(&format!("check {}", stores(&source.url(), &target.url())), 5, "the target is not empty");
 
@@ -87,7 +87,7 @@ fn check_reports_disabled_and_renamed_commands() {
 #[test]
 fn options_that_do_not_apply_to_a_source_are_refused() {
     for (line, message) in [
-        ("verify --from redis://127.0.0.1:0", "cannot compare a Redis source"),
+        ("run --accept-loss --from 127.0.0.1:0", "only to a Redis source"),
         ("check --from 127.0.0.1:0", "only a Redis or Valkey source"),
         ("cutover --source-stopped --from 127.0.0.1:0", "only to a Redis source"),
         ("run --source-cacert ca.pem --from redis://127.0.0.1:0", "only to a rediss:// URL"),

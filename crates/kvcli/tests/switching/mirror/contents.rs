@@ -114,13 +114,18 @@ fn describe(connection: &mut RespConnection, key: &[u8]) -> String {
 }
 
 /// Returns a description of every key but the mirror's state.
-fn contents(address: SocketAddr) -> BTreeMap<String, String> {
-    let mut connection = RespConnection::open(address);
+fn contents(primaries: &[SocketAddr]) -> BTreeMap<String, String> {
     let mut contents = BTreeMap::new();
-    for database in 0..16 {
-        assert_eq!(connection.run_line(&format!("SELECT {database}")), "OK");
-        for key in items(connection.command(&["KEYS", "*"])) {
-            contents.insert(format!("{database} {key}"), describe(&mut connection, bytes(&key)));
+    for address in primaries {
+        let mut connection = RespConnection::open(*address);
+        for database in 0..16 {
+            // A cluster has only one database.
+            if connection.run_line(&format!("SELECT {database}")) != "OK" && database > 0 {
+                break;
+            }
+            for key in items(connection.command(&["KEYS", "*"])) {
+                contents.insert(format!("{database} {key}"), describe(&mut connection, bytes(&key)));
+            }
         }
     }
     contents.remove("0 \"__kvd_mirror__\"");
@@ -130,11 +135,17 @@ fn contents(address: SocketAddr) -> BTreeMap<String, String> {
 /// Compares two servers, once the short expiry times have passed.
 #[track_caller]
 pub(super) fn assert_equal(source: SocketAddr, target: SocketAddr) {
+    assert_equal_to_all(&[source], target);
+}
+
+/// Works like [`assert_equal`], for the primaries of a cluster.
+#[track_caller]
+pub(super) fn assert_equal_to_all(primaries: &[SocketAddr], target: SocketAddr) {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         let is_last_try = Instant::now() >= deadline;
-        let expected = contents(source);
-        let found = contents(target);
+        let expected = contents(primaries);
+        let found = contents(&[target]);
         let Some(key) = expected.keys().chain(found.keys()).find(|key| expected.get(*key) != found.get(*key)) else {
             assert!(!expected.is_empty(), "the source is empty");
             return;

@@ -7,8 +7,8 @@ use kvd_testkit::{Flavor, Nodes, RespConnection, Server};
 use super::contents::{assert_equal, every_type};
 use super::relay::{find, replace, start_relay};
 use super::{
-    Running, ask, assert_info_has, cut_over, mirror, mirror_command, run_all, start_source, start_writer, status,
-    stores, wait_until,
+    Running, as_mirror, ask, assert_info_has, cut_over, mirror, mirror_command, run_all, start_source, start_writer,
+    status, stores, wait_until,
 };
 
 /// Commands whose keys are hard to find, or that the source rewrites before it replicates them.
@@ -58,10 +58,6 @@ fn copies_every_type(flavor: Flavor, configuration: &str, target: &Server) {
     run_all(source.address(), "SWAPDB 7 8\nSELECT 6\nFLUSHDB\nSET after-flush 1");
     running.catch_up(&to);
     assert_equal(source.address(), target.resp_address());
-
-    let mut connection = source.connect();
-    connection.run_line("SET awaited 1");
-    assert_eq!(connection.run_line("WAIT 1 30000"), "(integer) 1");
 
     cut_over(&stores(&source.url(), &to));
     running.expect_exit(0, "a cut-over has begun");
@@ -126,7 +122,7 @@ fn killed_mirror_resumes_under_load() {
         }
 
         cut_over(&stores);
-        assert_log_is_complete(target, writer.join().unwrap());
+        assert_log_is_complete(target, writer.join());
         assert_equal(source.address(), target.resp_address());
         assert_info_has(&source, "stats", "sync_full:1\\r");
     }
@@ -145,7 +141,7 @@ fn mirror_survives_the_loss_of_the_targets_leader() {
     nodes[0].kill();
     running.catch_up(&to);
     cut_over(&stores(&source.url(), &to));
-    assert_log_is_complete(&nodes[1], writer.join().unwrap());
+    assert_log_is_complete(&nodes[1], writer.join());
     assert_equal(source.address(), nodes[1].resp_address());
 }
 
@@ -169,8 +165,7 @@ fn mirror_follows_a_promoted_replica_and_drops_the_writes_that_it_lacks() {
     drop(primary);
 
     // A DUMP that runs ahead of the stored position leaves such writes in the target.
-    let client = kvd_client::blocking::Client::new(kvd_client::Client::builder(&to).build().unwrap()).unwrap();
-    let writer = client.as_writer(client.access().unwrap().writer.unwrap());
+    let writer = as_mirror(&target);
     writer.set("changed", "lost").unwrap();
     writer.set("created", "lost").unwrap();
 

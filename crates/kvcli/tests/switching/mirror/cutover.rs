@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd_testkit::{Flavor, RedisServer, Server};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::contents::assert_equal;
 use super::relay::{find, replace, start_relay};
@@ -98,7 +98,7 @@ fn interrupted_cutover_lifts_the_fence() {
         let running = Running::spawn(&mut mirror_command(&command));
         wait_until("the cut-over waits behind the fence", || !is_stalling.load(Ordering::Relaxed)); // Relaxed: as above
 
-        kill_process(Pid::from_child(&running.child), signal).unwrap();
+        running.signal(signal);
         running.expect_exit(130, "the source accepts writes");
         assert_is_restored(&source);
     }

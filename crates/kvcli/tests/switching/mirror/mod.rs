@@ -1,48 +1,32 @@
 //! Tests `kvcli mirror` with a Redis or Valkey source.
 
 mod check;
+mod cluster;
 mod contents;
 mod copying;
 mod cutover;
+mod faults;
+mod hosted;
 mod recipe;
 mod relay;
 mod security;
+mod seeded;
+mod verify;
+mod writer;
 
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
-use kvd_testkit::{Flavor, Launch, RedisServer, RespConnection, wait_for_exit};
+use kvd_testkit::{Flavor, Launch, RedisServer, RespConnection, Server, wait_for_exit};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-/// The writer's commands. `#` is a digit for the key, and `?` is a number from 1 to 40.
-const COMMANDS: &[&str] = &[
-    "SET string# ?",
-    "SET string# ? PX ?",
-    "SET string# ? PXAT 4000000000500",
-    "INCR counter#",
-    "HINCRBY hash# field# ?",
-    "HDEL hash# field#",
-    "HPEXPIRE hash# ? FIELDS 1 field#",
-    "RPUSH list# ? ? ?",
-    "LPOP list#",
-    "PEXPIRE list# ?\nRPUSH list# ?\nPERSIST list#",
-    "SADD set# ? ?",
-    "SPOP set#",
-    "PEXPIRE set# ?",
-    "ZINCRBY sorted# ? ?",
-    "RENAME sorted# renamed#",
-    "XADD stream# MAXLEN 30 * field ?",
-    "XGROUP CREATE stream# workers 0 MKSTREAM\nXREADGROUP GROUP workers worker# COUNT 2 STREAMS stream# >",
-    "MULTI\nMSET first# ? second# ?\nDEL hash#\nEXEC",
-    "MOVE list# 3",
-    "SELECT 0",
-    "SELECT 3",
-];
+use self::writer::Writer;
 
 /// Starts a source that sends a snapshot without delay.
 fn start_source(flavor: Flavor, configuration: &str) -> RedisServer {
@@ -82,42 +66,32 @@ fn wait_until(description: &str, mut is_true: impl FnMut() -> bool) {
     }
 }
 
-/// Writes until the source refuses, and returns the number of acknowledged elements in the list `log` of database 1.
-fn start_writer(address: SocketAddr) -> JoinHandle<usize> {
-    thread::spawn(move || {
-        let mut connection = RespConnection::open(address);
-        let mut log = RespConnection::open(address);
-        let mut state = 1_u64;
-        let mut random = |bound: usize| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 33) as usize % bound
-        };
+fn start_writer(address: SocketAddr) -> Writer {
+    Writer::start(vec![address], false, 1)
+}
 
-        log.run_line("SELECT 1");
-        let mut acknowledged = 0;
-        loop {
-            let template = match random(200) {
-                0 => "SELECT 3\nFLUSHDB",
-                1 => "SWAPDB 0 3",
-                _ => COMMANDS[random(COMMANDS.len())],
-            };
-            let template = template.replace('#', &random(4).to_string());
-            let fill = |letter: char| if letter == '?' { (1 + random(40)).to_string() } else { letter.to_string() };
-            for line in template.chars().map(fill).collect::<String>().lines() {
-                // Many of the commands fail, for example on a missing key.
-                connection.run_line(line);
-            }
+/// Starts a replica, and waits until it has the primary's data.
+fn start_replica(flavor: Flavor, primary: &RedisServer, configuration: &str) -> RedisServer {
+    let address = primary.address();
+    let source = format!("replicaof {} {}\nreplica-announce-ip {}", address.ip(), address.port(), address.ip());
+    let replica = start_source(flavor, &format!("{source}\n{configuration}"));
 
-            match log.run_line(&format!("RPUSH log {acknowledged}")) {
-                reply if reply.contains("NOREPLICAS") => return acknowledged,
-                reply => assert_eq!(reply, format!("(integer) {}", acknowledged + 1)),
-            }
+    wait_until("the replica is online", || {
+        ask(address, "INFO replication").contains(&format!("port={},state=online", replica.address().port()))
+            && ask(replica.address(), "INFO replication").contains("master_link_status:up")
+    });
+    replica
+}
 
-            acknowledged += 1;
-            // The pause grows, so that the mirror catches up even on a slow machine.
-            thread::sleep(Duration::from_millis(1 + acknowledged as u64 / 500));
-        }
-    })
+fn is_primary(server: &RedisServer) -> bool {
+    ask(server.address(), "INFO replication").contains("role:master")
+}
+
+/// Returns a client that writes to the target of a mirror, under the mirror's writer name.
+fn as_mirror(target: &Server) -> kvd_client::blocking::Client {
+    let client =
+        kvd_client::blocking::Client::new(kvd_client::Client::builder(&target.url()).build().unwrap()).unwrap();
+    client.as_writer(client.access().unwrap().writer.unwrap())
 }
 
 /// Builds a `kvcli mirror` command. The words of `line` are separated by spaces.
@@ -171,6 +145,10 @@ impl Running {
         let mut running = Running::spawn(&mut mirror_command(&format!("run {}", stores(from, to))));
         running.catch_up(to);
         running
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     fn log(&self) -> String {

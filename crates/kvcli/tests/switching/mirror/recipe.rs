@@ -53,6 +53,7 @@ fn the_recipe_switches_to_kvd_and_back() {
         let shell = |documented: &str| {
             let line = documented
                 .replace("old:6379", &old.address().to_string())
+                .replace("empty:6379", &empty.address().to_string())
                 .replace("new:7480", &new.address().to_string())
                 .replace("-h old", &client_flags(&old))
                 .replace("-h empty", &client_flags(&empty))

@@ -103,7 +103,8 @@ fn misplaced_or_malformed_url_is_not_printed() {
         "run redis://:SECRET@127.0.0.1:0 --to 127.0.0.1:0",
         "redis://:SECRET@127.0.0.1:0",
         "status --to redis://:SECRET@127.0.0.1:0",
-        "verify --from redis://:SECRET@127.0.0.1:0 --to 127.0.0.1:0",
+        "verify --from redis://:SECRET@127.0.0.1:0 --to 127.0.0.1:0 --source-cacert ca.pem",
+        "verify --from 127.0.0.1:0 --to redis://user:SECRET",
     ] {
         let printed = mirror(line, 2, "error");
         assert!(!printed.contains("SECRET"), "{printed}");

@@ -1,8 +1,10 @@
-//! The URL, credentials and TLS settings of a Redis source. No message quotes the URL, because it can contain a password.
+//! The URL, credentials and TLS settings of a Redis server. No message quotes the URL, because it can contain a password.
 
+use std::cell::RefCell;
 use std::env;
 use std::fmt::{self, Display, Formatter};
 use std::os::unix::ffi::OsStringExt as _;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
@@ -15,6 +17,31 @@ use crate::flags::SourceTls;
 
 const DEFAULT_PORT: u16 = 6379;
 
+/// The part that a store has in a command. Messages name the store by it.
+#[derive(Clone, Copy)]
+pub(in crate::run::mirror) enum Role {
+    Source,
+    Target,
+}
+
+impl Role {
+    pub(in crate::run::mirror) fn flag(self) -> &'static str {
+        match self {
+            Role::Source => "--from",
+            Role::Target => "--to",
+        }
+    }
+}
+
+impl Display for Role {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Role::Source => "the source",
+            Role::Target => "the target",
+        })
+    }
+}
+
 /// Displays as a URL without the user name and the password.
 #[derive(Clone)]
 pub(in crate::run::mirror) struct Address {
@@ -24,6 +51,9 @@ pub(in crate::run::mirror) struct Address {
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
     pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(super) role: Role,
+    /// The hosts and ports of the cluster's members, through which the mirror continues if this server fails.
+    members: Rc<RefCell<Vec<(String, u16)>>>,
 }
 
 impl Address {
@@ -32,14 +62,30 @@ impl Address {
         scheme.starts_with("redis") || scheme.starts_with("valkey")
     }
 
-    /// Parses `redis://[USER[:PASSWORD]@]HOST[:PORT]`. Returns `None` for the URL of a kvd store.
+    /// Parses the URL of a source. Returns `None` for the URL of a kvd store.
     pub(in crate::run::mirror) fn parse(url: &str, files: &SourceTls) -> Result<Option<Address>, Failure> {
+        Address::require_use_of(files, &[url])?;
+        Address::parse_as(Role::Source, url, files)
+    }
+
+    /// Fails if there are files for TLS, but none of the URLs uses them.
+    pub(in crate::run::mirror) fn require_use_of(files: &SourceTls, urls: &[&str]) -> Result<(), Failure> {
+        if (files.source_cacert.is_some() || files.source_cert.is_some()) && !urls.iter().copied().any(uses_tls) {
+            return Err(Failure::usage("--source-cacert and --source-cert apply only to a rediss:// URL"));
+        }
+        Ok(())
+    }
+
+    /// Parses `redis://[USER[:PASSWORD]@]HOST[:PORT]`. Returns `None` for the URL of a kvd store.
+    pub(in crate::run::mirror) fn parse_as(
+        role: Role,
+        url: &str,
+        files: &SourceTls,
+    ) -> Result<Option<Address>, Failure> {
+        let invalid = |reason| invalid(role, reason);
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let scheme = scheme.to_ascii_lowercase();
-        let uses_tls = matches!(&*scheme, "rediss" | "valkeys");
-        if !uses_tls && (files.source_cacert.is_some() || files.source_cert.is_some()) {
-            return Err(Failure::usage("--source-cacert and --source-cert apply only to a rediss:// URL in --from"));
-        }
+        let uses_tls = uses_tls(url);
         if !Address::is_redis(url) {
             return Ok(None);
         }
@@ -66,7 +112,28 @@ impl Address {
             user: decode(user),
             password: decode(password).or(variable.map(|password| password.into_vec())),
             tls: uses_tls.then(|| tls_config(files)).transpose()?,
+            role,
+            members: Rc::default(),
         }))
+    }
+
+    /// Returns the address of another member of the cluster, with the same credentials.
+    pub(super) fn at(&self, host: &str, port: u16) -> Address {
+        Address { host: host.to_owned(), port, ..self.clone() }
+    }
+
+    /// Works like [`Address::at`], for an address as it is displayed.
+    pub(super) fn at_url(&self, url: &str) -> Option<Address> {
+        let (host, port) = host_and_port(url.split_once("://")?.1)?;
+        Some(self.at(host, port))
+    }
+
+    pub(super) fn remember_members(&self, members: Vec<(String, u16)>) {
+        self.members.replace(members);
+    }
+
+    pub(super) fn known_members(&self) -> Vec<Address> {
+        self.members.borrow().iter().map(|(host, port)| self.at(host, *port)).collect()
     }
 }
 
@@ -78,8 +145,12 @@ impl Display for Address {
     }
 }
 
-fn invalid(reason: &str) -> Failure {
-    Failure::usage(format!("the URL in --from is invalid: {reason}"))
+fn uses_tls(url: &str) -> bool {
+    url.split_once("://").is_some_and(|(scheme, _)| matches!(&*scheme.to_ascii_lowercase(), "rediss" | "valkeys"))
+}
+
+fn invalid(role: Role, reason: &str) -> Failure {
+    Failure::usage(format!("the URL in {} is invalid: {reason}", role.flag()))
         .hint("use redis://[USER@]HOST[:PORT], or rediss:// for TLS, and set REDISCLI_AUTH to the password")
 }
 

@@ -1,22 +1,25 @@
 //! Reports what would not work or fit if the source's applications moved to the target.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
+use std::iter;
+use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use kvd_client::{Client, InfoAnswer, RedisReply};
 use kvd_rest::copies::MIRROR_KEY;
 use serde_json::json;
 
-use super::USE_IMPORT;
 use super::address::Address;
-use super::fence;
-use super::hidden_commands;
-use super::session::require_primary;
-use super::source::{Info, Source, part};
+use super::commands::CommandTable;
+use super::compare::digests;
+use super::connection::{Connection, is_refusal};
+use super::info::{Info, part};
+use super::primaries::Primaries;
+use super::store::{Group, Scan, Store, strings};
+use super::{fence, hidden_commands, replication};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
-use crate::run::backup::advised;
 use crate::run::mirror::Stopped;
 use crate::run::mirror::records::Name;
 use crate::run::mirror::target::{Target, read_state, require_no_eviction};
@@ -40,6 +43,14 @@ const TOOL_COMMANDS: [&str; 14] = [
     "slowlog",
 ];
 
+/// The commands that move slots between the primaries of a cluster.
+const RESHARDING_COMMANDS: [&str; 3] = ["asking", "migrate", "restore-asking"];
+
+/// The number of keys whose reading is timed, and the duration of a comparison as a multiple of reading the source.
+const SAMPLE_KEYS: usize = 3_000;
+const SAMPLE_TIME_MAX: Duration = Duration::from_secs(2);
+const COMPARISON_FACTOR: f64 = 5.0;
+
 /// The modules that are part of the server. The command statistics show whether they are used.
 const BUILT_IN_MODULES: [&str; 2] = ["lua", "vectorset"];
 
@@ -52,6 +63,8 @@ struct Report {
     server: String,
     keys: u64,
     data_bytes: u64,
+    /// The expected duration of a comparison of all keys, if the pause of a cut-over needs one.
+    pause: Option<Duration>,
     /// The problems that keep the mirror from starting.
     obstacles: Vec<Failure>,
     /// The problems that applications would have after the cut-over.
@@ -65,12 +78,16 @@ pub(in crate::run::mirror) async fn check(
     target: &Target,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let Report { server, keys, data_bytes, obstacles, problems, notes } = Report::gather(address, target).await?;
+    let Report { server, keys, data_bytes, pause, obstacles, problems, notes } =
+        Report::gather(address, target).await?;
     let problems: Vec<String> = obstacles.iter().map(describe).chain(problems).collect();
 
     if output.view.is_json() {
-        let document =
+        let mut document =
             json!({"server": server, "keys": keys, "data_bytes": data_bytes, "problems": problems, "notes": notes});
+        if let Some(pause) = pause {
+            document["pause_ms"] = json!(pause.as_millis() as u64);
+        }
         render::serialized(&mut output.out, &document)?;
     } else {
         writeln!(output.out, "source: {server} with {keys} keys in {}", render::bytes(data_bytes))?;
@@ -112,32 +129,31 @@ fn describe(failure: &Failure) -> String {
 
 impl Report {
     async fn gather(address: &Address, target: &Target) -> Result<Report, Failure> {
-        let mut source = Source::open(address).await?;
-        let info = Info::read(&mut source.connection, "all").await?;
+        let source = Primaries::open(address).await?;
+        let commands = CommandTable::load(&mut Connection::open(&source.nodes[0].address).await?).await?;
+        let mut infos = Vec::new();
+        for node in &source.nodes {
+            infos.push(node.read_info("all").await?);
+        }
         let target_info = target.client().info().await?;
 
-        let server = if source.is_valkey() {
-            format!("Valkey {}", info.text("valkey_version"))
-        } else {
-            format!("Redis {}", info.text("redis_version"))
-        };
-        let keys = info.keys_by_database().values().sum();
-        let data_bytes = info.number("used_memory_dataset").unwrap_or(0);
-        let mut report = Report { server, keys, data_bytes, ..Report::default() };
+        let keys = infos.iter().map(Info::keys).sum();
+        let data_bytes = infos.iter().filter_map(|info| info.number("used_memory_dataset")).sum();
+        let mut report = Report { server: describe_server(&source), keys, data_bytes, ..Report::default() };
 
-        report.notes.extend(hidden_commands::note(&mut source, target.client()).await?);
-        report.check_source(&mut source).await?;
-        report.check_databases(&info);
+        report.notes.extend(hidden_commands::note(&source.nodes[0], &commands, target.client()).await?);
+        infos.iter().for_each(|info| report.check_databases(info));
+        Box::pin(report.check_source(&source, &commands)).await?;
         report.add_obstacle(require_no_eviction(target.client()).await)?;
         if read_state(target.client()).await?.is_none() {
             report.add_obstacle(target.require_empty().await)?;
         }
 
-        report.check_commands(&source, &info, target.client()).await?;
-        report.check_extensions(&info);
+        report.check_commands(&commands, &infos, target.client()).await?;
+        report.check_extensions(&infos[0]);
         report.check_memory(target.client(), &target_info).await?;
-        report.check_limits(&info, &target_info);
-        report.advise_on_settings(&info);
+        report.check_limits(&infos, &target_info);
+        report.advise_on_settings(&infos[0]);
         Ok(report)
     }
 
@@ -151,40 +167,60 @@ impl Report {
     }
 
     /// Checks the source's role, and tries the commands that the mirror needs.
-    async fn check_source(&mut self, source: &mut Source) -> Result<(), Stopped> {
-        if source.info.text("cluster_enabled") == "1" {
-            let advice =
-                "stop the writers, and load a snapshot of each primary with `kvcli import --allow-partial FILE`";
-            let message = "the source is a Redis Cluster node, which the mirror does not support";
-            self.obstacles.push(Stopped::conflict(message, advice).into());
-            return Ok(());
-        }
-        self.add_obstacle(require_primary(&source.info))?;
+    async fn check_source(&mut self, source: &Primaries, commands: &CommandTable) -> Result<(), Stopped> {
+        let first = &source.nodes[0];
+        self.add_obstacle(source.require_primary(&first.info))?;
 
-        if !source.commands.contains("psync") {
-            self.obstacles.push(Stopped::conflict("the source does not offer PSYNC", USE_IMPORT).into());
-        } else if let Err(stopped) = source.connection.call(&["REPLCONF", "capa", "psync2"]).await {
-            self.obstacles.push(advised(stopped, USE_IMPORT));
+        let store = Store::Redis(source);
+        let probe = Group { names: vec![Name { db: 0, key: MIRROR_KEY.into() }], bytes: 0 };
+        let reading = async {
+            store.exist(&probe.names).await?;
+            digests(store, &probe).await?;
+            first.call(&["SCAN", "0", "COUNT", "1"]).await
+        };
+        self.add_obstacle(reading.await)?;
+        if !source.features.has_dump {
+            let cause = if source.has_hash_templates() { "has hash templates" } else { "refuses DUMP" };
+            self.notes.push(format!("the source {cause}, so the mirror reads its keys with ordinary commands"));
         }
 
         let advice = "stop its writers before the cut-over, and add --source-stopped";
-        match fence::settings(&mut source.connection).await {
-            Err(Stopped::Permanently(_)) => self.notes.push(format!("the source refuses CONFIG, so {advice}")),
-            Ok(_) if fence::is_bypassed_by_scripts(&source.info) => {
-                self.notes.push(format!("the source is older than Redis 7, so {advice}"));
-            }
-            settings => drop(settings?),
-        }
-
-        // A refusal in a pipeline leaves replies unread, so these commands come last.
-        let names = [Name { db: 0, key: MIRROR_KEY.into() }];
-        let reading = async {
-            source.sizes(&names).await?;
-            source.absent(names.to_vec()).await?;
-            source.dump(&names).await?;
-            source.connection.call(&["SCAN", "0", "COUNT", "1"]).await
+        let cause = match fence::settings(&mut Connection::open(&first.address).await?).await {
+            Err(Stopped::Permanently(_)) => Some("refuses CONFIG"),
+            settings => settings.map(|_| first.info.is_older_than_redis_7().then_some("is older than Redis 7"))?,
         };
-        self.add_obstacle(reading.await)
+        self.notes.extend(cause.map(|cause| format!("the source {cause}, so {advice}")));
+
+        if self.obstacles.is_empty() && !replication::is_offered(first, commands).await? {
+            let advised = self.advise_on_scanning(source, cause.is_none()).await;
+            self.add_obstacle(advised)?;
+        }
+        Ok(())
+    }
+
+    async fn advise_on_scanning(&mut self, source: &Primaries, can_be_fenced: bool) -> Result<(), Stopped> {
+        let pause = estimate_comparison(Store::Redis(source), self.keys).await?;
+        self.pause = Some(pause);
+
+        let flag = can_be_fenced.then(|| format!("; add --max-pause {}s to the cut-over", (3 * pause).as_secs() + 2));
+        self.notes.push(format!(
+            "the source refuses PSYNC, so the mirror scans its keys; writes must pause for about {:.1} s while the cut-over \
+             compares all of them{}",
+            pause.as_secs_f64(),
+            flag.unwrap_or_default()
+        ));
+
+        let reply = source.nodes[0].try_call(&["CONFIG", "GET", "notify-keyspace-events"]).await?;
+        let classes = Some(reply).filter(|reply| !is_refusal(reply)).and_then(strings).and_then(|mut pair| pair.pop());
+        let has_all = |classes: &[u8]| classes.contains(&b'A') && (classes.contains(&b'E') || classes.contains(&b'K'));
+        if !classes.is_some_and(|classes| has_all(&classes)) {
+            self.notes.push(
+                "unless the source's notify-keyspace-events includes EA, the target gets changes only with the next scan, \
+                 and the pause is longer"
+                    .to_owned(),
+            );
+        }
+        Ok(())
     }
 
     fn check_databases(&mut self, info: &Info) {
@@ -195,7 +231,12 @@ impl Report {
     }
 
     /// Reports the commands that the source has executed and that the target lacks.
-    async fn check_commands(&mut self, source: &Source, info: &Info, target: &Client) -> Result<(), Failure> {
+    async fn check_commands(
+        &mut self,
+        commands: &CommandTable,
+        infos: &[Info],
+        target: &Client,
+    ) -> Result<(), Failure> {
         let mut supported = BTreeSet::new();
         if let RedisReply::Array(names) = target.redis(&["COMMAND", "LIST"]).await? {
             for name in names {
@@ -205,18 +246,22 @@ impl Report {
             }
         }
 
-        let mut statistics: Vec<_> = info.with_prefix("cmdstat_").collect();
-        statistics.sort_unstable();
-        for (name, figures) in statistics {
-            let name = name.to_ascii_lowercase();
+        let mut statistics = BTreeMap::<String, u64>::new();
+        for (name, figures) in infos.iter().flat_map(|info| info.with_prefix("cmdstat_")) {
+            let calls = part(figures, "calls").and_then(|calls| calls.parse::<u64>().ok());
+            *statistics.entry(name.to_ascii_lowercase()).or_default() += calls.unwrap_or(0);
+        }
+
+        let is_cluster = infos[0].text("cluster_enabled") == "1";
+        for (name, calls) in statistics {
             let (parent, subcommand) = name.split_once('|').unwrap_or((&name, ""));
-            let is_from_tool = source.commands.is_administrative(&name)
+            let is_from_tool = commands.is_administrative(&name)
+                || is_cluster && RESHARDING_COMMANDS.contains(&parent)
                 || TOOL_COMMANDS.contains(&parent)
                 || TOOL_COMMANDS.contains(&&*name)
                 || subcommand == "help";
 
-            let calls = part(figures, "calls").unwrap_or("0");
-            if calls != "0" && !is_from_tool && !supported.contains(name.as_bytes()) {
+            if calls > 0 && !is_from_tool && !supported.contains(name.as_bytes()) {
                 let command = name.replace('|', " ").to_ascii_uppercase();
                 self.problems.push(format!("kvd does not support {command} (calls on the source: {calls})"));
             }
@@ -263,16 +308,20 @@ impl Report {
         Ok(())
     }
 
-    fn check_limits(&mut self, info: &Info, target_info: &InfoAnswer) {
+    fn check_limits(&mut self, infos: &[Info], target_info: &InfoAnswer) {
         let limits = &target_info.limits;
-        if let Some(clients) = info.number("connected_clients").filter(|clients| *clients > limits.connections_max) {
+        let clients = infos.iter().filter_map(|info| info.number("connected_clients")).max();
+        if let Some(clients) = clients.filter(|clients| *clients > limits.connections_max) {
             let limit = limits.connections_max;
             self.problems
                 .push(format!("the source has {clients} clients, but limits.connections_max is {limit}; raise it"));
         }
 
         // Redis 8 counts strings by size, in buckets that are named after their lower bounds.
-        let histograms = info.with_prefix("db").filter(|(name, _)| name.ends_with("_distrib_strings_sizes"));
+        let histograms = infos
+            .iter()
+            .flat_map(|info| info.with_prefix("db"))
+            .filter(|(name, _)| name.ends_with("_distrib_strings_sizes"));
         let buckets = histograms.flat_map(|(_, buckets)| buckets.split(','));
         let largest_bytes = buckets.filter_map(|bucket| bucket_bytes(bucket.split_once('=')?.0)).max();
         if let Some(bytes) = largest_bytes.filter(|bytes| *bytes >= limits.value_bytes_max) {
@@ -300,7 +349,8 @@ impl Report {
             ));
         }
 
-        if let Some(backlog_bytes) = info.number("repl_backlog_size").filter(|bytes| *bytes < BACKLOG_BYTES_ADVISED) {
+        let backlog_bytes = info.number("repl_backlog_size").filter(|_| self.pause.is_none());
+        if let Some(backlog_bytes) = backlog_bytes.filter(|bytes| *bytes < BACKLOG_BYTES_ADVISED) {
             self.notes.push(format!(
                 "the source's replication backlog has only {}, so a restarted mirror or a cut-over may have to copy all \
                  keys again; to avoid that, run `CONFIG SET repl-backlog-size 64mb` on the source",
@@ -308,6 +358,35 @@ impl Report {
             ));
         }
     }
+}
+
+fn describe_server(source: &Primaries) -> String {
+    let info = &source.nodes[0].info;
+    let server = if info.is_valkey() {
+        format!("Valkey {}", info.text("valkey_version"))
+    } else {
+        format!("Redis {}", info.text("redis_version"))
+    };
+    if source.is_cluster() { format!("a cluster of {server} ({} primaries)", source.nodes.len()) } else { server }
+}
+
+/// Estimates how long it takes to compare `keys` keys, by reading a sample of them.
+async fn estimate_comparison(source: Store<'_>, keys: u64) -> Result<Duration, Stopped> {
+    let mut scan = Scan::start(source, None).await?;
+    let started_at = Instant::now();
+
+    let mut sampled = 0;
+    while sampled < SAMPLE_KEYS
+        && started_at.elapsed() < SAMPLE_TIME_MAX
+        && let Some(names) = scan.next(source).await?
+    {
+        sampled += names.len();
+        let sizes = source.sizes(&names).await?;
+        for group in Group::divide(iter::zip(names, sizes).filter_map(|(name, size)| Some((name, size?)))) {
+            digests(source, &group).await?;
+        }
+    }
+    Ok(started_at.elapsed().mul_f64(COMPARISON_FACTOR * keys as f64 / sampled.max(1) as f64))
 }
 
 /// Parses the name of a bucket, such as `512` or `64M`.

@@ -6,9 +6,11 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use kvd_client::RedisReply;
 
-use super::connection::{Connection, unexpected};
+use super::address::Role;
+use super::connection::{Connection, accepted, is_refusal, unexpected};
 use super::damaged;
 use super::reader::number;
+use crate::escape::escape;
 use crate::run::mirror::Stopped;
 
 /// The effect of a command on the source's keys.
@@ -17,6 +19,8 @@ pub(super) enum Effect {
     Select(u64),
     /// These keys of the selected database have changed.
     Keys(Vec<Bytes>),
+    /// Any of these arguments can be a changed key of the selected database.
+    PossibleKeys(Vec<Bytes>),
     /// A key has moved from the selected database to this one.
     Move(u64, Bytes),
     /// A key has been written in this database.
@@ -24,8 +28,8 @@ pub(super) enum Effect {
     FlushSelected,
     FlushAll,
     Swap(u64, u64),
-    /// Only the source's COMMAND GETKEYS can find the keys.
-    AskSource,
+    /// The command can have changed any key.
+    Unknown,
 }
 
 /// An entry of the reply to COMMAND.
@@ -39,13 +43,46 @@ struct Specification {
 }
 
 /// The source's commands by lowercase name. A subcommand has a name such as `xgroup|create`.
-pub(super) struct CommandTable(HashMap<String, Specification>);
+#[derive(Default)]
+pub(super) struct CommandTable {
+    specifications: HashMap<String, Specification>,
+    /// The original name for each name from `rename-command` that the stream has used.
+    original_names: HashMap<String, String>,
+}
 
 impl CommandTable {
+    /// The table is empty if the source refuses COMMAND.
     pub(super) async fn load(connection: &mut Connection) -> Result<CommandTable, Stopped> {
-        let mut table = CommandTable(HashMap::new());
-        table.add_all(&connection.call(&["COMMAND"]).await?).ok_or_else(|| unexpected("COMMAND"))?;
+        let mut table = CommandTable::default();
+        let reply = connection.try_call(&["COMMAND"]).await?;
+        if !is_refusal(&reply) {
+            table.add_all(&accepted(Role::Source, "COMMAND", reply)?).ok_or_else(|| unexpected("COMMAND"))?;
+        }
         Ok(table)
+    }
+
+    /// Returns whether the command's name is known, so that [`CommandTable::effect`] can be called.
+    pub(super) fn knows(&self, name: &[u8]) -> bool {
+        self.contains(&self.original_name(name))
+    }
+
+    /// Asks the source which command it has renamed to `name`. The table has the original names, but the stream has the new ones.
+    pub(super) async fn learn(&mut self, connection: &mut Connection, name: &[u8]) -> Result<(), Stopped> {
+        if let RedisReply::Array(entries) = connection.call(&[b"COMMAND", &b"INFO"[..], name]).await?
+            && let [RedisReply::Array(fields)] = &entries[..]
+            && let Some(RedisReply::Bytes(original)) = fields.first()
+        {
+            self.original_names.insert(lowercase(name), lowercase(original));
+            return self.add_all(&RedisReply::Array(entries)).ok_or_else(|| unexpected("COMMAND INFO"));
+        }
+
+        let name = escape(&name[..name.len().min(64)]);
+        Err(damaged(format_args!("the replication stream has the command `{name}`, whose keys are unknown")))
+    }
+
+    fn original_name(&self, name: &[u8]) -> String {
+        let name = lowercase(name);
+        self.original_names.get(&name).cloned().unwrap_or(name)
     }
 
     fn add_all(&mut self, entries: &RedisReply) -> Option<()> {
@@ -67,7 +104,7 @@ impl CommandTable {
                 last_key: (*last).try_into().ok()?,
                 step: (*step).try_into().ok()?,
             };
-            self.0.insert(lowercase(name), specification);
+            self.specifications.insert(lowercase(name), specification);
 
             // Redis 7 added the subcommands as the tenth field.
             if let Some(subcommands) = fields.get(9) {
@@ -78,16 +115,16 @@ impl CommandTable {
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.specifications.contains_key(name)
     }
 
     pub(super) fn is_administrative(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|specification| specification.is_administrative)
+        self.specifications.get(name).is_some_and(|specification| specification.is_administrative)
     }
 
     /// Returns the effect of a command. `arguments` starts with the command's name.
     pub(super) fn effect(&self, arguments: &[Bytes]) -> Result<Effect, Stopped> {
-        let name = lowercase(&arguments[0]);
+        let name = self.original_name(&arguments[0]);
         let malformed = || damaged(format_args!("found a malformed {} in the replication stream", name.escape_debug()));
         let argument = |position: usize| arguments.get(position).cloned().ok_or_else(malformed);
         let integer = |position: usize| number::<u64>(&argument(position)?).ok_or_else(malformed);
@@ -107,23 +144,28 @@ impl CommandTable {
             "sdiffstore" | "sinterstore" | "sunionstore" | "zdiffstore" | "zinterstore" | "zunionstore"
             | "zrangestore" | "geosearchstore" => Effect::Keys(vec![argument(1)?]),
             "bitop" => Effect::Keys(vec![argument(2)?]),
-            _ => self.fixed_keys(&name, arguments).map_or(Effect::AskSource, Effect::Keys),
+            _ => self.effect_from_table(&name, arguments).unwrap_or(Effect::Unknown),
         })
     }
 
-    /// Returns a command's keys if the table states their positions.
-    fn fixed_keys(&self, name: &str, arguments: &[Bytes]) -> Option<Vec<Bytes>> {
-        let mut specification = self.0.get(name)?;
-        if specification.first_key == 0 {
-            specification = self.0.get(&format!("{name}|{}", lowercase(arguments.get(1)?)))?;
+    /// Returns `None` for a command without keys.
+    fn effect_from_table(&self, name: &str, arguments: &[Bytes]) -> Option<Effect> {
+        let mut specification = self.specifications.get(name)?;
+        if specification.first_key == 0 && !specification.has_movable_keys {
+            specification = self.specifications.get(&format!("{name}|{}", lowercase(arguments.get(1)?)))?;
         }
-        if specification.first_key == 0 || specification.step == 0 || specification.has_movable_keys {
+
+        // COMMAND GETKEYS can miss the destination of a repeated option, whereas copying a key too many is harmless.
+        if specification.has_movable_keys {
+            return Some(Effect::PossibleKeys(arguments[1..].to_vec()));
+        }
+        if specification.first_key == 0 || specification.step == 0 {
             return None;
         }
 
         let base = if specification.last_key < 0 { arguments.len() } else { 0 };
         let keys = arguments.get(specification.first_key..=base.checked_add_signed(specification.last_key)?)?;
-        Some(keys.iter().step_by(specification.step).cloned().collect())
+        Some(Effect::Keys(keys.iter().step_by(specification.step).cloned().collect()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! An authenticated connection to the source, and the meaning of its error replies.
+//! An authenticated connection to a Redis server, and the meaning of its error replies.
 
 use std::io;
 use std::sync::Arc;
@@ -9,10 +9,11 @@ use kvd_client::RedisReply;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::address::Address;
+use super::address::{Address, Role};
 use super::reader::{Reader, TIMEOUT};
 use super::{damaged, disconnected};
 use crate::escape::escape;
@@ -23,7 +24,10 @@ use crate::run::mirror::Stopped;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The codes of the errors that can end without an operator's help.
-const TEMPORARY_ERRORS: [&str; 6] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "OOM"];
+const TEMPORARY_ERRORS: [&str; 7] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "OOM", "CLUSTERDOWN"];
+
+/// The time between keep-alive commands doubles from the first duration to the second.
+const KEEP_ALIVE_PERIODS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
 const SET_PASSWORD: &str = "set REDISCLI_AUTH to the password, and name an ACL user as in redis://USER@HOST";
 
@@ -36,6 +40,7 @@ pub(super) struct Connection {
 
 /// The sending half of a connection. Commands are pipelined until the next flush.
 pub(super) struct Outgoing {
+    role: Role,
     stream: Box<dyn AsyncWrite + Unpin>,
     buffer: Vec<u8>,
 }
@@ -57,7 +62,35 @@ impl Outgoing {
             self.stream.write_all(&bytes).await?;
             self.stream.flush().await
         };
-        timeout(TIMEOUT, writing).await.map_err(|_| disconnected("it accepts no data"))?.map_err(disconnected)
+        let written = timeout(TIMEOUT, writing).await.map_err(|_| disconnected(self.role, "it accepts no data"))?;
+        written.map_err(|error| disconnected(self.role, error))
+    }
+}
+
+/// Repeats a command until this value is dropped.
+pub(super) struct KeepAlive(JoinHandle<()>);
+
+impl KeepAlive {
+    pub(super) fn start(mut outgoing: Outgoing, command: &'static [&'static str]) -> KeepAlive {
+        KeepAlive(tokio::task::spawn_local(async move {
+            let mut period = KEEP_ALIVE_PERIODS.0;
+            loop {
+                outgoing.push(command);
+                // The reader of the connection reports that it is broken.
+                if outgoing.flush().await.is_err() {
+                    return;
+                }
+
+                tokio::time::sleep(period).await;
+                period = KEEP_ALIVE_PERIODS.1.min(2 * period);
+            }
+        }))
+    }
+}
+
+impl Drop for KeepAlive {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 
@@ -78,15 +111,19 @@ impl Connection {
         Ok(connection)
     }
 
-    fn over(stream: impl AsyncRead + AsyncWrite + 'static) -> Connection {
+    fn over(role: Role, stream: impl AsyncRead + AsyncWrite + 'static) -> Connection {
         let (reading, writing) = tokio::io::split(stream);
-        let outgoing = Outgoing { stream: Box::new(writing), buffer: Vec::new() };
-        Connection { incoming: Reader::new(Box::new(reading)), outgoing }
+        let outgoing = Outgoing { role, stream: Box::new(writing), buffer: Vec::new() };
+        Connection { incoming: Reader::new(role, Box::new(reading)), outgoing }
     }
 
     async fn authenticate(&mut self, address: &Address) -> Result<(), Stopped> {
         if address.user.is_none() && address.password.is_none() {
-            return self.call(&["PING"]).await.map(drop);
+            // A server that cannot save its data refuses PING and writes, but serves reads.
+            return match self.try_call(&["PING"]).await? {
+                RedisReply::Error(message) if message.starts_with("MISCONF") => Ok(()),
+                reply => accepted(address.role, "PING", reply).map(drop),
+            };
         }
 
         let mut command = vec![&b"AUTH"[..]];
@@ -96,13 +133,13 @@ impl Connection {
 
         // Other errors can quote the command's arguments, so only known texts are reported.
         let (reason, advice) = if message.starts_with("ERR max number of clients") {
-            return Err(disconnected("it has reached `maxclients`"));
+            return Err(disconnected(address.role, "it has reached `maxclients`"));
         } else if message.contains("without any password configured") {
-            ("the source has no password", "unset REDISCLI_AUTH, and remove any password from the URL")
+            ("has no password", "unset REDISCLI_AUTH, and remove any password from the URL")
         } else {
-            ("the source has refused the user name or the password", SET_PASSWORD)
+            ("has refused the user name or the password", SET_PASSWORD)
         };
-        Err(Stopped::Permanently(Failure::new(Exit::NotAuthorised, anyhow!(reason)).hint(advice)))
+        Err(Stopped::Permanently(Failure::new(Exit::NotAuthorised, anyhow!("{} {reason}", address.role)).hint(advice)))
     }
 
     /// Sends a command, and returns its reply, which can be an error.
@@ -115,22 +152,17 @@ impl Connection {
     /// Sends a command, and fails if the reply is an error.
     pub(super) async fn call(&mut self, command: &[impl AsRef<[u8]>]) -> Result<RedisReply, Stopped> {
         let reply = self.try_call(command).await?;
-        accepted(&escape(command[0].as_ref()), reply)
-    }
-
-    /// Reads the reply to a pipelined command, and fails if it is an error.
-    pub(super) async fn receive(&mut self, name: &str) -> Result<RedisReply, Stopped> {
-        accepted(name, self.incoming.reply().await?)
+        accepted(self.outgoing.role, &escape(command[0].as_ref()), reply)
     }
 }
 
 async fn connect(address: &Address) -> io::Result<Connection> {
     let stream = TcpStream::connect((&*address.host, address.port)).await?;
     stream.set_nodelay(true)?;
-    let Some(config) = &address.tls else { return Ok(Connection::over(stream)) };
+    let Some(config) = &address.tls else { return Ok(Connection::over(address.role, stream)) };
 
     let name = ServerName::try_from(address.host.clone()).map_err(io::Error::other)?;
-    Ok(Connection::over(TlsConnector::from(Arc::clone(config)).connect(name, stream).await?))
+    Ok(Connection::over(address.role, TlsConnector::from(Arc::clone(config)).connect(name, stream).await?))
 }
 
 fn unreachable_source(address: &Address, error: &io::Error) -> Stopped {
@@ -140,16 +172,31 @@ fn unreachable_source(address: &Address, error: &io::Error) -> Stopped {
             lists as a subject alternative name";
         return Stopped::Permanently(failure.hint(advice));
     }
-    Stopped::Temporarily(failure.hint("check --from; a TLS port needs rediss://, and any other port needs redis://"))
+    Stopped::Temporarily(
+        failure.hint(format!(
+            "check {}; a TLS port needs rediss://, and any other port needs redis://",
+            address.role.flag()
+        )),
+    )
+}
+
+fn is_temporary(message: &str) -> bool {
+    let code = message.split(' ').next().unwrap_or_default();
+    TEMPORARY_ERRORS.contains(&code) || message.starts_with("ERR max number of clients")
+}
+
+/// Returns whether the reply is an error that a later attempt would get too.
+pub(super) fn is_refusal(reply: &RedisReply) -> bool {
+    matches!(reply, RedisReply::Error(message) if !is_temporary(message))
 }
 
 /// Fails if the reply to the command `name` is an error.
-pub(super) fn accepted(name: &str, reply: RedisReply) -> Result<RedisReply, Stopped> {
+pub(super) fn accepted(role: Role, name: &str, reply: RedisReply) -> Result<RedisReply, Stopped> {
     let RedisReply::Error(message) = reply else { return Ok(reply) };
     let code = message.split(' ').next().unwrap_or_default();
-    let failure = |exit| Failure::new(exit, anyhow!("the source has refused {name}: {}", escape(message.as_bytes())));
+    let failure = |exit| Failure::new(exit, anyhow!("{role} has refused {name}: {}", escape(message.as_bytes())));
 
-    if TEMPORARY_ERRORS.contains(&code) || message.starts_with("ERR max number of clients") {
+    if is_temporary(&message) {
         return Err(Stopped::Temporarily(failure(Exit::NotReachable)));
     }
     Err(Stopped::Permanently(match code {

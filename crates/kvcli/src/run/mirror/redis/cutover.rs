@@ -2,10 +2,12 @@
 //!
 //! | Step | Stored phase | Source | Target |
 //! |---|---|---|---|
-//! | Take over from the mirror, catch up, and store the source's settings | `Cutover` | writable | read-only |
-//! | Raise the fence, and copy the last changes | `Cutover` | fenced | read-only |
+//! | Take over from the mirror, compare all keys, and store the source's settings | `Cutover` | writable | read-only |
+//! | Raise the fence, and copy and compare the last changes | `Cutover` | fenced | read-only |
 //! | Record that the target is complete | `Final` | fenced | read-only |
 //! | Open the target, and delete the state | none | fenced | writable |
+//!
+//! A source without PSYNC does not report all changes, so the second step compares all of its keys again.
 //!
 //! A failure in the second step lifts the fence at once. Once the phase `Final` may have been stored, the fence is lifted only
 //! after a new claim, which fails in that phase.
@@ -13,27 +15,29 @@
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use indicatif::ProgressBar;
+use kvd_client::Client;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use super::address::Address;
 use super::check::require_suitable;
 use super::connection::Connection;
-use super::fence;
-use super::session::{Session, claim};
-use super::source::Info;
+use super::primaries::Primaries;
+use super::session::Session;
+use super::{fence, history};
 use crate::exit::{Exit, Failure};
 use crate::flags::Cutover;
 use crate::render::Output;
 use crate::run::backup::advised;
-use crate::run::mirror::cutover::{ATTEMPTS_MAX, UNFINISHED, is_final, open, require_mirror};
-use crate::run::mirror::target::{MinReplicas, Phase, State, Target, read_state};
-use crate::run::mirror::{Backoff, Stopped};
+use crate::run::mirror::target::{Phase, RedisState, Target, is_final, open, read_state, require_mirror};
+use crate::run::mirror::{ATTEMPTS_MAX, Backoff, COPIES_MAX, Stopped, UNFINISHED, key_progress, stays_different};
 
 const PAUSE_MAX_DEFAULT: Duration = Duration::from_secs(2);
 
-/// The number of slow rounds of catching up after which the cut-over gives up.
+/// The number of slow rounds of catching up after which the cut-over gives up, with PSYNC and without.
 const ROUNDS_MAX: usize = 10;
+const SWEEPS_MAX: usize = 1;
 
 /// The number of times that the source is fenced before the cut-over gives up.
 const FENCES_MAX: usize = 3;
@@ -57,7 +61,7 @@ pub(in crate::run::mirror) async fn cutover(
         cancel(address, &mut target).await?;
         return Ok(output.note("the cut-over is cancelled; to follow the source again, start `kvcli mirror run`")?);
     }
-    if is_complete(address, &target).await? {
+    if is_complete(address, target.client()).await? {
         return Ok(output.note("the cut-over is already complete")?);
     }
 
@@ -97,26 +101,22 @@ async fn until_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failur
 }
 
 /// Returns whether the source is fenced, and the target has keys but no mirror.
-pub(super) async fn is_complete(address: &Address, target: &Target) -> Result<bool, Stopped> {
-    if read_state(target.client()).await?.is_some() || target.client().stats().await?.keys == 0 {
+pub(in crate::run::mirror) async fn is_complete(address: &Address, target: &Client) -> Result<bool, Stopped> {
+    if read_state(target).await?.is_some() || target.stats().await?.keys == 0 {
         return Ok(false);
     }
-    match fence::is_up(&mut Connection::open(address).await?).await {
+    match fence::is_up(&Primaries::open(address).await?).await {
         // A source that refuses CONFIG has no fence.
         Err(Stopped::Permanently(_)) => Ok(false),
         is_up => is_up,
     }
 }
 
-fn previous_settings(state: &State) -> Option<MinReplicas> {
-    state.redis.as_ref()?.previous_settings
-}
-
 /// Restores the source's settings, and lets a mirror use the target again.
 async fn cancel(address: &Address, target: &mut Target) -> Result<(), Failure> {
-    let mut connection = Connection::open(address).await?;
-    let info = Info::read(&mut connection, "replication").await?;
-    let mut claim = match claim(address, &info, target, Phase::Cutover).await {
+    let state = read_state(target.client()).await?.map(|(state, _)| state);
+    let source_name = history::source_name(&Primaries::open(address).await?, state.as_ref());
+    let mut claim = match target.claim(Some(&source_name), Phase::Cutover).await {
         Err(Stopped::CutOver) => {
             return Err(Failure::new(Exit::Conflict, anyhow!("the target may already have accepted writes"))
                 .hint("finish the cut-over by repeating the command without --abort"));
@@ -124,9 +124,7 @@ async fn cancel(address: &Address, target: &mut Target) -> Result<(), Failure> {
         claim => claim?,
     };
 
-    if let Some(previous) = claim.state.redis.get_or_insert_default().previous_settings.take() {
-        fence::lift(&mut connection, previous).await?;
-    }
+    fence::lift(address, claim.state.redis.get_or_insert_default()).await?;
     claim.state.phase = Phase::Running;
     Ok(claim.save().await?)
 }
@@ -157,7 +155,7 @@ struct Handover<'a> {
 impl Handover<'_> {
     /// Fails if the source has accepted writes again since the phase `Final` was stored.
     async fn require_fence(&self) -> Result<(), Stopped> {
-        if self.pause_max.is_none() || fence::is_up(&mut Connection::open(self.address).await?).await? {
+        if self.pause_max.is_none() || fence::is_up(&Primaries::open(self.address).await?).await? {
             return Ok(());
         }
         let message = "the source accepts writes again, so the target may lack some";
@@ -188,76 +186,92 @@ impl Handover<'_> {
 
     /// Fails before anything has changed if the source cannot be fenced, or if another cut-over has fenced it.
     async fn require_fenceable(&self, target: &Target) -> Result<(), Failure> {
-        let mut connection = Connection::open(self.address).await?;
-        let settings =
-            fence::require_support(&mut connection).await.map_err(|stopped| advised(stopped, STOP_WRITERS))?;
+        let source = Primaries::open(self.address).await?;
+        let state = read_state(target.client()).await?.and_then(|(state, _)| state.redis).unwrap_or_default();
 
-        let state = read_state(target.client()).await?;
-        if fence::is_changed(settings) && state.and_then(|(state, _)| previous_settings(&state)).is_none() {
-            return Err(fenced_by_other().into());
+        for node in &source.nodes {
+            let mut connection = Connection::open(&node.address).await?;
+            let settings =
+                fence::require_support(&mut connection).await.map_err(|stopped| advised(stopped, STOP_WRITERS))?;
+            if fence::is_changed(settings) && fence::stored(&state, &source, &node.address).is_none() {
+                return Err(fenced_by_other().into());
+            }
         }
         Ok(())
     }
 
     async fn attempt(&mut self, target: &mut Target, output: &mut Output) -> Result<(), Stopped> {
-        let mut session = Session::start(self.address, target, Phase::Cutover, output).await?;
+        let mut session = Box::pin(Session::start(self.address, target, Phase::Cutover, false, output)).await?;
+        session.catch_up().await?;
+        session.collect_copies();
+
+        output.note("comparing all keys")?;
+        let progress = key_progress(output, "compared", session.copier.stores().source.count_keys().await?);
         match self.pause_max {
-            None => session.catch_up().await?,
+            None => prove_stopped(&mut session, &progress).await?,
             Some(pause_max) => {
-                approach(&mut session, pause_max).await?;
-                let previous = store_settings(&mut session).await?;
-                if let Err(stopped) = self.drain(&mut session, previous, pause_max).await {
-                    self.lift(previous, target).await?;
+                approach(&mut session, pause_max, &progress).await?;
+                let mut state = store_settings(&mut session).await?;
+                if let Err(stopped) = self.drain(&mut session, pause_max).await {
+                    self.lift(&mut state, target).await?;
                     return Err(stopped);
                 }
             }
         }
 
-        session.target.state.phase = Phase::Final;
-        session.target.save().await
+        session.copier.target.state.phase = Phase::Final;
+        session.copier.target.save().await
     }
 
-    /// Raises the fence, and copies the last changes. A quarter of the pause is left for opening the target.
-    async fn drain(
-        &mut self,
-        session: &mut Session,
-        previous: MinReplicas,
-        pause_max: Duration,
-    ) -> Result<(), Stopped> {
+    /// Raises the fence, and copies and compares the last changes. A quarter of the pause is left for opening the target.
+    async fn drain(&mut self, session: &mut Session, pause_max: Duration) -> Result<(), Stopped> {
         self.fences += 1;
         self.fenced_at.get_or_insert_with(Instant::now);
 
         let draining = async {
-            fence::raise(&mut session.source.connection, previous).await?;
-            session.catch_up().await?;
-            if !fence::is_up(&mut session.source.connection).await? {
+            fence::raise(&session.copier.source).await?;
+            if !session.sees_all_changes() {
+                sweep_without_moves(session, &ProgressBar::hidden()).await?;
+            }
+            prove_copies(session).await?;
+
+            if !fence::is_up(&session.copier.source).await? {
                 let advice = "stop any tool that manages the source's min-replicas settings, and repeat the command";
                 return Err(Stopped::conflict("another client has lifted the source's fence", advice));
             }
             Ok(())
         };
-        let drained = timeout(pause_max - pause_max / 4, draining).await;
-        drained.unwrap_or_else(|_| Err(Stopped::Temporarily(too_slow(pause_max))))
+        let drained = timeout(pause_max - pause_max / 4, Box::pin(draining)).await;
+        drained.unwrap_or_else(|_| Err(Stopped::Temporarily(too_slow(pause_max, pause_max))))
     }
 
-    /// Lifts the fence, unless another cut-over relies on it. The session's connection can be in the middle of a reply.
-    async fn lift(&mut self, previous: MinReplicas, target: &Target) -> Result<(), Stopped> {
+    /// Lifts the fence, unless another cut-over relies on it.
+    async fn lift(&mut self, state: &mut RedisState, target: &Target) -> Result<(), Stopped> {
         if timeout(TARGET_TIMEOUT, target.is_displaced()).await != Ok(true) {
-            fence::lift(&mut Connection::open(self.address).await?, previous).await?;
+            fence::lift(self.address, state).await?;
             self.fenced_at = None;
         }
         Ok(())
     }
 }
 
-/// Catches up until one round takes at most half of the allowed pause. A round copies the changes made during the previous round.
-/// It counts as slow unless it takes at most half as long as that round.
-async fn approach(session: &mut Session, pause_max: Duration) -> Result<(), Stopped> {
+/// Compares all keys, and then repeats the work of the pause until it takes at most half of the allowed time. A round counts as slow
+/// unless it takes at most half as long as the previous one.
+async fn approach(session: &mut Session, pause_max: Duration, progress: &ProgressBar) -> Result<(), Stopped> {
+    let sees_all_changes = session.sees_all_changes();
+    if sees_all_changes {
+        session.sweep(progress).await?;
+    }
+
     let mut previous_time = Duration::MAX;
     let mut slow_rounds = 0;
-    while slow_rounds < ROUNDS_MAX {
+    while slow_rounds < if sees_all_changes { ROUNDS_MAX } else { SWEEPS_MAX } {
         let started_at = Instant::now();
+        if !sees_all_changes {
+            session.sweep(progress).await?;
+        }
         session.catch_up().await?;
+        session.verify_copies().await?;
 
         let time = started_at.elapsed();
         if time <= pause_max / 2 {
@@ -266,19 +280,58 @@ async fn approach(session: &mut Session, pause_max: Duration) -> Result<(), Stop
         slow_rounds += usize::from(time > previous_time / 2);
         previous_time = time;
     }
-    Err(Stopped::Permanently(too_slow(pause_max)))
+    Err(Stopped::Permanently(too_slow(pause_max, previous_time)))
 }
 
-/// Stores the source's settings in the target, so that they survive a crash. Returns the settings from before the fence.
-async fn store_settings(session: &mut Session) -> Result<MinReplicas, Stopped> {
-    let current = fence::settings(&mut session.source.connection).await?;
-    if fence::is_changed(current) {
-        return previous_settings(&session.target.state).ok_or_else(fenced_by_other);
+/// Compares all keys of a source whose writers the operator has stopped, until one comparison finds no difference.
+async fn prove_stopped(session: &mut Session, progress: &ProgressBar) -> Result<(), Stopped> {
+    for _ in 0..COPIES_MAX {
+        let differences = sweep_without_moves(session, progress).await?;
+        prove_copies(session).await?;
+        if differences == 0 || session.sees_all_changes() {
+            return Ok(());
+        }
+    }
+    Err(stays_different())
+}
+
+/// Works like [`Session::sweep`], but fails if it may have missed a key that no change names either.
+async fn sweep_without_moves(session: &mut Session, progress: &ProgressBar) -> Result<usize, Stopped> {
+    let slots = session.copier.source.read_slots().await?;
+    let differences = Box::pin(session.sweep(progress)).await?;
+    if !session.sees_all_changes() {
+        session.copier.source.require_unmoved(&slots).await?;
+    }
+    Ok(differences)
+}
+
+/// Copies the last changes of a source that takes no writes, and compares every key that was copied since its last comparison.
+async fn prove_copies(session: &mut Session) -> Result<(), Stopped> {
+    for _ in 0..COPIES_MAX {
+        session.catch_up().await?;
+        if session.verify_copies().await? == 0 {
+            return Ok(());
+        }
+    }
+    Err(stays_different())
+}
+
+/// Stores the primaries' settings in the target, so that they survive a crash. Returns the state that has them.
+async fn store_settings(session: &mut Session) -> Result<RedisState, Stopped> {
+    let source = &session.copier.source;
+    let state = session.copier.target.state.redis.get_or_insert_default();
+    for node in &source.nodes {
+        let current = fence::settings(&mut Connection::open(&node.address).await?).await?;
+        if !fence::is_changed(current) {
+            fence::store(state, source, &node.address, current);
+        } else if fence::stored(state, source, &node.address).is_none() {
+            return Err(fenced_by_other());
+        }
     }
 
-    session.target.state.redis.get_or_insert_default().previous_settings = Some(current);
-    session.target.save().await?;
-    Ok(current)
+    let state = state.clone();
+    session.copier.target.save().await?;
+    Ok(state)
 }
 
 fn fenced_by_other() -> Stopped {
@@ -288,8 +341,11 @@ fn fenced_by_other() -> Stopped {
     )
 }
 
-fn too_slow(pause_max: Duration) -> Failure {
+/// `round_time` is the time that the work of the pause has taken, or would take at least.
+fn too_slow(pause_max: Duration, round_time: Duration) -> Failure {
     let pause_max = humantime::format_duration(pause_max);
-    Failure::new(Exit::Limit, anyhow!("the source's last changes cannot be copied within a pause of {pause_max}"))
-        .hint("repeat the command when the source has fewer writes to large keys, or raise --max-pause")
+    let error = anyhow!("the source's last changes cannot be copied and compared within a pause of {pause_max}");
+    let advised_s = (3 * round_time).as_secs() + 1;
+    Failure::new(Exit::Limit, error)
+        .hint(format!("raise --max-pause to {advised_s}s, or repeat the command when the source has fewer writes"))
 }

@@ -5,12 +5,14 @@
 use anyhow::anyhow;
 use kvd_client::RedisReply;
 
+use super::address::Address;
 use super::connection::{Connection, unexpected};
+use super::info::Info;
+use super::primaries::Primaries;
 use super::reader::number;
-use super::source::Info;
 use crate::exit::{Exit, Failure};
 use crate::run::mirror::Stopped;
-use crate::run::mirror::target::MinReplicas;
+use crate::run::mirror::target::{MinReplicas, RedisState};
 
 const TO_WRITE: &str = "min-replicas-to-write";
 const MAX_LAG: &str = "min-replicas-max-lag";
@@ -43,21 +45,20 @@ pub(super) fn is_changed(settings: MinReplicas) -> bool {
     settings.to_write == FENCE_REPLICAS
 }
 
-/// Returns whether the source refuses writes.
-pub(super) async fn is_up(connection: &mut Connection) -> Result<bool, Stopped> {
-    let settings = settings(connection).await?;
-    Ok(is_changed(settings) && settings.max_lag_s > 0)
-}
-
-/// Returns whether scripts can write despite the fence, as they can before Redis 7.
-pub(super) fn is_bypassed_by_scripts(info: &Info) -> bool {
-    let major_version = info.text("redis_version").split('.').next().and_then(|digits| digits.parse::<u32>().ok());
-    major_version.is_some_and(|version| version < 7)
+/// Returns whether all primaries refuse writes.
+pub(super) async fn is_up(source: &Primaries) -> Result<bool, Stopped> {
+    for node in &source.nodes {
+        let settings = settings(&mut Connection::open(&node.address).await?).await?;
+        if !is_changed(settings) || settings.max_lag_s == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Fails if the source cannot be fenced. Sets one setting to its current value, to test the permission.
 pub(super) async fn require_support(connection: &mut Connection) -> Result<MinReplicas, Stopped> {
-    if is_bypassed_by_scripts(&Info::read(connection, "server").await?) {
+    if Info::read(connection, "server").await?.is_older_than_redis_7() {
         let error = anyhow!("the source is older than Redis 7, so the cut-over cannot keep its scripts from writing");
         return Err(Stopped::Permanently(Failure::new(Exit::Conflict, error)));
     }
@@ -67,17 +68,67 @@ pub(super) async fn require_support(connection: &mut Connection) -> Result<MinRe
     Ok(settings)
 }
 
-/// Makes the source refuse writes. Redis runs one command at a time, so no write is in flight afterwards.
-pub(super) async fn raise(connection: &mut Connection, previous: MinReplicas) -> Result<(), Stopped> {
-    set(connection, TO_WRITE, FENCE_REPLICAS).await?;
-    if previous.max_lag_s == 0 {
-        set(connection, MAX_LAG, DEFAULT_MAX_LAG_S).await?;
+/// Returns the stored settings of a primary from before the fence.
+pub(super) fn stored(state: &RedisState, source: &Primaries, primary: &Address) -> Option<MinReplicas> {
+    if source.is_cluster() {
+        state.previous_cluster_settings.get(&primary.to_string()).copied()
+    } else {
+        state.previous_settings
+    }
+}
+
+pub(super) fn store(state: &mut RedisState, source: &Primaries, primary: &Address, settings: MinReplicas) {
+    if source.is_cluster() {
+        state.previous_cluster_settings.insert(primary.to_string(), settings);
+    } else {
+        state.previous_settings = Some(settings);
+    }
+}
+
+/// Makes all primaries refuse writes. Redis runs one command at a time, so no write is in flight afterwards.
+pub(super) async fn raise(source: &Primaries) -> Result<(), Stopped> {
+    let mut connections = Vec::new();
+    for node in &source.nodes {
+        connections.push(Connection::open(&node.address).await?);
+    }
+
+    for connection in &mut connections {
+        set(connection, TO_WRITE, FENCE_REPLICAS).await?;
+        if get(connection, MAX_LAG).await? == 0 {
+            set(connection, MAX_LAG, DEFAULT_MAX_LAG_S).await?;
+        }
     }
     Ok(())
 }
 
-/// Restores the settings, unless a restart or an operator has already replaced the fence.
-pub(super) async fn lift(connection: &mut Connection, previous: MinReplicas) -> Result<(), Stopped> {
+/// Restores the stored settings of all servers, and removes them from `state`.
+pub(super) async fn lift(address: &Address, state: &mut RedisState) -> Result<(), Stopped> {
+    if let Some(previous) = state.previous_settings {
+        lift_on(address, previous).await?;
+        state.previous_settings = None;
+    }
+
+    let mut failures = Vec::new();
+    for (url, previous) in state.previous_cluster_settings.clone() {
+        let Some(member) = address.at_url(&url) else { continue };
+        match lift_on(&member, previous).await {
+            Ok(()) => drop(state.previous_cluster_settings.remove(&url)),
+            Err(stopped) => failures.push((url, stopped)),
+        }
+    }
+
+    // A failed member that a replica has replaced does not keep the cluster from accepting writes.
+    for (url, stopped) in failures {
+        if Primaries::open(address).await?.nodes.iter().any(|node| node.address.to_string() == url) {
+            return Err(stopped);
+        }
+    }
+    Ok(())
+}
+
+/// Restores a server's settings, unless a restart or an operator has already replaced the fence.
+async fn lift_on(address: &Address, previous: MinReplicas) -> Result<(), Stopped> {
+    let connection = &mut Connection::open(address).await?;
     if is_changed(settings(connection).await?) {
         set(connection, MAX_LAG, previous.max_lag_s).await?;
         set(connection, TO_WRITE, previous.to_write).await?;

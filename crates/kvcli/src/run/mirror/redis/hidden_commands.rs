@@ -4,8 +4,9 @@
 
 use kvd_client::{Client, RedisReply};
 
+use super::commands::CommandTable;
 use super::connection::unexpected;
-use super::source::Source;
+use super::node::Node;
 use crate::exit::Failure;
 
 /// The newest version whose commands both Redis and Valkey have. Their later version numbers are not comparable.
@@ -15,19 +16,19 @@ const UNKNOWN: &str = "\
     the source refuses COMMAND INFO, so look for rename-command in its configuration; kvd offers such commands again";
 
 /// Returns a note about the hidden commands, or `None` if there are none.
-pub(super) async fn note(source: &mut Source, target: &Client) -> Result<Option<String>, Failure> {
+pub(super) async fn note(source: &Node, commands: &CommandTable, target: &Client) -> Result<Option<String>, Failure> {
     let source_version = version(source.info.text("redis_version")).unwrap_or_default().min(COMMON_VERSION);
 
     // A disabled command is missing from the source's table, so only its age shows that the source should have it.
     let mut expected = target_commands(target).await?;
-    expected.retain(|(name, since)| *since <= source_version || source.commands.contains(name));
+    expected.retain(|(name, since)| *since <= source_version || commands.contains(name));
     if expected.is_empty() {
         return Ok(None);
     }
 
     let mut request = vec!["COMMAND", "INFO"];
     request.extend(expected.iter().map(|(name, _)| name.as_str()));
-    let entries = match source.connection.try_call(&request).await? {
+    let entries = match source.try_call(&request).await? {
         RedisReply::Array(entries) => entries,
         RedisReply::Error(_) => return Ok(Some(UNKNOWN.to_owned())),
         _ => return Err(unexpected("COMMAND INFO").into()),

@@ -67,7 +67,7 @@ pub(super) async fn import(
     progress: impl Fn(usize) + Clone + Send + 'static,
 ) -> Result<(), Stopped> {
     let (sender, receiver) = mpsc::channel(PIECES_MAX);
-    let uses_staging = replaces && target.can_rename.get();
+    let uses_staging = replaces && target.uses_staging.get();
     let producer =
         Producer { sender, records: Lines::default(), held: Vec::new(), held_bytes: 0, replaces, uses_staging };
     // The runtime waits for its own blocking threads when it stops, and this thread can be waiting for the source.

@@ -49,6 +49,10 @@ impl LargeKeys {
         true
     }
 
+    pub(super) fn is_deferred(&self, name: &Name) -> bool {
+        self.0.get(name).is_some_and(|key| key.current_until_ms.is_some())
+    }
+
     /// Returns the keys whose changes the target lacks.
     pub(super) fn deferred(&self) -> impl Iterator<Item = &Name> {
         self.0.iter().filter(|(_, key)| key.current_until_ms.is_some()).map(|(name, _)| name)

@@ -1,63 +1,89 @@
 //! Mirrors a Redis or Valkey server.
 //!
-//! The mirror connects as a replica, and imports the snapshot. It never replays the commands that follow. It only collects their
-//! keys, and copies the current value of each key with DUMP. Copying a key twice is harmless, so the mirror can resume from any
-//! earlier position.
+//! The mirror never replays the source's commands. Each primary only supplies the names of changed keys, and the mirror copies the
+//! current value of each key. Copying a key twice is harmless, so the mirror can resume from any earlier position.
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `check` | Reports what would not work or fit in the target |
-//! | `hidden_commands` | Finds the commands that the source has disabled or renamed |
+//! | `check`, `hidden_commands` | Report what would not work or fit in the target |
 //! | `session` | Copies the source and then its changed keys, until the first error |
+//! | `history` | Stops the mirror if the source has lost writes |
 //! | `cutover`, `fence` | Move the right to write to the target, and make the source refuse writes |
-//! | `large_keys` | Limits how often a large key is copied |
-//! | `replication`, `snapshot` | Receive the replication stream and the snapshot |
-//! | `commands` | Finds the keys that a command changes |
-//! | `source` | Reads the source's keys and INFO |
-//! | `import` | Writes keys to the target |
-//! | `address`, `connection`, `reader` | Parse the URL, send commands, and parse RESP |
+//! | `verify`, `repair` | Compare two stores while they change, and copy the differing keys |
+//! | `feeds`, `changes` | Collect the changed keys of all primaries |
+//! | `replication`, `snapshot`, `commands` | Receive a replication stream and its snapshot, and find the keys of each command |
+//! | `notifications` | Receives keyspace notifications instead, if the source refuses PSYNC |
+//! | `copier`, `import`, `large_keys` | Write keys to the target, and limit how often a large key is copied |
+//! | `compare`, `digest` | Find the keys in which two stores differ |
+//! | `store`, `values`, `streams` | Read the keys of Redis or kvd, with DUMP or with ordinary commands |
+//! | `primaries`, `cluster`, `node` | Send each command to the primary of its key |
+//! | `address`, `connection`, `reader`, `info` | Parse the URL, send commands, and parse RESP and INFO |
 
 mod address;
+mod changes;
 mod check;
+mod cluster;
 mod commands;
+mod compare;
 mod connection;
+mod copier;
 mod cutover;
+mod digest;
+mod feeds;
 mod fence;
 mod hidden_commands;
+mod history;
 mod import;
+mod info;
 mod large_keys;
+mod node;
+mod notifications;
+mod primaries;
 mod reader;
+mod repair;
 mod replication;
 mod session;
 mod snapshot;
-mod source;
+mod store;
+mod streams;
+mod values;
+mod verify;
 
 use std::fmt::Display;
 
 use anyhow::anyhow;
 
-pub(super) use self::address::Address;
+pub(super) use self::address::{Address, Role};
 pub(super) use self::check::check;
 use self::check::require_suitable;
-pub(super) use self::cutover::cutover;
+pub(super) use self::compare::Pair;
+pub(super) use self::cutover::{cutover, is_complete};
+pub(super) use self::primaries::Primaries;
+pub(super) use self::repair::{repair_kvd, repair_redis};
 use self::session::Session;
+pub(super) use self::store::{Kvd, Store};
+pub(super) use self::verify::compare;
 use super::target::{Phase, Target};
 use super::{Backoff, Stopped, repeat_sessions};
 use crate::exit::{Exit, Failure};
 use crate::render::Output;
 
-const USE_IMPORT: &str = "if a hosted service forbids replication, stop the writers, download a snapshot, and load it with \
-    `kvcli import FILE`";
-
-/// Starts one session after another, until a cut-over or a permanent failure.
-pub(super) async fn follow(address: &Address, mut target: Target, output: &mut Output) -> Result<(), Failure> {
-    if cutover::is_complete(address, &target).await? {
+/// Starts one session after another, until a cut-over or a permanent failure. `accepts_loss` applies only to the first session.
+pub(super) async fn follow(
+    address: &Address,
+    mut target: Target,
+    mut accepts_loss: bool,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    if is_complete(address, target.client()).await? {
         return Ok(output.note("there is nothing to mirror, because the cut-over is complete")?);
     }
-    require_suitable(address, &target, output).await?;
+    Box::pin(require_suitable(address, &target, output)).await?;
 
     repeat_sessions(&mut target, output, async |target, output, backoff| {
-        let mut session = Session::start(address, target, Phase::Running, output).await?;
+        let mut session = Box::pin(Session::start(address, target, Phase::Running, accepts_loss, output)).await?;
+        accepts_loss = false;
+        session.show_lag(output);
         loop {
             session.step().await?;
             *backoff = Backoff::new();
@@ -66,13 +92,15 @@ pub(super) async fn follow(address: &Address, mut target: Target, output: &mut O
     .await
 }
 
-/// Returns the error for a broken connection to the source.
-fn disconnected(reason: impl Display) -> Stopped {
-    Stopped::Temporarily(Failure::new(Exit::NotReachable, anyhow!("the connection to the source was lost: {reason}")))
+/// Returns the error for a broken connection.
+fn disconnected(role: Role, reason: impl Display) -> Stopped {
+    Stopped::Temporarily(Failure::new(Exit::NotReachable, anyhow!("the connection to {role} was lost: {reason}")))
 }
 
 /// Returns the error for data that violates the protocol.
 fn damaged(reason: impl Display) -> Stopped {
-    let failure = Failure::new(Exit::BadFile, anyhow!("the data from the source is damaged: {reason}"));
-    Stopped::Permanently(failure.hint("check that --from names a Redis or Valkey server, and start the mirror again"))
+    let failure = Failure::new(Exit::BadFile, anyhow!("the data from the server is damaged: {reason}"));
+    Stopped::Permanently(
+        failure.hint("check that the Redis URL names a Redis or Valkey server, and repeat the command"),
+    )
 }

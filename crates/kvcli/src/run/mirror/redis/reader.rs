@@ -8,6 +8,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use kvd_client::RedisReply;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
+use super::address::Role;
 use super::{damaged, disconnected};
 use crate::run::mirror::Stopped;
 
@@ -19,6 +20,7 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const DEPTH_MAX: usize = 32;
 
 pub(super) struct Reader<R> {
+    role: Role,
     stream: R,
     buffer: BytesMut,
     received_bytes: u64,
@@ -30,8 +32,8 @@ pub(super) fn number<T: FromStr>(text: &[u8]) -> Option<T> {
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    pub(super) fn new(stream: R) -> Reader<R> {
-        Reader { stream, buffer: BytesMut::new(), received_bytes: 0 }
+    pub(super) fn new(role: Role, stream: R) -> Reader<R> {
+        Reader { role, stream, buffer: BytesMut::new(), received_bytes: 0 }
     }
 
     /// Returns the number of bytes that were parsed so far.
@@ -51,10 +53,12 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             }
 
             let read = tokio::time::timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await;
-            match read.map_err(|_| disconnected(format_args!("it has sent nothing for {} s", TIMEOUT.as_secs())))? {
-                Ok(0) => return Err(disconnected("the source has closed it")),
+            match read
+                .map_err(|_| disconnected(self.role, format_args!("it has sent nothing for {} s", TIMEOUT.as_secs())))?
+            {
+                Ok(0) => return Err(disconnected(self.role, format_args!("{} has closed it", self.role))),
                 Ok(bytes) => self.received_bytes += bytes as u64,
-                Err(error) => return Err(disconnected(error)),
+                Err(error) => return Err(disconnected(self.role, error)),
             }
         }
         Ok(())
@@ -181,11 +185,11 @@ mod tests {
             let bytes = kvd_testkit::resp_request(&arguments);
             let (first, second) = bytes.split_at(split.index(bytes.len()));
 
-            let mut reader = Reader::new(tokio::io::AsyncReadExt::chain(first, second));
+            let mut reader = Reader::new(Role::Source, tokio::io::AsyncReadExt::chain(first, second));
             prop_assert_eq!(block_on(reader.command()).ok().unwrap(), arguments);
             prop_assert_eq!(reader.consumed_bytes(), bytes.len() as u64);
 
-            let truncated = block_on(Reader::new(first).command());
+            let truncated = block_on(Reader::new(Role::Source, first).command());
             prop_assert!(matches!(truncated, Err(Stopped::Temporarily(_))));
         }
 
@@ -196,9 +200,9 @@ mod tests {
                 *position.get_mut(&mut bytes) = byte;
             }
 
-            let mut commands = Reader::new(&bytes[..]);
+            let mut commands = Reader::new(Role::Source, &bytes[..]);
             while block_on(commands.command()).is_ok() {}
-            let mut replies = Reader::new(&bytes[..]);
+            let mut replies = Reader::new(Role::Source, &bytes[..]);
             while block_on(replies.reply()).is_ok() {}
             prop_assert!(commands.consumed_bytes().max(replies.consumed_bytes()) <= bytes.len() as u64);
         }

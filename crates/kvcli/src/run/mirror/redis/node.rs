@@ -1,0 +1,114 @@
+//! One process of a Redis or Valkey server. Its connection is opened again if the server has closed it while it was idle.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use kvd_client::RedisReply;
+
+use super::address::Address;
+use super::connection::{Connection, accepted, is_refusal};
+use super::disconnected;
+use super::info::Info;
+use crate::run::mirror::Stopped;
+
+pub(super) struct Node {
+    pub(super) address: Address,
+    /// The default sections of INFO, from the time of connecting.
+    pub(super) info: Info,
+    /// A request takes the link until it has read all replies, so a cancelled request leaves none.
+    link: Cell<Option<Link>>,
+}
+
+/// A connection, and the database that it has selected.
+struct Link {
+    connection: Connection,
+    db: u8,
+}
+
+impl Node {
+    pub(super) async fn open(address: &Address) -> Result<Node, Stopped> {
+        let mut connection = Connection::open(address).await?;
+        let info = Info::read(&mut connection, "default").await?;
+        Ok(Node { address: address.clone(), info, link: Cell::new(Some(Link { connection, db: 0 })) })
+    }
+
+    /// Sends a command that needs no database, and returns its reply, which can be an error.
+    pub(super) async fn try_call(&self, command: &[&str]) -> Result<RedisReply, Stopped> {
+        let command: Vec<Bytes> = command.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        Ok(self.pipeline(None, &[&command]).await?.remove(0))
+    }
+
+    /// Works like [`Node::try_call`], but fails if the reply is an error.
+    pub(super) async fn call(&self, command: &[&str]) -> Result<RedisReply, Stopped> {
+        accepted(self.address.role, command[0], self.try_call(command).await?)
+    }
+
+    pub(super) async fn read_info(&self, section: &str) -> Result<Info, Stopped> {
+        Info::parse(&self.call(&["INFO", section]).await?)
+    }
+
+    /// Sends commands that may run twice, and returns their replies. All replies are null if the server lacks the database.
+    pub(super) async fn pipeline(&self, db: Option<u8>, commands: &[&[Bytes]]) -> Result<Vec<RedisReply>, Stopped> {
+        if let Some(link) = self.link.take() {
+            match self.exchange(link, db, commands).await {
+                Err(Stopped::Temporarily(_)) => {}
+                result => return result,
+            }
+        }
+        self.exchange(self.reconnect().await?, db, commands).await
+    }
+
+    /// Fails unless the same process answers, because another one may lack data.
+    async fn reconnect(&self) -> Result<Link, Stopped> {
+        let mut connection = Connection::open(&self.address).await?;
+        let info = Info::read(&mut connection, "server").await?;
+
+        let run_id = info.text("run_id");
+        if run_id.is_empty() || run_id != self.info.text("run_id") {
+            return Err(disconnected(self.address.role, "it may have restarted"));
+        }
+        Ok(Link { connection, db: 0 })
+    }
+
+    async fn exchange(
+        &self,
+        mut link: Link,
+        db: Option<u8>,
+        commands: &[&[Bytes]],
+    ) -> Result<Vec<RedisReply>, Stopped> {
+        let mut replies = Vec::with_capacity(commands.len());
+        if self.select(&mut link, db).await? {
+            for command in commands {
+                link.connection.outgoing.push(command);
+            }
+            link.connection.outgoing.flush().await?;
+
+            for _ in commands {
+                replies.push(link.connection.incoming.reply().await?);
+            }
+        } else {
+            replies.resize(commands.len(), RedisReply::Null);
+        }
+
+        self.link.set(Some(link));
+        Ok(replies)
+    }
+
+    /// Returns whether the server has the database.
+    async fn select(&self, link: &mut Link, db: Option<u8>) -> Result<bool, Stopped> {
+        let Some(db) = db.filter(|db| *db != link.db) else { return Ok(true) };
+        let reply = link.connection.try_call(&["SELECT", &db.to_string()]).await?;
+
+        // Clusters and hosted services each have their own error for a database that they lack.
+        if is_refusal(&reply) {
+            let keyspace = Info::read(&mut link.connection, "keyspace").await?;
+            if !keyspace.keys_by_database().contains_key(&db.into()) {
+                return Ok(false);
+            }
+        }
+
+        accepted(self.address.role, "SELECT", reply)?;
+        link.db = db;
+        Ok(true)
+    }
+}
