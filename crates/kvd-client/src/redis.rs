@@ -36,8 +36,8 @@ impl Client {
         self.call(outgoing(PATH, encode_command(&arguments)), reply).await
     }
 
-    /// Runs several Redis commands in one request, and returns their replies. The pipeline is not atomic, and a command that fails
-    /// has the reply [`RedisReply::Error`]. Otherwise it works like [`Client::redis`].
+    /// Runs several Redis commands in one request, and returns their replies. The pipeline is not atomic, and a command that
+    /// fails has the reply [`RedisReply::Error`]. Otherwise it works like [`Client::redis`].
     ///
     /// # Errors
     /// Returns [`Error::Refused`] if there are more commands than the server's `limits.batch_items_max`.

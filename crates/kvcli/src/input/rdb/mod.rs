@@ -526,6 +526,15 @@ mod tests {
         assert!(read_dumped(b"\x63\x01v", 0).unwrap_err().contains("database 3 has a value of the unknown type 99"));
     }
 
+    #[test]
+    fn hash_templates_name_the_setting_that_avoids_them() {
+        for record in [opcode::HASH_TEMPLATES, 30, 32] {
+            let file = [&b"REDIS0015\xfe\x00"[..], &[record], b"\x01k"].concat();
+            let failure = replicated_records(Box::new(io::Cursor::new(file))).find_map(Result::err).unwrap();
+            assert!(failure.hint.unwrap().contains("hash-min-template-entries"));
+        }
+    }
+
     proptest! {
         #[test]
         fn corrupt_dump_payloads_never_panic(kind in 0..30_u8, value in vec(any::<u8>(), 0..60)) {

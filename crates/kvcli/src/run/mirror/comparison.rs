@@ -112,8 +112,8 @@ pub(super) fn expire_together(first_ms: Option<u64>, second_ms: Option<u64>) -> 
     }
 }
 
-/// Waits until a mirror updates its state in the target, and has the writes up to the Unix time `until_ms` if there is one. Returns
-/// `false` if no mirror is running.
+/// Waits until a mirror updates its state in the target, and has the writes up to the Unix time `until_ms` if there is one.
+/// Returns `false` if no mirror is running.
 pub(super) async fn wait_for_mirror(target: &Client, until_ms: Option<u64>) -> Result<bool, Stopped> {
     let Some((mut last, _)) = read_state(target).await? else { return Ok(false) };
 

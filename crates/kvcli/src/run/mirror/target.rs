@@ -124,7 +124,8 @@ pub(super) struct Claim {
     stored: Option<String>,
     /// Whether the claim belongs to another process or to none, so that this one must not store the state.
     is_borrowed: bool,
-    /// Whether large collections are staged and renamed. That needs a recent server, and memory for both values. All claims share it.
+    /// Whether large collections are staged and renamed. That needs a recent server, and memory for both values. All claims share
+    /// it.
     pub(super) uses_staging: Rc<Cell<bool>>,
 }
 

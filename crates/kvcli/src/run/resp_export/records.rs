@@ -83,7 +83,11 @@ impl Value {
     fn of(kind: Kind, members: Vec<Member>, state: Vec<StreamState>) -> Value {
         let field =
             |name: Bytes, value: Bytes, expires_at_ms| Field { name: name.into(), value: value.into(), expires_at_ms };
-        let (mut values, mut fields, mut scored, mut entries) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+
+        let mut values = Vec::new();
+        let mut fields = Vec::new();
+        let mut scored = Vec::new();
+        let mut entries = Vec::new();
         for member in members {
             match member {
                 Member::Value(value) => values.push(value.into()),

@@ -255,8 +255,8 @@ impl Handover<'_> {
     }
 }
 
-/// Compares all keys, and then repeats the work of the pause until it takes at most half of the allowed time. A round counts as slow
-/// unless it takes at most half as long as the previous one.
+/// Compares all keys, and then repeats the work of the pause until it takes at most half of the allowed time. A round counts as
+/// slow unless it takes at most half as long as the previous one.
 async fn approach(session: &mut Session, pause_max: Duration, progress: &ProgressBar) -> Result<(), Stopped> {
     let sees_all_changes = session.sees_all_changes();
     if sees_all_changes {

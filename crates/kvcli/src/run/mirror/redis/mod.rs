@@ -1,7 +1,7 @@
 //! Mirrors a Redis or Valkey server.
 //!
-//! The mirror never replays the source's commands. Each primary only supplies the names of changed keys, and the mirror copies the
-//! current value of each key. Copying a key twice is harmless, so the mirror can resume from any earlier position.
+//! The mirror never replays the source's commands. Each primary only supplies the names of changed keys, and the mirror copies
+//! the current value of each key. Copying a key twice is harmless, so the mirror can resume from any earlier position.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Queues the keys that a primary names in its keyspace notifications. They can be incomplete or turned off, so they are only hints.
+//! Queues the keys that a primary names in its keyspace notifications. They can be incomplete or turned off, so they are only
+//! hints.
 
 use std::fmt::Write as _;
 

@@ -172,8 +172,8 @@ impl Receiver {
         if let Some(writer) = self.snapshot_writer.take() {
             writer.receive(&mut self.incoming).await?;
         }
-        // After a snapshot with an end mark, the source starts the stream at an acknowledgement. It ignores those that arrive before
-        // it has noticed the end of the transfer.
+        // After a snapshot with an end mark, the source starts the stream at an acknowledgement. It ignores those that arrive
+        // before it has noticed the end of the transfer.
         if let Some(outgoing) = self.outgoing.take() {
             self.keep_alive = Some(KeepAlive::start(outgoing, &["REPLCONF", "ACK", "0"]));
         }

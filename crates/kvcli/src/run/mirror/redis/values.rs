@@ -1,7 +1,7 @@
 //! Reads whole values. Without DUMP, it uses the read commands of each type, and reads a collection in pages.
 //!
-//! A value that changes between its pages can be read wrongly. The change is later than the start of the read, so the key is copied
-//! or compared again.
+//! A value that changes between its pages can be read wrongly. The change is later than the start of the read, so the key is
+//! copied or compared again.
 
 use std::iter;
 
