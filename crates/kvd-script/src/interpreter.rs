@@ -186,10 +186,13 @@ impl State {
         self.context.limits.allow_bytes(code.len())?;
 
         // The leading space prevents Lua from interpreting the script as bytecode.
-        let text = [b" ", code].concat();
+        let text = Rc::new([b" ", code].concat());
+        // The reader lives until the next collection, and Lua does not count its memory, so it must not own the text.
+        let borrowed = Rc::downgrade(&text);
         let position = Cell::new(0);
         let read = move |call: &Call<'_>| {
             call.limits.check()?;
+            let text = borrowed.upgrade().unwrap_or_default();
             let end = text.len().min(position.get() + PIECE_BYTES);
             call.string(&text[position.replace(end)..end])
         };

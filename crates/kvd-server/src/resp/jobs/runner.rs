@@ -15,6 +15,7 @@ use kvd_rest::authorization::ClientCredentials;
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_store::{Optimistic, Principal, SMALL_BYTES};
 use kvd_types::Error;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::commands::{Context, plan};
@@ -37,9 +38,13 @@ const BRIEF_SCRIPT_BYTES_MAX: usize = 64 << 10;
 /// The most Lua memory that a blocking thread keeps for its next job.
 const KEPT_MEMORY_BYTES_MAX: usize = 1 << 20;
 
+/// Limits the blocking threads that keep an interpreter. No client is charged for those, and the pool can have hundreds of
+/// threads.
+static KEPT_PERMITS: Semaphore = Semaphore::const_new(4);
+
 thread_local! {
     /// The runner of this blocking thread's previous job. It saves creating a Lua state and compiling the script again.
-    static KEPT: Cell<Option<Runner>> = const { Cell::new(None) };
+    static KEPT: Cell<Option<(Runner, SemaphorePermit<'static>)>> = const { Cell::new(None) };
 }
 
 const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
@@ -81,21 +86,20 @@ impl Runner {
     ) -> R {
         // An interpreter keeps the memory limit with which it was created.
         let has_same_limit = |runner: &Runner| runner.context.borrow().limit.lua_memory == Some(lua_memory);
-        let kept = KEPT.take().filter(|runner| Arc::ptr_eq(&runner.shared, shared) && has_same_limit(runner));
+        let kept = KEPT.take().map(|(runner, _permit)| runner);
+        let kept = kept.filter(|runner| Arc::ptr_eq(&runner.shared, shared) && has_same_limit(runner));
         let mut runner = kept.unwrap_or_else(|| Runner::new(shared));
         runner.context.borrow_mut().limit.stop = Some(stop);
         runner.context.borrow_mut().limit.lua_memory = Some(lua_memory);
         let result = run(&mut runner);
 
-        if runner.interpreter.as_ref().is_some_and(|lua| lua.memory_bytes() <= KEPT_MEMORY_BYTES_MAX) {
+        if runner.interpreter.as_ref().is_some_and(|lua| lua.memory_bytes() <= KEPT_MEMORY_BYTES_MAX)
+            && let Ok(permit) = KEPT_PERMITS.try_acquire()
+        {
             // Only the interpreter is kept, because the buffers and cached scripts can be large.
             runner.context.borrow_mut().release_buffers();
-            KEPT.set(Some(Runner {
-                scripts: Cache::default(),
-                output: Output::default(),
-                reply: Vec::new(),
-                ..runner
-            }));
+            let runner = Runner { scripts: Cache::default(), output: Output::default(), reply: Vec::new(), ..runner };
+            KEPT.set(Some((runner, permit)));
         }
         result
     }
