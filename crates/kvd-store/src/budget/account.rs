@@ -280,8 +280,8 @@ impl Charge {
             Grant::Loan => self.absorb(Charge::granted(&self.account, None)),
         }
 
-        // A result that grows in small steps has already allocated what it asks for, but must stop once no room is left.
-        let has_room = unused_bytes < budget.sizes_before(unused_bytes).room();
+        // A result that grows in small steps has already allocated what it asks for, but must stop once no memory is free.
+        let has_room = unused_bytes.max(1) <= budget.sizes_before(unused_bytes).room();
         if has_room {
             self.move_to_budget(bytes);
         }

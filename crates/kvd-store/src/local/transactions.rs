@@ -525,7 +525,7 @@ impl Drop for Lease {
 }
 
 /// Estimates the memory that a command adds to its transaction: its keys and the values that it writes.
-fn remembered_bytes(command: &Command<'_>) -> usize {
+pub(crate) fn remembered_bytes(command: &Command<'_>) -> usize {
     match command {
         Command::MultiGet { keys, .. } => keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum(),
         Command::Set(set) => set.key.len() + set.value.len() + OVERHEAD_BYTES,

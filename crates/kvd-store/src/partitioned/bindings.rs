@@ -3,14 +3,18 @@
 //! reads and writes.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Mutex;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use kvd_rest::transaction::Mode;
 use kvd_two_phase::PerPartition;
 use kvd_types::{Database, Error, Key, Limits, Revision};
-use tokio::time::Instant;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 
 use super::codec::WireId;
+use crate::budget::STALLED_TIMEOUT;
 use crate::error::StoreError;
 use crate::local::transactions::{OUTCOME_KEPT, TransactionKey};
 use crate::util::locked;
@@ -21,6 +25,12 @@ const OUTCOME_BYTES_MAX: usize = 16 << 20;
 /// The memory overhead of an outcome in bytes, excluding its keys.
 const OVERHEAD_BYTES: usize = 256;
 
+/// The number of shares into which the memory for large transactions is divided.
+const SHARES: usize = 256;
+
+/// How often a transaction that waits for its shares is marked as used.
+const WAITING_TOUCH_PERIOD: Duration = Duration::from_millis(100);
+
 /// A key, or a prefix with a hash tag, together with its partition.
 pub(crate) type PartitionedKey = (Key<'static>, u16);
 
@@ -28,8 +38,17 @@ pub(crate) type PartitionedKey = (Key<'static>, u16);
 pub(crate) type Outcome = Result<Revision, StoreError>;
 
 /// A node's open transactions and recent commit outcomes.
-#[derive(Default)]
-pub(crate) struct Bindings(Mutex<Table>);
+pub(crate) struct Bindings {
+    table: Mutex<Table>,
+    /// The free shares of the memory for large transactions. See [`Bindings::admit`].
+    shares: Arc<Semaphore>,
+}
+
+impl Default for Bindings {
+    fn default() -> Bindings {
+        Bindings { table: Mutex::default(), shares: Arc::new(Semaphore::new(SHARES)) }
+    }
+}
 
 #[derive(Default)]
 struct Table {
@@ -55,6 +74,7 @@ pub(crate) struct Binding {
     /// The ID of the batch that is currently writing to the subtransactions, if any. A commit during that time would
     /// include only some of the batch's writes.
     batch: Option<u64>,
+    shares: Option<Arc<OwnedSemaphorePermit>>,
     /// When a keepalive was last sent to all subtransactions.
     touched: Instant,
     started: Instant,
@@ -78,7 +98,7 @@ impl Bindings {
         database: Option<Database>,
         limits: &Limits,
     ) -> Result<(), Error> {
-        let mut table = locked(&self.0);
+        let mut table = locked(&self.table);
         let now = Instant::now();
         if table.open.len() >= limits.transactions_max {
             table.open.retain(|_, binding| !binding.is_overdue(limits, now));
@@ -87,12 +107,45 @@ impl Bindings {
             return Err(Error::TooManyTransactions { max: limits.transactions_max });
         }
 
-        let (first, parts, is_committing, batch) = Default::default();
+        let (first, parts, is_committing, batch, shares) = Default::default();
         table.open.insert(
             name,
-            Binding { mode, database, first, parts, is_committing, batch, touched: now, started: now, used: now },
+            Binding {
+                mode,
+                database,
+                first,
+                parts,
+                is_committing,
+                batch,
+                shares,
+                touched: now,
+                started: now,
+                used: now,
+            },
         );
         Ok(())
+    }
+
+    /// Waits until the transactions of this node have `bytes` of `bytes_max` left for a transaction's first large request.
+    ///
+    /// The subtransactions wait for memory too. Without this earlier wait, two transactions could each hold memory on one node,
+    /// and wait for it on the other until one is rolled back.
+    pub(crate) async fn admit(&self, name: TransactionKey, bytes: usize, bytes_max: usize, limits: &Limits) {
+        let count = (bytes / bytes_max.div_ceil(SHARES).max(1)).min(SHARES);
+        let is_waiting = || locked(&self.table).used(name, limits).is_ok_and(|binding| binding.shares.is_none());
+        if count == 0 {
+            return;
+        }
+
+        let mut acquiring = pin!(Arc::clone(&self.shares).acquire_many_owned(count as u32));
+        while is_waiting() {
+            if let Ok(shares) = timeout(WAITING_TOUCH_PERIOD, &mut acquiring).await {
+                if let Ok(binding) = locked(&self.table).used(name, limits) {
+                    binding.shares = Some(Arc::new(shares.expect("the semaphore is never closed")));
+                }
+                return;
+            }
+        }
     }
 
     /// Marks a transaction as used and returns its state, or fails if it is not open. Adds the subtransaction
@@ -103,7 +156,7 @@ impl Bindings {
         new_part: Option<(PartitionedKey, WireId)>,
         limits: &Limits,
     ) -> Result<Binding, StoreError> {
-        let mut table = locked(&self.0);
+        let mut table = locked(&self.table);
         let binding = table.used(name, limits)?;
         if let Some((located_key, id)) = new_part
             && binding.may_grow()
@@ -122,7 +175,7 @@ impl Bindings {
         (batch, is_writing): (u64, bool),
         limits: &Limits,
     ) -> Result<(), StoreError> {
-        let mut table = locked(&self.0);
+        let mut table = locked(&self.table);
         let binding = table.used(name, limits)?;
         if binding.batch.is_some_and(|other| other != batch) {
             return Err(StoreError::TransactionBusy);
@@ -134,7 +187,7 @@ impl Bindings {
     /// Returns whether to send a keepalive to all subtransactions now. They need one because a request reaches only
     /// some of them.
     pub(crate) fn is_to_touch(&self, name: TransactionKey, limits: &Limits) -> bool {
-        let mut table = locked(&self.0);
+        let mut table = locked(&self.table);
         let now = Instant::now();
         let is_due = |binding: &&mut Binding| {
             binding.parts.len() > 1 && now - binding.touched > limits.transaction_idle_timeout / 10
@@ -145,7 +198,7 @@ impl Bindings {
     /// Starts a commit or rollback. A transaction that has used no key ends immediately. Fails if the transaction is
     /// not open, unless this repeats an earlier commit.
     pub(crate) fn end(&self, name: TransactionKey, commits: bool, limits: &Limits) -> Result<Ending, StoreError> {
-        let mut table = locked(&self.0);
+        let mut table = locked(&self.table);
         if commits && let Some(outcome) = table.outcomes.get(&name) {
             return Ok(Ending::Ended(outcome.clone()));
         }
@@ -168,14 +221,19 @@ impl Bindings {
 
     /// Closes a transaction, and retains its commit outcome if there is one.
     pub(crate) fn ended(&self, name: TransactionKey, outcome: Option<Outcome>) {
-        locked(&self.0).ended(name, outcome);
+        locked(&self.table).ended(name, outcome);
     }
 
     /// Removes transactions that have been idle or open for too long, and old outcomes. The partitions expire their
     /// subtransactions independently.
     pub(crate) fn sweep(&self, limits: &Limits, now: Instant) {
-        let mut table = locked(&self.0);
+        let mut table = locked(&self.table);
         table.open.retain(|_, binding| !binding.is_overdue(limits, now));
+
+        // An idle transaction must not keep others waiting. Its partitions roll it back if they need its memory.
+        for binding in table.open.values_mut().filter(|binding| now.duration_since(binding.used) > STALLED_TIMEOUT) {
+            binding.shares = None;
+        }
         while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
             table.forget_oldest();
         }
@@ -249,6 +307,25 @@ mod tests {
         assert!(bindings.end(name, true, &limits).is_err() && bindings.set_writing(name, (8, false), &limits).is_err());
         bindings.set_writing(name, (7, false), &limits).unwrap();
         assert!(bindings.end(name, true, &limits).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_transaction_waits_until_another_ends_or_is_idle() {
+        let bindings = Bindings::default();
+        let limits = Limits::DEFAULT;
+        let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
+        let is_admitted = async |number| {
+            timeout(Duration::from_secs(1), bindings.admit(name(number), 3 << 20, 4 << 20, &limits)).await.is_ok()
+        };
+        for number in 1..=3 {
+            bindings.begin(name(number), Mode::ReadWrite, None, &limits).unwrap();
+        }
+
+        assert!(is_admitted(1).await && is_admitted(1).await && !is_admitted(2).await);
+        bindings.ended(name(1), None);
+        assert!(is_admitted(2).await && !is_admitted(3).await);
+        bindings.sweep(&limits, Instant::now() + STALLED_TIMEOUT);
+        assert!(is_admitted(3).await);
     }
 
     #[test]

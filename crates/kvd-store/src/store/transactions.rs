@@ -5,15 +5,16 @@ use std::sync::Arc;
 use kvd_engine::{SuppliedKeys, WriteSet};
 use kvd_rest::reads::Reads;
 use kvd_rest::transaction::{Mode, TransactionId};
-use kvd_types::{Database, Revision};
+use kvd_types::{Command, Database, Revision};
 
 use super::Store;
 use crate::access::Access;
 use crate::auth::authorize::Principal;
+use crate::budget::TRANSACTIONS;
 use crate::context::{Context, Receipt};
 use crate::error::StoreError;
 use crate::local::optimistic::Optimistic;
-use crate::local::transactions::{Reservation, TransactionKey};
+use crate::local::transactions::{Reservation, TransactionKey, remembered_bytes};
 use crate::partitioned::transactions;
 
 impl Store {
@@ -35,6 +36,15 @@ impl Store {
         // The transaction reads the newest commits, which a power failure could still undo.
         self.barrier(Receipt { position: begun.position, ..receipt }).await?;
         Ok((begun.name.id, begun.revision))
+    }
+
+    /// Waits until a transaction that this node coordinates across partitions may grow by `command`.
+    pub async fn admit_to_transaction(&self, principal: &Principal, id: TransactionId, command: &Command<'_>) {
+        if let Store::Partitioned(store) = self {
+            let name = TransactionKey { id, owner: principal.owner() };
+            let bytes_max = TRANSACTIONS.stats().shared_bytes / 2;
+            store.node.bindings.admit(name, remembered_bytes(command), bytes_max, &store.node.config.limits).await;
+        }
     }
 
     /// Notes that a request for a read-write transaction has arrived. Returns `None` unless this store holds the transaction.
