@@ -21,7 +21,7 @@ Examples:
   kvcli mirror cutover --from old:7480 --to new:7480
   kvcli mirror check --from redis://old:6379 --to new:7480
   kvcli mirror run --from redis://old:6379 --to new:7480
-  kvcli mirror verify --from new:7480 --to redis://old:6379 --repair")]
+  kvcli mirror verify --from new:7480 --to redis://old:6379")]
 pub(crate) struct Mirror {
     #[command(subcommand)]
     pub(crate) command: MirrorCommand,
@@ -78,9 +78,12 @@ pub(crate) enum MirrorCommand {
         /// The target, which can be a Redis URL
         #[arg(long, value_name = "URL")]
         to: String,
-        /// Overwrite or delete the differing keys in the target, and then compare again
+        /// Give the target the source's version of the differing keys, and then compare again
         #[arg(long)]
         repair: bool,
+        /// Let the repair overwrite and delete keys, although the target may have the only copy of their values
+        #[arg(long, requires = "repair")]
+        accept_loss: bool,
         #[command(flatten)]
         tls: SourceTls,
     },
@@ -111,6 +114,9 @@ pub(crate) struct Cutover {
     /// Leave the settings of a Redis source unchanged, because you have stopped all of its writers
     #[arg(long, conflicts_with_all = ["abort", "force"])]
     pub(crate) source_stopped: bool,
+    /// Cut over from a Redis source although it may have lost writes, and replace or delete the target's keys to match it
+    #[arg(long, conflicts_with_all = ["abort", "force"])]
+    pub(crate) accept_loss: bool,
     /// Set the longest time for which a Redis source refuses writes before the cut-over gives up [default: 2s]
     #[arg(
         long,

@@ -27,6 +27,9 @@ const EXPIRY_SLACK_MS: u64 = 2_000;
 /// The time after which a mirror that has not updated its state counts as stopped. A running one does so twice a second.
 const MIRROR_SILENCE_MAX: Duration = Duration::from_secs(10);
 
+/// How long a comparison waits for a running mirror to catch up.
+const MIRROR_LAG_MAX: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DifferenceKind {
     /// Only the source has the key.
@@ -70,6 +73,11 @@ impl Comparison {
 
     pub(super) fn differences(&self) -> u64 {
         self.listed.len() as u64 + self.unlisted
+    }
+
+    /// Returns the number of listed keys that a repair overwrites or deletes.
+    pub(super) fn overwritten(&self) -> usize {
+        self.listed.values().filter(|kind| **kind != DifferenceKind::Missing).count()
     }
 
     /// `repaired` is the number of keys that were repaired before this comparison, if the user has asked for that.
@@ -117,7 +125,8 @@ pub(super) fn expire_together(first_ms: Option<u64>, second_ms: Option<u64>) -> 
 pub(super) async fn wait_for_mirror(target: &Client, until_ms: Option<u64>) -> Result<bool, Stopped> {
     let Some((mut last, _)) = read_state(target).await? else { return Ok(false) };
 
-    let mut updated_at = Instant::now();
+    let started_at = Instant::now();
+    let mut updated_at = started_at;
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
     while updated_at.elapsed() < MIRROR_SILENCE_MAX {
         ticks.tick().await;
@@ -125,7 +134,7 @@ pub(super) async fn wait_for_mirror(target: &Client, until_ms: Option<u64>) -> R
         if state.sequence == last.sequence {
             continue;
         }
-        if state.synced_at_ms >= until_ms {
+        if state.synced_at_ms >= until_ms || started_at.elapsed() >= MIRROR_LAG_MAX {
             return Ok(true);
         }
 

@@ -42,8 +42,8 @@ pub(super) fn cutover(
     global: &Global,
     arguments: &Cutover,
 ) -> Result<(), Failure> {
-    if arguments.source_stopped || arguments.max_pause.is_some() {
-        return Err(Failure::usage("--source-stopped and --max-pause apply only to a Redis source"));
+    if arguments.source_stopped || arguments.max_pause.is_some() || arguments.accept_loss {
+        return Err(Failure::usage("--source-stopped, --max-pause and --accept-loss apply only to a Redis source"));
     }
 
     let to = connect(global, "--to", &arguments.to)?;

@@ -38,7 +38,7 @@ use tokio::task::LocalSet;
 use self::redis::{Address, Role};
 use self::session::Session;
 use self::target::{Phase, Target};
-use self::verify::Location;
+use self::verify::{Location, Repair};
 use super::Connection;
 use super::backup::{advised, memory_full};
 use super::files::styled;
@@ -82,9 +82,14 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
             }
         },
         MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
-        MirrorCommand::Verify { from, to, repair, tls } => {
+        MirrorCommand::Verify { from, to, repair, accept_loss, tls } => {
             let (source, target) = locate(global, from, to, tls)?;
-            executor.run(verify::verify(&source, &target, *repair, output))
+            let repair = match (repair, accept_loss) {
+                (false, _) => Repair::Never,
+                (true, false) => Repair::Safely,
+                (true, true) => Repair::AcceptingLoss,
+            };
+            executor.run(verify::verify(&source, &target, repair, output))
         }
         MirrorCommand::Cutover(arguments) => {
             match Address::parse(arguments.from.as_deref().unwrap_or_default(), &arguments.tls)? {
@@ -130,7 +135,7 @@ fn connect(global: &Global, flag: &str, url: &str) -> Result<Connection, Failure
         return Err(Failure::usage(format!(
             "{flag} must be a kvd store's HTTP address, without a user name or password"
         ))
-        .hint("a Redis URL must start with redis:// or rediss://, and only `kvcli mirror verify` allows one in --to"));
+        .hint("a Redis server belongs in --from, as a URL that starts with redis:// or rediss://"));
     }
 
     let connection = Connection::without_tx(&Global { url: Some(url.to_owned()), ..global.clone() })?;

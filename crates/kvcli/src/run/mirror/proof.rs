@@ -12,7 +12,7 @@ use super::{COPIES_MAX, Stopped, exports, stays_different};
 
 pub(super) struct Proof<'a> {
     source: &'a Client,
-    /// `None` if the source is too old to run Redis commands over HTTP.
+    /// `None` if a store is too old to run Redis commands over HTTP.
     readers: Option<(Kvd, Kvd)>,
 }
 
@@ -34,13 +34,11 @@ impl<'a> Proof<'a> {
         let damaged: Vec<Name> = comparison.listed.into_keys().filter(|name| !session.changed.may_have(name)).collect();
         session.copy_again(damaged);
 
-        let readers = match source.redis(&["PING"]).await {
-            Err(error) if error.code() == Some("no-such-route") => None,
-            answered => {
-                answered?;
-                Some((Kvd::open(source, Role::Source).await?, Kvd::open(&session.target.reader, Role::Target).await?))
-            }
-        };
+        let target = &session.target.reader;
+        let mut readers = None;
+        if runs_redis_commands(source).await? && runs_redis_commands(target).await? {
+            readers = Some((Kvd::open(source, Role::Source).await?, Kvd::open(target, Role::Target).await?));
+        }
         Ok(Proof { source, readers })
     }
 
@@ -48,7 +46,7 @@ impl<'a> Proof<'a> {
     pub(super) async fn advance(&self, session: &mut Session<'_>) -> Result<(), Stopped> {
         if self.readers.is_some() {
             let differing = self.differing(session).await?;
-            session.changed.extend(differing);
+            session.changed.extend(&differing);
         }
         Ok(())
     }
@@ -81,5 +79,12 @@ impl<'a> Proof<'a> {
             session.changed = Changed::Unknown;
         }
         Ok(comparison.listed.into_keys().collect())
+    }
+}
+
+async fn runs_redis_commands(store: &Client) -> Result<bool, Stopped> {
+    match store.redis(&["PING"]).await {
+        Err(error) if error.code() == Some("no-such-route") => Ok(false),
+        answered => Ok(answered.map(|_| true)?),
     }
 }

@@ -86,8 +86,10 @@ impl Changed {
         }
     }
 
-    pub(super) fn extend(&mut self, names: Vec<Name>) {
-        names.iter().for_each(|name| self.insert(name));
+    pub(super) fn extend(&mut self, names: &[Name]) {
+        for name in names {
+            self.insert(name);
+        }
     }
 }
 
@@ -151,8 +153,8 @@ impl<'a> Session<'a> {
 
     /// Makes the next steps copy these keys again.
     pub(super) fn copy_again(&mut self, names: Vec<Name>) {
-        self.missing.extend(names.iter().cloned());
-        self.changed.extend(names);
+        self.changed.extend(&names);
+        self.missing.extend(names);
     }
 
     fn has_reached(&self, position: &Position) -> bool {

@@ -78,7 +78,7 @@ pub(super) struct RedisState {
     pub(super) dump_ms: u64,
     /// The source's settings from before the cut-over changed them.
     pub(super) previous_settings: Option<MinReplicas>,
-    /// The same for the primaries of a cluster, by their URLs.
+    /// The previous settings of a cluster's primaries, by their URLs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) previous_cluster_settings: BTreeMap<String, MinReplicas>,
     #[serde(default)]

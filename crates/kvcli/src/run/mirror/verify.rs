@@ -3,17 +3,25 @@
 use anyhow::anyhow;
 use kvd_client::Client;
 
-use super::comparison::{Comparison, DifferenceKind, wait_for_mirror};
+use super::comparison::{Comparison, wait_for_mirror};
 use super::records::Name;
 use super::redis::{self, Address, Kvd, Pair, Primaries, Role, Store};
 use super::target::read_state;
-use super::{Backoff, Stopped, cutover, exports, key_progress};
+use super::{Backoff, Stopped, exports, key_progress};
 use crate::exit::{Exit, Failure};
 use crate::render::Output;
 use crate::run::count_of_keys;
 
 /// The number of temporary failures after which a comparison gives up.
 const ATTEMPTS_MAX: usize = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repair {
+    Never,
+    /// Repair the target, unless that could destroy the only copy of a value.
+    Safely,
+    AcceptingLoss,
+}
 
 /// A store in `--from` or `--to`.
 pub(super) enum Location {
@@ -34,6 +42,10 @@ impl Location {
             Location::Redis(address) => Opened::Redis(Box::new(Box::pin(Primaries::open(address)).await?)),
         })
     }
+
+    async fn has_mirror(&self) -> Result<bool, Stopped> {
+        self.open(Role::Source).await?.store().has_mirror().await
+    }
 }
 
 impl Opened {
@@ -48,15 +60,16 @@ impl Opened {
 pub(super) async fn verify(
     source: &Location,
     target: &Location,
-    repairs: bool,
+    repair_mode: Repair,
     output: &mut Output,
 ) -> Result<(), Failure> {
+    let repairs = repair_mode != Repair::Never;
     let mut comparison = compare(source, target, output).await?;
 
     // Only a further comparison shows that the repairs have lasted. It also lists the differences that did not fit in memory.
     let mut repaired = 0;
     while repairs && !comparison.listed.is_empty() {
-        Box::pin(repair(source, target, &comparison)).await?;
+        Box::pin(repair(source, target, &comparison, repair_mode == Repair::AcceptingLoss)).await?;
         repaired += comparison.listed.len() as u64;
 
         let before = std::mem::replace(&mut comparison, compare(source, target, output).await?);
@@ -91,13 +104,31 @@ async fn compare_once(source: &Location, target: &Location, output: &Output) -> 
     redis::compare(Pair { source: opened_source.store(), target: opened_target.store() }, &progress).await
 }
 
-async fn repair(source: &Location, target: &Location, comparison: &Comparison) -> Result<(), Failure> {
-    require_repairable(source, target, comparison).await?;
+async fn repair(
+    source: &Location,
+    target: &Location,
+    comparison: &Comparison,
+    accepts_loss: bool,
+) -> Result<(), Failure> {
+    if source.has_mirror().await? {
+        let message = "the store in --from is the target of a mirror, so a repair could overwrite the mirror's source";
+        return Err(Stopped::conflict(message, "check --from and --to; a repair changes the store in --to").into());
+    }
+    if !accepts_loss && may_lose_data(comparison, target).await? {
+        let keys = count_of_keys(comparison.overwritten());
+        let message =
+            format!("a repair would overwrite or delete {keys} of the target, which may be newer than the source");
+        return Err(
+            Stopped::conflict(&message, "check --from and --to; if the source is right, add --accept-loss").into()
+        );
+    }
 
     let names: Vec<Name> = comparison.listed.keys().cloned().collect();
     Ok(match (source, target) {
         (Location::Kvd(source), Location::Kvd(target)) => exports::repair(source, target, names).await,
-        (Location::Redis(source), Location::Kvd(target)) => redis::repair_kvd(source, target, &names).await,
+        (Location::Redis(source), Location::Kvd(target)) => {
+            redis::repair_kvd(source, target, &names, accepts_loss).await
+        }
         (source, Location::Redis(target)) => {
             let source = source.open(Role::Source).await?;
             redis::repair_redis(source.store(), &Primaries::open(target).await?, &names).await
@@ -105,39 +136,22 @@ async fn repair(source: &Location, target: &Location, comparison: &Comparison) -
     }?)
 }
 
-/// Fails if the target probably has the better data.
-async fn require_repairable(source: &Location, target: &Location, comparison: &Comparison) -> Result<(), Failure> {
-    let is_cut_over = match (source, target) {
-        (Location::Kvd(source), Location::Kvd(target)) => cutover::is_complete(source, target).await?,
-        (Location::Redis(source), Location::Kvd(target)) => redis::is_complete(source, target).await?,
-        (_, Location::Redis(_)) => false,
-    };
-    let is_copy = match source {
-        Location::Kvd(source) => read_state(source).await?.is_some(),
-        Location::Redis(_) => false,
-    };
-
-    let reason = if is_cut_over {
-        "the cut-over is complete, so a repair would undo the target's newer writes"
-    } else if is_copy {
-        "the store in --from is the target of a mirror, so a repair could overwrite the mirror's source"
-    } else if comparison.keys == 0 {
-        "the source is empty, so a repair would delete all keys of the target"
-    } else {
-        return Ok(());
-    };
-    Err(Stopped::conflict(reason, "check --from and --to; a repair changes the store in --to").into())
+/// Returns whether a repair replaces values that the target's own clients may have written. Only a mirror writes to its target.
+async fn may_lose_data(comparison: &Comparison, target: &Location) -> Result<bool, Stopped> {
+    Ok(comparison.overwritten() > 0 && !target.has_mirror().await?)
 }
 
 async fn require_equal(comparison: &Comparison, target: &Location, was_repaired: bool) -> Result<(), Failure> {
     if comparison.differences() > 0 {
         let error = anyhow!("the stores differ in {}", count_of_keys(comparison.differences() as usize));
-        let lacks_keys = comparison.listed.values().any(|kind| *kind == DifferenceKind::Missing);
         let advice = match target {
-            Location::Redis(_) if lacks_keys => {
+            Location::Redis(_) if comparison.overwritten() == 0 => {
                 "if the target evicts keys, raise its maxmemory; then add --repair to copy the keys again"
             }
             _ if was_repaired => "stop the clients that write to the target, and repeat the command",
+            _ if may_lose_data(comparison, target).await? => {
+                "if the target has no newer writes, add --repair --accept-loss to overwrite or delete these keys"
+            }
             _ => "to give the target the source's version of these keys, add --repair",
         };
         return Err(Failure::new(Exit::Conflict, error).hint(advice));

@@ -90,6 +90,12 @@ fn id_of(address: SocketAddr) -> String {
     ask(address, "CLUSTER MYID").trim_matches('"').to_owned()
 }
 
+fn count_dumps(address: SocketAddr) -> u64 {
+    let statistics = ask(address, "INFO commandstats");
+    let (_, rest) = statistics.split_once("cmdstat_dump:calls=").unwrap();
+    rest.split_once(',').unwrap().0.parse().unwrap()
+}
+
 /// Returns the ID and the slots of each working primary.
 fn primaries_known_to(server: &RedisServer) -> Vec<String> {
     let nodes = ask(server.address(), "CLUSTER NODES");
@@ -126,13 +132,20 @@ fn mirror_survives_the_death_of_its_seed() {
 
 #[test]
 #[ignore = "needs Redis and Valkey: make test-switching"]
-fn mirror_follows_an_atomic_move_of_slots_and_repairs_a_cluster() {
+fn mirror_follows_both_kinds_of_slot_moves_and_repairs_a_cluster() {
     let cluster = Cluster::start(Flavor::Valkey, "");
     let target = Server::start();
     let to = target.url();
     let seed = cluster.servers[5].url();
     cluster.fill("first", 500);
     let mut running = Running::following(&seed, &to);
+
+    cluster.move_slots(1);
+    running.catch_up(&to);
+    assert!(
+        cluster.primaries().into_iter().map(count_dumps).sum::<u64>() < 1_000,
+        "a move of slots copies all keys again"
+    );
 
     let primaries = cluster.primaries();
     let migration = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 4000 NODE {}", id_of(primaries[1]));

@@ -130,8 +130,10 @@ fn shutdown_does_not_wait_for_the_mirror() {
     run_all(source.address(), "SET key 2");
     running.catch_up(&target.url());
 
+    target.signal(Signal::STOP);
     source.signal(Signal::TERM);
     wait_until("the source has stopped", || source.log().contains("ready to exit"));
+    target.signal(Signal::CONT);
 }
 
 #[test]
@@ -193,7 +195,12 @@ fn cutover_repairs_keys_that_no_change_names() {
 #[test]
 #[ignore = "needs Redis and Valkey: make test-switching"]
 fn key_that_fits_only_once_is_replaced_in_place() {
-    let source = start_source(Flavor::Valkey, "");
+    replaces_in_place("");
+    replaces_in_place("rename-command PSYNC ''\nrename-command MEMORY ''\nrename-command DUMP ''");
+}
+
+fn replaces_in_place(configuration: &str) {
+    let source = start_source(Flavor::Valkey, configuration);
     let target = Server::start_with(&["--set=memory.max=16MiB"]);
     let stores = stores(&source.url(), &target.url());
     run_all(source.address(), &format!("RPUSH list{}\n", format!(" {}", "x".repeat(1_000)).repeat(500)).repeat(17));

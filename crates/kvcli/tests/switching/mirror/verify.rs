@@ -39,12 +39,13 @@ fn finds_and_repairs_damage(source: (String, SocketAddr), target: (String, Socke
     run_all(target.1, DAMAGE);
     let report = differences(&stores);
     assert_eq!(report["differences"], DAMAGE.lines().count(), "{report}");
-    let printed = mirror(&format!("verify {stores}"), 5, "add --repair");
+    let printed = mirror(&format!("verify {stores}"), 5, "add --repair --accept-loss");
     for line in ["missing\t0\tnumber\n", "extra\t0\tsurplus\n", "different\t0\tlist\n"] {
         assert!(printed.contains(line), "{printed}");
     }
 
-    mirror(&format!("verify --repair {stores}"), 0, "differences 0");
+    mirror(&format!("verify --repair {stores}"), 5, "would overwrite or delete 13 keys");
+    mirror(&format!("verify --repair --accept-loss {stores}"), 0, "differences 0");
     assert_equal(source.1, target.1);
 }
 
@@ -110,19 +111,25 @@ fn way_back_to_a_server_that_evicts_fails() {
 #[ignore = "needs Redis and Valkey: make test-switching"]
 fn repair_in_the_wrong_direction_is_refused() {
     let source = start_source(Flavor::Valkey, "");
-    let empty = start_source(Flavor::Valkey, "");
+    let restarted = start_source(Flavor::Valkey, "");
     let target = Server::start();
     let to = target.url();
     run_all(source.address(), "SET key 1");
     drop(Running::following(&source.url(), &to));
 
     run_all(source.address(), "SET key 2");
-    mirror(&format!("verify --repair {}", stores(&to, &source.url())), 5, "the target of a mirror");
+    let redis_port = format!("redis://{}", target.resp_address());
+    for from in [&to, &redis_port] {
+        mirror(&format!("verify --repair --accept-loss {}", stores(from, &source.url())), 5, "the target of a mirror");
+    }
+    mirror(&format!("verify {}", stores(&redis_port, &to)), 2, "the same store");
+    mirror(&format!("verify {}", stores(&source.url(), &source.url())), 2, "the same store");
     assert_eq!(ask(source.address(), "GET key"), "\"2\"");
 
     cut_over(&stores(&source.url(), &to));
     run_all(target.resp_address(), "SET key 3");
-    mirror(&format!("verify --repair {}", stores(&source.url(), &to)), 5, "the cut-over is complete");
-    mirror(&format!("verify --repair {}", stores(&empty.url(), &to)), 5, "the source is empty");
+    mirror(&format!("verify --repair {}", stores(&source.url(), &to)), 5, "add --accept-loss");
+    run_all(restarted.address(), "SET other 1");
+    mirror(&format!("verify --repair {}", stores(&restarted.url(), &to)), 5, "add --accept-loss");
     assert_eq!(ask(target.resp_address(), "GET key"), "\"3\"");
 }

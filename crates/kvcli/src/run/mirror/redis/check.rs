@@ -10,13 +10,13 @@ use kvd_client::{Client, InfoAnswer, RedisReply};
 use kvd_rest::copies::MIRROR_KEY;
 use serde_json::json;
 
-use super::address::Address;
+use super::address::{Address, Role};
 use super::commands::CommandTable;
 use super::compare::digests;
 use super::connection::{Connection, is_refusal};
 use super::info::{Info, part};
 use super::primaries::Primaries;
-use super::store::{Group, Scan, Store, strings};
+use super::store::{Group, Kvd, Scan, Store, strings};
 use super::{fence, hidden_commands, replication};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
@@ -26,20 +26,24 @@ use crate::run::mirror::target::{Target, read_state, require_no_eviction};
 
 /// The commands that operators, monitoring and the mirror itself send, although Redis does not flag them as `admin`. A name also
 /// stands for its subcommands.
-const TOOL_COMMANDS: [&str; 14] = [
+const TOOL_COMMANDS: [&str; 18] = [
     "acl",
     "client|capa",
     "cluster",
     "command",
     "commandlog",
     "dump",
+    "function|dump",
     "function|list",
+    "function|restore",
     "function|stats",
     "hotkeys",
     "latency",
     "lolwut",
     "memory",
     "module",
+    "psync",
+    "replconf",
     "slowlog",
 ];
 
@@ -142,7 +146,11 @@ impl Report {
         let mut report = Report { server: describe_server(&source), keys, data_bytes, ..Report::default() };
 
         report.notes.extend(hidden_commands::note(&source.nodes[0], &commands, target.client()).await?);
-        infos.iter().for_each(|info| report.check_databases(info));
+        let target_reader = Kvd::open(target.client(), Role::Target).await?;
+        report.add_obstacle(Store::Redis(&source).require_other_than(Store::Kvd(&target_reader)).await)?;
+        for info in &infos {
+            report.check_databases(info);
+        }
         Box::pin(report.check_source(&source, &commands)).await?;
         report.add_obstacle(require_no_eviction(target.client()).await)?;
         if read_state(target.client()).await?.is_none() {
@@ -184,6 +192,12 @@ impl Report {
             self.notes.push(format!("the source {cause}, so the mirror reads its keys with ordinary commands"));
         }
 
+        if first.info.text("run_id").is_empty() && first.info.text("master_replid").is_empty() {
+            let note =
+                "the source does not report its restarts, so a cut-over or a restarted mirror can need --accept-loss";
+            self.notes.push(note.to_owned());
+        }
+
         let advice = "stop its writers before the cut-over, and add --source-stopped";
         let cause = match fence::settings(&mut Connection::open(&first.address).await?).await {
             Err(Stopped::Permanently(_)) => Some("refuses CONFIG"),
@@ -202,7 +216,8 @@ impl Report {
         let pause = estimate_comparison(Store::Redis(source), self.keys).await?;
         self.pause = Some(pause);
 
-        let flag = can_be_fenced.then(|| format!("; add --max-pause {}s to the cut-over", (3 * pause).as_secs() + 2));
+        let advised_s = (3 * pause).as_secs() + 2;
+        let flag = (can_be_fenced && advised_s > 2).then(|| format!("; add --max-pause {advised_s}s to the cut-over"));
         self.notes.push(format!(
             "the source refuses PSYNC, so the mirror scans its keys; writes must pause for about {:.1} s while the cut-over \
              compares all of them{}",
@@ -263,7 +278,9 @@ impl Report {
 
             if calls > 0 && !is_from_tool && !supported.contains(name.as_bytes()) {
                 let command = name.replace('|', " ").to_ascii_uppercase();
-                self.problems.push(format!("kvd does not support {command} (calls on the source: {calls})"));
+                // Without the source's table, a command may be an administrative one.
+                let findings = if commands.contains("get") { &mut self.problems } else { &mut self.notes };
+                findings.push(format!("kvd does not support {command} (calls on the source: {calls})"));
             }
         }
         Ok(())

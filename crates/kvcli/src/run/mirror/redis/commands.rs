@@ -131,9 +131,11 @@ impl CommandTable {
 
         Ok(match &*name {
             "ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script" | "function" => Effect::None,
+            "cluster" if !argument(1)?.eq_ignore_ascii_case(b"flushslot") => Effect::None,
             "select" => Effect::Select(integer(1)?),
             "flushdb" => Effect::FlushSelected,
-            "flushall" => Effect::FlushAll,
+            // The commands that delete whole slots need the same work as FLUSHALL.
+            "flushall" | "cluster" | "sflush" | "trimslots" => Effect::FlushAll,
             "swapdb" => Effect::Swap(integer(1)?, integer(2)?),
             "move" => Effect::Move(integer(2)?, argument(1)?),
             "copy" => match (3..arguments.len()).rfind(|position| arguments[*position].eq_ignore_ascii_case(b"db")) {

@@ -29,7 +29,8 @@ const TEMPORARY_ERRORS: [&str; 7] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERL
 /// The time between keep-alive commands doubles from the first duration to the second.
 const KEEP_ALIVE_PERIODS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-const SET_PASSWORD: &str = "set REDISCLI_AUTH to the password, and name an ACL user as in redis://USER@HOST";
+const SET_PASSWORD: &str =
+    "set REDISCLI_AUTH to the password, or name a user and a password as in redis://USER:PASSWORD@HOST";
 
 pub(super) type Incoming = Reader<Box<dyn AsyncRead + Unpin>>;
 
@@ -202,6 +203,8 @@ pub(super) fn accepted(role: Role, name: &str, reply: RedisReply) -> Result<Redi
     Err(Stopped::Permanently(match code {
         "NOAUTH" => failure(Exit::NotAuthorised).hint(SET_PASSWORD),
         "NOPERM" => failure(Exit::NotAuthorised).hint("grant the permissions that docs/migration.md lists"),
+        "NOREPLICAS" => failure(Exit::Server)
+            .hint("if a cut-over has fenced it, run `CONFIG SET min-replicas-to-write 0` on each primary"),
         _ => failure(Exit::Server),
     }))
 }

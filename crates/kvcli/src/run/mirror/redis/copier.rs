@@ -14,7 +14,7 @@ use super::import::{Write, import};
 use super::large_keys::{Cost, LargeKeys};
 use super::primaries::Primaries;
 use super::snapshot::SnapshotReader;
-use super::store::{Group, Kvd, Store};
+use super::store::{Group, Kvd, LARGE_BYTES, Store};
 use super::{disconnected, history, values};
 use crate::exit::{Exit, Failure};
 use crate::input::{Records, replicated_records};
@@ -25,6 +25,8 @@ use crate::run::mirror::target::{Claim, History};
 
 /// The size of the values at which they are imported.
 const IMPORT_BYTES: u64 = 4 << 20;
+
+const UNVERIFIED_KEYS_MAX: usize = 1 << 20;
 
 const SNAPSHOT_BUFFER_BYTES: usize = 256 << 10;
 
@@ -98,6 +100,12 @@ impl Copier {
     pub(super) async fn copy(&mut self, names: &[Name]) -> Result<Duration, Stopped> {
         if let Some(unverified) = &mut self.unverified {
             unverified.extend(names.iter().filter(|name| !name.is_state_key()).cloned());
+
+            // The next attempt applies the changes before it starts to collect keys.
+            if unverified.len() > UNVERIFIED_KEYS_MAX {
+                let error = anyhow!("the source has changed too many keys at once during the comparison");
+                return Err(Stopped::Temporarily(Failure::new(Exit::Limit, error)));
+            }
         }
 
         let mut large_time = Duration::ZERO;
@@ -120,14 +128,23 @@ impl Copier {
         let mut large_time = Duration::ZERO;
         let mut values_bytes = 0;
         for group in Group::divide(existing) {
-            if group.is_large() {
-                large_time += self.copy_large(group).await?;
-                continue;
-            }
-
+            let started_at = Instant::now();
             let read = values::read(Store::Redis(&self.source), &group).await?;
-            values.extend(iter::zip(group.names, read));
-            values_bytes += group.bytes;
+            let read_time = started_at.elapsed();
+
+            // Without MEMORY USAGE, only the value shows that a key is large.
+            let is_large = group.is_large();
+            for (name, value) in iter::zip(group.names, read) {
+                match value {
+                    Some(value) if is_large || value.bytes >= LARGE_BYTES => {
+                        large_time += Box::pin(self.write_large(name, value.records, read_time)).await?;
+                    }
+                    value => {
+                        values_bytes += value.as_ref().map_or(0, |value| value.bytes);
+                        values.push((name, value.map(|value| value.records)));
+                    }
+                }
+            }
             if values_bytes >= IMPORT_BYTES {
                 self.write(std::mem::take(&mut values)).await?;
                 values_bytes = 0;
@@ -137,22 +154,19 @@ impl Copier {
         Ok(large_time)
     }
 
-    async fn copy_large(&mut self, mut group: Group) -> Result<Duration, Stopped> {
+    /// Returns the time of the whole copy, including `read_time`.
+    async fn write_large(&mut self, name: Name, records: Records, read_time: Duration) -> Result<Duration, Stopped> {
         let started_at = Instant::now();
-        let value = values::read(Store::Redis(&self.source), &group).await?.remove(0);
-        let name = group.names.remove(0);
-        let dump = started_at.elapsed();
-
         if !self.target.uses_staging.get() {
-            // The old value makes room for the new one. After a crash, the stored name leads to the missing key.
+            // The new value needs the memory of the old one. After a crash, the stored name leads to the missing key.
             self.target.state.uncertain.insert(name.clone());
             self.target.save().await?;
             self.write(vec![(name.clone(), None)]).await?;
         }
-        self.write(vec![(name.clone(), value)]).await.map_err(|stopped| self.retry_in_place(stopped))?;
+        self.write(vec![(name.clone(), Some(records))]).await.map_err(|stopped| self.retry_in_place(stopped))?;
 
-        let total = started_at.elapsed();
-        self.large_keys.record_copy(name, Cost { dump, total }, Instant::now());
+        let total = read_time + started_at.elapsed();
+        self.large_keys.record_copy(name, Cost { dump: read_time, total }, Instant::now());
         Ok(total)
     }
 

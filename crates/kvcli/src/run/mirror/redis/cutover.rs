@@ -66,7 +66,7 @@ pub(in crate::run::mirror) async fn cutover(
     }
 
     let pause_max = (!arguments.source_stopped).then(|| arguments.max_pause.unwrap_or(PAUSE_MAX_DEFAULT));
-    let mut handover = Handover { address, pause_max, fences: 0, fenced_at: None };
+    let mut handover = Handover { address, pause_max, accepts_loss: arguments.accept_loss, fences: 0, fenced_at: None };
     if is_final(target.client()).await? {
         handover.require_fence().await?;
     } else if let Err(failure) = until_interrupted(Box::pin(handover.finish(&mut target, output))).await.flatten() {
@@ -101,7 +101,7 @@ async fn until_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failur
 }
 
 /// Returns whether the source is fenced, and the target has keys but no mirror.
-pub(in crate::run::mirror) async fn is_complete(address: &Address, target: &Client) -> Result<bool, Stopped> {
+pub(super) async fn is_complete(address: &Address, target: &Client) -> Result<bool, Stopped> {
     if read_state(target).await?.is_some() || target.stats().await?.keys == 0 {
         return Ok(false);
     }
@@ -115,7 +115,11 @@ pub(in crate::run::mirror) async fn is_complete(address: &Address, target: &Clie
 /// Restores the source's settings, and lets a mirror use the target again.
 async fn cancel(address: &Address, target: &mut Target) -> Result<(), Failure> {
     let state = read_state(target.client()).await?.map(|(state, _)| state);
-    let source_name = history::source_name(&Primaries::open(address).await?, state.as_ref());
+    let source_name = match Primaries::open(address).await {
+        // The working primaries of a cluster must not stay fenced because another one has failed.
+        Err(Stopped::Temporarily(_)) => address.to_string(),
+        source => history::source_name(&source?, state.as_ref()),
+    };
     let mut claim = match target.claim(Some(&source_name), Phase::Cutover).await {
         Err(Stopped::CutOver) => {
             return Err(Failure::new(Exit::Conflict, anyhow!("the target may already have accepted writes"))
@@ -147,6 +151,8 @@ struct Handover<'a> {
     address: &'a Address,
     /// The longest time without writes, or `None` if the operator has stopped the writers.
     pause_max: Option<Duration>,
+    /// Whether the next session may follow a source that has lost writes.
+    accepts_loss: bool,
     fences: usize,
     /// The time at which this process raised the fence, unless it has lifted the fence again.
     fenced_at: Option<Instant>,
@@ -201,7 +207,9 @@ impl Handover<'_> {
     }
 
     async fn attempt(&mut self, target: &mut Target, output: &mut Output) -> Result<(), Stopped> {
-        let mut session = Box::pin(Session::start(self.address, target, Phase::Cutover, false, output)).await?;
+        let mut session =
+            Box::pin(Session::start(self.address, target, Phase::Cutover, self.accepts_loss, output)).await?;
+        self.accepts_loss = false;
         session.catch_up().await?;
         session.collect_copies();
 

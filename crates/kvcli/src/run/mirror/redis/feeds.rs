@@ -25,7 +25,7 @@ pub(super) struct Feeds {
     positions: Vec<Position>,
 }
 
-/// What the target needs before the queued changes apply to it.
+/// The data that the target needs before the queued changes apply to it.
 pub(super) enum Start {
     Nothing,
     /// The keys in this snapshot.

@@ -3,6 +3,7 @@
 //! `min-replicas-to-write` changes first and is restored last, so that its value shows whether any setting needs restoring.
 
 use anyhow::anyhow;
+use futures_util::future::join_all;
 use kvd_client::RedisReply;
 
 use super::address::Address;
@@ -108,10 +109,14 @@ pub(super) async fn lift(address: &Address, state: &mut RedisState) -> Result<()
         state.previous_settings = None;
     }
 
+    // A member that does not respond must not delay the others.
+    let lifting = state.previous_cluster_settings.clone().into_iter().filter_map(|(url, previous)| {
+        let member = address.at_url(&url)?;
+        Some(async move { (url, lift_on(&member, previous).await) })
+    });
     let mut failures = Vec::new();
-    for (url, previous) in state.previous_cluster_settings.clone() {
-        let Some(member) = address.at_url(&url) else { continue };
-        match lift_on(&member, previous).await {
+    for (url, lifted) in join_all(lifting).await {
+        match lifted {
             Ok(()) => drop(state.previous_cluster_settings.remove(&url)),
             Err(stopped) => failures.push((url, stopped)),
         }

@@ -113,7 +113,7 @@ pub(super) async fn require_no_loss(source: &Primaries, target: &Kvd, state: &St
             difference.name.db
         );
         let advice = "`kvcli mirror verify` lists the differences; to keep the target's keys, run `kvcli mirror cutover \
-            --force` without --from; to replace them with the source's, add --accept-loss to `kvcli mirror run`";
+            --force` without --from; to replace them with the source's, repeat the command with --accept-loss";
         return Err(Stopped::Permanently(Failure::new(Exit::Conflict, error).hint(advice)));
     }
     Ok(())

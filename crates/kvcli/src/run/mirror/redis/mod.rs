@@ -57,7 +57,7 @@ pub(super) use self::address::{Address, Role};
 pub(super) use self::check::check;
 use self::check::require_suitable;
 pub(super) use self::compare::Pair;
-pub(super) use self::cutover::{cutover, is_complete};
+pub(super) use self::cutover::cutover;
 pub(super) use self::primaries::Primaries;
 pub(super) use self::repair::{repair_kvd, repair_redis};
 use self::session::Session;
@@ -75,7 +75,7 @@ pub(super) async fn follow(
     mut accepts_loss: bool,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    if is_complete(address, target.client()).await? {
+    if cutover::is_complete(address, target.client()).await? {
         return Ok(output.note("there is nothing to mirror, because the cut-over is complete")?);
     }
     Box::pin(require_suitable(address, &target, output)).await?;

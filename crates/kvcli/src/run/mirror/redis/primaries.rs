@@ -21,6 +21,9 @@ use crate::run::mirror::Stopped;
 const REDIRECTIONS_MAX: usize = 50;
 const REDIRECTION_PAUSE: Duration = Duration::from_millis(5);
 
+const CHECK_CLUSTER: &str =
+    "name a node that is still in the cluster, and repeat the command once `redis-cli --cluster check` finds no error";
+
 /// A command for one key.
 pub(super) struct Request {
     pub(super) arguments: Vec<Bytes>,
@@ -37,7 +40,7 @@ impl Request {
 }
 
 /// The optional commands that a store offers.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Features {
     /// Whether the store offers DUMP, and uses only known encodings.
     pub(super) has_dump: bool,
@@ -60,14 +63,18 @@ pub(in crate::run::mirror) struct Primaries {
 impl Primaries {
     pub(in crate::run::mirror) async fn open(address: &Address) -> Result<Primaries, Stopped> {
         let seed = open_seed(address).await?;
-        let features =
-            Features { has_dump: false, has_memory_usage: false, has_absolute_expiry: false, has_field_expiry: false };
+        if [seed.info.text("redis_mode"), seed.info.text("server_mode")].contains(&"sentinel") {
+            let advice =
+                format!("use the primary in {}; `SENTINEL GET-MASTER-ADDR-BY-NAME` names it", address.role.flag());
+            return Err(Stopped::conflict(&format!("{} is a Sentinel", address.role), &advice));
+        }
+
         let mut primaries = Primaries {
             address: address.clone(),
             nodes: Vec::new(),
             members: Vec::new(),
             owners: RefCell::default(),
-            features,
+            features: Features::default(),
         };
 
         if seed.info.text("cluster_enabled") == "1" {
@@ -94,7 +101,11 @@ impl Primaries {
 
         let endpoints: Vec<_> = self.primary_members().map(|member| self.endpoint(member)).collect();
         for (host, port) in endpoints {
-            self.nodes.push(Node::open(&self.address.at(&host, port)).await?);
+            let node = Node::open(&self.address.at(&host, port)).await.map_err(|stopped| match stopped {
+                Stopped::Temporarily(failure) => Stopped::Temporarily(failure.hint(CHECK_CLUSTER)),
+                stopped => stopped,
+            })?;
+            self.nodes.push(node);
         }
         Ok(())
     }
@@ -106,22 +117,20 @@ impl Primaries {
 
     async fn try_features(&self) -> Result<Features, Stopped> {
         let key = MIRROR_KEY.as_bytes();
-        let requests = [
-            Request::new("DUMP", key, &[]),
-            Request::new("MEMORY USAGE", key, &[]),
-            Request::new("PEXPIRETIME", key, &[]),
-            Request::new("HPEXPIRETIME", key, &[b"FIELDS", b"1", b"field"]),
-        ];
-        let replies = self.run(0, &requests).await?;
+        let replies =
+            self.run(0, &["DUMP", "MEMORY USAGE", "PEXPIRETIME"].map(|name| Request::new(name, key, &[]))).await?;
+        let has_dump = !is_refusal(&replies[0]) && !self.has_hash_templates();
 
-        // No other command reads the expiry of a field, so a missing permission must fail later.
-        let is_unknown = matches!(&replies[3], RedisReply::Error(message) if message.starts_with("ERR"));
-        Ok(Features {
-            has_dump: !is_refusal(&replies[0]) && !self.has_hash_templates(),
-            has_memory_usage: !is_refusal(&replies[1]),
-            has_absolute_expiry: !is_refusal(&replies[2]),
-            has_field_expiry: !is_unknown,
-        })
+        // Without DUMP, no other command reads the expiry of a field, so a missing permission must fail later.
+        let mut has_field_expiry = false;
+        if !has_dump {
+            let reply =
+                self.run(0, &[Request::new("HPEXPIRETIME", key, &[b"FIELDS", b"1", b"field"])]).await?.remove(0);
+            has_field_expiry = !matches!(reply, RedisReply::Error(message) if message.starts_with("ERR"));
+        }
+
+        let has_memory_usage = !is_refusal(&replies[1]);
+        Ok(Features { has_dump, has_memory_usage, has_absolute_expiry: !is_refusal(&replies[2]), has_field_expiry })
     }
 
     pub(super) fn is_cluster(&self) -> bool {
@@ -253,7 +262,7 @@ impl Primaries {
 
     fn unsettled(&self, state: &str) -> Stopped {
         let failure = Failure::new(Exit::NotReachable, anyhow!("the cluster of {} {state}", self.address.role));
-        Stopped::Temporarily(failure.hint("repeat the command once `redis-cli --cluster check` finds no error"))
+        Stopped::Temporarily(failure.hint(CHECK_CLUSTER))
     }
 }
 

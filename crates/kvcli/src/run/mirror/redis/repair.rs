@@ -2,7 +2,7 @@
 
 use std::iter;
 
-use kvd_client::Client;
+use kvd_client::{Client, RedisReply};
 use kvd_types::slot;
 
 use super::address::{Address, Role};
@@ -23,13 +23,17 @@ pub(in crate::run::mirror) async fn repair_kvd(
     address: &Address,
     target: &Client,
     names: &[Name],
+    accepts_loss: bool,
 ) -> Result<(), Stopped> {
+    let state = read_state(target).await?;
     let source = Primaries::open(address).await?;
-    if let Some((state, _)) = read_state(target).await? {
+    if let Some((state, _)) = state {
         if history::source_name(&source, Some(&state)) != state.source {
             return Err(mirrors_another_store(&state));
         }
-        Box::pin(history::require_no_loss(&source, &Kvd::open(target, Role::Target).await?, &state)).await?;
+        if !accepts_loss {
+            Box::pin(history::require_no_loss(&source, &Kvd::open(target, Role::Target).await?, &state)).await?;
+        }
     }
 
     Copier::new(source, Claim::borrow(target).await?).await?.copy(names).await.map(drop)
@@ -45,10 +49,15 @@ pub(in crate::run::mirror) async fn repair_redis(
 
         for group in Group::divide(iter::zip(names.iter().cloned(), sizes)) {
             let mut requests = Vec::new();
-            for (name, records) in iter::zip(&group.names, Box::pin(values::read(source, &group)).await?) {
-                requests.extend(replacing_requests(name, records).await?);
+            for (name, value) in iter::zip(&group.names, Box::pin(values::read(source, &group)).await?) {
+                requests.extend(replacing_requests(name, value.map(|value| value.records)).await?);
             }
-            Store::Redis(target).run(group.names[0].db, &requests).await?;
+
+            let db = group.names[0].db;
+            if Store::Redis(target).run(db, &requests).await?[0] == RedisReply::Null {
+                let advice = "move the keys of that database in the source, or use a target that has it";
+                return Err(Stopped::conflict(&format!("the target has no database {db}"), advice));
+            }
         }
     }
     Ok(())

@@ -7,22 +7,31 @@
 //!
 //! The mirror never acknowledges a later offset. The source would otherwise count it for WAIT, and choose it in a FAILOVER.
 
+use std::convert::Infallible;
 use std::fmt::{self, Display, Formatter, Write as _};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_client::{Key, RedisReply};
+use tokio::sync::Notify;
+use tokio::time::MissedTickBehavior;
 
-use super::address::Address;
+use super::address::{Address, Role};
 use super::changes::{CHANGES_BYTES, Change, require_supported, supported};
 use super::commands::{CommandTable, Effect};
 use super::connection::{Connection, Incoming, KeepAlive, Outgoing, accepted, is_refusal, unexpected};
+use super::disconnected;
+use super::info::Info;
 use super::node::Node;
 use super::snapshot::{self, SnapshotReader, SnapshotWriter};
 use crate::escape::escape;
 use crate::run::mirror::Stopped;
 use crate::run::mirror::spool::Spool;
 use crate::run::mirror::target::{State, database_numbers};
+
+/// The least time between two checks for a shutdown. WAIT asks for acknowledgements too, and can do so all the time.
+const SHUTDOWN_CHECK_PERIOD: Duration = Duration::from_millis(500);
 
 /// A position in the replication stream.
 #[derive(Clone)]
@@ -101,7 +110,10 @@ pub(super) async fn start(
     };
 
     let (snapshot_writer, snapshot) = snapshot.unzip();
+    let is_awaited = Rc::new(Notify::new());
+    let mut shutdown = Box::pin(wait_for_shutdown(address.clone(), Rc::clone(&is_awaited)));
     let mut receiver = Receiver {
+        is_awaited,
         address: address.clone(),
         incoming,
         snapshot_writer,
@@ -111,7 +123,12 @@ pub(super) async fn start(
         position: position.clone(),
         failure: None,
     };
-    let changes = Spool::start_with(async move || receiver.next_changes().await.map(Some))?;
+    let changes = Spool::start_with(async move || {
+        tokio::select! {
+            changes = receiver.next_changes() => changes.map(Some),
+            Err(stopped) = &mut shutdown => Err(stopped),
+        }
+    })?;
     Ok(Some(Replication { position, snapshot, changes }))
 }
 
@@ -150,7 +167,28 @@ async fn request_stream(
     }
 }
 
+/// Fails if the source is shutting down. It pauses its clients until all replicas have acknowledged its writes, or have left.
+pub(super) fn require_running(info: &Info) -> Result<(), Stopped> {
+    match info.number("shutdown_in_milliseconds") {
+        Some(_) => Err(disconnected(Role::Source, "it is shutting down")),
+        None => Ok(()),
+    }
+}
+
+/// Checks for a shutdown whenever the source asks for an acknowledgement.
+async fn wait_for_shutdown(address: Address, is_awaited: Rc<Notify>) -> Result<Infallible, Stopped> {
+    let mut pace = tokio::time::interval(SHUTDOWN_CHECK_PERIOD);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        is_awaited.notified().await;
+        pace.tick().await;
+        require_running(&Info::read(&mut Connection::open(&address).await?, "server").await?)?;
+    }
+}
+
 struct Receiver {
+    /// Notified when the source asks for an acknowledgement.
+    is_awaited: Rc<Notify>,
     address: Address,
     incoming: Incoming,
     snapshot_writer: Option<SnapshotWriter>,
@@ -199,6 +237,10 @@ impl Receiver {
         }
 
         self.position.offset += self.incoming.consumed_bytes() - start;
+        // The only REPLCONF that a primary sends is GETACK.
+        if arguments[0].eq_ignore_ascii_case(b"replconf") {
+            self.is_awaited.notify_one();
+        }
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use super::feeds::{Feeds, Start};
 use super::primaries::Primaries;
 use super::snapshot::SnapshotReader;
 use super::store::Kvd;
-use super::{disconnected, history};
+use super::{disconnected, history, replication};
 use crate::render::Output;
 use crate::run::mirror::copy::staging_key;
 use crate::run::mirror::records::{Lines, Name};
@@ -66,12 +66,13 @@ impl Session {
         accepts_loss: bool,
         output: &mut Output,
     ) -> Result<Session, Stopped> {
+        // The state is read first, because a running mirror could otherwise store offsets that are later than the source's.
+        let state = read_state(target.client()).await?.map(|(state, _)| state);
         let source = Primaries::open(address).await?;
         source.read_replication().await?;
-        require_running(&source).await?;
+        source.nodes.iter().try_for_each(|node| replication::require_running(&node.info))?;
 
         // The claim rejects another source, and a target whose cut-over is too far advanced.
-        let state = read_state(target.client()).await?.map(|(state, _)| state);
         let source_name = history::source_name(&source, state.as_ref());
         if let Some(state) = state.filter(|state| state.source == source_name && state.phase != Phase::Final)
             && !accepts_loss
@@ -122,7 +123,10 @@ impl Session {
                      a larger repl-backlog-size keeps more changes"
                 }
                 _ => {
-                    "the source has restarted or failed over, or its backlog is too small, so all keys are copied again"
+                    {
+                    "the source has restarted or failed over, has other primaries, or has too small a backlog, so all keys \
+                     are copied again"
+                }
                 }
             })?;
         }
@@ -198,7 +202,7 @@ impl Session {
         self.copier.copy(&due).await?;
         self.update_state();
 
-        if self.probed_at.is_none_or(|at| at.elapsed() >= PROBE_PERIOD) {
+        if self.is_probe_due() {
             Box::pin(self.probe()).await?;
         }
         Ok(has_more)
@@ -230,7 +234,7 @@ impl Session {
             differences += self.repair(&names).await?;
             progress.set_position(walk.source_keys);
 
-            if !names.is_empty() {
+            if !names.is_empty() || self.is_probe_due() {
                 self.follow(Duration::ZERO).await?;
                 self.verify_copies().await?;
             }
@@ -310,12 +314,15 @@ impl Session {
         state.uncertain = self.copier.large_keys.deferred().cloned().collect();
     }
 
+    fn is_probe_due(&self) -> bool {
+        self.probed_at.is_none_or(|at| at.elapsed() >= PROBE_PERIOD)
+    }
+
     /// Measures the lag, and stores it with the position.
     async fn probe(&mut self) -> Result<(), Stopped> {
         let probed_at_ms = now_ms();
         let histories = self.copier.read_histories().await?;
         self.copier.source.read_slots().await?;
-        require_running(&self.copier.source).await?;
         match require_no_eviction(&self.copier.target.client).await {
             Err(stopped @ Stopped::Permanently(_)) => {
                 self.copier.target.state.synced_at_ms = None;
@@ -359,14 +366,4 @@ impl Session {
             format!("a comparison of all keys takes {:.1} s", self.sweep_time.as_secs_f64())
         });
     }
-}
-
-/// Fails if a primary is shutting down. It would pause its clients while it waits for the mirror to acknowledge the last writes.
-async fn require_running(source: &Primaries) -> Result<(), Stopped> {
-    for node in &source.nodes {
-        if node.read_info("server").await?.number("shutdown_in_milliseconds").is_some() {
-            return Err(disconnected(Role::Source, "it is shutting down"));
-        }
-    }
-    Ok(())
 }

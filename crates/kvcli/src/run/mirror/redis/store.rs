@@ -4,16 +4,19 @@ use std::iter;
 
 use bytes::Bytes;
 use kvd_client::{Client, ListOptions, ListValues, Pages, RedisReply};
+use kvd_rest::copies::MIRROR_KEY;
 use kvd_types::Ttl;
 
 use super::address::Role;
 use super::changes::require_supported;
 use super::connection::{accepted, unexpected};
+use super::info::Info;
 use super::primaries::{Features, Primaries, Request};
+use crate::exit::Failure;
 use crate::input::Records;
 use crate::input::dumped_records;
 use crate::run::mirror::records::Name;
-use crate::run::mirror::target::databases;
+use crate::run::mirror::target::{databases, read_state};
 use crate::run::mirror::{Stopped, now_ms};
 
 /// The size from which a key is read alone.
@@ -115,6 +118,31 @@ impl Store<'_> {
         }
     }
 
+    /// Returns whether the store is the target of a mirror.
+    pub(in crate::run::mirror) async fn has_mirror(self) -> Result<bool, Stopped> {
+        match self {
+            Store::Kvd(kvd) => Ok(read_state(&kvd.client).await?.is_some()),
+            Store::Redis(_) => Ok(self.exist(&[Name { db: 0, key: MIRROR_KEY.into() }]).await?[0]),
+        }
+    }
+
+    /// Fails if both stores are served by one process, which can also be kvd at its Redis port.
+    pub(super) async fn require_other_than(self, other: Store<'_>) -> Result<(), Stopped> {
+        let run_ids = self.run_ids().await?;
+        if !other.run_ids().await?.iter().any(|run_id| !run_id.is_empty() && run_ids.contains(run_id)) {
+            return Ok(());
+        }
+        let failure = Failure::usage("the source and the target are the same store");
+        Err(Stopped::Permanently(failure.hint("check --from and --to")))
+    }
+
+    async fn run_ids(self) -> Result<Vec<String>, Stopped> {
+        Ok(match self {
+            Store::Kvd(kvd) => vec![Info::parse(&kvd.client.redis(&["INFO", "server"]).await?)?.text("run_id").into()],
+            Store::Redis(primaries) => primaries.nodes.iter().map(|node| node.info.text("run_id").into()).collect(),
+        })
+    }
+
     /// Returns whether each key exists.
     pub(super) async fn exist(self, names: &[Name]) -> Result<Vec<bool>, Stopped> {
         Ok(self.run_for_each("EXISTS", names).await?.iter().map(|reply| *reply == RedisReply::Integer(1)).collect())
@@ -156,13 +184,21 @@ impl Store<'_> {
     }
 
     /// Reads keys of one database with DUMP. Their records are decoded as they are iterated.
-    pub(super) async fn dump(self, names: &[Name]) -> Result<Vec<Option<Records>>, Stopped> {
+    pub(super) async fn dump(self, names: &[Name]) -> Result<Vec<Option<Value>>, Stopped> {
         let is_valkey = matches!(self, Store::Redis(primaries) if primaries.nodes[0].info.is_valkey());
         let decode = |(name, dumped): (&Name, Option<(Bytes, Ttl)>)| {
-            dumped.map(|(payload, ttl)| dumped_records(name.db, name.key.clone(), payload, ttl, is_valkey))
+            let (payload, ttl) = dumped?;
+            let bytes = payload.len() as u64;
+            Some(Value { records: dumped_records(name.db, name.key.clone(), payload, ttl, is_valkey), bytes })
         };
         Ok(iter::zip(names, self.read_with_expiry("DUMP", names).await?).map(decode).collect())
     }
+}
+
+/// The records of one key, and the number of bytes that were read for them.
+pub(super) struct Value {
+    pub(super) records: Records,
+    pub(super) bytes: u64,
 }
 
 /// Keys of one database that are read together.

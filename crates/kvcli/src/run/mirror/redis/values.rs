@@ -16,11 +16,11 @@ use super::changes::stored_key;
 use super::connection::unexpected;
 use super::primaries::Request;
 use super::reader::number;
-use super::store::{Group, Store, array, scan_reply, string, strings};
+use super::store::{Group, Store, Value, array, scan_reply, string, strings};
 use super::streams;
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
-use crate::input::{Record, Records};
+use crate::input::Record;
 use crate::run::mirror::Stopped;
 use crate::run::mirror::records::Name;
 
@@ -30,16 +30,24 @@ const LARGE_PAGE_MEMBERS: usize = 4;
 const PAGE_MEMBERS_MAX: usize = 5_000;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Returns the records of each key, or `None` for a missing key.
-pub(super) async fn read(store: Store<'_>, group: &Group) -> Result<Vec<Option<Records>>, Stopped> {
+/// Returns the value of each key, or `None` for a missing key.
+pub(super) async fn read(store: Store<'_>, group: &Group) -> Result<Vec<Option<Value>>, Stopped> {
     if store.features().has_dump {
         return store.dump(&group.names).await;
     }
 
     let mut values: Vec<Vec<Record>> = group.names.iter().map(|_| Vec::new()).collect();
     visit(store, group, &mut |index, record| values[index].push(record)).await?;
-    let into_records = |records: Vec<Record>| -> Records { Box::new(records.into_iter().map(Ok)) };
-    Ok(values.into_iter().map(|records| (!records.is_empty()).then(|| into_records(records))).collect())
+    Ok(values.into_iter().map(|records| (!records.is_empty()).then(|| value_of(records))).collect())
+}
+
+fn value_of(records: Vec<Record>) -> Value {
+    let bytes_of = |record: &Record| match record {
+        Record::String(set) => set.value.len(),
+        Record::Line(line) => line.members.iter().map(Member::bytes).sum(),
+    };
+    let bytes = records.iter().map(bytes_of).sum::<usize>() as u64;
+    Value { records: Box::new(records.into_iter().map(Ok)), bytes }
 }
 
 /// Passes each record to `visitor`, with the index of its key. The records of one key arrive in order.
@@ -49,8 +57,8 @@ pub(super) async fn visit(
     visitor: &mut dyn FnMut(usize, Record),
 ) -> Result<(), Stopped> {
     if store.features().has_dump {
-        for (index, records) in store.dump(&group.names).await?.into_iter().enumerate() {
-            for record in records.into_iter().flatten() {
+        for (index, value) in store.dump(&group.names).await?.into_iter().enumerate() {
+            for record in value.into_iter().flat_map(|value| value.records) {
                 visitor(index, record.map_err(Stopped::Permanently)?);
             }
         }
@@ -228,7 +236,9 @@ impl ValueReader {
                 if pending > pending_max {
                     Step::StreamState { pending_max: pending + pending / 8 }
                 } else {
-                    state.into_iter().for_each(|record| self.add(LinePart::State(record), emit));
+                    for record in state {
+                        self.add(LinePart::State(record), emit);
+                    }
                     Step::Done
                 }
             }
@@ -274,7 +284,9 @@ impl ValueReader {
         // The size grows gradually, because a few small members say little about the next ones.
         self.page_members = fitting.clamp(1, PAGE_MEMBERS_MAX.min(4 * self.page_members));
         self.read_members += members.len();
-        members.into_iter().for_each(|member| self.add(LinePart::Member(member), emit));
+        for member in members {
+            self.add(LinePart::Member(member), emit);
+        }
         is_full
     }
 

@@ -21,6 +21,7 @@ const RECHECK_PAUSES_MS: [u64; 5] = [10, 30, 60, 100, 200];
 const SUSPECTS_BYTES_MAX: usize = 4 << 20;
 
 pub(in crate::run::mirror) async fn compare(stores: Pair<'_>, progress: &ProgressBar) -> Result<Comparison, Stopped> {
+    stores.source.require_other_than(stores.target).await?;
     let mut clusters = Vec::new();
     for store in [stores.source, stores.target] {
         if let Store::Redis(primaries) = store {
