@@ -53,7 +53,7 @@ const RESHARDING_COMMANDS: [&str; 3] = ["asking", "migrate", "restore-asking"];
 /// The number of keys whose reading is timed, and the duration of a comparison as a multiple of reading the source.
 const SAMPLE_KEYS: usize = 3_000;
 const SAMPLE_TIME_MAX: Duration = Duration::from_secs(2);
-const COMPARISON_FACTOR: f64 = 5.0;
+const COMPARISON_FACTOR: f64 = 3.0;
 
 /// The modules that are part of the server. The command statistics show whether they are used.
 const BUILT_IN_MODULES: [&str; 2] = ["lua", "vectorset"];
