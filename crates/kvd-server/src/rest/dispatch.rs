@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::header::CONNECTION;
+use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, Version};
 use hyper::body::Incoming;
@@ -217,6 +218,12 @@ async fn answer(
             Box::pin(redis::serve(service, (connection, client), &principal, commands, body)).await
         }
         _ => {
+            // This wait comes first, because the transactions that it waits for may need the memory of this request.
+            if let (Some(id), RequestKind::Batch(_)) = (request.transaction, &request.operation) {
+                let body_bytes = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+                Box::pin(store.admit_batch(&principal, id, body_bytes.unwrap_or(0))).await;
+            }
+
             let (body, mut _charge) = match request.operation.body_limit() {
                 Some(limit) => {
                     let start = Instant::now();

@@ -140,9 +140,6 @@ pub(super) async fn serve(
     // The request may need a large copy of stored data, so it runs within the client's budget. It may be rerun if it has changed
     // nothing.
     let bounded = Box::pin(async {
-        if let Some(id) = transaction {
-            store.admit_to_transaction(principal, id, &command).await;
-        }
         let attended = transaction.and_then(|id| store.attend(principal, id));
         let account = attended.as_ref().map_or(&timer.account, |attended| attended.account());
         let (response, _claims) =

@@ -41,7 +41,7 @@ const OUTCOME_BYTES_MAX: usize = 64 << 20;
 const OUTCOME_SHARE: usize = 16;
 
 /// The estimated overhead of a table entry, excluding its keys.
-const OVERHEAD_BYTES: usize = 256;
+pub(crate) const OVERHEAD_BYTES: usize = 256;
 
 /// All open transactions of a server.
 pub struct Transactions {
@@ -525,7 +525,7 @@ impl Drop for Lease {
 }
 
 /// Estimates the memory that a command adds to its transaction: its keys and the values that it writes.
-pub(crate) fn remembered_bytes(command: &Command<'_>) -> usize {
+fn remembered_bytes(command: &Command<'_>) -> usize {
     match command {
         Command::MultiGet { keys, .. } => keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum(),
         Command::Set(set) => set.key.len() + set.value.len() + OVERHEAD_BYTES,

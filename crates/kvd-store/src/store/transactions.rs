@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kvd_engine::{SuppliedKeys, WriteSet};
 use kvd_rest::reads::Reads;
 use kvd_rest::transaction::{Mode, TransactionId};
-use kvd_types::{Command, Database, Revision};
+use kvd_types::{Database, Revision};
 
 use super::Store;
 use crate::access::Access;
@@ -14,7 +14,7 @@ use crate::budget::TRANSACTIONS;
 use crate::context::{Context, Receipt};
 use crate::error::StoreError;
 use crate::local::optimistic::Optimistic;
-use crate::local::transactions::{Reservation, TransactionKey, remembered_bytes};
+use crate::local::transactions::{OVERHEAD_BYTES, Reservation, TransactionKey};
 use crate::partitioned::transactions;
 
 impl Store {
@@ -38,13 +38,18 @@ impl Store {
         Ok((begun.name.id, begun.revision))
     }
 
-    /// Waits until a transaction that this node coordinates across partitions may grow by `command`.
-    pub async fn admit_to_transaction(&self, principal: &Principal, id: TransactionId, command: &Command<'_>) {
-        if let Store::Partitioned(store) = self {
-            let name = TransactionKey { id, owner: principal.owner() };
-            let bytes_max = TRANSACTIONS.stats().shared_bytes / 2;
-            store.node.bindings.admit(name, remembered_bytes(command), bytes_max, &store.node.config.limits).await;
-        }
+    /// Waits until a transaction that this node coordinates across partitions may grow by a batch with a body of this size.
+    pub async fn admit_batch(&self, principal: &Principal, id: TransactionId, body_bytes: usize) {
+        /// The size of a short key in a body.
+        const ITEM_BYTES: usize = 8;
+
+        let Store::Partitioned(store) = self else { return };
+        let limits = &store.node.config.limits;
+        let items = (body_bytes / ITEM_BYTES).min(limits.batch_items_max);
+        let bytes = body_bytes.saturating_add(items * OVERHEAD_BYTES);
+
+        let name = TransactionKey { id, owner: principal.owner() };
+        store.node.bindings.admit(name, bytes, TRANSACTIONS.stats().shared_bytes / 2, limits).await;
     }
 
     /// Notes that a request for a read-write transaction has arrived. Returns `None` unless this store holds the transaction.
