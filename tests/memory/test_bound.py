@@ -34,7 +34,11 @@ SAMPLE = {
         Behaviour.NO_READ: "many-gets",
         Behaviour.PARTIAL: "many-sets",
     },
-    Topology.PARTITIONS: {Behaviour.READ: "mget-reply", Behaviour.NO_READ: "many-lranges", Behaviour.PARTIAL: "many-sets"},
+    Topology.PARTITIONS: {
+        Behaviour.READ: "mget-reply blpop-blocked",
+        Behaviour.NO_READ: "many-lranges",
+        Behaviour.PARTIAL: "many-sets",
+    },
 }
 
 

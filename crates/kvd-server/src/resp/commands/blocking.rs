@@ -11,7 +11,7 @@ use kvd_engine::Position;
 use kvd_redis::{Action, BlockingCommand, Plan, Unblock};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
-use kvd_store::{Access, AttemptSite, SMALL_BYTES, Store, StoreError, Turn, Waiter};
+use kvd_store::{Access, AttemptSite, SMALL_BYTES, Store, StoreError, Turn, Waiter, claims};
 use kvd_types::{Answer, Command, Error, OnFailure, ReadOnly, Reply, Transaction, Wait};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -207,6 +207,8 @@ async fn end_turn(session: &mut Session<'_>, turn: &Turn<'_>, attempted: Attempt
             turn.leave(false);
             return Err(refusal(&error));
         }
+        // The client's node repeats the attempt with more memory, and the client must keep its turn for that.
+        Attempt::Failed if claims::is_refused() => {}
         Attempt::Failed => turn.leave(false),
     }
     Ok(None)
