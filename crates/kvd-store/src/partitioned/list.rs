@@ -19,12 +19,20 @@ use super::codec::Wire;
 use super::page::{Page, Part};
 use super::router::Partitioned;
 use super::rpc::WirePrincipal;
+use crate::blocking::LONG_WORK_BYTES;
+use crate::budget::{CLIENTS, claims};
 use crate::context::Context;
 use crate::error::StoreError;
 
 /// The size of keys and values, in bytes, at which a page is full. The per-partition results buffered for it take about
 /// as much again.
 const PAGE_BYTES: usize = 16 << 20;
+
+/// While memory is short, a page is full at the clients' budget divided by this number.
+const BUDGET_SHARE: usize = 8;
+
+/// The memory for each name that a partition has returned, besides its key and value.
+const NAME_BYTES: usize = 400;
 
 /// The time after which an unsorted page does not start another partition. A short page is better than a slow one.
 const PAGE_TIME: Duration = Duration::from_secs(1);
@@ -86,7 +94,7 @@ pub(crate) async fn list_partitions(
         after: None,
         rest: None,
         limit,
-        bytes_max: PAGE_BYTES,
+        bytes_max: PAGE_BYTES.min(CLIENTS.stats().shared_bytes / BUDGET_SHARE).max(LONG_WORK_BYTES),
         has_meta: values != ListValues::None,
         has_values: values == ListValues::Full,
         reads: store.node.reads_of(cx.reads, partitions.len())?,
@@ -132,7 +140,7 @@ impl PageBuilder<'_> {
         while self.remaining() > 0 {
             if sources.iter().any(Source::is_used_up) {
                 let after = after.clone().map(WireKey);
-                let bytes_max = (PAGE_BYTES - self.bytes) / count;
+                let bytes_max = (self.request.bytes_max - self.bytes) / count;
                 let request = Page { after, limit: limit.min(self.remaining()), bytes_max, ..self.request.clone() };
                 self.refill(&mut sources, &request).await?;
                 // Double the limit, because a partition that needs another request may hold most of the keys.
@@ -169,6 +177,9 @@ impl PageBuilder<'_> {
             let request = Page { rest: source.rest, ..request.clone() };
             let Part { page: Wire(Listing { page, types, .. }), rest, is_last } =
                 store.call(source.partition, &request).await?;
+            if !claims::claim_working(page.items.len() * NAME_BYTES) {
+                return Err(StoreError::NoResponseMemory);
+            }
 
             // Normalize the database, so that local and remote results compare consistently.
             let name = |key: Key<'static>| key.in_database(request.prefix.0.database());
@@ -190,7 +201,11 @@ impl PageBuilder<'_> {
 
     /// Returns how many more items and prefixes fit in the page.
     fn remaining(&self) -> usize {
-        if self.bytes < PAGE_BYTES { self.request.limit - self.items.len() - self.prefixes.len() } else { 0 }
+        if self.bytes < self.request.bytes_max {
+            self.request.limit - self.items.len() - self.prefixes.len()
+        } else {
+            0
+        }
     }
 }
 

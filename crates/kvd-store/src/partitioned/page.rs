@@ -77,7 +77,7 @@ impl Handler for Page {
             let engine = at.storage().engine.clone();
 
             let store = StoreContext { epoch: engine.epoch(), now: at.storage().now() };
-            let part = blocking::run(move |awaited| request.read(&engine, store, awaited)).await??;
+            let part = blocking::run_metered(move |awaited| request.read(&engine, store, awaited)).await??;
             at.group.barrier(Receipt { reads: self.reads, ..receipt }).await.map(|()| part)
         };
         at.unless_moved(reading.await)
