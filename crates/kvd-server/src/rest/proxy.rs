@@ -263,8 +263,8 @@ pub(super) async fn proxy(
                 let has_length = response.body().size_hint().exact().is_some();
                 let bytes = if has_length { buffer_bytes(response.body(), RESPONSE_BUFFER_BYTES) } else { 0 };
 
-                // The response takes over the request's charge if it can. It would otherwise wait behind uploads, which the leader
-                // does not read until its responses have been read.
+                // The response takes over the request's charge if it can. It would otherwise wait behind uploads, which the
+                // leader does not read until its responses have been read.
                 charge.set(if bytes <= charge.bytes() { bytes } else { 0 });
                 charge.insist(bytes).await;
                 charge.end_growth();
