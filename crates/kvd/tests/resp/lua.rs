@@ -255,11 +255,7 @@ fn neither_a_swap_nor_the_pending_writes_of_a_script_evict_keys() {
     }
 
     assert_eq!(["SET k v", "DBSIZE"].map(|line| client.run_line(line)), ["OK", "(integer) 101"]);
-
-    // Another large script waits for the memory of the endless one.
-    client.send(&resp_request(&["EVAL", fill, "0"]));
-    while !is_waiting_for_memory(&server) {}
-    assert_eq!(connect(&server).run_line("DBSIZE"), "(integer) 101");
+    assert!(eval(&mut client, fill).ends_with("try again"));
 }
 
 #[test]
