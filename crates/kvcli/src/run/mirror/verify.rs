@@ -43,8 +43,8 @@ impl Location {
         })
     }
 
-    async fn has_mirror(&self) -> Result<bool, Stopped> {
-        self.open(Role::Source).await?.store().has_mirror().await
+    async fn has_mirror(&self, role: Role) -> Result<bool, Stopped> {
+        self.open(role).await?.store().has_mirror().await
     }
 }
 
@@ -110,7 +110,7 @@ async fn repair(
     comparison: &Comparison,
     accepts_loss: bool,
 ) -> Result<(), Failure> {
-    if source.has_mirror().await? {
+    if source.has_mirror(Role::Source).await? {
         let message = "the store in --from is the target of a mirror, so a repair could overwrite the mirror's source";
         return Err(Stopped::conflict(message, "check --from and --to; a repair changes the store in --to").into());
     }
@@ -138,7 +138,7 @@ async fn repair(
 
 /// Returns whether a repair replaces values that the target's own clients may have written. Only a mirror writes to its target.
 async fn may_lose_data(comparison: &Comparison, target: &Location) -> Result<bool, Stopped> {
-    Ok(comparison.overwritten() > 0 && !target.has_mirror().await?)
+    Ok(comparison.overwritten() > 0 && !target.has_mirror(Role::Target).await?)
 }
 
 async fn require_equal(comparison: &Comparison, target: &Location, was_repaired: bool) -> Result<(), Failure> {

@@ -26,7 +26,7 @@ use crate::run::mirror::target::{Claim, History};
 /// The size of the values at which they are imported.
 const IMPORT_BYTES: u64 = 4 << 20;
 
-const UNVERIFIED_KEYS_MAX: usize = 1 << 20;
+const UNVERIFIED_BYTES_MAX: usize = 128 << 20;
 
 const SNAPSHOT_BUFFER_BYTES: usize = 256 << 10;
 
@@ -37,6 +37,7 @@ pub(super) struct Copier {
     pub(super) large_keys: LargeKeys,
     /// The keys that were copied since they were last compared. Only a cut-over collects them.
     pub(super) unverified: Option<BTreeSet<Name>>,
+    unverified_bytes: usize,
 }
 
 impl Copier {
@@ -44,11 +45,23 @@ impl Copier {
     pub(super) async fn new(source: Primaries, mut target: Claim) -> Result<Copier, Stopped> {
         target.state.redis.get_or_insert_default().histories = history::read(&source).await?;
         let target_reader = Kvd::open(&target.reader, Role::Target).await?;
-        Ok(Copier { source, target, target_reader, large_keys: LargeKeys::default(), unverified: None })
+        Ok(Copier {
+            source,
+            target,
+            target_reader,
+            large_keys: LargeKeys::default(),
+            unverified: None,
+            unverified_bytes: 0,
+        })
     }
 
     pub(super) fn stores(&self) -> Pair<'_> {
         Pair { source: Store::Redis(&self.source), target: Store::Kvd(&self.target_reader) }
+    }
+
+    pub(super) fn take_unverified(&mut self) -> Vec<Name> {
+        self.unverified_bytes = 0;
+        self.unverified.iter_mut().flat_map(std::mem::take).collect()
     }
 
     /// Returns the ends of the primaries' histories. Fails if a primary has another history than at the start.
@@ -99,10 +112,14 @@ impl Copier {
     /// Gives the keys their current values, or deletes them. Returns the time that the large keys took.
     pub(super) async fn copy(&mut self, names: &[Name]) -> Result<Duration, Stopped> {
         if let Some(unverified) = &mut self.unverified {
-            unverified.extend(names.iter().filter(|name| !name.is_state_key()).cloned());
+            for name in names {
+                if !name.is_state_key() && unverified.insert(name.clone()) {
+                    self.unverified_bytes += 2 * size_of::<Name>() + name.key.len();
+                }
+            }
 
             // The next attempt applies the changes before it starts to collect keys.
-            if unverified.len() > UNVERIFIED_KEYS_MAX {
+            if self.unverified_bytes > UNVERIFIED_BYTES_MAX {
                 let error = anyhow!("the source has changed too many keys at once during the comparison");
                 return Err(Stopped::Temporarily(Failure::new(Exit::Limit, error)));
             }

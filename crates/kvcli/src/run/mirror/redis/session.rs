@@ -255,8 +255,8 @@ impl Session {
 
     /// Compares the keys that were copied since the last call. Copies those that differ, and returns their number.
     pub(super) async fn verify_copies(&mut self) -> Result<usize, Stopped> {
-        let names = self.copier.unverified.as_mut().map(std::mem::take).unwrap_or_default();
-        self.repair(&Vec::from_iter(names)).await
+        let names = self.copier.take_unverified();
+        self.repair(&names).await
     }
 
     async fn repair(&mut self, names: &[Name]) -> Result<usize, Stopped> {
