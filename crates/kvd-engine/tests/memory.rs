@@ -164,6 +164,29 @@ fn view_fails_once_its_versions_are_reclaimed() {
 }
 
 #[test]
+fn a_dispensable_view_does_not_make_the_store_refuse_a_write() {
+    let engine = Engine::open(Config { memory_bytes_max: 4 << 20, ..Config::default() });
+    let mut worker = engine.worker();
+    let count = (0..).take_while(|number| engine.execute(&mut worker, &set(*number, 1_000)).is_ok()).count();
+    for number in count - 50..count {
+        engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();
+    }
+
+    // The old versions stay below the share at which any view is revoked.
+    let view = engine.view().unwrap();
+    for number in 0..100 {
+        engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();
+    }
+    let large = set(count, 100_000);
+    assert!(matches!(engine.execute(&mut worker, &large), Err(Error::MemoryFull { .. })));
+    assert!(view.get(&engine, &mut worker, &key(0)).unwrap().is_some());
+
+    view.make_dispensable();
+    engine.execute(&mut worker, &large).unwrap();
+    assert!(matches!(view.get(&engine, &mut worker, &key(0)), Err(Error::SnapshotTooOld { .. })));
+}
+
+#[test]
 fn transactions_above_the_limit_are_rejected() {
     let engine = Engine::open(Config { transactions_max: 2, ..Config::default() });
     let first = engine.view().unwrap();

@@ -47,6 +47,7 @@ impl Checksums {
         let Some(view) = engine.view().ok().filter(|view| view.revision().0 == revision) else {
             return debug!(index, "skipped a checkpoint: its revision cannot be read");
         };
+        view.make_dispensable();
 
         let mut state = self.state();
         state.pending = Some((index, view));

@@ -318,12 +318,12 @@ impl Sequencer {
         }
     }
 
-    /// Revokes the oldest pin. Returns whether there was one.
-    pub(crate) fn revoke_oldest(&self) -> bool {
+    /// Revokes the oldest pin that `may_revoke` accepts. Returns whether there was one.
+    pub(crate) fn revoke_oldest(&self, may_revoke: impl Fn(&Pinned) -> bool) -> bool {
         let mut seq = self.enter();
-        let Some(oldest) = seq.state.pins.first() else { return false };
-        oldest.revoke();
-        seq.remove_pin(0);
+        let Some(at) = seq.state.pins.iter().position(|pinned| may_revoke(pinned)) else { return false };
+        seq.state.pins[at].revoke();
+        seq.remove_pin(at);
         true
     }
 

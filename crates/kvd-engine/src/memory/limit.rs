@@ -9,6 +9,7 @@
 //! 4. Flush the journal or wait for replication, which frees queued commits and versions whose removal was not durable yet.
 //! 5. Revoke the oldest transaction, if old versions exceed their share of the limit.
 //! 6. Evict a few keys at a time, if the policy allows it.
+//! 7. Revoke the views of background work, such as a checksum.
 //!
 //! If none of that is enough, the write is rejected. A write that would not fit even in an empty store is rejected
 //! first, with a non-retryable error, so that nothing is evicted in vain.
@@ -25,6 +26,7 @@ use crate::memory::{evict, version_gc};
 use crate::ordering;
 use crate::store::{Engine, EngineState, Worker};
 use crate::sync::yield_now;
+use crate::txn::pinned::Pinned;
 
 /// The amount of retired memory, in bytes, above which writers wait for reclamation.
 const RETIRED_BYTES_MAX: u64 = 256 << 20;
@@ -239,6 +241,10 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
             return Ok(());
         }
 
+        if fits_after_flush && store.sequencer.revoke_oldest(Pinned::is_dispensable) {
+            continue;
+        }
+
         // Other writers can have used the memory that the flush has freed, for commits that are now in flight themselves.
         let is_overtaken = fits_after_flush && store.sequencer.last() != flushed_revision;
         let may_help = if needed < LARGE_WRITE_BYTES { !keeps_versions(store) } else { !store.keeps_history() };
@@ -313,7 +319,7 @@ pub(super) fn drop_caches(store: &EngineState, worker: &mut Worker) -> bool {
 
 /// Revokes the oldest transaction if old versions exceed their share of the memory. Returns whether it did.
 pub(super) fn revoke_reader(store: &EngineState, memory: &Memory) -> bool {
-    memory.held > memory.max.max(store.memory_max.get()) / HELD_SHARE && store.sequencer.revoke_oldest()
+    memory.held > memory.max.max(store.memory_max.get()) / HELD_SHARE && store.sequencer.revoke_oldest(|_| true)
 }
 
 /// Records that a write is refused, and returns the error. The error of a store in a pool describes the whole pool.

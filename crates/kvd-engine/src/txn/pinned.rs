@@ -15,6 +15,8 @@ pub(crate) struct Pinned {
     pub(crate) is_transaction: bool,
     /// Set when the store discards the versions of this revision.
     revoked: AtomicBool,
+    /// Set for background work, which must not make the store refuse a write.
+    dispensable: AtomicBool,
 }
 
 impl Pinned {
@@ -26,7 +28,16 @@ impl Pinned {
             now: Now::default(),
             is_transaction,
             revoked: AtomicBool::new(false),
+            dispensable: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn make_dispensable(&self) {
+        self.dispensable.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
+    }
+
+    pub(crate) fn is_dispensable(&self) -> bool {
+        self.dispensable.load(Ordering::Relaxed) // Relaxed: the flag guards no other data
     }
 
     /// Invalidates the read point. Call this before discarding its versions, so that a reader that misses a version

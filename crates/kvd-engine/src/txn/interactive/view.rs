@@ -22,6 +22,11 @@ impl View {
         self.0.pinned.revision
     }
 
+    /// Lets the store discard this revision instead of refusing a write for lack of memory.
+    pub fn make_dispensable(&self) {
+        self.0.pinned.make_dispensable();
+    }
+
     /// Executes a read command. Fails with [`Error::SnapshotTooOld`] if the revision was discarded, and with
     /// [`Error::NotInTransaction`] for a write.
     pub fn execute(&self, engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
