@@ -59,6 +59,9 @@ const WORKER_BYTES: u64 = 1 << 20;
 /// A member keeps this much free for the copies of admitted writes in its Raft log, which no client is charged for.
 const LOG_COPIES_BYTES: u64 = 12 << 20;
 
+/// Up to this `memory.max`, all memory of the clients counts towards it.
+const UNEXEMPT_LIMIT_MAX: u64 = 8 << 20;
+
 /// A node with a small `memory.max` needs about this much for each partition, up to `NODE_BYTES_MAX` above that limit.
 const PARTITION_BYTES: u64 = 768 << 10;
 const NODE_BYTES_MAX: u64 = 176 << 20;
@@ -106,9 +109,18 @@ impl HeapSettings {
         Sizes { memory_max, bound, evictable, resident, held_elsewhere: 0 }
     }
 
+    /// Returns how much the clients may hold before they displace stored data. It is the part of the bound above `memory.max`
+    /// that the program and fragmentation do not need, so a loan leaves a nearly full store room for small writes.
+    fn exempt_bytes(&self) -> u64 {
+        let above_limit =
+            resident_bytes_max(self.memory_bytes_max, self.is_member).saturating_sub(self.memory_bytes_max);
+        let bytes_max = self.memory_bytes_max.saturating_sub(UNEXEMPT_LIMIT_MAX) / 2;
+        bytes_max.min(above_limit / 8 * 5)
+    }
+
     fn publish(&self, resident_bytes: u64) {
         let sizes = self.sizes(resident_bytes);
-        BUFFERS.exempt_requests(sizes.exempt_bytes() as u64);
+        BUFFERS.exempt_requests(self.exempt_bytes());
 
         let held_bytes: usize = budget::all().iter().map(|budget| budget.held()).sum();
         for budget in budget::all() {

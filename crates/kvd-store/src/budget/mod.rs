@@ -90,6 +90,8 @@ struct OwnLine<T>(T);
 /// The values that the clients read without the lock. They change rarely, and only under the lock.
 struct Published {
     turn_bytes: AtomicUsize,
+    /// The size of the shared part.
+    shared_bytes: AtomicUsize,
     /// The total above which a change of a charge can affect the state. It is 0 while every change can.
     quiet_bytes_max: AtomicUsize,
     is_contended: AtomicBool,
@@ -163,6 +165,7 @@ impl Budget {
     fn new(buffers: Buffers, process: &Arc<Process>) -> Budget {
         let published = Published {
             turn_bytes: TURN_BYTES_MAX.into(),
+            shared_bytes: (usize::MAX / 2).into(),
             quiet_bytes_max: 0.into(),
             is_contended: false.into(),
             is_near_bound: false.into(),
@@ -210,6 +213,11 @@ impl Budget {
     #[inline]
     pub fn turn_bytes(&self) -> usize {
         self.published.0.turn_bytes.load(Ordering::Relaxed) // Relaxed: the size guards no other data
+    }
+
+    /// Returns the size of the shared part.
+    pub fn shared_bytes(&self) -> usize {
+        self.published.0.shared_bytes.load(Ordering::Relaxed) // Relaxed: the size guards no other data
     }
 
     /// Returns whether the clients hold enough for the resident memory to change quickly.
@@ -436,7 +444,12 @@ impl Budget {
 
         // An unchanged value is not written, so that the readers keep the cache line.
         let published = &self.published.0;
-        for (value, new) in [(&published.turn_bytes, turn_bytes), (&published.quiet_bytes_max, quiet_bytes_max)] {
+        let values = [
+            (&published.turn_bytes, turn_bytes),
+            (&published.shared_bytes, shared_bytes),
+            (&published.quiet_bytes_max, quiet_bytes_max),
+        ];
+        for (value, new) in values {
             // Relaxed: only the holder of the lock writes these values.
             if value.load(Ordering::Relaxed) != new {
                 value.store(new, Ordering::Relaxed);

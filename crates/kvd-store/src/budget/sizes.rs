@@ -38,21 +38,12 @@ impl Sizes {
 
     /// Returns the memory that the clients share. They may also use the part of `memory.max` that is free.
     pub(super) fn shared_bytes(&self) -> usize {
-        self.shared_bytes_min().max(self.memory_max.saturating_sub(self.resident))
-    }
-
-    fn shared_bytes_min(&self) -> usize {
-        SHARED_BYTES_MIN + self.memory_max / SHARED_SHARE
+        let bytes_min = SHARED_BYTES_MIN + self.memory_max / SHARED_SHARE;
+        bytes_min.max(self.memory_max.saturating_sub(self.resident))
     }
 
     pub(super) fn assured_loan_bytes(&self) -> usize {
         LOAN_BYTES_MIN + self.memory_max / LOAN_SHARE
-    }
-
-    /// Returns how much the clients may hold before they displace stored data. A tiny store has no such allowance.
-    pub(crate) fn exempt_bytes(&self) -> usize {
-        let bytes_max = self.memory_max.saturating_sub(SHARED_BYTES_MIN) / 2;
-        bytes_max.min(self.shared_bytes_min() + self.assured_loan_bytes())
     }
 
     /// Returns these sizes for the borrower. It must leave room for the `running_bytes` of other clients, which may not have been

@@ -94,7 +94,7 @@ pub(crate) async fn list_partitions(
         after: None,
         rest: None,
         limit,
-        bytes_max: PAGE_BYTES.min(CLIENTS.stats().shared_bytes / BUDGET_SHARE).max(LONG_WORK_BYTES),
+        bytes_max: PAGE_BYTES.min(CLIENTS.shared_bytes() / BUDGET_SHARE).max(LONG_WORK_BYTES),
         has_meta: values != ListValues::None,
         has_values: values == ListValues::Full,
         reads: store.node.reads_of(cx.reads, partitions.len())?,

@@ -49,7 +49,7 @@ impl Store {
         let bytes = body_bytes.saturating_add(items * OVERHEAD_BYTES);
 
         let name = TransactionKey { id, owner: principal.owner() };
-        store.node.bindings.admit(name, bytes, TRANSACTIONS.stats().shared_bytes / 2, limits).await;
+        store.node.bindings.admit(name, bytes, TRANSACTIONS.shared_bytes() / 2, limits).await;
     }
 
     /// Notes that a request for a read-write transaction has arrived. Returns `None` unless this store holds the transaction.
