@@ -106,6 +106,21 @@ impl Mailboxes {
         self.share_bytes.load(Ordering::Relaxed) // Relaxed: this limit guards no other data
     }
 
+    fn message(&self, content: Content, receivers: usize) -> Arc<PushMessage> {
+        let bytes = size_of::<PushMessage>()
+            + match &content {
+                Content::Message(push) => push.bytes(),
+                Content::Line(line) => line.capacity(),
+                Content::Invalidation(key, _) | Content::Redirected(key) => key.as_ref().map_or(0, |key| key.len()),
+            };
+        let sums = [&self.buffers, &self.message_bytes];
+        Arc::new(PushMessage {
+            content,
+            bytes,
+            _counted: sums.map(|sum| Counted::new(sum, bytes + receivers * SLOT_BYTES)),
+        })
+    }
+
     /// Creates the mailbox of the connection `id`.
     pub(crate) fn create(&self, id: u64, waker: Waker, abort_handle: Option<AbortHandle>) -> Arc<Mailbox> {
         let (has_messages, is_closed) = Default::default();
@@ -165,6 +180,31 @@ impl Mailbox {
         self.sent(&self.take(usize::MAX));
     }
 
+    /// Replaces the queued invalidations with one that applies to all keys.
+    fn merge_invalidations(&self, mailboxes: &Mailboxes) {
+        let mut queue = locked(&self.queue);
+        let bytes_before: usize = queue.messages.iter().map(|message| message.bytes).sum();
+
+        // The merged message comes last, so that it also follows the responses that the replaced ones had to follow.
+        let mut has_own = false;
+        let mut has_redirected = false;
+        queue.messages.retain(|message| {
+            has_own |= matches!(message.content, Content::Invalidation(..));
+            has_redirected |= matches!(message.content, Content::Redirected(_));
+            matches!(message.content, Content::Message(_) | Content::Line(_))
+        });
+        if has_own {
+            queue.messages.push_back(mailboxes.message(Content::Invalidation(None, None), 1));
+        }
+        if has_redirected {
+            queue.messages.push_back(mailboxes.message(Content::Redirected(None), 1));
+        }
+        queue.messages.shrink_to(KEPT_SLOTS);
+
+        let bytes_after: usize = queue.messages.iter().map(|message| message.bytes).sum();
+        queue.bytes = queue.bytes + bytes_after - bytes_before;
+    }
+
     /// Stops accepting messages. Returns whether the mailbox was open.
     pub(crate) fn close(&self) -> bool {
         let queue = locked(&self.queue);
@@ -194,21 +234,9 @@ impl<'s> PushSender<'s> {
     /// Creates a push message for up to `receivers` connections.
     pub(crate) fn message(&self, content: Content, receivers: usize) -> Arc<PushMessage> {
         if self.excess_bytes() > 0 {
-            self.disconnect_slowest();
+            self.free_memory();
         }
-
-        let bytes = size_of::<PushMessage>()
-            + match &content {
-                Content::Message(push) => push.bytes(),
-                Content::Line(line) => line.capacity(),
-                Content::Invalidation(key, _) | Content::Redirected(key) => key.as_ref().map_or(0, |key| key.len()),
-            };
-        let sums = [&self.mailboxes.buffers, &self.mailboxes.message_bytes];
-        Arc::new(PushMessage {
-            content,
-            bytes,
-            _counted: sums.map(|sum| Counted::new(sum, bytes + receivers * SLOT_BYTES)),
-        })
+        self.mailboxes.message(content, receivers)
     }
 
     pub(crate) fn put(&mut self, mailbox: &Mailbox, message: Arc<PushMessage>) {
@@ -246,8 +274,10 @@ impl<'s> PushSender<'s> {
         (self.mailboxes.message_bytes.bytes() as usize).saturating_sub(self.mailboxes.share_bytes())
     }
 
+    /// Shrinks the largest backlogs until the messages fit in their share. A client whose backlog is mostly invalidations
+    /// empties its cache, and any other client is disconnected.
     #[cold]
-    fn disconnect_slowest(&self) {
+    fn free_memory(&self) {
         let bytes = Mailbox::bytes;
         let mut mailboxes: Vec<_> = locked(&self.mailboxes.all).iter().filter_map(Weak::upgrade).collect();
         mailboxes.sort_by_cached_key(|mailbox| Reverse((mailbox.is_closed(), bytes(mailbox))));
@@ -259,6 +289,13 @@ impl<'s> PushSender<'s> {
             if self.excess_bytes() <= soon_free {
                 break;
             }
+
+            let backlog_bytes = bytes(mailbox);
+            mailbox.merge_invalidations(self.mailboxes);
+            if bytes(mailbox) <= backlog_bytes / 2 {
+                continue;
+            }
+
             mailbox
                 .disconnect(self.mailboxes, "the memory for queued messages is full, and it had the largest backlog");
             soon_free += bytes(mailbox);

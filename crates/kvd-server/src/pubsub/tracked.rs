@@ -11,6 +11,7 @@
 //! - If NOLOOP suppresses an invalidation, the entry stays until the connection does send one.
 //! - When the table is full, evicting a key sends an invalidation.
 //! - After a database flush or missed commits, clients flush their caches. Entries stay, because some may be newer.
+//! - When the memory for messages is full, one invalidation of all keys replaces those that are queued for a client.
 //! - If a client is slow or the leader changes, the connection is closed, and the client flushes its cache.
 
 use std::collections::BTreeMap;

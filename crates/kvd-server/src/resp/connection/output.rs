@@ -66,7 +66,9 @@ impl Connection<'_> {
             self.send().await?;
             mailbox.sent(&messages);
             remaining = remaining.saturating_sub(messages.len());
-            if remaining == 0 || self.session.should_close {
+
+            // The queue can end early, if its invalidations were merged meanwhile.
+            if remaining == 0 || messages.is_empty() || self.session.should_close {
                 break;
             }
         }
