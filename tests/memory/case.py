@@ -32,6 +32,8 @@ class Case:
     errors: str | None = None
     # A Redis command that another client repeats, to give subscribers, watches or blocked clients something to receive.
     feed: str | None = None
+    # The most times that clients which read are fed. A watch that falls behind by more than its backlog ends, as documented.
+    feeds_max: int | None = None
     dataset: Dataset = Dataset.COMMON
     # Stalled clients stay connected for at least this long.
     stall_s: float = 0
@@ -43,6 +45,7 @@ class Options(TypedDict, total=False):
     responses: int
     errors: str
     feed: str
+    feeds_max: int
     dataset: Dataset
     stall_s: float
 

@@ -62,8 +62,12 @@ class Load:
         """Runs clients until each has all its responses, or has lost its connection."""
         tasks = [asyncio.create_task(self._run_client(Behaviour.READ)) for _ in range(clients)]
         if self._case.feed:
+
+            def is_fed(count: int) -> bool:
+                return count == self._case.feeds_max or all(task.done() for task in tasks[:clients])
+
             await self._settle()
-            tasks.append(asyncio.create_task(self._feed(lambda _: all(task.done() for task in tasks[:clients]))))
+            tasks.append(asyncio.create_task(self._feed(is_fed)))
 
         await self._wait_while_moving(tasks)
 

@@ -18,6 +18,7 @@ CONTROL = MACROS["CONTROL"]
 
 CBOR = {"Content-Type": "application/cbor"}
 NDJSON = {"Content-Type": "application/x-ndjson"}
+NEW_KEYS_WATCH = "/v1/watch?prefix=new"
 IN_TRANSACTION = {"Kvd-Tx": TRANSACTION_ID}
 LONG_HEADER = {"X-Padding": MACROS["LONG"]}
 
@@ -138,8 +139,8 @@ COMMANDS = [
 ]
 
 STREAMS = [
-    rest("get-watch-values", "GET /v1/watch", "/v1/watch?prefix=new", feed="set @new LONG", clients=100, responses=30),
-    rest("get-watch-control", "GET /v1/watch", "/v1/watch?prefix=new", feed="set @new CONTROL", clients=16, responses=1),
+    rest("get-watch-values", "GET /v1/watch", NEW_KEYS_WATCH, feed="set @new LONG", clients=100, responses=30),
+    rest("get-watch-control", "GET /v1/watch", NEW_KEYS_WATCH, feed="set @new CONTROL", feeds_max=2, clients=16, responses=2),
     rest("head-watch-pipeline", "HEAD /v1/watch", clients=100, depth=100),
     *route("all", "GET /v1/export", clients=8),
     *route("many", "GET /v1/export?prefix=w", clients=100),
