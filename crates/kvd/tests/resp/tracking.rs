@@ -184,6 +184,21 @@ fn eviction_from_the_tracking_table_sends_an_invalidation() {
 }
 
 #[test]
+fn invalidations_that_do_not_fit_in_memory_empty_the_cache_and_keep_the_connection() {
+    let server = Server::start_with(&["--set", "memory.max=64MiB"]);
+    let mut client = Caching::open(&server, "");
+    client.run(&["GET cached".to_owned()]);
+
+    // One command evicts more keys from the table than the queue of messages can name.
+    let keys: Vec<_> = (0..10_000).map(|number| format!("{number:0>1000}")).collect();
+    let command: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
+    assert_eq!(client.connection.command(&command).to_string(), "(integer) 0");
+
+    client.run(&["PING".to_owned()]);
+    assert!(client.cache.is_empty());
+}
+
+#[test]
 fn invalidations_are_redirected_until_the_target_disconnects() {
     let server = Server::start();
     let mut writer = RespConnection::open(server.resp_address());
