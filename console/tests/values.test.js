@@ -31,7 +31,7 @@ test("saving text changes only what was typed", async (t) => {
     ["unusual", "\n \t\0\x1b\u00a0\u2028\u0085\ufffde\u0301😀  ", "\n"],
     ["empty", "", "\n"],
   ];
-  await inTab(server, { failures: /416/ }, async (page) => {
+  await inTab(server, {}, async (page) => {
     for (const [key, value, newline] of cases) {
       await server.set(key, value, { "Content-Type": "Text/X-Odd; Charset=latin1" });
       await go(page, keyHash(key));

@@ -85,19 +85,40 @@ async function collectionOf(response) {
   return { bytes, offset: 0, size: collection.size, contentType: collection.type, collection, expiresAt, ...versionOf(response) };
 }
 
+/** @typedef {{ length?: number, revision?: number, signal?: AbortSignal }} ReadOptions */
+
+/**
+ * Asks for the type and size first, because the server counts an error if a collection is read as a string, or if a range of an
+ * empty value is read.
+ * @param {Place} place
+ * @param {ReadOptions} options
+ */
+async function readByType(place, { length = PART_BYTES, revision, signal }) {
+  const options = { query: { rev: revision }, signal };
+  const { headers } = await requestKey("k64", place, { ...options, method: "HEAD" }).catch((error) => {
+    if (hasStatus(error, 404)) throw error;
+    // A response to HEAD has no body, so only the failure of the following GET can give the reason.
+    return { headers: new Headers() };
+  });
+  if (headers.has("Kvd-Type")) return readMembers(place, { revision, signal }).then(collectionOf);
+
+  const range = headers.get("Content-Length") === "0" ? undefined : { Range: `bytes=0-${length - 1}` };
+  // The value can have become empty, and a proxy can have removed the length.
+  const response = await requestKey("k64", place, { ...options, headers: range }).catch(nullFor(416));
+  return valueOf(response ?? (await requestKey("k64", place, options)));
+}
+
 /**
  * Reads the start of a string, or the first page of a collection. Returns null if the key does not exist.
  * @param {Place} place
- * @param {{ length?: number, revision?: number, signal?: AbortSignal }} options
+ * @param {ReadOptions} options
  */
-export function readValue(place, { length = PART_BYTES, revision, signal } = {}) {
-  const options = { query: { rev: revision }, signal };
-  return requestKey("k64", place, { ...options, headers: { Range: `bytes=0-${length - 1}` } })
-    .catch(nullFor(416)) // An empty value has no first byte.
-    .then((response) => response ?? requestKey("k64", place, options))
-    .then(valueOf, (error) => {
+export function readValue(place, options = {}) {
+  return readByType(place, options)
+    .catch((error) => {
+      // The status is 409 if a value of another type has just replaced the key.
       if (!hasStatus(error, 409)) throw error;
-      return readMembers(place, { revision, signal }).then(collectionOf);
+      return readByType(place, options);
     })
     .catch(nullFor(404));
 }

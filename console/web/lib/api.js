@@ -1,7 +1,7 @@
 // Sends requests to the REST API with the user's token. The token is kept in sessionStorage until the tab closes.
 
 /** The server's root, which is below the origin if a reverse proxy serves kvd under a sub-path. */
-const ROOT = new URL("..", location.href);
+export const ROOT = new URL("..", location.href);
 
 /** The server's URL for kvcli, which needs the port. */
 export const SERVER_URL =
@@ -74,7 +74,8 @@ export async function request(path, { query = {}, ...init } = {}) {
   });
   if (response.ok) return response;
   if (response.status === 401 && token === getToken()) apiEvents.dispatchEvent(new Event("unauthenticated"));
-  const problem = response.headers.get("Content-Type")?.includes("json") ? await response.json() : {};
+  const hasProblem = init.method !== "HEAD" && response.headers.get("Content-Type")?.includes("json");
+  const problem = hasProblem ? await response.json() : {};
   throw new ApiError(
     response.status,
     problem.detail ?? `The server responded with status ${response.status}.`,
