@@ -86,8 +86,8 @@ test("folders, search and databases have URLs, and Back works", async (t) => {
 
     await go(page, "#nonsense/%%%?db=99&prefix=A");
     await sees(page, "Server");
-    await go(page, "#keys/%%%?db=99&prefix=A&compare=x");
-    await lists(page, ["a", "app/", "user:1", "user:2"]);
+    await go(page, "#keys/%%%?db=99&prefix=A&compare=x&delimiter=x");
+    await lists(page, ["a", "app/", "app/config/x", "app/name", "user:"]);
   });
 });
 

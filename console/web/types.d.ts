@@ -27,6 +27,8 @@ interface Route {
   type?: string;
   /** The revision that the open key is compared with. */
   revision?: number;
+  /** The channel or pattern that Live follows, with escapes. It is empty until one is chosen, and absent if Live shows keys. */
+  channel?: string;
 }
 
 /** One version of a value. `bytes` is the part that has been read, and starts at `offset`. */
@@ -96,6 +98,15 @@ interface Change {
   summary?: string;
 }
 
+/** A row of the Live view for channels. A row without a channel is a gap, and its text gives the reason. */
+interface Message {
+  time: number;
+  channel?: Bytes;
+  /** The start of the message, with escapes. */
+  text: string;
+  size?: number;
+}
+
 interface ViewProps {
   route: Route;
   info: Api.Info;
@@ -148,6 +159,7 @@ declare namespace Api {
     read_b64?: string[];
     write_b64?: string[];
     no_clear?: boolean;
+    subscribe?: string[];
     databases?: number[];
     expires_at_ms?: number | null;
   }
@@ -253,6 +265,22 @@ declare namespace Api {
       keys_omitted: number;
       client: string;
     }[];
+  }
+  interface Client {
+    id: number;
+    protocol: string;
+    address: string;
+    user: string;
+    name: string;
+    state: string;
+    command: string;
+    age_ms: number;
+    idle_ms: number;
+    memory_bytes: number;
+  }
+  interface Clients {
+    total: number;
+    clients: Client[];
   }
   interface Cluster {
     member: number | null;

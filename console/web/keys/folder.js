@@ -52,17 +52,20 @@ function permittedFolders({ prefix }, readable) {
  * @param {Route} route
  * @param {ViewProps["access"]} access
  * @param {number} writes
+ * @param {boolean} awaitsDelimiter Delays the listing, which would otherwise appear with the wrong folders first.
  */
-export function useFolder(route, access, writes) {
+export function useFolder(route, access, writes, awaitsDelimiter) {
   const nextUpdate = useRef(/** @type {ListingUpdate} */ ("refresh"));
   const [isLoadingMore, setIsLoadingMore] = useState(false);
   const { data, error, reload } = useRequest(
     /**
      * @param {AbortSignal} signal
      * @param {Listing} [previous]
-     * @returns {Promise<Listing>}
+     * @returns {Promise<Listing | undefined>}
      */
     async (signal, previous) => {
+      if (awaitsDelimiter) return undefined;
+
       const update = nextUpdate.current;
       nextUpdate.current = "refresh";
       if (isFiltered(route)) return (await import("./filter.js")).filterKeys(route, access, update, previous, signal);
@@ -74,7 +77,7 @@ export function useFolder(route, access, writes) {
       // A reload fetches as many entries as before, so that the list keeps its scroll position.
       return extend(route, { entries: [] }, previous?.entries.length || 1, signal);
     },
-    [route.db, toBase64Url(route.prefix), route.delimiter, route.pattern, route.type, access],
+    [route.db, toBase64Url(route.prefix), route.delimiter, route.pattern, route.type, access, awaitsDelimiter],
   );
   const load = (/** @type {ListingUpdate} */ update) => {
     nextUpdate.current = update;

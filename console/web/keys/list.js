@@ -2,6 +2,7 @@
 
 import { requestJson } from "../lib/api.js";
 import { EMPTY, escapeKey, startsWith, toBase64Url } from "../lib/bytes.js";
+import { setChosenDelimiter } from "../lib/delimiter.js";
 import { compact, count, plural } from "../lib/format.js";
 import { useRequest, useShortcuts } from "../lib/hooks.js";
 import { lazy } from "../lib/lazy.js";
@@ -10,6 +11,7 @@ import { PrefixField } from "../lib/prefix-field.js";
 import { KEY_TYPES, folderOf, href, isFiltered, navigate } from "../lib/route.js";
 import { databaseSize } from "../lib/stats.js";
 import { DatabaseSelect, KeyName, LoadError, withFields } from "../lib/widgets.js";
+import { useDetection } from "./detection.js";
 import { useFolder } from "./folder.js";
 import { Rows } from "./rows.js";
 
@@ -22,7 +24,8 @@ const DeleteFolderDialog = lazy(async () => (await import("./dialogs.js")).Delet
  */
 export function KeyList({ route, access, writes, onWrite, onCreate }) {
   const { db, prefix, delimiter } = route;
-  const { entries, search, error, isLoadingMore, reload, loadMore } = useFolder(route, access, writes);
+  const detection = useDetection(db, access);
+  const { entries, search, error, isLoadingMore, reload, loadMore } = useFolder(route, access, writes, detection.isPending);
   const stats = useRequest((signal) => requestJson("stats", { signal }), [writes], 10_000).data;
   const [dialog, setDialog] = useState("");
   // Set when the next list that appears should take the keyboard focus.
@@ -43,7 +46,14 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
   useShortcuts({ n: () => newKey && setDialog("new"), ArrowDown: focusRows });
 
   const keyCount = (/** @type {number} */ number) => stats && databaseSize(stats, number).keys;
-  const onDelimiter = (/** @type {FieldEvent} */ event) => navigate({ ...route, delimiter: event.currentTarget.value });
+  const onDelimiter = (/** @type {FieldEvent} */ { currentTarget: { value } }) => {
+    setChosenDelimiter(db, value);
+    navigate({ ...route, delimiter: value });
+  };
+  const refresh = () => {
+    detection.reload();
+    reload();
+  };
   // Deleting a folder opens its parent, where the result is shown until the user leaves.
   const [deletion, setDeletion] = useState({ listing: "", message: "" });
   const listingOf = (/** @type {Bytes} */ bytes) => `${db}/${toBase64Url(bytes)}`;
@@ -64,15 +74,15 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
       <${Filter} route=${route} />
       <div class="bar">
         <${DatabaseSelect} databases=${access.databases} db=${db}
-          onChange=${(/** @type {number} */ to) => navigate({ db: to, delimiter })}
+          onChange=${(/** @type {number} */ to) => navigate({ db: to })}
           label=${(/** @type {number} */ number) => (keyCount(number) ? ` (${compact(keyCount(number))})` : "")} />
         <select aria-label="Folder separator" value=${delimiter} onChange=${onDelimiter}>
           <option value="/">Folders by /</option><option value=":">Folders by :</option><option value="">No folders</option>
         </select>
-        <button class="right" onClick=${reload}>Refresh</button>
+        <button class="right" onClick=${refresh}>Refresh</button>
       </div>
       <${Path} route=${route} folder=${folder} />
-      <${LoadError} error=${error} />
+      <${LoadError} error=${error ?? detection.error} />
       ${deletion.message && html`<p class="notice" role="status">${deletion.message}</p>`}
       ${
         entries?.length

@@ -9,7 +9,7 @@ export const RETRY_MS = 2000;
  * Calls `load` now, whenever `inputs` change, and `everyMs` after each response while the tab is visible. A new call aborts the
  * previous one. If the server is unavailable, the last data is kept and the call is retried.
  * @template T
- * @param {(signal: AbortSignal, previous?: T) => Promise<T>} load
+ * @param {(signal: AbortSignal, previous?: T) => Promise<T | undefined>} load
  * @param {unknown[]} inputs
  * @param {number} [everyMs]
  * @returns {{ data?: T, error?: Error, reload: () => void }}

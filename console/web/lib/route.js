@@ -1,6 +1,7 @@
 // Keeps the view and the selection in the URL's fragment, as in #keys/BASE64URL?db=1, so that links and Back work.
 
 import { EMPTY, compare, fromBase64, toBase64Url } from "./bytes.js";
+import { DELIMITERS, defaultDelimiter, delimiterEvents } from "./delimiter.js";
 import { useListener } from "./hooks.js";
 import { useMemo, useState } from "./preact.js";
 
@@ -46,23 +47,26 @@ function parse(hash, defaultDb) {
   const [view, encodedKey] = path.split("/");
   const query = new URLSearchParams(search);
   const key = decodeKey(encodedKey);
-  const delimiter = ["/", ":", ""].find((known) => known === query.get("delimiter")) ?? "/";
-  const prefix = decodeKey(query.get("prefix")) ?? folderOf(key ?? EMPTY, delimiter);
   const db = /^(\d|1[0-5])$/.test(query.get("db") ?? "") ? Number(query.get("db")) : key ? 0 : defaultDb;
+  const delimiter = DELIMITERS.find((known) => known === query.get("delimiter")) ?? defaultDelimiter(db);
+  const prefix = decodeKey(query.get("prefix")) ?? folderOf(key ?? EMPTY, delimiter);
   const pattern = query.get("match") ?? undefined;
   const type = Object.keys(KEY_TYPES).find((known) => known === query.get("type"));
-  return { view, db, key, prefix, delimiter, pattern, type, revision: Number(query.get("compare")) || undefined };
+  const revision = Number(query.get("compare")) || undefined;
+  const channel = query.get("channel") ?? undefined;
+  return { view, db, key, prefix, delimiter, pattern, type, revision, channel };
 }
 
 /** @param {Partial<Route>} route */
-export function href({ view = "keys", db, key, prefix, delimiter = "/", pattern, type, revision }) {
+export function href({ view = "keys", db = 0, key, prefix, delimiter = defaultDelimiter(db), pattern, type, revision, channel }) {
   const query = new URLSearchParams();
   if (db) query.set("db", String(db));
   if (prefix && compare(prefix, folderOf(key ?? EMPTY, delimiter))) query.set("prefix", encodeKey(prefix));
-  if (delimiter !== "/") query.set("delimiter", delimiter);
+  if (delimiter !== defaultDelimiter(db)) query.set("delimiter", delimiter);
   if (pattern) query.set("match", pattern);
   if (type) query.set("type", type);
   if (revision) query.set("compare", String(revision));
+  if (channel !== undefined) query.set("channel", channel);
   return `#${view}${key ? `/${encodeKey(key)}` : ""}${query.size ? `?${query}` : ""}`;
 }
 
@@ -76,5 +80,9 @@ export const navigate = (route, how = "assign") => location[how](href(route));
 export function useRoute(defaultDb) {
   const [hash, setHash] = useState(location.hash);
   useListener(window, "hashchange", () => setHash(location.hash));
-  return useMemo(() => parse(hash, defaultDb), [hash, defaultDb]);
+
+  const [delimiterChanges, setDelimiterChanges] = useState(0);
+  useListener(delimiterEvents, "change", () => setDelimiterChanges((count) => count + 1));
+
+  return useMemo(() => parse(hash, defaultDb), [hash, defaultDb, delimiterChanges]);
 }
