@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { button, download, editor, go, keyHash, listed, region, sees } from "./support/browser.js";
+import { send } from "./support/members.js";
 import { review } from "./support/review.js";
 import { eventually, startCluster } from "./support/server.js";
 import { inTab } from "./support/suite.js";
@@ -12,7 +13,7 @@ import { inTab } from "./support/suite.js";
 const failures = /503|net::ERR_/;
 
 /**
- * Uses the Live, Keys and Overview views.
+ * Uses the Live, Keys, Memory and Overview views.
  * @param {import("playwright-core").Page} page
  * @param {import("./support/server.js").Server} writer
  */
@@ -22,6 +23,14 @@ async function useEveryView(page, writer) {
   const names = [..."abcdefgh"];
   for (const name of names) await writer.set(`dir/${name}`, "first");
   await sees(page, "8 changes");
+
+  await go(page, "#live?channel=news");
+  await sees(page, "Following");
+  await send(writer, "PUBLISH", "news", "hello");
+  await sees(region(page, "Messages"), "hello");
+
+  await go(page, "#memory");
+  await sees(page, "8 keys with 80 B");
 
   await go(page, keyHash("dir/c"));
   await eventually(async () => assert.deepEqual(await listed(page), names));

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { button, editor, keyHash, region, sees } from "./support/browser.js";
-import { add, clickInRow, failures, open, rows, send, shows, startsWith } from "./support/members.js";
+import { add, clickInRow, open, rows, send, shows, startsWith } from "./support/members.js";
 import { review } from "./support/review.js";
 import { eventually, startServer, startWithTokens } from "./support/server.js";
 import { inTab } from "./support/suite.js";
@@ -21,7 +21,7 @@ test("every type is listed and shown as text", async (t) => {
     ["zset", { value: "ada", score: "-inf" }, ["0", "ada", "-inf"]],
   ];
   for (const [type, member] of cases) await add(server, `my-${type}`, type, [member]);
-  await inTab(server, { failures }, async (page) => {
+  await inTab(server, {}, async (page) => {
     for (const [type, , cells] of cases) {
       await open(page, `my-${type}`);
       await shows(page, [cells]);
@@ -40,7 +40,7 @@ test("a long list is shown in pages, and can be compared and deleted", async (t)
   const jobs = Array.from({ length: 250 }, (_, index) => ({ value: `job ${index}` }));
   const { revision } = await (await add(server, "jobs", "list", jobs)).json();
   await server.request("pop/jobs", { method: "POST" });
-  await inTab(server, { hash: keyHash("jobs"), failures }, async (page) => {
+  await inTab(server, { hash: keyHash("jobs") }, async (page) => {
     await sees(page, "1 to 100 of 249 elements");
     await button(page, "Next").click();
     await sees(page, "101 to 200 of");
@@ -81,7 +81,7 @@ test("members can be searched and reversed", async (t) => {
   await send(server, "ZADD", "scores", 1, "ada", 3, "cy", 2, "adam");
   await send(server, "HSET", "user", "name", "Ada", "city", "Zürich", "age", "36");
   await add(server, "user", "hash", [{ field: "photo", value_b64: "Af8C" }]);
-  await inTab(server, { failures }, async (page) => {
+  await inTab(server, {}, async (page) => {
     const search = page.getByRole("searchbox");
     await open(page, "jobs");
     await page.getByLabel("Order").selectOption("End first");
@@ -147,7 +147,7 @@ test("the table fills its panel, and a long value leaves the other columns alone
     "zset",
     [...fields, { value: biography }].map(({ value }, index) => ({ value, score: 5000 - index * 7.5 })),
   );
-  await inTab(server, { failures, context: { viewport: { width: 1280, height: 1000 } } }, async (page) => {
+  await inTab(server, { context: { viewport: { width: 1280, height: 1000 } } }, async (page) => {
     await open(page, "user");
     const panel = await region(page, "Members").evaluate((element) => ({
       height: element.clientHeight,
@@ -182,7 +182,7 @@ test("a token that can only read sees everything, but no controls that write", a
   await send(server, "XGROUP", "CREATE", "app:stream", "mail", 0);
   await send(server, "XREADGROUP", "GROUP", "mail", "worker", "STREAMS", "app:stream", ">");
   const token = await server.kvd("token", "create", "reader", "--read=app:");
-  await inTab(server, { token, failures }, async (page) => {
+  await inTab(server, { token }, async (page) => {
     const buttons = async () => (await page.locator(".content button").allTextContents()).join();
     for (const type of ["set", "list", "zset", "hash"]) {
       await open(page, `app:${type}`);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { button, sees } from "./support/browser.js";
-import { add, clickInRow, failures, fill, open, rows, send, startsWith, submit } from "./support/members.js";
+import { add, clickInRow, fill, open, rows, send, startsWith, submit } from "./support/members.js";
 import { startServer } from "./support/server.js";
 import { inTab } from "./support/suite.js";
 
@@ -22,7 +22,7 @@ test("a list with a million elements", async (t) => {
     );
   }
 
-  await inTab(server, { failures }, async (page) => {
+  await inTab(server, {}, async (page) => {
     await open(page, "jobs");
     await sees(page, "1 to 100 of 1,000,000 elements");
     assert.equal((await rows(page)).length, 100);

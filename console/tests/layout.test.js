@@ -68,5 +68,9 @@ test("every view is accessible in every layout", async (t) => {
     await go(page, "#server");
     await sees(page, "memory.max");
     await review(page, "server");
+
+    // This is the narrowest window in which the header has one row.
+    await page.setViewportSize({ width: 701, height: 740 });
+    assert.equal(await page.locator("header").evaluate((header) => header.scrollWidth - header.clientWidth), 0);
   });
 });

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { button, keyHash, region, sees } from "./support/browser.js";
-import { add, clickInRow, failures, field, fill, open, send, shows, startsWith, submit } from "./support/members.js";
+import { add, clickInRow, field, fill, open, send, shows, startsWith, submit } from "./support/members.js";
 import { review } from "./support/review.js";
 import { startCluster, startServer } from "./support/server.js";
 import { inTab } from "./support/suite.js";
@@ -47,7 +47,7 @@ test("every type is created with its members and its expiry, but never over an e
     ],
     ["Stream", [{ ID: "7-1", Field: "a", Value: "1" }, { Field: "b" }], ["XRANGE", "-", "+"], [["7-1", ["a", "1", "b", ""]]]],
   ];
-  await inTab(server, { failures }, async (page) => {
+  await inTab(server, {}, async (page) => {
     for (const [type, [first, second], [command, ...args], expected] of cases) {
       await button(page, "New key").click();
       await page.getByLabel("Data type").selectOption(type);
@@ -83,7 +83,7 @@ test("an edit keeps binary bytes, line endings and both expiries", async (t) => 
   await add(server, "hash", "hash", [{ field_b64: "/w==", value_b64: "AP8NXA==", expires_at_ms: expiry }]);
   await add(server, "set", "set", [{ value: "\ufeffone\r\ntwo" }]);
   for (const key of ["hash", "set"]) await send(server, "PEXPIREAT", key, expiry + 1);
-  await inTab(server, { failures }, async (page) => {
+  await inTab(server, {}, async (page) => {
     await open(page, "hash");
     await button(page, "Edit").click();
     assert.equal(await field(page, "Value").inputValue(), "\\x00\\xff\\x0d\\\\");
@@ -111,7 +111,7 @@ test("an edit keeps binary bytes, line endings and both expiries", async (t) => 
 test("only a change to the same field is a conflict", async (t) => {
   const server = await startServer(t);
   await send(server, "HSET", "user", "name", "Ada", "visits", "1");
-  await inTab(server, { hash: keyHash("user"), failures: /409|412/ }, async (page) => {
+  await inTab(server, { hash: keyHash("user"), failures: /412/ }, async (page) => {
     await clickInRow(page, "name", "Edit");
     await send(server, "HINCRBY", "user", "visits", 1);
     await fill(page, { Value: "Grace" });
@@ -171,7 +171,7 @@ test("scores are compared exactly, and an expired key is not created again", asy
   const server = await startServer(t);
   await send(server, "ZADD", "scores", "0.1", "ada", "1e300", "bob", "inf", "cy");
   await send(server, "EXPIRE", "scores", 3600);
-  await inTab(server, { hash: keyHash("scores"), failures }, async (page) => {
+  await inTab(server, { hash: keyHash("scores") }, async (page) => {
     for (const [index, name] of ["ada", "bob"].entries()) {
       await clickInRow(page, name, "Edit");
       await fill(page, { Score: `-${index + 1}` });
@@ -201,7 +201,7 @@ test("an element of a busy list is found after it has moved, and is never mistak
   const elements = () => send(server, "LRANGE", "queue", 0, -1);
   await send(server, "RPUSH", "queue", "a", "b", "c", "twin", "d", "twin");
   await send(server, "RPUSH", "long", ...Array.from({ length: 150 }, (_, index) => `job ${index % 140}`));
-  await inTab(server, { hash: keyHash("queue"), failures }, async (page) => {
+  await inTab(server, { hash: keyHash("queue") }, async (page) => {
     await clickInRow(page, "b", "Edit");
     await send(server, "LPOP", "queue");
     await fill(page, { Value: "B" });
@@ -247,7 +247,7 @@ test("an element of a busy list is found after it has moved, and is never mistak
 
 test("members are edited in another database of a partitioned store", async (t) => {
   const [, , node] = await startCluster(t, "--partitions", "2");
-  await inTab(node, { hash: "#keys?db=3", failures }, async (page) => {
+  await inTab(node, { hash: "#keys?db=3" }, async (page) => {
     await button(page, "New key").click();
     await page.getByLabel("Data type").selectOption("Hash");
     await fill(page, { Key: "user", Field: "name", Value: "Ada" });

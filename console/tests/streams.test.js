@@ -4,12 +4,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { button, keyHash, region, sees } from "./support/browser.js";
-import { add, clickInRow, failures, fill, rows, send, startsWith, submit } from "./support/members.js";
+import { add, clickInRow, fill, rows, send, startsWith, submit } from "./support/members.js";
 import { review } from "./support/review.js";
 import { eventually, startServer } from "./support/server.js";
 import { inTab } from "./support/suite.js";
 
-const options = { hash: keyHash("orders"), failures, context: { timezoneId: "Europe/Zurich" } };
+const options = { hash: keyHash("orders"), context: { timezoneId: "Europe/Zurich" } };
 
 /** @param {number} number The entries are a second apart, starting at 13:00 in Zürich. */
 const idOf = (number) => `${Date.UTC(2025, 0, 15, 12, 0, number)}-0`;
@@ -28,11 +28,34 @@ async function startWithOrders(t) {
   return server;
 }
 
+/**
+ * Checks that a phone shows every button of the tables completely, without scrolling sideways.
+ * @param {import("playwright-core").Page} page
+ */
+async function assertButtonsFit(page) {
+  await page.setViewportSize({ width: 360, height: 740 });
+  const buttons = await page.locator(".members td button").evaluateAll((all) =>
+    all.map((one) => {
+      const box = one.getBoundingClientRect();
+      const panel = /** @type {Element} */ (one.closest(".members")).getBoundingClientRect();
+      return { name: one.textContent, fits: box.left >= panel.left && box.right <= panel.right };
+    }),
+  );
+  await page.setViewportSize({ width: 1280, height: 800 });
+
+  assert.ok(buttons.length > 0);
+  assert.deepEqual(
+    buttons.filter(({ fits }) => !fits),
+    [],
+  );
+}
+
 test("entries have times, and their pages stay in place while the stream grows", async (t) => {
   const server = await startWithOrders(t);
   await inTab(server, options, async (page) => {
     await startsWith(page, [["2025-01-15 13:04:09.000", idOf(249), "#249", "paid"]]);
     await review(page, "stream");
+    await assertButtonsFit(page);
     await send(server, "XADD", "orders", idOf(250), "order", "#250");
     await button(page, "Next").click();
     await startsWith(page, [["2025-01-15 13:02:29.000", idOf(149), "#149", "paid"]]);
@@ -56,7 +79,7 @@ test("entries have times, and their pages stay in place while the stream grows",
 
 test("a new entry needs an ID above the last one", async (t) => {
   const server = await startWithOrders(t);
-  await inTab(server, { ...options, failures: /409|400/ }, async (page) => {
+  await inTab(server, { ...options, failures: /400/ }, async (page) => {
     await button(page, "Add entry").click();
     await fill(page, { ID: "1-1", Field: "note", Value: '{"late":true}' });
     await button(page, "Add").click();
@@ -97,6 +120,7 @@ test("groups show their lag, consumers and pending entries", async (t) => {
     await button(page, "Next").click();
     await hasRow(`${idOf(100)}2025-01-15 13:01:40.000`, "<b>worker-2</b>");
     await review(page, "stream-groups");
+    await assertButtonsFit(page);
     await button(page, "View").first().click();
     await sees(region(page, "order"), "#100");
     await button(page, "Close").click();

@@ -11,16 +11,39 @@ import { href, navigate, useRoute } from "./lib/route.js";
 import { Dialog, Facts } from "./lib/widgets.js";
 import { SignIn, signOut, useSession } from "./session.js";
 
+/** @typedef {(access: ViewProps["access"]) => boolean} Permission */
+
+/** @type {Permission} */
+const readsKeys = (access) => access.readable.length > 0;
+
+/** @type {{ view: string, title: string, View: unknown, isAllowed?: Permission }[]} */
 const VIEWS = [
   { view: "overview", title: "Overview", View: lazy(async () => (await import("./overview/view.js")).OverviewView) },
-  { view: "keys", title: "Keys", View: KeysView, needsKeys: true },
-  { view: "live", title: "Live", View: lazy(async () => (await import("./live/view.js")).LiveView), needsKeys: true },
+  { view: "keys", title: "Keys", View: KeysView, isAllowed: readsKeys },
+  {
+    view: "live",
+    title: "Live",
+    View: lazy(async () => (await import("./live/view.js")).LiveView),
+    isAllowed: (access) => readsKeys(access) || Boolean(access.whoami?.subscribe?.length),
+  },
   { view: "server", title: "Server", View: lazy(async () => (await import("./server/view.js")).ServerView) },
-  { view: "cli", title: "CLI", View: lazy(async () => (await import("./cli/view.js")).CliView), needsKeys: true },
+  { view: "cli", title: "CLI", View: lazy(async () => (await import("./cli/view.js")).CliView), isAllowed: readsKeys },
+  {
+    view: "memory",
+    title: "Memory",
+    View: lazy(async () => (await import("./memory/view.js")).MemoryView),
+    isAllowed: readsKeys,
+  },
+  {
+    view: "clients",
+    title: "Clients",
+    View: lazy(async () => (await import("./clients/view.js")).ClientsView),
+    isAllowed: (access) => access.isAdmin,
+  },
 ];
 
 const SHORTCUTS = {
-  "Switch views": "1 – 5",
+  "Switch views": "1 – 7",
   "Search by prefix": "/",
   "Filter by pattern": "f",
   "Move through the list": "↑ ↓",
@@ -38,7 +61,7 @@ function App() {
   const { needsToken, onSignIn, info, access, health, error, unreachableSince } = useSession();
   const route = useRoute(access.databases[0]);
   const [showsHelp, setShowsHelp] = useState(false);
-  const views = VIEWS.filter(({ needsKeys }) => !needsKeys || !access.whoami || access.readable.length);
+  const views = VIEWS.filter(({ isAllowed }) => !isAllowed || !access.whoami || isAllowed(access));
   const current = views.find(({ view }) => view === (route.view || "keys")) ?? views[0];
   const { db } = route;
 
@@ -67,7 +90,7 @@ function App() {
           : "Health unknown";
   const dot = needsToken || !(health || error) ? "dot unknown" : isUnhealthy || error ? "dot down" : "dot";
   const shortcuts = Object.entries(SHORTCUTS).map(([action, keys]) => [action, html`<kbd>${keys}</kbd>`]);
-  const isReady = info && (access.whoami || !current.needsKeys);
+  const isReady = info && (access.whoami || !current.isAllowed);
   return html`
     <header>
       <span class="logo">kvd</span>

@@ -10,9 +10,6 @@ import { eventually } from "./server.js";
  * @typedef {import("./server.js").Server} Server
  */
 
-/** The console learns that a key holds a collection from the 409 response to reading it as a string. */
-export const failures = /409/;
-
 /**
  * @param {Server} server
  * @param {string} path
@@ -32,7 +29,7 @@ export const add = (server, key, type, members) => post(server, `add/${key}`, { 
 /**
  * Runs a Redis command as another client.
  * @param {Server} server
- * @param {(string | number)[]} command
+ * @param {(string | number | { base64: string })[]} command
  */
 export const send = async (server, ...command) => (await (await post(server, "redis", command)).json()).result;
 

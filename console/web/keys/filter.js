@@ -1,6 +1,7 @@
 // Finds the keys that match a pattern and a type with SCAN. The user starts each step, which does bounded work.
 
-import { compare, fromBinary, toBinary, unescapeKey, utf8 } from "../lib/bytes.js";
+import { compare, fromBinary, toBinary } from "../lib/bytes.js";
+import { escapeGlob, parseGlob } from "../lib/glob.js";
 import { pipeline, redis } from "../lib/redis.js";
 
 /** A step ends when it has found this many keys, or when the server has visited about `STEP_VISITS` keys. */
@@ -13,20 +14,11 @@ const COUNT_MAX = 10_000;
 
 const DESCRIBED_KEYS_MAX = 500;
 
-/** @param {Bytes} bytes */
-const escapeGlob = (bytes) => toBinary(bytes).replace(/[*?[\]\\]/g, "\\$&");
-
 /**
  * Returns the glob for the route's prefix followed by its pattern, with one character for each byte.
  * @param {Route} route
  */
-function globOf({ prefix, pattern }) {
-  // A pattern has the escapes of keys. Any other backslash makes the next character literal, as in Redis.
-  const glob = toBinary(utf8(pattern || "*")).replace(/\\(x[\da-fA-F]{2}|.?)/gs, (escape) =>
-    /^\\(x..|n|t)$/.test(escape) ? escapeGlob(unescapeKey(escape)) : escape,
-  );
-  return escapeGlob(prefix) + glob;
-}
+const globOf = ({ prefix, pattern }) => escapeGlob(prefix) + parseGlob(pattern || "*");
 
 /**
  * Adds the type and the expiry to each key, and drops the keys that are gone or no longer have the wanted type.

@@ -115,7 +115,7 @@ function MemberPages(props) {
       }
     </div>
     <${LoadError} error=${error} />
-    <section ref=${panel} class="panel members" aria-label="Members" aria-busy=${isLoading} tabindex="0">
+    <section ref=${panel} class="panel members ${type}" aria-label="Members" aria-busy=${isLoading} tabindex="0">
       ${table || (!error && html`<p class="quiet">${isLoading ? "Loading…" : emptyText}</p>`)}
     </section>
     <div class="bar">

@@ -1,4 +1,4 @@
-// The search field of the Keys and Live views.
+// The search field of the Keys, Live and Memory views.
 
 import { compare, escapeKey, toBase64Url, unescapeKey } from "./bytes.js";
 import { useShortcuts } from "./hooks.js";

@@ -1,9 +1,10 @@
-// Follows /v1/watch. It uses fetch, because EventSource cannot send a token.
+// Follows the changes of keys through /v1/watch.
 
 import { ApiError, hasStatus, request } from "../lib/api.js";
 import { fromBase64, keyOf, toBase64Url, utf8 } from "../lib/bytes.js";
 import { RETRY_MS } from "../lib/hooks.js";
 import { describeEdit } from "../lib/members.js";
+import { serverEvents } from "./events.js";
 
 const PREVIEW_BYTES = 120;
 const PREVIEW_EDITS = 5;
@@ -14,29 +15,6 @@ function summaryOf({ type, edits = [] }) {
   // The patch has no edits of members if it changed only the expiry or the groups of a stream.
   const text = shown.slice(0, PREVIEW_EDITS).map(describeEdit).join("; ") || edits.map(({ name }) => name).join(", ");
   return `${type}: ${text || "expiry changed"}${shown.length > PREVIEW_EDITS ? "; …" : ""}`;
-}
-
-/**
- * Yields the fields of each server-sent event.
- * @param {Response} response
- */
-async function* serverEvents(response) {
-  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
-  /** @type {Record<string, string>} */
-  let fields = {};
-  let unfinished = "";
-  for (let chunk; (chunk = (await reader?.read())?.value) !== undefined;) {
-    const lines = chunk.split("\n");
-    lines[0] = unfinished + lines[0];
-    unfinished = lines.pop() ?? "";
-    for (const line of lines) {
-      if (line) fields[line.slice(0, line.indexOf(":"))] = line.slice(line.indexOf(":") + 2);
-      else {
-        yield fields;
-        fields = {};
-      }
-    }
-  }
 }
 
 /**
@@ -61,14 +39,14 @@ const changesOf = ({ revision, partition, events }) =>
 /**
  * Reports changes until `signal` aborts. After an interruption it resumes at the last position, or else reports a gap.
  * @param {Place} place
- * @param {{ signal: AbortSignal, onChanges: (changes: Change[]) => void, onStatus: (status: string) => void }} options
+ * @param {import("./feed.js").Listener<Change>} listener
  */
-export async function watch({ db, key }, { signal, onChanges, onStatus }) {
+export async function watch({ db, key }, { signal, onRows, onStatus }) {
   let position = "";
   let store = "";
   const reportGap = () => {
     position = "";
-    onChanges([{ time: Date.now(), op: "gap" }]);
+    onRows([{ time: Date.now(), op: "gap" }]);
   };
   while (!signal.aborted) {
     try {
@@ -79,7 +57,7 @@ export async function watch({ db, key }, { signal, onChanges, onStatus }) {
       onStatus("Watching");
       for await (const { id, event, data } of serverEvents(response)) {
         position = id ?? position;
-        if (event === "commit") onChanges(changesOf(JSON.parse(data)));
+        if (event === "commit") onRows(changesOf(JSON.parse(data)));
         if (event === "lagged") reportGap();
       }
       onStatus("Reconnecting…");

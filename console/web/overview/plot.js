@@ -32,7 +32,34 @@ function axisTop(highest, isBytes) {
 }
 
 /**
- * Computes the axes, and the points of each series. A missing value has no point.
+ * Splits a line at its missing points, so that it has a gap where nothing was measured.
+ * @param {(number[] | null)[]} points
+ */
+function segmentsOf(points) {
+  /** @type {number[][][]} */
+  const segments = [];
+  for (const [index, point] of points.entries()) {
+    if (!point) continue;
+    if (!points[index - 1]) segments.push([]);
+    segments[segments.length - 1].push(point);
+  }
+  return segments;
+}
+
+/** @param {number[][]} points */
+const area = (points) => html`<polygon points="${points[0][0]},${EXTENT} ${points.join(" ")} ${points.at(-1)?.[0]},${EXTENT}" />`;
+
+/**
+ * A single point is drawn as a dot, which is a line of length zero with round ends.
+ * @param {number[][]} points
+ */
+const line = (points) =>
+  points.length > 1
+    ? html`<polyline points=${points.join(" ")} />`
+    : html`<polyline class="point" points="${points.join()} ${points.join()}" />`;
+
+/**
+ * Computes the axes, and the segments of each series.
  * @param {Chart} chart
  * @param {Api.Sample[]} samples
  */
@@ -42,12 +69,13 @@ function layOut({ series, max, isBytes }, samples) {
   const start = Math.min(samples.at(0)?.time_ms ?? end, end - SPAN_MIN_MS);
   const top = max ?? axisTop(Math.max(1, ...readers.flatMap((read) => samples.map((sample) => read(sample) ?? 0))), isBytes);
   const xOf = (/** @type {Api.Sample} */ sample) => Math.round((EXTENT * (sample.time_ms - start)) / (end - start));
-  const lines = readers.map((read) =>
-    samples.flatMap((sample) => {
+  const lines = readers.map((read) => {
+    const points = samples.map((sample) => {
       const value = read(sample);
-      return value === null ? [] : [[xOf(sample), Math.round(EXTENT * (1 - value / top))]];
-    }),
-  );
+      return value === null ? null : [xOf(sample), Math.round(EXTENT * (1 - value / top))];
+    });
+    return segmentsOf(points);
+  });
   return { start, end, top, xOf, lines };
 }
 
@@ -62,7 +90,6 @@ export function Plot({ chart, samples, note, isStale }) {
   };
   const hovered = pointer === null ? undefined : samples.find((sample) => xOf(sample) >= pointer);
   const sample = hovered ?? (isStale ? undefined : samples.at(-1));
-  const [filled] = lines;
 
   return html`
     <${Card} title=${title} span=${chart.span} note=${hovered ? clock(hovered.time_ms) : note}>
@@ -79,11 +106,8 @@ export function Plot({ chart, samples, note, isStale }) {
         <svg viewBox="0 0 ${EXTENT} ${EXTENT}" preserveAspectRatio="none" onPointerMove=${onPointerMove}
           onPointerLeave=${() => setPointer(null)}>
           <path class="grid" d=${[0, EXTENT / 2, EXTENT].map((y) => `M0 ${y}H${EXTENT}`).join("")} />
-          ${
-            filled.length > 0 &&
-            html`<polygon points="${filled[0][0]},${EXTENT} ${filled.join(" ")} ${filled.at(-1)?.[0]},${EXTENT}" />`
-          }
-          ${lines.map((points, at) => html`<polyline class="series-${at}" points=${points.join(" ")} />`)}
+          ${lines[0].map(area)}
+          ${lines.map((segments, at) => html`<g class="series-${at}">${segments.map(line)}</g>`)}
           ${hovered && html`<path class="cursor" d="M${xOf(hovered)} 0V${EXTENT}" />`}
         </svg>
         <div class="x-axis"><span>${clock(start)}</span><span>${clock(end)}</span></div>

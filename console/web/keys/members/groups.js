@@ -83,7 +83,7 @@ export function Groups(props) {
     ${canWrite && html`<button class="small danger" onClick=${() => setDeleting(group)}>Delete group</button>`}`;
   return html`
     <${LoadError} error=${request.error} />
-    <section class="panel members" aria-label="Groups" tabindex="0">
+    <section class="panel members stream" aria-label="Groups" tabindex="0">
       ${groups?.length === 0 && html`<p class="quiet">This stream has no consumer groups.</p>`}
       ${
         groups &&

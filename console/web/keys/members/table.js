@@ -10,7 +10,7 @@ const FIELD_COLUMNS_MAX = 12;
 
 /**
  * A column's style is "fill" to take the remaining width, "whole" to never be cut off, "secondary" to be hidden on a
- * phone, "number" or "quiet".
+ * phone, "time" to take two lines on a phone, "number" or "quiet".
  * @template Row
  * @typedef {{ title: Children, style?: string, cell: (row: Row) => Children }} Column
  */
@@ -83,7 +83,7 @@ export function columnsOf(type, rows) {
       style: "whole",
       cell: ({ member }) => member.expires_at_ms && html`<${Remaining} expiresAt=${member.expires_at_ms} />`,
     },
-    time: { title: "Time", style: "whole", cell: ({ member }) => timeOfId(member.id ?? "") },
+    time: { title: "Time", style: "whole time", cell: ({ member }) => timeOfId(member.id ?? "") },
     id: { title: "ID", style: "whole quiet", cell: ({ member }) => member.id },
   };
 

@@ -1,0 +1,89 @@
+// Polls the connections of a standalone server, or of every member of a cluster.
+
+import { hasStatus, requestJson } from "../lib/api.js";
+import { unreachableMembers } from "../lib/health.js";
+import { usePoll, useRequest } from "../lib/hooks.js";
+import { useRef } from "../lib/preact.js";
+
+const POLL_MS = 3000;
+
+/** The number of connections that each member reports. A search uses the server's maximum. */
+export const LISTED_MAX = 200;
+const SEARCHED_MAX = 10_000;
+
+/**
+ * @typedef {Api.Client & { member?: number }} Connection Only its own member can close it.
+ * @typedef {{ total: number, clients: Connection[], problem?: string }} Report
+ */
+
+/**
+ * @param {number | undefined} member Undefined for a standalone server.
+ * @param {number} limit
+ * @param {AbortSignal} signal
+ * @returns {Promise<Report>}
+ */
+async function loadReport(member, limit, signal) {
+  try {
+    /** @type {Api.Clients} */
+    const { total, clients } = await requestJson("clients", { query: { member, limit }, signal });
+    return { total, clients: clients.map((client) => ({ ...client, member })) };
+  } catch (error) {
+    // The status is 400 for a member that has just been removed, and 404 for a member whose version lacks the route.
+    if (member === undefined || !hasStatus(error, 400, 404, 503)) throw error;
+    return missingReport(member, /** @type {Error} */ (error).message);
+  }
+}
+
+/**
+ * @param {number} member
+ * @param {string} reason
+ * @returns {Report}
+ */
+const missingReport = (member, reason) => ({
+  total: 0,
+  clients: [],
+  problem: `The connections of member ${member} are not shown. ${reason}.`,
+});
+
+/**
+ * Returns the connections of all members, with the one that holds the most memory first.
+ * @param {Pick<ViewProps, "info" | "health">} server
+ * @param {boolean} isSearch
+ */
+export function useConnections({ info, health }, isSearch) {
+  /** @type {{ data?: Api.Stats, error?: Error }} */
+  const stats = usePoll("stats");
+  const isCluster = info.features.includes("partitions") || (stats.data && stats.data.durability.policy === "cluster");
+
+  // Waiting for a member that is known to be down would delay the connections of the others.
+  const unreachable = useRef(/** @type {(number | undefined)[]} */ ([]));
+  unreachable.current = health ? unreachableMembers(health) : [];
+
+  /** @param {AbortSignal} signal */
+  async function loadReports(signal) {
+    const limit = isSearch ? SEARCHED_MAX : LISTED_MAX;
+    if (!isCluster) return [await loadReport(undefined, limit, signal)];
+
+    /** @type {Api.Cluster} */
+    const { members } = await requestJson("cluster", { signal });
+    const load = (/** @type {number} */ id) =>
+      unreachable.current.includes(id) ? missingReport(id, "It is unreachable") : loadReport(id, limit, signal);
+    return Promise.all(members.map(({ id }) => load(id)));
+  }
+
+  const { data, error, reload } = useRequest(
+    async (signal) => {
+      if (isCluster === undefined) return undefined;
+
+      const reports = await loadReports(signal);
+      return {
+        total: reports.reduce((sum, { total }) => sum + total, 0),
+        connections: reports.flatMap(({ clients }) => clients).sort((a, b) => b.memory_bytes - a.memory_bytes || a.id - b.id),
+        problems: reports.flatMap(({ problem }) => problem ?? []),
+      };
+    },
+    [isCluster, isSearch],
+    POLL_MS,
+  );
+  return { data, error: error ?? (isCluster === undefined ? stats.error : undefined), isCluster, reload };
+}
