@@ -27,6 +27,10 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 const PARSED_FACTOR: usize = 8;
 const PARSED_ITEMS_BYTES_MAX: usize = 3 << 20;
 
+/// A batch's values are also copied into records and into the journal, which limits how many batches may run at once. A batch
+/// with more than this runs alone anyway, and could otherwise be refused although it fits.
+const COMMIT_BYTES_MAX: usize = 10 << 20;
+
 /// The state of a request's body before the request is routed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Inspected {
@@ -120,7 +124,7 @@ pub(crate) async fn read(
     Ok((Bytes::from(read), charge))
 }
 
-/// Reserves the memory for the commands of a body with this length, and for forwarding it.
+/// Reserves the memory for the commands of a body with this length, and for forwarding and committing them.
 pub(super) async fn reserve_parsed(
     length: usize,
     operation: &RequestKind<'_>,
@@ -129,8 +133,11 @@ pub(super) async fn reserve_parsed(
     // Members are parsed, and then copied into the arguments of a Redis command.
     let copies = if matches!(operation, RequestKind::ChangeMembers(_) | RequestKind::Acknowledge(_)) { 3 } else { 1 };
 
+    let parsed_bytes = copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX);
+    let commit_bytes = if matches!(operation, RequestKind::Batch(_)) { (2 * length).min(COMMIT_BYTES_MAX) } else { 0 };
+
     let mut charge = timer.account.charge_for_data();
-    charge.reserve(copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX)).await?;
+    charge.reserve(parsed_bytes + commit_bytes).await?;
     charge.end_growth();
     Ok(charge)
 }
