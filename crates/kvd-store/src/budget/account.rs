@@ -360,7 +360,8 @@ impl Charge {
             let free_bytes = needed_bytes.saturating_sub(unused_bytes).saturating_add(sizes.room());
             let no_room = NoRoom { needed_bytes, free_bytes };
             let evictable_bytes = if self.is_buffer { sizes.evictable } else { 0 };
-            let reachable_bytes = sizes.room().saturating_add(budget.releasable_bytes() + evictable_bytes);
+            let reachable_bytes =
+                sizes.room().saturating_add(budget.releasable_bytes() + sizes.excess_bytes() + evictable_bytes);
             if !is_assured && unused_bytes > reachable_bytes {
                 return Err(no_room);
             }

@@ -15,6 +15,9 @@ const SHARED_SHARE: usize = 12;
 const LOAN_BYTES_MIN: usize = 24 << 20;
 const LOAN_SHARE: usize = 64;
 
+/// The resident memory of an empty server.
+const PROGRAM_BYTES: usize = 24 << 20;
+
 /// The distance from the bound at which no further large work starts.
 const MARGIN_BYTES: usize = 12 << 20;
 
@@ -50,6 +53,12 @@ impl Sizes {
     /// allocated yet. The waiters release nothing before it has finished, so it may use a part of the margin in their place.
     pub(super) fn for_borrower(self, waiting_bytes: usize, running_bytes: usize) -> Sizes {
         Sizes { bound: (self.bound + waiting_bytes.min(MARGIN_BYTES / 2)).saturating_sub(running_bytes), ..self }
+    }
+
+    /// Returns the resident memory beyond a full store and the program. Earlier requests may have left it, such as replaced
+    /// values and commits that wait for the journal, and then it is about to be freed.
+    pub(super) fn excess_bytes(&self) -> usize {
+        self.resident.saturating_sub(self.memory_max.saturating_add(PROGRAM_BYTES))
     }
 
     /// Returns by how much the process may grow. It is 0 near the bound.
