@@ -5,7 +5,7 @@ from .datasets import Dataset, Shape
 
 # A data command has the flag `readonly` or `write`, or is listed here.
 UNFLAGGED_DATA_COMMANDS = {"EVAL", "EVALSHA", "EXEC", "MULTI", "PUBLISH", "SPUBLISH", "WATCH"}
-# kvd always replies to these commands with an error.
+# kvd replies to these commands with an error, unless its memory policy evicts keys.
 REJECTED_COMMANDS = {"OBJECT FREQ"}
 
 EXPIRE_KEY = "EXPIRE {key} 3600"

@@ -88,7 +88,8 @@ class HttpResponses(Responses):
             elif b"event: lagged" in chunk:
                 self.errors.add("the watch has lagged")
             else:
-                self.count += chunk.count(b"}\n\n")
+                # The data of a commit is an object, and the published messages end with an `l`.
+                self.count += chunk.count(b"}\n\n") + chunk.count(b"l\n\n")
 
         yield from self._take_until(b"\r\n")
 

@@ -23,7 +23,7 @@ IN_TRANSACTION = {"Kvd-Tx": TRANSACTION_ID}
 LONG_HEADER = {"X-Padding": MACROS["LONG"]}
 
 STATUS_PATHS = """
-    /v1/stats /metrics /v1/samples /v1/popular /v1/slow /v1/info /v1/cluster /v1/health /v1/partitions /v1/whoami
+    /v1/stats /metrics /v1/samples /v1/popular /v1/slow /v1/clients /v1/info /v1/cluster /v1/health /v1/partitions /v1/whoami
     /v1/admin/settings /v1/admin/tokens /v1/admin/access /healthz /readyz /openapi.json
 """
 
@@ -141,6 +141,17 @@ COMMANDS = [
 STREAMS = [
     rest("get-watch-values", "GET /v1/watch", NEW_KEYS_WATCH, feed="set @new LONG", clients=100, responses=30),
     rest("get-watch-control", "GET /v1/watch", NEW_KEYS_WATCH, feed="set @new CONTROL", feeds_max=2, clients=16, responses=2),
+    *(
+        rest(
+            f"post-redis-{verb}-messages",
+            f"POST /v1/redis/{verb}/{{names}}",
+            f"/v1/redis/{verb}/a",
+            feed="publish a LONG",
+            clients=100,
+            responses=30,
+        )
+        for verb in ("subscribe", "psubscribe")
+    ),
     rest("head-watch-pipeline", "HEAD /v1/watch", clients=100, depth=100),
     *route("all", "GET /v1/export", clients=8),
     *route("many", "GET /v1/export?prefix=w", clients=100),
@@ -157,6 +168,7 @@ ADMINISTRATION = [
     *route("header", "OPTIONS /healthz", headers=LONG_HEADER, clients=500, depth=4),
     *route("header", "OPTIONS /readyz", headers=LONG_HEADER, clients=500, depth=4),
     *route("pipeline", "DELETE /v1/slow", clients=100, depth=100),
+    *route("pipeline", "DELETE /v1/clients?id=999999999", clients=100, depth=100, errors="404"),
     *route("pipeline", "POST /v1/admin/snapshot?wait=true", clients=8),
     *route("pipeline", "POST /v1/admin/reload", depth=4),
     *route("pipeline", "POST /v1/admin/lead?member=999", depth=20, errors="400|409"),

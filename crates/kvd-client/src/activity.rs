@@ -1,7 +1,8 @@
-//! Reports on the recent activity of one server: samples, hot keys and the slow log.
+//! Reports on the recent activity of one server: samples, hot keys, the slow log and its connections.
 
 use http::{Method, Uri};
 use kvd_rest::activity::{PopularAnswer, SamplesAnswer, SlowAnswer};
+use kvd_rest::clients::ClientsAnswer;
 use serde::de::DeserializeOwned;
 
 use crate::transport::Outgoing;
@@ -47,8 +48,32 @@ impl Client {
         self.unscoped(Outgoing { request, is_write: false }, answer::success).await
     }
 
+    /// Returns up to `limit` of a server's connections, starting with those that hold the most memory. `member` selects a member
+    /// of the cluster instead of the server that responds. Each connection of a cluster is listed by one member.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with status 403 if the client is not an administrator.
+    pub async fn clients(&self, member: Option<u64>, limit: usize) -> Result<ClientsAnswer, Error> {
+        self.activity(format!("/v1/clients?limit={limit}{}", member_field(member))).await
+    }
+
+    /// Closes a connection that [`clients`](Client::clients) has listed for the same `member`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with status 404 if the connection is not open, or 403 if the client is not an administrator.
+    pub async fn close_client(&self, member: Option<u64>, id: u64) -> Result<(), Error> {
+        let url = format!("/v1/clients?id={id}{}", member_field(member));
+        let request = request::bodiless(Method::DELETE, url.try_into().expect("a path and numbers form a valid URL"));
+        // The request does not modify any keys, so it is safe to resend.
+        self.unscoped(Outgoing { request, is_write: false }, answer::success).await
+    }
+
     async fn activity<T: DeserializeOwned>(&self, url: String) -> Result<T, Error> {
         let request = request::bodiless(Method::GET, url.try_into().expect("a path and a number form a valid URL"));
         self.unscoped(Outgoing { request, is_write: false }, answer::json).await
     }
+}
+
+fn member_field(member: Option<u64>) -> String {
+    member.map(|member| format!("&member={member}")).unwrap_or_default()
 }

@@ -98,6 +98,15 @@ pub(crate) fn json<T: serde::de::DeserializeOwned>(answer: Incoming) -> Result<T
     serde_json::from_slice(&successful(answer)?.body).map_err(|error| ResponseError::NotUnderstood(error.to_string()))
 }
 
+/// Checks that the response is that of a ready server. A web server that answers every path, as with a login page, is not.
+pub(crate) fn readiness(answer: Incoming) -> Result<(), ResponseError> {
+    let document = serde_json::from_slice::<serde_json::Value>(&successful(answer)?.body);
+    if document.is_ok_and(|document| document["status"] == "ok") {
+        return Ok(());
+    }
+    Err(no_kvd_answer("/readyz returned another page than a readiness report"))
+}
+
 /// Checks that the response has a success status, and discards its body.
 pub(crate) fn success(answer: Incoming) -> Result<(), ResponseError> {
     successful(answer).map(drop)

@@ -230,7 +230,7 @@ impl Client {
 
     /// Checks that the server is ready to serve requests.
     pub async fn ping(&self) -> Result<(), Error> {
-        self.unscoped(request::report(Uri::from_static("/readyz")), answer::success).await
+        self.unscoped(request::report(Uri::from_static("/readyz")), answer::readiness).await
     }
 
     /// Takes a snapshot on the server, which speeds up its next start. Waits without a timeout until the snapshot is

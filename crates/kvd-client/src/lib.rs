@@ -127,6 +127,7 @@ mod request;
 mod retry;
 mod revisions;
 mod scope;
+mod subscription;
 mod tls;
 mod tokens;
 mod transport;
@@ -156,11 +157,12 @@ pub use kvd_rest::body::{
     TransactionAnswer, TtlAnswer, TypedCommit, TypedResult, TypedTransactionAnswer, WatchCommit, WatchEvent,
     WatchLagged, WhoamiAnswer, WhoamiDetails,
 };
+pub use kvd_rest::clients::{ClientEntry, ClientsAnswer};
 pub use kvd_rest::collections::{Amount, End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
 pub use kvd_rest::import::{Import, ImportMode};
 pub use kvd_rest::problem::{ItemProblem, LimitHit, Problem};
 pub use kvd_rest::reads::{Reads, UnknownRead};
-pub use kvd_rest::redis::RedisReply;
+pub use kvd_rest::redis::{Delivery, RedisReply};
 pub use kvd_rest::transaction::Mode;
 pub use kvd_types::collections::stream::Id as EntryId;
 pub use kvd_types::{
@@ -170,6 +172,7 @@ pub use kvd_types::{
 pub use queue::PopOptions;
 pub use request::ListOptions;
 pub use revisions::RevisionLog;
+pub use subscription::Subscriber;
 pub use tokens::TokenList;
 pub use tx::Tx;
 pub use txn::Txn;

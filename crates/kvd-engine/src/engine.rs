@@ -80,6 +80,14 @@ impl Engine {
         is_accepted
     }
 
+    /// Estimates from 0 to 15 how often a key was used recently. Returns `None` unless the memory policy evicts keys.
+    pub fn frequency(&self, key: &Key<'_>) -> Option<u8> {
+        let store = self.parts();
+        let chooser = store.eviction.chooser()?;
+        let keys = store.sequencer.enter().totals().0.keys;
+        Some(store.eviction.refresh(keys, chooser).frequency.estimate(store.hash(key).fast()) as u8)
+    }
+
     /// Starts a read-only transaction on one revision. It never conflicts with other commits. Fails with
     /// [`Error::TooManyTransactions`] at the limit.
     pub fn view(&self) -> Result<View, Error> {

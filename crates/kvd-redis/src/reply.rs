@@ -66,8 +66,9 @@ pub enum ReplyFormat {
     IdleTime,
     /// The reply to OBJECT REFCOUNT. It is 1 for any existing key, because values are not shared between keys.
     ReferenceCount,
-    /// The reply to OBJECT FREQ. It is an error for any existing key, because kvd does not report access frequency.
+    /// The reply to OBJECT FREQ. It is an error for any existing key, unless the server replaces it with `KnownFrequency`.
     Frequency,
+    KnownFrequency(u8),
     /// The key's previous value, as read by the first of two store commands.
     Previous,
     /// OK, or an error if the source key is missing.
@@ -170,6 +171,7 @@ fn write_result(output: &mut Output, format: ReplyFormat, now: Now, reply: Reply
         ReplyFormat::IdleTime => of_key(output, entry, |output, _| output.integer(0)),
         ReplyFormat::ReferenceCount => of_key(output, entry, |output, _| output.integer(1)),
         ReplyFormat::Frequency => of_key(output, entry, |output, _| output.error(error::NO_FREQUENCY)),
+        ReplyFormat::KnownFrequency(count) => of_key(output, entry, |output, _| output.integer(count.into())),
         ReplyFormat::Renamed => match transferred(&reply) {
             Transferred::NoSource => output.error(error::NO_SUCH_KEY),
             Transferred::Done | Transferred::TargetExists => output.simple("OK"),

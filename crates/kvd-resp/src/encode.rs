@@ -61,6 +61,23 @@ impl Push {
         Push(bytes.into())
     }
 
+    /// Returns the strings from which the message was created.
+    pub fn strings(&self) -> Vec<&[u8]> {
+        let after_line =
+            |bytes: &[u8]| bytes.iter().position(|byte| *byte == b'\n').expect("each header is a line") + 1;
+        let mut strings = Vec::new();
+        let mut rest = &self.0[after_line(&self.0)..];
+
+        while !rest.is_empty() {
+            let (header, body) = rest.split_at(after_line(rest));
+            let digits = header.iter().filter(|byte| byte.is_ascii_digit());
+            let length = digits.fold(0, |length, digit| 10 * length + usize::from(digit - b'0'));
+            strings.push(&body[..length]);
+            rest = &body[length + 2..];
+        }
+        strings
+    }
+
     /// Returns the encoded length in bytes.
     pub fn bytes(&self) -> usize {
         self.0.len()

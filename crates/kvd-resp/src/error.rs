@@ -20,8 +20,8 @@ pub const OVERFLOW: &str = "ERR increment or decrement would overflow";
 pub const DECREMENT_OVERFLOW: &str = "ERR decrement would overflow";
 pub const INVALID_CURSOR: &str = "ERR invalid cursor";
 pub const PROTOCOL_NOT_AN_INTEGER: &str = "ERR Protocol version is not an integer or out of range";
-pub const NO_FREQUENCY: &str =
-    "ERR kvd does not report the access frequency of a key, whichever maxmemory policy is selected";
+pub const NO_FREQUENCY: &str = "ERR kvd tracks the access frequency only if maxmemory-policy evicts keys, and does not report \
+     it to scripts; `kvcli top` shows the hot keys with any policy";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 

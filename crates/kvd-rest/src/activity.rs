@@ -22,6 +22,10 @@ pub enum ActivityRequest {
     Slow(usize),
     /// `DELETE /v1/slow`
     ClearSlow,
+    /// `GET /v1/clients`, with the maximum number of connections.
+    Clients(usize),
+    /// `DELETE /v1/clients`, with the connection's ID.
+    CloseClient(u64),
 }
 
 impl ActivityRequest {
@@ -32,6 +36,8 @@ impl ActivityRequest {
             ActivityRequest::Popular(limit) => (Method::GET, format!("/v1/popular?limit={limit}")),
             ActivityRequest::Slow(limit) => (Method::GET, format!("/v1/slow?limit={limit}")),
             ActivityRequest::ClearSlow => (Method::DELETE, "/v1/slow".to_owned()),
+            ActivityRequest::Clients(limit) => (Method::GET, format!("/v1/clients?limit={limit}")),
+            ActivityRequest::CloseClient(id) => (Method::DELETE, format!("/v1/clients?id={id}")),
         }
     }
 }
@@ -50,7 +56,7 @@ impl Problem {
 }
 
 impl ResponseBuilder {
-    /// Builds the response to `GET /v1/samples`, `GET /v1/popular` or `GET /v1/slow`.
+    /// Builds the response to `GET /v1/samples`, `GET /v1/popular`, `GET /v1/slow` or `GET /v1/clients`.
     pub fn activity(&self, answer: &impl Serialize) -> Response<Bytes> {
         let body = serde_json::to_vec(answer).expect("the activity types have no maps and no failing serializers");
         self.activity_json(body.into())

@@ -14,6 +14,7 @@ pub mod authorization;
 #[warn(missing_docs)]
 pub mod body;
 pub mod caching;
+pub mod clients;
 pub mod code;
 pub mod collections;
 pub mod condition;

@@ -164,6 +164,7 @@ fn operations(route: &Route, is_base64: bool) -> Value {
             Path::Key(..) if is_base64 => &["KeyB64", "KeyInHeader"],
             Path::Key(..) => &["Key"],
             Path::Transaction(_) => &["Id"],
+            Path::Names(_) => &["Names"],
         };
         let name = format!("{}{}", endpoint.name, if is_base64 { "64" } else { "" });
         operations.insert(endpoint.method.as_str().to_lowercase(), operation(endpoint, &name, path_parameters, false));

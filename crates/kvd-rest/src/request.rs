@@ -32,7 +32,7 @@ use super::query::{self, Query};
 use super::query_encoding;
 use super::queue::{Acknowledgement, ListPop};
 use super::range::ByteRange;
-use super::redis::RedisRequest;
+use super::redis::{RedisRequest, Subscription};
 use super::response::{self, ResponseBuilder, Returning};
 use super::route_path::PathParam;
 use super::single_key;
@@ -61,6 +61,17 @@ pub const UNUSED_BODY_BYTES_MAX: usize = 64;
 pub fn check_unused_body(body: &[u8]) -> Result<(), Problem> {
     let content: Vec<u8> = body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
     if matches!(&content[..], b"" | b"{}") { Ok(()) } else { Err(Problem::unexpected_body(&Method::DELETE)) }
+}
+
+impl Request<'_> {
+    /// Works like [`check_unused_body`], but also accepts the empty array that Upstash's client sends with a subscription.
+    pub fn check_unused_body(&self, body: &[u8]) -> Result<(), Problem> {
+        match self.operation {
+            RequestKind::Subscribe(_) if body == b"[]" => Ok(()),
+            RequestKind::Subscribe(_) => check_unused_body(body).map_err(|_| Problem::unexpected_body(&Method::POST)),
+            _ => check_unused_body(body),
+        }
+    }
 }
 
 /// The operation that a request asks for.
@@ -96,6 +107,8 @@ pub enum RequestKind<'a> {
     Import(Import, Option<Database>),
     /// `POST /v1/redis` or a route below it, with the commands in the body.
     Redis(RedisRequest),
+    /// `POST /v1/redis/subscribe/{names}` or `POST /v1/redis/psubscribe/{names}`
+    Subscribe(Subscription),
     /// `GET /v1/stats`
     Stats,
     /// `GET /metrics`
@@ -150,7 +163,7 @@ pub enum RequestKind<'a> {
 }
 
 impl RequestKind<'_> {
-    /// Returns whether the operation reads or writes keys, as opposed to describing or administering the server.
+    /// Returns whether the operation uses keys or channels, as opposed to describing or administering the server.
     pub fn uses_keys(&self) -> bool {
         use RequestKind::{Batch, Begin, Commit, DeletePrefix, Export, Import, Put, RollBack, Rollback, Run, Watch};
         let is_command =
@@ -158,6 +171,7 @@ impl RequestKind<'_> {
         let is_of_queue = matches!(self, Self::ListPop(_) | Self::Acknowledge(_));
         is_command
             || is_of_queue
+            || matches!(self, Self::Subscribe(_))
             || matches!(self, Begin(_) | Commit(_) | RollBack(_) | Watch(_) | Export(_) | Import(..) | Self::Redis(_))
     }
 

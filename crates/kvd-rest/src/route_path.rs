@@ -12,6 +12,8 @@ pub(super) enum Path {
     Key(&'static str, &'static str),
     /// A transaction ID followed by this suffix.
     Transaction(&'static str),
+    /// This prefix, followed by percent-encoded names that are separated by slashes.
+    Names(&'static str),
 }
 
 const TRANSACTION: &str = "/v1/tx/";
@@ -22,6 +24,8 @@ pub(super) enum PathParam<'a> {
     Key(Result<Key<'a>, BadKey>),
     /// A transaction ID, or `None` if it is malformed.
     Transaction(Option<TransactionId>),
+    /// Names that have not been decoded.
+    Names(&'a str),
 }
 
 impl Path {
@@ -32,6 +36,7 @@ impl Path {
                 let plain = path.strip_prefix(plain).map(decode);
                 plain.or_else(|| path.strip_prefix(base64).map(decode_base64url)).map(PathParam::Key)
             }
+            Path::Names(prefix) => path.strip_prefix(prefix).map(PathParam::Names),
             Path::Transaction(end) => {
                 let name = path.strip_prefix(TRANSACTION)?.strip_suffix(end)?;
                 Some(PathParam::Transaction(name.parse().ok()))
@@ -52,6 +57,7 @@ impl Path {
         match self {
             Path::Exact(path) => vec![(*path).to_owned()],
             Path::Key(plain, base64) => vec![format!("{plain}{{key}}"), format!("{base64}{{key}}")],
+            Path::Names(prefix) => vec![format!("{prefix}{{names}}")],
             Path::Transaction(end) => vec![format!("{TRANSACTION}{{id}}{end}")],
         }
     }

@@ -21,7 +21,7 @@ use super::problem::Problem;
 use super::query::{Query, digits, push_key};
 use super::store::{KVD_REVISION, KVD_STORE};
 
-const EVENT_STREAM: &str = "text/event-stream";
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 
 /// The number of value bytes encoded per step. It is a multiple of three, so that base64 chunks can be concatenated.
 const PIECE_BYTES: usize = 3 << 10;
@@ -226,14 +226,21 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<WatchPosition>, Problem> 
 
 /// Builds the response headers for a stream of the commits after `revision`.
 pub fn head(epoch: Epoch, revision: Revision) -> Response<()> {
+    let mut response = event_stream();
+    let headers = response.headers_mut();
+    headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
+    headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
+    response
+}
+
+/// Returns the response head for any stream of server-sent events.
+pub fn event_stream() -> Response<()> {
     let mut response = Response::new(());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     headers.insert(CACHE_CONTROL, NO_STORE);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
-    headers.insert(KVD_STORE, epoch.to_string().parse().expect("hexadecimal digits are a valid header value"));
-    headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
     response
 }
 

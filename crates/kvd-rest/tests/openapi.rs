@@ -29,10 +29,11 @@ fn paths() -> BTreeMap<String, Vec<Method>> {
 /// Returns a request target for `path`, with placeholders and required parameters filled in.
 fn target(method: &Method, path: &str) -> String {
     let key = if path.contains("64/") { "YQ" } else { "a" };
-    let target = path.replace("{key}", key).replace("{id}", &"0".repeat(32));
+    let target = path.replace("{key}", key).replace("{names}", "a").replace("{id}", &"0".repeat(32));
     match (method.as_str(), path) {
         ("DELETE", "/v1/keys") => target + "?prefix=a",
         (_, "/v1/admin/lead" | "/v1/admin/remove") => target + "?member=1",
+        ("DELETE", "/v1/clients") => target + "?id=1",
         ("DELETE", "/v1/admin/tokens") => target + "?name=a",
         ("PUT", "/v1/ttl/{key}" | "/v1/ttl64/{key}") => target + "?ttl=1s",
         ("POST", _) if path.starts_with("/v1/copy") || path.starts_with("/v1/rename") => target + "?to=b",
@@ -41,7 +42,7 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 44] = [
+const OPERATIONS: [&str; 47] = [
     "redis",
     "access",
     "set access",
@@ -70,6 +71,9 @@ const OPERATIONS: [&str; 44] = [
     "popular",
     "slow",
     "clear slow",
+    "clients",
+    "close client",
+    "subscribe",
     "reload",
     "settings",
     "info",

@@ -23,6 +23,7 @@ use crate::activity::{Activity, Recorder};
 use crate::contention::ContentionQueue;
 use crate::memory_settings::MemorySettings;
 use crate::net::holders::Holders;
+use crate::net::inquiries::Inquiries;
 use crate::net::tls::Tls;
 use crate::pubsub::channels::Channels;
 use crate::slow_log_settings;
@@ -62,6 +63,7 @@ pub(crate) struct ServerState {
     pub(crate) connections: Box<[Connections]>,
     /// The connections that hold the most memory.
     pub(crate) holders: Holders,
+    pub(crate) inquiries: Inquiries,
     /// The number of REST connections whose pop is waiting for an element.
     pub(crate) waiting_pops: Connections,
     pub(crate) activity: Arc<Activity>,
@@ -140,6 +142,7 @@ impl ServerState {
             request_bytes_max: config.limits.inbound_bytes_max.into(),
             connections: (0..config.workers).map(|_| Connections::default()).collect(),
             holders: Holders::new(config.workers),
+            inquiries: Inquiries::default(),
             waiting_pops: Connections::default(),
             activity: Arc::new(Activity::new(config)),
             started: Instant::now(),

@@ -132,9 +132,12 @@ async fn serve(
     let protocols = Rc::new(Services { rest: rest::Service::new(&worker, &resp), resp });
     let services = Dispatcher { worker, protocols: Rc::clone(&protocols), stopping: watch::Sender::new(false) };
 
+    let mut inquiries = server.inquiries.join();
+
     let timeout = loop {
         tokio::select! {
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),
+            Some(inquiry) = inquiries.recv() => timeouts.answer(inquiry),
             now = timeouts.sweep() => {
                 protocols.rest.sweep(now);
                 server.holders.publish(index, timeouts.holders());
@@ -144,6 +147,8 @@ async fn serve(
             timeout = &mut drain_signal => break timeout,
         }
     };
+
+    drop(inquiries);
 
     let open = || server.connections[index].open();
     let Ok(timeout) = timeout else {

@@ -60,6 +60,29 @@ async function rateLimiters(redis) {
   }
 }
 
+/** @param {Redis} redis */
+async function subscriptions(redis) {
+  const ofChannel = redis.subscribe("news/1");
+  await new Promise((resolve) => ofChannel.on("subscribe", resolve));
+  const ofPattern = redis.psubscribe("news/*");
+  await new Promise((resolve) => ofPattern.on("psubscribe", resolve));
+
+  for (const message of [{ title: "Zürich", views: 1 }, "a, b", "one\ndata: message,forged,two"]) {
+    const received = Promise.all([
+      new Promise((resolve) => ofChannel.on("message", resolve)),
+      new Promise((resolve) => ofPattern.on("pmessage", resolve)),
+    ]);
+    assert.equal(await redis.publish("news/1", message), 2);
+    assert.deepEqual(await received, [
+      { channel: "news/1", message },
+      { pattern: "news/*", channel: "news/1", message },
+    ]);
+  }
+
+  await ofChannel.unsubscribe();
+  await ofPattern.unsubscribe();
+}
+
 async function tokens() {
   const url = process.env.UPSTASH_REDIS_REST_URL;
   await assert.rejects(new Redis({ url, token: "wrong" }).get("a"), /invalid token/);
@@ -76,4 +99,5 @@ async function tokens() {
 await commands(Redis.fromEnv(), "js:default:");
 await commands(Redis.fromEnv({ responseEncoding: "base64" }), "js:base64:");
 await rateLimiters(Redis.fromEnv());
+await subscriptions(Redis.fromEnv());
 await tokens();

@@ -1,7 +1,7 @@
-//! The blocking methods for samples, hot keys and the slow log.
+//! The blocking methods for samples, hot keys, the slow log and connections.
 
 use super::Client;
-use crate::{Error, PopularAnswer, SamplesAnswer, SlowAnswer};
+use crate::{ClientsAnswer, Error, PopularAnswer, SamplesAnswer, SlowAnswer};
 
 impl Client {
     /// See [`crate::Client::samples`].
@@ -17,6 +17,16 @@ impl Client {
     /// See [`crate::Client::slow_log`].
     pub fn slow_log(&self, limit: usize) -> Result<SlowAnswer, Error> {
         self.read(self.client.slow_log(limit))
+    }
+
+    /// See [`crate::Client::clients`].
+    pub fn clients(&self, member: Option<u64>, limit: usize) -> Result<ClientsAnswer, Error> {
+        self.read(self.client.clients(member, limit))
+    }
+
+    /// See [`crate::Client::close_client`].
+    pub fn close_client(&self, member: Option<u64>, id: u64) -> Result<(), Error> {
+        self.write(self.client.close_client(member, id))
     }
 
     /// See [`crate::Client::reset_slow_log`].

@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "object|encoding" 3 [READ] SECOND Generic "2.2.3" "O(1)"
         "key" "Returns the internal encoding that Redis would use for a value." Plan(object_encoding);
     "object|freq" 3 [READ] SECOND Generic "4.0.0" "O(1)"
-        "key" "Returns an error for an existing key, because kvd does not track access frequency." Plan(object_freq);
+        "key" "Estimates from 0 to 15 how often a key was used recently, if the memory policy evicts keys." Plan(object_freq);
     "object|help" 2 [LOADING STALE] NONE Generic "6.2.0" "O(1)"
         "" "Returns helpful text about the different subcommands." Plan(help);
     "object|idletime" 3 [READ] SECOND Generic "2.2.3" "O(1)"

@@ -17,6 +17,8 @@ use super::item::{KeyWire, SetWire, Verb, convert};
 use super::{plain, transaction};
 use crate::problem::Problem;
 
+const MSET_FIELDS: &str = r#"expected `items`, as in {"items":[{"key":"a","value":"1"}]},"#;
+
 /// A command encoded as a POST request to a batch route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRequest {
@@ -119,7 +121,13 @@ pub(super) fn decode_any(
 }
 
 fn decode_sets(format: Format, body: &[u8], bounds: Bounds) -> Result<Vec<Object<SetWire<'_>>>, Problem> {
-    match decode_body(format, body, bounds)? {
+    // The three batch routes share a parser, which lists the fields of all of them.
+    let with_own_fields = |problem: Problem| {
+        let detail = problem.detail().replace("expected one of `items`, `keys`, `require_all`", MSET_FIELDS);
+        problem.with_detail(detail)
+    };
+
+    match decode_body(format, body, bounds).map_err(with_own_fields)? {
         Body { items: Some(items), keys: None, require_all: None } => Ok(items),
         Body { keys: Some(_), .. } => Err(Problem::invalid_item("#/keys", "an mset body can contain only `items`")),
         Body { require_all: Some(_), .. } => Err(Problem::invalid_item(

@@ -5,6 +5,7 @@
 
 mod client;
 mod encoder;
+mod subscription;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -13,6 +14,7 @@ use kvd_types::Database;
 
 pub use self::client::{RedisReply, bytes_to_json, decode_replies, decode_reply, encode_command, encode_pipeline};
 pub use self::encoder::{Outcome, ReplyEncoder};
+pub use self::subscription::{CHANNELS_PATH, Delivery, PATTERNS_PATH, Subscription};
 use crate::body::Format;
 pub use crate::body::{Commands, InvalidCommand, Shape};
 
@@ -33,8 +35,7 @@ pub struct RedisRequest {
     pub is_base64: bool,
 }
 
-/// Returns whether the errors of `path` need the field `error`. This includes unknown paths below [`PATH`], to which Upstash's
-/// clients send subscriptions.
+/// Returns whether the errors of `path` need the field `error`. This includes unknown paths below [`PATH`].
 pub fn needs_error_field(path: &str) -> bool {
     path.strip_prefix(PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -7,7 +7,7 @@ use crate::code::BAD_QUERY;
 use crate::problem::Problem;
 use crate::query::{Query, digits};
 
-/// The default and the highest `limit` of `/v1/popular` and `/v1/slow`.
+/// The default and the highest `limit` of `/v1/popular`, `/v1/slow` and `/v1/clients`.
 const ENTRIES_DEFAULT: usize = 128;
 const ENTRIES_MAX: usize = 10_000;
 
@@ -96,6 +96,18 @@ pub(super) fn slow<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
 
 pub(super) fn clear_slow<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     activity(input, ActivityRequest::ClearSlow)
+}
+
+pub(super) fn clients<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let limit = take_limit(&mut input.query)?;
+    activity(input, ActivityRequest::Clients(limit))
+}
+
+pub(super) fn close_client<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let id = input.query.take("id").and_then(|text| digits(&text));
+    let id =
+        id.ok_or_else(|| Problem::new(BAD_QUERY, "`id` must be the ID of a connection, as listed by /v1/clients"))?;
+    activity(input, ActivityRequest::CloseClient(id))
 }
 
 fn activity<'a>(input: &mut RouteInput<'a, '_>, request: ActivityRequest) -> Read<'a> {

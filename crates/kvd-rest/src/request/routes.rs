@@ -196,6 +196,8 @@ pub(crate) static ROUTES: &[Route] = &[
     redis::SINGLE,
     redis::PIPELINE,
     redis::TRANSACTION,
+    redis::SUBSCRIBE,
+    redis::PSUBSCRIBE,
     Route {
         path: Path::Exact("/v1/tx"),
         endpoints: &[endpoint(Method::POST, "begin", "begin a transaction", request::begin)
@@ -289,6 +291,23 @@ pub(crate) static ROUTES: &[Route] = &[
                 .local()
                 .fields(&["ActivityMember"])
                 .success_responses(&[answer(204, "Emptied", ResponseContent::Nothing)], &[]),
+        ],
+    },
+    Route {
+        path: Path::Exact("/v1/clients"),
+        endpoints: &[
+            endpoint(Method::GET, "clients", "list the server's connections", admin::clients)
+                .local()
+                .fields(&["Entries", "ActivityMember"])
+                .success_responses(
+                    &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Clients")], &[]))],
+                    &[],
+                ),
+            endpoint(Method::DELETE, "closeClient", "close a connection", admin::close_client)
+                .with(Body::EmptyObject)
+                .local()
+                .fields(&["ClientId", "ActivityMember"])
+                .success_responses(&[answer(204, "Closed", ResponseContent::Nothing)], &[404]),
         ],
     },
     Route {

@@ -3,6 +3,7 @@
 pub(crate) mod certificate;
 pub(crate) mod connection_info;
 pub(crate) mod holders;
+pub(crate) mod inquiries;
 pub(crate) mod listener;
 pub(crate) mod liveness;
 pub(crate) mod socket_path;

@@ -2,7 +2,7 @@
 //! on the worker closes connections that exceed it, so requests never set a timer or read a clock. Sessions report when
 //! a request starts and ends, and socket activity drives the other transitions.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
@@ -11,13 +11,15 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use kvd_store::{Account, Allowance, CLIENTS, STALLED_TIMEOUT, every};
+use kvd_rest::clients::ClientEntry;
+use kvd_store::{Account, Allowance, CLIENTS, Principal, STALLED_TIMEOUT, every};
 use kvd_types::Limits;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Interval};
 use tracing::{debug, warn};
 
 use super::holders::Holder;
+use super::inquiries::{Inquiry, shown};
 use super::liveness;
 
 /// How often slow work checks whether its client is still connected.
@@ -86,6 +88,11 @@ pub(crate) struct ConnectionTimer {
     progressed_at: Cell<Instant>,
     /// The client's address, for the log.
     pub(crate) address: Cell<Option<SocketAddr>>,
+    opened_at: Instant,
+    /// The ID under which an HTTP client is listed, or 0 for any other connection.
+    pub(crate) id: Cell<u64>,
+    /// The identity with which an HTTP client has last authenticated.
+    pub(crate) principal: RefCell<Option<Rc<Principal>>>,
 }
 
 /// A guard that is held for the duration of a streaming response.
@@ -97,6 +104,7 @@ impl ConnectionTimer {
             phase: Cell::new(Phase::Idle),
             since: Cell::new(clock.get()),
             progressed_at: Cell::new(clock.get()),
+            opened_at: clock.get(),
             clock,
             is_streaming: Cell::new(false),
             is_endless: Cell::new(false),
@@ -108,7 +116,31 @@ impl ConnectionTimer {
             account: Account::new(&CLIENTS, Some(allowance)),
             moved_bytes: Cell::new(0),
             address: Cell::new(None),
+            id: Cell::new(0),
+            principal: RefCell::new(None),
         })
+    }
+
+    /// Describes an HTTP connection for `/v1/clients`.
+    fn entry(&self) -> ClientEntry {
+        let millis = |since: Instant| self.now().saturating_duration_since(since).as_millis() as u64;
+        let is_idle = self.phase.get() == Phase::Idle;
+        let state = match () {
+            () if self.is_endless() => "streaming",
+            () if is_idle => "idle",
+            () => "active",
+        };
+
+        let mut entry = ClientEntry::default();
+        entry.id = self.id.get();
+        entry.protocol = "http".to_owned();
+        entry.address = shown(self.address.get());
+        entry.user = self.principal.borrow().as_deref().unwrap_or(&Principal::Anyone).name().to_owned();
+        entry.state = state.to_owned();
+        entry.age_ms = millis(self.opened_at);
+        entry.idle_ms = if is_idle { millis(self.since.get()) } else { 0 };
+        entry.memory_bytes = self.account.held_bytes() as u64;
+        entry
     }
 
     fn enter(&self, phase: Phase) {
@@ -362,6 +394,20 @@ impl Timeouts {
         let holder =
             |timer: Rc<ConnectionTimer>| Holder { address: timer.address.get(), bytes: timer.account.held_bytes() };
         self.connections.iter().filter_map(Weak::upgrade).map(holder)
+    }
+
+    /// Answers a question about this worker's HTTP connections.
+    pub(crate) fn answer(&self, inquiry: Inquiry) {
+        let mut listed = self.connections.iter().filter_map(Weak::upgrade).filter(|timer| timer.id.get() != 0);
+
+        // Sending fails only if the client that asked has left.
+        match inquiry {
+            Inquiry::List(answer) => drop(answer.send(listed.map(|timer| timer.entry()).collect())),
+            Inquiry::Close(id, answer) => {
+                let found = listed.find(|timer| timer.id.get() == id).inspect(|timer| timer.abort());
+                let _ = answer.send(found.is_some());
+            }
+        }
     }
 
     /// Waits for the next tick, closes the connections that have timed out, and returns the tick's time.

@@ -11,6 +11,7 @@ use std::task::{Poll, Waker};
 
 use kvd_redis::{CommandSpec, Kill, Unblock};
 use kvd_resp::encode::Protocol;
+use kvd_rest::clients::ClientEntry;
 use kvd_store::{Account, locked};
 use kvd_types::Database;
 use tokio::sync::oneshot;
@@ -19,15 +20,15 @@ use tokio::time::Instant;
 
 use super::traffic::Traffic;
 use crate::net::connection_info::ConnectionInfo;
+use crate::net::inquiries::{first_client_id, shown};
 use crate::pubsub::channels::Channels;
 use crate::pubsub::mailbox::Mailbox;
 
-/// The size of each cluster member's client ID range. Ranges are disjoint so that a REDIRECT to an ID from another
-/// member cannot reach an unrelated client.
-const IDS_OF_MEMBER: u64 = 1_000_000_000_000;
+/// The number of characters of a client's name that `/v1/clients` shows.
+const NAME_CHARS_MAX: usize = 64;
 
-/// The number of ID ranges that fit in JavaScript's safe integers.
-const ID_RANGES: u64 = 9_000;
+/// A client counts as active for this long after a command. It covers one step of the workers' coarse clocks.
+const ACTIVE_MS_MAX: u64 = 1_500;
 
 /// All RESP connections of a server.
 pub(crate) struct Clients {
@@ -99,6 +100,8 @@ pub(crate) struct ClientInfo {
     pub(crate) active: Instant,
     /// The number of commands queued since MULTI.
     pub(crate) queued: Option<usize>,
+    /// Whether this member only relays the connection to the leader, which then has its own entry for it.
+    pub(crate) is_proxied: bool,
     /// Ends the wait of a blocking command. It is closed once the command has finished.
     pub(crate) unblock: Option<oneshot::Sender<Unblock>>,
 }
@@ -136,6 +139,7 @@ impl Client {
             command: None,
             active: now,
             queued: None,
+            is_proxied: false,
             unblock: None,
         };
 
@@ -173,13 +177,48 @@ impl Client {
         )
     }
 
+    fn held_bytes(&self, listening: Listening) -> usize {
+        let message_bytes = self.mailbox.get().map_or(0, |mailbox| mailbox.bytes());
+        self.account.as_ref().map_or(0, |account| account.held_bytes()) + message_bytes + listening.name_bytes
+    }
+
+    /// Describes the connection for `/v1/clients`, unless the leader does that.
+    fn entry(&self, id: u64, now: Instant) -> Option<ClientEntry> {
+        let info = locked(&self.info);
+        if info.is_proxied {
+            return None;
+        }
+
+        let millis = |since: Instant| now.saturating_duration_since(since).as_millis() as u64;
+        let state = match () {
+            () if info.is_blocked() => "blocked",
+            () if info.listening.is_subscriber() => "subscribed",
+            () if info.queued.is_some() => "transaction",
+            () if info.command.is_some() && millis(info.active) <= ACTIVE_MS_MAX => "active",
+            () => "idle",
+        };
+
+        let mut entry = ClientEntry::default();
+        entry.id = id;
+        entry.protocol = "resp".to_owned();
+        entry.address = shown(self.address);
+        entry.user.clone_from(&info.user);
+        entry.name = info.name.chars().take(NAME_CHARS_MAX).collect();
+        entry.state = state.to_owned();
+        entry.command = info.command.map_or("", |spec| spec.name).to_owned();
+        entry.age_ms = millis(self.since);
+        entry.idle_ms = millis(info.active);
+        entry.memory_bytes = self.held_bytes(info.listening) as u64;
+        Some(entry)
+    }
+
     /// Formats the connection's line for CLIENT LIST.
     fn line(&self, id: u64, now: Instant) -> String {
         let info = locked(&self.info);
         let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
         let db = info.database;
         let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
-        let Listening { channels, patterns, shard_channels, name_bytes, tracking_flags, redirect } = info.listening;
+        let Listening { channels, patterns, shard_channels, tracking_flags, redirect, .. } = info.listening;
 
         let flag = |is_true, flag| if is_true { flag } else { "" };
         let flags = [
@@ -191,8 +230,7 @@ impl Client {
         .concat();
         let flags = if flags.is_empty() { "N" } else { &flags };
         let redirect = if info.listening.is_tracking() { redirect } else { -1 };
-        let message_bytes = self.mailbox.get().map_or(0, |mailbox| mailbox.bytes());
-        let held_bytes = self.account.as_ref().map_or(0, |account| account.held_bytes()) + message_bytes + name_bytes;
+        let held_bytes = self.held_bytes(info.listening);
 
         format!(
             "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db={db} sub={channels} psub={patterns} \
@@ -212,11 +250,6 @@ impl Client {
     }
 }
 
-/// Formats an address for CLIENT LIST.
-pub(crate) fn shown(address: Option<SocketAddr>) -> String {
-    address.map_or("unix:0".to_owned(), |address| address.to_string())
-}
-
 impl Clients {
     pub(crate) fn new(channels: &Arc<Channels>) -> Clients {
         Clients {
@@ -230,7 +263,7 @@ impl Clients {
     /// Adds a connection to the registry and assigns its ID. `member` is this server's ID in its cluster, or 0.
     pub(crate) fn register(&self, client: Client, member: u64) -> Registered<'_> {
         let client = Arc::new(client);
-        let first_id = member % ID_RANGES * IDS_OF_MEMBER;
+        let first_id = first_client_id(member);
         let id = first_id + self.count.fetch_add(1, Ordering::Relaxed) + 1; // Relaxed: IDs only need to be unique
         locked(&self.open).insert(id, Arc::clone(&client));
         Registered { clients: self, entry: client, id }
@@ -269,6 +302,17 @@ impl Clients {
             }
         }
         killed.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Aborts a connection, and returns whether it was open.
+    pub(crate) fn close(&self, id: u64) -> bool {
+        let client = locked(&self.open).remove(&id);
+        client.and_then(|client| client.abort_handle.clone()).inspect(AbortHandle::abort).is_some()
+    }
+
+    /// Describes the connections for `/v1/clients`.
+    pub(crate) fn entries(&self, now: Instant) -> Vec<ClientEntry> {
+        locked(&self.open).iter().filter_map(|(id, client)| client.entry(*id, now)).collect()
     }
 
     /// Returns the IDs of the connections that pass the filter.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use kvd_resp::plain_get;
-use kvd_store::{GETS_MAX, Store};
+use kvd_store::{GETS_MAX, SMALL_BYTES, Store};
 
 use super::chunk::{CHUNK, can_read_visible, run_gets};
 use super::session::Session;
@@ -17,6 +17,9 @@ const ANSWERED_BYTES_MAX: usize = 16 << 10;
 /// After the fast path of a partitioned store has given up, a connection skips it this many times. A client that reads large
 /// values from other nodes would otherwise read each of them twice.
 const SKIPS: u8 = 32;
+
+/// A value from another node exists about this many times while it is received, decoded and added to the output.
+const IN_FLIGHT_COPIES: usize = 4;
 
 /// Serves the simple GETs at the start of `input` until the output is full. Returns the number of bytes consumed.
 #[inline]
@@ -82,7 +85,9 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
     while !session.is_output_full() && answered < ANSWERED_BYTES_MAX {
         let mut end = answered;
         keys.clear();
+        let get_bytes = IN_FLIGHT_COPIES * usize::from(session.value_bytes_max);
         while keys.len() < GETS_MAX
+            && keys.len() * get_bytes < session.turn_bytes
             && let Some((key, len)) = plain_get::read(&input[end..])
         {
             keys.push(key);
@@ -92,7 +97,13 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
             break;
         }
 
+        // The values of all waiting clients can arrive at once, so they are charged in advance.
         session.settle();
+        let mut in_flight = session.account().map(|account| account.charge_for_data());
+        if let Some(charge) = &mut in_flight {
+            charge.set(keys.len() * get_bytes);
+        }
+
         // The client's permissions may have changed while the previous GETs waited.
         session.refresh_auth();
         let started = Instant::now();
@@ -103,6 +114,8 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
             session.gets_to_skip = SKIPS;
             break;
         };
+        let longest_bytes = values.iter().flatten().map(|value| value.len()).max().unwrap_or(0);
+        session.value_bytes_max = longest_bytes.max(usize::from(session.value_bytes_max) / 2).min(SMALL_BYTES) as u16;
         for value in values {
             match value {
                 Some(value) => session.output.value(&value),

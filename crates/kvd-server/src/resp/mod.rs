@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `connection`, `proxy` | The I/O loop of a client, and proxying from a follower to the leader |
 //! | `batch` | Running the requests that a node has forwarded to a partition |
-//! | `http` | Running the commands of a request to `/v1/redis` |
+//! | `http`, `subscriber` | Running the commands of a request to `/v1/redis`, and the subscriptions of an HTTP client |
 //! | `pipeline` | The request loop, which all of the above use |
 //! | `route` | The slow path, which decides whether a request runs here |
 //! | `forward` | Sending requests to partitions, and merging their replies |
@@ -46,6 +46,7 @@ mod shared;
 mod slow_log;
 mod statistics;
 mod stopwatch;
+mod subscriber;
 mod traffic;
 
 use std::rc::Rc;
@@ -56,6 +57,7 @@ pub(crate) use self::info::REDIS_VERSION;
 pub(crate) use self::service::Service;
 pub(crate) use self::session::login::{Login, client_credentials};
 pub(crate) use self::shared::Shared;
+pub(crate) use self::subscriber::Subscriber;
 use crate::state::WorkerState;
 
 /// Creates a worker's service.

@@ -10,7 +10,7 @@ use kvd_redis::Flags;
 use kvd_resp::parse::Request;
 use kvd_store::locked;
 
-use super::clients::shown;
+use crate::net::inquiries::shown;
 use crate::pubsub::channels::Channels;
 use crate::pubsub::mailbox::{Content, Mailbox};
 

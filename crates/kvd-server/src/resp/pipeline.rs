@@ -200,6 +200,7 @@ impl<'r> Pipeline<'r> {
                 if !chunk::is_long(&request, &commands, self.requests.large_bytes())
                     && session.store.is_some_and(Store::has_keys) =>
             {
+                let format = session.with_frequency(&commands, format);
                 if !self.chunk.push(session, commands, format) {
                     return Rest::Stalled;
                 }

@@ -1,23 +1,25 @@
-//! Serves `/v1/samples`, `/v1/popular` and `/v1/slow`. With `?member=`, the request is proxied to that member of the
-//! cluster, so that a client that reaches only one address can observe all members.
+//! Serves `/v1/samples`, `/v1/popular`, `/v1/slow` and `/v1/clients`. With `?member=`, the request is proxied to that member of
+//! the cluster, so that a client that reaches only one address can observe all members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HOST};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvd_cluster::Purpose;
 use kvd_rest::activity::ActivityRequest;
+use kvd_rest::clients::ClientsAnswer;
 use kvd_rest::problem::Problem;
 use kvd_rest::response::ResponseBuilder;
-use kvd_store::{Member, Principal};
+use kvd_store::{Account, Member, Principal};
 
+use super::service::Service;
 use crate::net::connection_info::ConnectionInfo;
-use crate::state::ServerState;
 
 /// How long another member may take to respond, including the time to connect.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,25 +27,34 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest response that is accepted from another member.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
+/// The memory that a connection needs in a list of clients, including its JSON.
+const CLIENT_BYTES: usize = 1 << 10;
+
 /// The client on whose behalf a request is proxied. The other member checks the client's token itself.
 pub(super) struct Caller<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) info: &'a ConnectionInfo,
+    pub(super) account: &'a Arc<Account>,
 }
 
 /// Executes an authorized request on the member `member_id`, or on this server if that is `None`.
 pub(super) async fn serve(
-    server: &ServerState,
+    service: &Service,
     request: ActivityRequest,
     member_id: Option<u64>,
     principal: &Principal,
     caller: Caller<'_>,
     builder: &ResponseBuilder,
 ) -> Result<Response<Bytes>, Problem> {
-    let Some(id) = member_id else { return Ok(serve_locally(server, request, principal, builder)) };
-    let member = server.member().ok_or_else(|| Problem::unknown_member(id))?;
+    let Some(id) = member_id else { return serve_locally(service, request, principal, caller, builder).await };
+    let member = service.server.member().ok_or_else(|| Problem::unknown_member(id))?;
     if id == member.cluster().id() {
-        return Ok(serve_locally(server, request, principal, builder));
+        return serve_locally(service, request, principal, caller, builder).await;
+    }
+
+    let mut charge = caller.account.charge_for_data();
+    if let ActivityRequest::Clients(limit) = request {
+        charge.reserve(RESPONSE_BYTES_MAX.min(limit * CLIENT_BYTES)).await?;
     }
 
     let other = member.cluster().members().into_iter().find(|other| other.id == id);
@@ -53,20 +64,26 @@ pub(super) async fn serve(
         .unwrap_or_else(|_| Err(anyhow!("no response within {MEMBER_TIMEOUT:?}")))
         .map_err(|error| Problem::member_failed(id, &format!("{error:#}")))?;
 
-    Ok(match request {
-        ActivityRequest::ClearSlow => builder.done(),
-        _ => builder.activity_json(body),
-    })
+    match (request, body) {
+        (ActivityRequest::CloseClient(client), None) => Err(Problem::unknown_client(client)),
+        (_, None) => Err(Problem::member_failed(id, "it lacks this route; upgrade it")),
+        (ActivityRequest::ClearSlow | ActivityRequest::CloseClient(_), Some(_)) => Ok(builder.done()),
+        (_, Some(body)) => Ok(builder.activity_json(body)),
+    }
 }
 
-fn serve_locally(
-    server: &ServerState,
+async fn serve_locally(
+    service: &Service,
     request: ActivityRequest,
     principal: &Principal,
+    caller: Caller<'_>,
     builder: &ResponseBuilder,
-) -> Response<Bytes> {
+) -> Result<Response<Bytes>, Problem> {
+    let server = &service.server;
     let activity = &server.activity;
-    match request {
+    let redis_clients = &service.resp.shared.clients;
+
+    Ok(match request {
         ActivityRequest::Samples(since_ms) => builder.activity(&activity.samples.report(since_ms)),
         ActivityRequest::Popular(limit) => builder.activity(&activity.hot_keys.report(principal, limit)),
         ActivityRequest::Slow(limit) => builder.activity(&activity.slow_log.report(principal, limit)),
@@ -74,11 +91,32 @@ fn serve_locally(
             activity.slow_log.clear();
             builder.done()
         }
-    }
+        ActivityRequest::Clients(limit) => {
+            let connections: usize = server.connections.iter().map(|connections| connections.open()).sum();
+            let mut charge = caller.account.charge_for_data();
+            charge.reserve(connections * CLIENT_BYTES).await?;
+
+            let mut clients = server.inquiries.list().await;
+            clients.extend(redis_clients.entries(service.worker.clock.get()));
+            builder.activity(&ClientsAnswer::new(clients, limit))
+        }
+        ActivityRequest::CloseClient(id) => {
+            if !redis_clients.close(id) && !server.inquiries.close(id).await {
+                return Err(Problem::unknown_client(id));
+            }
+            builder.done()
+        }
+    })
 }
 
 /// Sends a request to the member at `address` on a new connection, and returns the body of a successful response.
-async fn proxy(member: &Member, address: &str, request: ActivityRequest, caller: Caller<'_>) -> anyhow::Result<Bytes> {
+/// Returns `None` for status 404.
+async fn proxy(
+    member: &Member,
+    address: &str,
+    request: ActivityRequest,
+    caller: Caller<'_>,
+) -> anyhow::Result<Option<Bytes>> {
     let (method, uri) = request.method_and_uri();
     let mut request = Request::builder().method(method).uri(uri).header(HOST, address);
     if let Some(authorization) = caller.headers.get(AUTHORIZATION) {
@@ -92,10 +130,14 @@ async fn proxy(member: &Member, address: &str, request: ActivityRequest, caller:
     // The connection must be polled during the exchange. It closes when the exchange drops the sender.
     let exchange = async move {
         let response = sender.send_request(request).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+
         ensure!(response.status().is_success(), "it responded with {}", response.status());
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(anyhow::Error::from_boxed).context("its response is incomplete or above 4 MiB")?;
-        Ok(body.to_bytes())
+        Ok(Some(body.to_bytes()))
     };
     // If the connection fails, the exchange fails with the same cause.
     let (body, _closed) = tokio::join!(exchange, connection);

@@ -27,6 +27,9 @@ use crate::status;
 const TOML_FACTOR: usize = 100;
 const JSON_FACTOR: usize = 5;
 
+/// A report's buffer can have twice its final size.
+const REPORT_COPIES: usize = 2;
+
 /// Serves a status or administration request.
 pub(super) async fn serve(
     service: &Service,
@@ -53,6 +56,8 @@ pub(super) async fn serve(
         RequestKind::Stats | RequestKind::Metrics | RequestKind::Info | RequestKind::Whoami => Access::Stats,
         RequestKind::Cluster | RequestKind::Health | RequestKind::Partitions => Access::Stats,
         RequestKind::Activity(ActivityRequest::ClearSlow, _) => Access::Control("reset slow log"),
+        RequestKind::Activity(ActivityRequest::CloseClient(_), _) => Access::Control("close client"),
+        RequestKind::Activity(ActivityRequest::Clients(_), _) => Access::Settings,
         RequestKind::Activity(..) => Access::Stats,
         RequestKind::Access => Access::Stats,
         RequestKind::SetAccess => Access::Control("set access mode"),
@@ -65,7 +70,14 @@ pub(super) async fn serve(
     let revision = store.revision();
     let backup = || server.backups.as_ref().map(|schedule| schedule.stats());
 
-    Ok(match operation {
+    // The size of a report is known only afterwards, so the largest one so far serves as the estimate.
+    let is_report = matches!(operation, RequestKind::Metrics | RequestKind::Activity(..) | RequestKind::Partitions);
+    let mut charge = timer.account.charge_for_data();
+    if is_report {
+        charge.reserve(REPORT_COPIES * service.report_bytes_max.get()).await?;
+    }
+
+    let response = match operation {
         RequestKind::Stats => {
             let stats = status::with_process(server, store.stats().await);
             builder.server_stats(stats, backup(), status::client_memory(server, &principal))
@@ -93,7 +105,7 @@ pub(super) async fn serve(
             )
         }
         RequestKind::Activity(request, member) => {
-            activity::serve(server, request, member, &principal, caller, builder).await?
+            activity::serve(service, request, member, &principal, caller, builder).await?
         }
         RequestKind::Whoami => match &*principal {
             Principal::Authenticated(AuthenticatedUser { token, .. }) => {
@@ -137,7 +149,12 @@ pub(super) async fn serve(
             builder.reloaded(result.await.map_err(|_| Problem::stopping())?.map_err(Problem::bad_configuration)?)
         }
         other => unreachable!("`dispatch` handles operations on keys: {other:?}"),
-    })
+    };
+
+    if is_report {
+        service.report_bytes_max.set(service.report_bytes_max.get().max(response.body().len()));
+    }
+    Ok(response)
 }
 
 /// The variants of the readiness probe.

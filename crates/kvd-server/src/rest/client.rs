@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::net::connection_info::ConnectionInfo;
+use crate::net::timeouts::ConnectionTimer;
 
 /// The leader and a connection to it.
 pub(crate) type LeaderConnection = (Peer, LeaderSender);
@@ -34,6 +35,7 @@ pub(crate) type Sent = Either<Incoming, Empty<Bytes>>;
 /// The client state of one HTTP connection.
 pub(crate) struct HttpClientState {
     pub(super) info: ConnectionInfo,
+    timer: Rc<ConnectionTimer>,
     /// The principal used when authentication is off.
     pub(super) anyone: Rc<Principal>,
     /// The server's owner, who needs no token. Only set on the private socket.
@@ -69,9 +71,16 @@ impl CachedAuth {
 }
 
 impl HttpClientState {
-    pub(crate) fn new(info: ConnectionInfo, anyone: &Rc<Principal>, owner: Option<&Rc<Principal>>) -> HttpClientState {
+    pub(crate) fn new(
+        info: ConnectionInfo,
+        timer: &Rc<ConnectionTimer>,
+        anyone: &Rc<Principal>,
+        owner: Option<&Rc<Principal>>,
+    ) -> HttpClientState {
+        timer.principal.replace(owner.cloned());
         HttpClientState {
             info,
+            timer: Rc::clone(timer),
             anyone: Rc::clone(anyone),
             owner: owner.cloned(),
             last: RefCell::default(),
@@ -151,6 +160,7 @@ impl HttpClientState {
 
         let principal =
             Rc::new(Principal::Authenticated(AuthenticatedUser { token: admitted.token, address: self.info.address }));
+        self.timer.principal.replace(Some(Rc::clone(&principal)));
         let authorization = authorization.map(<[u8]>::to_vec);
         self.last.replace(Some(CachedAuth {
             authorization,

@@ -39,7 +39,13 @@ pub(crate) async fn serve(
     stopping: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     timer.address.set(info.address);
-    let client = service.client_state(info, is_private);
+    // The member that proxies a connection lists it.
+    if !info.is_forwarded {
+        let member_id = service.server.member().map_or(0, |member| member.cluster().id());
+        timer.id.set(service.server.inquiries.next_id(member_id));
+    }
+
+    let client = service.client_state(info, &timer, is_private);
     let socket = Socket::new(stream, &timer, &service.spare);
     let mut stop_signal = pin!(stop_requested(&stopping).fuse());
 

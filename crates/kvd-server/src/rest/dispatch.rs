@@ -31,7 +31,7 @@ use super::socket::Socket;
 use super::streams::{self, StreamRequest};
 use super::timing::Timing;
 use super::waiting::WaitingPop;
-use super::{admin, console, import, redis};
+use super::{admin, console, import, redis, subscription};
 use crate::net::timeouts::ConnectionTimer;
 
 /// Serves a client's request. Also returns whether its body was read to the end.
@@ -153,7 +153,7 @@ async fn answer(
     let is_routed = store.is_none_or(|store| store.partitions().is_some());
     let mut request = request::parse_for(&head.method, &head.uri, &head.headers, limits, is_routed)?;
     if request.has_unused_body {
-        request::check_unused_body(&body::read_short(incoming, request::UNUSED_BODY_BYTES_MAX, limits).await?)?;
+        request.check_unused_body(&body::read_short(incoming, request::UNUSED_BODY_BYTES_MAX, limits).await?)?;
         principal = service.identify(head, client, connection.timer)?;
     }
     if is_newest {
@@ -166,7 +166,7 @@ async fn answer(
         if matches!(request.operation, RequestKind::Activity(_, Some(_))) {
             connection.timing.discard();
         }
-        let caller = Caller { headers: &head.headers, info: &client.info };
+        let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
         let body = (incoming, &**connection.timer);
         let response = admin::serve(service, request.operation, &request.response_builder, body, principal, caller);
         return Ok(service.buffered(Box::pin(response).await?));
@@ -181,6 +181,10 @@ async fn answer(
         RequestKind::Watch(watch) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
             return Box::pin(streams::watch(stream, watch, &request.response_builder, is_newest)).await;
+        }
+        RequestKind::Subscribe(request) => {
+            let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
+            return Box::pin(subscription::serve(stream, request)).await;
         }
         RequestKind::Export(export) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };

@@ -10,10 +10,10 @@
 //! | `keys` | Commands and transactions |
 //! | `lists`, `waiting`, `interruption` | Job queues: moving and acknowledging elements, and waiting for them |
 //! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
-//! | `redis` | Redis commands |
+//! | `redis`, `subscription` | Redis commands, and the messages of channels |
 //! | `import` | Imports |
 //! | `increment` | The increment of a member, which calls a Redis command |
-//! | `admin`, `activity` | Status and administration, and the recent activity of any member |
+//! | `admin`, `activity` | Status and administration, and the recent activity and the clients of any member |
 //! | `console` | The files of the web console |
 //! | `timing`, `held_gets` | Timing requests, and a cluster's plain GETs |
 //! | `service`, `client`, `body` | The state of a worker and of a connection, and bodies |
@@ -43,6 +43,7 @@ mod service;
 mod shared_stream;
 mod socket;
 mod streams;
+mod subscription;
 mod timing;
 mod waiting;
 mod watch;

@@ -1,6 +1,6 @@
 //! The state that all REST connections of one worker share, and the steps that several kinds of request need.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -54,6 +54,8 @@ pub(crate) struct Service {
     pub(super) guards: Guards,
     pub(super) fast_path: FastPath,
     pub(super) spare: Spare,
+    /// The size of the largest report so far, such as the metrics.
+    pub(super) report_bytes_max: Cell<usize>,
 }
 
 impl Service {
@@ -70,12 +72,18 @@ impl Service {
             guards: Guards::new(&worker.auth),
             fast_path: FastPath::new(worker),
             spare: Spare::default(),
+            report_bytes_max: Cell::new(0),
         }
     }
 
     /// Creates the state for a newly connected client.
-    pub(crate) fn client_state(&self, info: ConnectionInfo, is_private: bool) -> HttpClientState {
-        HttpClientState::new(info, &self.anyone, is_private.then_some(&self.owner))
+    pub(crate) fn client_state(
+        &self,
+        info: ConnectionInfo,
+        timer: &Rc<ConnectionTimer>,
+        is_private: bool,
+    ) -> HttpClientState {
+        HttpClientState::new(info, timer, &self.anyone, is_private.then_some(&self.owner))
     }
 
     /// Performs periodic maintenance: sends keepalives on quiet watches, and ends streams whose tokens are no longer valid.

@@ -363,6 +363,13 @@ fn standalone(api: &mut Checker, configuration: &Path) {
     }
     api.expect(409, "POST /v1/admin/tokens", "#");
 
+    let _subscribers =
+        ["/v1/redis/subscribe/a", "/v1/redis/psubscribe/a*?enc=base64"].map(|target| api.subscribe(target));
+    let clients = api.expect(200, "GET /v1/clients", "");
+    let stream = clients["clients"].as_array().unwrap().iter().find(|client| client["state"] == "streaming").unwrap();
+    api.expect(204, &format!("DELETE /v1/clients?id={}", stream["id"]), "");
+    api.expect(404, "DELETE /v1/clients?id=1", "");
+
     for (status, text) in [(204, ""), (200, "history.deleted_keys = 1"), (422, "unknown = 1")] {
         fs::write(configuration, text).unwrap();
         api.expect(status, "POST /v1/admin/reload", "");

@@ -225,12 +225,12 @@ pub(crate) async fn run_queued(
                 commands.push(Command::Get { key });
                 ReplyFormat::Value
             }
-            Ok(Plan::Data(Commands::One(command), format)) => {
-                commands.push(command);
-                format
-            }
-            Ok(Plan::Data(Commands::Several(several), format)) => {
-                commands.extend(several);
+            Ok(Plan::Data(planned, format)) => {
+                let format = session.with_frequency(&planned, format);
+                match planned {
+                    Commands::One(command) => commands.push(command),
+                    Commands::Several(several) => commands.extend(several),
+                }
                 format
             }
             Ok(Plan::Action(Action::Blocking(blocking))) => {

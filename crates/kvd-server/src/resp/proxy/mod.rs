@@ -127,6 +127,7 @@ pub(crate) async fn proxy(
 
     let mut unsent = BytesMut::from(session.replies.restoring_request());
     unsent.unsplit(input);
+    session.client.info().is_proxied = true;
     let release_input = || session.charge_input(0, 0);
     let returned = tokio::select! {
         returned = relay::relay(socket, &mut upstream, &marker, (unsent, release_input), stop_requested(stopping)) => returned?,
@@ -134,6 +135,7 @@ pub(crate) async fn proxy(
     };
     let Some(returned) = returned else { return Ok(None) };
 
+    session.client.info().is_proxied = false;
     let unexecuted = take_back(session, &returned)?;
     member.wait_leader_change_briefly(&leader).await;
     Ok(Some(unexecuted.into()))

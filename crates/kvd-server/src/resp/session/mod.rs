@@ -26,6 +26,8 @@ use std::sync::Arc;
 
 use kvd_engine::{Engine, Position, Scope};
 use kvd_redis::CommandSpec;
+use kvd_redis::Commands;
+use kvd_redis::reply::ReplyFormat;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
 use kvd_rest::reads::Reads;
@@ -33,6 +35,7 @@ use kvd_store::{
     Access, Account, CLIENTS, Charge, CommandRef, Context, Executed, NoRoom, Published, Receipt, SMALL_BYTES, Store,
     StoreError,
 };
+use kvd_types::Command;
 use kvd_types::{Database, Key, Revision};
 use tokio::time::Instant;
 
@@ -73,6 +76,8 @@ pub(crate) struct Session<'s> {
     pub(crate) gets_started: Option<std::time::Instant>,
     /// How often that fast path will be skipped.
     pub(crate) gets_to_skip: u8,
+    /// The size that the next values of that fast path are unlikely to exceed.
+    pub(crate) value_bytes_max: u16,
     /// The commands queued by MULTI. `None` outside a transaction.
     pub(crate) queue: Option<Queue>,
     /// The WATCH conditions that must hold for EXEC.
@@ -151,6 +156,7 @@ impl<'s> Session<'s> {
             last_command: None,
             gets_started: None,
             gets_to_skip: 0,
+            value_bytes_max: SMALL_BYTES as u16,
             queue: None,
             watched: Watched::default(),
             receipt: Receipt { position: Position::NONE, leadership: None, reads: server.reads },
@@ -207,6 +213,21 @@ impl<'s> Session<'s> {
     /// Authorizes a command that reads the engine directly, and returns the engine.
     pub(crate) fn engine(&self, access: &Access<'_>) -> Result<&'s Engine, RespError> {
         self.store()?.engine(&self.login.principal, access).map_err(|denied| self.error(denied))
+    }
+
+    /// Adds the key's access frequency to the format of OBJECT FREQ, if the store tracks it. Other formats stay as they are.
+    #[inline]
+    pub(crate) fn with_frequency(&self, commands: &Commands<'_>, format: ReplyFormat) -> ReplyFormat {
+        match (format, commands) {
+            (ReplyFormat::Frequency, Commands::One(command @ Command::Peek { key }))
+                if self.store.is_some_and(Store::has_keys) =>
+            {
+                let engine = self.engine(&Access::Commands(std::slice::from_ref(command)));
+                // A denied command fails when it runs.
+                engine.ok().and_then(|engine| engine.frequency(key)).map_or(format, ReplyFormat::KnownFrequency)
+            }
+            _ => format,
+        }
     }
 
     /// Converts a store error of the current command.

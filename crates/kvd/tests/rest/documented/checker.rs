@@ -89,6 +89,15 @@ impl Checker {
         stream
     }
 
+    /// Subscribes, checks the status and the headers, and returns the open connection.
+    pub(super) fn subscribe(&mut self, target: &str) -> RawConnection {
+        let mut connection = RawConnection::open(self.address);
+        connection.send(&request(&format!("POST {target}"), b""));
+        let operation = self.operation("POST", target);
+        self.check_head(&operation, &connection.read_head_response()).unwrap();
+        connection
+    }
+
     /// Validates one server-sent event of a watch against the schema.
     pub(super) fn check_event(&mut self, Block { id, ids, event, data, .. }: Block) {
         let fields = [("id", ids.or(id.map(|id| id.to_string()))), ("event", event), ("data", data)];
