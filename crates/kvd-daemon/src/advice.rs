@@ -8,11 +8,42 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 
 use crate::flags::Flags;
+use crate::redis_flags;
 
 /// `kvcli` commands that users may pass to `kvd` by accident.
-const CLIENT_COMMANDS: [&str; 27] = [
-    "get", "set", "put", "delete", "del", "rm", "exists", "incr", "append", "ttl", "expire", "persist", "list", "ls",
-    "keys", "head", "history", "rollback", "txn", "tx", "shell", "watch", "export", "import", "stats", "ping", "info",
+const CLIENT_COMMANDS: [&str; 32] = [
+    "get",
+    "set",
+    "put",
+    "delete",
+    "del",
+    "rm",
+    "exists",
+    "incr",
+    "append",
+    "ttl",
+    "expire",
+    "persist",
+    "list",
+    "ls",
+    "keys",
+    "head",
+    "history",
+    "rollback",
+    "txn",
+    "tx",
+    "shell",
+    "watch",
+    "export",
+    "import",
+    "stats",
+    "ping",
+    "info",
+    "lock",
+    "subscribe",
+    "publish",
+    "diff",
+    "clients",
 ];
 
 /// Commands that are never suggested for a typo, because they can stop a server or discard data.
@@ -39,6 +70,11 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
         _ => None,
     };
 
+    let of_redis = text(ContextKind::InvalidArg)
+        .and_then(|flag| redis_flags::advice(flag.strip_prefix("--")?, value_of(words, &flag).as_deref()));
+    let is_starting = words.get(1).is_some_and(|word| word == "serve" || word == "start");
+    let is_without_command = words.get(1).is_some_and(|word| word.as_encoded_bytes().starts_with(b"--"));
+
     let advice = match (text(ContextKind::InvalidSubcommand).as_deref(), text(ContextKind::InvalidArg)) {
         (Some("log" | "logs"), _) => LOG,
         (Some("backup" | "restore" | "snapshot" | "save"), _) => BACKUP,
@@ -47,6 +83,7 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
         }
         (None, Some(word)) if follows(words, &word, &["--read", "--write"]) => PREFIX,
         (None, Some(flag)) if flag.starts_with("--") && words.get(1).is_some_and(|word| word == "restart") => RESTART,
+        _ if let Some(advice) = of_redis.as_deref().filter(|_| is_starting || is_without_command) => advice,
         _ => {
             let guesses = match error.get(ContextKind::SuggestedSubcommand) {
                 Some(ContextValue::Strings(guesses)) => &guesses[..],
@@ -63,8 +100,19 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
         error.remove(guess);
     }
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
+    // The usage line would repeat a guessed flag.
+    if of_redis.is_some() {
+        error.remove(ContextKind::Usage);
+    }
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice.to_owned())]));
     error
+}
+
+/// Returns the value that follows `flag`, as the next word or after `=`.
+fn value_of(words: &[OsString], flag: &str) -> Option<String> {
+    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+    let attached = words.iter().find_map(|word| word.strip_prefix(flag)?.strip_prefix('='));
+    attached.or_else(|| words.iter().skip_while(|word| *word != flag).nth(1).map(AsRef::as_ref)).map(str::to_owned)
 }
 
 /// Returns whether `word` directly follows one of `flags`.

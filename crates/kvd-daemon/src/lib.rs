@@ -10,6 +10,7 @@ mod inspect;
 mod logging;
 mod notify;
 mod progress;
+mod redis_flags;
 mod reload;
 mod rewind;
 mod serve;
