@@ -2,15 +2,18 @@
 
 mod backups;
 mod collections;
+mod coordination;
 mod everyday;
 mod files;
 mod foreign;
 mod formats;
 mod guides;
+mod hints;
 mod interrupted;
 mod live;
 mod members;
 mod pipes;
+mod prefixes;
 mod queues;
 mod readme;
 mod redis;

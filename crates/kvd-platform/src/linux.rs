@@ -5,7 +5,9 @@ use std::io;
 use std::num::NonZero;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -133,6 +135,40 @@ impl Process {
 pub fn is_exiting(pid: Pid) -> bool {
     // The command line reads as empty once the process has released its address space.
     fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| line.is_empty())
+}
+
+/// Makes this process the parent of its descendants when their own parents end, so that [`descendants`] still finds them.
+pub fn adopt_orphans() -> io::Result<()> {
+    Ok(rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?)
+}
+
+/// Makes the command's process get SIGTERM when the thread that starts it ends, even if that thread is killed.
+pub fn end_with_parent(command: &mut Command) {
+    // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
+    unsafe { command.pre_exec(|| Ok(rustix::process::set_parent_process_death_signal(Some(Signal::TERM))?)) };
+}
+
+/// Returns the children of this process, their children, and so on.
+pub fn descendants() -> Vec<Pid> {
+    // A process can end at any time, so entries that cannot be read are skipped.
+    let with_parent = |entry: fs::DirEntry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let stat = fs::read(entry.path().join("stat")).ok()?;
+        // The program's name is in parentheses, and is followed by the state and the parent.
+        let fields = String::from_utf8_lossy(stat.rsplit(|byte| *byte == b')').next()?);
+        Some((pid, Pid::from_raw(fields.split_whitespace().nth(1)?.parse().ok()?)?))
+    };
+    let mut others: Vec<_> = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(with_parent).collect();
+
+    let mut found = Vec::new();
+    let mut parents = vec![rustix::process::getpid()];
+    while let Some(parent) = parents.pop() {
+        for (child, _) in others.extract_if(.., |(_, its_parent)| *its_parent == parent) {
+            found.push(child);
+            parents.push(child);
+        }
+    }
+    found
 }
 
 /// Lets other threads take precedence over the current thread.

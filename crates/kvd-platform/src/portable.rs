@@ -110,6 +110,19 @@ pub fn is_exiting(_pid: Pid) -> bool {
     false
 }
 
+/// Does nothing, because POSIX gives all orphans to the first process.
+pub fn adopt_orphans() -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing, because POSIX does not signal the end of a parent.
+pub fn end_with_parent(_command: &mut std::process::Command) {}
+
+/// Returns no processes, because POSIX cannot list them.
+pub fn descendants() -> Vec<Pid> {
+    Vec::new()
+}
+
 /// Keeps the priority, because POSIX can only change that of the whole process.
 pub fn lower_thread_priority() -> io::Result<()> {
     Ok(())

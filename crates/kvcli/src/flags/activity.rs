@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args};
 /// The highest value of `--limit`.
 const LIMIT_MAX: usize = 10_000;
 
-fn limit(text: &str) -> Result<usize, String> {
+pub(super) fn limit(text: &str) -> Result<usize, String> {
     let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
     limit.ok_or_else(|| format!("expected a number from 1 to {LIMIT_MAX}"))
 }

@@ -1,5 +1,5 @@
 //! Suggests the kvcli equivalent when the user types a command or flag of another program, such as redis-cli or kvd.
-//! Also hides clap's similarity-based suggestions when following them could modify or lose data.
+//! Also suggests the commands that are closest to a typo, and hides clap's suggestions of flags that could lose data.
 
 use std::ffi::OsString;
 
@@ -22,9 +22,29 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["log", "logs"], "`kvd status` shows the location of the server log"),
     (
         "",
-        &["start", "stop", "serve", "restart", "reload", "status", "check", "dump", "salvage", "config"],
+        &["start", "stop", "serve", "restart", "reload", "status", "check", "dump", "salvage"],
         "this is a server command: use `kvd` instead of `kvcli`",
     ),
+    (
+        "config",
+        &["show", "rewrite"],
+        "`kvcli config get` shows the settings that can change, and `kvd config show` shows all",
+    ),
+    ("", &["client", "connections"], "`kvcli clients` lists the connections"),
+    ("", &["psubscribe"], "to subscribe to a pattern, use `kvcli subscribe --pattern PATTERN`"),
+    ("", &["monitor"], "`kvcli watch` prints all changes"),
+    ("", &["elect", "semaphore"], "to run a command on one machine at a time, use `kvcli lock KEY -- COMMAND`"),
+    ("", &["compare"], "`kvcli diff PREFIX OTHER_PREFIX` compares two prefixes"),
+    ("lock", &["*"], "put -- before the command: `kvcli lock KEY -- COMMAND`"),
+    ("watch", &["*"], "to run a command after changes, put -- before it: `kvcli watch PREFIX -- COMMAND`"),
+    ("diff", &["--prefix"], "pass the prefixes without a flag: `kvcli diff PREFIX OTHER_PREFIX`"),
+    ("subscribe", &["--prefix"], "use a pattern: `kvcli subscribe --pattern PATTERN`"),
+    (
+        "rename",
+        &["--prefix"],
+        "use `kvcli copy --prefix PREFIX NEW_PREFIX`, and then `kvcli delete --prefix PREFIX --yes`",
+    ),
+    ("set", &["--prefix"], "to store the pairs of a file under a prefix, use `kvcli import FILE --prefix PREFIX`"),
     ("", &["bigkeys", "memkeys", "largest"], "`kvcli top --largest` lists the largest keys"),
     ("", &["du", "memory"], "`kvcli top --prefixes` shows memory by prefix"),
     ("", &["hotkeys", "latency"], "`kvcli top` shows hot keys and latency"),
@@ -54,7 +74,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["zrevrange"], "to print the highest scores, use `kvcli members KEY --reverse --limit 3`"),
     (
         "",
-        &["eval", "flushall", "flushdb", "llen", "mget", "mset", "publish", "scan", "setex", "zscore"],
+        &["eval", "flushall", "flushdb", "llen", "mget", "mset", "scan", "setex", "zscore"],
         "to run a Redis command, use `kvcli redis COMMAND ARGUMENT`",
     ),
     ("", &["type"], "`kvcli head KEY` shows the type of a key"),
@@ -98,13 +118,20 @@ const ACTION_TIPS: &[(&str, &str)] = &[("backup", BACKUP_TIP), ("mirror", MIRROR
 /// Tips for unrecognized flags that apply to every command.
 const EVERYWHERE: &[(&[&str], &str)] = &[
     (&["--port", "--host", "-p"], "specify the host and port as a URL, such as `--url http://127.0.0.1:7480`"),
+    (&["--prefix"], "this command takes no prefix; `kvcli list PREFIX` lists the keys that have one"),
     (&["--cacert", "--cert"], "`kvcli login URL --cacert FILE` saves the certificate for later commands"),
     (&["--token", "--password"], "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE"),
 ];
 
-/// Read-only commands, which are safe for clap to suggest.
+/// Read-only commands, whose flags are safe for clap to suggest.
 const READ_ONLY_COMMANDS: [&str; 14] =
     ["get", "exists", "ttl", "list", "ls", "head", "history", "watch", "stats", "top", "slow", "info", "ping", "help"];
+
+/// A word of this length may differ from a suggested command in two places instead of one.
+const LONG_WORD_BYTES: usize = 6;
+
+/// The shortest beginning of a command's name for which that command is suggested.
+const ABBREVIATION_BYTES_MIN: usize = 3;
 
 /// The parts of a clap error that contain suggestions.
 const GUESSES: [ContextKind; 3] = [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Suggested];
@@ -142,12 +169,14 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
             command.is_empty() && lowercase != word && Cli::command().find_subcommand(&lowercase).is_some();
         is_command.then(|| format!("commands are lowercase: {lowercase}"))
     };
-    let advice = advice.map(|(_, _, advice)| *advice).or_else(everywhere).or_else(|| action_tip(&command, words));
-    let advice = advice.map(str::to_owned).or_else(in_capitals);
+    let advice = advice.map(|(_, _, advice)| *advice).or_else(everywhere);
+    let similar = || is_subcommand.then(|| similar_commands(&command, &lowercase)).flatten();
+    let advice = advice.map(str::to_owned).or_else(in_capitals).or_else(similar);
+    let advice = advice.or_else(|| action_tip(&command, words).map(str::to_owned));
 
     let is_harmless = |guess: &str| {
         if is_subcommand || command.is_empty() {
-            return READ_ONLY_COMMANDS.contains(&guess);
+            return false;
         }
         // A similarly spelled `--if-` flag may have the opposite meaning.
         READ_ONLY_COMMANDS.contains(&&*command) || !guess.starts_with("--if-")
@@ -172,6 +201,30 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
     }
     error
+}
+
+/// Names the commands that differ least from `word`, or the actions of `parent` if it is not empty. clap's own measure also finds
+/// unrelated commands, some of which delete data.
+fn similar_commands(parent: &str, word: &str) -> Option<String> {
+    let cli = Cli::command();
+    let parent = cli.find_subcommand(parent).unwrap_or(&cli);
+    let edits_max = if word.len() < LONG_WORD_BYTES { 1 } else { 2 };
+
+    let mut similar = Vec::new();
+    for command in parent.get_subcommands() {
+        let names = std::iter::once(command.get_name()).chain(command.get_all_aliases());
+        let edits = names.map(|name| strsim::osa_distance(word, name)).min().unwrap_or(usize::MAX);
+        let is_abbreviation = word.len() >= ABBREVIATION_BYTES_MIN && command.get_name().starts_with(word);
+        if is_abbreviation || edits <= edits_max {
+            similar.push((edits.min(edits_max), command.get_name()));
+        }
+    }
+
+    let (fewest, _) = similar.iter().min()?;
+    let closest: Vec<_> =
+        similar.iter().filter(|(edits, _)| edits == fewest).map(|(_, name)| format!("'{name}'")).collect();
+    let opening = if closest.len() == 1 { "a similar subcommand exists" } else { "some similar subcommands exist" };
+    Some(format!("{opening}: {}", closest.join(", ")))
 }
 
 /// Returns a tip if `command` needs an action, such as `create`, and `words` name none of its actions.
@@ -225,7 +278,7 @@ mod tests {
             ("lpush q a", "to add to the front of a list, use `kvcli add --type list --front KEY VALUE`"),
             ("hset user name Ada", "to set a field, use `kvcli add --type hash KEY FIELD VALUE`"),
             ("backup create dir --zip", ""),
-            ("tx comit", ""),
+            ("tx comit", "a similar subcommand exists: 'commit'"),
             ("start", "this is a server command: use `kvd` instead of `kvcli`"),
             ("DECR n", "to subtract, use `kvcli incr KEY -1`"),
             ("set a=1 --ex 60", "use `--ttl 60s`; other units are ms, m, h and d"),
@@ -243,7 +296,9 @@ mod tests {
             ("get a --cacert ca.pem", "`kvcli login URL --cacert FILE` saves the certificate for later commands"),
             ("SET a=1", "commands are lowercase: set"),
             ("set a --weird", ""),
-            ("delet a", ""),
+            ("delet a", "a similar subcommand exists: 'delete'"),
+            ("stat", "some similar subcommands exist: 'stats', 'status'"),
+            ("select 1", ""),
             ("get a --jsno", "a similar argument exists: '--json'"),
         ] {
             assert_eq!(tips(line), advice, "{line}");

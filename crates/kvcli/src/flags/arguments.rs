@@ -8,13 +8,13 @@ use clap::{Args, Subcommand, ValueEnum};
 use kvd_rest::ttl;
 use kvd_types::Ttl;
 
-use crate::words::{AppendWords, ExpireWords, IncrWords, KeyWords, OneKeyWords, PairWords};
+use crate::words::{AppendWords, IncrWords, KeyWords, OneKeyWords, PairWords};
 
 pub(super) fn revision(text: &str) -> Result<u64, &'static str> {
     text.parse().map_err(|_| "expected a revision number, such as 41; `kvcli head KEY` shows a key's revision")
 }
 
-fn interval(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn interval(text: &str) -> Result<Duration, &'static str> {
     match ttl::parse(text) {
         Ok(Ttl::Ms(ms)) => Ok(Duration::from_millis(ms)),
         _ => Err("expected a positive integer followed by ms, s, m, h or d, such as 5s"),
@@ -109,12 +109,6 @@ pub(crate) struct Append {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Expire {
-    #[command(flatten)]
-    pub(crate) words: ExpireWords,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct Rollback {
     #[command(flatten)]
     pub(crate) words: OneKeyWords,
@@ -122,16 +116,6 @@ pub(crate) struct Rollback {
     /// The revision to restore; `kvcli history` lists the available revisions
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     pub(crate) to: u64,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Watch {
-    /// Watch only keys with this prefix; escapes: \, \= \\ \n \t \xHH
-    pub(crate) prefix: Option<OsString>,
-
-    /// Start at this revision instead of the next change
-    #[arg(long, value_name = "REVISION", value_parser = revision)]
-    pub(crate) from: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -201,6 +185,14 @@ pub(crate) struct Import {
     /// Choose whether to write new keys, existing keys or both
     #[arg(long, value_name = "MODE", value_enum, default_value = "upsert")]
     pub(crate) mode: ImportMode,
+
+    /// Put PREFIX before each key of the file; accepts backslash escapes
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) prefix: Option<OsString>,
+
+    /// Read the whole file, print the keys that would be sent, and send nothing
+    #[arg(long, conflicts_with = "skip")]
+    pub(crate) dry_run: bool,
 
     /// Import only this database of a Redis snapshot, into the database given by --db [default: import every database
     /// and keep its number]

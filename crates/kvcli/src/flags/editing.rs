@@ -4,24 +4,36 @@ use clap::Args;
 
 use crate::words::{OneKeyWords, TwoKeyWords};
 
-/// Copy a key, with its content type and expiry
+/// Copy a key, or all keys with a prefix, with content type and expiry
 ///
-/// The copy is atomic. With partitions, a collection can be copied only within its partition.
+/// The copy of one key is atomic. With partitions, a collection can be copied only within its partition.
 ///
 /// If NEW_KEY exists and --force is not given, nothing changes and the exit
 /// code is 5. If KEY does not exist, the exit code is 1.
+///
+/// With --prefix, the copy is not atomic. It reads the keys at one revision, as `export` does, and writes them in batches,
+/// as `import` does. Without --force, it copies the keys that are new, skips the others, and then exits with 5.
 #[derive(Debug, Args)]
 #[command(
-    override_usage = "kvcli copy [OPTIONS] KEY NEW_KEY",
+    override_usage = "kvcli copy [OPTIONS] KEY NEW_KEY\n       kvcli copy [OPTIONS] --prefix PREFIX NEW_PREFIX",
     after_help = "\
 Examples:
   kvcli copy config config.bak
   kvcli copy config.bak config --force
-  kvcli copy -k 'a,b' -k 'c,d'"
+  kvcli copy -k 'a,b' -k 'c,d'
+  kvcli copy --prefix staging/ prod/ --dry-run"
 )]
 pub(crate) struct CopyKey {
     #[command(flatten)]
     pub(crate) arguments: TwoKeys,
+
+    /// Treat both names as prefixes, and copy all keys that start with the first one
+    #[arg(long)]
+    pub(crate) prefix: bool,
+
+    /// Print the keys that --prefix selects with their new names, and change nothing
+    #[arg(long, requires = "prefix")]
+    pub(crate) dry_run: bool,
 }
 
 /// Rename a key, keeping its content type and expiry

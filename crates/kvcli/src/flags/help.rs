@@ -36,11 +36,12 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["get", "set", "delete", "list", "exists", "head", "incr", "append", "copy", "rename", "edit"],
     ),
     ("Collections", &["members", "add", "remove", "pop", "redis"]),
-    ("Expiry and versions", &["ttl", "expire", "persist", "history", "rollback", "watch"]),
+    ("Expiry and versions", &["ttl", "expire", "persist", "history", "rollback"]),
+    ("Events and locks", &["watch", "subscribe", "publish", "lock"]),
     ("Transactions", &["txn", "tx"]),
-    ("Moving data", &["export", "import", "backup", "mirror"]),
-    ("Monitoring", &["status", "stats", "top", "slow", "ping", "info"]),
-    ("Administration", &["login", "whoami", "access", "member", "snapshot"]),
+    ("Moving data", &["export", "import", "diff", "backup", "mirror"]),
+    ("Monitoring", &["status", "stats", "top", "slow", "clients", "ping", "info"]),
+    ("Administration", &["login", "whoami", "config", "access", "member", "snapshot"]),
 ];
 
 /// The heading of the commands that no group lists.

@@ -3,14 +3,17 @@
 
 mod access;
 mod activity;
+mod administration;
 mod advice;
 mod arguments;
 mod backup;
 mod collections;
+mod coordination;
 mod editing;
 mod global;
 mod help;
 mod mirror;
+mod prefixes;
 mod redis;
 #[cfg(test)]
 mod tests;
@@ -22,15 +25,18 @@ use clap::{FromArgMatches as _, Parser, Subcommand};
 
 pub(crate) use access::AccessChange;
 pub(crate) use activity::{Slow, Top};
+pub(crate) use administration::{Clients, ClientsAction, Config, ConfigAction};
 pub(crate) use arguments::{
-    Append, Condition, Delete, Expire, Export, ExportFormat, FileFormat, Get, Import, ImportMode, Incr, Keys, List,
-    Login, OneKey, Pairs, Rollback, Set, Stats, Tx, Txn, Watch,
+    Append, Condition, Delete, Export, ExportFormat, FileFormat, Get, Import, ImportMode, Incr, Keys, List, Login,
+    OneKey, Pairs, Rollback, Set, Stats, Tx, Txn,
 };
 pub(crate) use backup::{Backup, BackupCommand, PruneBackups, RestoreBackup};
 pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
+pub(crate) use coordination::{Lock, Publish, Subscribe, Watch};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
 pub(crate) use mirror::{Cutover, Mirror, MirrorCommand, SourceTls};
+pub(crate) use prefixes::{Diff, Expire, ManyKeys, Persist};
 pub(crate) use redis::Redis;
 
 /// Command-line client for the kvd key-value store
@@ -197,21 +203,9 @@ Examples:
   kvcli ttl session --json")]
     Ttl(OneKey),
 
-    /// Set a key's time to live
-    #[command(
-        override_usage = "kvcli expire [OPTIONS] KEY DURATION\n       kvcli expire [OPTIONS] -k KEY DURATION",
-        after_help = "\
-Examples:
-  kvcli expire session 30m
-  kvcli expire -k 'a,b' 500ms"
-    )]
     Expire(Expire),
 
-    /// Remove a key's expiry
-    #[command(after_help = "\
-Examples:
-  kvcli persist session")]
-    Persist(OneKey),
+    Persist(Persist),
 
     /// List all keys, or the keys that start with PREFIX
     ///
@@ -311,21 +305,20 @@ Examples:
   printf 'begin\\nincr a -5\\nincr b 5\\ncommit\\n' | kvcli shell")]
     Shell,
 
-    /// Print changes to keys as they happen
-    ///
-    /// Runs until interrupted, and reconnects automatically. In a pipe, each change is one tab-separated line with the
-    /// revision, operation, key and value. For a collection, the operation is `patch`, followed by its type and edits.
-    #[command(after_help = "\
-Examples:
-  kvcli watch
-  kvcli watch order/
-  kvcli watch order/ --from 41 -o ndjson")]
     Watch(Watch),
+
+    Lock(Lock),
+
+    Subscribe(Subscribe),
+
+    Publish(Publish),
+
+    Diff(Diff),
 
     /// Export a consistent snapshot of a database
     ///
     /// Exports all keys, or the keys that start with PREFIX, with their values, content types and expiry times. Keys
-    /// are sorted, so you can compare two exports with `diff`. To export every database, use --db all.
+    /// are sorted, so you can compare two exports line by line. To export every database, use --db all.
     #[command(after_help = "\
 Examples:
   kvcli export --db all -f backup.ndjson
@@ -353,6 +346,7 @@ Examples:
   kvcli import backup.ndjson
   gunzip < users.ndjson.gz | kvcli import -
   kvcli import people.csv
+  kvcli import .env --prefix app/ --dry-run
   kvcli import /var/lib/redis/dump.rdb
   consul kv export | kvcli import -
   kvcli import backup.ndjson --mode insert     keep existing keys unchanged
@@ -379,6 +373,10 @@ Examples:
     Top(Top),
 
     Slow(Slow),
+
+    Clients(Clients),
+
+    Config(Config),
 
     /// Check that the server is ready, and show the response time
     #[command(after_help = "\

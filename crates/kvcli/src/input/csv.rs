@@ -28,8 +28,12 @@ const FIELDS: [(&str, Field); 4] =
 /// The supported delimiters and their names in messages.
 const DELIMITERS: [(u8, &str); 3] = [(b',', ","), (b';', ";"), (b'\t', "TAB")];
 
-/// A sentinel appended to the input. If a quote is left open, the sentinel ends up inside a cell.
-const END: &[u8] = b"\n\0\n";
+/// A sentinel appended to the input. If a quote is left open, the sentinel ends up inside a cell. Its line is not UTF-8, so
+/// no valid file has it.
+const END: &[u8] = b"\n\xff\0\xfe\n";
+
+const NUL_HINT: &str =
+    "remove the NUL bytes with `tr -d '\\000' < FILE > NEW_FILE`, or write binary values as NDJSON with value_b64";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
@@ -254,14 +258,21 @@ pub(super) fn items<R: Read>(file: String, text: R, layout: Layout) -> impl Iter
             }
 
             let location = format!("{file}:{}", row.position().map_or(0, csv::Position::line));
-            if row.iter().next_back().is_some_and(|cell| cell.ends_with(b"\0") || cell.ends_with(END)) {
+            let last_cell = row.iter().next_back().unwrap_or_default();
+            let is_end = row.len() == 1 && last_cell == END.trim_ascii();
+            if is_end || last_cell.ends_with(END) {
                 has_ended = true;
-                let is_whole = row.len() == 1 && &row[0] == b"\0";
-                return (!is_whole).then(|| Err(bad(&location, "unclosed quote")));
+                return (!is_end).then(|| Err(bad(&location, "unclosed quote")));
             }
 
-            if is_blank(&row) {
+            if is_blank(&row) || row.as_slice() == b"\0" {
                 continue;
+            }
+            if last_cell.ends_with(b"\0") {
+                has_ended = true;
+                return Some(Err(
+                    bad(&location, "this line ends with a NUL byte, so the file may be damaged").hint(NUL_HINT)
+                ));
             }
             if lines_before > 0 {
                 lines_before -= 1;

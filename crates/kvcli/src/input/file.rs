@@ -177,8 +177,20 @@ pub(super) fn line_parser(
 }
 
 fn body(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Item>, Failure> {
+    if format == Format::Json {
+        check_syntax(file, bytes)?;
+    }
     let sets = mset(bytes, format).map_err(|problem| refused(file, &problem, problem.detail()))?;
     Ok(sets.into_iter().map(|set| Item { set, location: Some(file.to_owned()) }).collect())
+}
+
+/// Rejects a document that is not JSON, whose fields would otherwise be reported first.
+pub(super) fn check_syntax(file: &str, bytes: &[u8]) -> Result<(), Failure> {
+    // Skipping a value would report a trailing comma as a missing key or value.
+    let checked = serde_json::from_slice::<IgnoredAny>(bytes);
+    let error =
+        checked.err().map(|skipped| serde_json::from_slice::<serde_json::Value>(bytes).err().unwrap_or(skipped));
+    error.map_or(Ok(()), |error| Err(bad(file, format!("invalid JSON: {error}"))))
 }
 
 /// Parses NDJSON by joining the lines into one mset body. `first` is the number of the first line.

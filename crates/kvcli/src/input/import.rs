@@ -10,7 +10,7 @@ use kvd_types::text::check_line_ends;
 use kvd_types::{Command, Database};
 
 use super::dumps::Dump;
-use super::file::{FileOptions, env, line_parser, ndjson};
+use super::file::{FileOptions, check_syntax, env, line_parser, ndjson};
 use super::item::{Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
 use super::omitted::{Partial, SkippedCounts};
 use super::{Files, detect, properties, rdb, shell_quote};
@@ -111,6 +111,9 @@ pub(crate) fn open_import(
             return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(env(file, &head, files)?.into_iter().map(Ok)))));
         }
         FileFormat::Cbor | FileFormat::Json => {
+            if format == FileFormat::Json && (head.len() as u64) < OBJECT_BYTES_MAX {
+                check_syntax(file, &head)?;
+            }
             return Err(bad(file, "expected an export or a file with one pair per line, found a single document")
                 .hint(format!("use `kvcli set --from {}` for a document of up to 10,000 items", shell_quote(path))));
         }

@@ -36,17 +36,17 @@ use kvd_types::text;
 
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use file::FileOptions;
-pub(crate) use import::{ImportSource, open_import};
+pub(crate) use import::{ImportSource, ParseErrorSlot, open_import};
 pub(crate) use item::{Record, Records, format_by_name};
 pub(crate) use keys::{delimiter, keys, list, one_key, prefix, two_keys};
 pub(crate) use members::{MemberIncrement, member_increment, member_name, new_members, pop_options, removed_members};
-pub(crate) use modify::{append, expiry, increment};
+pub(crate) use modify::{append, expiry, increment, prefix_expiry};
 pub(crate) use omitted::{Partial, SkippedCounts};
 pub(crate) use pairs::pairs;
 use pairs::pairs_of;
 pub(crate) use rdb::{dumped_records, replicated_records};
 pub(crate) use reader::{TextReader, read_utf8};
-pub(crate) use redis::redis_command;
+pub(crate) use redis::{message, redis_command};
 pub(crate) use script::{Script, script};
 pub(crate) use words::LineSplitter;
 

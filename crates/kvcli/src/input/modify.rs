@@ -68,8 +68,21 @@ pub(crate) fn expiry(words: &[Word]) -> Result<(Key<'static>, u64), Failure> {
     let [word] = rest[..] else {
         return Err(Failure::usage("expire takes one key and one duration").hint("use kvcli expire KEY 30s"));
     };
+    Ok((key, duration(word)?))
+}
+
+/// Returns the TTL of `expire --prefix`, in milliseconds.
+pub(crate) fn prefix_expiry(words: &[Word]) -> Result<u64, Failure> {
+    let [word] = words else {
+        return Err(Failure::usage("expire --prefix takes one duration, and no key")
+            .hint("use kvcli expire --prefix PREFIX 30s"));
+    };
+    duration(word)
+}
+
+fn duration(word: &Word) -> Result<u64, Failure> {
     match std::str::from_utf8(&word.text).ok().map(ttl::parse) {
-        Some(Ok(Ttl::Ms(ms))) => Ok((key, ms)),
+        Some(Ok(Ttl::Ms(ms))) => Ok(ms),
         Some(Ok(_)) => Err(Failure::usage(format!("expected a duration, found `{}`", name(&word.text)))
             .hint("to remove the expiry, use kvcli persist KEY")),
         _ => Err(Failure::usage(format!("expected a duration, found `{}`", name(&word.text)))

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use kvd_client::Set;
 use serde_json::value::RawValue;
 
-use super::item::Item;
+use super::item::{Item, bad};
 use super::{Files, key};
+use crate::escape::escape;
 use crate::exit::Failure;
 
 /// The properties that identify an item, an mset body or an export instead.
@@ -22,8 +23,18 @@ pub(super) fn items(file: &str, text: &[u8], files: &mut Files) -> Option<Result
     files.notes.push(format!("{file}: each property of the object is stored as a key"));
 
     let item = |(name, json): (String, &RawValue)| {
+        let value = match serde_json::from_str::<String>(json.get()) {
+            Ok(text) => text,
+            // A string that has the syntax of JSON can fail only because of its escapes.
+            Err(_) if json.get().starts_with('"') => {
+                let cause =
+                    format!("the value of `{}` has half of a surrogate pair, such as \\ud83d", escape(name.as_bytes()));
+                return Err(bad(file, cause)
+                    .hint("the text was probably cut inside a character; complete or remove the escape"));
+            }
+            Err(_) => json.get().to_owned(),
+        };
         let name = key(name.into_bytes()).map_err(|failure| failure.at(file))?;
-        let value = serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned());
         Ok(Item { set: Set::new(name, value.into_bytes()), location: Some(file.to_owned()) })
     };
     Some(properties.into_iter().map(item).collect())

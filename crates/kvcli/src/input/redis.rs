@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use super::Files;
 use crate::exit::Failure;
-use crate::flags::Redis;
+use crate::flags::{Publish, Redis};
 
 /// Returns the name of the command, followed by its arguments.
 pub(crate) fn redis_command(arguments: &Redis, files: &mut Files) -> Result<Vec<Vec<u8>>, Failure> {
@@ -13,4 +13,9 @@ pub(crate) fn redis_command(arguments: &Redis, files: &mut Files) -> Result<Vec<
         command.push(files.read(b"-")?);
     }
     Ok(command)
+}
+
+/// Returns the message of `publish`.
+pub(crate) fn message(arguments: &Publish, files: &mut Files) -> Result<Vec<u8>, Failure> {
+    if arguments.message == "-" { files.read(b"-") } else { Ok(arguments.message.as_bytes().to_vec()) }
 }

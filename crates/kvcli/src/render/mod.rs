@@ -3,6 +3,7 @@
 
 mod backups;
 mod changes;
+mod clients;
 mod columns;
 mod json;
 mod keys;
@@ -27,6 +28,7 @@ use kvd_client::RevisionLog;
 pub(crate) use backups::{BackupRow, backup_table};
 use changes::removal_name;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
+pub(crate) use clients::{client_table, client_tsv};
 pub(crate) use json::{document, item_without_value, items_without_values, key_with, serialized};
 pub(crate) use keys::{
     existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,
@@ -41,8 +43,7 @@ pub(crate) use sizes::{SizeReport, SizeRow, Usage};
 pub(crate) use slow::{slow_table, slow_tsv};
 pub(crate) use top::{Activity, Frame};
 pub(crate) use units::{bytes, latency};
-use values::preview;
-pub(crate) use values::{hexdump, is_text, pair_table, pair_tsv};
+pub(crate) use values::{hexdump, is_text, pair_table, pair_tsv, preview};
 
 use crate::exit::Failure;
 use crate::flags::{Format, Global};

@@ -1,30 +1,29 @@
-//! The `export` and `import` commands, including progress bars and the detection of truncated files.
+//! The `export` command, and the progress bars of transfers.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Seek as _, SeekFrom, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use bytesize::ByteSize;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use kvd_client::blocking::Exported;
 use kvd_client::{Error, ExportOptions, StatsAnswer};
 use kvd_files::{AtomicFile, expand};
-use kvd_rest::body::{Format, Message as _};
+use kvd_rest::body::Format;
 use kvd_rest::database::Selection;
-use kvd_rest::import::{END_BYTES, format_of, items_at_end};
+use kvd_rest::import::{END_BYTES, items_at_end};
 
-use super::{Connect, Connection};
+use super::Connection;
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Export, ExportFormat, FileFormat, Import, ImportMode};
-use crate::input::{
-    FileOptions, Files, ImportSource, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT, TextReader, format_by_name,
-    open_import,
-};
+use crate::flags::{Export, ExportFormat, FileFormat};
+use crate::input::format_by_name;
 use crate::render::{Output, View};
+
+const TO_REDIS: &str = "kvd does not write Redis's files. To load the keys into Redis, run \
+    `kvcli export --format resp | redis-cli --pipe`";
 
 /// The redraw interval of progress bars.
 const TICK: Duration = Duration::from_millis(100);
@@ -119,8 +118,12 @@ pub(super) fn warn_of_other_databases(output: &mut Output, database: u8, others:
 
 /// Explains how to get the format that the file name or `-o` suggests, if that format is not NDJSON.
 fn format_advice(arguments: &Export, view: View) -> Option<&'static str> {
-    if arguments.file.as_ref().and_then(|path| path.extension()).is_some_and(|extension| extension == "resp") {
-        return Some("to write Redis commands, add --format resp");
+    let extension = arguments.file.as_ref().and_then(|path| path.extension()).map(|text| text.to_ascii_lowercase());
+    match extension.as_ref().and_then(|extension| extension.to_str()) {
+        Some("resp") => return Some("to write Redis commands, add --format resp"),
+        Some("rdb" | "aof") => return Some(TO_REDIS),
+        Some("cbor") => return Some("to write CBOR, add --format cbor"),
+        _ => {}
     }
 
     let named = arguments.file.as_ref().and_then(|path| format_by_name(path.as_os_str().as_bytes()));
@@ -181,230 +184,16 @@ pub(super) fn into_file<T>(
     Ok(result)
 }
 
-pub(super) fn import(
-    connect: Connect<'_>,
-    output: &mut Output,
-    files: &mut Files,
-    arguments: &Import,
-) -> Result<Exit, Failure> {
-    let source = source(&arguments.file, files)?;
-    let name = source.name;
-    let progress = ProgressBar::hidden();
-    let text = Box::new(BufReader::new(TextReader::new(progress.wrap_read(source.reader))));
-    let form = FileOptions { format: arguments.format, no_header: arguments.no_header };
-    let path = arguments.file.as_os_str().as_bytes();
-
-    let mut left_out = SkippedCounts::default();
-    let partial = Partial::new(arguments.allow_partial);
-    let imported = open_import(path, &name, text, form, arguments.database, &partial, files)?;
-    let is_snapshot = matches!(&imported, ImportSource::Pairs(pairs) if pairs.is_snapshot);
-    let has_all_databases = matches!(&imported, ImportSource::Pairs(pairs) if pairs.has_all_databases);
-    let (format, parse_error, reader): (_, _, Box<dyn Read + Send>) = match imported {
-        ImportSource::Pairs(pairs) => {
-            left_out = pairs.left_out();
-            (Format::Json, Some(pairs.parse_error()), Box::new(pairs))
-        }
-        ImportSource::Export(mut export) => {
-            let first = export.fill_buf().ok().and_then(<[u8]>::first);
-            let format = first.map_or(Format::Json, |first| format_of(*first));
-            check_end(&name, format, source.last)?;
-            (format, None, Box::new(export))
-        }
-    };
-    output.notes(files)?;
-
-    let connection = connect()?;
-    if arguments.database.is_some() && connection.selection.is_some() && connection.selected_database().is_none() {
-        return Err(Failure::usage("--database cannot be combined with --db all")
-            .hint("use --db N to choose the destination database"));
-    }
-    if has_all_databases && let Some(target) = connection.selected_database() {
-        return Err(Failure::usage(format!(
-            "{name} may contain several databases: specify which one to import into database {target}"
-        ))
-        .hint("use --database N to select one, or --db all to import each into the database with the same number"));
-    }
-    if arguments.database.is_some() && !is_snapshot {
-        output.note(format_args!(
-            "--database is ignored, because {name} is not a Redis snapshot; use --db N to choose the destination database"
-        ))?;
-    }
-
-    if output.shows_progress() {
-        progress.set_draw_target(ProgressDrawTarget::stderr());
-        match source.bytes {
-            Some(bytes) => {
-                progress.set_length(bytes);
-                styled(progress.clone(), &bar_template("{bytes}/{total_bytes}, {bytes_per_sec}"));
-            }
-            None => drop(styled(progress.clone(), SPINNER)),
-        }
-    }
-
-    let mode = match arguments.mode {
-        ImportMode::Upsert => kvd_client::ImportMode::Upsert,
-        ImportMode::Insert => kvd_client::ImportMode::Insert,
-        ImportMode::Replace => kvd_client::ImportMode::Replace,
-    };
-    let import = kvd_client::Import { mode, skip: arguments.skip, format };
-    let answer = connection.require_no_tx("an import")?.import(import, reader);
-    progress.finish_and_clear();
-    let answer = answer
-        .map_err(|error| refused(error, &name, parse_error.and_then(|parse_error| parse_error.take()), is_snapshot))?;
-
-    let is_empty = answer.items == 0;
-    if let Some(missing) = partial.missing() {
-        output.warn(missing)?;
-    }
-    if output.view.is_json() {
-        output.json(&answer.encode(Format::Json, false))?;
-    } else if output.view.is_human_readable() {
-        let kvd_client::ImportAnswer { items, created, replaced, skipped, .. } = answer;
-        output.note(format_args!("imported {items}: {created} new, {replaced} replaced, {skipped} skipped"))?;
-    }
-
-    if !left_out.is_empty() {
-        let error = anyhow::anyhow!("{name}: skipped: {left_out}");
-        let outcome = match arguments.database {
-            Some(database) if is_empty => format!("nothing was imported from database {database}"),
-            None if is_empty => "nothing was imported".to_owned(),
-            _ => "everything else was imported".to_owned(),
-        };
-        let advice = if left_out.has_other_databases() {
-            ". To import the keys of Redis database N into database M, use --database N --db M"
-        } else {
-            ""
-        };
-        let hint = format!("{outcome}{advice}");
-        return Err(Failure::new(Exit::BadFile, error).hint(hint));
-    }
-    Ok(Exit::Ok)
-}
-
-/// Rejects a truncated export before it is sent. `last` is the end of the file, if available.
-fn check_end(name: &str, format: Format, last: Option<Vec<u8>>) -> Result<(), Failure> {
-    let Some(mut last) = last else { return Ok(()) };
-    if format == Format::Json {
-        // The trailer is ASCII, so dropping NUL bytes also decodes it from UTF-16.
-        last.retain(|byte| *byte != 0);
-    }
-    if items_at_end(format, &last).is_some() {
-        return Ok(());
-    }
-    let error = anyhow::anyhow!(
-        "{name} lacks the final record of an export: the file is truncated or is not an \
-         export"
-    );
-    Err(Failure::new(Exit::BadFile, error).hint("nothing was sent"))
-}
-
-/// A file to be imported.
-struct Source {
-    name: String,
-    reader: Box<dyn Read + Send>,
-    /// The file size in bytes, or `None` for a pipe. `last` holds the file's final bytes, and is also `None` for a
-    /// pipe.
-    bytes: Option<u64>,
-    last: Option<Vec<u8>>,
-}
-
-fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
-    if path == Path::new("-") {
-        files.take_stdin()?;
-        return Ok(Source {
-            name: "standard input".to_owned(),
-            reader: Box::new(io::stdin()),
-            bytes: None,
-            last: None,
-        });
-    }
-
-    let path = expand(path)?;
-    if let Ok(entries) = fs::read_dir(&path) {
-        let is_aof = entries.flatten().any(|entry| entry.file_name().as_bytes().ends_with(b".aof.manifest"));
-        if is_aof {
-            let error =
-                anyhow::anyhow!("{}: this is a Redis append-only directory, which kvcli cannot read", path.display());
-            return Err(Failure::new(Exit::BadFile, error).hint(TAKE_REDIS_SNAPSHOT));
-        }
-    }
-
-    let open = || {
-        let mut file = File::open(&path)?;
-        let metadata = file.metadata()?;
-        let mut end = None;
-        if metadata.is_file() {
-            let mut last = Vec::new();
-            file.seek(SeekFrom::Start(metadata.len().saturating_sub(END_BYTES as u64)))?;
-            file.read_to_end(&mut last)?;
-            file.rewind()?;
-            end = Some((metadata.len(), last));
-        }
-        Ok::<_, io::Error>((file, end))
-    };
-    let (file, end) = open()
-        .with_context(|| format!("cannot read {}", path.display()))
-        .map_err(|error| Failure::new(Exit::BadFile, error))?;
-    let (bytes, last) = end.unzip();
-    Ok(Source { name: path.display().to_string(), reader: Box::new(file), bytes, last })
-}
-
-/// Converts an import error to a failure that names the file and explains how to resume. A local parse error takes
-/// precedence.
-fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: bool) -> Failure {
-    let has_parse_error = parse_error.is_some();
-    let done = error.problem().and_then(kvd_client::Problem::items_done);
-    let is_unknown = error.outcome_is_unknown();
-
-    let failure = match (parse_error, error.problem().and_then(|problem| incomplete_collection(problem.detail()))) {
-        (Some(failure), Some(state)) => {
-            Failure { error: failure.error.map(|error| anyhow::anyhow!("{error:#}; {state}")), ..failure }
-        }
-        (Some(failure), None) => failure,
-        (None, _) => Failure::from(error),
-    };
-    let failure = if failure.exit == Exit::Usage { failure.at(name) } else { failure };
-
-    match done {
-        Some(0) => failure,
-        Some(done) if is_snapshot && has_parse_error => {
-            let advice = failure.hint.clone().unwrap_or_else(|| TAKE_REDIS_SNAPSHOT.to_owned());
-            failure.hint(format!("{advice}; keys imported before the error: {done}"))
-        }
-        // Another format would also have changed the items that are already imported.
-        Some(done) if has_parse_error && failure.hint.as_ref().is_some_and(|hint| hint.contains("--format")) => {
-            let advice = failure.hint.clone().unwrap_or_default();
-            failure.hint(format!("{advice}; then import the whole file again. Keys imported before the error: {done}"))
-        }
-        Some(done) => {
-            let advice = match &failure.hint {
-                Some(hint) if has_parse_error => format!("{hint}; "),
-                _ => String::new(),
-            };
-            failure.hint(format!("{advice}after fixing the error, continue with --skip {done}"))
-        }
-        None if is_unknown => failure.hint("run the import again; it is safe to repeat"),
-        None => failure,
-    }
-}
-
-/// Returns the part of an import error in which the server describes a collection that it has stored only in part.
-fn incomplete_collection(detail: &str) -> Option<&str> {
-    let openings = ["; the collection `", "; the incomplete collection `", "; delete the incomplete collection `"];
-    let start = openings.iter().filter_map(|opening| detail.find(opening)).min()? + "; ".len();
-    Some(&detail[start..detail.rfind("; items processed before").filter(|end| *end > start).unwrap_or(detail.len())])
-}
-
 pub(super) fn bar(length: u64, figures: &str) -> ProgressBar {
     styled(ProgressBar::new(length), &bar_template(figures))
 }
 
-fn bar_template(figures: &str) -> String {
+pub(super) fn bar_template(figures: &str) -> String {
     format!("{{wide_bar}} {figures}, {{eta}} left")
 }
 
 /// The progress template for transfers of unknown length.
-const SPINNER: &str = "{spinner} {bytes}, {bytes_per_sec}, {elapsed}";
+pub(super) const SPINNER: &str = "{spinner} {bytes}, {bytes_per_sec}, {elapsed}";
 
 pub(super) fn spinner() -> ProgressBar {
     styled(ProgressBar::no_length(), SPINNER)
@@ -414,18 +203,4 @@ pub(super) fn styled(progress: ProgressBar, template: &str) -> ProgressBar {
     progress.set_style(ProgressStyle::with_template(template).expect("the progress templates are valid"));
     progress.enable_steady_tick(TICK);
     progress
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_what_the_server_says_about_an_incomplete_collection() {
-        let state = "the collection `jobs` is incomplete until the import is resumed";
-        for progress in ["", "; items processed before the error: 2; resume with skip=2"] {
-            assert_eq!(incomplete_collection(&format!("the body is incomplete; {state}{progress}")), Some(state));
-        }
-        assert_eq!(incomplete_collection("the body is incomplete"), None);
-    }
 }

@@ -11,8 +11,13 @@
 //! | `redis` | redis |
 //! | `versions` | history, rollback |
 //! | `transact` | txn, tx |
-//! | `watch` | watch |
-//! | `files` | export, import |
+//! | `prefixes` | expire, persist and copy with --prefix |
+//! | `watch`, `watch_command` | watch |
+//! | `lock` | lock, whose command `program` starts |
+//! | `messages` | subscribe, publish |
+//! | `files`, `import` | export, import |
+//! | `diff` | diff, with `export_lines` and `digest` |
+//! | `clients`, `config` | clients, config |
 //! | `resp_export` | export --format resp |
 //! | `backup` | backup |
 //! | `mirror` | mirror |
@@ -30,16 +35,26 @@
 mod access;
 mod activity;
 mod backup;
+mod clients;
 mod collections;
+mod config;
 mod copy;
+mod diff;
+mod digest;
 mod edit;
 mod env;
+mod export_lines;
 mod files;
 mod health;
+mod import;
+mod lock;
 mod login;
+mod messages;
 mod mirror;
 mod modify;
 mod nodes;
+mod prefixes;
+mod program;
 mod read;
 mod redis;
 mod resp_export;
@@ -52,10 +67,12 @@ mod top;
 mod transact;
 mod versions;
 mod watch;
+mod watch_command;
 mod write;
 
 use std::io::Write as _;
 use std::ops::Deref;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -74,7 +91,7 @@ use crate::credentials;
 use crate::endpoint::Endpoint;
 use crate::escape::{EscapeStyle, escape, escape_as, escape_key};
 use crate::exit::{Exit, Failure};
-use crate::flags::{Cli, Command, CopyKey, ExportFormat, Get, Global, RenameKey, Tx};
+use crate::flags::{Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx};
 use crate::input::{self, Files};
 use crate::render::{self, Output, View};
 
@@ -114,20 +131,24 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
                 _ => write::set(&connect()?, output, sets)?,
             }
         }
-        Command::Delete(arguments) if arguments.all => write::delete_all(connect, output, b"", arguments.yes)?,
+        Command::Delete(arguments) if arguments.all => write::delete_all(connect, output, arguments.yes)?,
         Command::Delete(arguments) => match &arguments.prefix {
             Some(prefix) => {
                 let prefix = input::prefix(Some(prefix))?;
-                write::delete_all(connect, output, &prefix, arguments.yes)?
+                write::delete_prefix(connect, output, &prefix, arguments.yes)?
             }
             None => {
                 let keys = input::keys(&arguments.keys, files)?;
                 write::delete(&connect()?, output, keys, arguments.require)?
             }
         },
-        Command::Copy(CopyKey { arguments }) => {
-            let keys = input::two_keys(&arguments.words.0)?;
-            copy::copy(&connect()?, output, &keys, Source::Keep, arguments.force)?
+        Command::Copy(copy) => {
+            let keys = input::two_keys(&copy.arguments.words.0)?;
+            if copy.prefix {
+                prefixes::copy(&connect()?, output, &keys, copy)?
+            } else {
+                copy::copy(&connect()?, output, &keys, Source::Keep, copy.arguments.force)?
+            }
         }
         Command::Rename(RenameKey { arguments }) => {
             let keys = input::two_keys(&arguments.words.0)?;
@@ -186,6 +207,15 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             let key = input::one_key(&arguments.words.0)?;
             modify::ttl(&connect()?, output, &key)?
         }
+        Command::Expire(arguments) if let Some(prefix) = &arguments.many.prefix => {
+            let prefix = input::prefix(Some(prefix))?;
+            let ms = input::prefix_expiry(&arguments.words.0)?;
+            prefixes::set_expiry(&connect()?, output, &prefix, Some(ms), &arguments.many)?
+        }
+        Command::Persist(arguments) if let Some(prefix) = &arguments.many.prefix => {
+            let prefix = input::prefix(Some(prefix))?;
+            prefixes::set_expiry(&connect()?, output, &prefix, None, &arguments.many)?
+        }
         Command::Expire(arguments) => {
             let (key, ms) = input::expiry(&arguments.words.0)?;
             modify::expire(&connect()?, output, &key, ms)?
@@ -221,9 +251,32 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Tx { command: Tx::Commit } => transact::commit(&connect()?, output)?,
         Command::Tx { command: Tx::Rollback } => transact::rollback(&connect()?, output)?,
         Command::Watch(arguments) => {
-            let prefix = input::prefix(arguments.prefix.as_deref())?;
-            watch::watch(&connect()?, output, prefix, arguments.from)?
+            let (prefix, command) = arguments.prefix_and_command();
+            let prefix = input::prefix(prefix.map(AsRef::as_ref))?;
+            if command.is_empty() {
+                watch::watch(&connect()?, output, prefix, arguments.from)?
+            } else {
+                watch_command::watch(&connect()?, output, prefix, command, arguments)?
+            }
         }
+        Command::Lock(arguments) => {
+            let key = input::one_key(&arguments.words.0)?;
+            lock::lock(&connect()?, output, key, arguments)?
+        }
+        Command::Subscribe(arguments) => messages::subscribe(&connect()?, output, arguments)?,
+        Command::Publish(arguments) => {
+            let message = input::message(arguments, files)?;
+            messages::publish(&connect()?, output, arguments.channel.as_bytes(), message)?
+        }
+        Command::Diff(arguments) => diff::diff(connect, output, files, arguments)?,
+        Command::Clients(arguments) => match &arguments.action {
+            Some(ClientsAction::Close { client }) => clients::close(&connect()?, output, client)?,
+            Some(ClientsAction::List) | None => clients::list(&connect()?, output, arguments.limit)?,
+        },
+        Command::Config(arguments) => match &arguments.action {
+            ConfigAction::Get { name } => config::get(&connect()?, output, name.as_deref())?,
+            ConfigAction::Set { name, value } => config::set(&connect()?, output, name, value)?,
+        },
         Command::Shell => shell::shell(&cli.global, output)?,
         Command::Completions { shell } => {
             // Generate into memory, because `clap_complete` panics on a broken pipe.
@@ -244,7 +297,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
                 files::export(&connect()?, output, prefix, arguments, cli.global.db.is_some())?
             }
         }
-        Command::Import(arguments) => files::import(connect, output, files, arguments)?,
+        Command::Import(arguments) => import::import(connect, output, files, arguments)?,
         Command::Backup(arguments) => backup::run(connect, output, &cli.global, &arguments.command)?,
         Command::Mirror(arguments) => mirror::run(output, &cli.global, &arguments.command)?,
         Command::Stats(arguments) => match arguments.watch {
@@ -387,15 +440,20 @@ fn pattern_hint<'k>(missing: impl IntoIterator<Item = &'k [u8]>, action: &str) -
     let pattern = missing.into_iter().find(|key| key.contains(&b'*'))?;
     let advice = match pattern.strip_suffix(b"*") {
         Some(prefix) if !prefix.is_empty() && !prefix.contains(&b'*') => {
-            let argument = match escape_as(prefix, EscapeStyle::Argument) {
-                text if text.starts_with('-') => format!(r"\x2d{}", &text[1..]),
-                text => text,
-            };
-            format!("`{}`, replace the key with --prefix {}", escape(prefix), input::shell_quote(argument.as_bytes()))
+            format!("`{}`, replace the key with --prefix {}", escape(prefix), prefix_argument(prefix))
         }
         _ => "a prefix, use --prefix PREFIX".to_owned(),
     };
     Some(format!("* is not a wildcard. To {action} all keys that begin with {advice}"))
+}
+
+/// Returns a prefix as it must be typed in a shell.
+fn prefix_argument(prefix: &[u8]) -> String {
+    let argument = match escape_as(prefix, EscapeStyle::Argument) {
+        text if text.starts_with('-') => format!(r"\x2d{}", &text[1..]),
+        text => text,
+    };
+    input::shell_quote(argument.as_bytes())
 }
 
 /// Reports the keys that an output of strings omits.

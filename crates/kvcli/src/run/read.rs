@@ -10,6 +10,7 @@ use kvd_rest::body::{Format, Message};
 use super::{Connection, nothing_to_do, pattern_hint, print_document, report_missing};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
+use crate::input;
 use crate::render::{self, Output, View};
 
 pub(super) fn get(
@@ -199,9 +200,10 @@ pub(super) fn list(
     let keys_alone = null || matches!(output.view, View::Piped | View::Raw);
     let values = if keys_alone { ListValues::None } else { ListValues::Meta };
     let prefix = escape(&options.prefix);
+    let glob_hint = glob_hint(&options.prefix);
     let pages = client.pages_with_types(ListOptions { values, ..options });
     if output.view == View::Json {
-        return list_as_one_document(pages, output);
+        return list_as_one_document(pages, output, glob_hint);
     }
 
     let out = &mut output.out;
@@ -227,13 +229,28 @@ pub(super) fn list(
     if is_empty && output.view.is_human_readable() {
         output.note(no_keys(&prefix))?;
     }
+    if is_empty && let Some(hint) = glob_hint {
+        output.note(format_args!("hint: {hint}"))?;
+    }
     Ok(Exit::Ok)
+}
+
+/// Returns the command that lists the keys, if a prefix looks like a glob pattern.
+fn glob_hint(prefix: &[u8]) -> Option<String> {
+    let first = prefix.iter().position(|byte| b"*?[".contains(byte))?;
+    let command = match &prefix[first..] {
+        b"*" if first == 0 => "kvcli list".to_owned(),
+        b"*" => format!("kvcli list {}", super::prefix_argument(&prefix[..first])),
+        _ => format!("kvcli redis keys {}", input::shell_quote(prefix)),
+    };
+    Some(format!("`list` takes a prefix, not a pattern; use `{command}`"))
 }
 
 /// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest.
 fn list_as_one_document(
     mut pages: impl Iterator<Item = Result<Listing, kvd_client::Error>>,
     output: &mut Output,
+    glob_hint: Option<String>,
 ) -> Result<Exit, Failure> {
     let Some(mut answer) = pages.next().transpose()? else {
         return Ok(Exit::Ok);
@@ -249,5 +266,10 @@ fn list_as_one_document(
 
     answer.page.cursor = None;
     output.json(&answer.encode(Format::Json, false))?;
+
+    let is_empty = answer.page.items.is_empty() && answer.page.prefixes.as_ref().is_none_or(Vec::is_empty);
+    if is_empty && let Some(hint) = glob_hint {
+        output.note(format_args!("hint: {hint}"))?;
+    }
     Ok(Exit::Ok)
 }

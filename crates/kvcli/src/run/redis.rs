@@ -19,7 +19,10 @@ const EXITS: [(Exit, &[&str]); 6] = [
 ];
 
 /// The hints for the beginnings of errors whose own advice is about HTTP.
-const HINTS: [(&str, &str); 2] = [
+const HINTS: [(&str, &str); 5] = [
+    ("ERR SUBSCRIBE needs", "in kvcli, use `kvcli subscribe CHANNEL`"),
+    ("ERR PSUBSCRIBE needs", "in kvcli, use `kvcli subscribe --pattern PATTERN`"),
+    ("ERR CLIENT needs", "in kvcli, use `kvcli clients`"),
     ("ERR SELECT needs", "in kvcli, use `kvcli redis --db N COMMAND`"),
     ("ERR MULTI needs", "in kvcli, use `kvcli txn`, or run a script with `kvcli redis eval`"),
 ];
@@ -48,13 +51,17 @@ fn needs_escapes(reply: &RedisReply) -> bool {
     }
 }
 
-fn failure(error: Error) -> Failure {
+pub(super) fn failure(error: Error) -> Failure {
     if error.code() != Some("command-failed") {
         return error.into();
     }
+    failure_of(&error.to_string())
+}
 
+/// Converts the text of a Redis error.
+pub(super) fn failure_of(error: &str) -> Failure {
     // The error can quote stored data, which must not control the terminal.
-    let message = escape(error.to_string().as_bytes());
+    let message = escape(error.as_bytes());
     let exit = EXITS.iter().find(|(_, starts)| starts.iter().any(|start| message.starts_with(start)));
     let hint = HINTS.iter().find(|(start, _)| message.starts_with(start));
 

@@ -1,11 +1,13 @@
 //! The `set` and `delete` commands.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::time::SystemTime;
 
-use kvd_client::{Command, Delete, Key, MultiGetAnswer, OpResult, Set, Txn};
+use kvd_client::{Command, Delete, DeletePrefixAnswer, Key, MultiGetAnswer, OpResult, Revision, Set, Txn};
 use kvd_rest::body::{self, Format, Message};
 
-use super::{Connection, count_of_keys, nothing_to_do, pattern_hint, read};
+use super::server::has_partitions;
+use super::{Connect, Connection, count_of_keys, nothing_to_do, pattern_hint, read};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
@@ -110,14 +112,54 @@ pub(super) fn delete(
     Ok(Exit::Ok)
 }
 
-/// Deletes all keys with the prefix, which may be empty. Asks for confirmation unless `yes` is set.
-pub(super) fn delete_all(
-    connect: impl FnOnce() -> Result<Connection, Failure>,
+/// Deletes all keys of the database. Asks for confirmation unless `yes` is set.
+pub(super) fn delete_all(connect: Connect<'_>, output: &mut Output, yes: bool) -> Result<Exit, Failure> {
+    delete_confirmed(&connect()?, output, b"", yes)?;
+    Ok(Exit::Ok)
+}
+
+/// Deletes all keys with the prefix. An empty prefix often comes from an unset variable, so it gets a warning.
+pub(super) fn delete_prefix(
+    connect: Connect<'_>,
     output: &mut Output,
     prefix: &[u8],
     yes: bool,
 ) -> Result<Exit, Failure> {
     let connection = connect()?;
+    let started_at = SystemTime::now();
+    let Some(answer) = delete_confirmed(&connection, output, prefix, yes)? else { return Ok(Exit::Ok) };
+
+    if prefix.is_empty() && answer.deleted > 0 {
+        let database = connection.selected_database().unwrap_or_default();
+        let undo = undo_advice(&connection, answer.revision, started_at);
+        output.warn(format_args!("the prefix was empty, so every key of database {database} was deleted. {undo}"))?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Explains how to undo the deletion that began at `started_at`, and has `revision`.
+fn undo_advice(connection: &Connection, revision: Revision, started_at: SystemTime) -> String {
+    let (place, target) = match (connection.stats(), has_partitions(connection)) {
+        (Ok(stats), _) if stats.durability.policy == "in-memory" => {
+            return "The server has no journal, so only a backup has them".to_owned();
+        }
+        (_, Ok(false)) => ("the server", format!("--to-revision {}", revision.0 - 1)),
+        // Partitions share no revision. A time also works if the store does not say whether it has any.
+        _ => ("each node", format!("--to-time {}", humantime::format_rfc3339_millis(started_at))),
+    };
+    format!(
+        "To undo that, run `kvd rewind {target} -f before.ndjson` on {place} soon, and then `kvcli import --db all --mode \
+         insert before.ndjson`"
+    )
+}
+
+/// Deletes all keys with the prefix, which may be empty. Returns `None` if the user declines.
+fn delete_confirmed(
+    connection: &Connection,
+    output: &mut Output,
+    prefix: &[u8],
+    yes: bool,
+) -> Result<Option<DeletePrefixAnswer>, Failure> {
     let scope = connection.selected_database().map_or(String::new(), |database| format!(" in database {database}"));
     let what = match prefix {
         [] => format!("every key{scope}"),
@@ -125,7 +167,7 @@ pub(super) fn delete_all(
     };
     if !yes && !confirmed(output, &what)? {
         output.note("nothing was deleted")?;
-        return Ok(Exit::Ok);
+        return Ok(None);
     }
 
     let client = connection.require_no_tx("deleting by prefix")?;
@@ -137,7 +179,7 @@ pub(super) fn delete_all(
     if answer.deleted == 0 && prefix.contains(&b'*') {
         output.note("hint: * is not a wildcard. Pass only the text that the keys begin with, without the *")?;
     }
-    Ok(Exit::Ok)
+    Ok(Some(answer))
 }
 
 /// Asks the user to confirm a deletion. Fails if standard input is not a terminal.

@@ -36,6 +36,9 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
 /// The files that may sleep, each with the reason why it cannot wait for an event instead.
 const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/backup/create.rs", "backs off while a cluster elects a leader"),
+    ("crates/kvcli/src/run/lock/child.rs", "polls for processes that are not its children"),
+    ("crates/kvcli/src/run/lock/lease.rs", "paces renewals, and polls a lock and a clock that counts suspensions"),
+    ("crates/kvd-server/src/rest/subscription.rs", "sends keep-alives"),
     ("crates/kvcli/src/run/mirror/mod.rs", "backs off while a store is unavailable"),
     ("crates/kvcli/src/run/mirror/redis/connection.rs", "paces the commands that keep a connection open"),
     ("crates/kvcli/src/run/mirror/redis/primaries.rs", "backs off while two nodes redirect to each other"),

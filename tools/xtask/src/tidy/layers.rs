@@ -82,7 +82,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ),
     // The binary needs `kvd-cluster` only to enable its features, and the last four crates only in tests.
     ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-daemon", "kvd-journal", "kvd-tls", "kvd-types", "kvd-rest"]),
-    ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-rest", "kvd-tls", "kvd-types"]),
+    ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-platform", "kvd-rest", "kvd-tls", "kvd-types"]),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
     ("kvd-trials", &["kvd-client", "kvd-testkit", "kvd-types"]),

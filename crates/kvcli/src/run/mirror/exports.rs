@@ -19,6 +19,7 @@ use super::records::{Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
 use super::target::{Claim, State, mirrors_another_store, read_state};
 use crate::exit::{Exit, Failure};
+use crate::run::digest::MemberDigest;
 
 /// A key, and a digest of its value.
 struct Item {
@@ -128,15 +129,13 @@ async fn next_item(records: &mut RecordReader) -> Result<Option<Item>, Stopped> 
 #[derive(Default)]
 struct Digest {
     fields: DefaultHasher,
-    ordered_members: DefaultHasher,
-    /// The sum of the hashes of the members of a hash or a set, whose order is arbitrary.
-    unordered_members: u64,
+    members: MemberDigest,
 }
 
 impl Digest {
     fn add(&mut self, record: &[u8], part: u64) -> io::Result<()> {
         let fields: Map<String, Value> = serde_json::from_slice(record)?;
-        let is_unordered = matches!(fields.get("type").and_then(Value::as_str), Some("hash" | "set"));
+        let value_type = fields.get("type").and_then(Value::as_str).unwrap_or_default();
 
         if part == 0 {
             for name in ["type", "value", "value_b64", "content_type"] {
@@ -144,21 +143,14 @@ impl Digest {
             }
         }
 
-        let arrays = ["members", "state"].into_iter().filter_map(|name| fields.get(name)?.as_array());
-        for member in arrays.flatten() {
-            if is_unordered {
-                let mut hasher = DefaultHasher::new();
-                member.hash(&mut hasher);
-                self.unordered_members = self.unordered_members.wrapping_add(hasher.finish());
-            } else {
-                member.hash(&mut self.ordered_members);
-            }
+        for members in ["members", "state"].into_iter().filter_map(|name| fields.get(name)?.as_array()) {
+            self.members.add(value_type, members);
         }
         Ok(())
     }
 
     fn finish(mut self) -> u64 {
-        (self.ordered_members.finish(), self.unordered_members).hash(&mut self.fields);
+        self.members.finish().hash(&mut self.fields);
         self.fields.finish()
     }
 }

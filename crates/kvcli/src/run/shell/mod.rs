@@ -133,6 +133,10 @@ impl Shell<'_> {
             // The shell's handler for Ctrl-C could not cancel a transfer to or from the backups' location.
             Command::Backup(_) => Err(Failure::usage("run `kvcli backup` outside the shell")),
             Command::Mirror(_) => Err(Failure::usage("run `kvcli mirror` outside the shell")),
+            Command::Lock(_) => Err(Failure::usage("run `kvcli lock` outside the shell")),
+            Command::Watch(watch) if !watch.prefix_and_command().1.is_empty() => {
+                Err(Failure::usage("run `kvcli watch` with a command outside the shell"))
+            }
             Command::Tx { command: flags::Tx::Begin { .. } } if self.tx.is_some() => {
                 Err(Failure::usage("a transaction is already open").hint(
                     "finish it first with `commit` or \

@@ -1,0 +1,146 @@
+//! The arguments and help texts of `lock`, `watch`, `subscribe` and `publish`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::arguments::{interval, revision};
+use crate::words::OneKeyWords;
+
+/// A shorter lock could expire during an ordinary request.
+const LOCK_TTL_MIN: Duration = Duration::from_secs(1);
+
+fn lock_ttl(text: &str) -> Result<Duration, &'static str> {
+    let ttl = interval(text)?;
+    if ttl < LOCK_TTL_MIN { Err("expected at least 1s") } else { Ok(ttl) }
+}
+
+/// Run a command while holding a lock
+///
+/// Waits until KEY does not exist, creates it with a time to live, and renews it while COMMAND runs. Afterwards kvcli
+/// deletes the key, unless it has another owner by then, and exits with the status of COMMAND.
+///
+/// COMMAND gets the key in KVD_LOCK_KEY, and a fencing revision in KVD_LOCK_REVISION. Each holder of a lock has a higher
+/// revision than the one before, so another system can reject the writes of an earlier holder.
+///
+/// If the lock is lost, or cannot be renewed for four fifths of its time to live, COMMAND and the processes that it has
+/// started get SIGTERM. They get SIGKILL before the lock can expire, and the exit code is 5.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "kvcli lock [OPTIONS] KEY -- COMMAND [ARGUMENT]...",
+    after_help = r#"Examples:
+  kvcli lock locks/migrate -- ./migrate.sh
+  kvcli lock locks/report --no-wait -- ./report.sh      exit with 5 if it already runs
+  kvcli lock locks/leader --ttl 30s -- sh -c 'exec ./worker --fence "$KVD_LOCK_REVISION"'"#
+)]
+pub(crate) struct Lock {
+    #[command(flatten)]
+    pub(crate) words: OneKeyWords,
+
+    /// The time after which the lock expires if kvcli dies; it should be several times as long as a failover
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = lock_ttl)]
+    pub(crate) ttl: Duration,
+
+    /// Exit with 5 if the lock is not free within this time [default: wait without a limit]
+    #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = interval)]
+    pub(crate) wait: Option<Duration>,
+
+    /// Exit with 5 if the lock is held
+    #[arg(long, conflicts_with = "wait")]
+    pub(crate) no_wait: bool,
+
+    /// The program and its arguments; no shell is involved
+    #[arg(value_name = "COMMAND", last = true, required = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// Print changes to keys as they happen, or run a command after them
+///
+/// Runs until interrupted, and reconnects automatically. In a pipe, each change is one tab-separated line with the
+/// revision, operation, key and value. For a collection, the operation is `patch`, followed by its type and edits.
+///
+/// With COMMAND, kvcli runs it once for each burst of changes, and never twice at the same time. COMMAND reads the
+/// changed keys from its standard input, one per line as `kvcli list` prints them. KVD_WATCH_REVISION has the revision
+/// of the last change. KVD_WATCH_INCOMPLETE is 1 if further keys may have changed, because the database was cleared,
+/// the watch fell behind, or the keys exceeded 1 MiB. If COMMAND fails, kvcli warns and keeps watching.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvcli watch
+  kvcli watch order/
+  kvcli watch order/ --from 41 -o ndjson
+  kvcli watch config/ -- nginx -s reload
+  kvcli watch config/ -0 -- xargs -0 kvcli get --
+  kvcli watch '' -- ./changed.sh             run a command after a change to any key")]
+pub(crate) struct Watch {
+    /// Watch only keys with this prefix; escapes: \, \= \\ \n \t \xHH
+    prefix: Option<OsString>,
+
+    /// Start at this revision instead of the next change
+    #[arg(long, value_name = "REVISION", value_parser = revision)]
+    pub(crate) from: Option<u64>,
+
+    /// Run COMMAND once no key has changed for this long, or ten times this long after the first change
+    #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = interval, requires = "command")]
+    pub(crate) debounce: Duration,
+
+    /// End each key for COMMAND with a NUL byte instead of a newline, without escapes
+    #[arg(short = '0', long = "null", requires = "command")]
+    pub(crate) null: bool,
+
+    /// The program to run and its arguments; no shell is involved
+    #[arg(value_name = "COMMAND", last = true)]
+    command: Vec<OsString>,
+}
+
+impl Watch {
+    /// Returns the prefix and the command. Without another prefix, a single word after `--` is the prefix, which may start with
+    /// a dash.
+    pub(crate) fn prefix_and_command(&self) -> (Option<&OsString>, &[OsString]) {
+        match (&self.prefix, &self.command[..]) {
+            (None, [prefix]) => (Some(prefix), &[]),
+            (prefix, command) => (prefix.as_ref(), command),
+        }
+    }
+}
+
+/// Print the messages of channels as they are published
+///
+/// Runs until interrupted, and reconnects automatically. Messages are not stored, so those that are published while
+/// kvcli reconnects are lost, and it prints a warning. In a pipe, each message is one tab-separated line with the
+/// channel and the text. Redis clients use the same channels.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvcli subscribe news alerts
+  kvcli subscribe --pattern 'orders.*' -o ndjson
+  kvcli subscribe deploys --count 1 -o raw   wait for one message")]
+pub(crate) struct Subscribe {
+    /// The channels, without escapes
+    #[arg(value_name = "CHANNEL", required = true)]
+    pub(crate) channels: Vec<OsString>,
+
+    /// Treat each CHANNEL as a glob pattern, as PSUBSCRIBE does
+    #[arg(long)]
+    pub(crate) pattern: bool,
+
+    /// Exit after this many messages
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) count: Option<u64>,
+}
+
+/// Publish a message to a channel, and print the number of receivers
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvcli publish news 'version 2 is out'
+  kvcli publish images - < logo.png")]
+pub(crate) struct Publish {
+    /// The channel, without escapes
+    pub(crate) channel: OsString,
+
+    /// The message, without escapes; - reads it from standard input
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) message: OsString,
+}

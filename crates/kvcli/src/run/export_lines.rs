@@ -1,0 +1,145 @@
+//! Reads the lines of an NDJSON export, and changes their keys. All other fields keep their exact text.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, Cursor, Read};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kvd_client::Format;
+use kvd_client::blocking::Exported;
+use kvd_rest::import::items_at_end;
+use serde_json::value::RawValue;
+
+use super::messages::json_field;
+
+/// A line of an export that has a key. A large collection has several such lines.
+pub(super) struct KeyLine {
+    pub(super) key: Vec<u8>,
+    fields: BTreeMap<String, Box<RawValue>>,
+}
+
+/// The lines of a complete export, without those that have no key.
+pub(super) struct KeyLines<R> {
+    export: R,
+    number: u64,
+    has_ended: bool,
+}
+
+/// An export in which one prefix of the keys is replaced by another.
+pub(super) struct Renamed<R> {
+    export: R,
+    old_prefix_bytes: usize,
+    new_prefix: Vec<u8>,
+    line: Cursor<Vec<u8>>,
+}
+
+/// A download as a reader. An error of the client is the source of the I/O error.
+pub(super) struct Download {
+    export: Exported,
+    piece: Cursor<kvd_client::Bytes>,
+}
+
+impl KeyLine {
+    /// Returns `None` for a line without a valid key, such as the first and the last one.
+    fn parse(line: &[u8]) -> Option<KeyLine> {
+        let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(line).ok()?;
+        let key = take_bytes(&mut fields, "key")?;
+        Some(KeyLine { key, fields })
+    }
+
+    /// Removes and returns the value of a string.
+    pub(super) fn take_value(&mut self) -> Option<Vec<u8>> {
+        take_bytes(&mut self.fields, "value")
+    }
+
+    pub(super) fn field<'f, T: serde::Deserialize<'f>>(&'f self, name: &str) -> Option<T> {
+        serde_json::from_str(self.fields.get(name)?.get()).ok()
+    }
+
+    /// Returns whether this is the first line of its key.
+    pub(super) fn is_first(&self) -> bool {
+        self.field::<u64>("part").unwrap_or(0) == 0
+    }
+
+    fn encode(mut self) -> io::Result<Vec<u8>> {
+        let (name, key) = json_field(("key", &self.key));
+        self.fields.insert(name, serde_json::value::to_raw_value(&key)?);
+
+        let mut line = serde_json::to_vec(&self.fields)?;
+        line.push(b'\n');
+        Ok(line)
+    }
+}
+
+/// Removes a field that is either text, or base64 under a name that ends in `_b64`.
+fn take_bytes(fields: &mut BTreeMap<String, Box<RawValue>>, name: &str) -> Option<Vec<u8>> {
+    let mut take = |name: &str| serde_json::from_str::<String>(fields.remove(name)?.get()).ok();
+    take(name).map(String::into_bytes).or_else(|| STANDARD.decode(take(&format!("{name}_b64"))?).ok())
+}
+
+impl<R: BufRead> KeyLines<R> {
+    pub(super) fn new(export: R) -> KeyLines<R> {
+        KeyLines { export, number: 0, has_ended: false }
+    }
+
+    /// Returns the next line, or `None` at the end. Fails if a line is invalid, or if the export is truncated.
+    pub(super) fn next(&mut self) -> io::Result<Option<KeyLine>> {
+        let mut line = Vec::new();
+        while !self.has_ended {
+            line.clear();
+            self.number += 1;
+            if self.export.read_until(b'\n', &mut line)? == 0 {
+                return Err(io::Error::other("the export lacks its final record, so it is incomplete"));
+            }
+            if let Some(line) = KeyLine::parse(&line) {
+                return Ok(Some(line));
+            }
+
+            self.has_ended = items_at_end(Format::Json, &line).is_some();
+            if !self.has_ended && self.number > 1 && !line.trim_ascii().is_empty() {
+                return Err(io::Error::other(format!("line {} is not an item of an export", self.number)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl<R> Renamed<R> {
+    /// Every key of `export` must start with a prefix of `old_prefix_bytes`.
+    pub(super) fn new(export: R, old_prefix_bytes: usize, new_prefix: Vec<u8>) -> Renamed<R> {
+        Renamed { export, old_prefix_bytes, new_prefix, line: Cursor::default() }
+    }
+}
+
+impl<R: BufRead> Read for Renamed<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.line.fill_buf()?.is_empty() {
+            let mut text = Vec::new();
+            self.export.read_until(b'\n', &mut text)?;
+
+            // The server rejects an invalid line, and reports how many items precede it.
+            if let Some(mut line) = KeyLine::parse(&text) {
+                line.key.splice(..self.old_prefix_bytes.min(line.key.len()), self.new_prefix.iter().copied());
+                text = line.encode()?;
+            }
+            self.line = Cursor::new(text);
+        }
+        self.line.read(into)
+    }
+}
+
+impl Download {
+    pub(super) fn new(export: Exported) -> Download {
+        Download { export, piece: Cursor::default() }
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.piece.fill_buf()?.is_empty() {
+            let Some(piece) = self.export.next() else { break };
+            self.piece = Cursor::new(piece.map_err(io::Error::other)?);
+        }
+        self.piece.read(into)
+    }
+}

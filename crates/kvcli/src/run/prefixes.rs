@@ -1,0 +1,187 @@
+//! `expire`, `persist` and `copy` for all keys with a prefix.
+
+use std::io::{self, BufReader, Seek as _, Write as _};
+
+use anyhow::{Context as _, anyhow};
+use indicatif::ProgressBar;
+use kvd_client::blocking::Client;
+use kvd_client::{ExportOptions, Format, Import, ImportMode, Key, ListOptions, ListValues, RedisReply};
+use kvd_rest::body::Message as _;
+use serde_json::{Map, Value, json};
+
+use super::export_lines::Renamed;
+use super::files::{self, styled};
+use super::messages::json_field;
+use super::{Connection, count_of_keys, read, redis};
+use crate::escape::{escape, escape_key};
+use crate::exit::{Exit, Failure};
+use crate::flags::{CopyKey, ManyKeys};
+use crate::render::{self, Output};
+
+/// Gives each key a time to live, or removes its expiry if `ttl_ms` is `None`.
+pub(super) fn set_expiry(
+    connection: &Connection,
+    output: &mut Output,
+    prefix: &[u8],
+    ttl_ms: Option<u64>,
+    arguments: &ManyKeys,
+) -> Result<Exit, Failure> {
+    let client = connection.require_no_tx("--prefix")?;
+    if arguments.dry_run {
+        return dry_run(client, output, prefix, None);
+    }
+    if prefix.is_empty() && !arguments.yes {
+        return Err(Failure::usage("the prefix is empty, so this would change every key").hint("add --yes to confirm"));
+    }
+
+    let ttl = ttl_ms.map(|ms| ms.to_string());
+    let name: &[u8] = if ttl.is_some() { b"PEXPIRE" } else { b"PERSIST" };
+    let progress = counter(output, "keys");
+    let mut listed = 0;
+    let mut changed = 0;
+
+    for keys in pages(client, prefix, false) {
+        let partly = |failure: Failure| {
+            failure.hint(format!("{} were changed; fix the cause, and run the command again", count_of_keys(changed)))
+        };
+        let keys = keys.map_err(partly)?;
+        let commands: Vec<Vec<&[u8]>> = keys
+            .iter()
+            .map(|key| [name, key.as_bytes()].into_iter().chain(ttl.as_deref().map(str::as_bytes)).collect())
+            .collect();
+        if commands.is_empty() {
+            continue;
+        }
+
+        let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
+        let replies = client.redis_pipeline(&commands).map_err(|error| partly(error.into()))?;
+        if let Some(RedisReply::Error(error)) = replies.iter().find(|reply| matches!(reply, RedisReply::Error(_))) {
+            return Err(redis::failure_of(error)
+                .hint("some keys may have been changed; fix the cause, and run the command again"));
+        }
+
+        changed += replies.iter().filter(|reply| **reply == RedisReply::Integer(1)).count();
+        listed += keys.len();
+        progress.set_position(listed as u64);
+    }
+    progress.finish_and_clear();
+
+    if output.view.is_json() {
+        render::serialized(&mut output.out, &json!({"keys": listed, "changed": changed}))?;
+    } else if listed > 0 {
+        output.note(format_args!("changed the expiry of {changed} of {}", count_of_keys(listed)))?;
+    }
+    found(output, prefix, listed)
+}
+
+/// Copies the keys of one revision to another prefix, through a temporary file.
+pub(super) fn copy(
+    connection: &Connection,
+    output: &mut Output,
+    [from, to]: &[Key<'static>; 2],
+    arguments: &CopyKey,
+) -> Result<Exit, Failure> {
+    let client = connection.require_no_tx("--prefix")?;
+    let from = from.as_bytes();
+    let to = to.as_bytes();
+    if arguments.dry_run {
+        return dry_run(client, output, from, Some(to));
+    }
+
+    // Finishing the export first frees the server from keeping old versions, and shows that the export is complete.
+    let temporary = |error: anyhow::Error| {
+        Failure::new(Exit::BadFile, error).hint("nothing was copied; TMPDIR selects the directory")
+    };
+    let mut file = tempfile::tempfile().context("cannot create a temporary file").map_err(temporary)?;
+    let reading = if output.shows_progress() { files::spinner() } else { ProgressBar::hidden() };
+    for piece in client.export(ExportOptions { prefix: from.to_vec(), sorted: false, format: Format::Json })? {
+        let piece = piece.map_err(files::export_interrupted)?;
+        file.write_all(&piece).context("cannot write a temporary file").map_err(temporary)?;
+        reading.inc(piece.len() as u64);
+    }
+    reading.finish_and_clear();
+    file.rewind()?;
+
+    let writing = if output.shows_progress() {
+        files::bar(reading.position(), "{bytes}/{total_bytes}")
+    } else {
+        ProgressBar::hidden()
+    };
+    let renamed = Renamed::new(BufReader::new(writing.wrap_read(file)), from.len(), to.to_vec());
+    let mode = if arguments.arguments.force { ImportMode::Upsert } else { ImportMode::Insert };
+    let imported = client.import(Import { mode, skip: 0, format: Format::Json }, renamed);
+    writing.finish_and_clear();
+    let imported = imported.map_err(|error| {
+        Failure::from(error)
+            .hint("some keys may have been copied; fix the cause, and run the command again with --force")
+    })?;
+
+    let copied = count_of_keys((imported.created + imported.replaced) as usize);
+    if output.view.is_json() {
+        output.json(&imported.encode(Format::Json, false))?;
+    } else if imported.items > 0 {
+        output.note(format_args!("copied {copied}: {} new, {} replaced", imported.created, imported.replaced))?;
+    }
+    if imported.skipped > 0 && mode == ImportMode::Insert {
+        let error = anyhow!(
+            "skipped {} that existed under `{}`, or had just expired",
+            count_of_keys(imported.skipped as usize),
+            escape(to)
+        );
+        return Err(Failure::new(Exit::Conflict, error).hint("add --force to overwrite existing keys"));
+    }
+    found(output, from, imported.items as usize)
+}
+
+/// Prints the keys with a prefix, each with its new name if there is a `new_prefix`.
+fn dry_run(client: &Client, output: &mut Output, prefix: &[u8], new_prefix: Option<&[u8]>) -> Result<Exit, Failure> {
+    let mut count = 0;
+    for keys in pages(client, prefix, true) {
+        for key in keys? {
+            let rest = key.as_bytes().strip_prefix(prefix).unwrap_or_default();
+            print_key(output, key.as_bytes(), new_prefix.map(|new_prefix| [new_prefix, rest].concat()).as_deref())?;
+            count += 1;
+        }
+    }
+
+    if count > 0 {
+        let verb = if new_prefix.is_some() { "copied" } else { "changed" };
+        output.note(format_args!("{} would be {verb}; nothing was changed", count_of_keys(count)))?;
+    }
+    found(output, prefix, count)
+}
+
+/// Prints one line of a dry run.
+pub(super) fn print_key(output: &mut Output, key: &[u8], new_key: Option<&[u8]>) -> io::Result<()> {
+    if output.view.is_json() {
+        let fields = [("key", key)].into_iter().chain(new_key.map(|key| ("to", key)));
+        return render::serialized(&mut output.out, &fields.map(json_field).collect::<Map<String, Value>>());
+    }
+    match new_key {
+        Some(new_key) => writeln!(output.out, "{}\t{}", escape_key(key), escape_key(new_key)),
+        None => writeln!(output.out, "{}", escape_key(key)),
+    }
+}
+
+fn pages(client: &Client, prefix: &[u8], sorted: bool) -> impl Iterator<Item = Result<Vec<Key<'static>>, Failure>> {
+    let options = ListOptions { values: ListValues::None, sorted, ..ListOptions::of_prefix(prefix) };
+    client.pages(options).map(|page| Ok(page?.items.into_iter().map(|item| item.key).collect()))
+}
+
+/// Returns a progress indicator for an unknown number of things.
+pub(super) fn counter(output: &Output, things: &str) -> ProgressBar {
+    if !output.shows_progress() {
+        return ProgressBar::hidden();
+    }
+    let counter = ProgressBar::no_length().with_finish(indicatif::ProgressFinish::AndClear);
+    styled(counter, &format!("{{spinner}} {{human_pos}} {things}, {{elapsed}}"))
+}
+
+/// Returns the exit code for a prefix with this many keys, and explains an empty result.
+fn found(output: &mut Output, prefix: &[u8], keys: usize) -> Result<Exit, Failure> {
+    if keys > 0 {
+        return Ok(Exit::Ok);
+    }
+    output.note(read::no_keys(&escape(prefix)))?;
+    Ok(Exit::Missing)
+}

@@ -1,0 +1,183 @@
+//! Runs a program after changes. One thread collects the changed keys, so that the watch does not fall behind while the program
+//! runs.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::process::{ExitStatus, Stdio};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use kvd_client::{Error, Revision, TypedWatched, WatchEvent, WatchOptions};
+
+use super::{Connection, program};
+use crate::escape::escape_key;
+use crate::exit::{Exit, Failure};
+use crate::flags::Watch;
+use crate::render::Output;
+
+/// The most bytes of keys, with their terminators, that one run of the program gets.
+const KEYS_BYTES_MAX: usize = 1 << 20;
+
+/// Continuous changes delay the program by at most this many times the quiet period.
+const DELAY_FACTOR_MAX: u32 = 10;
+
+/// The changes since the program last started.
+struct Burst {
+    keys: BTreeSet<Vec<u8>>,
+    keys_bytes: usize,
+    is_incomplete: bool,
+    revision: Revision,
+    first_at: Instant,
+    last_at: Instant,
+}
+
+#[derive(Default)]
+struct Pending {
+    burst: Option<Burst>,
+    /// The error that has ended the watch.
+    error: Option<Error>,
+}
+
+#[derive(Default)]
+struct Shared {
+    pending: Mutex<Pending>,
+    changed: Condvar,
+}
+
+/// Runs `command` after each burst of changes, until the process is interrupted or the watch fails.
+pub(super) fn watch(
+    connection: &Connection,
+    output: &mut Output,
+    prefix: Vec<u8>,
+    command: &[OsString],
+    arguments: &Watch,
+) -> Result<Exit, Failure> {
+    let client = connection.require_no_tx("a watch")?.clone();
+    let options = WatchOptions { prefix, from: arguments.from.map(Revision) };
+    let shared = Arc::new(Shared::default());
+
+    let collector = Arc::clone(&shared);
+    let collect = move || collector.collect(client.watch_all_types(options));
+    thread::Builder::new().name("watch".into()).spawn(collect).map_err(Error::NoRuntime)?;
+
+    loop {
+        let burst = shared.next_burst(arguments.debounce)?;
+        let status = run(command, &burst, arguments.null).map_err(|error| program::cannot_start(command, &error))?;
+        if !status.success() {
+            output.warn(format_args!("the command has failed ({status}); it runs again after the next change"))?;
+        }
+    }
+}
+
+fn run(command: &[OsString], burst: &Burst, is_null: bool) -> io::Result<ExitStatus> {
+    let mut input = Vec::new();
+    for key in &burst.keys {
+        if is_null {
+            input.extend(key.iter().chain(b"\0"));
+        } else {
+            writeln!(input, "{}", escape_key(key))?;
+        }
+    }
+
+    let mut child = program::command(command)
+        .env("KVD_WATCH_REVISION", burst.revision.to_string())
+        .env("KVD_WATCH_INCOMPLETE", if burst.is_incomplete { "1" } else { "0" })
+        .stdin(Stdio::piped())
+        .spawn()?;
+
+    // The program need not read its input, so writing it may block or fail.
+    let mut stdin = child.stdin.take().expect("standard input is a pipe");
+    thread::Builder::new().name("keys".into()).spawn(move || drop(stdin.write_all(&input)))?;
+    child.wait()
+}
+
+impl Shared {
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn collect(&self, events: impl Iterator<Item = Result<TypedWatched, Error>>) {
+        for event in events {
+            let mut pending = self.pending();
+            self.changed.notify_one();
+            match event {
+                Ok(event) => pending.burst.get_or_insert_with(Burst::new).add(&event),
+                Err(error) => return pending.error = Some(error),
+            }
+        }
+    }
+
+    /// Waits until a burst has ended. Fails once the watch has failed and no burst remains.
+    fn next_burst(&self, quiet: Duration) -> Result<Burst, Error> {
+        let mut pending = self.pending();
+        loop {
+            if let Some(burst) = pending.burst.take_if(|burst| burst.remaining(quiet).is_zero()) {
+                return Ok(burst);
+            }
+
+            let timeout = match &pending.burst {
+                Some(burst) => burst.remaining(quiet),
+                None => pending.error.take().map_or(Ok(Duration::MAX), Err)?,
+            };
+            (pending, _) = self.changed.wait_timeout(pending, timeout).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+}
+
+impl Burst {
+    fn new() -> Burst {
+        let now = Instant::now();
+        Burst {
+            keys: BTreeSet::new(),
+            keys_bytes: 0,
+            is_incomplete: false,
+            revision: Revision(0),
+            first_at: now,
+            last_at: now,
+        }
+    }
+
+    fn add(&mut self, event: &TypedWatched) {
+        self.last_at = Instant::now();
+        let typed = match event {
+            TypedWatched::Commit(typed) => typed,
+            TypedWatched::Lagged(lagged) => {
+                self.revision = lagged.oldest;
+                return self.is_incomplete = true;
+            }
+            _ => return self.is_incomplete = true,
+        };
+
+        self.revision = typed.commit.revision;
+        for event in &typed.commit.events {
+            match event {
+                WatchEvent::Set { key, .. } | WatchEvent::Removed { key, .. } => self.add_key(key.as_bytes()),
+                WatchEvent::Cleared => self.is_incomplete = true,
+            }
+        }
+        for patch in &typed.patches {
+            self.add_key(patch.key.as_bytes());
+        }
+    }
+
+    fn add_key(&mut self, key: &[u8]) {
+        if self.keys.contains(key) {
+            return;
+        }
+
+        self.keys_bytes = self.keys_bytes.saturating_add(key.len() + 1);
+        if self.keys_bytes > KEYS_BYTES_MAX {
+            self.is_incomplete = true;
+        } else {
+            self.keys.insert(key.to_vec());
+        }
+    }
+
+    /// Returns the time until the program should run.
+    fn remaining(&self, quiet: Duration) -> Duration {
+        let until_quiet = quiet.saturating_sub(self.last_at.elapsed());
+        until_quiet.min(quiet.saturating_mul(DELAY_FACTOR_MAX).saturating_sub(self.first_at.elapsed()))
+    }
+}

@@ -1,0 +1,79 @@
+//! `--prefix` of `expire`, `persist`, `copy` and `import`, and `diff`.
+
+use kvd_testkit::Server;
+
+use crate::user::User;
+
+/// Starts a server with a string, a binary key and a list of several export lines under `a/`.
+fn start() -> (Server, User) {
+    let server = Server::start();
+    let user = User::at(server.url());
+    user.ok(r"kvcli set a/text=1 --content-type text/x-one && kvcli set 'a/\xff=\xfe',outside=1");
+    user.ok("kvcli redis rpush a/list $(seq 2500)");
+    (server, user)
+}
+
+#[test]
+fn a_dry_run_names_the_keys_and_changes_nothing() {
+    let (_server, user) = start();
+    let before = user.ok("kvcli export | tee all.ndjson");
+
+    let keys = "a/list\na/text\na/\\xff\n";
+    assert_eq!(user.ok("kvcli expire --prefix a/ 1s --dry-run -q"), keys);
+    assert_eq!(
+        user.ok("kvcli persist --prefix a/ --dry-run"),
+        format!("{keys}3 keys would be changed; nothing was changed\n")
+    );
+    assert!(user.ok("kvcli copy --prefix a/ b/ --dry-run").starts_with("a/list\tb/list\na/text\tb/text\n"));
+    assert_eq!(
+        user.ok("kvcli import all.ndjson --prefix x/ --dry-run -q"),
+        "x/a/list\nx/a/text\nx/a/\\xff\nx/outside\n"
+    );
+    assert_eq!(user.ok("kvcli export"), before);
+}
+
+#[test]
+fn an_empty_or_unknown_prefix_changes_no_expiry() {
+    let (_server, user) = start();
+    assert!(user.run("kvcli expire --prefix \"$UNSET\" 1h", 2).contains("add --yes"));
+    assert!(user.run("kvcli expire --prefix 'a/*' 1h", 1).contains("omit the *"));
+    assert_eq!(user.ok("kvcli ttl a/text"), "none\n");
+
+    assert_eq!(user.ok("kvcli expire --prefix '' 1h --yes"), "changed the expiry of 4 of 4 keys\n");
+    user.ok("kvcli persist --prefix a/");
+    assert_eq!(user.ok("kvcli ttl a/list"), "none\n");
+    assert_ne!(user.ok("kvcli ttl outside"), "none\n");
+}
+
+#[test]
+fn a_copy_keeps_existing_keys_unless_it_is_forced() {
+    let (_server, user) = start();
+    user.ok("kvcli set b/text=mine");
+    assert!(user.run("kvcli copy --prefix a/ b/", 5).contains("add --force"));
+    assert_eq!(user.run("kvcli diff a/ b/", 1), "~\ttext\n");
+
+    user.ok("kvcli copy --prefix a/ b/ --force");
+    assert_eq!(user.ok("kvcli diff a/ b/"), "");
+    assert_eq!(user.json("kvcli head b/text")["content_type"], "text/x-one");
+
+    // The copies are not copied again.
+    user.ok("kvcli copy --prefix a/ a/a/");
+    assert_eq!(user.ok("kvcli list a/ | wc -l").trim(), "6");
+}
+
+#[test]
+fn a_diff_compares_members_and_files() {
+    let (_server, user) = start();
+    user.ok("kvcli export -f all.ndjson && kvcli export --format cbor -f all.cbor && kvcli copy --prefix a/ b/");
+    assert_eq!(user.ok("kvcli diff a/ -f all.ndjson"), "all.ndjson: ignored 1 key without the prefix `a/`\n");
+
+    user.ok("kvcli redis lset b/list 2400 x && kvcli redis sadd a/set x y z && kvcli redis sadd b/set z y x");
+    assert_eq!(user.run("kvcli diff a/ b/ --json", 1), "{\"name\":\"list\",\"difference\":\"different\"}\n");
+
+    user.ok(r"printf '\357\273\277key;value\r\nhost;db\r\nport;5\r\n' > app.csv && kvcli set app/host=db,app/port=6,app/user=me");
+    assert_eq!(user.run("kvcli diff app/ -f app.csv -q", 1), "~\tport\n-\tuser\n");
+    assert!(user.run("kvcli diff app/ -f app.csv -o table", 1).contains("~ port: 6 -> 5\n"));
+
+    assert!(user.run("head -n 3 all.ndjson | kvcli diff a/ -f -", 8).contains("incomplete"));
+    assert!(user.run("kvcli diff a/ -f all.cbor", 2).contains("CBOR"));
+}
