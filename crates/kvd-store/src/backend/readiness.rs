@@ -85,12 +85,6 @@ impl Backend {
             groups.extend(assigned.map(|(partition, _)| self.raft_group(Some(partition))));
         }
 
-        let is_current = async |group: Option<Arc<Cluster>>| match group.filter(|group| group.is_voter()) {
-            Some(group) => {
-                group.is_leader() || matches!(timeout(CATCH_UP_TIMEOUT, group.reads().catch_up()).await, Ok(Ok(())))
-            }
-            None => false,
-        };
         if join_all(groups.into_iter().map(is_current)).await.contains(&false) {
             return Err(StoreError::Loading("this node is catching up with the cluster".to_owned()));
         }
@@ -125,4 +119,10 @@ async fn is_left_behind(group: &Cluster) -> bool {
 
     let caught_up = timeout(CATCH_UP_TIMEOUT, group.reads().catch_up()).await;
     !matches!(caught_up, Ok(Ok(()) | Err(ClusterError::NotLeader)))
+}
+
+/// Returns whether a replica votes, and has caught up with its leader.
+async fn is_current(group: Option<Arc<Cluster>>) -> bool {
+    let Some(group) = group.filter(|group| group.is_voter()) else { return false };
+    group.is_leader() || matches!(timeout(CATCH_UP_TIMEOUT, group.reads().catch_up()).await, Ok(Ok(())))
 }
