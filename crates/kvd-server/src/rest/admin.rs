@@ -1,5 +1,6 @@
 //! REST endpoints for the status and administration of the server and its cluster.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -70,12 +71,10 @@ pub(super) async fn serve(
     let revision = store.revision();
     let backup = || server.backups.as_ref().map(|schedule| schedule.stats());
 
-    // The size of a report is known only afterwards, so the largest one so far serves as the estimate.
-    let is_report = matches!(operation, RequestKind::Metrics | RequestKind::Activity(..) | RequestKind::Partitions);
+    // The size of a report is known only afterwards, so the largest one of its kind so far serves as the estimate.
+    let report_bytes_max = report_index(&operation).map(|index| &service.report_bytes_max[index]);
     let mut charge = timer.account.charge_for_data();
-    if is_report {
-        charge.reserve(REPORT_COPIES * service.report_bytes_max.get()).await?;
-    }
+    charge.reserve(REPORT_COPIES * report_bytes_max.map_or(0, Cell::get)).await?;
 
     let response = match operation {
         RequestKind::Stats => {
@@ -151,10 +150,22 @@ pub(super) async fn serve(
         other => unreachable!("`dispatch` handles operations on keys: {other:?}"),
     };
 
-    if is_report {
-        service.report_bytes_max.set(service.report_bytes_max.get().max(response.body().len()));
+    if let Some(bytes_max) = report_bytes_max {
+        bytes_max.set(bytes_max.get().max(response.body().len()));
     }
     Ok(response)
+}
+
+/// Returns the position of a report that can be large in [`Service::report_bytes_max`].
+fn report_index(operation: &RequestKind<'_>) -> Option<usize> {
+    match operation {
+        RequestKind::Metrics => Some(0),
+        RequestKind::Partitions => Some(1),
+        RequestKind::Activity(ActivityRequest::Samples(_), _) => Some(2),
+        RequestKind::Activity(ActivityRequest::Popular(_), _) => Some(3),
+        RequestKind::Activity(ActivityRequest::Slow(_), _) => Some(4),
+        _ => None,
+    }
 }
 
 /// The variants of the readiness probe.

@@ -54,8 +54,8 @@ pub(crate) struct Service {
     pub(super) guards: Guards,
     pub(super) fast_path: FastPath,
     pub(super) spare: Spare,
-    /// The size of the largest report so far, such as the metrics.
-    pub(super) report_bytes_max: Cell<usize>,
+    /// The size of the largest response so far, for each kind of report that can be large.
+    pub(super) report_bytes_max: [Cell<usize>; 5],
 }
 
 impl Service {
@@ -72,7 +72,7 @@ impl Service {
             guards: Guards::new(&worker.auth),
             fast_path: FastPath::new(worker),
             spare: Spare::default(),
-            report_bytes_max: Cell::new(0),
+            report_bytes_max: Default::default(),
         }
     }
 
