@@ -56,11 +56,28 @@ fn a_lost_lock_stops_all_processes_and_leaves_the_next_holder_alone() {
     let text =
         user.run(&format!("{AWAIT}; kvcli lock job --ttl 4s -- {command} & await pid; kvcli set job=next; wait $!"), 5);
 
-    assert!(text.contains("lost the lock `job` before the command was stopped"), "{text}");
+    assert!(text.contains("lost the lock `job` and stopped the command"), "{text}");
     assert_eq!(user.ok("kvcli get job"), "next");
     if kvd_platform::IS_LINUX {
         user.run("kill -0 $(cat pid)", 1);
     }
+}
+
+#[test]
+fn a_signal_stops_the_steps_of_a_script_before_the_lock_is_released() {
+    let (_server, user) = start();
+    let script = r#"sh -c 'sh -c "echo \$\$ > pid; exec sleep 100" > /dev/null 2>&1; true'"#;
+    user.run(&format!("{AWAIT}; kvcli lock job -- {script} & await pid; kill $!; wait $!"), 143);
+
+    user.run("kvcli exists job", 1);
+    user.run("kill $(cat pid)", if kvd_platform::IS_LINUX { 1 } else { 0 });
+}
+
+#[test]
+fn a_lock_that_has_expired_during_a_pause_is_reported() {
+    let (_server, user) = start();
+    let pause = "sh -c 'kill -STOP $PPID; while kvcli exists job; do sleep 0.1; done; echo 1 > ended'";
+    user.run(&format!("{AWAIT}; kvcli lock job --ttl 3s -- {pause} & await ended; kill -CONT $!; wait $!"), 5);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Makes first guesses that fail, and runs the commands that their hints suggest.
 
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 
@@ -23,6 +24,9 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("VALUE", "v"),
     ("SCORE", "1"),
     ("LIST", "taken"),
+    ("KEY=VALUE", "k=v"),
+    ("N", "$(kvcli head k --json | sed 's/.*revision.:\\([0-9]*\\).*/\\1/')"),
+    ("LOCATION", "backups"),
 ];
 
 fn typed(word: &str) -> &str {
@@ -65,6 +69,29 @@ fn the_commands_in_hints_work() {
                 user.ok(&command);
             }
         }
+    }
+}
+
+/// Covers the tips that the other tests have no guess for, including any new ones.
+#[test]
+fn every_command_in_the_table_of_tips_works() {
+    // These run until they are stopped, or need another server or a terminal. Other tests run them.
+    let elsewhere = ["kvd ", "kvcli watch", "kvcli subscribe", "kvcli mirror", "kvcli login", "kvcli backup restore"];
+    let source = include_str!("../src/flags/advice.rs");
+    let (tips, _) = source.split_once("const READ_ONLY_COMMANDS").unwrap();
+    let commands: BTreeSet<_> = suggestions(&tips.replace("COMMAND ARGUMENT", "get k")).into_iter().collect();
+    assert!(commands.len() > 40, "{commands:?}");
+
+    for command in commands.iter().filter(|command| !elsewhere.iter().any(|start| command.starts_with(start))) {
+        let server = Server::start_with(&["--history", "5"]);
+        let setup = match command.split(' ').nth(1).unwrap() {
+            "add" | "lock" => "true",
+            "incr" if command.contains("--") => "true",
+            "members" if command.contains("--reverse") => "kvcli add -t zset k v 1",
+            "members" | "pop" | "remove" => "kvcli add -t list k v",
+            _ => "kvcli set k=1 && kvcli set k=2 && kvcli set k=3",
+        };
+        User::at(server.url()).ok(&format!("echo A=1 > pairs.env && kvcli set p/1=1 && {setup} && {command}"));
     }
 }
 

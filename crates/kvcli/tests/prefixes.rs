@@ -20,10 +20,7 @@ fn a_dry_run_names_the_keys_and_changes_nothing() {
 
     let keys = "a/list\na/text\na/\\xff\n";
     assert_eq!(user.ok("kvcli expire --prefix a/ 1s --dry-run -q"), keys);
-    assert_eq!(
-        user.ok("kvcli persist --prefix a/ --dry-run"),
-        format!("{keys}3 keys would be changed; nothing was changed\n")
-    );
+    assert_eq!(user.ok("kvcli persist --prefix a/ --dry-run"), format!("{keys}selected 3 keys, and changed nothing\n"));
     assert!(user.ok("kvcli copy --prefix a/ b/ --dry-run").starts_with("a/list\tb/list\na/text\tb/text\n"));
     assert_eq!(
         user.ok("kvcli import all.ndjson --prefix x/ --dry-run -q"),
@@ -75,5 +72,18 @@ fn a_diff_compares_members_and_files() {
     assert!(user.run("kvcli diff app/ -f app.csv -o table", 1).contains("~ port: 6 -> 5\n"));
 
     assert!(user.run("head -n 3 all.ndjson | kvcli diff a/ -f -", 8).contains("incomplete"));
+    assert!(user.run("cat all.ndjson all.ndjson | kvcli diff a/ -f -", 8).contains("follows the final record"));
     assert!(user.run("kvcli diff a/ -f all.cbor", 2).contains("CBOR"));
+    assert!(user.run("kvcli diff '' -f all.ndjson --db all", 2).contains("--db N"));
+}
+
+#[test]
+fn a_file_equals_the_prefix_that_it_was_imported_to() {
+    let (_server, user) = start();
+    user.ok(
+        r"printf 'app_name=x\nHOST=h\n' > app.env && kvcli import app.env --prefix app && kvcli diff app -f app.env",
+    );
+
+    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/samples/collections-redis-8.8.rdb");
+    user.ok(&format!("kvcli import {snapshot} --prefix redis/ && kvcli diff redis/ -f {snapshot}"));
 }

@@ -2,7 +2,7 @@
 
 /// The flags, and the advice for them. `VALUE` stands for the flag's value.
 const FLAGS: &[(&[&str], &str)] = &[
-    (&["bind", "port"], "to serve Redis clients, use `--resp HOST:PORT`"),
+    (&["bind"], "to serve Redis clients, use `--resp HOST:PORT`"),
     (&["unixsocket"], "use `--resp unix:VALUE`"),
     (&["tls-port"], "use `--resp tls:HOST:VALUE`, with the settings tls.cert and tls.key"),
     (&["tls-cert-file"], "use `--set tls.cert=VALUE`"),

@@ -61,6 +61,7 @@ pub(crate) struct Config {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigAction {
     /// Print one setting, or all that can change
+    #[command(alias = "list")]
     Get {
         /// The name of a setting, or a glob pattern for the names of redis.conf
         name: Option<String>,

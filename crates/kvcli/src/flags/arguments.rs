@@ -190,7 +190,7 @@ pub(crate) struct Import {
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<OsString>,
 
-    /// Read the whole file, print the keys that would be sent, and send nothing
+    /// Print the keys that would be sent, whatever the mode, and send nothing
     #[arg(long, conflicts_with = "skip")]
     pub(crate) dry_run: bool,
 

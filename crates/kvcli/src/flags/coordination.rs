@@ -24,8 +24,12 @@ fn lock_ttl(text: &str) -> Result<Duration, &'static str> {
 /// COMMAND gets the key in KVD_LOCK_KEY, and a fencing revision in KVD_LOCK_REVISION. Each holder of a lock has a higher
 /// revision than the one before, so another system can reject the writes of an earlier holder.
 ///
-/// If the lock is lost, or cannot be renewed for four fifths of its time to live, COMMAND and the processes that it has
-/// started get SIGTERM. They get SIGKILL before the lock can expire, and the exit code is 5.
+/// If the lock is lost, or cannot be renewed for four fifths of its time to live, COMMAND gets SIGTERM, and SIGKILL before
+/// the lock can expire. The exit code is then 5. On Linux, kvcli also stops the processes that COMMAND has started, both
+/// in that case and after a signal.
+///
+/// The lock does not cover processes that COMMAND leaves in the background. If kvcli gets SIGKILL, only COMMAND itself
+/// gets SIGTERM, so a script should pass that signal on.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "kvcli lock [OPTIONS] KEY -- COMMAND [ARGUMENT]...",
@@ -47,7 +51,7 @@ pub(crate) struct Lock {
     pub(crate) wait: Option<Duration>,
 
     /// Exit with 5 if the lock is held
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(short = 'n', long, conflicts_with = "wait")]
     pub(crate) no_wait: bool,
 
     /// The program and its arguments; no shell is involved
@@ -71,7 +75,7 @@ Examples:
   kvcli watch order/
   kvcli watch order/ --from 41 -o ndjson
   kvcli watch config/ -- nginx -s reload
-  kvcli watch config/ -0 -- xargs -0 kvcli get --
+  kvcli watch config/ -0 -- xargs -0 -n 1 kvcli head -k
   kvcli watch '' -- ./changed.sh             run a command after a change to any key")]
 pub(crate) struct Watch {
     /// Watch only keys with this prefix; escapes: \, \= \\ \n \t \xHH
@@ -95,6 +99,17 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
+    /// Returns a hint if the arguments are probably not what the user means.
+    pub(crate) fn hint(&self) -> Option<&'static str> {
+        let prefix = self.prefix_and_command().0?.as_encoded_bytes();
+        if self.prefix.is_none() && !prefix.starts_with(b"-") {
+            return Some(
+                "a single word after -- is the prefix; to run it after any change, use `kvcli watch '' -- COMMAND`",
+            );
+        }
+        prefix.ends_with(b"*").then_some("* is not a wildcard; pass only the text that the keys begin with")
+    }
+
     /// Returns the prefix and the command. Without another prefix, a single word after `--` is the prefix, which may start with
     /// a dash.
     pub(crate) fn prefix_and_command(&self) -> (Option<&OsString>, &[OsString]) {

@@ -67,14 +67,16 @@ pub(crate) struct ManyKeys {
 
 /// Compare the keys of two prefixes, or of a prefix and a file
 ///
-/// Keys are matched by the rest of their names after the prefix, and differ if their types or values do. Expiry times
-/// and content types are ignored. Each side is read at one revision, or with partitions at one for each partition.
+/// Keys are matched by the rest of their names after the prefix, and differ if their types or values do. The expiry of
+/// keys, content types and consumer groups are ignored. Each side is read at one revision, or with partitions at one for
+/// each partition.
 ///
 /// Each line has a sign and a name: - if only PREFIX has the key, + if only the other side has it, and ~ if the values
 /// differ. The exit code is 0 if there is no difference, and 1 otherwise.
 ///
-/// FILE can be anything that `kvcli import` reads, except a CBOR export. If one of its keys starts with PREFIX, only such
-/// keys are compared. Otherwise its keys are taken as the names after the prefix, as in a .env file.
+/// FILE can be anything that `kvcli import` reads, except a CBOR export. Its keys are taken as the names after the prefix,
+/// as in a .env file, unless they all start with PREFIX. If some do, and PREFIX ends in a separator such as / or :, the
+/// others are ignored.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "kvcli diff [OPTIONS] PREFIX OTHER_PREFIX\n       kvcli diff [OPTIONS] PREFIX -f FILE",

@@ -55,6 +55,18 @@ pub(crate) fn two_keys(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
     }
 }
 
+/// Returns the source and the destination of `copy --prefix`. Either may be empty.
+pub(crate) fn two_prefixes(words: &[Word]) -> Result<[Key<'static>; 2], Failure> {
+    let literal =
+        |word: &Word| Word { form: if word.text.is_empty() { ArgKind::Key } else { word.form }, ..word.clone() };
+    let words: Vec<Word> = words.iter().map(literal).collect();
+
+    match <[Key<'static>; 2]>::try_from(of_words(&words)?) {
+        Ok([from, to]) if from != to => Ok([from, to]),
+        _ => Err(Failure::usage("expected two different prefixes").hint("use kvcli copy --prefix PREFIX NEW_PREFIX")),
+    }
+}
+
 /// Parses a prefix argument. A missing argument yields the empty prefix, which matches every key.
 pub(crate) fn prefix(argument: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
     match argument {

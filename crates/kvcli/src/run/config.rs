@@ -41,7 +41,7 @@ const OTHER_SETTINGS: &str = "`kvcli config get` lists the settings that can cha
                               all, and `kvd reload` applies changes to kvd.toml";
 
 pub(super) fn get(connection: &Connection, output: &mut Output, name: Option<&str>) -> Result<Exit, Failure> {
-    let own: Vec<&Setting> = SETTINGS.iter().filter(|setting| name.is_none_or(|name| name == setting.name)).collect();
+    let own: Vec<&Setting> = SETTINGS.iter().filter(|setting| name.is_none_or(|name| setting.matches(name))).collect();
     let patterns = match name {
         Some(pattern) if own.is_empty() => vec![pattern],
         _ => own.iter().map(|setting| setting.redis_name).collect(),
@@ -105,6 +105,14 @@ fn pairs(reply: &RedisReply) -> Vec<(String, String)> {
 fn unknown(name: &str) -> Failure {
     Failure::usage(format!("`{}` is not a setting that can change while the store runs", escape(name.as_bytes())))
         .hint(OTHER_SETTINGS)
+}
+
+impl Setting {
+    /// Returns whether `pattern` is the setting's name, or a pattern such as `memory.*` for its section.
+    fn matches(&self, pattern: &str) -> bool {
+        let start = pattern.strip_suffix('*').filter(|start| start.contains('.'));
+        pattern == self.name || start.is_some_and(|start| self.name.starts_with(start))
+    }
 }
 
 impl Kind {

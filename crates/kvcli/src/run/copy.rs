@@ -52,7 +52,13 @@ pub(super) fn copy(
     let shown_from = escape(from.as_bytes());
     let shown_to = escape(to.as_bytes());
     match outcome {
-        Outcome::SourceMissing => return modify::missing(output, from),
+        Outcome::SourceMissing => {
+            let exit = modify::missing(output, from)?;
+            if source == Source::Keep && matches!(from.as_bytes().last(), Some(b'/' | b':')) {
+                output.note("hint: to copy all keys with a prefix, add --prefix")?;
+            }
+            return Ok(exit);
+        }
         Outcome::TargetExists => {
             let error = anyhow::anyhow!("the key `{shown_to}` already exists; nothing was changed");
             return Err(Failure::new(Exit::Conflict, error).hint("add --force to overwrite it"));

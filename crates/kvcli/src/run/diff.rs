@@ -45,7 +45,7 @@ pub(super) fn diff(
     let prefix = input::prefix(Some(&arguments.prefix))?;
     let other_prefix = input::prefix(arguments.other_prefix.as_deref())?;
     let connection = connect()?;
-    let database = connection.selected_database().unwrap_or_default().number();
+    let database = connection.require_one_database("a comparison")?.number();
     let client = connection.require_no_tx("a comparison")?.database(database).expect("the database number is valid");
 
     let mut second = match &arguments.file {
@@ -137,7 +137,7 @@ fn of_file(file: ImportFile, prefix: &[u8], database: u8, output: &mut Output) -
     let mut databases: BTreeMap<u8, BTreeMap<Vec<u8>, Content>> = BTreeMap::new();
     let mut bytes = 0;
     let name = file.name.clone();
-    file.read_lines(|lines| {
+    let left_out = file.read_lines(|lines| {
         while let Some((number, (key, content))) = next_item(lines)? {
             bytes += key.len() + content.summary.len() + ITEM_OVERHEAD_BYTES;
             if bytes > FILE_BYTES_MAX {
@@ -150,10 +150,19 @@ fn of_file(file: ImportFile, prefix: &[u8], database: u8, output: &mut Output) -
         Ok(())
     })?;
 
+    if !left_out.is_empty() {
+        output.warn(format_args!("{name}: not compared: {left_out}"))?;
+    }
+    if databases.len() > 1 {
+        output.note(format_args!("{name} has several databases; comparing database {database}"))?;
+    }
+
     let only_database = if databases.len() == 1 { databases.pop_first().map(|(_, items)| items) } else { None };
     let items = only_database.or_else(|| databases.remove(&database)).unwrap_or_default();
     let prefixed = items.keys().filter(|key| key.starts_with(prefix)).count();
-    if prefixed == 0 {
+    // A name can start with a prefix such as `app` by chance.
+    let is_delimited = prefix.last().is_none_or(|last| !last.is_ascii_alphanumeric());
+    if prefixed == 0 || prefixed < items.len() && !is_delimited {
         return Ok(Box::new(items.into_iter().map(Ok)));
     }
 
@@ -172,9 +181,7 @@ fn next_item(lines: &mut KeyLines<impl BufRead>) -> io::Result<Option<(u8, Item)
 
     while let Some(mut line) = lines.next()? {
         let value_type = line.field::<String>("type").unwrap_or_else(|| "string".to_owned());
-        for array in ["members", "state"] {
-            members.add(&value_type, &line.field::<Vec<Value>>(array).unwrap_or_default());
-        }
+        members.add(&value_type, &line.field::<Vec<Value>>("members").unwrap_or_default());
         if line.field("more") == Some(true) {
             continue;
         }

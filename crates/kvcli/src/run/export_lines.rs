@@ -85,22 +85,25 @@ impl<R: BufRead> KeyLines<R> {
     /// Returns the next line, or `None` at the end. Fails if a line is invalid, or if the export is truncated.
     pub(super) fn next(&mut self) -> io::Result<Option<KeyLine>> {
         let mut line = Vec::new();
-        while !self.has_ended {
+        loop {
             line.clear();
             self.number += 1;
             if self.export.read_until(b'\n', &mut line)? == 0 {
-                return Err(io::Error::other("the export lacks its final record, so it is incomplete"));
-            }
-            if let Some(line) = KeyLine::parse(&line) {
-                return Ok(Some(line));
+                let incomplete = || io::Error::other("the export lacks its final record, so it is incomplete");
+                return if self.has_ended { Ok(None) } else { Err(incomplete()) };
             }
 
-            self.has_ended = items_at_end(Format::Json, &line).is_some();
-            if !self.has_ended && self.number > 1 && !line.trim_ascii().is_empty() {
-                return Err(io::Error::other(format!("line {} is not an item of an export", self.number)));
+            match KeyLine::parse(&line) {
+                _ if line.trim_ascii().is_empty() => {}
+                _ if self.has_ended => {
+                    return Err(io::Error::other(format!("line {} follows the final record", self.number)));
+                }
+                Some(line) => return Ok(Some(line)),
+                None if self.number == 1 => {}
+                None if items_at_end(Format::Json, &line).is_some() => self.has_ended = true,
+                None => return Err(io::Error::other(format!("line {} is not an item of an export", self.number))),
             }
         }
-        Ok(None)
     }
 }
 

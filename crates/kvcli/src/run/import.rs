@@ -82,11 +82,11 @@ impl ImportFile {
         })
     }
 
-    /// Passes the lines to `read` instead of a server. Fails if the file has keys that kvd cannot store.
+    /// Passes the lines to `read` instead of a server. Returns the counts of the entries that kvd cannot store.
     pub(super) fn read_lines(
         self,
         read: impl FnOnce(&mut KeyLines<Box<dyn BufRead + Send>>) -> io::Result<()>,
-    ) -> Result<(), Failure> {
+    ) -> Result<SkippedCounts, Failure> {
         self.require_json()?;
         let result = read(&mut KeyLines::new(self.reader));
         self.progress.finish_and_clear();
@@ -95,10 +95,7 @@ impl ImportFile {
             (Some(failure), _) => Err(failure),
             (None, Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(error.into()),
             (None, Err(error)) => Err(Failure::new(Exit::BadFile, anyhow::Error::new(error).context(self.name))),
-            (None, Ok(())) if self.left_out.is_empty() => Ok(()),
-            (None, Ok(())) => {
-                Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{}: skipped: {}", self.name, self.left_out)))
-            }
+            (None, Ok(())) => Ok(self.left_out),
         }
     }
 
@@ -133,7 +130,8 @@ impl ImportFile {
 /// Prints the keys of the file.
 fn dry_run(file: ImportFile, output: &mut Output) -> Result<Exit, Failure> {
     let mut count = 0;
-    file.read_lines(|lines| {
+    let name = file.name.clone();
+    let left_out = file.read_lines(|lines| {
         while let Some(line) = lines.next()? {
             if line.is_first() {
                 prefixes::print_key(output, &line.key, None)?;
@@ -143,7 +141,13 @@ fn dry_run(file: ImportFile, output: &mut Output) -> Result<Exit, Failure> {
         Ok(())
     })?;
 
-    output.note(format_args!("{} would be imported; nothing was sent", count_of_keys(count)))?;
+    output.note(format_args!(
+        "{} would be sent, which the server can still reject or skip; nothing was sent",
+        count_of_keys(count)
+    ))?;
+    if !left_out.is_empty() {
+        return Err(Failure::new(Exit::BadFile, anyhow::anyhow!("{name}: would skip: {left_out}")));
+    }
     Ok(Exit::Ok)
 }
 

@@ -142,13 +142,13 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
                 write::delete(&connect()?, output, keys, arguments.require)?
             }
         },
+        Command::Copy(copy) if copy.prefix => {
+            let prefixes = input::two_prefixes(&copy.arguments.words.0)?;
+            prefixes::copy(&connect()?, output, &prefixes, copy)?
+        }
         Command::Copy(copy) => {
             let keys = input::two_keys(&copy.arguments.words.0)?;
-            if copy.prefix {
-                prefixes::copy(&connect()?, output, &keys, copy)?
-            } else {
-                copy::copy(&connect()?, output, &keys, Source::Keep, copy.arguments.force)?
-            }
+            copy::copy(&connect()?, output, &keys, Source::Keep, copy.arguments.force)?
         }
         Command::Rename(RenameKey { arguments }) => {
             let keys = input::two_keys(&arguments.words.0)?;
@@ -251,6 +251,9 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Tx { command: Tx::Commit } => transact::commit(&connect()?, output)?,
         Command::Tx { command: Tx::Rollback } => transact::rollback(&connect()?, output)?,
         Command::Watch(arguments) => {
+            if let Some(hint) = arguments.hint() {
+                output.note(format_args!("hint: {hint}"))?;
+            }
             let (prefix, command) = arguments.prefix_and_command();
             let prefix = input::prefix(prefix.map(AsRef::as_ref))?;
             if command.is_empty() {
@@ -402,6 +405,14 @@ impl Connection {
     /// Returns the selected database, or `None` if none or all are selected.
     fn selected_database(&self) -> Option<Database> {
         self.selection.and_then(Selection::one)
+    }
+
+    /// Returns the database for an operation that cannot span databases.
+    fn require_one_database(&self, what: &str) -> Result<Database, Failure> {
+        if self.selection == Some(Selection::All) {
+            return Err(Failure::usage(format!("{what} needs one database, but all are selected")).hint("use --db N"));
+        }
+        Ok(self.selected_database().unwrap_or_default())
     }
 
     /// Returns the client for an operation that transactions do not support. Fails inside a transaction, so that the

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvd_client::Key;
 use kvd_rest::body::{Format, Message};
 
-use super::{Connection, ScalarResult, report_missing};
+use super::{Connection, ScalarResult, pattern_hint, report_missing};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
 
@@ -45,7 +45,11 @@ pub(super) fn persist(client: &Connection, output: &mut Output, key: &Key<'_>) -
 /// Prints the outcome of a command whose only result is whether the key exists.
 fn done(output: &mut Output, key: &Key<'_>, found: bool, message: &str) -> Result<Exit, Failure> {
     if !found {
-        return missing(output, key);
+        let exit = missing(output, key)?;
+        if let Some(hint) = pattern_hint([key.as_bytes()], "change") {
+            output.note(format_args!("hint: {hint}"))?;
+        }
+        return Ok(exit);
     }
     if output.view.is_json() {
         output.json(&render::key_with(key, "found", true.into())?)?;

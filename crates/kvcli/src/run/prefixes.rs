@@ -82,6 +82,7 @@ pub(super) fn copy(
     arguments: &CopyKey,
 ) -> Result<Exit, Failure> {
     let client = connection.require_no_tx("--prefix")?;
+    connection.require_one_database("a copy")?;
     let from = from.as_bytes();
     let to = to.as_bytes();
     if arguments.dry_run {
@@ -112,8 +113,7 @@ pub(super) fn copy(
     let imported = client.import(Import { mode, skip: 0, format: Format::Json }, renamed);
     writing.finish_and_clear();
     let imported = imported.map_err(|error| {
-        Failure::from(error)
-            .hint("some keys may have been copied; fix the cause, and run the command again with --force")
+        Failure::from(error).hint("some keys may have been copied; fix the cause, and run the command again")
     })?;
 
     let copied = count_of_keys((imported.created + imported.replaced) as usize);
@@ -145,8 +145,9 @@ fn dry_run(client: &Client, output: &mut Output, prefix: &[u8], new_prefix: Opti
     }
 
     if count > 0 {
-        let verb = if new_prefix.is_some() { "copied" } else { "changed" };
-        output.note(format_args!("{} would be {verb}; nothing was changed", count_of_keys(count)))?;
+        let skipping =
+            if new_prefix.is_some() { ". Without --force, a copy skips the new names that exist" } else { "" };
+        output.note(format_args!("selected {}, and changed nothing{skipping}", count_of_keys(count)))?;
     }
     found(output, prefix, count)
 }

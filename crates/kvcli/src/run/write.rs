@@ -12,6 +12,9 @@ use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
 
+/// The time of a deletion comes from the client's clock, and a node has only some partitions.
+const ON_NODES: &str = "each node (import every node's file; --list shows the exact time if the clocks differ)";
+
 pub(super) fn set(client: &Connection, output: &mut Output, mut sets: Vec<Set<'static>>) -> Result<Exit, Failure> {
     let as_json = output.view.is_json();
     let (count, created) = match sets.len() {
@@ -139,17 +142,18 @@ pub(super) fn delete_prefix(
 
 /// Explains how to undo the deletion that began at `started_at`, and has `revision`.
 fn undo_advice(connection: &Connection, revision: Revision, started_at: SystemTime) -> String {
-    let (place, target) = match (connection.stats(), has_partitions(connection)) {
+    let (target, place) = match (connection.stats(), has_partitions(connection)) {
         (Ok(stats), _) if stats.durability.policy == "in-memory" => {
-            return "The server has no journal, so only a backup has them".to_owned();
+            return "The server has no journal, so the keys can be restored only from a backup".to_owned();
         }
-        (_, Ok(false)) => ("the server", format!("--to-revision {}", revision.0 - 1)),
+        (_, Ok(false)) => (format!("--to-revision {}", revision.0 - 1), "the server"),
         // Partitions share no revision. A time also works if the store does not say whether it has any.
-        _ => ("each node", format!("--to-time {}", humantime::format_rfc3339_millis(started_at))),
+        _ => (format!("--to-time {}", humantime::format_rfc3339_millis(started_at)), ON_NODES),
     };
     format!(
-        "To undo that, run `kvd rewind {target} -f before.ndjson` on {place} soon, and then `kvcli import --db all --mode \
-         insert before.ndjson`"
+        "To undo that, soon run `kvd rewind {target} -f before.ndjson` on {place}, with its --data-dir if it has one. Then run \
+         `kvcli import --db all --mode insert before.ndjson`, which also restores keys that were deleted from other databases \
+         in the meantime"
     )
 }
 

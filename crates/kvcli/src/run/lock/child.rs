@@ -1,13 +1,15 @@
 //! The command that runs under a lock. It stays in kvcli's process group, so that it can use the terminal, and kvcli finds the
 //! processes that it has started through their parents.
 
+use std::fs::File;
 use std::future::poll_fn;
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::process::Command;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use rustix::process::{Pid, Signal, WaitOptions, getpgrp, kill_process, wait};
+use rustix::termios::tcgetpgrp;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +26,8 @@ pub(super) struct Child {
     pid: Pid,
     /// The exit status as a shell reports it, once the process has ended.
     status: Option<u8>,
+    /// Whether a signal has asked kvcli to stop, or has ended the command.
+    is_interrupted: bool,
     child_ended: unix::Signal,
     signals: Vec<(Signal, unix::Signal)>,
 }
@@ -40,32 +44,38 @@ impl Child {
         kvd_platform::adopt_orphans()?;
         kvd_platform::end_with_parent(&mut command);
         let pid = Pid::from_child(&command.spawn()?);
-        Ok(Child { pid, status: None, child_ended, signals })
+        Ok(Child { pid, status: None, is_interrupted: false, child_ended, signals })
     }
 
-    /// Waits for the command's status, and forwards signals meanwhile.
-    pub(super) async fn wait(&mut self) -> u8 {
-        let has_terminal = io::stdin().is_terminal() || io::stderr().is_terminal();
-
-        poll_fn(|context| {
+    /// Waits for the command's status, and forwards signals meanwhile. An interrupted script can leave its current step running,
+    /// so its descendants are then stopped within `grace`.
+    pub(super) async fn wait(&mut self, grace: Duration) -> u8 {
+        let status = poll_fn(|context| {
+            self.forward_signals(context);
             while self.child_ended.poll_recv(context).is_ready() {}
             self.reap();
-            if let Some(status) = self.status {
-                return Poll::Ready(status);
-            }
+            self.status.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await;
 
-            for (signal, received) in &mut self.signals {
+        if self.is_interrupted {
+            self.stop(grace).await;
+        }
+        status
+    }
+
+    fn forward_signals(&mut self, context: &mut Context<'_>) {
+        for (signal, received) in &mut self.signals {
+            while received.poll_recv(context).is_ready() {
+                self.is_interrupted |= ![Signal::USR1, Signal::USR2].contains(signal);
+
                 // A terminal sends Ctrl-C to the command too, and many programs abort at a second one.
-                let is_from_terminal = has_terminal && [Signal::INT, Signal::QUIT].contains(signal);
-                while received.poll_recv(context).is_ready() {
-                    if !is_from_terminal {
-                        send(self.pid, *signal);
-                    }
+                let may_be_typed = [Signal::INT, Signal::QUIT].contains(signal) && is_in_foreground();
+                if !may_be_typed {
+                    send(self.pid, *signal);
                 }
             }
-            Poll::Pending
-        })
-        .await
+        }
     }
 
     /// Asks the command and its descendants to stop, and kills those that still run after `grace`.
@@ -102,11 +112,16 @@ impl Child {
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             if pid == self.pid {
+                self.is_interrupted |= status.signaled();
                 let killed = || 128 + status.terminating_signal().unwrap_or(0);
                 self.status = Some(status.exit_status().unwrap_or_else(killed) as u8);
             }
         }
     }
+}
+
+fn is_in_foreground() -> bool {
+    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
 }
 
 fn send(pid: Pid, signal: Signal) {

@@ -27,6 +27,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// The lock is renewed after this share of its time to live, and given up this long before it can expire.
 const TTL_SHARE: u32 = 5;
 
+pub(super) const TAKEN: &str = "it has expired, was deleted or has another owner";
+
 pub(super) struct Lease {
     client: Client,
     pub(super) key: Key<'static>,
@@ -59,7 +61,8 @@ impl Lease {
                 Ok(Some(revision)) => return Ok(revision),
                 Ok(None) if is_overdue() => {
                     let error = anyhow!("{}", self.describe_holder().await?);
-                    return Err(Failure::new(Exit::Conflict, error).hint("try again later, or wait longer with --wait"));
+                    return Err(Failure::new(Exit::Conflict, error)
+                        .hint("wait longer with --wait; a key that holds other data cannot serve as a lock"));
                 }
                 Ok(None) => {
                     if answered_at.replace(time_since_boot()).is_none() {
@@ -110,7 +113,7 @@ impl Lease {
                 sleep(self.remaining().saturating_sub(self.ttl - self.ttl / TTL_SHARE).max(RETRY_PAUSE)).await;
                 match self.extend(self.if_owned().expire(&self.key, self.ttl)).await {
                     Ok(Some(_)) => {}
-                    Ok(None) => return "it was deleted, or has another owner".to_owned(),
+                    Ok(None) => return TAKEN.to_owned(),
                     Err(error) => *last_error.borrow_mut() = error.to_string(),
                 }
             }
@@ -137,7 +140,7 @@ impl Lease {
         let mut may_have_released = false;
         loop {
             match self.run(self.if_owned().delete(&self.key)).await {
-                Ok(revision) => return Ok(revision.is_some() || may_have_released || self.remaining().is_zero()),
+                Ok(revision) => return Ok(revision.is_some() || may_have_released),
                 Err(error) if is_transient(&error) && !self.is_ending() => {
                     may_have_released |= error.outcome_is_unknown()
                 }

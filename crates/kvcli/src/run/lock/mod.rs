@@ -12,7 +12,7 @@ use anyhow::anyhow;
 use kvd_client::{Error, Key};
 
 use self::child::Child;
-use self::lease::Lease;
+use self::lease::{Lease, TAKEN};
 use super::{Connection, program};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
@@ -30,10 +30,10 @@ pub(super) fn lock(
     arguments: &Lock,
 ) -> Result<Exit, Failure> {
     connection.require_no_tx("a lock")?;
+    let database = connection.require_one_database("a lock")?;
     let timeout = (arguments.ttl / 5).max(REQUEST_TIMEOUT_MIN);
     let builder = connection.endpoint.builder(&connection.endpoint.urls);
     let client = builder.connect_timeout(timeout).request_timeout(timeout).build()?;
-    let database = connection.selected_database().unwrap_or_default();
     let client = client.database(database.number()).expect("the database number is valid");
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::NoRuntime)?;
@@ -64,7 +64,7 @@ async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<u8
 
     match lease.release().await {
         Ok(true) => outcome,
-        Ok(false) if outcome.is_ok() => Err(lost(lease, "it was deleted, or has another owner", "ended")),
+        Ok(false) if outcome.is_ok() => Err(lost(lease, "before the command ended", TAKEN)),
         Err(error) if outcome.is_ok() => {
             output.warn(format_args!("cannot release the lock, so it stays until it expires: {error}"))?;
             outcome
@@ -77,16 +77,17 @@ async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<u8
 async fn supervise(lease: &Lease, mut child: Child) -> Result<u8, Failure> {
     let cause = tokio::select! {
         biased;
-        status = child.wait() => return Ok(status),
+        status = child.wait(lease.grace()) => return Ok(status),
         cause = pin!(lease.keep()) => cause,
     };
 
     child.stop(lease.grace()).await;
-    Err(lost(lease, &cause, "was stopped"))
+    Err(lost(lease, "and stopped the command", &cause))
 }
 
-fn lost(lease: &Lease, cause: &str, fate: &str) -> Failure {
+fn lost(lease: &Lease, circumstance: &str, cause: &str) -> Failure {
     let key = escape(lease.key.as_bytes());
-    Failure::new(Exit::Conflict, anyhow!("lost the lock `{key}` before the command {fate}: {cause}"))
-        .hint("check what the command has done, because another holder may have run at the same time")
+    Failure::new(Exit::Conflict, anyhow!("lost the lock `{key}` {circumstance}: {cause}")).hint(
+        "check what the command has done, because it may be incomplete, or may have overlapped with another holder",
+    )
 }
