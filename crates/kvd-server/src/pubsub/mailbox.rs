@@ -29,6 +29,9 @@ const MEMORY_SHARE: u64 = 16;
 /// The upper limit on each of the budgets for queued messages, subscriptions and tracked keys.
 const SHARE_BYTES_MAX: u64 = 256 << 20;
 
+/// The number of invalidations that a lagging client may have queued once a quarter of the budget for messages is in use.
+const WAITING_INVALIDATIONS_MAX: usize = 256;
+
 /// The memory budget of all mailboxes.
 #[derive(Default)]
 pub(crate) struct Mailboxes {
@@ -80,6 +83,8 @@ struct Queue {
     messages: VecDeque<Arc<PushMessage>>,
     /// The total size of the queued messages and the messages being sent.
     bytes: usize,
+    /// The number of invalidations in `messages`.
+    invalidations: usize,
 }
 
 /// Enqueues push messages, and wakes their receivers when dropped. Deferring the wakeups lets a receiver send many
@@ -89,6 +94,12 @@ pub(crate) struct PushSender<'s> {
     to_wake: Vec<Waker>,
     /// The largest backlog among the receivers so far.
     pub(crate) backlog_bytes: usize,
+}
+
+impl PushMessage {
+    fn is_invalidation(&self) -> bool {
+        matches!(self.content, Content::Invalidation(..) | Content::Redirected(_))
+    }
 }
 
 impl Mailboxes {
@@ -156,13 +167,14 @@ impl Mailbox {
     /// Dequeues the oldest messages until they total at least `bytes_min`. They count toward the backlog until `sent`
     /// is called.
     pub(crate) fn take(&self, bytes_min: usize) -> Vec<Arc<PushMessage>> {
-        let messages = &mut locked(&self.queue).messages;
+        let Queue { messages, invalidations, .. } = &mut *locked(&self.queue);
         let mut bytes = 0;
         let last = messages.iter().position(|message| {
             bytes += message.bytes;
             bytes >= bytes_min
         });
-        let taken = messages.drain(..last.map_or(messages.len(), |last| last + 1)).collect();
+        let taken: Vec<_> = messages.drain(..last.map_or(messages.len(), |last| last + 1)).collect();
+        *invalidations -= taken.iter().filter(|message| message.is_invalidation()).count();
 
         if messages.is_empty() {
             messages.shrink_to(KEPT_SLOTS);
@@ -191,7 +203,7 @@ impl Mailbox {
         queue.messages.retain(|message| {
             has_own |= matches!(message.content, Content::Invalidation(..));
             has_redirected |= matches!(message.content, Content::Redirected(_));
-            matches!(message.content, Content::Message(_) | Content::Line(_))
+            !message.is_invalidation()
         });
         if has_own {
             queue.messages.push_back(mailboxes.message(Content::Invalidation(None, None), 1));
@@ -200,6 +212,7 @@ impl Mailbox {
             queue.messages.push_back(mailboxes.message(Content::Redirected(None), 1));
         }
         queue.messages.shrink_to(KEPT_SLOTS);
+        queue.invalidations = usize::from(has_own) + usize::from(has_redirected);
 
         let bytes_after: usize = queue.messages.iter().map(|message| message.bytes).sum();
         queue.bytes = queue.bytes + bytes_after - bytes_before;
@@ -254,8 +267,17 @@ impl<'s> PushSender<'s> {
             self.to_wake.push(mailbox.waker.clone());
         }
         queue.bytes += message.bytes;
+        queue.invalidations += usize::from(message.is_invalidation());
         queue.messages.push_back(message);
         self.backlog_bytes = self.backlog_bytes.max(queue.bytes);
+
+        // Evicting a tracked key queues an invalidation. Merge them early, or clients that do not read would fill both budgets.
+        if queue.invalidations > WAITING_INVALIDATIONS_MAX
+            && self.mailboxes.message_bytes.bytes() as usize > self.mailboxes.share_bytes() / 4
+        {
+            drop(queue);
+            mailbox.merge_invalidations(self.mailboxes);
+        }
     }
 
     /// Enqueues a message for a single receiver.
