@@ -1,4 +1,4 @@
-//! Passes options to the linker that make the release binary smaller without changing its code.
+//! Passes options to the linker that make a release binary smaller without changing its code. kvd and kvcli share this script.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
 
     // A cross-compiled program cannot be run to test an option.
-    if variable("OPT_LEVEL") != "3" || variable("HOST") != variable("TARGET") {
+    if !matches!(variable("OPT_LEVEL").as_str(), "3" | "s") || variable("HOST") != variable("TARGET") {
         return Ok(());
     }
 
