@@ -1,5 +1,6 @@
 //! Writes, verifies and prunes backups. A backup is a CBOR export of all databases, cut into compressed parts, and a manifest.
-//! The manifest is written last and deleted first, so a backup that has one is complete. `docs/backups.md` specifies the files.
+//! The manifest is written last and deleted first, so a backup that has one is complete.
+//! `docs/internals/format-backups.md` specifies the files.
 //!
 //! This crate does not contact a kvd server. Its functions block, and must not be called inside an async runtime.
 //!

@@ -1,5 +1,5 @@
 //! The hash function behind cursors and checksums. It has no seed and must never change, because members of a cluster exchange
-//! both. docs/format-collections.md defines it.
+//! both. docs/internals/format-collections.md defines it.
 
 /// Multiplies by an odd constant, and folds the upper half of the product into the lower half.
 #[inline]

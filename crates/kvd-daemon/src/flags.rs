@@ -148,7 +148,7 @@ Examples:
     Check(DataDir),
     /// Print every record in a data directory's journal and snapshots
     ///
-    /// Use this to see what was written and when. docs/format.md describes the format. Does not modify the directory.
+    /// Use this to see what was written and when. docs/internals/format.md describes the format. Does not modify the directory.
     /// The server must be stopped.
     #[command(after_help = "\
 Examples:

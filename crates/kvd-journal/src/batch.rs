@@ -1,5 +1,5 @@
 //! Encodes and decodes batches. A batch holds the effects of one commit. It is encoded before the commit has a
-//! revision, which is filled in later. See "Batches" in `docs/format.md`.
+//! revision, which is filled in later. See "Batches" in `docs/internals/format.md`.
 
 mod decode;
 

@@ -1,6 +1,6 @@
 //! Encodes a Raft log entry as one batch: opaque control data (the note), followed by any number of commits. The batch
 //! is numbered by its log index, and each commit has its own revision. See "Entries of a replicated log" in
-//! `docs/format.md`.
+//! `docs/internals/format.md`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvd_types::{Effect, Revision};

@@ -1,5 +1,5 @@
 //! The optional features that a file uses. They raise its format version, so that an older kvd rejects the file instead of
-//! taking it for damaged. See "Versions" in `docs/format.md`.
+//! taking it for damaged. See "Versions" in `docs/internals/format.md`.
 
 use std::ops::BitOrAssign;
 

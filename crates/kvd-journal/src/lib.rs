@@ -1,7 +1,7 @@
 //! kvd's storage layer: a write-ahead journal of commits in revision order, snapshots that allow the journal to be
 //! purged, and crash recovery. The crate starts no threads and reads no clock.
 //!
-//! `docs/format.md` specifies the file formats. This page explains why they are crash-safe.
+//! `docs/internals/format.md` specifies the file formats. This page explains why they are crash-safe.
 //!
 //! # The commit path
 //!

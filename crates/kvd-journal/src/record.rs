@@ -1,5 +1,5 @@
 //! The framing of records in segments and snapshots: a type, a length, and two checksums that are valid only at this
-//! offset of this file. See "Records" in `docs/format.md`.
+//! offset of this file. See "Records" in `docs/internals/format.md`.
 //!
 //! The header has its own checksum, so its `synced` field remains usable even if a power failure tore the body.
 

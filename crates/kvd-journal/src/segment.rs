@@ -1,4 +1,4 @@
-//! Names and headers of segments, the files of the journal. See "Segments" in `docs/format.md`.
+//! Names and headers of segments, the files of the journal. See "Segments" in `docs/internals/format.md`.
 
 use std::io::IoSlice;
 

@@ -1,5 +1,5 @@
 //! Transaction records, which persist prepared locks and commit decisions in a partition's log. Keys and values are
-//! CBOR; see `docs/format.md`.
+//! CBOR; see `docs/internals/format.md`.
 
 use std::collections::BTreeMap;
 

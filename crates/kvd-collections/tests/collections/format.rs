@@ -1,5 +1,5 @@
-//! Pins the parts of docs/format-collections.md that other versions of kvd rely on. The expected checksums and the cursor were
-//! computed by a separate implementation of that page.
+//! Pins the parts of docs/internals/format-collections.md that other versions of kvd rely on. The expected checksums and the
+//! cursor were computed by a separate implementation of that page.
 
 use kvd_collections::{Draft, Kind, MemoryAccount, Section};
 

@@ -2,7 +2,7 @@
 //!
 //! It is a redo log. Each replica writes its records to its own segment as usual, but does not sync the segment. Instead, a
 //! copy of the bytes goes to the shared journal, which is synced. After a crash, [`Redo`] writes the copies back before the
-//! replicas are opened. "The shared journal" in `docs/format.md` specifies the files.
+//! replicas are opened. "The shared journal" in `docs/internals/format.md` specifies the files.
 //!
 //! Replaying a copy is always safe, however old it is:
 //!

@@ -1,5 +1,5 @@
 //! The encoding of snapshots with history: each key with its older versions, and metadata about the revisions. See
-//! "Snapshots with history" in `docs/format.md`.
+//! "Snapshots with history" in `docs/internals/format.md`.
 
 use bytes::{Buf, BufMut, Bytes};
 use kvd_types::{ContentType, Database, Key, Reason, Revision};

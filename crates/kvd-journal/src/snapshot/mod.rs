@@ -1,5 +1,5 @@
 //! The snapshot format: one file with the newest version of each key, followed by the batches that were committed
-//! during the scan. See "Snapshots" in `docs/format.md`.
+//! during the scan. See "Snapshots" in `docs/internals/format.md`.
 
 mod history;
 mod load;

@@ -1,5 +1,5 @@
 //! The encoding of a snapshot's keys that have a collection in any version. Such a key is a sequence of *pieces*, which may
-//! span records. See "Snapshots with collections" in `docs/format.md`.
+//! span records. See "Snapshots with collections" in `docs/internals/format.md`.
 
 use std::sync::Arc;
 

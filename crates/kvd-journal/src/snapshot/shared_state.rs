@@ -1,4 +1,4 @@
-//! The cluster metadata in a member's snapshot. See "Snapshots of members" in `docs/format.md`.
+//! The cluster metadata in a member's snapshot. See "Snapshots of members" in `docs/internals/format.md`.
 
 use bytes::{Buf, Bytes};
 use kvd_types::Revision;
