@@ -25,7 +25,7 @@ crash: export KVD_SMALL_DISK_WRITES ?= 1000000
 crash: export KVD_KILL_CYCLES ?= 500
 crash: export KVD_CRASH_THREADS ?= $(shell getconf _NPROCESSORS_ONLN)
 crash: KVD_CRASH_TESTS ?= every_crash any_workload_left full_disk:: kill_under_load
-crash: ## Run long tests of power failures, damaged files and kills; see docs/reliability.md
+crash: ## Run long tests of power failures, damaged files and kills; see docs/internals/testing.md
 	$(CARGO) test --locked --release --target-dir $(TARGET_DIR)/crash -p kvd-journal -p kvd-engine --test journal --test engine \
 		-- --nocapture --test-threads=1 $(KVD_CRASH_TESTS)
 	$(CARGO) test --locked --release --target-dir $(TARGET_DIR)/crash -p kvd --test server \
@@ -51,7 +51,7 @@ valgrind: has-valgrind ## Run the engine's tests under valgrind's memcheck; abou
 		--config "target.'cfg(all())'.runner = '$(MEMCHECK)'" \
 		--test engine -- --skip durable:: --skip expiry:: --skip flooding:: --skip histories::
 
-# The variables of the fault tests. docs/reliability.md describes them.
+# The variables of the fault tests. tests/README.md describes them.
 SECONDS ?= 60
 RUNS ?= 1
 JOBS ?= 1
@@ -81,7 +81,7 @@ run-faults = xargs -r -L 1 -P $1 $(TRIALS) faults --bin-dir $(TESTED) --seconds 
 CLUSTER := $(addprefix --members=,$(MEMBERS)) $(addprefix --store-mb=,$(STORE_MB)) $(addprefix --link-mbit=,$(LINK_MBIT)) \
 	$(addprefix --rtt-ms=,$(RTT_MS))
 
-cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of SECONDS=60 for each of PARTITIONS="none 4"; see docs/reliability.md
+cluster-faults: trial-builds ## Inject faults into a cluster under load: RUNS=1 of SECONDS=60 for each of PARTITIONS="none 4"; see docs/internals/testing.md
 	@{ $(foreach count,$(PARTITIONS),$(call fault-runs,$(RUNS),0,$(CLUSTER) $(addprefix --partitions=,$(filter-out none,$(count))))) } \
 		| $(call run-faults,$(JOBS))
 
@@ -109,7 +109,7 @@ cluster-upgrade: has-ip has-nft has-vde_switch has-wirefilter ## Upgrade cluster
 # The test mounts file systems in a private namespace. ext4 needs a loop device, which only root can use.
 SOAK_FILE_SYSTEM = $(if $(and $(IS_ROOT),$(wildcard /dev/loop-control)),ext4,tmpfs)
 
-soak: has-unshare has-mount has-mkfs.ext4 $(RELEASE_BUILD) ## Test the bounds on memory and disk in scenarios and a 15-minute run, or ONLY=NAME; see docs/reliability.md
+soak: has-unshare has-mount has-mkfs.ext4 $(RELEASE_BUILD) ## Test the bounds on memory and disk in scenarios and a 15-minute run, or ONLY=NAME; see docs/internals/testing.md
 	unshare --mount $(if $(IS_ROOT),,--map-root-user) $(PYTHON) -u -m soak \
 		--bin-dir $(RELEASE_BIN) --work $(TARGET_DIR)/soak --file-system $(SOAK_FILE_SYSTEM) \
 		$(if $(filter file,$(origin SEED)),,--seed $(SEED)) $(if $(NO_KILL),--no-kill) $(ONLY)

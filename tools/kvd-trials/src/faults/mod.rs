@@ -24,7 +24,7 @@ use crate::time::pass;
 /// transfer and a rejoin.
 pub(crate) const LARGE_STORE_MB: u32 = 256;
 
-/// A fault. docs/reliability.md describes each of them.
+/// A fault. docs/internals/testing.md describes each of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "verbatim")]
 pub(crate) enum Fault {
