@@ -1,4 +1,4 @@
-//! The table of REST error codes, with their statuses and titles. A test checks that docs/rest.md matches it.
+//! The table of REST error codes, with their statuses and titles. A test compares it with docs/reference/rest-problems.md.
 
 use http::StatusCode;
 

@@ -33,7 +33,7 @@ impl ResponseBuilder {
     }
 }
 
-/// Returns the Markdown table of routes for docs/rest.md.
+/// Returns the Markdown table of routes for docs/reference/rest-routes.md.
 pub fn table() -> String {
     let mut table = String::from(
         "| Method and path | Description | Success | Route-specific errors \

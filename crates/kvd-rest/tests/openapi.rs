@@ -118,12 +118,12 @@ fn every_path_accepts_exactly_its_documented_methods() {
     assert_eq!(seen, BTreeSet::from(OPERATIONS), "every operation is documented");
 }
 
-/// Set `KVD_BLESS=1` to regenerate the table in docs/rest.md.
+/// Set `KVD_BLESS=1` to regenerate the table in docs/reference/rest-routes.md.
 #[test]
 fn the_manual_has_the_table_of_all_routes() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/rest.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/rest-routes.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let start = page.find("| Method and path |").expect("docs/rest.md contains the route table");
+    let start = page.find("| Method and path |").expect("the page contains the route table");
     let end = start + page[start..].find("\n\n").unwrap() + 1;
 
     if std::env::var_os("KVD_BLESS").is_some() {

@@ -1,5 +1,5 @@
 //! Tests error responses. Each must give programs a status, code and retry flag, and give people the cause and
-//! location. The codes are compared with docs/rest.md, and every store error is covered.
+//! location. The codes are compared with docs/reference/rest-problems.md, and every store error is covered.
 
 use std::collections::BTreeMap;
 
@@ -87,8 +87,8 @@ fn every_session_error_has_its_status_and_code() {
 
 #[test]
 fn manual_lists_exactly_the_existing_codes() {
-    let document = include_str!("../../../docs/rest.md");
-    let section = document.split_once("## Problem codes").unwrap().1.split("\n## ").next().unwrap();
+    let document = include_str!("../../../docs/reference/rest-problems.md");
+    let section = document.split_once("# Problem codes").unwrap().1.split("\n## ").next().unwrap();
 
     let mut documented: BTreeMap<(String, u16), (String, bool)> = BTreeMap::new();
     for row in section.lines().filter(|line| line.starts_with("| `")) {

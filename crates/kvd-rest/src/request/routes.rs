@@ -1,5 +1,5 @@
 //! The route table, with one entry per method and path. It drives request parsing, 405 responses, openapi.json and the
-//! table in docs/rest.md. To add a route, add an entry here and a parser in `request`.
+//! table in docs/reference/rest-routes.md. To add a route, add an entry here and a parser in `request`.
 
 mod collections;
 mod redis;
