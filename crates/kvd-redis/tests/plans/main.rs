@@ -2,5 +2,6 @@
 
 mod commands;
 mod docs;
+mod manual;
 mod replies;
 mod support;

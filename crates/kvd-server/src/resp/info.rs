@@ -1,5 +1,5 @@
 //! The INFO command. It reports the Redis fields that dashboards and client libraries read. Fields that kvd does not
-//! track are 0 or omitted; docs/redis.md lists them.
+//! track are 0 or omitted; docs/reference/redis-commands.md lists them.
 
 use std::fmt::{Display, Write};
 use std::process;
