@@ -1,4 +1,4 @@
-# Checks for the platforms that CI does not run on. docs/operations.md states what has run where.
+# Checks for the platforms that CI does not run on. docs/reference/platforms.md states what has run where.
 
 .PHONY: test-portable check-macos test-arm64
 
