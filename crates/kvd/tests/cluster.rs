@@ -1,5 +1,5 @@
 //! Tests a three-member cluster on separate simulated machines by running the commands in docs/cluster.md verbatim: a
-//! standalone server is converted and two others join it. Also runs the recovery procedures in docs/operations.md.
+//! standalone server is converted and two others join it. Also runs the recovery procedures in docs/recovery.md.
 
 mod addresses;
 pub(crate) mod trio;
@@ -14,6 +14,7 @@ use kvd_testkit::{Machine, Network, RespConnection, RespReply, resp_request};
 const GUIDE: &str = include_str!("../../../docs/cluster.md");
 const README: &str = include_str!("../../../README.md");
 const OPERATIONS: &str = include_str!("../../../docs/operations.md");
+const RECOVERY: &str = include_str!("../../../docs/recovery.md");
 
 /// Returns the code blocks in `language` from one section of a Markdown document.
 fn blocks(text: &'static str, section: &str, language: &str) -> Vec<&'static str> {
@@ -371,8 +372,7 @@ fn documented_recovery_procedures_work() {
     let Some(network) = Network::enter("cluster::documented_recovery_procedures_work") else { return };
     let cluster = Cluster::start(&network);
     let Cluster { machines: [first, second, third], client, .. } = &cluster;
-    let [remove, join_first, recover, join_second, begin, import] =
-        blocks(OPERATIONS, "A cluster that fails", "sh")[..]
+    let [remove, join_first, recover, join_second, begin, import] = blocks(RECOVERY, "A cluster that fails", "sh")[..]
     else {
         panic!("the section has an unexpected number of code blocks");
     };

@@ -65,7 +65,7 @@ Example:
     ///
     /// Reads the surviving member's directory and writes the new cluster's first member to an empty data directory. All
     /// of that member's data is kept, including unacknowledged writes. Writes that it never received are lost. The old
-    /// members do not belong to the new cluster: see docs/operations.md.
+    /// members do not belong to the new cluster: see docs/recovery.md.
     #[command(after_help = "\
 Example:
   mv /var/lib/kvd /var/lib/kvd.old
