@@ -1,5 +1,5 @@
 //! The REST protocol, as specified in docs/rest.md. The server and the client share this crate, so they always agree on the
-//! protocol. It does no I/O and executes no commands.
+//! protocol. It does no I/O. Besides encoding and decoding, it has the operations on members, which the engine runs.
 //!
 //! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
 //! `collections` defines and reads members, and `member_writes` changes them. `redis` carries Redis commands.
