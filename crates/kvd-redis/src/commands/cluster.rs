@@ -13,13 +13,13 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "cluster" -2 [CONTAINER] NONE Cluster "3.0.0" "Depends on subcommand."
         "" "A container for commands that describe a partitioned store." Plan(container);
     "cluster|help" 2 [LOADING STALE] NONE Cluster "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of CLUSTER and their arguments." Plan(help);
     "cluster|info" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
         "" "Returns the state of a partitioned store." Plan(info);
     "cluster|keyslot" 3 [STALE NOT_QUEUED] NONE Cluster "3.0.0" "O(N) where N is the length of the name"
-        "name" "Returns the hash slot of a key." Plan(keyslot);
+        "name" "Computes which hash slot a key name maps to." Plan(keyslot);
     "cluster|myid" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "3.0.0" "O(1)"
-        "" "Returns the ID of this node." Plan(myid);
+        "" "Returns the ID that identifies this node in CLUSTER NODES." Plan(myid);
     "cluster|nodes" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
         "" "Returns the nodes and the slots for which each node is the leader." Plan(nodes);
     "cluster|shards" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "7.0.0" "O(N) where N is the number of partitions"

@@ -10,65 +10,71 @@ use crate::spec::commands;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "acl" -2 [CONTAINER] NONE Server "6.0.0" "Depends on subcommand."
-        "" "A container for Access List Control commands." Plan(container);
+        "" "A container for commands that inspect the connection's identity." Plan(container);
     "acl|help" 2 [LOADING STALE] NONE Server "6.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of ACL and their arguments." Plan(help);
     "acl|whoami" 2 [NOSCRIPT LOADING STALE] NONE Server "6.0.0" "O(1)"
-        "" "Returns the authenticated username of the current connection." Plan(|_, _| action(Action::AclWhoami));
+        "" "Returns the name of the token that this connection uses." Plan(|_, _| action(Action::AclWhoami));
     "auth" -2 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY] NONE Connection "1.0.0" "O(1)"
-        "[username] password" "Authenticates the connection." Plan(auth);
+        "[username] password" "Logs in with a token's secret and, optionally, its name." Plan(auth);
     "client" -2 [CONTAINER] NONE Connection "2.4.0" "Depends on subcommand."
-        "" "A container for client connection commands." Plan(container);
+        "" "A container for commands that inspect and control connections." Plan(container);
     "client|getname" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "2.6.9" "O(1)"
-        "" "Returns the name of the connection." Plan(|_, _| action(Action::ClientGetName));
+        "" "Returns this connection's name, or null if it has none." Plan(|_, _| action(Action::ClientGetName));
     "client|help" 2 [LOADING STALE] NONE Connection "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of CLIENT and their arguments." Plan(help);
     "client|id" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "5.0.0" "O(1)"
-        "" "Returns the unique client ID of the connection." Plan(|_, _| action(Action::ClientId));
+        "" "Returns the number that identifies this connection." Plan(|_, _| action(Action::ClientId));
     "client|info" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
-        "" "Returns information about the connection." Plan(|_, _| action(Action::ClientInfo));
+        "" "Describes this connection in the format of CLIENT LIST." Plan(|_, _| action(Action::ClientInfo));
     "client|kill" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "2.4.0" "O(N) where N is the number of client connections"
         "[old-address] [ID client-id] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME YES|NO]"
-        "Terminates open connections." Plan(client_kill);
+        "Disconnects the clients that match an address or the given filters." Plan(client_kill);
     "client|list" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "2.4.0" "O(N) where N is the number of client connections"
-        "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id...]" "Lists open connections." Plan(client_list);
+        "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id...]" "Describes the connected clients, one per line."
+        Plan(client_list);
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.0.0" "O(1)"
         "ON|OFF" "Has no effect, because kvd never evicts connections." Plan(client_no_evict);
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Connection "3.2.0" "O(1)"
         "ON|OFF|SKIP" "Turns replies on or off, or skips the next reply." Plan(client_reply);
     "client|setinfo" 4 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.2.0" "O(1)"
-        "LIB-NAME libname|LIB-VER libver" "Sets information specific to the client or connection." Plan(client_setinfo);
+        "LIB-NAME libname|LIB-VER libver" "Records the name or version of the client library." Plan(client_setinfo);
     "client|setname" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "2.6.9" "O(1)"
-        "connection-name" "Sets the connection name." Plan(client_setname);
+        "connection-name" "Gives this connection a name, which CLIENT LIST shows." Plan(client_setname);
     "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "5.0.0" "O(log N) where N is the number of connections"
         "client-id [TIMEOUT|ERROR]" "Ends the wait of a connection in a blocking command." Plan(client_unblock);
     "discard" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY NOW] NONE Transactions "2.0.0"
         "O(N) where N is the number of queued commands"
-        "" "Discards a transaction." Plan(|_, _| action(Action::Discard));
+        "" "Drops the commands queued since MULTI, and unwatches all keys." Plan(|_, _| action(Action::Discard));
     "echo" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
-        "message" "Returns the given string." Plan(echo);
+        "message" "Replies with the message unchanged." Plan(echo);
     "exec" 1 [NOSCRIPT LOADING STALE SKIP_COMMANDLOG NOW] NONE Transactions "1.2.0" "Depends on commands in the transaction"
-        "" "Executes all commands in a transaction." Plan(|_, _| action(Action::Exec));
+        "" "Runs the commands queued since MULTI atomically, unless a watched key has changed."
+        Plan(|_, _| action(Action::Exec));
     "hello" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY] NONE Connection "6.0.0" "O(1)"
-        "[protover [AUTH username password] [SETNAME clientname]]" "Handshakes with the server." Plan(hello);
+        "[protover [AUTH username password] [SETNAME clientname]]"
+        "Selects RESP2 or RESP3, optionally logs in, and describes the server."
+        Plan(hello);
     "multi" 1 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW] NONE Transactions "1.2.0" "O(1)"
-        "" "Starts a transaction." Plan(|_, _| action(Action::Multi));
+        "" "Queues the commands that follow as a transaction, until EXEC or DISCARD."
+        Plan(|_, _| action(Action::Multi));
     "ping" -1 [FAST WHILE_SUBSCRIBED] NONE Connection "1.0.0" "O(1)"
-        "[message]" "Returns the server's liveliness response." Plan(ping);
+        "[message]" "Replies with PONG, or with the message if one is given." Plan(ping);
     "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED] NONE Connection "1.0.0" "O(1)"
-        "" "Closes the connection." Plan(|_, _| action(Action::Quit));
+        "" "Replies with OK, and then disconnects the client." Plan(|_, _| action(Action::Quit));
     "readonly" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
         "" "Allows stale reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadOnly));
     "readwrite" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
         "" "Restores up-to-date reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadWrite));
     "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW WHILE_SUBSCRIBED] NONE Connection "6.2.0" "O(1)"
-        "" "Resets the connection." Plan(|_, _| action(Action::Reset));
+        "" "Restores this connection's defaults, and ends its transaction, subscriptions and login."
+        Plan(|_, _| action(Action::Reset));
     "select" 2 [LOADING STALE FAST ALLOW_BUSY] NONE Connection "1.0.0" "O(1)"
         "index" "Selects a database by its number, from 0 to 15." Plan(select);
     "unwatch" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] NONE Transactions "2.2.0" "O(1)"
-        "" "Forgets about watched keys of a transaction." Plan(|_, _| action(Action::Unwatch));
+        "" "Cancels every WATCH on this connection." Plan(|_, _| action(Action::Unwatch));
     "watch" -2 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW] ALL Transactions "2.2.0" "O(1) for every key"
-        "key..." "Monitors changes to keys to determine the execution of a transaction." Plan(watch);
+        "key..." "Makes the next EXEC abort if any of the given keys changes first." Plan(watch);
 };
 
 /// The maximum length of a client name, library name or library version, in bytes.

@@ -10,11 +10,11 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "config|resetstat" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(1)"
         "" "Resets the statistics that INFO reports." Plan(config_resetstat);
     "latency" -2 [CONTAINER] NONE Server "2.8.13" "Depends on subcommand."
-        "" "A container for latency diagnostics commands." Plan(container);
+        "" "A container for commands that report command latency." Plan(container);
     "latency|doctor" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
         "" "Returns a summary of the latency spikes." Plan(latency_doctor);
     "latency|help" 2 [LOADING STALE] NONE Server "2.8.13" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of LATENCY and their arguments." Plan(help);
     "latency|histogram" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "7.0.0" "O(N) where N is the number of commands"
         "[command...]" "Returns the cumulative distribution of the latencies of commands." Plan(latency_histogram);
     "latency|history" 3 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
@@ -24,15 +24,15 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "latency|reset" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
         "[event...]" "Forgets the latency spikes." Plan(latency_reset);
     "slowlog" -2 [CONTAINER] NONE Server "2.2.12" "Depends on subcommand."
-        "" "A container for slow log commands." Plan(container);
+        "" "A container for commands that read or clear the slow log." Plan(container);
     "slowlog|get" -2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(N) where N is the number of entries returned"
         "[count]" "Returns the newest entries of the slow log." Plan(slowlog_get);
     "slowlog|help" 2 [LOADING STALE] NONE Server "6.2.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of SLOWLOG and their arguments." Plan(help);
     "slowlog|len" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
-        "" "Returns the number of entries in the slow log." Plan(slowlog_len);
+        "" "Reports how many entries the slow log holds." Plan(slowlog_len);
     "slowlog|reset" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
-        "" "Clears all entries from the slow log." Plan(slowlog_reset);
+        "" "Removes the slow log entries whose keys the token can read." Plan(slowlog_reset);
 };
 
 /// The number of entries that SLOWLOG GET returns by default.

@@ -11,24 +11,24 @@ use kvd_resp::parse::Request;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "expire" -3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
-        "key seconds [NX|XX|GT|LT]" "Sets the expiration time of a key in seconds." Plan(expire);
+        "key seconds [NX|XX|GT|LT]" "Makes a key expire after a number of seconds." Plan(expire);
     "expireat" -3 [WRITE FAST] ONE Generic "1.2.0" "O(1)"
-        "key unix-time-seconds [NX|XX|GT|LT]" "Sets the expiration time of a key to a Unix timestamp." Plan(expireat);
+        "key unix-time-seconds [NX|XX|GT|LT]" "Makes a key expire at a Unix time in seconds." Plan(expireat);
     "expiretime" 2 [READ FAST] ONE Generic "7.0.0" "O(1)"
-        "key" "Returns the expiration time of a key as a Unix timestamp." Plan(expiretime);
+        "key" "Returns the Unix time in seconds at which a key expires." Plan(expiretime);
     "persist" 2 [WRITE FAST] ONE Generic "2.2.0" "O(1)"
-        "key" "Removes the expiration time of a key." Plan(persist);
+        "key" "Keeps a key from expiring." Plan(persist);
     "pexpire" -3 [WRITE FAST] ONE Generic "2.6.0" "O(1)"
-        "key milliseconds [NX|XX|GT|LT]" "Sets the expiration time of a key in milliseconds." Plan(pexpire);
+        "key milliseconds [NX|XX|GT|LT]" "Makes a key expire after a number of milliseconds." Plan(pexpire);
     "pexpireat" -3 [WRITE FAST] ONE Generic "2.6.0" "O(1)"
-        "key unix-time-milliseconds [NX|XX|GT|LT]" "Sets the expiration time of a key to a Unix milliseconds timestamp."
+        "key unix-time-milliseconds [NX|XX|GT|LT]" "Makes a key expire at a Unix time in milliseconds."
         Plan(pexpireat);
     "pexpiretime" 2 [READ FAST] ONE Generic "7.0.0" "O(1)"
-        "key" "Returns the expiration time of a key as a Unix milliseconds timestamp." Plan(pexpiretime);
+        "key" "Returns the Unix time in milliseconds at which a key expires." Plan(pexpiretime);
     "pttl" 2 [READ FAST] ONE Generic "2.6.0" "O(1)"
-        "key" "Returns the expiration time in milliseconds of a key." Plan(pttl);
+        "key" "Returns the milliseconds left until a key expires." Plan(pttl);
     "ttl" 2 [READ FAST] ONE Generic "1.0.0" "O(1)"
-        "key" "Returns the expiration time in seconds of a key." Plan(ttl);
+        "key" "Returns the seconds left until a key expires." Plan(ttl);
 };
 
 /// The unit and reference point of an expiry argument.

@@ -10,45 +10,46 @@ use kvd_resp::parse::Request;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "copy" -3 [WRITE DENYOOM] TWO Generic "6.2.0" "O(1)"
-        "source destination [DB destination-db] [REPLACE]" "Copies the value of a key to a new key." Plan(copy);
+        "source destination [DB destination-db] [REPLACE]" "Duplicates a key under another name or in another database."
+        Plan(copy);
     "del" -2 [WRITE] ALL Generic "1.0.0" "O(N) where N is the number of keys"
-        "key..." "Deletes one or more keys atomically." Plan(del);
+        "key..." "Removes the given keys atomically, and counts the keys removed." Plan(del);
     "exists" -2 [READ FAST] ALL Generic "1.0.0" "O(N) where N is the number of keys"
-        "key..." "Determines whether one or more keys exist." Plan(exists);
+        "key..." "Counts how many of the given keys exist." Plan(exists);
     "flushall" -1 [WRITE] NONE Server "1.0.0" "O(1), memory is freed in the background"
-        "[ASYNC|SYNC]" "Removes all keys of all databases." Plan(flushall);
+        "[ASYNC|SYNC]" "Empties every database, and frees the memory in the background." Plan(flushall);
     "flushdb" -1 [WRITE] NONE Server "1.0.0" "O(1), memory is freed in the background"
-        "[ASYNC|SYNC]" "Removes all keys of the selected database." Plan(flushdb);
+        "[ASYNC|SYNC]" "Empties the selected database, and frees the memory in the background." Plan(flushdb);
     "memory" -2 [CONTAINER] NONE Server "4.0.0" "Depends on subcommand."
-        "" "A container for memory diagnostics commands." Plan(container);
+        "" "A container for commands that report memory use." Plan(container);
     "memory|help" 2 [LOADING STALE] NONE Server "4.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of MEMORY and their arguments." Plan(help);
     "memory|usage" -3 [READ] SECOND Server "4.0.0" "O(1)"
-        "key [SAMPLES count]" "Estimates the memory usage of a key." Plan(memory_usage);
+        "key [SAMPLES count]" "Returns the approximate size of a key and its value, in bytes." Plan(memory_usage);
     "move" 3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
         "key db" "Moves a key to another database, unless the key already exists there." Plan(move_);
     "object" -2 [CONTAINER] NONE Generic "2.2.3" "Depends on subcommand."
-        "" "A container for object introspection commands." Plan(container);
+        "" "A container for commands that describe how a key is stored." Plan(container);
     "object|encoding" 3 [READ] SECOND Generic "2.2.3" "O(1)"
         "key" "Returns the internal encoding that Redis would use for a value." Plan(object_encoding);
     "object|freq" 3 [READ] SECOND Generic "4.0.0" "O(1)"
         "key" "Estimates from 0 to 15 how often a key was used recently, if the memory policy evicts keys." Plan(object_freq);
     "object|help" 2 [LOADING STALE] NONE Generic "6.2.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of OBJECT and their arguments." Plan(help);
     "object|idletime" 3 [READ] SECOND Generic "2.2.3" "O(1)"
         "key" "Returns 0 for an existing key, because kvd does not track idle time." Plan(object_idletime);
     "object|refcount" 3 [READ] SECOND Generic "2.2.3" "O(1)"
         "key" "Returns the reference count of a value, which is always 1." Plan(object_refcount);
     "rename" 3 [WRITE] TWO Generic "1.0.0" "O(1)"
-        "key newkey" "Renames a key and overwrites the destination." Plan(rename);
+        "key newkey" "Moves a value to a new key name, replacing any value already there." Plan(rename);
     "renamenx" 3 [WRITE FAST] TWO Generic "1.0.0" "O(1)"
-        "key newkey" "Renames a key only when the target key name doesn't exist." Plan(renamenx);
+        "key newkey" "Moves a value to a new key name, unless that name is in use." Plan(renamenx);
     "touch" -2 [READ FAST] ALL Generic "3.2.1" "O(N) where N is the number of keys"
         "key..." "Returns how many of the given keys exist." Plan(touch);
     "type" 2 [READ FAST] ONE Generic "1.0.0" "O(1)"
-        "key" "Determines the type of value stored at a key." Plan(type_);
+        "key" "Returns a key's data type, or none for a missing key." Plan(type_);
     "unlink" -2 [WRITE FAST] ALL Generic "4.0.0" "O(N) where N is the number of keys"
-        "key..." "Deletes one or more keys atomically." Plan(del);
+        "key..." "Removes the given keys atomically, exactly as DEL does." Plan(del);
 };
 
 fn del<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {

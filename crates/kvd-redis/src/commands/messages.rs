@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "[pattern]" "Returns the channels that have subscribers."
         Plan(|spec, request| channels(spec, request, Naming::Channel));
     "pubsub|help" 2 [LOADING STALE] NONE PubSub "6.2.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of PUBSUB and their arguments." Plan(help);
     "pubsub|numpat" 2 [PUBSUB LOADING STALE] NONE PubSub "2.8.0" "O(1)"
         "" "Returns how many patterns have subscribers." Plan(numpat);
     "pubsub|numsub" -2 [PUBSUB LOADING STALE] NONE PubSub "2.8.0" "O(N) where N is the number of channels"

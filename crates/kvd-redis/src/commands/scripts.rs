@@ -26,9 +26,9 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "script|exists" -3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "O(N) where N is the number of scripts"
         "sha1..." "Determines whether scripts are in the script cache." Plan(exists);
     "script|flush" -2 [NOSCRIPT STALE] NONE Scripting "2.6.0" "O(N) where N is the number of cached scripts"
-        "[ASYNC|SYNC]" "Removes all scripts from the script cache." Plan(flush);
+        "[ASYNC|SYNC]" "Empties the script cache." Plan(flush);
     "script|help" 2 [LOADING STALE] NONE Scripting "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of SCRIPT and their arguments." Plan(help);
     "script|kill" 2 [NOSCRIPT ALLOW_BUSY] NONE Scripting "2.6.0" "O(1)"
         "" "Stops all long-running scripts and discards their writes." Plan(kill);
     "script|load" 3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "O(N) with N being the length of the script"

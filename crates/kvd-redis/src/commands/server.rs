@@ -14,58 +14,64 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "bgsave" -1 [ADMIN NOSCRIPT NO_ASYNC_LOADING] NONE Server "1.0.0" "O(1)"
         "[SCHEDULE]" "Starts a snapshot in the background." Plan(bgsave);
     "command" -1 [LOADING STALE CONTAINER] NONE Server "2.8.13" "O(N) where N is the total number of commands"
-        "" "Returns detailed information about all commands." Plan(command);
+        "" "Returns the arity, flags and key positions of every command." Plan(command);
     "command|count" 2 [LOADING STALE] NONE Server "2.8.13" "O(1)"
-        "" "Returns a count of commands." Plan(|_, _| action(Action::CommandCount));
+        "" "Returns how many commands kvd supports, excluding subcommands." Plan(|_, _| action(Action::CommandCount));
     "command|docs" -2 [LOADING STALE] NONE Server "7.0.0" "O(N) where N is the number of commands to look up"
-        "[command-name...]" "Returns documentary information about one, multiple or all commands." Plan(command_docs);
+        "[command-name...]" "Returns the summary and arguments of the given commands, or of all commands."
+        Plan(command_docs);
     "command|getkeys" -3 [LOADING STALE] NONE Server "2.8.13" "O(N) where N is the number of arguments"
         "command [arg...]" "Returns the names of the keys in a command." Plan(command_getkeys);
     "command|help" 2 [LOADING STALE] NONE Server "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of COMMAND and their arguments." Plan(help);
     "command|info" -2 [LOADING STALE] NONE Server "2.8.13" "O(N) where N is the number of commands to look up"
-        "[command-name...]" "Returns information about one, multiple or all commands." Plan(command_info);
+        "[command-name...]" "Returns the arity, flags and key positions of the given commands, or of all commands."
+        Plan(command_info);
     "command|list" -2 [LOADING STALE] NONE Server "7.0.0" "O(N) where N is the total number of commands"
         "[FILTERBY filter value]" "Lists command names, filtered by MODULE, ACLCAT or PATTERN." Plan(command_list);
     "config" -2 [CONTAINER] NONE Server "2.0.0" "Depends on subcommand."
-        "" "A container for server configuration commands." Plan(container);
+        "" "A container for commands that read and change settings." Plan(container);
     "config|get" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(N) where N is the number of settings"
-        "parameter..." "Returns the effective values of configuration parameters." Plan(config_get);
+        "parameter..." "Returns the settings whose names match the given patterns." Plan(config_get);
     "config|help" 2 [LOADING STALE] NONE Server "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of CONFIG and their arguments." Plan(help);
     "config|set" -4 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(N) where N is the number of settings"
-        "parameter value [parameter value...]" "Sets configuration parameters in-flight." Plan(config_set);
+        "parameter value [parameter value...]" "Changes settings while the server runs. Only some settings can change."
+        Plan(config_set);
     "dbsize" 1 [READ FAST] NONE Server "1.0.0" "O(1)"
-        "" "Returns the number of keys in the database." Plan(|_, _| action(Action::DbSize));
+        "" "Counts the selected database's keys, including expired keys not yet removed."
+        Plan(|_, _| action(Action::DbSize));
     "info" -1 [LOADING STALE WHOLE_STORE] NONE Server "1.0.0" "O(1)"
-        "[section...]" "Returns information and statistics about the server." Plan(info);
+        "[section...]" "Reports the server's state and metrics, grouped in sections." Plan(info);
     "keys" 2 [READ] NONE Generic "1.0.0" "O(N) with N being the number of keys in the database"
-        "pattern" "Returns all key names that match a pattern." Plan(keys);
+        "pattern" "Lists the selected database's keys that match a glob pattern." Plan(keys);
     "lastsave" 1 [LOADING STALE FAST] NONE Server "1.0.0" "O(1)"
         "" "Returns the Unix timestamp of the last snapshot." Plan(|_, _| action(Action::LastSave));
     "module" -2 [CONTAINER] NONE Server "4.0.0" "Depends on subcommand."
-        "" "A container for module commands." Plan(container);
+        "" "A container for MODULE LIST and MODULE HELP. kvd has no modules." Plan(container);
     "module|help" 2 [LOADING STALE] NONE Server "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of MODULE and their arguments." Plan(help);
     "module|list" 2 [ADMIN NOSCRIPT NEEDS_NO_STORE] NONE Server "4.0.0" "O(1)"
         "" "Returns an empty list, because kvd has no modules." Plan(|_, _| action(Action::ModuleList));
     "monitor" 1 [ADMIN NOSCRIPT LOADING STALE NOT_QUEUED] NONE Server "1.0.0" "O(1)"
         "" "Shows the requests of all clients as they arrive." Plan(|_, _| action(Action::Monitor));
     "randomkey" 1 [READ] NONE Generic "1.0.0" "O(1)"
-        "" "Returns a random key name from the database." Plan(|_, _| action(Action::RandomKey));
+        "" "Picks one of the selected database's keys at random." Plan(|_, _| action(Action::RandomKey));
     "role" 1 [NOSCRIPT LOADING STALE FAST] NONE Server "2.8.12" "O(1)"
         "" "Returns the replication role, which is always master with no replicas." Plan(|_, _| action(Action::Role));
     "save" 1 [ADMIN NOSCRIPT NO_ASYNC_LOADING NO_MULTI] NONE Server "1.0.0" "O(N) where N is the total number of keys"
         "" "Takes a snapshot and waits for it to finish." Plan(|_, _| action(Action::Save));
     "scan" -2 [READ] NONE Generic "2.8.0" "O(1) for every call. O(N) for a complete iteration"
-        "cursor [MATCH pattern] [COUNT count] [TYPE type]" "Iterates over the key names in the database." Plan(scan);
+        "cursor [MATCH pattern] [COUNT count] [TYPE type]"
+        "Returns a page of the selected database's keys, and the cursor for the next page."
+        Plan(scan);
     "shutdown" -1 [ADMIN NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Server "1.0.0"
         "O(N) when saving, where N is the number of keys"
         "[NOSAVE|SAVE] [NOW] [FORCE]" "Shuts down the server gracefully." Plan(shutdown);
     "swapdb" 3 [WRITE FAST] NONE Server "4.0.0" "O(N) where N is the number of keys in both databases"
         "index1 index2" "Swaps the contents of two databases." Plan(swapdb);
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
-        "" "Returns the server time." Plan(|_, _| action(Action::Time));
+        "" "Returns the current Unix time as seconds and microseconds." Plan(|_, _| action(Action::Time));
     "wait" 3 [BLOCKING AWAITS_FOLLOWERS] NONE Generic "3.0.0" "O(1)"
         "numreplicas timeout" "Waits until followers have stored the connection's earlier writes." Plan(wait);
 };

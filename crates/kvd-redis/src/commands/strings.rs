@@ -22,30 +22,32 @@ use kvd_resp::parse::Request;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "append" 3 [WRITE DENYOOM FAST] ONE String "2.0.0" "O(N) with N being the length of the value"
-        "key value" "Appends to the value of a key. Creates the key if it doesn't exist." Plan(append);
+        "key value" "Adds bytes to the end of a string. A missing key counts as empty." Plan(append);
     "decr" 2 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
-        "key" "Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist." Plan(decr);
+        "key" "Subtracts 1 from an integer value. A missing key counts as 0." Plan(decr);
     "decrby" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
-        "key decrement" "Decrements a number from the integer value of a key." Plan(decrby);
+        "key decrement" "Subtracts the given amount from an integer value. A missing key counts as 0." Plan(decrby);
     "get" 2 [READ FAST] ONE String "1.0.0" "O(1)"
-        "key" "Returns the string value of a key." Plan(get);
+        "key" "Reads a key's string value, or returns null for a missing key." Plan(get);
     "getdel" 2 [WRITE FAST] ONE String "6.2.0" "O(1)"
-        "key" "Returns the string value of a key after deleting the key." Plan(getdel);
+        "key" "Deletes a key and returns the string that it held." Plan(getdel);
     "getex" -2 [WRITE FAST] ONE String "6.2.0" "O(1)"
         "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]"
-        "Returns the string value of a key after setting its expiration time." Plan(getex);
+        "Reads a key's string value, and optionally changes or removes its expiry." Plan(getex);
     "getrange" 4 [READ] ONE String "2.4.0" "O(N) where N is the length of the returned string"
-        "key start end" "Returns a substring of the string stored at a key." Plan(getrange);
+        "key start end" "Returns a string's bytes between two offsets, inclusive." Plan(getrange);
     "getset" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
-        "key value" "Returns the previous string value of a key after setting it to a new value." Plan(getset);
+        "key value" "Replaces a key's string value and returns the old value." Plan(getset);
     "incr" 2 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
-        "key" "Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist." Plan(incr);
+        "key" "Adds 1 to an integer value. A missing key counts as 0." Plan(incr);
     "incrby" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
-        "key increment" "Increments the integer value of a key by a number." Plan(incrby);
+        "key increment" "Adds the given amount to an integer value. A missing key counts as 0." Plan(incrby);
     "incrbyfloat" 3 [WRITE DENYOOM FAST] ONE String "2.6.0" "O(1)"
-        "key increment" "Increments the floating point value of a key by a number." Plan(incrbyfloat);
+        "key increment" "Adds a decimal number to a numeric value. A missing key counts as 0." Plan(incrbyfloat);
     "lcs" -3 [READ NOT_QUEUED] TWO String "7.0.0" "O(N*M) where N and M are the lengths of the values"
-        "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]" "Finds the longest common substring." Plan(lcs);
+        "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]"
+        "Returns the longest common subsequence of two keys' strings."
+        Plan(lcs);
     "mget" -2 [READ FAST] ALL String "1.0.0" "O(N) where N is the number of keys"
         "key..." "Returns the string values of one or more keys, read at a single revision." Plan(mget);
     "mset" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
@@ -57,21 +59,21 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "msetnx" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
         "key value [key value...]" "Sets the string values of one or more keys, only when none of them exists." Plan(msetnx);
     "psetex" 4 [WRITE DENYOOM] ONE String "2.6.0" "O(1)"
-        "key milliseconds value" "Sets both string value and expiration time in milliseconds of a key." Plan(psetex);
+        "key milliseconds value" "Stores a string that expires after a number of milliseconds." Plan(psetex);
     "set" -3 [WRITE DENYOOM] ONE String "1.0.0" "O(1)"
         "key value [NX|XX|IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
         "Sets the string value of a key, replacing any existing value." Plan(set);
     "setex" 4 [WRITE DENYOOM] ONE String "2.0.0" "O(1)"
-        "key seconds value" "Sets the string value and expiration time of a key." Plan(setex);
+        "key seconds value" "Stores a string that expires after a number of seconds." Plan(setex);
     "setnx" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
-        "key value" "Sets the string value of a key only when the key doesn't exist." Plan(setnx);
+        "key value" "Stores a string, unless the key already exists." Plan(setnx);
     "setrange" 4 [WRITE DENYOOM] ONE String "2.2.0" "O(N) with N being the length of the value"
-        "key offset value" "Overwrites a part of a string value with another by an offset." Plan(setrange);
+        "key offset value" "Writes bytes into a string at an offset, padding any gap with zero bytes." Plan(setrange);
     "strlen" 2 [READ FAST] ONE String "2.2.0" "O(1)"
-        "key" "Returns the length of a string value." Plan(strlen);
+        "key" "Counts the bytes in a key's string value." Plan(strlen);
     "substr" 4 [READ] ONE String "1.0.0" "O(N) where N is the length of the returned string"
-        "key start end" "Returns a substring from a string value." Plan(getrange);
+        "key start end" "Returns a string's bytes between two offsets, exactly as GETRANGE does." Plan(getrange);
 };
 
 /// Returns a plan that atomically reads `key` and then executes `then`. The reply is the key's previous value.

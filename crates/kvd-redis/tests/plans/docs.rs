@@ -59,7 +59,7 @@ fn command_info_and_docs_match_redis() {
     assert_eq!(info.replace("\r\n", " "), expected);
 
     let docs = encode(Protocol::Resp2, |output| docs::docs(output, Some(&[b"GETDEL", b"nosuch"])));
-    let expected = "*2|$6|getdel|*10|$7|summary|$57|Returns the string value of a key after deleting the key.|$5|since|$5|6.2.0|\
+    let expected = "*2|$6|getdel|*10|$7|summary|$50|Deletes a key and returns the string that it held.|$5|since|$5|6.2.0|\
         $5|group|$6|string|$10|complexity|$4|O(1)|$9|arguments|*1|*6|$4|name|$3|key|$4|type|$3|key|$14|key_spec_index|:0|";
     assert_eq!(docs.replace("\r\n", "|"), expected);
 

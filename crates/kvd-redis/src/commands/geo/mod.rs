@@ -23,7 +23,8 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]"
         "Adds members to a geospatial index, or moves them." Operation(geoadd);
     "geodist" -4 [READ] ONE Geo "3.2.0" "O(log N)"
-        "key member1 member2 [M|KM|FT|MI]" "Returns the distance between two members." Operation(geodist);
+        "key member1 member2 [M|KM|FT|MI]" "Measures how far apart two members are, in meters by default."
+        Operation(geodist);
     "geohash" -2 [READ] ONE Geo "3.2.0" "O(M log N) for M members"
         "key [member [member ...]]" "Returns the standard geohash of each member." Operation(geohash);
     "geopos" -2 [READ] ONE Geo "3.2.0" "O(M log N) for M members"

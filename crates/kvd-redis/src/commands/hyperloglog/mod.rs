@@ -16,7 +16,7 @@ use crate::spec::{CommandSpec, commands};
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "pfadd" -2 [WRITE DENYOOM FAST] ONE HyperLogLog "2.8.9" "O(M) for M elements"
-        "key [element [element ...]]" "Add elements to a HyperLogLog." Operation(pfadd);
+        "key [element [element ...]]" "Record elements in a HyperLogLog's count of distinct elements." Operation(pfadd);
     "pfcount" -2 [READ] ALL HyperLogLog "2.8.9" "O(K) for K keys"
         "key [key ...]" "Estimate the number of distinct elements in HyperLogLogs." Operation(pfcount);
     "pfmerge" -2 [WRITE DENYOOM] DESTINATION_FIRST HyperLogLog "2.8.9" "O(K) for K keys"

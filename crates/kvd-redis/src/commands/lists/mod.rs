@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]" "Pop elements from the first list that has any."
         Operation(ends::lmpop);
     "lpop" -2 [WRITE FAST] ONE List "1.0.0" "O(log N + M) for M elements"
-        "key [count]" "Remove and return the first elements of a list." Operation(ends::lpop);
+        "key [count]" "Pop elements from the start of a list." Operation(ends::lpop);
     "lpos" -3 [READ] ONE List "6.0.6" "O(N)"
         "key element [RANK rank] [COUNT num-matches] [MAXLEN len]" "Find the indexes of an element." Operation(search::lpos);
     "lpush" -3 [WRITE DENYOOM FAST] ONE List "1.0.0" "O(M log N) for M elements"
@@ -52,7 +52,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "ltrim" 4 [WRITE] ONE List "1.0.0" "O(log N)"
         "key start stop" "Keep only the elements between two indexes." Operation(ranks::ltrim);
     "rpop" -2 [WRITE FAST] ONE List "1.0.0" "O(log N + M) for M elements"
-        "key [count]" "Remove and return the last elements of a list." Operation(ends::rpop);
+        "key [count]" "Pop elements from the end of a list." Operation(ends::rpop);
     "rpoplpush" 3 [WRITE DENYOOM MOVES] TWO List "1.2.0" "O(log N)"
         "source destination" "Move a list's last element to the start of another list." Operation(ends::rpoplpush);
     "rpush" -3 [WRITE DENYOOM FAST] ONE List "1.0.0" "O(M log N) for M elements"

@@ -38,7 +38,7 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
         Blocking(|call| pops::blocking_pop(call, Forward), Last);
     "zadd" -4 [WRITE DENYOOM FAST] ONE SortedSet "1.2.0" "O(M log N) for M members"
         "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]"
-        "Adds members to a sorted set, or changes their scores." Operation(members::zadd);
+        "Sets the scores of sorted set members, and adds any that are missing." Operation(members::zadd);
     "zcard" 2 [READ FAST] ONE SortedSet "1.2.0" "O(1)"
         "key" "Returns the size of a sorted set." Operation(members::zcard);
     "zcount" 4 [READ FAST] ONE SortedSet "2.0.0" "O(log N)"
@@ -76,7 +76,7 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
     "zpopmin" -2 [WRITE FAST] ONE SortedSet "5.0.0" "O(M log N) for M members"
         "key [count]" "Removes and returns the members with the lowest scores." Operation(|call| pops::pop(call, Forward));
     "zrandmember" -2 [READ] ONE SortedSet "6.2.0" "O(M log N) for M members"
-        "key [count [WITHSCORES]]" "Returns random members of a sorted set." Operation(samples::zrandmember);
+        "key [count [WITHSCORES]]" "Picks members of a sorted set at random." Operation(samples::zrandmember);
     "zrange" -4 [READ] ONE SortedSet "1.2.0" "O(log N + M) for M returned members"
         "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"
         "Returns the members in an interval of ranks, scores or names." Operation(|call| ranges::read(call, None));

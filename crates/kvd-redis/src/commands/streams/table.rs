@@ -23,13 +23,15 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
     "xdel" -3 [WRITE FAST] ONE Stream "5.0.0" "O(M log N) for M entries"
         "key id [id ...]" "Removes entries from a stream." Operation(writes::xdel);
     "xgroup|create" -5 [WRITE DENYOOM] SECOND Stream "5.0.0" "O(log N)"
-        "key group <id|$> [MKSTREAM] [ENTRIESREAD entries-read]" "Creates a consumer group." Operation(groups::create);
+        "key group <id|$> [MKSTREAM] [ENTRIESREAD entries-read]"
+        "Adds a consumer group to a stream, to read the entries after a given ID."
+        Operation(groups::create);
     "xgroup|createconsumer" 5 [WRITE DENYOOM] SECOND Stream "6.2.0" "O(log N)"
         "key group consumer" "Adds a consumer to a group." Operation(groups::create_consumer);
     "xgroup|delconsumer" 5 [WRITE] SECOND Stream "5.0.0" "O(M log N) for M pending entries"
         "key group consumer" "Removes a consumer and its pending entries from a group." Operation(groups::delete_consumer);
     "xgroup|destroy" 4 [WRITE] SECOND Stream "5.0.0" "O(M log N) for M consumers and pending entries"
-        "key group" "Removes a consumer group." Operation(groups::destroy);
+        "key group" "Removes a group from a stream, with its consumers and pending entries." Operation(groups::destroy);
     "xgroup|setid" -5 [WRITE] SECOND Stream "5.0.0" "O(log N)"
         "key group <id|$> [ENTRIESREAD entries-read]" "Sets the ID after which a group continues to read."
         Operation(groups::set_id);
@@ -68,9 +70,9 @@ pub(in crate::commands) const COMMANDS: &[CommandSpec] = commands! {
     "xgroup" -2 [CONTAINER] NONE Stream "5.0.0" "Depends on subcommand."
         "" "A container for commands that change consumer groups." Plan(container);
     "xgroup|help" 2 [LOADING STALE] NONE Stream "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of XGROUP and their arguments." Plan(help);
     "xinfo" -2 [CONTAINER] NONE Stream "5.0.0" "Depends on subcommand."
         "" "A container for commands that inspect streams." Plan(container);
     "xinfo|help" 2 [LOADING STALE] NONE Stream "5.0.0" "O(1)"
-        "" "Returns helpful text about the different subcommands." Plan(help);
+        "" "Lists the subcommands of XINFO and their arguments." Plan(help);
 };
