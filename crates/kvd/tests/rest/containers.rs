@@ -19,9 +19,9 @@ fn memory_limit(server: &Server) -> Value {
 }
 
 #[test]
-fn readme_container_is_reachable_by_name() {
-    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md")).unwrap();
-    let words: Vec<_> = readme.split('`').find(|code| code.starts_with("podman run")).unwrap().split(' ').collect();
+fn the_documented_container_is_reachable_by_name() {
+    let manual = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations.md")).unwrap();
+    let words: Vec<_> = manual.split('`').find(|code| code.starts_with("podman run")).unwrap().split(' ').collect();
     let values = |flag: &'static str| words.windows(2).filter(move |pair| pair[0] == flag).map(|pair| pair[1]);
     assert_eq!(values("--network").count(), 1, "the default network does not resolve names");
 
