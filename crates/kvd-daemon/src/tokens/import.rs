@@ -88,7 +88,11 @@ fn is_outdated_import_of(existing: &Token, token: &Token) -> bool {
         let writes = if grant.is_admin { vec![Vec::new()] } else { grant.writes.clone() };
         Token::new(name.clone(), *hash, Grant { reads: grant.reads.clone(), writes, ..Grant::default() }, None)
     };
-    is_outdated(existing) && is_same(&prefixes_of(existing), &prefixes_of(token))
+    // A user who cannot reach database 0 now gets no prefixes, so only the password shows that it is the same user.
+    let Grant { reads, writes, is_admin, .. } = &token.grant;
+    let has_lost_prefixes = reads.is_empty() && writes.is_empty() && !is_admin && existing.hash == token.hash;
+
+    is_outdated(existing) && (has_lost_prefixes || is_same(&prefixes_of(existing), &prefixes_of(token)))
 }
 
 /// Returns a warning for each existing token that was imported for a user who can no longer log in to Redis.

@@ -123,6 +123,7 @@ fn tokens_from_version_0_2_0_keep_their_rights_and_are_reported() {
     assert!(stderr(&output).contains("`kvd token revoke app`") && stderr(&output).contains(NO_CLEAR), "{output:?}");
     assert!(stderr(&setup.token(&["list"])).contains("more than their users in Redis: app"));
     assert_refused(&setup, "user app on >s3cret ~a* +@all", &[], "already exists");
+    succeeded(&setup.import("user app on >s3cret ~* +@read db=1", &[]));
     assert_eq!(fs::read_to_string(setup.path("tokens.toml")).unwrap(), old_file);
 
     let server = setup.start();
