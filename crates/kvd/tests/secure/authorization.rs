@@ -55,6 +55,10 @@ const ROUTES: &[(&str, &str, &str, &str)] = &[
     ("nrpw", "POST /v1/redis", r#"["ping"]"#, "/v1/redis"),
     ("nrpw", "POST /v1/redis/pipeline", r#"[["ping"]]"#, "/v1/redis/pipeline"),
     ("nrpw", "POST /v1/redis/multi-exec", r#"[["ping"]]"#, "/v1/redis/multi-exec"),
+    ("rpw", "POST /v1/redis/subscribe/a", "", "/v1/redis/subscribe/{names}"),
+    ("rw", "POST /v1/redis/subscribe/a/b", "", "/v1/redis/subscribe/{names}"),
+    ("rpw", "POST /v1/redis/psubscribe/a*", "", "/v1/redis/psubscribe/{names}"),
+    ("rw", "POST /v1/redis/psubscribe/*", "", "/v1/redis/psubscribe/{names}"),
     ("rpw", "POST /v1/tx", "", "/v1/tx"),
     ("rpw", "POST /v1/tx/00000000000000000000000000000001/commit", "", "/v1/tx/{id}/commit"),
     ("rpw", "DELETE /v1/tx/00000000000000000000000000000001", "", "/v1/tx/{id}"),
@@ -68,6 +72,8 @@ const ROUTES: &[(&str, &str, &str, &str)] = &[
     ("nrpw", "GET /v1/popular", "", "/v1/popular"),
     ("nrpw", "GET /v1/slow", "", "/v1/slow"),
     ("", "DELETE /v1/slow", "", "/v1/slow"),
+    ("", "GET /v1/clients", "", "/v1/clients"),
+    ("", "DELETE /v1/clients?id=999999", "", "/v1/clients"),
     ("nrpw", "GET /v1/info", "", "/v1/info"),
     ("nrpw", "GET /v1/cluster", "", "/v1/cluster"),
     ("nrpw", "GET /v1/health", "", "/v1/health"),
@@ -232,7 +238,8 @@ fn start() -> (AuthServer, Vec<(char, String)>) {
 
 fn request(server: &AuthServer, secret: &str, line: &str, body: &str) -> RawResponse {
     let header = if secret.is_empty() { String::new() } else { format!("Bearer {secret}") };
-    if !line.starts_with("HEAD") {
+    // The body of a subscription never ends.
+    if !line.starts_with("HEAD") && !line.contains("subscribe/") {
         return server.request(&header, line, body);
     }
     let mut connection = RawConnection::open(server.server.address());
