@@ -107,6 +107,15 @@ fn excluding_one_flush_command_gets_advice_that_works() {
 }
 
 #[test]
+fn a_quoted_password_beside_rename_command_follows_the_rules_of_redis_conf() {
+    let setup = Setup::new();
+    succeeded(&setup.import("user app on >\"s3cret\" ~* +@all\nrename-command CONFIG \"\"\n", &["--widen=app"]));
+
+    let server = setup.start();
+    assert_eq!(rest_status(0, &server, "GET /v1/keys/missing", "s3cret"), 404);
+}
+
+#[test]
 fn tokens_from_version_0_2_0_keep_their_rights_and_are_reported() {
     const USER: &str = "user app on >s3cret ~* +@all -@dangerous";
     let setup = Setup::new();

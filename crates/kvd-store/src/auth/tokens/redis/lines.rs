@@ -41,11 +41,15 @@ pub(super) fn parse(file: &[u8]) -> anyhow::Result<Definitions> {
     let lines = (1..).zip(text::lines(&text).map(<[u8]>::trim_ascii));
     let lines: Vec<(usize, &[u8])> = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#")).collect();
     let is_user = |line: &[u8]| line.starts_with(b"user ") || line[0].is_ascii_digit();
-    // The manual advises appending the `rename-command` lines to the output of ACL LIST, which must not change its quoting.
-    let is_rename = |line: &[u8]| line.starts_with(b"rename-command ");
-    let is_configuration = lines.iter().any(|(_, line)| !is_user(line) && !is_rename(line));
-
     let has_only_users = lines.iter().all(|(_, line)| is_user(line));
+
+    // The manual advises appending the `rename-command` lines to the output of ACL LIST, which must not change its quoting.
+    // That output has only the hashes of passwords.
+    let is_rename = |line: &[u8]| line.starts_with(b"rename-command ");
+    let has_password = |line: &[u8]| literal_words(line).iter().any(|word| word.starts_with(b">"));
+    let is_list = lines.iter().all(|(_, line)| is_user(line) && !has_password(line) || is_rename(line));
+    let is_configuration = !has_only_users && !is_list;
+
     let mut definitions = Definitions { has_only_users, ..Definitions::default() };
     let mut requirepass = None;
     let mut names = HashSet::new();
