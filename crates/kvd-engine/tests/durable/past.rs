@@ -355,6 +355,11 @@ fn history_is_restored_from_a_snapshot_taken_under_load() {
 
 #[test]
 fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
+    // Each recovery thread drops 256 deletions at a time, and all threads can do so at once. The memory holds about 2,000
+    // deletions, so that the newest ones remain.
+    const MEMORY_BYTES_MAX: u64 = 4 << 20;
+    const KEYS: u64 = 4_000;
+
     let config = |history_deleted_max, memory_bytes_max| Config {
         history: 1,
         history_deleted_max,
@@ -365,14 +370,14 @@ fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
     for history_deleted_max in [100_000, 10] {
         for has_snapshot in [false, true] {
             let disk = SimDisk::new();
-            let config = || config(history_deleted_max, 1 << 20);
+            let config = || config(history_deleted_max, MEMORY_BYTES_MAX);
             let (engine, _) = open_with(config(), &disk, options(Policy::Off), 0, 1).unwrap();
             let mut worker = engine.worker();
-            for number in 0..1_000_u64 {
+            for number in 0..KEYS {
                 let key = || Key::new(number.to_le_bytes().to_vec()).unwrap();
-                engine.execute(&mut worker, &Command::Set(Set::new(key(), vec![1; 4_000]))).unwrap();
+                engine.execute(&mut worker, &Command::Set(Set::new(key(), vec![1; 1_900]))).unwrap();
                 engine.execute(&mut worker, &Command::Delete(Delete::new(key()))).unwrap();
-                if number == 500 && has_snapshot {
+                if number == KEYS / 2 && has_snapshot {
                     snapshot(&engine, &mut worker);
                 }
             }
@@ -384,11 +389,11 @@ fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
                 let totals = engine.stats().totals;
                 // Allow an eighth over the limit, plus the retired memory that each thread has not yet submitted for
                 // reclamation.
-                let bytes_max = (1 << 20) + (1 << 17) + threads as u64 * (256 << 10);
+                let bytes_max = MEMORY_BYTES_MAX + MEMORY_BYTES_MAX / 8 + threads as u64 * (256 << 10);
                 assert!(totals.keys == 0 && totals.memory_bytes() <= bytes_max, "{totals:?}");
 
                 let mut worker = engine.worker();
-                let newest = Key::new(999_u64.to_le_bytes().to_vec()).unwrap();
+                let newest = Key::new((KEYS - 1).to_le_bytes().to_vec()).unwrap();
                 assert_eq!(versions(&engine, &mut worker, &newest).len(), 2, "the newest deletions must be retained");
             }
         }
