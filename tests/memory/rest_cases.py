@@ -19,6 +19,7 @@ CONTROL = MACROS["CONTROL"]
 CBOR = {"Content-Type": "application/cbor"}
 NDJSON = {"Content-Type": "application/x-ndjson"}
 NEW_KEYS_WATCH = "/v1/watch?prefix=new"
+PAGED_WATCH = "/v1/watch?prefix=paged"
 IN_TRANSACTION = {"Kvd-Tx": TRANSACTION_ID}
 LONG_HEADER = {"X-Padding": MACROS["LONG"]}
 
@@ -140,6 +141,8 @@ COMMANDS = [
 
 STREAMS = [
     rest("get-watch-values", "GET /v1/watch", NEW_KEYS_WATCH, feed="set @new LONG", clients=100, responses=30),
+    # Each watch gets the whole string after a change to its last page.
+    rest("get-watch-paged", "GET /v1/watch", PAGED_WATCH, feed="append @paged x", feeds_max=2, clients=100, responses=2),
     rest("get-watch-control", "GET /v1/watch", NEW_KEYS_WATCH, feed="set @new CONTROL", feeds_max=2, clients=16, responses=2),
     *(
         rest(

@@ -39,6 +39,14 @@ impl Watch {
         self.engine.whole_string(partial, revision)
     }
 
+    /// Returns the bytes that [`whole_string`](Watch::whole_string) allocates to join the pages of a string.
+    pub fn joined_bytes(&self, partial: &Effect<'_>, revision: Revision) -> usize {
+        match self.engine.result_of(partial, revision) {
+            Some(WholeString::Paged(pages)) => pages.len(),
+            Some(WholeString::Plain(..)) | None => 0,
+        }
+    }
+
     /// See [`Engine::resume_after_missing`].
     pub fn resume_after_missing(&self, revision: Revision) -> Revision {
         self.engine.resume_after_missing(revision)

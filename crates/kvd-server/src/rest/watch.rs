@@ -1,15 +1,15 @@
 //! Streams commits to watches as server-sent events, only as fast as the client reads. This module handles keep-alives
 //! and termination, and `kvd-rest` formats the events.
 //!
-//! A watch has no queue or timer of its own. It holds only its position and the unsent part of one frame, and looks up
-//! its commit again for the next frame. A watch that falls too far behind ends with a `lagged` event, or is aborted if
+//! A watch has no queue or timer of its own. It holds its position, the unsent part of one frame, and a charged copy of a
+//! paged string while it sends one. It looks up its commit again for the next frame. A watch that falls too far behind ends with a `lagged` event, or is aborted if
 //! it is in the middle of an event.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use hyper::body::{Body, Frame};
 use kvd_engine::{Change, EffectCursor};
 use kvd_rest::body::WatchLagged;
 use kvd_rest::watch::{CommitEncoder, Filter, WatchPosition, write_lagged, write_position};
-use kvd_store::{Account, Guard, STOPPING};
+use kvd_store::{Account, Charge, Guard, STOPPING};
 use kvd_types::{Effect, Epoch, Etag, Revision};
 use tokio::time::Instant;
 
@@ -140,6 +140,37 @@ struct Writing {
     cursor: EffectCursor,
     /// That change with the whole value, if the journal has only a part of it.
     whole: Option<Effect<'static>>,
+    /// Covers that value, if it is a copy.
+    charge: Charge,
+    /// The wait for a charge that the budget has not granted yet.
+    reserving: Option<Pin<Box<dyn Future<Output = Charge>>>>,
+}
+
+impl Writing {
+    /// Raises the charge to `bytes`. If that needs a wait, starts it and returns `false`.
+    fn reserve(&mut self, bytes: usize) -> bool {
+        if self.charge.try_reserve(bytes) {
+            self.charge.end_growth();
+            return true;
+        }
+
+        let empty = self.charge.account().charge();
+        let mut charge = std::mem::replace(&mut self.charge, empty);
+        // The write has already committed, so the watch cannot refuse its value.
+        self.reserving = Some(Box::pin(async move {
+            charge.insist(bytes).await;
+            charge
+        }));
+        false
+    }
+
+    fn poll_reserved(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(reserving) = &mut self.reserving {
+            self.charge = ready!(reserving.as_mut().poll(context));
+            self.reserving = None;
+        }
+        Poll::Ready(())
+    }
 }
 
 /// The error returned when a watch falls too far behind in the middle of an event, which then cannot be completed.
@@ -207,6 +238,8 @@ impl Events {
                         .with_timeline(self.timeline_at(commit.revision())),
                     cursor: EffectCursor::default(),
                     whole: None,
+                    charge: self.account.charge(),
+                    reserving: None,
                 }
             }
         };
@@ -220,7 +253,9 @@ impl Events {
                 continue;
             }
 
-            if writing.whole.is_none() && effect.is_partial_string() {
+            let needs_whole = writing.whole.is_none() && effect.is_partial_string();
+            let has_memory = !needs_whole || writing.reserve(self.watch.joined_bytes(&effect, commit.revision()));
+            if needs_whole && has_memory {
                 writing.whole = self.watch.whole_string(&effect, commit.revision());
                 if writing.whole.is_none() {
                     frame.truncate(begin);
@@ -232,7 +267,7 @@ impl Events {
 
             let mut is_written = false;
             // Check for a full frame before each change, so that the event is always closed after its last change.
-            while !is_written && frame.len() < self.frame_bytes() {
+            while has_memory && !is_written && frame.len() < self.frame_bytes() {
                 let before = frame.len();
                 is_written = writing.text.write(writing.whole.as_ref().unwrap_or(&effect), frame);
                 if frame.len() == before {
@@ -253,6 +288,7 @@ impl Events {
             }
             writing.cursor = cursor;
             writing.whole = None;
+            writing.charge.set(0);
         }
 
         self.watch.advance_past(commit.revision());
@@ -311,6 +347,10 @@ impl Body for Events {
         if std::mem::take(&mut this.must_yield) {
             context.waker().wake_by_ref();
             return Poll::Pending;
+        }
+        // A blocked watch must also take its grant. Otherwise it would delay other clients without counting as stalled.
+        if let State::Writing(writing) = &mut this.state {
+            ready!(writing.poll_reserved(context));
         }
         if this.streaming.is_blocked(context) {
             return Poll::Pending;
