@@ -140,6 +140,7 @@ REDIS_CASES = [
     redis("quit-pipeline", *["get @small"] * 1000, "quit", clients=100),
     redis("scan-page", "scan 0 count 1000", "scan 0", "randomkey", clients=100, depth=10),
     redis("set-huge", "set @new HUGE", clients=4),
+    redis("lcs-paged", "lcs @paged k0 len", errors="CROSSSLOT"),
     redis("mget-huge", "mget [@paged]30", clients=2),
     redis("evalsha-reply", f"script load '{SCRIPT}'", f"evalsha {SCRIPT_SHA} 1 @paged"),
     redis("evalsha_ro-reply", f"script load '{SCRIPT}'", f"evalsha_ro {SCRIPT_SHA} 1 @paged"),

@@ -2,7 +2,7 @@
 
 use kvd_redis::lcs::{self, Lcs};
 use kvd_resp::error::refusal;
-use kvd_store::{StoreError, blocking, claims};
+use kvd_store::{Account, StoreError, blocking, claims};
 use kvd_types::{Command, Key, Reply};
 
 use crate::resp::chunk;
@@ -37,6 +37,12 @@ pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], optio
     };
     if bytes <= BRIEF_TABLE_BYTES_MAX {
         return options.write_reply(&mut session.output, &lcs::compare(&first, &second));
+    }
+
+    // The values can be copies, and the claims of their read end before the comparison waits for its memory.
+    let mut charge = session.account().map(Account::charge_for_data);
+    if let Some(charge) = &mut charge {
+        charge.set(first.len() + second.len());
     }
 
     let strings = &[first, second];
