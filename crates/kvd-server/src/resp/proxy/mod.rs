@@ -129,8 +129,10 @@ pub(crate) async fn proxy(
     unsent.unsplit(input);
     session.client.info().is_proxied = true;
     let release_input = || session.charge_input(0, 0);
+    let relaying =
+        relay::relay(socket, &mut upstream, (&marker, timer), (unsent, release_input), stop_requested(stopping));
     let returned = tokio::select! {
-        returned = relay::relay(socket, &mut upstream, &marker, (unsent, release_input), stop_requested(stopping)) => returned?,
+        returned = relaying => returned?,
         () = member.wait_leader_change_with_grace(&leader) => None,
     };
     let Some(returned) = returned else { return Ok(None) };
