@@ -52,7 +52,7 @@ pub(super) async fn serve(
         return serve_locally(service, request, principal, caller, builder).await;
     }
 
-    let mut charge = caller.account.charge_for_data();
+    let mut charge = caller.account.charge_for_work();
     if let ActivityRequest::Clients(limit) = request {
         charge.reserve(RESPONSE_BYTES_MAX.min(limit * CLIENT_BYTES)).await?;
     }
@@ -93,7 +93,7 @@ async fn serve_locally(
         }
         ActivityRequest::Clients(limit) => {
             let connections: usize = server.connections.iter().map(|connections| connections.open()).sum();
-            let mut charge = caller.account.charge_for_data();
+            let mut charge = caller.account.charge_for_work();
             charge.reserve(connections * CLIENT_BYTES).await?;
 
             let mut clients = server.inquiries.list().await;

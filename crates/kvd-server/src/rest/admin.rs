@@ -73,7 +73,7 @@ pub(super) async fn serve(
 
     // The size of a report is known only afterwards, so the largest one of its kind so far serves as the estimate.
     let report_bytes_max = report_index(&operation).map(|index| &service.report_bytes_max[index]);
-    let mut charge = timer.account.charge_for_data();
+    let mut charge = timer.account.charge_for_work();
     charge.reserve(REPORT_COPIES * report_bytes_max.map_or(0, Cell::get)).await?;
 
     let response = match operation {

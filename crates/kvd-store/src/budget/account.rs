@@ -115,7 +115,7 @@ impl Account {
 
     /// Returns an empty charge for running a request. It displaces no stored data, because that could refuse the request's own
     /// write.
-    pub(crate) fn charge_for_work(self: &Arc<Self>) -> Charge {
+    pub fn charge_for_work(self: &Arc<Self>) -> Charge {
         let mut charge = self.charge_for_data();
         charge.purpose = Purpose::Work;
         charge

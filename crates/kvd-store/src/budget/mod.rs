@@ -288,7 +288,9 @@ impl Budget {
     /// Reserves `bytes` more for an account, or makes it the borrower. The caller must then call [`Budget::end_loan`].
     fn try_grant(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Grant {
         self.change(|state| {
-            if !state.is_borrower(account) && state.fits(self.held(), bytes, purpose) {
+            let is_short =
+                || purpose == Purpose::Work && account.charged_bytes() + bytes <= self.short_work_bytes(state);
+            if !state.is_borrower(account) && (state.fits(self.held(), bytes, purpose) || is_short()) {
                 self.record(account, bytes.cast_signed());
                 Grant::Shared
             } else if state.is_borrower(account) || state.loan.is_none() && state.waiters.is_empty() {
@@ -405,7 +407,7 @@ impl Budget {
 
             let ends = if state.is_turn_of_newest { [last, 0] } else { [0, last] };
             let fits = |waiter: &Waiter| state.fits(self.held(), waiter.bytes, waiter.purpose);
-            let fitting = ends.into_iter().find(|at| fits(&state.waiters[*at]));
+            let fitting = ends.into_iter().find(|at| fits(&state.waiters[*at])).or_else(|| self.short_waiter(state));
             if let Some(Waiter { account, bytes, granted, .. }) = fitting.and_then(|at| state.waiters.remove(at)) {
                 self.record(&account, bytes.cast_signed());
                 grants.push((granted, Charge::granted(&account, Some(bytes))));
@@ -423,6 +425,24 @@ impl Budget {
             }
             state.is_turn_of_newest = !state.is_turn_of_newest;
         }
+    }
+
+    /// Returns the memory for short work, such as a report of the metrics, which may pass the waiters. They can hold the whole
+    /// shared part, and then release it only one loan at a time.
+    fn short_work_bytes(&self, state: &State) -> usize {
+        // The second limit applies if clients keep the results of their work while they wait for more.
+        let used_bytes = self.held().saturating_sub(state.loan_bytes());
+        let bytes_max = (state.shared_bytes() + state.shared_bytes() / 2).saturating_sub(used_bytes);
+        TURN_BYTES_MAX.saturating_sub(self.running_bytes(state)).min(bytes_max)
+    }
+
+    /// Returns the position of the oldest waiter that may pass the others.
+    fn short_waiter(&self, state: &State) -> Option<usize> {
+        let bytes_max = self.short_work_bytes(state);
+        let is_short = |waiter: &Waiter| {
+            waiter.purpose == Purpose::Work && waiter.account.charged_bytes() + waiter.bytes <= bytes_max
+        };
+        state.waiters.iter().position(is_short)
     }
 
     fn publish(&self, state: &State) {

@@ -93,6 +93,21 @@ fn small_work_passes_an_exhausted_budget() {
     assert_eq!(server.budget.turn_bytes(), TURN_BYTES_MAX);
 }
 
+#[tokio::test(start_paused = true)]
+async fn short_work_passes_the_waiters_that_hold_the_shared_part() {
+    let server = Server::full();
+    let mut waiter = server.reserved(SHARED_BYTES);
+    let _loan = server.reserved(30 * MIB);
+    let mut waiting = Box::pin(waiter.reserve(SHARED_BYTES + 2 * MIB));
+    assert!(waiting.as_mut().now_or_never().is_none());
+
+    let _response = server.reserved(MIB / 2);
+    let _second_response = server.reserved(MIB / 2);
+
+    // All short work shares one turn.
+    assert!(!server.account().charge_for_work().try_reserve(MIB / 2));
+}
+
 #[test]
 fn the_exempt_amount_belongs_to_the_worker() {
     let server = Server::full();
