@@ -24,7 +24,9 @@ FULL_STORE = re.compile(r"507|(400 command-failed: )?(OOM|EXECABORT .*OOM)")
 # CI runs these combinations. All others are marked as `long`.
 SAMPLE = {
     Topology.STANDALONE: {
-        Behaviour.READ: "many-lranges many-sets open-transactions escaped-mget escaped-redis get-watch-paged one-zunionstore one-mset",
+        Behaviour.READ: (
+            "many-lranges many-sets open-transactions escaped-mget escaped-redis get-watch-paged one-zunionstore one-mset"
+        ),
         Behaviour.NO_READ: "many-lranges many-gets escaped-mget escaped-redis subscribe-messages",
         Behaviour.PARTIAL: "many-sets exec-values post-mset-value",
     },

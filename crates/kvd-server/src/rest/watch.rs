@@ -2,8 +2,8 @@
 //! and termination, and `kvd-rest` formats the events.
 //!
 //! A watch has no queue or timer of its own. It holds its position, the unsent part of one frame, and a charged copy of a
-//! paged string while it sends one. It looks up its commit again for the next frame. A watch that falls too far behind ends with a `lagged` event, or is aborted if
-//! it is in the middle of an event.
+//! paged string while it sends one. It looks up its commit again for the next frame. A watch that falls too far behind ends
+//! with a `lagged` event, or is aborted if it is in the middle of an event.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
