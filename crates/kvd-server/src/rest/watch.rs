@@ -139,7 +139,7 @@ struct Writing {
     /// The position just before the change that is being written.
     cursor: EffectCursor,
     /// That change with the whole value, if the journal has only a part of it.
-    whole: Option<Effect<'static>>,
+    whole: Option<Box<Effect<'static>>>,
     /// Covers that value, if it is a copy.
     charge: Charge,
     /// The wait for a charge that the budget has not granted yet.
@@ -256,7 +256,7 @@ impl Events {
             let needs_whole = writing.whole.is_none() && effect.is_partial_string();
             let has_memory = !needs_whole || writing.reserve(self.watch.joined_bytes(&effect, commit.revision()));
             if needs_whole && has_memory {
-                writing.whole = self.watch.whole_string(&effect, commit.revision());
+                writing.whole = self.watch.whole_string(&effect, commit.revision()).map(Box::new);
                 if writing.whole.is_none() {
                     frame.truncate(begin);
                     self.state = if has_begun { State::Writing(writing) } else { State::Waiting };
@@ -269,7 +269,7 @@ impl Events {
             // Check for a full frame before each change, so that the event is always closed after its last change.
             while has_memory && !is_written && frame.len() < self.frame_bytes() {
                 let before = frame.len();
-                is_written = writing.text.write(writing.whole.as_ref().unwrap_or(&effect), frame);
+                is_written = writing.text.write(writing.whole.as_deref().unwrap_or(&effect), frame);
                 if frame.len() == before {
                     // The call only scanned a long value without writing. Yield to other tasks.
                     break;
