@@ -358,7 +358,7 @@ fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
     // Each recovery thread drops 256 deletions at a time, and all threads can do so at once. The memory holds about 2,000
     // deletions, so that the newest ones remain.
     const MEMORY_BYTES_MAX: u64 = 4 << 20;
-    const KEYS: u64 = 4_000;
+    const KEYS: u64 = 5_000;
 
     let config = |history_deleted_max, memory_bytes_max| Config {
         history: 1,
@@ -387,9 +387,9 @@ fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
                 let disk = disk.fork();
                 let (engine, _) = open_with(config(), &disk, options(Policy::Off), 0, threads).unwrap();
                 let totals = engine.stats().totals;
-                // Allow an eighth over the limit, plus the retired memory that each thread has not yet submitted for
-                // reclamation.
-                let bytes_max = MEMORY_BYTES_MAX + MEMORY_BYTES_MAX / 8 + threads as u64 * (256 << 10);
+                // Recovery allows an eighth over the limit, and ignores a quarter of the history as the allocator's rounding.
+                // Each thread can also have retired memory that it has not yet submitted for reclamation.
+                let bytes_max = (MEMORY_BYTES_MAX + MEMORY_BYTES_MAX / 8) * 4 / 3 + threads as u64 * (256 << 10);
                 assert!(totals.keys == 0 && totals.memory_bytes() <= bytes_max, "{totals:?}");
 
                 let mut worker = engine.worker();
