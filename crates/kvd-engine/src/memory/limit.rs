@@ -10,6 +10,7 @@
 //! 5. Revoke the oldest transaction, if old versions exceed their share of the limit.
 //! 6. Evict a few keys at a time, if the policy allows it.
 //! 7. Revoke the views of background work, such as a checksum.
+//! 8. For a large write, leave out the collections that running writes have built but not committed.
 //!
 //! If none of that is enough, the write is rejected. A write that would not fit even in an empty store is rejected
 //! first, with a non-retryable error, so that nothing is evicted in vain.
@@ -251,6 +252,13 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
         if is_overtaken && may_help && flushes < FLUSHES_MAX {
             is_flushed = false;
             continue;
+        }
+
+        // If no version is kept, the held memory belongs to running requests, such as the collection that this write has built.
+        // Those requests are charged for it, and their results count when they commit.
+        let is_held_by_requests = !keeps_versions(store) && memory.held <= store.total_memory_max() / HELD_SHARE;
+        if needed >= LARGE_WRITE_BYTES && is_held_by_requests && fits(memory.used - memory.held) {
+            return Ok(());
         }
 
         // The next maintenance of the pool's other stores drops the history of their deleted keys.

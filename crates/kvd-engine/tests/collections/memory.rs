@@ -71,6 +71,27 @@ fn a_full_store_refuses_pushes_but_lets_a_queue_drain() {
 }
 
 #[test]
+fn a_large_result_counts_only_once_towards_the_limit() {
+    let mut client = Client::new(Config::default());
+    client.fill("sadd source", 50_000);
+    let set_bytes = client.settled().memory_bytes();
+    let bytes_max = 16 * set_bytes;
+    client.engine.set_memory_limit(bytes_max);
+
+    // Leave room for one and a half copies of the set.
+    let mut fillers = 0;
+    while client.settled().memory_bytes() < bytes_max - set_bytes * 3 / 2 {
+        client.execute(&Command::Set(Set::new(key(&fillers.to_string()), vec![0; 16_000]))).unwrap();
+        fillers += 1;
+    }
+
+    assert_eq!(client.run("sunionstore first source source"), "50000");
+    let second = client.execute(&command("sunionstore second source source"));
+    assert!(matches!(second, Err(Error::MemoryFull { .. })), "{second:?}");
+    assert!(client.settled().memory_bytes() <= bytes_max);
+}
+
+#[test]
 fn eviction_removes_whole_collections() {
     let mut client =
         Client::new(Config { memory_bytes_max: LIMIT, memory_policy: MemoryPolicy::Evict, ..Config::default() });
