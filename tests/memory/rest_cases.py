@@ -86,7 +86,8 @@ KEYS = [
     *route("value", "PUT /v1/keys/@new", VALUE.encode),
     *route("huge", "PUT /v1/keys/@new", MACROS["HUGE"].encode, clients=4),
     *route("previous", "PUT /v1/keys/@paged?return=previous", VALUE.encode),
-    *route("transaction", "PUT /v1/keys/@new", VALUE.encode, IN_TRANSACTION),
+    # The server rolls back about two of these idle transactions in a round. More clients would wait beyond the idle timeout.
+    *route("transaction", "PUT /v1/keys/@new", VALUE.encode, IN_TRANSACTION, clients=20),
     *route("previous", "DELETE /v1/keys/@paged?return=previous"),
     *route("header", "GET /v1/ttl/@value", headers=LONG_HEADER, clients=500, depth=4),
     *route("reply", "PUT /v1/ttl/@paged?ttl=1h", headers={"Prefer": "return=representation"}),

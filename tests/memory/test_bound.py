@@ -9,17 +9,24 @@ from functools import partial
 
 import pytest
 
+from harness.bounds import MIB
 from harness.checks import Failure, expect
 from harness.server import UNAVAILABLE, Server
 from memory.case import Case
 from memory.cases import CASES
 from memory.load import Behaviour, Load
-from memory.store import Store, Topology
+from memory.store import MEMORY_MAX, Store, Topology
 from memory.stores import Stores
 
 CASES_BY_NAME = {case.name: case for case in CASES}
 
 FULL_STORE = re.compile(r"507|(400 command-failed: )?(OOM|EXECABORT .*OOM)")
+NO_ROOM = re.compile(r"needs at least (\d+) bytes of memory while it runs, but the process can use only (\d+) more")
+
+# The manual allows a request that needs nearly all the free memory to fail while waiting clients hold a part of it. Their input
+# fills at most half of the budget's shared part. A request below the assured size must never fail in this way.
+WAITING_BYTES_MAX = (8 * MIB + MEMORY_MAX // 12) // 2
+ASSURED_BYTES = 24 * MIB + MEMORY_MAX // 64
 
 # CI runs these combinations. All others are marked as `long`.
 SAMPLE = {
@@ -106,6 +113,7 @@ def run_case(store: Store, case: Case, behaviour: Behaviour) -> None:
 def check_errors(store: Store, entry: Server, case: Case, errors: set[str]) -> None:
     """Accepts the errors that the case declares, and those of a full store if a lone client gets them too."""
     undeclared = {error for error in errors if not (case.errors and re.match(case.errors, error))}
+    undeclared = {error for error in undeclared if not needs_nearly_all_memory(error)}
     unexpected = sorted(error for error in undeclared if not FULL_STORE.match(error))
     expect(not unexpected, f"clients that read got these errors: {unexpected[:3]}")
     if not undeclared:
@@ -120,3 +128,12 @@ def check_errors(store: Store, entry: Server, case: Case, errors: set[str]) -> N
                 return
 
     raise Failure(f"clients that read got an error that a lone client does not get: {min(undeclared)}")
+
+
+def needs_nearly_all_memory(error: str) -> bool:
+    sizes = NO_ROOM.search(error)
+    if not sizes:
+        return False
+
+    needed_bytes, free_bytes = map(int, sizes.groups())
+    return ASSURED_BYTES < needed_bytes <= free_bytes + WAITING_BYTES_MAX
