@@ -15,6 +15,9 @@ const QUEUES: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 2 } else { 32 };
 /// The most keys that are taken from a queue at a time.
 pub(crate) const POPPED_MAX: usize = 64;
 
+/// A queue keeps space for this many keys after it has been drained.
+const KEPT_KEYS: usize = 256;
+
 /// One queue for each worker, so that writers of different keys share no lock. Every key with retained versions is listed in some
 /// queue, and stale entries are harmless.
 #[derive(Default)]
@@ -72,6 +75,27 @@ impl GcQueue {
             due.push((database, hash));
         }
         self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: the unlocked check tolerates a stale length
+
+        // The memory limit does not count the queues, and one commit of many keys can enlarge any of them.
+        let kept_keys = (2 * waiting.len()).max(KEPT_KEYS);
+        if waiting.capacity() > 2 * kept_keys {
+            waiting.shrink_to(kept_keys);
+        }
         due
+    }
+}
+
+#[cfg(all(test, not(any(kvd_loom, kvd_shuttle))))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drained_queue_frees_its_memory() {
+        let queue = GcQueue::default();
+        queue.note(Database::ZERO, &[(Revision(1), 0)].repeat(40_000));
+
+        while !queue.pop(1, POPPED_MAX).is_empty() {}
+
+        assert!(lock(&queue.waiting).capacity() <= 2 * KEPT_KEYS);
     }
 }
