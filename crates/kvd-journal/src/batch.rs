@@ -55,6 +55,9 @@ pub struct Stamp {
 /// The size of each allocation of an encoding buffer.
 const SPACE_BYTES: usize = 64 << 10;
 
+/// A commit of more than this size gets an allocation of its own.
+const SHARING_BYTES_MAX: usize = SPACE_BYTES / 4;
+
 /// A per-thread buffer for encoding commits. Hundreds of commits share one allocation, which is freed when the last of
 /// them is dropped.
 #[derive(Debug, Default)]
@@ -110,10 +113,7 @@ impl Encoded {
         }
 
         let (encoded, rest) = Encoded::in_memory(std::mem::take(memory), time_ms, effects);
-        // A large commit has grown the buffer. Drop the rest of it, so that later commits do not pin that allocation.
-        if encoded.as_ref().is_ok_and(|encoded| encoded.bytes.len() <= SPACE_BYTES / 4) {
-            *memory = rest;
-        }
+        *memory = rest;
         encoded
     }
 
@@ -142,7 +142,14 @@ impl Encoded {
         }
 
         let len = bytes.len() + shared_len;
-        let encoded = Encoded::of_parts(bytes.split().freeze(), shared, len, count, features);
+        let own = if bytes.len() <= SHARING_BYTES_MAX {
+            bytes.split().freeze()
+        } else {
+            // A retained commit counts only with its length, so it must not keep the rest of a larger allocation.
+            Vec::from(std::mem::take(&mut bytes)).into_boxed_slice().into()
+        };
+
+        let encoded = Encoded::of_parts(own, shared, len, count, features);
         (BatchSize::of(BATCH_HEAD_BYTES + len).check().map(|()| encoded), bytes)
     }
 
