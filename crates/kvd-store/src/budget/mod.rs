@@ -135,6 +135,12 @@ enum Purpose {
     Work,
 }
 
+/// The work that may pass the waiters, such as a report of the metrics. The waiters can hold the whole shared part, and then release
+/// it only one loan at a time.
+struct ShortWork {
+    bytes_max: usize,
+}
+
 /// The answer to a reservation that does not wait.
 #[derive(PartialEq, Eq)]
 enum Grant {
@@ -153,6 +159,12 @@ pub struct BudgetStats {
     pub waiting: usize,
     pub waits: u64,
     pub closed_clients: u64,
+}
+
+impl ShortWork {
+    fn includes(&self, account: &Account, bytes: usize, purpose: Purpose) -> bool {
+        purpose == Purpose::Work && account.charged_bytes() + bytes <= self.bytes_max
+    }
 }
 
 impl Process {
@@ -288,8 +300,7 @@ impl Budget {
     /// Reserves `bytes` more for an account, or makes it the borrower. The caller must then call [`Budget::end_loan`].
     fn try_grant(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Grant {
         self.change(|state| {
-            let is_short =
-                || purpose == Purpose::Work && account.charged_bytes() + bytes <= self.short_work_bytes(state);
+            let is_short = || self.short_work(state).includes(account, bytes, purpose);
             if !state.is_borrower(account) && (state.fits(self.held(), bytes, purpose) || is_short()) {
                 self.record(account, bytes.cast_signed());
                 Grant::Shared
@@ -427,22 +438,17 @@ impl Budget {
         }
     }
 
-    /// Returns the memory for short work, such as a report of the metrics, which may pass the waiters. They can hold the whole
-    /// shared part, and then release it only one loan at a time.
-    fn short_work_bytes(&self, state: &State) -> usize {
+    fn short_work(&self, state: &State) -> ShortWork {
         // The second limit applies if clients keep the results of their work while they wait for more.
         let used_bytes = self.held().saturating_sub(state.loan_bytes());
         let bytes_max = (state.shared_bytes() + state.shared_bytes() / 2).saturating_sub(used_bytes);
-        TURN_BYTES_MAX.saturating_sub(self.running_bytes(state)).min(bytes_max)
+        ShortWork { bytes_max: TURN_BYTES_MAX.saturating_sub(self.running_bytes(state)).min(bytes_max) }
     }
 
     /// Returns the position of the oldest waiter that may pass the others.
     fn short_waiter(&self, state: &State) -> Option<usize> {
-        let bytes_max = self.short_work_bytes(state);
-        let is_short = |waiter: &Waiter| {
-            waiter.purpose == Purpose::Work && waiter.account.charged_bytes() + waiter.bytes <= bytes_max
-        };
-        state.waiters.iter().position(is_short)
+        let short_work = self.short_work(state);
+        state.waiters.iter().position(|waiter| short_work.includes(&waiter.account, waiter.bytes, waiter.purpose))
     }
 
     fn publish(&self, state: &State) {
