@@ -275,7 +275,7 @@ impl Change {
     }
 
     /// Returns the memory that the change needs, in bytes.
-    pub(crate) fn required_bytes(&self) -> u64 {
+    pub fn required_bytes(&self) -> u64 {
         let Change::Keys(keys) = self else { return 0 };
         let lens = keys.iter().filter_map(|(key, value)| Some(key.0.len() + value.as_ref()?.bytes.len()));
         lens.map(|len| len as u64 + RECORD_OVERHEAD_BYTES).sum()

@@ -31,6 +31,10 @@ use super::rpc::{Group, WirePrincipal};
 use crate::budget::claims::{self, Refusal};
 use crate::error::StoreError;
 
+/// The number of copies of the changes that a commit adds. The primary partition logs all of them with its decision and replicates
+/// that entry, and then the node receives each change again as a replica of its partition.
+const CHANGE_COPIES: usize = 4;
+
 /// How a request accesses its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Intent {
@@ -103,10 +107,18 @@ impl Partitioned {
                 (work(found).await.0, PerPartition::new())
             }
             Intent::Write | Intent::WriteWithRevisions => {
+                let mut claimed_bytes = 0;
                 let admitted = async |found: PerPartition<ReadResult>| {
                     let bytes = claims::encoded_bytes(found.values().map(ReadResult::bytes).sum());
                     let admission = check_access(&found, writer);
                     let worked = if claims::admit(bytes) { Some(work(found).await) } else { None };
+
+                    // After a conflict, the claim of the earlier attempt still holds.
+                    let changes = worked.iter().flat_map(|(_, changes)| changes.values());
+                    let commit_bytes = CHANGE_COPIES * changes.map(Change::required_bytes).sum::<u64>() as usize;
+                    if claims::claim_working(commit_bytes.saturating_sub(claimed_bytes)) {
+                        claimed_bytes = claimed_bytes.max(commit_bytes);
+                    }
 
                     // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
                     // refused request, which would include the RPCs that release the locks.

@@ -188,6 +188,9 @@ impl Store for ReplicaStore {
         }
 
         let mark = (!marks.is_empty()).then(|| minicbor::to_vec(&marks).expect("writing to memory cannot fail"));
+        // A decision contains the values of all partitions, so its copy must not stay until the commit has been replicated.
+        drop(marks);
+
         let committing = self.work(effects.len(), move |engine, worker| {
             engine.commit_marked(worker, &effects, mark).map(|cleared| (cleared, worker.position()))
         });
