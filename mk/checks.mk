@@ -28,12 +28,17 @@ check-scripts: check-python check-shell check-javascript check-chart ## Lint and
 # The types of these files are checked by their test, which generates the clients that they import.
 SCENARIOS := tests/examples/clients
 
-# The programs of earlier releases are frozen, so they are checked only for syntax errors and undefined names.
+# The programs of releases before 0.3.0 are frozen, so they are checked only for syntax errors and undefined names. Later programs
+# import their untyped helpers, one of which has the same name as a module of the examples.
+RELEASED_PROGRAMS = $(wildcard tests/compat/program_[0-9]_*.py)
+
 check-python:
-	$(PYTHON) -m ruff check --no-cache --config tests/pyproject.toml $(call scripts,'*.py')
+	$(PYTHON) -m ruff check --no-cache --config tests/pyproject.toml $(call scripts,'*.py') $(RELEASED_PROGRAMS)
 	$(PYTHON) -m ruff check --no-cache --isolated --select F63,F7,F82 tests/compat
 	$(PYTHON) -m mypy --config-file tests/pyproject.toml --cache-dir $(TARGET_DIR)/mypy \
 		$(filter-out $(SCENARIOS)/%,$(call scripts,'*.py'))
+	$(PYTHON) -m mypy --config-file= --cache-dir $(TARGET_DIR)/mypy-compat --strict --allow-untyped-calls --follow-imports=silent \
+		$(RELEASED_PROGRAMS)
 
 check-shell:
 	$(call program,shellcheck) $(call scripts,'*.sh' '.ci/*')
