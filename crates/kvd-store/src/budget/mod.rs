@@ -135,8 +135,8 @@ enum Purpose {
     Work,
 }
 
-/// The work that may pass the waiters, such as a report of the metrics. The waiters can hold the whole shared part, and then release
-/// it only one loan at a time.
+/// The work that may pass the waiters, such as a report of the metrics. The waiters can hold the whole shared part, and then
+/// release it only one loan at a time.
 struct ShortWork {
     bytes_max: usize,
 }

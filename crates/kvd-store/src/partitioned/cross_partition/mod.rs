@@ -31,8 +31,8 @@ use super::rpc::{Group, WirePrincipal};
 use crate::budget::claims::{self, Refusal};
 use crate::error::StoreError;
 
-/// The number of copies of the changes that a commit adds. The primary partition logs all of them with its decision and replicates
-/// that entry, and then the node receives each change again as a replica of its partition.
+/// The number of copies of the changes that a commit adds. The primary partition logs all of them with its decision and
+/// replicates that entry, and then the node receives each change again as a replica of its partition.
 const CHANGE_COPIES: usize = 4;
 
 /// How a request accesses its keys.
