@@ -234,11 +234,14 @@ impl<'r> Pipeline<'r> {
         let is_local = session.store.is_some_and(Store::has_keys) && !session.is_follower;
         let is_set =
             |spec: &CommandSpec| spec.name.contains("set") && spec.group == Group::String && spec.name != "setrange";
-        let is_shared = session.queue.is_some() || is_local && kvd_redis::find(request).is_ok_and(is_set);
+        let spec = kvd_redis::find(request).ok();
+        let is_shared = session.queue.is_some() || is_local && spec.is_some_and(is_set);
+        let may_commit = !session.is_follower && spec.is_some_and(|spec| spec.flags.has(Flags::WRITE));
         let Some(memory) = session.memory.as_mut().filter(|_| !is_shared) else { return Some(true) };
 
-        let bytes = memory.values.bytes() + request.bytes() - request.short_bytes();
-        let reserved = memory.values.reserve(bytes).await;
+        let large_bytes = request.bytes() - request.short_bytes();
+        let commit_bytes = if may_commit { kvd_store::commit_bytes(large_bytes) } else { 0 };
+        let reserved = memory.values.reserve(memory.values.bytes() + large_bytes + commit_bytes).await;
         session.refresh_auth();
         let Err(no_room) = reserved else { return Some(true) };
 

@@ -27,10 +27,6 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 const PARSED_FACTOR: usize = 8;
 const PARSED_ITEMS_BYTES_MAX: usize = 3 << 20;
 
-/// A batch's values are also copied into records and into the journal, which limits how many batches may run at once. A batch
-/// with more than this runs alone anyway, and could otherwise be refused although it fits.
-const COMMIT_BYTES_MAX: usize = 10 << 20;
-
 /// The state of a request's body before the request is routed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Inspected {
@@ -134,7 +130,7 @@ pub(super) async fn reserve_parsed(
     let copies = if matches!(operation, RequestKind::ChangeMembers(_) | RequestKind::Acknowledge(_)) { 3 } else { 1 };
 
     let parsed_bytes = copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX);
-    let commit_bytes = if matches!(operation, RequestKind::Batch(_)) { (2 * length).min(COMMIT_BYTES_MAX) } else { 0 };
+    let commit_bytes = if matches!(operation, RequestKind::Batch(_)) { kvd_store::commit_bytes(length) } else { 0 };
 
     let mut charge = timer.account.charge_for_data();
     charge.reserve(parsed_bytes + commit_bytes).await?;

@@ -21,6 +21,14 @@ const PROGRAM_BYTES: usize = 24 << 20;
 /// The distance from the bound at which no further large work starts.
 const MARGIN_BYTES: usize = 12 << 20;
 
+/// A write whose commit needs more than this runs alone anyway, and could be refused for the full amount although it fits.
+const COMMIT_BYTES_MAX: usize = 10 << 20;
+
+/// Returns the memory to reserve for committing a write of `bytes`, which is copied into records or edits and into the journal.
+pub fn commit_bytes(bytes: usize) -> usize {
+    (2 * bytes).min(COMMIT_BYTES_MAX)
+}
+
 /// The state of the process's memory, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
