@@ -86,7 +86,7 @@ KEYS = [
     *route("value", "PUT /v1/keys/@new", VALUE.encode),
     *route("huge", "PUT /v1/keys/@new", MACROS["HUGE"].encode, clients=4),
     *route("previous", "PUT /v1/keys/@paged?return=previous", VALUE.encode),
-    # The server rolls back about two of these idle transactions in a round. More clients would wait beyond the idle timeout.
+    # The server rolls back about two of these idle transactions in a round. On a follower, more clients would time out.
     *route("transaction", "PUT /v1/keys/@new", VALUE.encode, IN_TRANSACTION, clients=20),
     *route("previous", "DELETE /v1/keys/@paged?return=previous"),
     *route("header", "GET /v1/ttl/@value", headers=LONG_HEADER, clients=500, depth=4),

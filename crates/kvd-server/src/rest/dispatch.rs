@@ -222,6 +222,8 @@ async fn answer(
             Box::pin(redis::serve(service, (connection, client), &principal, commands, body)).await
         }
         _ => {
+            let _arrival = request.transaction.and_then(|id| store.note_arrival(&principal, id));
+
             // This wait comes first, because the transactions that it waits for may need the memory of this request.
             if let (Some(id), RequestKind::Batch(_)) = (request.transaction, &request.operation) {
                 let body_bytes = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());

@@ -99,7 +99,9 @@ impl Local {
 
         // An open transaction waits until it may grow. Its lease takes over the memory.
         let _reserved = match call.transaction {
-            Some(key) => Box::pin(self.storage.transactions.reserve(key, slice::from_ref(&command))).await?,
+            Some(key) => {
+                Box::pin(self.storage.transactions.reserve(key, slice::from_ref(&command), is_read(&command))).await?
+            }
             None => None,
         };
 

@@ -75,6 +75,7 @@ struct Table {
     outcome_bytes: usize,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a slot is idle most of the time, so boxing would save nothing")]
 enum Slot {
     Idle {
         open: Open,
@@ -95,6 +96,8 @@ struct Open {
     charge: Charge,
     /// Each [`Reservation`] holds a clone of this value.
     reservations: Arc<()>,
+    /// Each [`Arrival`] holds a clone of this value.
+    arrivals: Arc<()>,
     /// Set if the transaction exports a partition. An export lasts as long as its client reads, so the maximum age does
     /// not apply.
     exporter: Option<Box<Exporter>>,
@@ -131,6 +134,12 @@ pub enum Committing {
     Leased(Box<Lease>),
     /// The transaction was already committed, but the client may have missed the response.
     Ended(Arc<Outcome>),
+}
+
+/// A request whose body may still wait for memory. While it exists, the idle timeout does not end its transaction. The
+/// transaction can still be rolled back for its memory, because the requests that delay the body may need that memory.
+pub struct Arrival {
+    _counted: Arc<()>,
 }
 
 /// The memory by which a request may grow its transaction. While it exists, the transaction does not count as idle.
@@ -208,13 +217,31 @@ impl Transactions {
         let (revision, position, kind) = started?;
 
         let now = Instant::now();
-        let charge = Account::new(&TRANSACTIONS, None).charge();
-        let reservations = Arc::default();
-        let open = Open { kind, database, started: now, bytes: OVERHEAD_BYTES, charge, reservations, exporter: None };
+        let open = Open {
+            kind,
+            database,
+            started: now,
+            bytes: OVERHEAD_BYTES,
+            charge: Account::new(&TRANSACTIONS, None).charge(),
+            reservations: Arc::default(),
+            arrivals: Arc::default(),
+            exporter: None,
+        };
+
         let mut table = locked(&self.table);
         table.bytes += open.bytes;
         table.open.insert(name, Slot::Idle { open, since: now });
         Ok(Begun { name, revision, position })
+    }
+
+    /// Notes that a request has begun to arrive. Returns `None` if the transaction is busy, has timed out or has ended.
+    pub(crate) fn note_arrival(&self, name: TransactionKey) -> Option<Arrival> {
+        match locked(&self.table).open.get(&name) {
+            Some(Slot::Idle { open, since }) if !self.is_overdue(open, *since, Instant::now()) => {
+                Some(Arrival { _counted: Arc::clone(&open.arrivals) })
+            }
+            _ => None,
+        }
     }
 
     /// Returns an empty reservation, unless the transaction is read-only, busy or has ended.
@@ -230,13 +257,20 @@ impl Transactions {
 
     /// Waits until a read-write transaction may grow by a request's commands. Keep the result until the request's lease has
     /// ended.
+    ///
+    /// `may_wait_again` is for a read that claims its response afterwards, and keeps its read set while it waits. Such read sets
+    /// must leave room for the responses, or only the borrower could finish.
     pub(crate) async fn reserve(
         &self,
         name: TransactionKey,
         commands: &[Command<'_>],
+        may_wait_again: bool,
     ) -> Result<Option<Reservation>, StoreError> {
         let Some(mut reservation) = self.attend(name) else { return Ok(None) };
         let held_bytes = reservation.account().held_bytes();
+        if may_wait_again {
+            reservation.charge = reservation.account().charge_for_data();
+        }
 
         // Many small requests add up, so the whole transaction decides whether this one is small.
         let bytes: usize = commands.iter().map(remembered_bytes).sum();
@@ -355,7 +389,8 @@ impl Transactions {
     }
 
     fn is_overdue(&self, open: &Open, since: Instant, now: Instant) -> bool {
-        now.duration_since(since) > self.idle_timeout && !open.is_awaited()
+        let has_request = open.is_awaited() || Arc::strong_count(&open.arrivals) > 1;
+        now.duration_since(since) > self.idle_timeout && !has_request
             || open.exporter.is_none() && now.duration_since(open.started) > self.age_max
     }
 

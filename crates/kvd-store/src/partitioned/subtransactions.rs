@@ -212,7 +212,7 @@ impl SubtransactionRequest {
         };
 
         at.group.wait_for_clock().await;
-        let _reserved = storage.transactions.reserve(subtransaction_key(self.id), &commands).await?;
+        let _reserved = storage.transactions.reserve(subtransaction_key(self.id), &commands, false).await?;
         let mut lease = storage.transactions.lease(subtransaction_key(self.id), &commands)?;
         let engine = storage.engine.clone();
         let limits = storage.limits.clone();

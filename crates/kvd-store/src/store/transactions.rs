@@ -14,7 +14,7 @@ use crate::budget::TRANSACTIONS;
 use crate::context::{Context, Receipt};
 use crate::error::StoreError;
 use crate::local::optimistic::Optimistic;
-use crate::local::transactions::{OVERHEAD_BYTES, Reservation, TransactionKey};
+use crate::local::transactions::{Arrival, OVERHEAD_BYTES, Reservation, TransactionKey};
 use crate::partitioned::transactions;
 
 impl Store {
@@ -52,7 +52,12 @@ impl Store {
         store.node.bindings.admit(name, bytes, TRANSACTIONS.shared_bytes() / 2, limits).await;
     }
 
-    /// Notes that a request for a read-write transaction has arrived. Returns `None` unless this store holds the transaction.
+    /// Notes that the head of a request for a transaction has arrived. Returns `None` unless this store holds the transaction.
+    pub fn note_arrival(&self, principal: &Principal, id: TransactionId) -> Option<Arrival> {
+        self.local().storage.transactions.note_arrival(TransactionKey { id, owner: principal.owner() })
+    }
+
+    /// Notes that a request for a read-write transaction is about to run. Returns `None` unless this store holds the transaction.
     ///
     /// The request must claim its memory on the transaction's account. With two budgets, a request that holds the loan of one
     /// could wait for a request that holds the loan of the other.

@@ -1,4 +1,4 @@
-//! Tests that retained commit outcomes use bounded memory.
+//! Tests the idle timeout, and that retained commit outcomes use bounded memory.
 
 use kvd_engine::Config;
 
@@ -32,4 +32,21 @@ fn commit_outcomes_are_counted_bounded_and_expired() {
 
     transactions.sweep(Instant::now() + 2 * OUTCOME_KEPT);
     assert_eq!(buffers.bytes(), 0);
+}
+
+#[test]
+fn transaction_is_not_idle_while_its_request_arrives() {
+    let engine = Engine::open(Config::default());
+    let limits = Limits::DEFAULT;
+    let transactions = Transactions::new(&limits, None, Buffers::default());
+    let name = transactions.begin(&engine, Mode::ReadWrite, None, Owner::default()).unwrap().name;
+    let later = Instant::now() + 2 * limits.transaction_idle_timeout;
+
+    let arrival = transactions.note_arrival(name);
+    transactions.sweep(later);
+    assert_eq!(transactions.open(), 1);
+
+    drop(arrival);
+    transactions.sweep(later);
+    assert_eq!(transactions.open(), 0);
 }
