@@ -215,6 +215,9 @@ impl Budget {
             let continues = |(_, resident): &(Instant, usize)| sizes.resident < resident + SHORTAGE_STEP_BYTES;
             let shortage = state.shortage.filter(continues).unwrap_or_else(|| (Instant::now(), sizes.resident));
             state.shortage = (sizes.room() == 0).then_some(shortage);
+
+            // Once the process has shrunk, a later peak of the same size may be brief.
+            state.futile_resident.take_if(|futile| sizes.resident + SHORTAGE_STEP_BYTES < *futile);
         });
     }
 

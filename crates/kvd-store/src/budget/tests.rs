@@ -181,6 +181,20 @@ async fn a_lasting_shortage_does_not_stop_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_futile_wait_is_forgotten_once_the_process_has_shrunk() {
+    let server = Server::full();
+    let start = Instant::now();
+
+    for _ in 0..2 {
+        server.set_resident(189 * MIB);
+        assert_eq!(server.account().charge().reserve(2 * MIB).await, Ok(()));
+        server.set_resident(FULL.resident);
+    }
+
+    assert!(start.elapsed() >= 2 * ROOM_TIMEOUT);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_borrower_that_grows_in_small_steps_stops_at_the_margin() {
     let server = Server::full();
     let mut loan = server.reserved(30 * MIB);
