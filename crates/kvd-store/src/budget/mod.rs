@@ -104,8 +104,8 @@ struct State {
     shared_bytes_max: usize,
     /// Since when the process has had no free memory, and its resident memory at that time.
     shortage: Option<(Instant, usize)>,
-    /// The resident memory at which a borrower last waited for free memory in vain.
-    futile_resident: Option<usize>,
+    /// When a borrower last waited for free memory in vain, and the resident memory at that time.
+    futile_wait: Option<(Instant, usize)>,
     waiters: VecDeque<Waiter>,
     /// Whether the newest waiter gets the next loan. Alternating between the oldest and the newest waiter prevents starvation,
     /// and keeps a new client from waiting behind a long queue of stalled clients.
@@ -186,7 +186,7 @@ impl Budget {
             sizes: Sizes::UNLIMITED,
             shared_bytes_max: usize::MAX / 2,
             shortage: None,
-            futile_resident: None,
+            futile_wait: None,
             waiters: VecDeque::new(),
             is_turn_of_newest: false,
             loan: None,
@@ -215,9 +215,6 @@ impl Budget {
             let continues = |(_, resident): &(Instant, usize)| sizes.resident < resident + SHORTAGE_STEP_BYTES;
             let shortage = state.shortage.filter(continues).unwrap_or_else(|| (Instant::now(), sizes.resident));
             state.shortage = (sizes.room() == 0).then_some(shortage);
-
-            // Once the process has shrunk, a later peak of the same size may be brief.
-            state.futile_resident.take_if(|futile| sizes.resident + SHORTAGE_STEP_BYTES < *futile);
         });
     }
 
@@ -374,17 +371,20 @@ impl Budget {
         2 * self.running_bytes(&state) + state.sizes.held_elsewhere
     }
 
-    /// Returns whether waiting for free memory is pointless. That is so after a lasting shortage, or if an earlier wait at this
-    /// resident memory was futile and no client has anything to release.
+    /// Returns whether waiting for free memory is pointless. That is so after a lasting shortage, or if a recent wait at this
+    /// resident memory was futile and no client has anything to release. An older wait says nothing, because a later peak of the
+    /// same size may be brief.
     fn is_wait_futile(&self, resident: usize) -> bool {
         let is_alone = self.releasable_bytes() < TURN_BYTES_MAX;
         let state = locked(&self.state);
-        let is_unchanged = |futile: usize| futile.abs_diff(resident) < SHORTAGE_STEP_BYTES;
-        state.has_lasting_shortage() || is_alone && state.futile_resident.is_some_and(is_unchanged)
+        let is_unchanged = |(ended, futile_resident): (Instant, usize)| {
+            ended.elapsed() < ROOM_TIMEOUT && futile_resident.abs_diff(resident) < SHORTAGE_STEP_BYTES
+        };
+        state.has_lasting_shortage() || is_alone && state.futile_wait.is_some_and(is_unchanged)
     }
 
     fn note_futile_wait(&self, resident: usize) {
-        locked(&self.state).futile_resident = Some(resident);
+        locked(&self.state).futile_wait = Some((Instant::now(), resident));
     }
 
     /// Calls `change` with the locked state, and then serves the waiters as far as the budget allows.

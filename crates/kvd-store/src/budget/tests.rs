@@ -181,17 +181,20 @@ async fn a_lasting_shortage_does_not_stop_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_futile_wait_is_forgotten_once_the_process_has_shrunk() {
+async fn only_a_recent_futile_wait_lets_a_borrower_skip_its_own() {
     let server = Server::full();
-    let start = Instant::now();
-
-    for _ in 0..2 {
+    let has_waited = async || {
+        let start = Instant::now();
         server.set_resident(189 * MIB);
         assert_eq!(server.account().charge().reserve(2 * MIB).await, Ok(()));
         server.set_resident(FULL.resident);
-    }
+        start.elapsed() >= ROOM_TIMEOUT
+    };
 
-    assert!(start.elapsed() >= 2 * ROOM_TIMEOUT);
+    assert!(has_waited().await);
+    assert!(!has_waited().await);
+    sleep(ROOM_TIMEOUT).await;
+    assert!(has_waited().await);
 }
 
 #[tokio::test(start_paused = true)]
