@@ -240,8 +240,13 @@ impl<'r> Pipeline<'r> {
         let Some(memory) = session.memory.as_mut().filter(|_| !is_shared) else { return Some(true) };
 
         let large_bytes = request.bytes() - request.short_bytes();
+        let bytes = memory.values.bytes() + large_bytes;
+
+        // The copies of the commit may delay a write, but only the store knows whether the write fits.
         let commit_bytes = if may_commit { kvd_store::commit_bytes(large_bytes) } else { 0 };
-        let reserved = memory.values.reserve(memory.values.bytes() + large_bytes + commit_bytes).await;
+        let commit_bytes = kvd_store::assured_part(commit_bytes, bytes + memory.buffers.bytes());
+
+        let reserved = memory.values.reserve(bytes + commit_bytes).await;
         session.refresh_auth();
         let Err(no_room) = reserved else { return Some(true) };
 

@@ -29,6 +29,11 @@ pub fn commit_bytes(bytes: usize) -> usize {
     (2 * bytes).min(COMMIT_BYTES_MAX)
 }
 
+/// Returns as much of `wanted_bytes` as a request with `held_bytes` can add to them without risking a refusal.
+pub fn assured_part(wanted_bytes: usize, held_bytes: usize) -> usize {
+    wanted_bytes.min(LOAN_BYTES_MIN.saturating_sub(held_bytes))
+}
+
 /// The state of the process's memory, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
