@@ -56,10 +56,13 @@ const HUGE_PAGES_LIMIT_MIN: u64 = 256 << 20;
 const CONNECTION_BYTES: u64 = 8 << 10;
 const WORKER_BYTES: u64 = 1 << 20;
 
-/// This much stays free for the copies of admitted writes in a member's Raft log, or in the journal of a standalone server. No
-/// client is charged for them.
+/// A member keeps this much free for the copies of admitted writes in its Raft log, which no client is charged for.
 const LOG_COPIES_BYTES: u64 = 12 << 20;
+
+/// A standalone server keeps this much free for such copies in its journal, if `memory.max` exceeds
+/// `JOURNAL_COPIES_LIMIT_MIN`. A smaller store has no space for several large writes, and needs the room for its requests.
 const JOURNAL_COPIES_BYTES: u64 = 4 << 20;
+const JOURNAL_COPIES_LIMIT_MIN: u64 = 32 << 20;
 
 /// Up to this `memory.max`, all memory of the clients counts towards it.
 const UNEXEMPT_LIMIT_MAX: u64 = 8 << 20;
@@ -101,7 +104,8 @@ impl HeapSettings {
         let partition_bytes = stores.len().saturating_sub(1) as u64 * PARTITION_BYTES;
         let node_bound = (usual_bound + partition_bytes).min(data_bytes + NODE_BYTES_MAX);
         let thread_bytes = self.workers.saturating_sub(2) as u64 * WORKER_BYTES;
-        let log_bytes = if self.is_member { LOG_COPIES_BYTES } else { JOURNAL_COPIES_BYTES };
+        let journal_bytes = if memory_max > JOURNAL_COPIES_LIMIT_MIN { JOURNAL_COPIES_BYTES } else { 0 };
+        let log_bytes = if self.is_member { LOG_COPIES_BYTES } else { journal_bytes };
         let bound =
             usual_bound.max(node_bound) - log_bytes + thread_bytes + CLIENTS.accounts() as u64 * CONNECTION_BYTES;
 
