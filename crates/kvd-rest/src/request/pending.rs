@@ -58,6 +58,11 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// Returns whether the request is for `/v1/txn`.
+    pub fn is_transaction(&self) -> bool {
+        matches!(self.verb, Verb::Transact)
+    }
+
     /// Decodes the command, borrowing its keys from `body`. Records the name of the item array in `response_builder`
     /// for error pointers.
     ///

@@ -27,6 +27,10 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 const PARSED_FACTOR: usize = 8;
 const PARSED_ITEMS_BYTES_MAX: usize = 3 << 20;
 
+/// The operations of `/v1/txn` need up to this much more than the items of other batches, because each has the fields of all
+/// kinds of operation, a copy of its value and a reply of its own.
+const OPERATIONS_BYTES_MAX: usize = 10 << 20;
+
 /// The state of a request's body before the request is routed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Inspected {
@@ -131,9 +135,19 @@ pub(super) async fn reserve_parsed(
 
     let parsed_bytes = copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX);
     let commit_bytes = if matches!(operation, RequestKind::Batch(_)) { kvd_store::commit_bytes(length) } else { 0 };
+    let needed_bytes = parsed_bytes + commit_bytes;
 
+    // Much of the operations' memory is freed before the commit, so it may delay a transaction, but must not refuse it.
     let mut charge = timer.account.charge_for_data();
-    charge.reserve(parsed_bytes + commit_bytes).await?;
+    if matches!(operation, RequestKind::Batch(batch) if batch.is_transaction()) {
+        let operations_bytes = (PARSED_FACTOR * length).min(OPERATIONS_BYTES_MAX);
+        if charge.reserve(needed_bytes + operations_bytes).await.is_err() {
+            charge.reserve(needed_bytes).await?;
+        }
+    } else {
+        charge.reserve(needed_bytes).await?;
+    }
+
     charge.end_growth();
     Ok(charge)
 }
