@@ -1,7 +1,10 @@
 // Slows down the monotonic clock of kvd's worker threads by more than valgrind slows down their code. Otherwise every request
 // would enter the slow log, and every script would move to another thread. instructions.py preloads this library.
 #define _GNU_SOURCE
+#include <limits.h>
+#include <stddef.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -28,4 +31,14 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     time->tv_sec = now_ns / NS_PER_SECOND;
     time->tv_nsec = now_ns % NS_PER_SECOND;
     return 0;
+}
+
+// A worker's timeouts must slow down with its clock. Otherwise a timer that is due in a millisecond would wake the worker a
+// thousand times, and the count would include those wakeups.
+int epoll_wait(int epoll, struct epoll_event *events, int events_max, int timeout_ms) {
+    if (start_ns != 0 && timeout_ms > 0) {
+        long long slowed_ms = timeout_ms * SLOWDOWN;
+        timeout_ms = slowed_ms < INT_MAX ? slowed_ms : INT_MAX;
+    }
+    return epoll_pwait(epoll, events, events_max, timeout_ms, NULL);
 }
