@@ -7,7 +7,7 @@ use kvd_rest::body::Format::{self, Cbor, Json};
 use kvd_rest::body::encode_request;
 use kvd_rest::problem::Problem;
 use kvd_rest::request::{RequestKind, parse};
-use kvd_types::{Command, Condition, ContentType, Delete, Key, Limits, Revision, Set, Ttl};
+use kvd_types::{Command, Condition, ContentType, Delete, Key, Limits, OnFailure, Revision, Set, Transaction, Ttl};
 
 use crate::support::{batch, etag, expect_problem, headers, key, status_and_code, with_request};
 
@@ -426,6 +426,32 @@ fn only_command_in_borrows_short_values_from_the_body() {
                 let Ok(Command::MultiSet { sets: decoded }) = command else { panic!("expected a multi-set") };
                 assert_eq!(decoded, sets);
                 decoded.iter().map(|set| body.as_ptr_range().contains(&set.value.as_ptr())).collect::<Vec<_>>()
+            };
+
+            assert_eq!(lie_in_body(batch.command_in(&body, &mut request.response_builder, |_| Ok(()))), [true, false]);
+            assert_eq!(lie_in_body(batch.command(&body, &mut request.response_builder)), [false, false]);
+        });
+    }
+}
+
+#[test]
+fn transaction_keeps_neither_copies_of_short_values_nor_its_parse_buffer() {
+    let sets = [set("empty", ""), set("short", "v".repeat((16 << 10) - 1)), set("large", "v".repeat(16 << 10))];
+    let commands = sets.clone().map(Command::Set).to_vec();
+    let sent = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Abort };
+
+    for format in [Json, Cbor] {
+        let body = Bytes::from(encode_request(&Command::Transaction(sent.clone()), format).unwrap().body);
+        with_request("POST /v1/txn", &[("content-type", format.content_type())], |request| {
+            let mut request = request.unwrap();
+            let RequestKind::Batch(batch) = request.operation else { panic!("expected a batch") };
+            let lie_in_body = |command| {
+                let Ok(Command::Transaction(decoded)) = command else { panic!("expected a transaction") };
+                assert_eq!(decoded, sent);
+                assert!(decoded.commands.capacity() < 2 * sets.len());
+
+                let is_in_body = |command: &Command<'_>| matches!(command, Command::Set(set) if body.as_ptr_range().contains(&set.value.as_ptr()));
+                decoded.commands[1..].iter().map(is_in_body).collect::<Vec<_>>()
             };
 
             assert_eq!(lie_in_body(batch.command_in(&body, &mut request.response_builder, |_| Ok(()))), [true, false]);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Format;
 use super::codec::{decode, encode};
 use super::field::{Base64, MediaType, Object, Plain, pair, unpair};
-use super::item::{ItemPosition, database_of, item_error};
+use super::item::{ItemPosition, database_of, item_error, owned};
 use crate::collections::ValueType;
 use crate::database::shown;
 use crate::problem::Problem;
@@ -108,14 +108,14 @@ pub(super) fn decode_change(
 
     let commands = match change {
         Change::Set => {
-            let value = position.value(wire.value, wire.value_b64)?;
+            let value = owned(position.value(wire.value, wire.value_b64)?);
             let content_type = wire.content_type.and_then(MediaType::stored);
             vec![Command::Set(Set { key, value, content_type, ttl, condition })]
         }
         Change::Create | Change::Edit => {
             let kind = wire.value_type.and_then(ValueType::kind);
             kind.ok_or_else(|| invalid("`create` and `edit` need the `type` of a collection"))?;
-            let edits = position.value(wire.value, wire.value_b64)?;
+            let edits = owned(position.value(wire.value, wire.value_b64)?);
             let checked = collections::decode(&edits).try_for_each(|edit| match edit? {
                 Edit::Put { section, name, value } => collections::stream::check_pair(section, name, value),
                 _ => Ok(()),

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use kvd_types::{
-    Condition, Database, Delete, Key, KeyTooLong, Limit, LimitExceeded, Revision, Set, Ttl, UnknownDatabase,
+    Condition, Database, Delete, Key, KeyTooLong, LARGE_BYTES, Limit, LimitExceeded, Revision, Set, Ttl,
+    UnknownDatabase,
 };
 use serde::{Deserialize, Serialize};
 
@@ -53,9 +54,12 @@ impl ItemPosition {
         })
     }
 
-    pub(super) fn value(self, plain: Option<Plain<'_>>, base64: Option<Base64<'_>>) -> Result<Bytes, Problem> {
+    pub(super) fn value<'a>(
+        self,
+        plain: Option<Plain<'a>>,
+        base64: Option<Base64<'a>>,
+    ) -> Result<Cow<'a, [u8]>, Problem> {
         unpair((plain, base64))
-            .map(owned)
             .ok_or_else(|| Problem::invalid_item(self.pointer(""), "expected exactly one of `value` and `value_b64`"))
     }
 
@@ -187,7 +191,7 @@ impl<'a> SetWire<'a> {
         }
 
         let key = position.key(self.key, self.key_b64)?;
-        let value = position.value(self.value, self.value_b64)?;
+        let value = owned(position.value(self.value, self.value_b64)?);
         let content_type = self.content_type.and_then(MediaType::stored);
         let ttl = position.ttl(self.ttl, self.expires_at_ms)?;
         Ok(Set { key, value, content_type, ttl, condition: position.condition(self.condition)? })
@@ -253,6 +257,16 @@ pub(super) fn owned(bytes: Cow<'_, [u8]>) -> Bytes {
     Bytes::from(bytes.into_owned().into_boxed_slice())
 }
 
+/// Returns a short value as a slice of `shared`, which is the body that contains it. Any other value is copied.
+#[inline]
+pub(super) fn shared_or_owned(value: Cow<'_, [u8]>, shared: Option<&Bytes>) -> Bytes {
+    match (value, shared) {
+        // The store retains the buffer of a large value, which would keep the entire body in memory.
+        (Cow::Borrowed(value), Some(shared)) if value.len() < LARGE_BYTES => shared.slice_ref(value),
+        (value, _) => owned(value),
+    }
+}
+
 pub(super) fn convert<W, T>(
     bounds: Bounds,
     array: &'static str,
@@ -260,7 +274,12 @@ pub(super) fn convert<W, T>(
     convert_item: impl Fn(W, ItemPosition) -> Result<T, Problem>,
 ) -> Result<Vec<T>, Problem> {
     let position = |index| ItemPosition { array, index, key_bytes_max: bounds.key_bytes_max };
-    items.into_iter().enumerate().map(|(index, item)| convert_item(item, position(index))).collect()
+    let converted = items.into_iter().enumerate().map(|(index, item)| convert_item(item, position(index)));
+
+    // `collect` reuses the buffer of the parsed items, which can be several times larger than the result.
+    let mut converted = converted.collect::<Result<Vec<T>, Problem>>()?;
+    converted.shrink_to_fit();
+    Ok(converted)
 }
 
 /// Returns whether base64 is shorter than the escaped text.

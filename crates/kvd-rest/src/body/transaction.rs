@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fmt;
 
+use bytes::Bytes;
 use kvd_types::{Check, Command, Delete, ExpiryCondition, Key, LIST_ITEMS_MAX, Limit, Modify, Rule, Set, Ttl};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,7 @@ use super::field::{
     Base64, EtagText, MediaType, NoBatchForm, Object, Plain, True, TtlText, pair, present, present_object,
     present_value,
 };
-use super::item::{ConditionWire, ItemPosition, convert};
+use super::item::{ConditionWire, ItemPosition, convert, owned, shared_or_owned};
 use super::member::bounded;
 use super::member_write::{self, AmountWire, EndText, NewMembers};
 use crate::code::EMPTY_BATCH;
@@ -261,7 +262,7 @@ impl<'a> OpWire<'a> {
         self.members.as_ref().map_or(0, NewMembers::len) + self.names.len() + self.names_b64.len()
     }
 
-    fn into_step(self, mode: Mode, position: ItemPosition) -> Result<Step<'a>, Problem> {
+    fn into_step(self, mode: Mode, position: ItemPosition, shared: Option<&Bytes>) -> Result<Step<'a>, Problem> {
         self.check_fields(mode, position)?;
         let key = position.key(self.key, self.key_b64)?;
         let condition = position.condition(self.condition)?;
@@ -276,7 +277,7 @@ impl<'a> OpWire<'a> {
                 Some(AmountWire(Amount::Integer(by))) => modify(key, Rule::Increment { by }),
                 Some(_) => return invalid("/by", "the `by` of `incr` must be a signed 64-bit integer"),
             },
-            Name::Append => modify(key, Rule::Append { bytes: position.value(self.value, self.value_b64)? }),
+            Name::Append => modify(key, Rule::Append { bytes: owned(position.value(self.value, self.value_b64)?) }),
             Name::Expire => match self.ttl {
                 Some(TtlText(ttl @ (Ttl::Ms(_) | Ttl::None))) => {
                     modify(key, Rule::Expire { ttl, only: ExpiryCondition::Always })
@@ -286,7 +287,7 @@ impl<'a> OpWire<'a> {
             },
             Name::Set => Step::Key(Command::Set(Set {
                 key,
-                value: position.value(self.value, self.value_b64)?,
+                value: shared_or_owned(position.value(self.value, self.value_b64)?, shared),
                 content_type: self.content_type.and_then(MediaType::stored),
                 ttl: self.ttl.map_or(Ttl::Default, |TtlText(ttl)| ttl),
                 condition,
@@ -434,8 +435,13 @@ pub(crate) struct TransactionBody<'a> {
     pub(crate) otherwise: Option<Vec<Step<'a>>>,
 }
 
-/// Decodes the body of `/v1/txn`.
-pub(crate) fn decode_transaction(format: Format, body: &[u8], bounds: Bounds) -> Result<TransactionBody<'_>, Problem> {
+/// Decodes the body of `/v1/txn`. If `shared` holds the body, the short values of sets may reference it.
+pub(crate) fn decode_transaction<'b>(
+    format: Format,
+    body: &'b [u8],
+    shared: Option<&Bytes>,
+    bounds: Bounds,
+) -> Result<TransactionBody<'b>, Problem> {
     let array_limit = ArrayLimit::new(Limit::TransactionOps, bounds.ops_max);
     let body = decode_seed(format, body, || BodySeed { array_limit: &array_limit })
         .map_err(|why| array_limit.to_problem(why))?;
@@ -450,21 +456,15 @@ pub(crate) fn decode_transaction(format: Format, body: &[u8], bounds: Bounds) ->
         );
     }
 
-    let otherwise = body.otherwise.map(|ops| steps(bounds, ELSE, ops, mode));
+    let steps = |array, ops: Vec<Object<OpWire<'b>>>| {
+        convert(bounds, array, ops, |Object(op), position| op.into_step(mode, position, shared))
+    };
+    let otherwise = body.otherwise.map(|ops| steps(ELSE, ops));
     Ok(TransactionBody {
         checks: convert(bounds, CHECKS, checks, |Object(check), position| check.into_check(position))?,
-        steps: steps(bounds, OPS, ops, mode)?,
+        steps: steps(OPS, ops)?,
         otherwise: otherwise.transpose()?,
     })
-}
-
-fn steps<'b>(
-    bounds: Bounds,
-    array: &'static str,
-    ops: Vec<Object<OpWire<'b>>>,
-    mode: Mode,
-) -> Result<Vec<Step<'b>>, Problem> {
-    convert(bounds, array, ops, |Object(op), position| op.into_step(mode, position))
 }
 
 #[derive(Default)]

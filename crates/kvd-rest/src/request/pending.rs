@@ -92,7 +92,8 @@ impl Batch {
     ) -> Result<Command<'b>, Problem> {
         let (mut command, array) = match self.verb {
             Verb::Transact => {
-                (transaction(body::decode_transaction(self.format, body, self.bounds)?, increment), body::OPS)
+                let decoded = body::decode_transaction(self.format, body, shared, self.bounds)?;
+                (transaction(decoded, increment), body::OPS)
             }
             verb => body::decode_request(verb, self.format, body, shared, self.bounds)?,
         };

@@ -28,7 +28,7 @@ const PARSED_FACTOR: usize = 8;
 const PARSED_ITEMS_BYTES_MAX: usize = 3 << 20;
 
 /// The operations of `/v1/txn` need up to this much more than the items of other batches, because each has the fields of all
-/// kinds of operation, a copy of its value and a reply of its own.
+/// kinds of operation and a reply of its own.
 const OPERATIONS_BYTES_MAX: usize = 10 << 20;
 
 /// The state of a request's body before the request is routed.

@@ -12,8 +12,7 @@ use kvd_types::{Command, Delete, Key, Set};
 
 use super::Format;
 use super::bounded::Bounds;
-use super::item::{Verb, owned};
-use kvd_types::LARGE_BYTES;
+use super::item::{Verb, shared_or_owned};
 
 /// A pull parser. Each method consumes what it reads, and returns `None` on unexpected input.
 trait Syntax<'b> {
@@ -46,11 +45,7 @@ pub(super) fn decode<'b>(
     shared: Option<&Bytes>,
     bounds: Bounds,
 ) -> Option<(Command<'b>, &'static str)> {
-    let value_of = |value| match (value, shared) {
-        // Large values must be copied: the store retains their buffer, which would keep the entire body in memory.
-        (Cow::<[u8]>::Borrowed(value), Some(shared)) if value.len() < LARGE_BYTES => shared.slice_ref(value),
-        (value, _) => owned(value),
-    };
+    let value_of = |value| shared_or_owned(value, shared);
 
     match format {
         _ if verb == Verb::Transact => None,
