@@ -450,7 +450,10 @@ fn transaction_keeps_neither_copies_of_short_values_nor_its_parse_buffer() {
                 assert_eq!(decoded, sent);
                 assert!(decoded.commands.capacity() < 2 * sets.len());
 
-                let is_in_body = |command: &Command<'_>| matches!(command, Command::Set(set) if body.as_ptr_range().contains(&set.value.as_ptr()));
+                let is_in_body = |command: &Command<'_>| match command {
+                    Command::Set(set) => body.as_ptr_range().contains(&set.value.as_ptr()),
+                    other => panic!("expected a set, found {other:?}"),
+                };
                 decoded.commands[1..].iter().map(is_in_body).collect::<Vec<_>>()
             };
 
