@@ -17,6 +17,11 @@ KNOWN = [
         " in [b'barbar'",
         ["test_get_from_given_cache", "test_hash_get_from_given_cache"],
     ),
+    (
+        "a key can stay readable for about 5 ms after its expiry time",
+        "assert 'value' is None",
+        ["test_check_and_set_with_int_ttl"],
+    ),
 ]
 
 
@@ -153,7 +158,8 @@ def kombu():
 def rq():
     # The tests start `rq` as a program.
     environment = {"PATH": f"{program('libraries-python').parent}:{os.environ['PATH']}"}
-    workers = ["tests/test_worker.py", "tests/test_worker_pool.py", "tests/test_spawn_worker.py"]
+    # The pool's tests are last. If one of them fails, it leaves a worker that takes the jobs of later tests.
+    workers = ["tests/test_worker.py", "tests/test_spawn_worker.py", "tests/test_worker_pool.py"]
     yield pytest("rq", "workers", *workers, launcher=PYTEST_WITHOUT_WAITING, environment=environment)
     yield pytest("rq", "queues", "tests", *(f"--ignore={file}" for file in workers), environment=environment)
 
