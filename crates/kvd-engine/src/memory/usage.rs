@@ -21,6 +21,10 @@ pub(crate) const EDIT_BYTES_PER_STEP: usize = 1 << 10;
 /// able to restart, although its index size depends on insertion order. Writes are then rejected until memory is freed.
 const LOADING_SHARE: u64 = 8;
 
+/// A flush copies the small commits that are queued for the journal. The process has memory for a copy of this size beyond the
+/// limit, and the rest of the copy counts towards the limit.
+const UNCOUNTED_COPY_BYTES: u64 = 2 << 20;
+
 /// The overhead of a record with a short key and value, in bytes.
 pub(crate) const RECORD_HEADER_BYTES_MIN: u64 = 10;
 
@@ -85,7 +89,7 @@ pub(crate) struct Memory {
     pub(crate) held: u64,
     /// Unlinked objects that are waiting to be reclaimed.
     pub(crate) retired: u64,
-    /// Commits that are queued for the journal.
+    /// Commits that are queued for the journal, and the copy that a flush makes of a long queue.
     pub(crate) queue: u64,
     /// Memory that eviction cannot free, including `queue`.
     pub(crate) fixed: u64,
@@ -99,7 +103,7 @@ impl Memory {
         let retired = store.collector.retired_bytes();
         let watched = store.changes.bytes();
         let keys = store.sequencer.used_bytes() + store.sequencer.node_bytes() + store.index_bytes(&guard);
-        let queue = store.sequencer.queue_bytes();
+        let queue = queue_bytes(store);
         let fixed = queue + store.buffers.limited_bytes() + watched + store.transactions_bytes();
         // The frequency sketch is not part of `fixed`, because it shrinks with the number of keys.
         let used = keys + store.eviction.bytes() + held + retired + fixed;
@@ -126,6 +130,15 @@ impl Memory {
     pub(crate) fn permanent_bytes(&self) -> u64 {
         self.fixed - self.queue
     }
+}
+
+/// Returns the memory that the queued commits need until they have been flushed.
+#[inline]
+fn queue_bytes(store: &EngineState) -> u64 {
+    let bytes = store.sequencer.queue_bytes();
+    let is_copy_counted =
+        bytes > UNCOUNTED_COPY_BYTES && store.durable.get().is_some_and(|journal| !journal.is_member());
+    if is_copy_counted { 2 * bytes - UNCOUNTED_COPY_BYTES } else { bytes }
 }
 
 /// Returns whether old versions outlast the commits that replace them, because of the history or a reader.

@@ -18,6 +18,7 @@ mod load;
 mod member;
 mod model;
 mod past;
+mod queue_memory;
 mod read_your_writes;
 mod start;
 mod watch_backlog;
