@@ -40,12 +40,20 @@ SORTED_SETS: Contents = {
     key(name): [f"zadd @{name} [# {name}:{batch:03}:{'m' * 26}#]10000" for batch in range(42)] for name in ("one", "two")
 }
 
+# The bound covers exports of values up to an eighth of `memory.max`. The string follows a collection.
+LONG_VALUES: Contents = {
+    key("string-0"): ["rpush @string-0 v"],
+    key("string-1"): ["set @string-1 VALUEVALUEVALUEVALUE"],
+    key("list"): ["rpush @list v", "rpush @list VALUEVALUEVALUEVALUE"],
+}
+
 
 class Dataset(Enum):
     """The contents of a store, and the share of `memory.max` up to which other keys fill it."""
 
     COMMON = (COMMON, 0.9)
     SORTED_SETS = (SORTED_SETS, 0.9)
+    LONG_VALUES = (LONG_VALUES, 0.9)
     EMPTY = (Contents(), 0.0)
 
     def __init__(self, contents: Contents, fullness: float) -> None:

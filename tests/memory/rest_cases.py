@@ -8,6 +8,7 @@ from typing import Unpack
 from urllib.parse import quote
 
 from .case import TRANSACTION_ID, Case, Options, rest
+from .datasets import Dataset
 from .templates import MACROS, expand, key
 
 # This is the default limit for the items of a batch, and for the members in one request.
@@ -160,6 +161,8 @@ STREAMS = [
     *route("all", "GET /v1/export", clients=8),
     *route("many", "GET /v1/export?prefix=w", clients=100),
     *route("control", "GET /v1/export?prefix=control"),
+    *route("long-string", "GET /v1/export?prefix=string", clients=16, dataset=Dataset.LONG_VALUES),
+    *route("long-member", "GET /v1/export?prefix=list", clients=16, dataset=Dataset.LONG_VALUES),
     *route("sorted", "GET /v1/export?prefix=w&sort=key", headers={"Accept": "application/cbor-seq"}),
     *route("value", "POST /v1/import", lambda: export_file(items(VALUE, 1)), NDJSON),
     *route("control", "POST /v1/import", lambda: export_file(items(CONTROL, 1)), NDJSON),

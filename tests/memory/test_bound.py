@@ -32,7 +32,8 @@ ASSURED_BYTES = 24 * MIB + MEMORY_MAX // 64
 SAMPLE = {
     Topology.STANDALONE: {
         Behaviour.READ: (
-            "many-lranges many-sets open-transactions escaped-mget escaped-redis get-watch-paged one-zunionstore one-mset"
+            "many-lranges many-sets open-transactions escaped-mget escaped-redis get-watch-paged one-zunionstore one-mset "
+            "get-export-long-member"
         ),
         Behaviour.NO_READ: "many-lranges many-gets escaped-mget escaped-redis subscribe-messages",
         Behaviour.PARTIAL: "many-sets exec-values post-mset-value",

@@ -6,7 +6,7 @@ use kvd_types::{Database, Databases, Epoch, Error, Key, Now, PageItem, Revision,
 
 use super::body::{Format, encode_begin_record, encode_end_record, encode_item};
 use super::caching::NO_STORE;
-use super::collections::Lines;
+use super::collections::{Lines, NextWork, PAGE_BYTES};
 use super::database::Selection;
 use super::negotiate;
 use super::problem::Problem;
@@ -85,39 +85,75 @@ impl<'a> Export<'a> {
 #[derive(Debug)]
 pub struct KeyRecords {
     format: Format,
-    string: Option<Vec<u8>>,
+    now: Now,
+    /// The string, until its record has been encoded.
+    string: Option<PageItem>,
     lines: Option<Box<Lines>>,
 }
 
 impl KeyRecords {
-    pub fn is_collection(&self) -> bool {
-        self.lines.is_some()
-    }
-
-    /// Estimates the memory for encoding a key's next record. JSON uses base64 for a value that escapes would make longer.
-    pub fn memory_bytes(item: &PageItem) -> usize {
-        let value_bytes = item.entry.string_len().unwrap_or(0);
-        2 * (item.key.len() + value_bytes + value_bytes / 3)
-    }
-
     /// `now` is used to convert the key's expiry to wall-clock time, and to omit expired fields.
-    pub fn new(format: Format, PageItem { key, mut entry }: PageItem, now: Now) -> KeyRecords {
-        entry.join_pages();
-        let Some(collection) = entry.collection.take() else {
-            return KeyRecords { format, string: Some(encode_item(format, key, entry, now)), lines: None };
+    pub fn new(format: Format, mut item: PageItem, now: Now) -> KeyRecords {
+        let is_string = item.entry.string_len().is_some();
+        let Some(collection) = item.entry.collection.take_if(|_| !is_string) else {
+            return KeyRecords { format, now, string: Some(item), lines: None };
         };
 
-        let ttl = entry.expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
-        KeyRecords { format, string: None, lines: Some(Box::new(Lines::new(key, collection, ttl, now.wall_ms()))) }
+        let ttl = item.entry.expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
+        let lines = Lines::new(item.key, collection, ttl, now.wall_ms());
+        KeyRecords { format, now, string: None, lines: Some(Box::new(lines)) }
     }
+
+    /// Copies the members of the next record, as far as `bytes_max` allows. Returns an estimate of the further memory that the
+    /// record needs, or `None` if there is no record. If the estimate exceeds `bytes_max`, reserve it and call this again.
+    ///
+    /// The first [`PAGE_BYTES`] of a collection's record do not count, because an export always has the memory for those.
+    pub fn prepare(&mut self, mut bytes_max: usize) -> Result<Option<usize>, Error> {
+        let Some(lines) = &mut self.lines else {
+            let string_bytes = |item: &PageItem| item.key.len() + item.entry.string_len().unwrap_or(0);
+            return Ok(self.string.as_ref().map(string_bytes).map(encoding_bytes));
+        };
+
+        loop {
+            let copied_bytes = match lines.next_work()? {
+                NextWork::Read { bytes } => bytes.saturating_sub(PAGE_BYTES),
+                NextWork::Line { bytes } => return Ok(Some(encoding_bytes(bytes.saturating_sub(PAGE_BYTES)))),
+                NextWork::End => return Ok(None),
+            };
+
+            // The estimate includes the encoding, so that an export does not wait for memory while it holds the copy.
+            let needed_bytes = copied_bytes + encoding_bytes(copied_bytes);
+            if needed_bytes > bytes_max {
+                return Ok(Some(needed_bytes));
+            }
+
+            bytes_max -= copied_bytes;
+            lines.read()?;
+        }
+    }
+
+    /// Returns the size of the members that have been copied for later records.
+    pub fn held_bytes(&self) -> usize {
+        self.lines.as_ref().map_or(0, |lines| lines.held_bytes())
+    }
+}
+
+/// Estimates the memory for encoding names and values of this size. JSON uses base64 for a value that escapes would make longer.
+fn encoding_bytes(bytes: usize) -> usize {
+    2 * (bytes + bytes / 3)
 }
 
 impl Iterator for KeyRecords {
     type Item = Result<Vec<u8>, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let Some(lines) = &mut self.lines else { return self.string.take().map(Ok) };
-        Some(lines.next()?.map(|line| line.encode(self.format)))
+        if let Some(lines) = &mut self.lines {
+            return Some(lines.next()?.map(|line| line.encode(self.format)));
+        }
+
+        let PageItem { key, mut entry } = self.string.take()?;
+        entry.join_pages();
+        Some(Ok(encode_item(self.format, key, entry, self.now)))
     }
 }
 

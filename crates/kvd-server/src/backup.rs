@@ -130,8 +130,9 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
         }
         Exporting::Merged(merged) => {
             send(replies, origin(merged.revisions.highest().0)).await;
-            let sent =
-                merged.stream(async |text| send(replies, Reply::Chunk(text)).await, || replies.is_closed()).await;
+            let sent = merged
+                .stream(&account, async |text| send(replies, Reply::Chunk(text)).await, || replies.is_closed())
+                .await;
             merged.close().await;
             sent
         }

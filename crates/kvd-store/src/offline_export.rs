@@ -7,7 +7,7 @@ use kvd_rest::body::Format;
 use kvd_rest::export::{Export, ExportEncoder};
 use kvd_types::Key;
 
-use crate::local::export::Exporter;
+use crate::local::export::{Continuation, Exporter};
 
 /// The approximate size of each write to the file.
 const WRITE_BYTES: usize = 1 << 20;
@@ -43,7 +43,7 @@ impl OfflineExport {
         });
 
         loop {
-            let (records, is_last) = exporter.records(WRITE_BYTES, &waiter.awaited())?;
+            let (records, continuation) = exporter.records(WRITE_BYTES, usize::MAX, &waiter.awaited())?;
             for (key, record) in records {
                 let starts_key = previous.as_ref() != Some(&key);
                 encoder.add(record, starts_key, &mut text);
@@ -53,7 +53,7 @@ impl OfflineExport {
 
             to.write_all(&std::mem::take(&mut text))?;
             progress(self.keys);
-            if is_last {
+            if matches!(continuation, Continuation::End) {
                 return Ok(());
             }
         }

@@ -1,6 +1,7 @@
 //! The lines that hold a collection in an export. The first line of a key replaces its value, and later lines add to it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_types::collections::Damaged;
@@ -38,10 +39,41 @@ pub enum StreamState {
     Pending { group: Bytes, consumer: Bytes, id: Id, delivered_at_ms: u64, delivery_count: u64 },
 }
 
+impl Line {
+    /// Returns the total length of the line's names and values.
+    fn bytes(&self) -> usize {
+        let member_bytes: usize = self.members.iter().map(Member::bytes).sum();
+        let state_bytes: usize = self.state.iter().map(StreamState::bytes).sum();
+        self.key.len() + member_bytes + state_bytes
+    }
+}
+
+impl StreamState {
+    /// Returns the total length of the record's names.
+    fn bytes(&self) -> usize {
+        match self {
+            StreamState::Header(_) => 0,
+            StreamState::Group { group, .. } => group.len(),
+            StreamState::Consumer { group, consumer, .. } | StreamState::Pending { group, consumer, .. } => {
+                group.len() + consumer.len()
+            }
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum LinePart {
     Member(Member),
     State(StreamState),
+}
+
+impl LinePart {
+    fn bytes(&self) -> usize {
+        match self {
+            LinePart::Member(member) => member.bytes(),
+            LinePart::State(record) => record.bytes(),
+        }
+    }
 }
 
 /// Divides the parts of a collection into lines of bounded size.
@@ -102,10 +134,25 @@ pub struct Lines {
     now_ms: u64,
     /// `None` after the last line.
     builder: Option<LineBuilder>,
+    /// The next line, once it is complete.
+    complete: Option<Line>,
     /// The parts that were read and are not in a line yet.
     parts: VecDeque<LinePart>,
     /// The reads that remain, with the next one last.
     steps: Vec<Step>,
+}
+
+/// What [`Lines`] does next, with the total length of the names and values that this involves.
+pub(crate) enum NextWork {
+    /// The next line is not complete, and needs a copy of further parts.
+    Read {
+        bytes: usize,
+    },
+    /// The next line is complete.
+    Line {
+        bytes: usize,
+    },
+    End,
 }
 
 #[derive(Debug)]
@@ -122,18 +169,72 @@ impl Lines {
         let kind = collection.kind();
         let steps =
             (kind == Kind::Stream).then_some(Step::Groups).into_iter().chain([Step::Members { rank: 0 }]).collect();
-        Lines { collection, now_ms, builder: Some(LineBuilder::new(key, kind, ttl)), parts: VecDeque::new(), steps }
+        let builder = Some(LineBuilder::new(key, kind, ttl));
+        Lines { collection, now_ms, builder, complete: None, parts: VecDeque::new(), steps }
     }
 
-    fn read(&mut self, step: Step) -> Result<(), Damaged> {
+    /// Returns the size of the parts that have been copied from the collection, and not returned yet.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let lines = self.builder.iter().map(|builder| &builder.line).chain(&self.complete);
+        let line_bytes: usize = lines.map(Line::bytes).sum();
+        let part_bytes: usize = self.parts.iter().map(LinePart::bytes).sum();
+        line_bytes + part_bytes
+    }
+
+    /// Returns the next work, so that the caller can reserve memory before it calls [`Lines::read`] or takes the line.
+    pub(crate) fn next_work(&mut self) -> Result<NextWork, Damaged> {
+        self.assemble();
+        Ok(match (&self.complete, self.steps.last()) {
+            (Some(line), _) => NextWork::Line { bytes: line.bytes() },
+            (None, Some(step)) => NextWork::Read { bytes: self.measure(step)? },
+            (None, None) => NextWork::End,
+        })
+    }
+
+    /// Adds the parts that have been read to the next line, until that line is complete.
+    fn assemble(&mut self) {
+        while self.complete.is_none()
+            && let Some(part) = self.parts.pop_front()
+        {
+            self.complete = self.builder.as_mut().and_then(|builder| builder.push(part));
+        }
+
+        if self.complete.is_none() && self.steps.is_empty() {
+            self.complete = self.builder.take().and_then(LineBuilder::finish);
+        }
+    }
+
+    /// Returns the size of the parts that `step` reads. For a small collection, it returns the size of the whole collection.
+    fn measure(&self, step: &Step) -> Result<usize, Damaged> {
+        let contents = &self.collection;
+        if contents.member_bytes() <= PAGE_BYTES {
+            return Ok(contents.member_bytes());
+        }
+
+        match step {
+            Step::Members { rank } => page::measure(contents, line_ranks(contents, *rank), self.now_ms, PAGE_BYTES),
+            Step::Groups => stream::groups(contents).map(|found| Ok(found?.0.len())).sum(),
+            Step::Consumers { group, skipped } => {
+                let consumers = stream::consumers(contents, group).skip(*skipped).take(LINE_PARTS);
+                consumers.map(|found| Ok(group.len() + found?.0.len())).sum()
+            }
+            Step::Pending { group, first } => {
+                let entries = stream::pending_entries(contents, group, None, *first, Id::MAX).take(LINE_PARTS);
+                entries.map(|found| Ok(group.len() + found?.consumer.len())).sum()
+            }
+        }
+    }
+
+    /// Copies the next parts from the collection, if any remain.
+    pub(crate) fn read(&mut self) -> Result<(), Damaged> {
+        let Some(step) = self.steps.pop() else { return Ok(()) };
         let contents = &self.collection;
         let parts = &mut self.parts;
         let steps = &mut self.steps;
 
         match step {
             Step::Members { rank } => {
-                let ranks = rank..contents.len().min(rank + LINE_PARTS);
-                let (members, rank) = page::read(contents, ranks, self.now_ms, PAGE_BYTES)?;
+                let (members, rank) = page::read(contents, line_ranks(contents, rank), self.now_ms, PAGE_BYTES)?;
                 parts.extend(members.into_iter().map(LinePart::Member));
                 steps.extend((rank < contents.len()).then_some(Step::Members { rank }));
             }
@@ -177,19 +278,22 @@ impl Lines {
     }
 }
 
+/// Returns the ranks of the most members that one line can have, starting at `rank`.
+fn line_ranks(collection: &Collection, rank: usize) -> Range<usize> {
+    rank..collection.len().min(rank + LINE_PARTS)
+}
+
 impl Iterator for Lines {
     type Item = Result<Line, Error>;
 
     fn next(&mut self) -> Option<Result<Line, Error>> {
         loop {
-            while let Some(part) = self.parts.pop_front() {
-                if let Some(line) = self.builder.as_mut()?.push(part) {
-                    return Some(Ok(line));
-                }
+            self.assemble();
+            if self.complete.is_some() || self.steps.is_empty() {
+                return self.complete.take().map(Ok);
             }
 
-            let Some(step) = self.steps.pop() else { return self.builder.take()?.finish().map(Ok) };
-            if let Err(damaged) = self.read(step) {
+            if let Err(damaged) = self.read() {
                 return Some(Err(damaged.into()));
             }
         }

@@ -14,6 +14,7 @@ pub(super) mod page;
 #[warn(missing_docs)]
 mod write;
 
+pub(crate) use line::NextWork;
 pub use line::{Line, LineBuilder, LinePart, Lines, StreamState};
 pub use member::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
 pub use page::PAGE_BYTES;

@@ -114,6 +114,45 @@ pub(crate) fn read(
     Ok((members, ranks.start + visited))
 }
 
+/// Returns the size of the names and values that [`read`] would copy, without copying them.
+pub(crate) fn measure(
+    contents: &Contents,
+    ranks: Range<usize>,
+    now_ms: u64,
+    bytes_max: usize,
+) -> Result<usize, Damaged> {
+    let mut bytes = 0;
+    // Returns whether the page has space for another member.
+    let mut add = |member_bytes: usize| {
+        bytes += member_bytes;
+        bytes < bytes_max
+    };
+
+    match contents.kind() {
+        Kind::Hash | Kind::Set => {
+            let size = |(name, value): (&[u8], &[u8])| {
+                if contents.field_has_expired(name, now_ms) { 0 } else { name.len() + value.len() }
+            };
+            let mut pairs = contents.members(ranks);
+            while pairs.next_pair().is_some_and(|pair| add(size(pair))) {}
+        }
+        Kind::SortedSet => {
+            let mut pairs = contents.by_score(ranks, Direction::Forward);
+            while pairs.next_pair().is_some_and(|(name, _)| add(name.len())) {}
+        }
+        Kind::List => {
+            let mut elements = contents.elements(ranks, Direction::Forward);
+            while elements.next().is_some_and(|value| add(value.len())) {}
+        }
+        Kind::Stream => {
+            let mut entries = stream::entries(contents, ranks, Direction::Forward);
+            while entries.next().transpose()?.is_some_and(|(_, fields)| add(fields.map(<[u8]>::len).sum())) {}
+        }
+        Kind::PagedString => return Err(Damaged("a string has no members")),
+    }
+    Ok(bytes)
+}
+
 /// Like [`read`], but returns the number of ranks that were read. A hash or a set ignores the direction.
 fn read_towards(
     contents: &Contents,

@@ -107,8 +107,9 @@ pub(super) async fn export(
                 charge.insist(MergedExport::MEMORY_BYTES).await;
                 charge.end_growth();
 
-                if let Err(error) =
-                    merged.stream(async |text| writer.write(text).await, || writer.is_disconnected()).await
+                if let Err(error) = merged
+                    .stream(&writer.account, async |text| writer.write(text).await, || writer.is_disconnected())
+                    .await
                 {
                     writer.abort(error).await;
                 }

@@ -21,7 +21,7 @@ use super::sizes::SMALL_BYTES;
 use crate::util::locked;
 
 /// The number of copies of a response while it is encoded.
-const RESPONSE_COPIES: usize = 2;
+pub(crate) const RESPONSE_COPIES: usize = 2;
 
 /// Intermediate results take their memory in steps of this size plus an eighth.
 const STEP_BYTES: usize = 256 << 10;

@@ -4,6 +4,7 @@
 //! The exported revision is retained for as long as memory allows. If it is discarded, the response ends without its
 //! final record. The export of a cache continues instead, and omits the keys that have changed, as if they had been evicted.
 
+use std::mem::take;
 use std::sync::Arc;
 
 use kvd_engine::{Awaited, Buffers, Engine, MemoryPolicy, SHARED_BYTES, View, Worker};
@@ -60,16 +61,45 @@ pub struct Exporter {
     /// The output encoder, or `None` before the first chunk is built.
     text: Option<ExportEncoder>,
     source: Source,
-    /// The key that is being exported, and its remaining records.
-    current: Option<(Key<'static>, KeyRecords)>,
-    /// The next item, if it is too large for the previous chunk.
-    postponed: Option<PageItem>,
+    current: Option<CurrentKey>,
+    /// The memory to reserve for the next record, if the previous chunk has ended before it because it is large. Otherwise 0.
+    large_record_bytes: usize,
     /// Whether the store had any collection when the export started.
     pub(crate) has_collections: bool,
     /// The size of the sort buffer.
     sorted_bytes: usize,
     /// The memory that the export uses in addition to the store.
     held: Counted,
+}
+
+/// The key that is being exported, and its remaining records.
+struct CurrentKey {
+    key: Key<'static>,
+    records: KeyRecords,
+    is_at_start: bool,
+}
+
+/// The result of asking for the next record.
+enum NextRecord {
+    Encoded {
+        record: Vec<u8>,
+        starts_key: bool,
+    },
+    /// The record needs this much memory, which is more than the caller has reserved.
+    Large {
+        bytes: usize,
+    },
+    End,
+}
+
+/// The result of [`Exporter::records`].
+pub(crate) enum Continuation {
+    More,
+    /// The next record needs a reservation of this size.
+    Large {
+        bytes: usize,
+    },
+    End,
 }
 
 /// The source of the next items.
@@ -128,7 +158,7 @@ impl Exporter {
             text: None,
             source,
             current: None,
-            postponed: None,
+            large_record_bytes: 0,
             has_collections,
             sorted_bytes,
             held,
@@ -139,19 +169,19 @@ impl Exporter {
     /// and what the exporter keeps.
     pub async fn next_chunk_for(self, account: &Arc<Account>) -> Result<(Chunk, Charge), StoreError> {
         let sorted_bytes = if matches!(self.source, Source::Sorted { .. }) { self.sorted_bytes } else { 0 };
-        let record_bytes = self.postponed.as_ref().map_or(0, KeyRecords::memory_bytes);
 
         // An export cannot skip a value, however large it is.
         let mut charge = account.charge_for_data();
-        charge.insist(WORKING_BYTES + sorted_bytes + record_bytes).await;
+        charge.insist(WORKING_BYTES + sorted_bytes + self.large_record_bytes).await;
         let chunk = blocking::run(move |awaited| self.next_chunk(&awaited)).await??;
 
-        charge.set(chunk.text.len() + chunk.rest.as_ref().map_or(0, Exporter::held_bytes));
+        let kept_bytes = chunk.rest.as_ref().map_or(0, |exporter| exporter.held_bytes() + exporter.copied_bytes());
+        charge.set(chunk.text.len() + kept_bytes);
         Ok((chunk, charge))
     }
 
-    /// Builds the next chunk, which ends before a large value unless it starts with it. This is slow, so call it on a blocking
-    /// thread.
+    /// Builds the next chunk, which ends before a large record unless the previous chunk has announced that record. A chunk can
+    /// therefore be empty. This is slow, so call it on a blocking thread.
     ///
     /// Fails if the exported revision was discarded, the index was reordered, or the caller stopped waiting.
     pub fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {
@@ -161,16 +191,16 @@ impl Exporter {
             |buffer: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.revision, self.has_collections, buffer);
         let mut text = self.text.take().unwrap_or_else(|| begin(&mut buffer));
 
-        let mut may_be_large = self.postponed.is_some();
-        while buffer.len() < CHUNK_BYTES {
-            if !std::mem::take(&mut may_be_large) && self.is_before_large_value(&mut worker, awaited)? {
-                break;
+        let mut reserved_bytes = take(&mut self.large_record_bytes);
+        while buffer.len() < CHUNK_BYTES && self.large_record_bytes == 0 {
+            match self.next_record(&mut worker, awaited, take(&mut reserved_bytes))? {
+                NextRecord::Encoded { record, starts_key } => text.add(record, starts_key, &mut buffer),
+                NextRecord::Large { bytes } => self.large_record_bytes = bytes,
+                NextRecord::End => {
+                    text.end(&mut buffer);
+                    return Ok(Chunk { text: buffer, rest: None });
+                }
             }
-            let Some((record, starts_key)) = self.next_record(&mut worker, awaited)? else {
-                text.end(&mut buffer);
-                return Ok(Chunk { text: buffer, rest: None });
-            };
-            text.add(record, starts_key, &mut buffer);
         }
 
         self.text = Some(text);
@@ -178,51 +208,62 @@ impl Exporter {
         Ok(Chunk { text: buffer, rest: Some(self) })
     }
 
-    /// Returns about `bytes_max` bytes of records with their keys, and whether they are the last. A node uses this to
-    /// merge the exports of partitions.
-    pub(crate) fn records(&mut self, bytes_max: usize, awaited: &Awaited) -> Result<(Vec<Keyed>, bool), Error> {
+    /// Returns about `bytes_max` bytes of records with their keys, and what follows them. Only the first record can be large, and
+    /// the caller has `reserved_bytes` for it. A node uses this to merge the exports of partitions.
+    pub(crate) fn records(
+        &mut self,
+        bytes_max: usize,
+        mut reserved_bytes: usize,
+        awaited: &Awaited,
+    ) -> Result<(Vec<Keyed>, Continuation), Error> {
         let mut worker = self.engine.worker();
         let mut records = Vec::new();
         let mut bytes = 0;
+        let mut continuation = Continuation::More;
 
-        while bytes < bytes_max {
-            let Some((record, _)) = self.next_record(&mut worker, awaited)? else { return Ok((records, true)) };
-            let key = self.current.as_ref().expect("a record belongs to the current key").0.clone();
-            bytes += bytes_of(&key) + record.len();
-            records.push((key, record));
+        while bytes < bytes_max && matches!(continuation, Continuation::More) {
+            match self.next_record(&mut worker, awaited, take(&mut reserved_bytes))? {
+                NextRecord::Encoded { record, .. } => {
+                    let key = self.current.as_ref().expect("a record belongs to the current key").key.clone();
+                    bytes += bytes_of(&key) + record.len();
+                    records.push((key, record));
+                }
+                NextRecord::Large { bytes } => continuation = Continuation::Large { bytes },
+                NextRecord::End => continuation = Continuation::End,
+            }
         }
 
         self.held.set(self.held_bytes());
-        Ok((records, false))
+        Ok((records, continuation))
     }
 
-    /// Returns whether the next record needs more memory than a chunk usually does.
-    fn is_before_large_value(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<bool, Error> {
-        if self.current.as_ref().is_some_and(|(_, records)| records.is_collection()) {
-            return Ok(false);
-        }
-        self.postponed = self.next(worker, awaited)?;
-        Ok(self.postponed.as_ref().is_some_and(|item| KeyRecords::memory_bytes(item) > CHUNK_BYTES))
-    }
-
-    /// Returns the next record, and whether it is the first record of its key.
-    fn next_record(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<(Vec<u8>, bool)>, Error> {
-        let mut starts_key = false;
+    /// Encodes the next record, unless it needs more memory than `reserved_bytes` and than a chunk usually does.
+    fn next_record(
+        &mut self,
+        worker: &mut Worker,
+        awaited: &Awaited,
+        reserved_bytes: usize,
+    ) -> Result<NextRecord, Error> {
+        let bytes_max = reserved_bytes.max(CHUNK_BYTES);
         loop {
-            if let Some(record) = self.current.as_mut().and_then(|(_, records)| records.next()) {
-                return Ok(Some((record?, starts_key)));
+            if let Some(current) = &mut self.current
+                && let Some(bytes) = current.records.prepare(bytes_max)?
+            {
+                if bytes > bytes_max {
+                    return Ok(NextRecord::Large { bytes });
+                }
+                let record = current.records.next().expect("a prepared record exists")?;
+                return Ok(NextRecord::Encoded { record, starts_key: take(&mut current.is_at_start) });
             }
-            let Some(item) = self.next(worker, awaited)? else { return Ok(None) };
-            self.current = Some((item.key.clone(), KeyRecords::new(self.export.format, item, self.engine.now())));
-            starts_key = true;
+
+            let Some(item) = self.next(worker, awaited)? else { return Ok(NextRecord::End) };
+            let key = item.key.clone();
+            let records = KeyRecords::new(self.export.format, item, self.engine.now());
+            self.current = Some(CurrentKey { key, records, is_at_start: true });
         }
     }
 
     fn next(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
-        if let Some(item) = self.postponed.take() {
-            return Ok(Some(item));
-        }
-
         loop {
             match self.next_in_database(worker, awaited) {
                 Ok(Some(item)) if self.is_omitted(&item) => continue,
@@ -362,7 +403,13 @@ impl Exporter {
         }
     }
 
-    /// Returns the memory held between two chunks, excluding data shared with the store.
+    /// Returns the size of the members that have been copied for the next records. They do not count towards `memory.max`,
+    /// because one large member would then make a full store refuse writes.
+    fn copied_bytes(&self) -> usize {
+        self.current.as_ref().map_or(0, |current| current.records.held_bytes())
+    }
+
+    /// Returns the memory of the keys and values that are held between two chunks, excluding data shared with the store.
     fn held_bytes(&self) -> usize {
         match &self.source {
             Source::Index { page, .. } => page.as_slice().iter().map(item_bytes).sum(),

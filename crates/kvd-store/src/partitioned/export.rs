@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvd_rest::body::Format;
@@ -20,6 +21,7 @@ use super::codec::WireId;
 use super::records::{KeepAlive, OpenExport, Record, Records};
 use super::router::Partitioned;
 use super::rpc::WirePrincipal;
+use crate::budget::account::Account;
 use crate::context::Context;
 use crate::error::StoreError;
 
@@ -86,8 +88,13 @@ impl MergedExport {
     }
 
     /// Passes the export file to `send` in pieces, and keeps the partitions' exports alive meanwhile. Stops early once
-    /// `is_cancelled` returns true. Call [`MergedExport::close`] afterwards.
-    pub async fn stream(&self, send: impl AsyncFn(Vec<u8>), is_cancelled: impl Fn() -> bool) -> Result<(), StoreError> {
+    /// `is_cancelled` returns true. Large records are charged to `account`. Call [`MergedExport::close`] afterwards.
+    pub async fn stream(
+        &self,
+        account: &Arc<Account>,
+        send: impl AsyncFn(Vec<u8>),
+        is_cancelled: impl Fn() -> bool,
+    ) -> Result<(), StoreError> {
         let keeping_alive = async {
             let period = self.store.node.config.limits.transaction_idle_timeout / 3;
             let mut ticks = interval_at(Instant::now() + period, period);
@@ -98,7 +105,7 @@ impl MergedExport {
         };
 
         tokio::select! {
-            written = self.write(send, is_cancelled) => written,
+            written = self.write(account, send, is_cancelled) => written,
             never = keeping_alive => never,
         }
     }
@@ -132,7 +139,12 @@ impl MergedExport {
         failure.map_or(Ok((revisions, used)), Err)
     }
 
-    async fn write(&self, send: impl AsyncFn(Vec<u8>), is_cancelled: impl Fn() -> bool) -> Result<(), StoreError> {
+    async fn write(
+        &self,
+        account: &Arc<Account>,
+        send: impl AsyncFn(Vec<u8>),
+        is_cancelled: impl Fn() -> bool,
+    ) -> Result<(), StoreError> {
         let export = &self.export;
         let revision = self.revisions.highest();
         let mut buffer = Vec::new();
@@ -142,7 +154,7 @@ impl MergedExport {
 
         for merged in partitions.chunks(if export.sorted { partitions.len() } else { 1 }) {
             let bytes = RECORDS_BYTES / merged.len();
-            let firsts = join_all(merged.iter().map(|partition| self.next(*partition, bytes))).await;
+            let firsts = join_all(merged.iter().map(|partition| self.next(account, *partition, bytes))).await;
             let mut sources = firsts.into_iter().collect::<Result<Vec<_>, _>>()?;
 
             // A min-heap with the next record of each partition.
@@ -161,7 +173,7 @@ impl MergedExport {
                     return Ok(());
                 }
                 if sources[at].len() == 0 {
-                    sources[at] = self.next(merged[at], bytes).await?;
+                    sources[at] = self.next(account, merged[at], bytes).await?;
                 }
                 heads.extend(sources[at].next().map(|record| Reverse((record, at))));
             }
@@ -173,9 +185,24 @@ impl MergedExport {
     }
 
     /// Fetches the next records of a partition. Returns none once the partition is exhausted.
-    async fn next(&self, partition: u16, bytes: usize) -> Result<std::vec::IntoIter<Record>, StoreError> {
+    async fn next(
+        &self,
+        account: &Arc<Account>,
+        partition: u16,
+        bytes: usize,
+    ) -> Result<std::vec::IntoIter<Record>, StoreError> {
         let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
-        let (records, is_last) = self.store.call(partition, &Records(id, bytes)).await?;
+        let fetch = async || self.store.call(partition, &Records(id, bytes)).await;
+        let (records, is_last) = match account.bounded(fetch).await {
+            Ok((fetched, _claims)) => fetched?,
+            Err(no_room) => {
+                // An export cannot skip a value, however large it is.
+                let mut charge = account.charge_for_data();
+                charge.insist(no_room.needed_bytes).await;
+                fetch().await?
+            }
+        };
+
         if is_last {
             self.open.borrow_mut().remove(&partition);
         }

@@ -16,9 +16,10 @@ use super::router::{Handler, Target};
 use super::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 use crate::auth::authorize::Owner;
 use crate::blocking;
+use crate::budget::claims;
 use crate::context::Receipt;
 use crate::error::StoreError;
-use crate::local::export::Exporter;
+use crate::local::export::{Continuation, Exporter, Keyed};
 use crate::local::storage::Storage;
 use crate::local::transactions::TransactionKey;
 
@@ -129,26 +130,50 @@ impl Rpc for Records {
     type Response = RpcResult<(Vec<Record>, bool)>;
 
     fn repetition(&self) -> Repetition {
-        Repetition::Never
+        Repetition::IfNoMemory
     }
 }
 
 impl Handler for Records {
     async fn run(&self, at: &Target<'_>) -> Option<Self::Response> {
-        let lease = at.storage().transactions.lease(subtransaction_key(self.0), &[]);
+        let mut reserved_bytes = 0;
+        let response = loop {
+            match self.read(at, reserved_bytes).await {
+                // A response without records would end the export, so claim the memory for the large one.
+                Ok((records, Continuation::Large { bytes })) if records.is_empty() => {
+                    if !claims::claim(bytes.div_ceil(claims::RESPONSE_COPIES)) {
+                        break Err(StoreError::NoResponseMemory);
+                    }
+                    reserved_bytes = bytes;
+                }
+                Ok((records, continuation)) => {
+                    let records = records.into_iter().map(|(key, record)| (WireKey(key), record.into())).collect();
+                    break Ok((records, matches!(continuation, Continuation::End)));
+                }
+                Err(error) => break Err(error),
+            }
+        };
+        at.unless_moved(response)
+    }
+}
+
+impl Records {
+    /// Reads the next records on a blocking thread. See [`Exporter::records`].
+    async fn read(&self, at: &Target<'_>, reserved_bytes: usize) -> Result<(Vec<Keyed>, Continuation), StoreError> {
+        let mut lease = at.storage().transactions.lease(subtransaction_key(self.0), &[])?;
         let bytes_max = self.1;
+
         let reading = blocking::run(move |awaited| {
-            let mut lease = lease?;
-            let read = lease.exporter().as_mut().ok_or(StoreError::TransactionEnded)?.records(bytes_max, &awaited);
+            let exporter = lease.exporter().as_mut().ok_or(StoreError::TransactionEnded)?;
+            let read = exporter.records(bytes_max, reserved_bytes, &awaited);
+
             // Close the export after an error too, because continuing would skip records.
-            if !matches!(read, Ok((_, false))) {
+            if matches!(read, Ok((_, Continuation::End)) | Err(_)) {
                 lease.end();
             }
-
-            let (records, is_last) = read?;
-            Ok((records.into_iter().map(|(key, record)| (WireKey(key), record.into())).collect(), is_last))
+            Ok(read?)
         });
-        at.unless_moved(reading.await.flatten())
+        reading.await?
     }
 }
 

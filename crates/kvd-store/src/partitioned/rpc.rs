@@ -132,7 +132,7 @@ pub enum Repetition {
     Harmless,
     /// It changes nothing and may have a large response. It also runs again if there was no memory for that response.
     Read,
-    /// It is a write that first reserves memory for its response. It runs again only if that fails, which changes nothing.
+    /// It has an effect, but first reserves memory for its response. It runs again only if that fails, which changes nothing.
     IfNoMemory,
     Never,
 }
