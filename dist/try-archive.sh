@@ -56,6 +56,7 @@ read -r _ <"$root/ready" || fail "kvd failed to start: $(cat "$root/log")"
 for name in file.example dns.example; do
     chroot "$root" /bin/kvcli --url "http://$name:7480" ping || fail "kvcli could not connect to $name"
 done
+bash dist/main-job.sh chroot "$root" /bin/kvcli --url http://127.0.0.1:7480
 
 # A static program crashes if it loads an NSS module that was built for another version of glibc.
 install -m 755 -t "$debian/usr/local/bin" "$root/bin/kvd" "$root/bin/kvcli"

@@ -20,7 +20,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 touch "$work/log"
 cp "$1" "$work/kvd.deb"
-cp dist/churn.sh "$work"
+cp dist/churn.sh dist/main-job.sh "$work"
 # Simulate the next release by changing this package's version number.
 dpkg-deb --raw-extract "$1" "$work/next"
 sed -i 's/^Version: .*/&+next/' "$work/next/DEBIAN/control"
@@ -33,6 +33,7 @@ dpkg --install /try/kvd.deb
 systemctl is-enabled kvd
 pid=$(systemctl show --property MainPID --value kvd)
 [ "$(stat -c %U "/proc/$pid")" = kvd ]
+bash /try/main-job.sh kvcli
 kvcli set greeting=hello
 
 # Deletes and expiry must not abort the server, even under a copy of the unit that hides /proc/sys.

@@ -3,7 +3,7 @@
 # git dependency.
 set -euo pipefail
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
 url=file://$PWD
 export CARGO_TARGET_DIR=$work/target
 
@@ -30,6 +30,9 @@ cargo check --manifest-path "$work/program/Cargo.toml"
 
 # Follow the README, but use the faster build profile.
 cargo install --locked --profile quick --root "$work/installed" --git "$url" kvd kvcli
-"$work/installed/bin/kvd" --version
-"$work/installed/bin/kvcli" --version
+
+mkfifo "$work/ready"
+"$work/installed/bin/kvd" serve --data-dir "$work/data" --listen 127.0.0.1:0 --resp off >"$work/ready" &
+read -r ready <"$work/ready"
+bash dist/main-job.sh "$work/installed/bin/kvcli" --url "$(grep -oE 'http://[0-9.:]+' <<<"$ready" | head -n 1)"
 echo 'kvd can be installed, packaged and used as a dependency from its repository'
