@@ -47,7 +47,7 @@ pub enum Action<'r> {
         channel: &'r [u8],
         message: Bytes,
     },
-    /// CLIENT NO-EVICT, which has no effect because kvd never evicts connections.
+    /// CLIENT NO-EVICT, which has no effect because the memory bound exempts no client.
     ClientNoEvict,
     ClientReply(ReplyMode),
     /// CLIENT UNBLOCK, with the client ID.

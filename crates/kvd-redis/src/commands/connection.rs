@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id...]" "Describes the connected clients, one per line."
         Plan(client_list);
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.0.0" "O(1)"
-        "ON|OFF" "Has no effect, because kvd never evicts connections." Plan(client_no_evict);
+        "ON|OFF" "Has no effect. Any stalled or idle client that holds memory can be closed." Plan(client_no_evict);
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Connection "3.2.0" "O(1)"
         "ON|OFF|SKIP" "Turns replies on or off, or skips the next reply." Plan(client_reply);
     "client|setinfo" 4 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.2.0" "O(1)"
