@@ -44,7 +44,9 @@ SORTED_SETS: Contents = {
 LONG_VALUES: Contents = {
     key("string-0"): ["rpush @string-0 v"],
     key("string-1"): ["set @string-1 VALUEVALUEVALUEVALUE"],
-    key("list"): ["rpush @list v", "rpush @list VALUEVALUEVALUEVALUE"],
+    key("list"): ["rpush @list [#]1000", "rpush @list VALUEVALUEVALUEVALUE"],
+    # These keys have no hash tag, so a sorted export merges them from several partitions.
+    **{f"merged-{number}": [f"set merged-{number} VALUEVALUEVALUE"] for number in range(6)},
 }
 
 

@@ -162,6 +162,7 @@ STREAMS = [
     *route("many", "GET /v1/export?prefix=w", clients=100),
     *route("control", "GET /v1/export?prefix=control"),
     *route("long-string", "GET /v1/export?prefix=string", clients=16, dataset=Dataset.LONG_VALUES),
+    *route("long-merged", "GET /v1/export?prefix=merged&sort=key", clients=4, dataset=Dataset.LONG_VALUES),
     *route("long-member", "GET /v1/export?prefix=list", clients=16, dataset=Dataset.LONG_VALUES),
     *route("sorted", "GET /v1/export?prefix=w&sort=key", headers={"Accept": "application/cbor-seq"}),
     *route("value", "POST /v1/import", lambda: export_file(items(VALUE, 1)), NDJSON),

@@ -108,7 +108,7 @@ impl KeyRecords {
     /// record needs, or `None` if there is no record. If the estimate exceeds `bytes_max`, reserve it and call this again.
     ///
     /// The first [`PAGE_BYTES`] of a collection's record do not count, because an export always has the memory for those.
-    pub fn prepare(&mut self, mut bytes_max: usize) -> Result<Option<usize>, Error> {
+    pub fn prepare(&mut self, bytes_max: usize) -> Result<Option<usize>, Error> {
         let Some(lines) = &mut self.lines else {
             let string_bytes = |item: &PageItem| item.key.len() + item.entry.string_len().unwrap_or(0);
             return Ok(self.string.as_ref().map(string_bytes).map(encoding_bytes));
@@ -126,8 +126,6 @@ impl KeyRecords {
             if needed_bytes > bytes_max {
                 return Ok(Some(needed_bytes));
             }
-
-            bytes_max -= copied_bytes;
             lines.read()?;
         }
     }

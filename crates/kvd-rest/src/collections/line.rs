@@ -100,25 +100,29 @@ impl LineBuilder {
 
     /// Adds a part. If the part starts a new line, returns the previous line.
     pub fn push(&mut self, part: LinePart) -> Option<Line> {
+        let full = self.take_if_full();
+        match part {
+            LinePart::Member(member) => {
+                self.bytes += member.bytes();
+                self.line.members.push(member);
+            }
+            LinePart::State(record) => self.line.state.push(record),
+        }
+        full
+    }
+
+    /// Returns the current line if it is full. Another part must follow.
+    fn take_if_full(&mut self) -> Option<Line> {
         let line = &mut self.line;
         let is_full = line.members.len() + line.state.len() >= LINE_PARTS || self.bytes >= PAGE_BYTES;
-        let full = is_full.then(|| {
+        is_full.then(|| {
             let members = std::mem::take(&mut line.members);
             let state = std::mem::take(&mut line.state);
             let full = Line { members, state, has_more: true, ..line.clone() };
             line.part += 1;
             self.bytes = 0;
             full
-        });
-
-        match part {
-            LinePart::Member(member) => {
-                self.bytes += member.bytes();
-                line.members.push(member);
-            }
-            LinePart::State(record) => line.state.push(record),
-        }
-        full
+        })
     }
 
     /// Returns the last line, or `None` if no part was added.
@@ -184,10 +188,20 @@ impl Lines {
     /// Returns the next work, so that the caller can reserve memory before it calls [`Lines::read`] or takes the line.
     pub(crate) fn next_work(&mut self) -> Result<NextWork, Damaged> {
         self.assemble();
-        Ok(match (&self.complete, self.steps.last()) {
-            (Some(line), _) => NextWork::Line { bytes: line.bytes() },
-            (None, Some(step)) => NextWork::Read { bytes: self.measure(step)? },
-            (None, None) => NextWork::End,
+        if let Some(line) = &self.complete {
+            return Ok(NextWork::Line { bytes: line.bytes() });
+        }
+        let Some(step) = self.steps.last() else { return Ok(NextWork::End) };
+        let read_bytes = self.measure(step)?;
+
+        // A large read proves that another line follows. A full line therefore need not wait for the copy, which would then be
+        // kept while that line is sent.
+        if read_bytes > PAGE_BYTES {
+            self.complete = self.builder.as_mut().and_then(LineBuilder::take_if_full);
+        }
+        Ok(match &self.complete {
+            Some(line) => NextWork::Line { bytes: line.bytes() },
+            None => NextWork::Read { bytes: read_bytes },
         })
     }
 

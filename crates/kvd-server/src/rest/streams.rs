@@ -104,7 +104,7 @@ pub(super) async fn export(
             let (body, writer) = channel_body::channel(timer, streaming());
             tokio::task::spawn_local(async move {
                 let mut charge = writer.account.charge_for_data();
-                charge.insist(MergedExport::MEMORY_BYTES).await;
+                merged.keep_alive_during(charge.insist(MergedExport::MEMORY_BYTES)).await;
                 charge.end_growth();
 
                 if let Err(error) = merged

@@ -95,8 +95,9 @@ enum NextRecord {
 /// The result of [`Exporter::records`].
 pub(crate) enum Continuation {
     More,
-    /// The next record needs a reservation of this size.
+    /// The next record belongs to this key, and needs a reservation of this size.
     Large {
+        key: Key<'static>,
         bytes: usize,
     },
     End,
@@ -224,17 +225,21 @@ impl Exporter {
         while bytes < bytes_max && matches!(continuation, Continuation::More) {
             match self.next_record(&mut worker, awaited, take(&mut reserved_bytes))? {
                 NextRecord::Encoded { record, .. } => {
-                    let key = self.current.as_ref().expect("a record belongs to the current key").key.clone();
+                    let key = self.current_key();
                     bytes += bytes_of(&key) + record.len();
                     records.push((key, record));
                 }
-                NextRecord::Large { bytes } => continuation = Continuation::Large { bytes },
+                NextRecord::Large { bytes } => continuation = Continuation::Large { key: self.current_key(), bytes },
                 NextRecord::End => continuation = Continuation::End,
             }
         }
 
         self.held.set(self.held_bytes());
         Ok((records, continuation))
+    }
+
+    fn current_key(&self) -> Key<'static> {
+        self.current.as_ref().expect("a record belongs to the current key").key.clone()
     }
 
     /// Encodes the next record, unless it needs more memory than `reserved_bytes` and than a chunk usually does.

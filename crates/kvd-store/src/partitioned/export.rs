@@ -31,6 +31,9 @@ const RECORDS_BYTES: usize = 2 << 20;
 /// The buffer size in bytes at which output is sent to the client.
 const FRAME_BYTES: usize = 256 << 10;
 
+/// The records of one response that have not been merged yet.
+type Fetched = std::vec::IntoIter<Record>;
+
 /// An export of several partitions.
 pub struct MergedExport {
     export: Export<'static>,
@@ -95,6 +98,11 @@ impl MergedExport {
         send: impl AsyncFn(Vec<u8>),
         is_cancelled: impl Fn() -> bool,
     ) -> Result<(), StoreError> {
+        self.keep_alive_during(self.write(account, send, is_cancelled)).await
+    }
+
+    /// Runs `work`, and keeps the partitions' exports from timing out meanwhile.
+    pub async fn keep_alive_during<T>(&self, work: impl Future<Output = T>) -> T {
         let keeping_alive = async {
             let period = self.store.node.config.limits.transaction_idle_timeout / 3;
             let mut ticks = interval_at(Instant::now() + period, period);
@@ -105,7 +113,7 @@ impl MergedExport {
         };
 
         tokio::select! {
-            written = self.write(account, send, is_cancelled) => written,
+            result = work => result,
             never = keeping_alive => never,
         }
     }
@@ -154,13 +162,20 @@ impl MergedExport {
 
         for merged in partitions.chunks(if export.sorted { partitions.len() } else { 1 }) {
             let bytes = RECORDS_BYTES / merged.len();
-            let firsts = join_all(merged.iter().map(|partition| self.next(account, *partition, bytes))).await;
+            let firsts = join_all(merged.iter().map(|partition| self.fetch(*partition, bytes, true))).await;
             let mut sources = firsts.into_iter().collect::<Result<Vec<_>, _>>()?;
 
             // A min-heap with the next record of each partition.
             let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
             let mut heads: BinaryHeap<Reverse<(Record, usize)>> = heads.collect();
             while let Some(Reverse(((key, record), at))) = heads.pop() {
+                // A large record is fetched only when its turn has come, so that a merge does not hold one for each partition.
+                if record.is_empty() {
+                    sources[at] = self.fetch_large(account, merged[at]).await?;
+                    heads.extend(sources[at].next().map(|record| Reverse((record, at))));
+                    continue;
+                }
+
                 encoder.add(record.into(), last_key.as_ref() != Some(&key), &mut buffer);
                 last_key = Some(key);
                 if buffer.len() >= FRAME_BYTES {
@@ -173,7 +188,7 @@ impl MergedExport {
                     return Ok(());
                 }
                 if sources[at].len() == 0 {
-                    sources[at] = self.next(account, merged[at], bytes).await?;
+                    sources[at] = self.fetch(merged[at], bytes, true).await?;
                 }
                 heads.extend(sources[at].next().map(|record| Reverse((record, at))));
             }
@@ -184,29 +199,31 @@ impl MergedExport {
         Ok(())
     }
 
-    /// Fetches the next records of a partition. Returns none once the partition is exhausted.
-    async fn next(
-        &self,
-        account: &Arc<Account>,
-        partition: u16,
-        bytes: usize,
-    ) -> Result<std::vec::IntoIter<Record>, StoreError> {
+    /// Fetches the next records of a partition, and returns none once the partition is exhausted. With `defers_large`, the last
+    /// record can be empty, which announces a large record of its key.
+    async fn fetch(&self, partition: u16, bytes_max: usize, defers_large: bool) -> Result<Fetched, StoreError> {
         let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
-        let fetch = async || self.store.call(partition, &Records(id, bytes)).await;
-        let (records, is_last) = match account.bounded(fetch).await {
-            Ok((fetched, _claims)) => fetched?,
-            Err(no_room) => {
-                // An export cannot skip a value, however large it is.
-                let mut charge = account.charge_for_data();
-                charge.insist(no_room.needed_bytes).await;
-                fetch().await?
-            }
-        };
-
+        let request = Records { id, bytes_max, defers_large: Some(defers_large) };
+        let (records, is_last) = self.store.call(partition, &request).await?;
         if is_last {
             self.open.borrow_mut().remove(&partition);
         }
         Ok(records.into_iter())
+    }
+
+    /// Fetches the record that a partition has announced, once `account` has the memory. The caller must send it without waiting
+    /// for anything else, because it has no charge until then.
+    async fn fetch_large(&self, account: &Arc<Account>, partition: u16) -> Result<Fetched, StoreError> {
+        let fetch = async || self.fetch(partition, 1, false).await;
+        match account.bounded(fetch).await {
+            Ok((fetched, _claims)) => fetched,
+            Err(no_room) => {
+                // An export cannot skip a value, however large it is.
+                let mut charge = account.charge_for_data();
+                charge.insist(no_room.needed_bytes).await;
+                fetch().await
+            }
+        }
     }
 
     /// Keeps the open per-partition exports alive, or closes them if `is_needed` is false. The export on an unreachable

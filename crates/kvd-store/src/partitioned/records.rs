@@ -62,7 +62,15 @@ pub(crate) struct OpenedExport {
 
 /// A request for about this many bytes of the next records. The export is closed after its last record.
 #[derive(Debug, Encode, Decode)]
-pub(crate) struct Records(#[n(0)] pub WireId, #[n(1)] pub usize);
+pub(crate) struct Records {
+    #[n(0)]
+    pub id: WireId,
+    #[n(1)]
+    pub(crate) bytes_max: usize,
+    /// Whether to announce a large record with its key and no bytes, instead of sending it. Older versions send it anyway.
+    #[n(2)]
+    pub(crate) defers_large: Option<bool>,
+}
 
 /// A key and its encoded export record.
 pub(crate) type Record = (WireKey, ByteVec);
@@ -136,32 +144,39 @@ impl Rpc for Records {
 
 impl Handler for Records {
     async fn run(&self, at: &Target<'_>) -> Option<Self::Response> {
-        let mut reserved_bytes = 0;
-        let response = loop {
-            match self.read(at, reserved_bytes).await {
-                // A response without records would end the export, so claim the memory for the large one.
-                Ok((records, Continuation::Large { bytes })) if records.is_empty() => {
-                    if !claims::claim(bytes.div_ceil(claims::RESPONSE_COPIES)) {
-                        break Err(StoreError::NoResponseMemory);
-                    }
-                    reserved_bytes = bytes;
-                }
-                Ok((records, continuation)) => {
-                    let records = records.into_iter().map(|(key, record)| (WireKey(key), record.into())).collect();
-                    break Ok((records, matches!(continuation, Continuation::End)));
-                }
-                Err(error) => break Err(error),
-            }
-        };
-        at.unless_moved(response)
+        at.unless_moved(self.respond(at).await)
     }
 }
 
 impl Records {
+    async fn respond(&self, at: &Target<'_>) -> Result<(Vec<Record>, bool), StoreError> {
+        let defers_large = self.defers_large == Some(true);
+        let (mut records, mut continuation) = self.read(at, 0).await?;
+
+        // A response without records would end the export, so claim the memory for the large one.
+        while let Continuation::Large { bytes, .. } = continuation
+            && records.is_empty()
+            && !defers_large
+        {
+            if !claims::claim(bytes.div_ceil(claims::RESPONSE_COPIES)) {
+                return Err(StoreError::NoResponseMemory);
+            }
+            (records, continuation) = self.read(at, bytes).await?;
+        }
+
+        let is_last = matches!(continuation, Continuation::End);
+        if let Continuation::Large { key, .. } = continuation
+            && defers_large
+        {
+            records.push((key, Vec::new()));
+        }
+        Ok((records.into_iter().map(|(key, record)| (WireKey(key), record.into())).collect(), is_last))
+    }
+
     /// Reads the next records on a blocking thread. See [`Exporter::records`].
     async fn read(&self, at: &Target<'_>, reserved_bytes: usize) -> Result<(Vec<Keyed>, Continuation), StoreError> {
-        let mut lease = at.storage().transactions.lease(subtransaction_key(self.0), &[])?;
-        let bytes_max = self.1;
+        let mut lease = at.storage().transactions.lease(subtransaction_key(self.id), &[])?;
+        let bytes_max = self.bytes_max;
 
         let reading = blocking::run(move |awaited| {
             let exporter = lease.exporter().as_mut().ok_or(StoreError::TransactionEnded)?;
