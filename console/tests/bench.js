@@ -13,9 +13,15 @@ import { encode, startServer } from "./support/server.js";
 
 const KEYS = Number(process.env.KEYS || 10_000_000);
 const FOLDERS = 1000;
-const ROUNDS = 7;
-const ROUND_S = 3;
+const PAGE_ROUNDS = 7;
 const CPU_S = 20;
+
+// The p99 latency of two equal runs can differ threefold, so a stable median needs many short rounds.
+const GET_ROUNDS = 45;
+const ROUND_S = 1;
+
+// Chromium keeps starting a new context after it has returned the page. That work is not a part of loading the console.
+const CONTEXT_START_MS = 1000;
 
 /** @type {(() => unknown)[]} */
 const cleanups = [];
@@ -58,10 +64,12 @@ async function measurePages() {
   const loads = [];
   /** @type {number[]} */
   const openings = [];
-  for (let round = 0; round < ROUNDS; round++) {
+  for (let round = 0; round < PAGE_ROUNDS; round++) {
     // A new context has an empty cache.
     const page = await browser.newPage();
     await page.addInitScript(`window.listed = (${whenListed})("${folder(0)}")`);
+    await sleep(CONTEXT_START_MS);
+
     await page.goto(`${server.url}/ui/`);
     loads.push(await page.evaluate("listed"));
     // A user opens a folder only after the first screen has been painted.
@@ -108,9 +116,10 @@ async function runGets(paths) {
   const url = `${server.url}/v1/keys/${folder(0)}00000000`;
   const running = promisify(execFile)("wrk", ["-t1", "-c16", `-d${ROUND_S}s`, "--latency", url]);
   for (const path of paths) {
+    await sleep((ROUND_S * 1000) / (paths.length + 1));
+
     // An open console asks only for the newest sample.
     await (await fetch(`${server.url}/v1/${path.replace(/since=\d+/, `since=${Date.now() - 1000}`)}`)).arrayBuffer();
-    await sleep((ROUND_S * 1000) / (paths.length + 1));
   }
   const { stdout } = await running;
   const [, p99, unit] = stdout.match(/99%\s+([\d.]+)(us|ms|s)/) ?? [];
@@ -124,7 +133,7 @@ async function runGets(paths) {
 async function measureOtherClients(overviewPaths) {
   const polls = overviewPaths.slice(0, Math.ceil((overviewPaths.length * ROUND_S) / CPU_S));
   const [slowdowns, latencies] = /** @type {number[][]} */ ([[], []]);
-  for (let round = 0; round < ROUNDS; round++) {
+  for (let round = 0; round < GET_ROUNDS; round++) {
     const folders = Array.from(
       { length: ROUND_S },
       (_, at) => `keys?delimiter=/&limit=200&prefix=${folder(round * ROUND_S + at)}`,
@@ -139,10 +148,10 @@ async function measureOtherClients(overviewPaths) {
 }
 
 try {
-  console.log(`${KEYS} keys in ${FOLDERS} folders; medians of ${ROUNDS} rounds`);
+  console.log(`${KEYS} keys in ${FOLDERS} folders; medians of ${PAGE_ROUNDS} page loads and ${GET_ROUNDS} rounds of GETs`);
   await server.fill(KEYS, (index) => `${folder(index)}${String(index).padStart(8, "0")}`);
   // Listing makes the server build its ordered index, which is complete when the server is idle again.
-  for (let round = 0; round < ROUNDS; round++) await server.json("keys?delimiter=/&limit=200");
+  for (let round = 0; round < PAGE_ROUNDS; round++) await server.json("keys?delimiter=/&limit=200");
   while ((await serverCpu()) > 5) console.log("waiting for the server to become idle");
   await measurePages();
   await measureOtherClients(await measureCpu());
