@@ -146,7 +146,7 @@ pub struct Lines {
     steps: Vec<Step>,
 }
 
-/// What [`Lines`] does next, with the total length of the names and values that this involves.
+/// The next work of [`Lines`], with the total length of the names and values that this involves.
 pub(crate) enum NextWork {
     /// The next line is not complete, and needs a copy of further parts.
     Read {
@@ -292,7 +292,7 @@ impl Lines {
     }
 }
 
-/// Returns the ranks of the most members that one line can have, starting at `rank`.
+/// Returns the ranks of as many members as one line can have, starting at `rank`.
 fn line_ranks(collection: &Collection, rank: usize) -> Range<usize> {
     rank..collection.len().min(rank + LINE_PARTS)
 }
