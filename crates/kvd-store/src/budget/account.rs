@@ -314,11 +314,23 @@ impl Charge {
     }
 
     /// Works like [`Charge::reserve`], for memory that the caller cannot do without. If the process has no free memory, the
-    /// account stays the borrower, so only one such caller at a time exceeds the bound.
+    /// account becomes the borrower and waits for the other clients, so the caller exceeds the bound only if it does so alone.
     pub async fn insist(&mut self, bytes: usize) {
-        if self.reserve(bytes).await.is_err() {
-            self.absorb(self.account.budget.wait(&self.account, usize::MAX / 4, self.purpose).await);
-            self.move_to_budget(bytes);
+        let unused_bytes = bytes.saturating_sub(self.bytes);
+        if self.reserve(bytes).await.is_ok() {
+            return;
+        }
+
+        let budget = self.account.budget;
+        self.absorb(budget.wait(&self.account, usize::MAX / 4, self.purpose).await);
+        self.move_to_budget(bytes);
+
+        // The charge keeps further reservations out. Each measurement also returns the free pages to the operating system.
+        let deadline = Instant::now() + ROOM_TIMEOUT;
+        while unused_bytes > budget.sizes_before(unused_bytes).room() && !budget.is_alone() && Instant::now() < deadline
+        {
+            let _awaiting = budget.await_room();
+            sleep(ROOM_POLL_INTERVAL).await;
         }
     }
 

@@ -371,11 +371,16 @@ impl Budget {
         2 * self.running_bytes(&state) + state.sizes.held_elsewhere
     }
 
+    /// Returns whether the clients other than the borrower have almost nothing to release.
+    fn is_alone(&self) -> bool {
+        self.releasable_bytes() < TURN_BYTES_MAX
+    }
+
     /// Returns whether waiting for free memory is pointless. That is so after a lasting shortage, or if a recent wait at this
     /// resident memory was futile and no client has anything to release. An older wait says nothing, because a later peak of the
     /// same size may be brief.
     fn is_wait_futile(&self, resident: usize) -> bool {
-        let is_alone = self.releasable_bytes() < TURN_BYTES_MAX;
+        let is_alone = self.is_alone();
         let state = locked(&self.state);
         let is_unchanged = |(ended, futile_resident): (Instant, usize)| {
             ended.elapsed() < ROOM_TIMEOUT && futile_resident.abs_diff(resident) < SHORTAGE_STEP_BYTES

@@ -278,3 +278,28 @@ async fn random_clients_all_finish_within_the_budget() {
         server.reserved(60 * MIB);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn work_that_cannot_fit_starts_only_when_it_is_alone() {
+    let server = Server::full();
+    let stalled = server.reserved(16 * MIB);
+
+    let mut charge = server.account().charge_for_data();
+    let mut insisting = Box::pin(charge.insist(100 * MIB));
+    assert!(timeout(ROOM_TIMEOUT / 2, &mut insisting).await.is_err());
+    assert!(stalled.account().blocks_others());
+
+    drop(stalled);
+    timeout(Duration::from_millis(100), insisting).await.expect("no other client has anything to release");
+    assert_eq!(charge.bytes(), 100 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_cannot_fit_does_not_wait_forever() {
+    let server = Server::full();
+    let _slow_reader = server.reserved(16 * MIB);
+
+    let mut charge = server.account().charge_for_data();
+    timeout(ROOM_TIMEOUT + Duration::from_secs(1), charge.insist(100 * MIB)).await.expect("the wait is bounded");
+    assert_eq!(charge.bytes(), 100 * MIB);
+}
