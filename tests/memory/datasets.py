@@ -44,7 +44,8 @@ SORTED_SETS: Contents = {
 LONG_VALUES: Contents = {
     key("string-0"): ["rpush @string-0 v"],
     key("string-1"): ["set @string-1 VALUEVALUEVALUEVALUE"],
-    key("list"): ["rpush @list [#]1000", "rpush @list VALUEVALUEVALUEVALUE"],
+    # The last member needs base64, so its record is longer than the member.
+    key("list"): ["rpush @list [#]1000", "rpush @list " + "CONTROL" * 8],
     # These keys have no hash tag, so a sorted export merges them from several partitions.
     **{f"merged-{number}": [f"set merged-{number} VALUEVALUEVALUE"] for number in range(6)},
 }

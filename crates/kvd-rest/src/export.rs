@@ -4,7 +4,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, VARY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use kvd_types::{Database, Databases, Epoch, Error, Key, Now, PageItem, Revision, Ttl};
 
-use super::body::{Format, encode_begin_record, encode_end_record, encode_item};
+use super::body::{Format, encode_begin_record, encode_end_record, encode_item, sized_bytes};
 use super::caching::NO_STORE;
 use super::collections::{Lines, NextWork, PAGE_BYTES};
 use super::database::Selection;
@@ -110,19 +110,20 @@ impl KeyRecords {
     /// The first [`PAGE_BYTES`] of a collection's record do not count, because an export always has the memory for those.
     pub fn prepare(&mut self, bytes_max: usize) -> Result<Option<usize>, Error> {
         let Some(lines) = &mut self.lines else {
-            let string_bytes = |item: &PageItem| item.key.len() + item.entry.string_len().unwrap_or(0);
-            return Ok(self.string.as_ref().map(string_bytes).map(encoding_bytes));
+            // A paged string is copied before it is encoded.
+            let string_bytes = self.string.as_ref().map(|item| item.key.len() + item.entry.string_len().unwrap_or(0));
+            return Ok(string_bytes.map(|bytes| bytes + sized_bytes(bytes)));
         };
 
         loop {
             let copied_bytes = match lines.next_work()? {
                 NextWork::Read { bytes } => bytes.saturating_sub(PAGE_BYTES),
-                NextWork::Line { bytes } => return Ok(Some(encoding_bytes(bytes.saturating_sub(PAGE_BYTES)))),
+                NextWork::Line { bytes } => return Ok(Some(sized_bytes(bytes.saturating_sub(PAGE_BYTES)))),
                 NextWork::End => return Ok(None),
             };
 
             // The estimate includes the encoding, so that an export does not wait for memory while it holds the copy.
-            let needed_bytes = copied_bytes + encoding_bytes(copied_bytes);
+            let needed_bytes = copied_bytes + sized_bytes(copied_bytes);
             if needed_bytes > bytes_max {
                 return Ok(Some(needed_bytes));
             }
@@ -134,11 +135,6 @@ impl KeyRecords {
     pub fn held_bytes(&self) -> usize {
         self.lines.as_ref().map_or(0, |lines| lines.held_bytes())
     }
-}
-
-/// Estimates the memory for encoding names and values of this size. JSON uses base64 for a value that escapes would make longer.
-fn encoding_bytes(bytes: usize) -> usize {
-    2 * (bytes + bytes / 3)
 }
 
 impl Iterator for KeyRecords {

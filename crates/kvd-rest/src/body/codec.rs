@@ -21,6 +21,9 @@ const QUOTE_BYTES_MAX: usize = 400;
 /// The space that a growing body keeps free for the fields that follow.
 const TRAILER_BYTES: usize = 512;
 
+/// The total length of names and values from which [`encode_sized`] allocates the whole body in advance.
+const LONG_CONTENT_BYTES: usize = 64 << 10;
+
 /// An error for a body that does not follow the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
@@ -59,7 +62,26 @@ impl From<InvalidMessage> for Problem {
 
 /// Encodes a message. If a [reservation](scratch::reserve) fails, the result is incomplete, and its request is run again.
 pub(crate) fn encode(format: Format, message: &impl Serialize) -> Vec<u8> {
-    let mut body = Body { bytes: Vec::with_capacity(128), is_refused: false };
+    encode_into(Body::new(), format, message)
+}
+
+/// Works like [`encode`], for a message whose names and values have this total length. A long body is allocated only once,
+/// because a body that grows briefly needs the memory for two copies.
+pub(super) fn encode_sized(format: Format, message: &impl Serialize, content_bytes: usize) -> Vec<u8> {
+    let mut body = Body::new();
+    if content_bytes >= LONG_CONTENT_BYTES && body.grow(sized_bytes(content_bytes)).is_err() {
+        return body.bytes;
+    }
+    encode_into(body, format, message)
+}
+
+/// Estimates the length of a body with names and values of this total length. It allows for base64, which is used for a value
+/// that escapes would make longer still, and for the syntax around the values.
+pub(crate) fn sized_bytes(content_bytes: usize) -> usize {
+    content_bytes + content_bytes / 3 + content_bytes / 24
+}
+
+fn encode_into(mut body: Body, format: Format, message: &impl Serialize) -> Vec<u8> {
     let is_complete = match format {
         Format::Json => serde_json::to_writer(&mut body, message).is_ok(),
         Format::Cbor => message.serialize(&mut minicbor_serde::Serializer::new(&mut body)).is_ok(),
@@ -75,6 +97,11 @@ struct Body {
 }
 
 impl Body {
+    #[inline]
+    fn new() -> Body {
+        Body { bytes: Vec::with_capacity(128), is_refused: false }
+    }
+
     #[inline]
     fn extend(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.bytes.capacity() - self.bytes.len() < bytes.len() {

@@ -5,7 +5,7 @@ use kvd_types::{KEY_BYTES_CEILING, Kind, Ttl};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
-use super::codec::{decode, encode};
+use super::codec::{decode, encode_sized};
 use super::field::{Base64, Object, Plain, True, TtlText, pair, present, present_object};
 use super::item::{ConditionWire, ItemPosition, database_of, is_long_as_text, item_error};
 use super::member::{IdText, MemberWire, Spelling, bounded, bytes_of, typed_members, wires};
@@ -177,7 +177,7 @@ fn encode_line(format: Format, line: &Line) -> Vec<u8> {
         members: wires(&line.members, spell),
         state: line.state.iter().map(|state| Object(StateWire::new(state, spell))).collect(),
     };
-    encode(format, &wire)
+    encode_sized(format, &wire, line.bytes())
 }
 
 pub(super) fn decode_line(format: Format, record: &[u8], position: ItemPosition) -> Result<Line, Problem> {

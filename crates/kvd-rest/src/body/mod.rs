@@ -79,7 +79,7 @@ pub(super) use answer_wire::encode_entries;
 pub(super) use bounded::Bounds;
 pub(super) use cbor::item_end;
 pub(super) use change::{encode_change_head, pack_change};
-pub(super) use codec::encode;
+pub(super) use codec::{encode, sized_bytes};
 pub(super) use commit::EventWire;
 pub(super) use history::decode_rollback;
 pub(super) use item::Verb;

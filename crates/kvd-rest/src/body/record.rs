@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Format;
 use super::change::{CHANGE_FIELD, decode_change};
-use super::codec::{InvalidMessage, decode, encode};
+use super::codec::{InvalidMessage, decode, encode, encode_sized};
 use super::field::{Object, RevisionDef, True, present};
 use super::item::{ItemPosition, SetWire, database_of, is_long_as_text, item_error};
 use super::line::{LINE_FIELDS, decode_line};
@@ -81,7 +81,10 @@ pub(crate) fn encode_item(format: Format, key: Key<'_>, entry: Entry, now: Now) 
 
     let mut wire = SetWire::of(&set, format).expect("an unconditional item is always encodable");
     wire.db = shown(set.key.database()).map(u64::from);
-    encode(format, &if is_long_as_text(format, &set.value) { wire.with_base64(&set.value) } else { wire })
+    if is_long_as_text(format, &set.value) {
+        wire = wire.with_base64(&set.value);
+    }
+    encode_sized(format, &wire, set.key.len() + set.value.len())
 }
 
 /// Re-encodes an imported item as CBOR for [`decode_record`].

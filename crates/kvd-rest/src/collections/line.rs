@@ -41,7 +41,7 @@ pub enum StreamState {
 
 impl Line {
     /// Returns the total length of the line's names and values.
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let member_bytes: usize = self.members.iter().map(Member::bytes).sum();
         let state_bytes: usize = self.state.iter().map(StreamState::bytes).sum();
         self.key.len() + member_bytes + state_bytes
@@ -101,11 +101,9 @@ impl LineBuilder {
     /// Adds a part. If the part starts a new line, returns the previous line.
     pub fn push(&mut self, part: LinePart) -> Option<Line> {
         let full = self.take_if_full();
+        self.bytes += part.bytes();
         match part {
-            LinePart::Member(member) => {
-                self.bytes += member.bytes();
-                self.line.members.push(member);
-            }
+            LinePart::Member(member) => self.line.members.push(member),
             LinePart::State(record) => self.line.state.push(record),
         }
         full
