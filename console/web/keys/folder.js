@@ -52,7 +52,8 @@ function permittedFolders({ prefix }, readable) {
  * @param {Route} route
  * @param {ViewProps["access"]} access
  * @param {number} writes
- * @param {boolean} awaitsDelimiter Delays the listing, which would otherwise appear with the wrong folders first.
+ * @param {boolean} awaitsDelimiter Hides the listing, which may have the wrong folders. It is loaded meanwhile, because the
+ *   detection often confirms the default separator.
  */
 export function useFolder(route, access, writes, awaitsDelimiter) {
   const nextUpdate = useRef(/** @type {ListingUpdate} */ ("refresh"));
@@ -61,11 +62,9 @@ export function useFolder(route, access, writes, awaitsDelimiter) {
     /**
      * @param {AbortSignal} signal
      * @param {Listing} [previous]
-     * @returns {Promise<Listing | undefined>}
+     * @returns {Promise<Listing>}
      */
     async (signal, previous) => {
-      if (awaitsDelimiter) return undefined;
-
       const update = nextUpdate.current;
       nextUpdate.current = "refresh";
       if (isFiltered(route)) return (await import("./filter.js")).filterKeys(route, access, update, previous, signal);
@@ -77,7 +76,7 @@ export function useFolder(route, access, writes, awaitsDelimiter) {
       // A reload fetches as many entries as before, so that the list keeps its scroll position.
       return extend(route, { entries: [] }, previous?.entries.length || 1, signal);
     },
-    [route.db, toBase64Url(route.prefix), route.delimiter, route.pattern, route.type, access, awaitsDelimiter],
+    [route.db, toBase64Url(route.prefix), route.delimiter, route.pattern, route.type, access],
   );
   const load = (/** @type {ListingUpdate} */ update) => {
     nextUpdate.current = update;
@@ -92,6 +91,7 @@ export function useFolder(route, access, writes, awaitsDelimiter) {
     seenWrites.current = writes;
   }, [writes]);
 
-  const loadMore = data?.cursor ? () => load("more") : undefined;
-  return { entries: data?.entries, search: data?.search, error, isLoadingMore, reload: () => load("refresh"), loadMore };
+  const listing = awaitsDelimiter ? undefined : data;
+  const loadMore = listing?.cursor ? () => load("more") : undefined;
+  return { entries: listing?.entries, search: listing?.search, error, isLoadingMore, reload: () => load("refresh"), loadMore };
 }
