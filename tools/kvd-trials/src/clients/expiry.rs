@@ -30,8 +30,9 @@ pub(crate) fn ask(context: &RoundContext, partition: usize, id: u32) -> Result<u
     let mut keys = 0;
     let mut steady_since = Instant::now();
 
-    while !context.is_over() {
-        let name = context.key(partition, &format!("e/{id}/{keys}"));
+    // Each attempt has its own key, because a write that has failed can still be applied later, with its own TTL.
+    for attempt in (0_u64..).take_while(|_| !context.is_over()) {
+        let name = context.key(partition, &format!("e/{id}/{attempt}"));
         let ttl = Duration::from_millis(random.random_range(500..3_000));
         let key = Key::new(name.as_bytes()).expect("it is short");
 
