@@ -314,7 +314,7 @@ impl Charge {
     }
 
     /// Works like [`Charge::reserve`], for memory that the caller cannot do without. If the process has no free memory, the
-    /// account becomes the borrower and waits for the other clients, so the caller exceeds the bound only if it does so alone.
+    /// account becomes the borrower, and waits up to `ROOM_TIMEOUT` for the other clients. It then proceeds even above the bound.
     pub async fn insist(&mut self, bytes: usize) {
         let unused_bytes = bytes.saturating_sub(self.bytes);
         if self.reserve(bytes).await.is_ok() {
