@@ -40,11 +40,14 @@ struct StopGuard<'p>(&'p Sandbox);
 impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         for dir in ["run/kvd", "data"].map(|dir| self.0.dir.path().join(dir)) {
-            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
                 let ready = fs::read(entry.path()).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
                 let address = ready.and_then(|ready| Some(ready["listen"][0].as_str()?.to_owned()));
                 if let Some(address) = address {
-                    drop(command(self.0, &["stop", "--force", "--listen", &address]).output());
+                    // Without /proc, kvd finds a server only in the directory that it is given.
+                    let mut stop = command(self.0, &["stop", "--force", "--listen", &address]);
+                    stop.arg("--data-dir").arg(&dir);
+                    drop(stop.output());
                 }
             }
         }
