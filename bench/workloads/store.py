@@ -46,6 +46,7 @@ class Store(Server):
         takes_snapshots: bool = True,
     ) -> None:
         self.program = build
+        self.seeds = itertools.count(1)
         is_kvd = build.name == "kvd"
         super().__init__(lab, f"{build.name}-{next(SERIAL)}", peer=None if is_kvd else build.path, cpus=cores)
 
@@ -109,7 +110,9 @@ class Store(Server):
 
     def benchmark(self, requests: int, depth: int, *words: Argument, connections: int = CONNECTIONS, keys: int = 200_000) -> None:
         """Sends a command for random keys, in pipelines of `depth`."""
-        valkey_benchmark(self, "-q", "-c", connections, "-n", requests, "-P", depth, "-r", keys, *words)
+        # The default seed is the time XOR the process ID, which can repeat. The writes of such a run would change nothing.
+        seed = next(self.seeds)
+        valkey_benchmark(self, "-q", "--seed", seed, "-c", connections, "-n", requests, "-P", depth, "-r", keys, *words)
 
 
 def check_commits(commits: int, commits_min: int) -> None:
