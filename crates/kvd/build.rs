@@ -9,10 +9,11 @@ const OPTIONS: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 
 #[allow(clippy::print_stdout, reason = "cargo reads the standard output of a build script")]
 fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed=build.rs");
+    // The path must exist relative to both packages, because cargo rebuilds a package every time if a watched file is missing.
+    println!("cargo::rerun-if-changed=../kvd/build.rs");
 
     // A cross-compiled program cannot be run to test an option.
-    if !matches!(variable("OPT_LEVEL").as_str(), "3" | "s") || variable("HOST") != variable("TARGET") {
+    if variable("PROFILE") != "release" || variable("HOST") != variable("TARGET") {
         return Ok(());
     }
 
