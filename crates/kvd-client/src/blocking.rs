@@ -13,13 +13,14 @@ mod tokens;
 use std::future::poll_fn;
 use std::io::Read;
 use std::ops::Deref;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::FutureExt as _;
+use futures_util::future::select;
 use kvd_rest::body::{
     BeginAnswer, ClusterAnswer, DeletePrefixAnswer, HealthAnswer, HistoryAnswer, IncrementAnswer, InfoAnswer, ItemMeta,
     ListAnswer, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, SetItem, StatsAnswer,
@@ -113,6 +114,13 @@ impl Client {
     }
 
     fn drive<T>(&self, call: impl Future<Output = Result<T, Error>>, is_write: bool) -> Result<T, Error> {
+        let mut outcome = Err(Error::Interrupted { is_write });
+        self.run_until_interrupted(pin!(call.map(|result| outcome = result)));
+        outcome
+    }
+
+    /// Takes a trait object, so that all calls share one copy of the runtime's loop.
+    fn run_until_interrupted(&self, call: Pin<&mut dyn Future<Output = ()>>) {
         let interrupted = poll_fn(|context| match &mut *self.interrupts() {
             Some(signal) => signal.poll_recv(context).map(drop),
             None => Poll::Pending,
@@ -126,10 +134,7 @@ impl Client {
             call.await
         };
 
-        match self.runtime.block_on(select(interrupted, pin!(call))) {
-            Either::Left(_) => Err(Error::Interrupted { is_write }),
-            Either::Right((outcome, _)) => outcome,
-        }
+        self.runtime.block_on(select(interrupted, pin!(call)));
     }
 
     /// See [`crate::Client::reading`].

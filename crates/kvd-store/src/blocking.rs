@@ -14,6 +14,8 @@ use crate::error::StoreError;
 /// millisecond, which would stall the worker's other connections.
 pub const LONG_WORK_BYTES: usize = 256 << 10;
 
+type AnyResult = Box<dyn Any + Send>;
+
 tokio::task_local! {
     static KEPT: Option<Arc<dyn Any + Send + Sync>>;
 }
@@ -30,6 +32,12 @@ pub(crate) fn with_guard<F: Future>(
 /// Runs `work` on the blocking thread pool. Its `Awaited` argument reports whether this future has been dropped, so
 /// that the work can stop early. Fails if the work panics.
 pub async fn run<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'static) -> Result<T, StoreError> {
+    let result = run_boxed(Box::new(move |awaited| Box::new(work(awaited)))).await?;
+    Ok(*result.downcast().expect("the result is that of `work`"))
+}
+
+/// Takes work of any type, so that Tokio's task code is compiled only once.
+async fn run_boxed(work: Box<dyn FnOnce(Awaited) -> AnyResult + Send>) -> Result<AnyResult, StoreError> {
     let waiter = Waiter::default();
     let awaited = waiter.awaited();
     let kept = KEPT.try_with(Option::clone).ok();

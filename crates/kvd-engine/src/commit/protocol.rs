@@ -84,13 +84,16 @@ pub(crate) fn commit_pass<'k>(
     })
 }
 
+/// Decides the changes of a multi-key commit. It is a trait object, so that all callers share one copy of [`commit_many`].
+type DecideMany<'a, 'c> = dyn FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort> + 'a;
+
 /// Commits changes to several keys atomically. A key may be listed more than once but may be changed only once.
 pub(crate) fn commit_many<'c>(
     store: &EngineState,
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
     demand: &CapacityDemand,
-    decide: &mut impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
+    decide: &mut DecideMany<'_, 'c>,
 ) -> Result<Outcome, Error> {
     free_replaced_nodes(store);
     let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.hash(key)).collect();

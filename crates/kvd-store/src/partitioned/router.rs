@@ -1,6 +1,7 @@
 //! A worker thread's handle to a partitioned store. It routes an RPC to the replica that can execute it, on this node or
 //! another, and follows leader changes. An RPC is retried only if it had no effect or is idempotent.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -12,11 +13,12 @@ use kvd_cluster::Leader;
 use kvd_cluster::rpc::RpcPool;
 use kvd_two_phase::LockSet;
 use minicbor::Decoder;
+use tokio::sync::RwLockReadGuard;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admission::Admission;
 use super::batcher::Batchers;
-use super::capped;
+use super::capped::{self, AnyOutcome};
 use super::codec::gets::ForwardedGets;
 use super::codec::{RpcResult, WireError};
 use super::confirmation::{Confirmations, RoleCache};
@@ -77,6 +79,14 @@ pub struct Target<'a> {
     pub served: Option<&'a Rc<Served>>,
 }
 
+/// The guards that an RPC holds while it runs.
+struct Permit<'a> {
+    /// Keeps cross-partition writes away from the RPC's keys.
+    latch: Option<Arc<dyn Any + Send + Sync>>,
+    /// Delays leadership transfers.
+    _admission: Option<RwLockReadGuard<'a, ()>>,
+}
+
 /// An RPC that the store executes without a protocol's help.
 pub(crate) trait Handler: Rpc {
     /// Executes the RPC. Returns `None` if this member lost leadership before doing anything, and the router then retries
@@ -100,6 +110,48 @@ impl Target<'_> {
             Err(error) if self.group.has_moved(&error) => None,
             result => Some(result.map_err(E::from)),
         }
+    }
+
+    /// Waits until an RPC may run on this member. If the member lacks the role that the RPC needs, the error has the leader's
+    /// address, if that is known. This function is not generic, so that all types of RPC share one copy.
+    async fn admit(&self, needs: RpcTarget, locks: &dyn Fn() -> LockSet) -> Result<Permit<'_>, Option<String>> {
+        let member = &self.group.member;
+        let replica = self.served.map(|served| &served.replica);
+        // Until a new replica is a voter, its data may be as old as its snapshot.
+        if replica.is_some() && needs == RpcTarget::Any && !member.cluster().is_voter() {
+            return Err(None);
+        }
+
+        let (mut admission, mut latch) = (None, None);
+        if needs != RpcTarget::Any {
+            if member.leader() == Leader::Unknown {
+                let _ = timeout(ELECTION, member.remote_leader(false)).await;
+            }
+
+            let mut is_admitted = true;
+            if let Some(replica) = replica
+                && needs != RpcTarget::TransferableLeader
+            {
+                // Take the latch before the admission lock. Releasing a prepared lock also needs the admission lock, so
+                // this request must not hold that lock while it waits for the latch.
+                let locks = if needs == RpcTarget::LeaderAfterLocks { LockSet::Whole } else { locks() };
+                if locks != LockSet::NONE {
+                    latch = replica.latch(locks).await;
+                    is_admitted = latch.is_some();
+                    latch.take_if(|_| needs == RpcTarget::LeaderAfterLocks);
+                }
+                admission = Some(replica.admit(needs).await);
+            }
+
+            match member.leader() {
+                Leader::Local if is_admitted => {}
+                Leader::Remote(peer) => return Err(Some(peer.address)),
+                Leader::Local | Leader::Unknown => return Err(None),
+            }
+        }
+
+        member.cluster().advance_clock();
+        Ok(Permit { latch: latch.map(|latch| Arc::new(latch) as _), _admission: admission })
     }
 }
 
@@ -274,44 +326,12 @@ impl Partitioned {
             served: served.as_ref(),
         };
 
-        let member = &at.group.member;
-        let replica = at.served.map(|served| &served.replica);
-        let needs = rpc.needs();
-        // Until a new replica is a voter, its data may be as old as its snapshot.
-        if replica.is_some() && needs == RpcTarget::Any && !member.cluster().is_voter() {
-            return RpcOutcome::Elsewhere(None);
-        }
+        let Permit { latch, _admission } = match at.admit(rpc.needs(), &|| rpc.locks()).await {
+            Ok(permit) => permit,
+            Err(leader) => return RpcOutcome::Elsewhere(leader),
+        };
 
-        let (mut _admitted, mut latch) = (None, None);
-        if needs != RpcTarget::Any {
-            if member.leader() == Leader::Unknown {
-                let _ = timeout(ELECTION, member.remote_leader(false)).await;
-            }
-
-            let mut is_admitted = true;
-            if let Some(replica) = replica
-                && needs != RpcTarget::TransferableLeader
-            {
-                // Take the latch before the admission lock. Releasing a prepared lock also needs the admission lock, so
-                // this request must not hold that lock while it waits for the latch.
-                let locks = if needs == RpcTarget::LeaderAfterLocks { LockSet::Whole } else { rpc.locks() };
-                if locks != LockSet::NONE {
-                    latch = replica.latch(locks).await;
-                    is_admitted = latch.is_some();
-                    latch.take_if(|_| needs == RpcTarget::LeaderAfterLocks);
-                }
-                _admitted = Some(replica.admit(needs).await);
-            }
-
-            match member.leader() {
-                Leader::Local if is_admitted => {}
-                Leader::Remote(peer) => return RpcOutcome::Elsewhere(Some(peer.address)),
-                Leader::Local | Leader::Unknown => return RpcOutcome::Elsewhere(None),
-            }
-        }
-
-        member.cluster().advance_clock();
-        let done = blocking::with_guard(latch.map(|latch| Arc::new(latch) as _), run(&at)).await;
+        let done = blocking::with_guard(latch, run(&at)).await;
         done.map_or(RpcOutcome::Elsewhere(None), RpcOutcome::Done)
     }
 
@@ -324,30 +344,17 @@ impl Partitioned {
         run: impl AsyncFn(&W, &Target<'_>) -> Option<W::Response>,
     ) -> Result<Bytes, minicbor::decode::Error> {
         let rpc: W = rest.decode()?;
+        let is_capped = rest.position() < rest.input().len();
+        let bytes_max = if is_capped { Some(rest.decode()?) } else { None };
+
+        let boxed = |outcome: RpcOutcome<W::Response>| Box::new(outcome) as AnyOutcome;
         let run = async |at: &Target<'_>| run(&rpc, at).await;
-        // Box the future, or every call would use as much memory as the largest RPC type.
-        let running = async || Box::pin(self.run_here(group, &rpc, &run)).await;
-        if rest.position() == rest.input().len() {
-            return Ok(account.track(encode_cbor(&running().await).into()));
-        }
-
-        let bytes_max = rest.decode()?;
-        let (outcome, _claims) = match account.bounded_to(bytes_max, running).await {
-            Ok((outcome, claims)) => (outcome, Some(claims)),
-            // The other RPCs serve watches and listings, whose responses cannot be made smaller.
-            Err(no_room) => match rpc.failure(&no_room.into()) {
-                Some(failure) => return Ok(encode_cbor(&RpcOutcome::Done(failure)).into()),
-                None => (Ok(running().await), None),
-            },
+        let call = capped::Call {
+            execute: &|| Box::pin(async { boxed(self.run_here(group, &rpc, &run).await) }),
+            failure: &|error| rpc.failure(error).map(RpcOutcome::Done).map(boxed),
+            repetition: rpc.repetition(),
         };
-
-        // Only limit the encoded response of a read. Rejecting the response of a completed write would make the caller
-        // execute the write again.
-        let encoded_max =
-            if rpc.repetition() == Repetition::Read { bytes_max + capped::FRAMING_BYTES } else { usize::MAX };
-        let encoded = outcome.and_then(|outcome| capped::encode(&outcome, encoded_max));
-        let encoded = encoded.unwrap_or_else(|needed| encode_cbor(&RpcOutcome::<()>::TooLarge(needed)));
-        Ok(account.track(encoded.into()))
+        Ok(call.respond(account, bytes_max).await)
     }
 }
 

@@ -123,9 +123,7 @@ impl Runnable {
         wanted: RequestedKeys,
         intent: Intent,
     ) -> Result<CrossResult<Outcome>, StoreError> {
-        let result =
-            Box::pin(store.run_cross_partition(sender, wanted, intent, async |supplied| self.run(supplied).await))
-                .await;
+        let result = store.run_cross_partition(sender, wanted, intent, async |supplied| self.run(supplied).await).await;
         if !matches!(result, Ok(CrossResult { outcome: Ok(Ok(_)), .. })) {
             store.nodes.local.with_worker(|worker| worker.count_rejected(&self.command));
         }

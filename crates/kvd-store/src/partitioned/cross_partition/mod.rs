@@ -18,6 +18,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_engine::{SuppliedKeys, WriteSet};
 use kvd_rest::partitions::Revisions;
 use kvd_two_phase::{Applied, Change, Failure, KeyRequest, PerPartition, Plan, ReadResult};
@@ -57,6 +58,17 @@ pub(crate) struct CrossResult<T> {
     pub written: Revisions,
 }
 
+/// Computes a request's writes from its keys. It is a trait object, so that all requests share one copy of the coordinator.
+trait Evaluate {
+    fn evaluate(&mut self, supplied: Arc<SuppliedKeys>) -> LocalBoxFuture<'_, Option<WriteSet>>;
+}
+
+impl<F: AsyncFnMut(Arc<SuppliedKeys>) -> Option<WriteSet>> Evaluate for F {
+    fn evaluate(&mut self, supplied: Arc<SuppliedKeys>) -> LocalBoxFuture<'_, Option<WriteSet>> {
+        Box::pin(self(supplied))
+    }
+}
+
 /// Fails unless every partition admitted the writer while it held the request's locks.
 fn check_access(found: &PerPartition<ReadResult>, writer: Option<&str>) -> Result<(), Error> {
     let mut modes = found.values().map(|read| read.read_only.as_deref().map(ReadOnly::decode));
@@ -70,88 +82,112 @@ impl Partitioned {
     /// times, and only the last call takes effect.
     pub(crate) async fn run_cross_partition<T>(
         self: &Rc<Self>,
-        (principal, writer): (WirePrincipal, Option<&str>),
+        sender: (WirePrincipal, Option<&str>),
         wanted: RequestedKeys,
         intent: Intent,
         mut run: impl AsyncFnMut(Arc<SuppliedKeys>) -> (T, Option<WriteSet>),
     ) -> Result<CrossResult<T>, StoreError> {
-        if !self.node.supports_prepared_locks() {
-            return Err(StoreError::OlderNode);
-        }
-
-        if !claims::claim_working(wanted.working_bytes()) {
-            return Err(StoreError::NoResponseMemory);
-        }
-
-        let is_local = intent == Intent::LocalRead;
-        let waits = intent == Intent::WriteWithRevisions;
-        let network = LeaderNetwork::new(self, Some(principal), is_local);
-        let plan = Plan { is_local, waits, ..self.plan(wanted.parts.clone()) };
-
-        let mut work = async |found: PerPartition<ReadResult>| {
-            let read_set = ReadSet::new(&wanted, found);
-            let (outcome, write_set) = run(Arc::clone(&read_set.supplied)).await;
-            let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
-            ((read_set.into_result(outcome), write_set), changes)
+        let mut last_outcome = None;
+        let mut evaluate = async |supplied| {
+            // Free the previous attempt's outcome first, because it can be large.
+            last_outcome = None;
+            let (outcome, write_set) = run(supplied).await;
+            last_outcome = Some(outcome);
+            write_set
         };
 
-        let lamport_clock = &self.node.lamport_clock;
-        let weight = Weight::of(&self.node.map.load(), plan.parts.keys().copied());
-        let ((mut result, write_set), applied) = match intent {
-            Intent::LocalRead | Intent::Read => {
-                let found = self.admission.run(weight, pin!(kvd_two_phase::read(&network, lamport_clock, plan))).await;
-                let found = found.map_err(|failure| self.error_of(failure))?;
-                if !claims::claim(claims::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
-                    return Err(StoreError::NoResponseMemory);
-                }
-                (work(found).await.0, PerPartition::new())
+        let CrossResult { now, read, written, .. } = self.coordinate(sender, wanted, intent, &mut evaluate).await?;
+        let outcome = last_outcome.expect("a request succeeds only after it has been evaluated");
+        Ok(CrossResult { outcome, now, read, written })
+    }
+
+    fn coordinate<'a>(
+        self: &'a Rc<Self>,
+        (principal, writer): (WirePrincipal, Option<&'a str>),
+        wanted: RequestedKeys,
+        intent: Intent,
+        request: &'a mut dyn Evaluate,
+    ) -> LocalBoxFuture<'a, Result<CrossResult<()>, StoreError>> {
+        Box::pin(async move {
+            if !self.node.supports_prepared_locks() {
+                return Err(StoreError::OlderNode);
             }
-            Intent::Write | Intent::WriteWithRevisions => {
-                let mut claimed_bytes = 0;
-                let admitted = async |found: PerPartition<ReadResult>| {
-                    let bytes = claims::encoded_bytes(found.values().map(ReadResult::bytes).sum());
-                    let admission = check_access(&found, writer);
-                    let worked = if claims::admit(bytes) { Some(work(found).await) } else { None };
 
-                    // After a conflict, the claim of the earlier attempt still holds.
-                    let changes = worked.iter().flat_map(|(_, changes)| changes.values());
-                    let commit_bytes = CHANGE_COPIES * changes.map(Change::required_bytes).sum::<u64>() as usize;
-                    if claims::claim_working(commit_bytes.saturating_sub(claimed_bytes)) {
-                        claimed_bytes = claimed_bytes.max(commit_bytes);
-                    }
+            if !claims::claim_working(wanted.working_bytes()) {
+                return Err(StoreError::NoResponseMemory);
+            }
 
-                    // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
-                    // refused request, which would include the RPCs that release the locks.
-                    match (claims::take_refusal(), worked) {
-                        (None, Some((done, changes))) => match admission {
-                            Err(refusal) if !changes.is_empty() => (Ok(Err(refusal)), PerPartition::new()),
-                            _ => (Ok(Ok(done)), changes),
-                        },
-                        (refusal, _) => (Err(refusal.unwrap_or(Refusal::Budget(bytes))), PerPartition::new()),
-                    }
-                };
-                let written = self
-                    .admission
-                    .run(weight, pin!(kvd_two_phase::write(&network, lamport_clock, plan, admitted)))
-                    .await;
-                match written.map_err(|failure| self.error_of(failure))? {
-                    (Ok(done), applied) => (done?, applied),
-                    (Err(refusal), _) => {
-                        claims::refuse(refusal);
+            let is_local = intent == Intent::LocalRead;
+            let waits = intent == Intent::WriteWithRevisions;
+            let network = LeaderNetwork::new(self, Some(principal), is_local);
+            let plan = Plan { is_local, waits, ..self.plan(wanted.parts.clone()) };
+
+            let mut work = async |found: PerPartition<ReadResult>| {
+                let read_set = ReadSet::new(&wanted, found);
+                let write_set = request.evaluate(Arc::clone(&read_set.supplied)).await;
+                let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
+                ((read_set.into_result(()), write_set), changes)
+            };
+
+            let lamport_clock = &self.node.lamport_clock;
+            let weight = Weight::of(&self.node.map.load(), plan.parts.keys().copied());
+            let ((mut result, write_set), applied) = match intent {
+                Intent::LocalRead | Intent::Read => {
+                    let found =
+                        self.admission.run(weight, pin!(kvd_two_phase::read(&network, lamport_clock, plan))).await;
+                    let found = found.map_err(|failure| self.error_of(failure))?;
+                    if !claims::claim(claims::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
                         return Err(StoreError::NoResponseMemory);
                     }
+                    (work(found).await.0, PerPartition::new())
                 }
-            }
-        };
+                Intent::Write | Intent::WriteWithRevisions => {
+                    let mut claimed_bytes = 0;
+                    let admitted = async |found: PerPartition<ReadResult>| {
+                        let bytes = claims::encoded_bytes(found.values().map(ReadResult::bytes).sum());
+                        let admission = check_access(&found, writer);
+                        let worked = if claims::admit(bytes) { Some(work(found).await) } else { None };
 
-        result
-            .written
-            .0
-            .extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
-        if let Some(write_set) = write_set {
-            self.nodes.local.with_worker(|worker| write_set.count(worker));
-        }
-        Ok(result)
+                        // After a conflict, the claim of the earlier attempt still holds.
+                        let changes = worked.iter().flat_map(|(_, changes)| changes.values());
+                        let commit_bytes = CHANGE_COPIES * changes.map(Change::required_bytes).sum::<u64>() as usize;
+                        if claims::claim_working(commit_bytes.saturating_sub(claimed_bytes)) {
+                            claimed_bytes = claimed_bytes.max(commit_bytes);
+                        }
+
+                        // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
+                        // refused request, which would include the RPCs that release the locks.
+                        match (claims::take_refusal(), worked) {
+                            (None, Some((done, changes))) => match admission {
+                                Err(refusal) if !changes.is_empty() => (Ok(Err(refusal)), PerPartition::new()),
+                                _ => (Ok(Ok(done)), changes),
+                            },
+                            (refusal, _) => (Err(refusal.unwrap_or(Refusal::Budget(bytes))), PerPartition::new()),
+                        }
+                    };
+                    let written = self
+                        .admission
+                        .run(weight, pin!(kvd_two_phase::write(&network, lamport_clock, plan, admitted)))
+                        .await;
+                    match written.map_err(|failure| self.error_of(failure))? {
+                        (Ok(done), applied) => (done?, applied),
+                        (Err(refusal), _) => {
+                            claims::refuse(refusal);
+                            return Err(StoreError::NoResponseMemory);
+                        }
+                    }
+                }
+            };
+
+            result
+                .written
+                .0
+                .extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
+            if let Some(write_set) = write_set {
+                self.nodes.local.with_worker(|worker| write_set.count(worker));
+            }
+            Ok(result)
+        })
     }
 
     /// Locks all keys of these partitions while `run` executes, then applies `change`, if any, to each partition.
