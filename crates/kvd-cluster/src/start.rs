@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use futures_util::future::BoxFuture;
 use kvd_engine::{Engine, Member};
 use kvd_journal::Disk;
 use kvd_types::Revision;
@@ -57,14 +58,14 @@ impl Store for EngineStore {
 impl Cluster {
     /// Starts the member. Requires a multi-threaded tokio runtime. Fails if the log cannot be read or a thread cannot
     /// be spawned.
-    pub async fn start(
+    pub fn start(
         member: Member,
         disk: Arc<dyn Disk>,
         transport: Arc<dyn Transport>,
         settings: Settings,
         on_tokens: OnTokens,
-    ) -> io::Result<Arc<Cluster>> {
-        Cluster::start_with(member, disk, transport, settings, on_tokens, None).await
+    ) -> BoxFuture<'static, io::Result<Arc<Cluster>>> {
+        Box::pin(async move { Cluster::start_with(member, disk, transport, settings, on_tokens, None).await })
     }
 
     pub(crate) async fn start_with(

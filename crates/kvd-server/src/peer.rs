@@ -5,6 +5,7 @@ use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_cluster::{Incoming, NodeRequest, Purpose, no_replica, receive, rpc, send};
 use kvd_store::{BatchResponse, Forwarded, ForwardedResponse, Protocols, RespBatch, ScriptCommand, Store};
 use tokio::net::TcpStream;
@@ -25,12 +26,12 @@ pub(crate) struct Services {
 }
 
 impl Protocols for Services {
-    async fn rest(&self, store: &Store, request: &Forwarded) -> Option<ForwardedResponse> {
-        rest::serve_forwarded(&self.rest, store, request).await
+    fn rest<'a>(&'a self, store: &'a Store, request: &'a Forwarded) -> LocalBoxFuture<'a, Option<ForwardedResponse>> {
+        Box::pin(rest::serve_forwarded(&self.rest, store, request))
     }
 
-    async fn resp(&self, store: &Store, batch: &RespBatch) -> Option<BatchResponse> {
-        (self.resp.run_batch)(&self.resp, store, batch, &[]).await
+    fn resp<'a>(&'a self, store: &'a Store, batch: &'a RespBatch) -> LocalBoxFuture<'a, Option<BatchResponse>> {
+        (self.resp.run_batch)(&self.resp, store, batch, &[])
     }
 
     fn scripts(&self, command: ScriptCommand) -> bool {
@@ -76,7 +77,7 @@ pub(crate) async fn serve(
         timer.set_authenticated();
         timer.request_begins();
         let backend = server.backend.wait().await;
-        return Ok(NodeRequest::serve(incoming, |request| Box::pin(backend.respond_to_node(request))).await?);
+        return Ok(NodeRequest::serve(incoming, |request| backend.respond_to_node(request)).await?);
     }
 
     let stream = Stream::Tls(Box::new(incoming));

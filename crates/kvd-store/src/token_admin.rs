@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_cluster::Tokens as Agreed;
 use kvd_rest::authorization::UNCONFIRMED;
 use kvd_types::text::decode_utf8;
@@ -28,83 +29,96 @@ const CHECK_PERIOD: Duration = Duration::from_secs(2);
 
 /// Returns the tokens in effect, in the format of tokens.toml. If this member cannot confirm that it knows the latest changes,
 /// the text starts with a comment that says so.
-pub async fn list_tokens(store: &Store, auth: &Auth) -> String {
-    let is_confirmed = timeout(SYNC_TIMEOUT, store.sync()).await.is_ok();
-    let text = to_text(auth.current().tokens.iter().flat_map(Tokens::all));
-    if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
+pub fn list_tokens<'a>(store: &'a Store, auth: &'a Auth) -> LocalBoxFuture<'a, String> {
+    Box::pin(async move {
+        let is_confirmed = timeout(SYNC_TIMEOUT, store.sync()).await.is_ok();
+        let text = to_text(auth.current().tokens.iter().flat_map(Tokens::all));
+        if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
+    })
 }
 
 /// Logs a warning if a member's tokens.toml differs from the cluster's tokens. The check runs after startup, and after
 /// each reload or token change.
-pub async fn check_token_file(store: &Store, auth: &Auth) {
-    if store.group().is_none() {
-        return;
-    }
-
-    let mut ticks = every(CHECK_PERIOD);
-    let (mut seen, mut checked) = (None, None);
-    loop {
-        ticks.tick().await;
-        let version = auth.current().version;
-        // After a token change, wait one period before comparing, so that `kvd token` has time to update the file.
-        if seen.replace(version) != Some(version) || checked == seen {
-            continue;
+pub fn check_token_file<'a>(store: &'a Store, auth: &'a Auth) -> LocalBoxFuture<'a, ()> {
+    Box::pin(async move {
+        if store.group().is_none() {
+            return;
         }
 
-        if auth.current().requires_auth() {
-            store.sync().await;
-        }
-        let authenticator = auth.current();
-        if auth.current().version != version {
-            continue;
-        }
+        let mut ticks = every(CHECK_PERIOD);
+        let (mut seen, mut checked) = (None, None);
+        loop {
+            ticks.tick().await;
+            let version = auth.current().version;
+            // After a token change, wait one period before comparing, so that `kvd token` has time to update the file.
+            if seen.replace(version) != Some(version) || checked == seen {
+                continue;
+            }
 
-        let compare = move |_| stale_file_warning(authenticator.file.as_deref()?, authenticator.tokens.as_ref()?.all());
-        if let Ok(warning) = blocking::run(compare).await {
-            checked = seen;
-            if let Some(warning) = warning {
-                warn!("{warning}");
+            if auth.current().requires_auth() {
+                store.sync().await;
+            }
+            let authenticator = auth.current();
+            if auth.current().version != version {
+                continue;
+            }
+
+            let compare =
+                move |_| stale_file_warning(authenticator.file.as_deref()?, authenticator.tokens.as_ref()?.all());
+            if let Ok(warning) = blocking::run(compare).await {
+                checked = seen;
+                if let Some(warning) = warning {
+                    warn!("{warning}");
+                }
             }
         }
-    }
+    })
 }
 
 /// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, the
 /// server is standalone, or there is no leader.
-pub async fn create_tokens(store: &Store, auth: &Auth, text: &[u8]) -> Result<(), StoreError> {
-    let member = member(store)?;
-    let text = decode_utf8(text).map_err(|error| StoreError::BadTokens(error.to_string()))?;
-    let tokens = parse_tokens(&text).map_err(|error| StoreError::BadTokens(format!("{error:#}")))?;
+pub fn create_tokens<'a>(
+    store: &'a Store,
+    auth: &'a Auth,
+    text: &'a [u8],
+) -> LocalBoxFuture<'a, Result<(), StoreError>> {
+    Box::pin(async move {
+        let member = member(store)?;
+        let text = decode_utf8(text).map_err(|error| StoreError::BadTokens(error.to_string()))?;
+        let tokens = parse_tokens(&text).map_err(|error| StoreError::BadTokens(format!("{error:#}")))?;
 
-    let authenticator = auth.current();
-    if !authenticator.requires_auth() {
-        let why = "this cluster does not require tokens: set security.tokens on all members first";
-        return Err(StoreError::MembersUnchanged(why.to_owned()));
-    }
-    if let Some(token) = tokens.iter().find(|token| authenticator.has_name(token.name.as_bytes())) {
-        return Err(StoreError::BadTokens(format!("a token named {} already exists", token.name)));
-    }
+        let authenticator = auth.current();
+        if !authenticator.requires_auth() {
+            let why = "this cluster does not require tokens: set security.tokens on all members first";
+            return Err(StoreError::MembersUnchanged(why.to_owned()));
+        }
+        if let Some(token) = tokens.iter().find(|token| authenticator.has_name(token.name.as_bytes())) {
+            return Err(StoreError::BadTokens(format!("a token named {} already exists", token.name)));
+        }
 
-    change(store, member, created(&tokens)).await
+        change(store, member, created(&tokens)).await
+    })
 }
 
 /// Revokes a token. Fails if it does not exist or is the last one.
-pub async fn revoke_token(store: &Store, auth: &Auth, name: &str) -> Result<(), StoreError> {
-    let member = member(store)?;
-    let authenticator = auth.current();
-    let named = |token: &Token| token.name == name;
-    let tokens = || authenticator.tokens.iter().flat_map(Tokens::all);
+pub fn revoke_token<'a>(store: &'a Store, auth: &'a Auth, name: &'a str) -> LocalBoxFuture<'a, Result<(), StoreError>> {
+    Box::pin(async move {
+        let member = member(store)?;
+        let authenticator = auth.current();
+        let named = |token: &Token| token.name == name;
+        let tokens = || authenticator.tokens.iter().flat_map(Tokens::all);
 
-    if !tokens().any(named) {
-        return Err(StoreError::BadTokens(format!("there is no token named {name}")));
-    }
-    if tokens().all(named) {
-        return Err(StoreError::BadTokens(format!(
-            "cannot revoke {name}: it is the only token, so no client could authenticate"
-        )));
-    }
+        if !tokens().any(named) {
+            return Err(StoreError::BadTokens(format!("there is no token named {name}")));
+        }
+        if tokens().all(named) {
+            return Err(StoreError::BadTokens(format!(
+                "cannot revoke {name}: it is the only token, so no client could authenticate"
+            )));
+        }
 
-    change(store, member, revoked(name)).await
+        change(store, member, revoked(name)).await
+    })
 }
 
 /// Replicates a token change. With partitions it also waits for the other nodes, because each of them authenticates clients.

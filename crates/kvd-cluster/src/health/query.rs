@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tracing::debug;
 
 use crate::cluster::Cluster;
@@ -24,20 +25,22 @@ pub enum HealthUnknown {
 impl Cluster {
     /// Returns the health of the group as its leader sees it. Fails if no leader responds or the leader is too old to
     /// report it.
-    pub async fn health_from_leader(&self) -> Result<Health, HealthUnknown> {
-        let is_follower = matches!(*self.watch_leader().borrow(), Leader::Remote(_));
-        let (id, leader) = match self.leader() {
-            Some(leader) if is_follower => leader,
-            _ => return self.health().ok_or(HealthUnknown::NoLeader),
-        };
+    pub fn health_from_leader(&self) -> BoxFuture<'_, Result<Health, HealthUnknown>> {
+        Box::pin(async move {
+            let is_follower = matches!(*self.watch_leader().borrow(), Leader::Remote(_));
+            let (id, leader) = match self.leader() {
+                Some(leader) if is_follower => leader,
+                _ => return self.health().ok_or(HealthUnknown::NoLeader),
+            };
 
-        match self.peers.request((id, &leader), Kind::Health, &PeerRequest::Health, TIMEOUT).await {
-            Ok(ResponseBody::Health(health)) => health.ok_or(HealthUnknown::NoLeader),
-            Ok(_) => Err(HealthUnknown::OldLeader),
-            Err(error) => {
-                debug!(%error, "the leader did not report the cluster's health");
-                Err(HealthUnknown::NoLeader)
+            match self.peers.request((id, &leader), Kind::Health, &PeerRequest::Health, TIMEOUT).await {
+                Ok(ResponseBody::Health(health)) => health.ok_or(HealthUnknown::NoLeader),
+                Ok(_) => Err(HealthUnknown::OldLeader),
+                Err(error) => {
+                    debug!(%error, "the leader did not report the cluster's health");
+                    Err(HealthUnknown::NoLeader)
+                }
             }
-        }
+        })
     }
 }

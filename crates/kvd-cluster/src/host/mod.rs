@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kvd_engine::Member;
 use kvd_journal::{Disk, SharedJournal};
 use tokio::runtime::Handle;
@@ -29,7 +30,7 @@ use tracing::warn;
 use self::transport::{NodePool, Recipient, ReplicaTransport};
 use crate::cluster::Cluster;
 use crate::log::SharedThread;
-use crate::net::link::{Duplex, Links};
+use crate::net::link::{Incoming, Links};
 use crate::net::rpc;
 use crate::operations::requests::no_replica;
 use crate::protocol::control::SHARING_LEVEL;
@@ -79,26 +80,29 @@ impl Host {
     }
 
     /// Starts a partition's replica, as [`Cluster::start`] does. The partition uses no feature that any node lacks.
-    pub async fn start_replica(
+    pub fn start_replica(
         &self,
         partition: u16,
         member: Member,
         disk: Arc<dyn Disk>,
         settings: Settings,
-    ) -> io::Result<Arc<Cluster>> {
-        let level_max = self.nodes.applier.levels.subscribe();
-        let transport = Arc::new(ReplicaTransport::new(&self.pool, partition, level_max.clone()));
-        let hosted = Hosted {
-            partition,
-            logs: &self.logs,
-            load: Arc::clone(&self.load),
-            download_permits: Arc::clone(&self.download_permits),
-            level_max,
-        };
+    ) -> BoxFuture<'_, io::Result<Arc<Cluster>>> {
+        Box::pin(async move {
+            let level_max = self.nodes.applier.levels.subscribe();
+            let transport = Arc::new(ReplicaTransport::new(&self.pool, partition, level_max.clone()));
+            let hosted = Hosted {
+                partition,
+                logs: &self.logs,
+                load: Arc::clone(&self.load),
+                download_permits: Arc::clone(&self.download_permits),
+                level_max,
+            };
 
-        let cluster = Cluster::start_with(member, disk, transport, settings, Box::new(|_| {}), Some(hosted)).await?;
-        locked(&self.replicas).insert(partition, Arc::downgrade(&cluster));
-        Ok(cluster)
+            let cluster =
+                Cluster::start_with(member, disk, transport, settings, Box::new(|_| {}), Some(hosted)).await?;
+            locked(&self.replicas).insert(partition, Arc::downgrade(&cluster));
+            Ok(cluster)
+        })
     }
 
     /// Creates the shared journal in `disk` as soon as all nodes support it. Any earlier shared journal must have been replayed.
@@ -142,17 +146,19 @@ impl Host {
     }
 
     /// Serves another node's requests for all partitions, until the connection fails.
-    pub async fn serve(self: Arc<Self>, stream: impl Duplex) -> io::Result<()> {
-        let on_request = |request, responder: rpc::Responder<Bytes>| match Recipient::split(request) {
-            Some((Recipient::Node, request)) => {
-                responder.respond(quiescence::respond(&request, |partition| self.replica(partition)))
-            }
-            Some((Recipient::Replica(partition), request)) if let Some(replica) = self.replica(partition) => {
-                tokio::spawn(async move { responder.respond(replica.handle_request(request).await) });
-            }
-            _ => responder.respond(no_replica()),
-        };
-        rpc::serve_with(stream, on_request, std::future::pending::<()>(), rpc::Flush::AfterOtherTasks).await
+    pub fn serve(self: Arc<Self>, stream: Incoming) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async move {
+            let on_request = |request, responder: rpc::Responder<Bytes>| match Recipient::split(request) {
+                Some((Recipient::Node, request)) => {
+                    responder.respond(quiescence::respond(&request, |partition| self.replica(partition)))
+                }
+                Some((Recipient::Replica(partition), request)) if let Some(replica) = self.replica(partition) => {
+                    tokio::spawn(async move { responder.respond(replica.handle_request(request).await) });
+                }
+                _ => responder.respond(no_replica()),
+            };
+            rpc::serve_with(stream, on_request, std::future::pending::<()>(), rpc::Flush::AfterOtherTasks).await
+        })
     }
 
     /// Stops the tasks and the shared thread, after all replicas have shut down. This blocks, so do not call it on a runtime

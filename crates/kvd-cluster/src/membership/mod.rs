@@ -19,6 +19,7 @@ use std::io;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::timeout;
 use tracing::info;
@@ -64,21 +65,23 @@ impl Cluster {
 
     /// Asks the leader to make this member a voter at the address `peer`, and waits until it is one. Does nothing if it
     /// already is. Fails if no leader can be reached through `members` or the known members.
-    pub async fn join_as_voter(&self, peer: Peer, members: &[String]) -> io::Result<()> {
-        let applied = self.applier.members();
-        if applied.votes(self.id()) && applied.peer(self.id()) == Some(&peer) {
-            return Ok(());
-        }
+    pub fn join_as_voter<'a>(&'a self, peer: Peer, members: &'a [String]) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let applied = self.applier.members();
+            if applied.votes(self.id()) && applied.peer(self.id()) == Some(&peer) {
+                return Ok(());
+            }
 
-        let mut members = members.to_vec();
-        members.extend(applied.addresses().filter(|address| !members.contains(address)).collect::<Vec<_>>());
-        members.retain(|address| *address != peer.address);
+            let mut members = members.to_vec();
+            members.extend(applied.addresses().filter(|address| !members.contains(address)).collect::<Vec<_>>());
+            members.retain(|address| *address != peer.address);
 
-        let request = PeerRequest::Enter(Enter { id: self.id(), peer, level: LEVEL });
-        match ask_leader(&self.peers, &members, &request).await?.1 {
-            ResponseBody::Done => Ok(()),
-            other => Err(other.into_error()),
-        }
+            let request = PeerRequest::Enter(Enter { id: self.id(), peer, level: LEVEL });
+            match ask_leader(&self.peers, &members, &request).await?.1 {
+                ResponseBody::Done => Ok(()),
+                other => Err(other.into_error()),
+            }
+        })
     }
 
     /// Whether this member is a voter, according to the entries that it has applied. A member that has left Raft is not.
@@ -88,12 +91,14 @@ impl Cluster {
 
     /// Returns whether `id` is a member, or may become one through an uncommitted entry. Fails unless this member is
     /// the leader.
-    pub async fn has_member(&self, id: u64) -> Result<bool, ClusterError> {
-        let leadership_id = self.leadership_id().ok_or(ClusterError::NotLeader)?;
-        let is_listed =
-            self.members().iter().any(|member| member.id == id) || self.applier.members().peer(id).is_some();
-        self.reads().confirm().await?;
-        if self.leadership_id() == Some(leadership_id) { Ok(is_listed) } else { Err(ClusterError::NotLeader) }
+    pub fn has_member(&self, id: u64) -> BoxFuture<'_, Result<bool, ClusterError>> {
+        Box::pin(async move {
+            let leadership_id = self.leadership_id().ok_or(ClusterError::NotLeader)?;
+            let is_listed =
+                self.members().iter().any(|member| member.id == id) || self.applier.members().peer(id).is_some();
+            self.reads().confirm().await?;
+            if self.leadership_id() == Some(leadership_id) { Ok(is_listed) } else { Err(ClusterError::NotLeader) }
+        })
     }
 
     /// Adds a member that has a snapshot as a learner, and promotes it when it has caught up.
@@ -174,16 +179,18 @@ impl Cluster {
         Ok(())
     }
 
-    pub async fn remove(&self, id: u64) -> Result<(), ClusterError> {
-        if self.applier.members().votes(id) {
-            return self.remove_voters([id].into()).await;
-        }
-        self.change(ChangeMembers::RemoveNodes([id].into())).await.map(drop)
+    pub fn remove(&self, id: u64) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            if self.applier.members().votes(id) {
+                return self.remove_voters([id].into()).await;
+            }
+            self.change(ChangeMembers::RemoveNodes([id].into())).await.map(drop)
+        })
     }
 
     /// Removes voters in one change. openraft uses a joint configuration only if an old and a new quorum could be disjoint.
-    pub async fn remove_voters(&self, ids: BTreeSet<u64>) -> Result<(), ClusterError> {
-        self.change(ChangeMembers::RemoveVoters(ids)).await.map(drop)
+    pub fn remove_voters(&self, ids: BTreeSet<u64>) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move { self.change(ChangeMembers::RemoveVoters(ids)).await.map(drop) })
     }
 
     /// Completes a membership change that a leader failure or a timeout has left in a joint configuration.

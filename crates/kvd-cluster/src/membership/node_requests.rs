@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use minicbor::{Decode, Encode};
 use tokio::time::timeout;
 
@@ -54,13 +55,15 @@ pub enum NodeResponse {
 
 impl NodeRequest {
     /// Sends the request to the node at `address`.
-    pub async fn send(&self, links: &Links, address: &str) -> io::Result<NodeResponse> {
-        let mut stream = links.connect(address, &Purpose::Node).await?;
-        let exchange = async {
-            send(&mut stream, &to_bytes(self)).await?;
-            from_bytes(&receive(&mut stream, MESSAGE_BYTES_MAX).await?)
-        };
-        timeout(TIMEOUT, exchange).await?
+    pub fn send<'a>(&'a self, links: &'a Links, address: &'a str) -> BoxFuture<'a, io::Result<NodeResponse>> {
+        Box::pin(async move {
+            let mut stream = links.connect(address, &Purpose::Node).await?;
+            let exchange = async {
+                send(&mut stream, &to_bytes(self)).await?;
+                from_bytes(&receive(&mut stream, MESSAGE_BYTES_MAX).await?)
+            };
+            timeout(TIMEOUT, exchange).await?
+        })
     }
 
     /// Reads the request of a connection whose purpose is [`Purpose::Node`], and sends the result of `respond`.

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
+use futures_util::future::BoxFuture;
 use kvd_types::Epoch;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -216,11 +217,14 @@ impl Links {
     }
 
     /// Connects to a member. Fails if it is unreachable, has a different secret, or belongs to another cluster.
-    pub async fn connect(&self, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
-        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| ErrorKind::TimedOut)??;
-        socket.set_nodelay(true)?;
-        SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
-        timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await.map_err(|_| ErrorKind::TimedOut)?
+    pub fn connect<'a>(&'a self, address: &'a str, purpose: &'a Purpose) -> BoxFuture<'a, io::Result<Outgoing>> {
+        Box::pin(async move {
+            let socket =
+                timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| ErrorKind::TimedOut)??;
+            socket.set_nodelay(true)?;
+            SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
+            timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await.map_err(|_| ErrorKind::TimedOut)?
+        })
     }
 
     /// Opens a connection for a pool. It is closed within seconds if the remote host becomes unreachable.
@@ -267,8 +271,8 @@ impl Links {
 
     /// Authenticates an incoming connection, and fails unless it comes from a member. Only the handshake is read before
     /// that check.
-    pub async fn accept(&self, socket: TcpStream) -> io::Result<(Purpose, Incoming)> {
-        timeout(HANDSHAKE_TIMEOUT, self.welcome(socket)).await?
+    pub fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Purpose, Incoming)>> {
+        Box::pin(async move { timeout(HANDSHAKE_TIMEOUT, self.welcome(socket)).await? })
     }
 
     async fn welcome(&self, socket: TcpStream) -> io::Result<(Purpose, Incoming)> {

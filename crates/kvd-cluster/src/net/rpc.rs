@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kvd_journal::GatherBuffer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -58,8 +59,16 @@ impl RpcPool {
         if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
             return Ok(Arc::clone(connection));
         }
-        let stream = timeout(CONNECT_TIMEOUT, self.links.connect_with_keepalive(address, &Purpose::Calls)).await??;
-        Ok(Arc::clone(slot.insert(Arc::new(RpcConnection::start(stream, Flush::AtOnce)))))
+        let connection = self.connect(address).await?;
+        Ok(Arc::clone(slot.insert(Arc::new(connection))))
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<RpcConnection>> {
+        Box::pin(async move {
+            let stream =
+                timeout(CONNECT_TIMEOUT, self.links.connect_with_keepalive(address, &Purpose::Calls)).await??;
+            Ok(RpcConnection::start(stream, Flush::AtOnce))
+        })
     }
 
     /// Drops the pooled connection, so that the next call to this node reconnects.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::cluster::{Cluster, matched_index};
@@ -9,20 +10,22 @@ use crate::cluster::{Cluster, matched_index};
 impl Cluster {
     /// Waits up to `within` until `wanted` followers have stored the log up to `index`, and returns how many have. Learners
     /// count too. The result is 0 on a member that is not the leader.
-    pub async fn acknowledgements(&self, index: u64, wanted: usize, within: Duration) -> usize {
-        let mut metrics = self.raft.metrics();
-        let enough = async {
-            while self.followers_with(index) < wanted {
-                if metrics.changed().await.is_err() {
-                    // Raft has stopped. Returning early would make the caller retry in a tight loop.
-                    std::future::pending::<()>().await;
+    pub fn acknowledgements(&self, index: u64, wanted: usize, within: Duration) -> BoxFuture<'_, usize> {
+        Box::pin(async move {
+            let mut metrics = self.raft.metrics();
+            let enough = async {
+                while self.followers_with(index) < wanted {
+                    if metrics.changed().await.is_err() {
+                        // Raft has stopped. Returning early would make the caller retry in a tight loop.
+                        std::future::pending::<()>().await;
+                    }
                 }
-            }
-        };
+            };
 
-        // Ignore a timeout, because the current number of followers is returned in either case.
-        let _ = tokio::time::timeout(within, enough).await;
-        self.followers_with(index)
+            // Ignore a timeout, because the current number of followers is returned in either case.
+            let _ = tokio::time::timeout(within, enough).await;
+            self.followers_with(index)
+        })
     }
 
     /// Returns the number of followers that store every committed entry because they are needed for a quorum.

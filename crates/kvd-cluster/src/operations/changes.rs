@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::WaitError;
 use openraft::raft::VoteRequest;
@@ -26,20 +27,22 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 impl Cluster {
     /// Replicates token changes to all members. They are in effect on the leader when this returns. After
     /// [`ClusterError::Stopped`], the outcome is unknown.
-    pub async fn change_tokens(&self, tokens: Tokens) -> Result<(), ClusterError> {
-        match self.leader() {
-            None => Err(ClusterError::NotLeader),
-            Some((id, _)) if id == self.id() => self.commit_tokens(tokens).await,
-            Some((id, leader)) => {
-                let request = PeerRequest::Tokens(tokens);
-                match self.peers.request((id, &leader), Kind::Change, &request, 2 * COMMIT_TIMEOUT).await {
-                    Ok(ResponseBody::Done) => Ok(()),
-                    Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),
-                    Ok(other) => Err(ClusterError::Members(other.into_error().to_string())),
-                    Err(error) => Err(ClusterError::Stopped(error.to_string())),
+    pub fn change_tokens(&self, tokens: Tokens) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            match self.leader() {
+                None => Err(ClusterError::NotLeader),
+                Some((id, _)) if id == self.id() => self.commit_tokens(tokens).await,
+                Some((id, leader)) => {
+                    let request = PeerRequest::Tokens(tokens);
+                    match self.peers.request((id, &leader), Kind::Change, &request, 2 * COMMIT_TIMEOUT).await {
+                        Ok(ResponseBody::Done) => Ok(()),
+                        Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),
+                        Ok(other) => Err(ClusterError::Members(other.into_error().to_string())),
+                        Err(error) => Err(ClusterError::Stopped(error.to_string())),
+                    }
                 }
             }
-        }
+        })
     }
 
     pub(crate) async fn commit_tokens(&self, tokens: Tokens) -> Result<(), ClusterError> {
@@ -69,13 +72,13 @@ impl Cluster {
     }
 
     /// Commits a new replica placement.
-    pub async fn set_placement(&self, placement: Vec<Vec<u64>>) -> Result<(), ClusterError> {
-        self.commit_control_entry(ControlEntry::Placement(placement)).await
+    pub fn set_placement(&self, placement: Vec<Vec<u64>>) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move { self.commit_control_entry(ControlEntry::Placement(placement)).await })
     }
 
     /// Marks node `id` as leaving, so that its replicas move to other nodes.
-    pub async fn mark_leaving(&self, id: u64) -> Result<(), ClusterError> {
-        self.commit_control_entry(ControlEntry::Leaves(id)).await
+    pub fn mark_leaving(&self, id: u64) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move { self.commit_control_entry(ControlEntry::Leaves(id)).await })
     }
 
     /// Advances the store's clock on the leader. A request that reports a remaining TTL needs this, because the clock of a
@@ -91,26 +94,32 @@ impl Cluster {
     }
 
     /// Requests a new time grant, and waits until the clock runs again or this member loses leadership.
-    pub async fn wait_time_grant(&self) {
-        self.applier.time.runs().await;
+    pub fn wait_time_grant(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.applier.time.runs().await;
+        })
     }
 
     /// Transfers leadership to member `to`.
-    pub async fn transfer(&self, to: u64) -> Result<(), ClusterError> {
-        if self.has_other_data(to) {
-            return Err(ClusterError::Members(format!(
-                "the data of member {to} differs from the data of the other \
-                 members"
-            )));
-        }
-        self.transfer_to_any(&[to]).await
+    pub fn transfer(&self, to: u64) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            if self.has_other_data(to) {
+                return Err(ClusterError::Members(format!(
+                    "the data of member {to} differs from the data of the other \
+                     members"
+                )));
+            }
+            self.transfer_to_any(&[to]).await
+        })
     }
 
     /// Transfers the leadership to any other member, preferably a healthy one. Returns whether a transfer has started.
-    pub async fn transfer_leadership(&self) -> bool {
-        let healthy = self.other_voters(|member| !member.has_problem);
-        let candidates = if healthy.is_empty() { self.other_voters(|_| true) } else { healthy };
-        self.is_leader() && !candidates.is_empty() && self.transfer_to_any(&candidates).await.is_ok()
+    pub fn transfer_leadership(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let healthy = self.other_voters(|member| !member.has_problem);
+            let candidates = if healthy.is_empty() { self.other_voters(|_| true) } else { healthy };
+            self.is_leader() && !candidates.is_empty() && self.transfer_to_any(&candidates).await.is_ok()
+        })
     }
 
     /// Transfers leadership to a member that reports itself healthy. Returns whether a transfer has started.

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use futures_util::future::BoxFuture;
 use kvd_types::Revision;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tracing::{debug, warn};
@@ -16,12 +17,14 @@ use crate::runtime::offload::offload;
 
 impl Cluster {
     /// Purges the log entries and the snapshots that are no longer needed. Call this after each snapshot.
-    pub async fn compact_log(&self) -> io::Result<()> {
-        tokio::select! {
-            biased;
-            () = self.has_left() => Ok(()),
-            compacted = self.compact() => compacted,
-        }
+    pub fn compact_log(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = self.has_left() => Ok(()),
+                compacted = self.compact() => compacted,
+            }
+        })
     }
 
     async fn compact(&self) -> io::Result<()> {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kvd_journal::Purpose;
 use kvd_types::Effect;
 use openraft::EntryPayload;
@@ -34,21 +35,23 @@ fn respond(member: u64, body: ResponseBody, status: Option<Status>) -> Bytes {
 
 impl Cluster {
     /// Responds to another member's request.
-    pub async fn handle_request(self: &Arc<Self>, request: Bytes) -> Bytes {
-        let request = offload_if_large(request.len(), move || from_bytes::<PeerRequest>(&request));
-        let is_heartbeat = matches!(&request, Ok(PeerRequest::Append(append)) if append.is_heartbeat == Some(true));
-        let result = match request {
-            // Abort when the member stops, because a pending request keeps its directory locked.
-            Ok(request) => tokio::select! {
-                biased;
-                result = self.dispatch(request) => result,
-                () = self.has_left() => Err(io::Error::other("the member has stopped")),
-            },
-            Err(error) => Err(error),
-        };
+    pub fn handle_request(self: &Arc<Self>, request: Bytes) -> BoxFuture<'_, Bytes> {
+        Box::pin(async move {
+            let request = offload_if_large(request.len(), move || from_bytes::<PeerRequest>(&request));
+            let is_heartbeat = matches!(&request, Ok(PeerRequest::Append(append)) if append.is_heartbeat == Some(true));
+            let result = match request {
+                // Abort when the member stops, because a pending request keeps its directory locked.
+                Ok(request) => tokio::select! {
+                    biased;
+                    result = self.dispatch(request) => result,
+                    () = self.has_left() => Err(io::Error::other("the member has stopped")),
+                },
+                Err(error) => Err(error),
+            };
 
-        let status = (is_heartbeat || result.is_err()).then(|| self.status());
-        respond(self.id(), result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
+            let status = (is_heartbeat || result.is_err()).then(|| self.status());
+            respond(self.id(), result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
+        })
     }
 
     /// The futures of rare requests are boxed, because every replicated entry allocates and moves this one.

@@ -25,6 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use kvd_engine::Engine;
 use kvd_failpoints::failpoint;
@@ -111,21 +112,24 @@ impl Reads {
 
     /// Confirms leadership without a round trip if a quorum has recently promised not to elect another leader (a leader
     /// lease). This relies on the members' clocks. Falls back to asking a quorum.
-    pub async fn has_lease(&self) -> Result<(), ClusterError> {
-        let ReadContext { applier, log, raft, heartbeats, peers, lease, .. } = &*self.client.member;
-        // Only Raft heartbeats renew the lease.
-        heartbeats.wake();
-        let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
-        let members = applier.members();
+    pub fn has_lease(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let ReadContext { applier, log, raft, heartbeats, peers, lease, .. } = &*self.client.member;
+            // Only Raft heartbeats renew the lease.
+            heartbeats.wake();
+            let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
+            let members = applier.members();
 
-        // Check both: openraft tracks leadership transfers, which end a lease, but it also counts the requests that
-        // `network` answers without sending them.
-        let holds =
-            |id: &u64| *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(leadership.term, *lease));
-        if !members.is_quorum(&members.ids().filter(holds).collect()) {
-            return self.confirm().await;
-        }
-        check_lease(raft).await
+            // Check both: openraft tracks leadership transfers, which end a lease, but it also counts the requests that
+            // `network` answers without sending them.
+            let holds = |id: &u64| {
+                *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(leadership.term, *lease))
+            };
+            if !members.is_quorum(&members.ids().filter(holds).collect()) {
+                return self.confirm().await;
+            }
+            check_lease(raft).await
+        })
     }
 
     /// Waits on a follower until every write acknowledged before this call is visible locally.

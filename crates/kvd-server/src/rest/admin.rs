@@ -130,11 +130,11 @@ pub(super) async fn serve(
             principal.check_permission(&access)?;
             create_tokens(store, &server.auth, &text).await.map(|()| builder.done())?
         }
-        RequestKind::Access => builder.access(Box::pin(store.read_only(&principal)).await?.as_ref()),
+        RequestKind::Access => builder.access(store.read_only(&principal).await?.as_ref()),
         RequestKind::SetAccess => {
             let (text, mut charge) = service.read_body(body, Limit::BatchBytes, timer, &mut principal).await?;
             charge.reserve(JSON_FACTOR * text.len()).await?;
-            Box::pin(store.set_read_only(&principal, parse_access(&text)?)).await.map(|()| builder.done())?
+            store.set_read_only(&principal, parse_access(&text)?).await.map(|()| builder.done())?
         }
         RequestKind::RevokeToken(name) => revoke_token(store, &server.auth, &name).await.map(|()| builder.done())?,
         RequestKind::Snapshot { wait: false } => backend.request_snapshots().map(|_| builder.accepted())?,

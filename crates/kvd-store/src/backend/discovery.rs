@@ -8,6 +8,7 @@ use std::fmt;
 use std::future::pending;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_cluster::{Leader, MemberInfo};
 use tokio::time::timeout;
 
@@ -67,17 +68,19 @@ impl<'a> Discovery<'a> {
     }
 
     /// Returns the leader's Redis address, once a quorum has confirmed the leader.
-    pub async fn leader(&self) -> Result<Located, DiscoveryError> {
-        let leader = self.presumed_leader()?;
-        if let Some(member) = self.backend.member()
-            && !is_leader_confirmed(member).await
-        {
-            return Err(DiscoveryError::NoLeader);
-        }
+    pub fn leader(&self) -> LocalBoxFuture<'_, Result<Located, DiscoveryError>> {
+        Box::pin(async move {
+            let leader = self.presumed_leader()?;
+            if let Some(member) = self.backend.member()
+                && !is_leader_confirmed(member).await
+            {
+                return Err(DiscoveryError::NoLeader);
+            }
 
-        // The confirmation applies to the presumed leader only if no other member has replaced it meanwhile.
-        let confirmed = self.presumed_leader()?;
-        if confirmed.id == leader.id { Ok(confirmed) } else { Err(DiscoveryError::NoLeader) }
+            // The confirmation applies to the presumed leader only if no other member has replaced it meanwhile.
+            let confirmed = self.presumed_leader()?;
+            if confirmed.id == leader.id { Ok(confirmed) } else { Err(DiscoveryError::NoLeader) }
+        })
     }
 
     /// Returns the Redis address of the leader that this member knows, which may be stale.
@@ -95,42 +98,44 @@ impl<'a> Discovery<'a> {
     }
 
     /// Waits until a confirmed leader differs from `known`, and returns that leader. The wait can be cancelled at any time.
-    pub async fn wait_for_other_leader(&self, known: Option<&Located>) -> Located {
-        let Some(member) = self.backend.member() else { return pending().await };
-        let mut leaders = member.cluster().watch_leader();
-        let mut addresses = member.cluster().watch_client_addresses();
-        let is_new = |leader: &Located| Some(leader) != known;
+    pub fn wait_for_other_leader<'s>(&'s self, known: Option<&'s Located>) -> LocalBoxFuture<'s, Located> {
+        Box::pin(async move {
+            let Some(member) = self.backend.member() else { return pending().await };
+            let mut leaders = member.cluster().watch_leader();
+            let mut addresses = member.cluster().watch_client_addresses();
+            let is_new = |leader: &Located| Some(leader) != known;
 
-        loop {
-            leaders.mark_unchanged();
-            addresses.mark_unchanged();
-            let has_candidate = match self.presumed_leader() {
-                Ok(leader) => is_new(&leader),
-                // Raft's views of the leader can briefly disagree, and no notification follows when they agree again.
-                Err(DiscoveryError::NoLeader) => member.leader() != Leader::Unknown,
-                Err(_) => false,
-            };
-            if has_candidate
-                && let Ok(leader) = self.leader().await
-                && is_new(&leader)
-            {
-                return leader;
-            }
-
-            let changed = async {
-                tokio::select! {
-                    Ok(()) = leaders.changed() => {}
-                    Ok(()) = addresses.changed() => {}
-                    else => pending().await,
+            loop {
+                leaders.mark_unchanged();
+                addresses.mark_unchanged();
+                let has_candidate = match self.presumed_leader() {
+                    Ok(leader) => is_new(&leader),
+                    // Raft's views of the leader can briefly disagree, and no notification follows when they agree again.
+                    Err(DiscoveryError::NoLeader) => member.leader() != Leader::Unknown,
+                    Err(_) => false,
+                };
+                if has_candidate
+                    && let Ok(leader) = self.leader().await
+                    && is_new(&leader)
+                {
+                    return leader;
                 }
-            };
-            if has_candidate {
-                // A timeout only means that it is time for the next attempt.
-                let _ = timeout(CONFIRMATION_RETRY, changed).await;
-            } else {
-                changed.await;
+
+                let changed = async {
+                    tokio::select! {
+                        Ok(()) = leaders.changed() => {}
+                        Ok(()) = addresses.changed() => {}
+                        else => pending().await,
+                    }
+                };
+                if has_candidate {
+                    // A timeout only means that it is time for the next attempt.
+                    let _ = timeout(CONFIRMATION_RETRY, changed).await;
+                } else {
+                    changed.await;
+                }
             }
-        }
+        })
     }
 
     /// Returns the Sentinel addresses of the other members, as far as the client can use them.

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use kvd_cluster::{Cluster, Leader, MemberInfo, NodeRequest, NodeResponse, NodeState, Probe, zone_change};
 use kvd_config::Config;
 use tokio::time::timeout;
@@ -35,34 +35,36 @@ const WITHDRAWING: &str = "waiting for load balancers to stop using the surplus 
 
 impl Backend {
     /// Responds to another node or to `kvd cluster`.
-    pub async fn respond_to_node(&self, request: NodeRequest) -> NodeResponse {
-        let Some(member) = &self.member else { return NodeResponse::NoLeader };
-        let request = match request {
-            NodeRequest::Probe => {
-                let state = if member.is_forming() { NodeState::Forming } else { NodeState::Formed };
-                return NodeResponse::Probe(Probe { process: *PROCESS_ID, state });
-            }
-            NodeRequest::Drain => match member.cluster().peer() {
-                Some(peer) if !member.is_forming() => NodeRequest::MayStop(peer.address),
-                _ => return NodeResponse::Done,
-            },
-            NodeRequest::Withdraw => return self.withdraw(),
-            other => other,
-        };
+    pub fn respond_to_node(&self, request: NodeRequest) -> LocalBoxFuture<'_, NodeResponse> {
+        Box::pin(async move {
+            let Some(member) = &self.member else { return NodeResponse::NoLeader };
+            let request = match request {
+                NodeRequest::Probe => {
+                    let state = if member.is_forming() { NodeState::Forming } else { NodeState::Formed };
+                    return NodeResponse::Probe(Probe { process: *PROCESS_ID, state });
+                }
+                NodeRequest::Drain => match member.cluster().peer() {
+                    Some(peer) if !member.is_forming() => NodeRequest::MayStop(peer.address),
+                    _ => return NodeResponse::Done,
+                },
+                NodeRequest::Withdraw => return self.withdraw(),
+                other => other,
+            };
 
-        match (member.leader(), &request) {
-            (Leader::Local, NodeRequest::MayStop(address)) => self.permit_stop(member, address).await,
-            (Leader::Local, NodeRequest::Shrink(nodes)) => self.shrink(member, nodes).await,
-            (Leader::Remote(leader), _) => {
-                request.send(member.links(), &leader.address).await.unwrap_or_else(|error| {
-                    NodeResponse::Wait(format!(
-                        "the leader {} does not respond, or runs an older version: {error}",
-                        leader.address
-                    ))
-                })
+            match (member.leader(), &request) {
+                (Leader::Local, NodeRequest::MayStop(address)) => self.permit_stop(member, address).await,
+                (Leader::Local, NodeRequest::Shrink(nodes)) => self.shrink(member, nodes).await,
+                (Leader::Remote(leader), _) => {
+                    request.send(member.links(), &leader.address).await.unwrap_or_else(|error| {
+                        NodeResponse::Wait(format!(
+                            "the leader {} does not respond, or runs an older version: {error}",
+                            leader.address
+                        ))
+                    })
+                }
+                _ => NodeResponse::NoLeader,
             }
-            _ => NodeResponse::NoLeader,
-        }
+        })
     }
 
     async fn permit_stop(&self, member: &Member, address: &str) -> NodeResponse {

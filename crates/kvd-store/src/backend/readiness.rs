@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use kvd_cluster::{Cluster, ClusterError, Leader};
 use tokio::time::timeout;
 
@@ -68,29 +68,32 @@ impl Backend {
 
     /// Checks that this node and all replicas assigned to it are voters, and have applied what was committed when it started.
     /// After the first success, the check fails only while the node is about to be removed.
-    pub async fn check_synced(&self) -> Result<(), StoreError> {
-        if self.withdrawn_since().is_some() {
-            return Err(StoreError::Loading("this node is about to be removed from its cluster".to_owned()));
-        }
-        let Some(member) = &self.member else { return Ok(()) };
-        // Relaxed: the flag guards no other data.
-        if self.is_synced.load(Ordering::Relaxed) {
-            return Ok(());
-        }
+    pub fn check_synced(&self) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            if self.withdrawn_since().is_some() {
+                return Err(StoreError::Loading("this node is about to be removed from its cluster".to_owned()));
+            }
+            let Some(member) = &self.member else { return Ok(()) };
+            // Relaxed: the flag guards no other data.
+            if self.is_synced.load(Ordering::Relaxed) {
+                return Ok(());
+            }
 
-        let mut groups = vec![Some(Arc::clone(member.cluster()))];
-        if let Some(node) = &self.node {
-            let assigned =
-                (0..).zip(node.planned_placement()).filter(|(_, node_ids)| node_ids.contains(&member.cluster().id()));
-            groups.extend(assigned.map(|(partition, _)| self.raft_group(Some(partition))));
-        }
+            let mut groups = vec![Some(Arc::clone(member.cluster()))];
+            if let Some(node) = &self.node {
+                let assigned = (0..)
+                    .zip(node.planned_placement())
+                    .filter(|(_, node_ids)| node_ids.contains(&member.cluster().id()));
+                groups.extend(assigned.map(|(partition, _)| self.raft_group(Some(partition))));
+            }
 
-        if join_all(groups.into_iter().map(is_current)).await.contains(&false) {
-            return Err(StoreError::Loading("this node is catching up with the cluster".to_owned()));
-        }
+            if join_all(groups.into_iter().map(is_current)).await.contains(&false) {
+                return Err(StoreError::Loading("this node is catching up with the cluster".to_owned()));
+            }
 
-        self.is_synced.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
-        Ok(())
+            self.is_synced.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
+            Ok(())
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_engine::MemoryPolicy;
 use kvd_rest::body::{ClusterAnswer, HealthAnswer, PartitionsAnswer, StatsAnswer};
 use kvd_rest::partitions::Revisions;
@@ -57,25 +58,27 @@ impl Backend {
     }
 
     /// Returns the health of the whole store. On a follower this costs one request to the leader.
-    pub async fn health(&self) -> HealthAnswer {
-        let Some(member) = &self.member else { return standalone_health(&self.storage.engine) };
-        let mut groups = vec![group_health(member).await];
-        if let Some(node) = &self.node {
-            // The node group has no keys, so writes do not depend on it.
-            groups[0].refusals.clear();
-            groups.extend(node.partition_health());
-        }
-        let zones = member.cluster().zones();
-        let members = member.cluster().members();
-        let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
-        let placement = self.node.iter().flat_map(|node| node.layout().placement.clone());
-        groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(placement)));
+    pub fn health(&self) -> LocalBoxFuture<'_, HealthAnswer> {
+        Box::pin(async move {
+            let Some(member) = &self.member else { return standalone_health(&self.storage.engine) };
+            let mut groups = vec![group_health(member).await];
+            if let Some(node) = &self.node {
+                // The node group has no keys, so writes do not depend on it.
+                groups[0].refusals.clear();
+                groups.extend(node.partition_health());
+            }
+            let zones = member.cluster().zones();
+            let members = member.cluster().members();
+            let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
+            let placement = self.node.iter().flat_map(|node| node.layout().placement.clone());
+            groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(placement)));
 
-        let mut health = combine_health(groups);
-        for (member, zone) in zones {
-            health.zones.entry(zone).or_default().push(member);
-        }
-        health
+            let mut health = combine_health(groups);
+            for (member, zone) in zones {
+                health.zones.entry(zone).or_default().push(member);
+            }
+            health
+        })
     }
 
     /// Returns the members of the cluster, or `None` on a standalone server.
@@ -98,14 +101,16 @@ impl Backend {
     }
 
     /// Transfers leadership to member `id`.
-    pub async fn transfer_to(&self, id: u64) -> Result<(), StoreError> {
-        changes::transfer_to(self.member.as_deref(), id).await
+    pub fn transfer_to(&self, id: u64) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move { changes::transfer_to(self.member.as_deref(), id).await })
     }
 
     /// Removes member `id`. A node first moves its replicas away, which continues after this call returns.
-    pub async fn remove_member(&self, id: u64) -> Result<(), StoreError> {
-        self.check_capacity_without(&BTreeSet::from([id])).map_err(StoreError::MembersUnchanged)?;
-        self.start_removal(id).await
+    pub fn remove_member(&self, id: u64) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            self.check_capacity_without(&BTreeSet::from([id])).map_err(StoreError::MembersUnchanged)?;
+            self.start_removal(id).await
+        })
     }
 
     /// Fails if the other members cannot hold the data. Without partitions, each of them already has all of it.
@@ -133,23 +138,28 @@ impl Backend {
     }
 
     /// Waits for requested snapshots, and returns their revisions.
-    pub async fn wait_for_snapshots(&self, requested: RequestedSnapshots) -> Result<StoreRevision, StoreError> {
-        let mut whole_revision = Revision(0);
-        let mut revisions = Revisions::default();
-        for (storage, ticket) in requested.0 {
-            match (storage.wait_for_snapshot(ticket).await, storage.partition) {
-                (result, None) => whole_revision = result?,
-                (Ok(revision), Some(partition)) => drop(revisions.0.insert(partition.number, revision)),
-                // The replica has moved to another node.
-                (Err(_), _) if storage.is_stopping() && !self.storage.is_stopping() => {}
-                (Err(error), Some(partition)) => return Err(error.in_partition(partition.number)),
+    pub fn wait_for_snapshots(
+        &self,
+        requested: RequestedSnapshots,
+    ) -> LocalBoxFuture<'_, Result<StoreRevision, StoreError>> {
+        Box::pin(async move {
+            let mut whole_revision = Revision(0);
+            let mut revisions = Revisions::default();
+            for (storage, ticket) in requested.0 {
+                match (storage.wait_for_snapshot(ticket).await, storage.partition) {
+                    (result, None) => whole_revision = result?,
+                    (Ok(revision), Some(partition)) => drop(revisions.0.insert(partition.number, revision)),
+                    // The replica has moved to another node.
+                    (Err(_), _) if storage.is_stopping() && !self.storage.is_stopping() => {}
+                    (Err(error), Some(partition)) => return Err(error.in_partition(partition.number)),
+                }
             }
-        }
 
-        Ok(if self.node.is_some() {
-            StoreRevision::Partitions(revisions)
-        } else {
-            StoreRevision::Whole(whole_revision)
+            Ok(if self.node.is_some() {
+                StoreRevision::Partitions(revisions)
+            } else {
+                StoreRevision::Whole(whole_revision)
+            })
         })
     }
 

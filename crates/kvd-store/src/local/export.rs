@@ -7,6 +7,7 @@
 use std::mem::take;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use kvd_engine::{Awaited, Buffers, Engine, MemoryPolicy, SHARED_BYTES, View, Worker};
 use kvd_rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX, is_mirror_state};
 use kvd_rest::export::{Export, ExportEncoder, KeyRecords};
@@ -168,17 +169,19 @@ impl Exporter {
 
     /// Builds the next chunk on a blocking thread, once the client's budget has the memory. The returned charge covers the chunk
     /// and what the exporter keeps.
-    pub async fn next_chunk_for(self, account: &Arc<Account>) -> Result<(Chunk, Charge), StoreError> {
-        let sorted_bytes = if matches!(self.source, Source::Sorted { .. }) { self.sorted_bytes } else { 0 };
+    pub fn next_chunk_for(self, account: &Arc<Account>) -> BoxFuture<'_, Result<(Chunk, Charge), StoreError>> {
+        Box::pin(async move {
+            let sorted_bytes = if matches!(self.source, Source::Sorted { .. }) { self.sorted_bytes } else { 0 };
 
-        // An export cannot skip a value, however large it is.
-        let mut charge = account.charge_for_data();
-        charge.insist(WORKING_BYTES + sorted_bytes + self.large_record_bytes).await;
-        let chunk = blocking::run(move |awaited| self.next_chunk(&awaited)).await??;
+            // An export cannot skip a value, however large it is.
+            let mut charge = account.charge_for_data();
+            charge.insist(WORKING_BYTES + sorted_bytes + self.large_record_bytes).await;
+            let chunk = blocking::run(move |awaited| self.next_chunk(&awaited)).await??;
 
-        let kept_bytes = chunk.rest.as_ref().map_or(0, |exporter| exporter.held_bytes() + exporter.copied_bytes());
-        charge.set(chunk.text.len() + kept_bytes);
-        Ok((chunk, charge))
+            let kept_bytes = chunk.rest.as_ref().map_or(0, |exporter| exporter.held_bytes() + exporter.copied_bytes());
+            charge.set(chunk.text.len() + kept_bytes);
+            Ok((chunk, charge))
+        })
     }
 
     /// Builds the next chunk, which ends before a large record unless the previous chunk has announced that record. A chunk can

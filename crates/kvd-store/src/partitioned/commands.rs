@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use kvd_engine::{Position, SuppliedKeys, WriteSet, fill_in_revision};
 use kvd_rest::partitions::Revisions;
 use kvd_rest::transaction::TransactionId;
@@ -25,45 +25,51 @@ use crate::error::StoreError;
 
 impl Partitioned {
     /// Executes an authorized command across its partitions. The result has already passed their barriers.
-    pub async fn execute(self: &Rc<Self>, cx: &Context<'_>, command: &Command<'_>) -> Result<Executed, StoreError> {
-        cx.limits.check(command)?;
+    pub fn execute<'a>(
+        self: &'a Rc<Self>,
+        cx: &'a Context<'_>,
+        command: &'a Command<'_>,
+    ) -> LocalBoxFuture<'a, Result<Executed, StoreError>> {
+        Box::pin(async move {
+            cx.limits.check(command)?;
 
-        let cross_result = match (Change::clear(command), cx.transaction) {
-            (Some(change), _) => {
-                let (deleted, written) = self.delete_all(cx, 0..self.node.partitions.count(), change).await?;
-                let outcome = Ok(Ok(Reply::Cleared { revision: written.highest(), deleted }));
-                CrossResult { outcome, now: Now::default(), read: Revisions::default(), written }
-            }
-            (None, Some(id)) => Box::pin(self.execute_in_transaction(cx, id, command)).await?,
-            (None, None) => {
-                let intent = if is_read(command) {
-                    if self.node.reads_of(cx.reads, 2)?.is_local() { Intent::LocalRead } else { Intent::Read }
-                } else if cx.needs_revisions {
-                    Intent::WriteWithRevisions
-                } else {
-                    Intent::Write
-                };
-                let (runnable, keys) = Runnable::new(&self.node, command.clone().into_owned(), cx.needs_values);
-                runnable.across(self, (WirePrincipal::of(cx.principal), cx.writer), keys, intent).await?
-            }
-        };
+            let cross_result = match (Change::clear(command), cx.transaction) {
+                (Some(change), _) => {
+                    let (deleted, written) = self.delete_all(cx, 0..self.node.partitions.count(), change).await?;
+                    let outcome = Ok(Ok(Reply::Cleared { revision: written.highest(), deleted }));
+                    CrossResult { outcome, now: Now::default(), read: Revisions::default(), written }
+                }
+                (None, Some(id)) => Box::pin(self.execute_in_transaction(cx, id, command)).await?,
+                (None, None) => {
+                    let intent = if is_read(command) {
+                        if self.node.reads_of(cx.reads, 2)?.is_local() { Intent::LocalRead } else { Intent::Read }
+                    } else if cx.needs_revisions {
+                        Intent::WriteWithRevisions
+                    } else {
+                        Intent::Write
+                    };
+                    let (runnable, keys) = Runnable::new(&self.node, command.clone().into_owned(), cx.needs_values);
+                    runnable.across(self, (WirePrincipal::of(cx.principal), cx.writer), keys, intent).await?
+                }
+            };
 
-        let revisions = cross_result.revisions();
-        let CrossResult { outcome, now, written, .. } = cross_result;
-        let versions =
-            PartitionVersions { now, revisions, written, partitions: self.node.partitions, epoch: self.node.epoch };
-        let mut result = outcome?;
-        if let (Command::Transaction(transaction), Ok(Reply::Transaction { failed_checks, replies, .. })) =
-            (command, &mut result)
-            && cx.needs_revisions
-        {
-            for (command, reply) in transaction.branch(failed_checks.is_empty()).iter().zip(replies) {
-                fill_in_revision(reply, command.single_key().map(|key| versions.of(key).1).unwrap_or_default());
+            let revisions = cross_result.revisions();
+            let CrossResult { outcome, now, written, .. } = cross_result;
+            let versions =
+                PartitionVersions { now, revisions, written, partitions: self.node.partitions, epoch: self.node.epoch };
+            let mut result = outcome?;
+            if let (Command::Transaction(transaction), Ok(Reply::Transaction { failed_checks, replies, .. })) =
+                (command, &mut result)
+                && cx.needs_revisions
+            {
+                for (command, reply) in transaction.branch(failed_checks.is_empty()).iter().zip(replies) {
+                    fill_in_revision(reply, command.single_key().map(|key| versions.of(key).1).unwrap_or_default());
+                }
             }
-        }
 
-        let receipt = Receipt { position: Position::NONE, leadership: None, reads: cx.reads };
-        Ok(Executed { result, receipt, partitions: Some(Box::new(versions)) })
+            let receipt = Receipt { position: Position::NONE, leadership: None, reads: cx.reads };
+            Ok(Executed { result, receipt, partitions: Some(Box::new(versions)) })
+        })
     }
 
     /// Fetches the keys of a procedure, calls `run` with them, and commits the write set that it returns.

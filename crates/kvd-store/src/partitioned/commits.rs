@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{LocalBoxFuture, try_join_all};
 use kvd_cluster::Leader;
 use kvd_engine::{Change, EffectCursor, Engine, NotRetained, Timelines};
 use kvd_rest::partitions::{EventId, Revisions};
@@ -279,6 +279,9 @@ pub struct MergedWatch {
     pub event_id: EventId,
 }
 
+/// The result of [`MergedWatch::poll`], and the claims that cover its memory.
+type ClaimedPoll = (Result<Polled, StoreError>, Option<Arc<Claims>>);
+
 impl MergedWatch {
     /// Starts an authorized watch. `resumed` returns the position to resume from, given the number of partitions.
     pub async fn begin(
@@ -328,12 +331,7 @@ impl MergedWatch {
 
     /// Returns a future that waits for the next commits of the partition with this index in `partitions`, within the client's
     /// budget. With `syncs`, it also applies every token revocation that precedes those commits.
-    pub fn poll(
-        &self,
-        index: usize,
-        account: &Arc<Account>,
-        syncs: bool,
-    ) -> impl Future<Output = (Result<Polled, StoreError>, Option<Arc<Claims>>)> + use<> {
+    pub fn poll(&self, index: usize, account: &Arc<Account>, syncs: bool) -> LocalBoxFuture<'static, ClaimedPoll> {
         let request = Commits {
             partition: self.partitions.start + index as u16,
             after: self.event_id.0[index].revision.0,
@@ -342,7 +340,7 @@ impl MergedWatch {
         let store = Rc::clone(&self.store);
         let account = Arc::clone(account);
 
-        async move {
+        Box::pin(async move {
             let polling = async || poll_replicas(&store, &request).await;
             let (polled, claims) = match account.bounded(polling).await {
                 Ok((polled, claims)) => (polled, Some(claims)),
@@ -353,41 +351,44 @@ impl MergedWatch {
                 store.nodes.sync().await;
             }
             (polled, claims)
-        }
+        })
     }
 }
 
 /// Returns the position after which a watch starts in one partition: `seen`, or else the latest revision.
-async fn start_of(
+fn start_of(
     store: &Rc<Partitioned>,
     request: Commits,
     seen: Option<WatchPosition>,
-) -> Result<WatchPosition, StoreError> {
-    let partition = request.partition;
-    let newest = Revision(store.call(partition, &Newest).await?);
-    let revision = seen.map_or(newest, |seen| seen.revision.max(FIRST_COMMIT));
-    let seen_timeline = seen.and_then(|seen| seen.timeline);
-    let gone = |oldest| {
-        let gone = NotRetained { wanted: Revision(revision.0.saturating_add(1)), oldest, newest };
-        StoreError::CommitsNotKept(gone.to_string()).in_partition(partition)
-    };
+) -> LocalBoxFuture<'_, Result<WatchPosition, StoreError>> {
+    Box::pin(async move {
+        let partition = request.partition;
+        let newest = Revision(store.call(partition, &Newest).await?);
+        let revision = seen.map_or(newest, |seen| seen.revision.max(FIRST_COMMIT));
+        let seen_timeline = seen.and_then(|seen| seen.timeline);
+        let gone = |oldest| {
+            let gone = NotRetained { wanted: Revision(revision.0.saturating_add(1)), oldest, newest };
+            StoreError::CommitsNotKept(gone.to_string()).in_partition(partition)
+        };
 
-    if revision > newest {
-        return Err(gone(newest));
-    }
-    if revision == newest && request.timelines.is_none() && seen_timeline.is_none() {
-        return Ok(revision.into());
-    }
+        if revision > newest {
+            return Err(gone(newest));
+        }
+        if revision == newest && request.timelines.is_none() && seen_timeline.is_none() {
+            return Ok(revision.into());
+        }
 
-    let polled = poll_replicas(store, &Commits { after: revision.0, timelines: Some(true), ..request.clone() }).await?;
-    let timelines = match polled {
-        Polled::Events(.., timelines) | Polled::Records(.., timelines) => Timelines(timelines.unwrap_or_default()),
-        Polled::Gone(oldest) => return Err(gone(Revision(oldest))),
-    };
-    if seen_timeline.is_some_and(|id| timelines.has_forked(revision, id)) {
-        return Err(StoreError::forked(revision).in_partition(partition));
-    }
-    Ok(WatchPosition { revision, timeline: request.timelines.and(timelines.id_at(revision)) })
+        let polled =
+            poll_replicas(store, &Commits { after: revision.0, timelines: Some(true), ..request.clone() }).await?;
+        let timelines = match polled {
+            Polled::Events(.., timelines) | Polled::Records(.., timelines) => Timelines(timelines.unwrap_or_default()),
+            Polled::Gone(oldest) => return Err(gone(Revision(oldest))),
+        };
+        if seen_timeline.is_some_and(|id| timelines.has_forked(revision, id)) {
+            return Err(StoreError::forked(revision).in_partition(partition));
+        }
+        Ok(WatchPosition { revision, timeline: request.timelines.and(timelines.id_at(revision)) })
+    })
 }
 
 /// Polls a partition for its next commits. Reports them as lost only if no replica has them, because a newly copied replica

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use kvd_rest::body::Format;
 use kvd_rest::export::{Export, ExportEncoder};
 use kvd_rest::partitions::Revisions;
@@ -201,40 +201,55 @@ impl MergedExport {
 
     /// Fetches the next records of a partition, and returns none once the partition is exhausted. With `defers_large`, the last
     /// record can be empty, which announces a large record of its key.
-    async fn fetch(&self, partition: u16, bytes_max: usize, defers_large: bool) -> Result<Fetched, StoreError> {
-        let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
-        let request = Records { id, bytes_max, defers_large: Some(defers_large) };
-        let (records, is_last) = self.store.call(partition, &request).await?;
-        if is_last {
-            self.open.borrow_mut().remove(&partition);
-        }
-        Ok(records.into_iter())
+    fn fetch(
+        &self,
+        partition: u16,
+        bytes_max: usize,
+        defers_large: bool,
+    ) -> LocalBoxFuture<'_, Result<Fetched, StoreError>> {
+        Box::pin(async move {
+            let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
+            let request = Records { id, bytes_max, defers_large: Some(defers_large) };
+            let (records, is_last) = self.store.call(partition, &request).await?;
+            if is_last {
+                self.open.borrow_mut().remove(&partition);
+            }
+            Ok(records.into_iter())
+        })
     }
 
     /// Fetches the record that a partition has announced, once `account` has the memory. The caller must send it without waiting
     /// for anything else, because it has no charge until then.
-    async fn fetch_large(&self, account: &Arc<Account>, partition: u16) -> Result<Fetched, StoreError> {
-        let fetch = async || self.fetch(partition, 1, false).await;
-        match account.bounded(fetch).await {
-            Ok((fetched, _claims)) => fetched,
-            Err(no_room) => {
-                // An export cannot skip a value, however large it is.
-                let mut charge = account.charge_for_data();
-                charge.insist(no_room.needed_bytes).await;
-                fetch().await
+    fn fetch_large<'a>(
+        &'a self,
+        account: &'a Arc<Account>,
+        partition: u16,
+    ) -> LocalBoxFuture<'a, Result<Fetched, StoreError>> {
+        Box::pin(async move {
+            let fetch = async || self.fetch(partition, 1, false).await;
+            match account.bounded(fetch).await {
+                Ok((fetched, _claims)) => fetched,
+                Err(no_room) => {
+                    // An export cannot skip a value, however large it is.
+                    let mut charge = account.charge_for_data();
+                    charge.insist(no_room.needed_bytes).await;
+                    fetch().await
+                }
             }
-        }
+        })
     }
 
     /// Keeps the open per-partition exports alive, or closes them if `is_needed` is false. The export on an unreachable
     /// partition times out, and its next read fails.
-    async fn hold(&self, is_needed: bool) {
-        let hold = async |(partition, id)| {
-            if let Err(error) = self.store.call(partition, &KeepAlive { id, is_needed }).await {
-                debug!(partition, "cannot reach a partition during an export: {error}");
-            }
-        };
-        let open = self.open.borrow().clone();
-        join_all(open.into_iter().map(hold)).await;
+    fn hold(&self, is_needed: bool) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let hold = async |(partition, id)| {
+                if let Err(error) = self.store.call(partition, &KeepAlive { id, is_needed }).await {
+                    debug!(partition, "cannot reach a partition during an export: {error}");
+                }
+            };
+            let open = self.open.borrow().clone();
+            join_all(open.into_iter().map(hold)).await;
+        })
     }
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{LocalBoxFuture, try_join_all};
 use kvd_rest::body::{ListItem, Listing};
 use kvd_rest::collections::ValueType;
 use kvd_rest::partitions::{ListCursor, Revisions};
@@ -73,43 +73,47 @@ pub struct MergedPage {
 }
 
 /// Executes an authorized list command, starting at `cursor`.
-pub(crate) async fn list_partitions(
-    store: &Rc<Partitioned>,
-    cx: &Context<'_>,
+pub(crate) fn list_partitions<'a>(
+    store: &'a Rc<Partitioned>,
+    cx: &'a Context<'_>,
     command: Command<'static>,
     cursor: ListCursor,
-) -> Result<MergedPage, StoreError> {
-    let is_sorted = matches!(command, Command::ListSorted(_));
-    let (prefix, delimiter, limit, values) = match command {
-        Command::List(List { prefix, limit, values, .. }) => (prefix, None, limit, values),
-        Command::ListSorted(ListSorted { prefix, delimiter, limit, values, .. }) => (prefix, delimiter, limit, values),
-        other => unreachable!("expected a list command: {other:?}"),
-    };
+) -> LocalBoxFuture<'a, Result<MergedPage, StoreError>> {
+    Box::pin(async move {
+        let is_sorted = matches!(command, Command::ListSorted(_));
+        let (prefix, delimiter, limit, values) = match command {
+            Command::List(List { prefix, limit, values, .. }) => (prefix, None, limit, values),
+            Command::ListSorted(ListSorted { prefix, delimiter, limit, values, .. }) => {
+                (prefix, delimiter, limit, values)
+            }
+            other => unreachable!("expected a list command: {other:?}"),
+        };
 
-    let partitions = store.node.spanned_by(&prefix);
-    let request = Page {
-        prefix: WireKey(prefix),
-        delimiter: delimiter.map(WireKey),
-        principal: Some(WirePrincipal::of(cx.principal)),
-        after: None,
-        rest: None,
-        limit,
-        bytes_max: PAGE_BYTES.min(CLIENTS.shared_bytes() / BUDGET_SHARE).max(LONG_WORK_BYTES),
-        has_meta: values != ListValues::None,
-        has_values: values == ListValues::Full,
-        reads: store.node.reads_of(cx.reads, partitions.len())?,
-    };
+        let partitions = store.node.spanned_by(&prefix);
+        let request = Page {
+            prefix: WireKey(prefix),
+            delimiter: delimiter.map(WireKey),
+            principal: Some(WirePrincipal::of(cx.principal)),
+            after: None,
+            rest: None,
+            limit,
+            bytes_max: PAGE_BYTES.min(CLIENTS.shared_bytes() / BUDGET_SHARE).max(LONG_WORK_BYTES),
+            has_meta: values != ListValues::None,
+            has_values: values == ListValues::Full,
+            reads: store.node.reads_of(cx.reads, partitions.len())?,
+        };
 
-    let (items, prefixes, revisions) = Default::default();
-    let mut page = PageBuilder { store, request, items, prefixes, bytes: 0, revisions };
-    let cursor =
-        if is_sorted { page.merge(partitions, cursor).await? } else { page.one_by_one(partitions, cursor).await? };
+        let (items, prefixes, revisions) = Default::default();
+        let mut page = PageBuilder { store, request, items, prefixes, bytes: 0, revisions };
+        let cursor =
+            if is_sorted { page.merge(partitions, cursor).await? } else { page.one_by_one(partitions, cursor).await? };
 
-    let PageBuilder { request, items, prefixes, bytes, revisions, .. } = page;
-    let prefixes = request.delimiter.map(|_| prefixes);
-    let cursor = cursor.map(|cursor| cursor.to_string());
-    let page = Listing::from_items(revisions.highest(), items, prefixes, cursor);
-    Ok(MergedPage { page, revisions, bytes })
+        let PageBuilder { request, items, prefixes, bytes, revisions, .. } = page;
+        let prefixes = request.delimiter.map(|_| prefixes);
+        let cursor = cursor.map(|cursor| cursor.to_string());
+        let page = Listing::from_items(revisions.highest(), items, prefixes, cursor);
+        Ok(MergedPage { page, revisions, bytes })
+    })
 }
 
 impl PageBuilder<'_> {

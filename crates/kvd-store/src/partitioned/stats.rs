@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_rest::body::{Format, Message as _, PartitionNode, PartitionPlace, PartitionsAnswer, StatsAnswer};
 use tracing::warn;
 
@@ -12,49 +13,55 @@ use super::router::{Handler, Partitioned};
 impl Partitioned {
     /// Returns statistics for the whole store. Sizes come from each partition's newest replica. Counters are summed
     /// over all replicas on reachable nodes.
-    pub async fn stats(self: &Rc<Self>) -> StatsAnswer {
-        let mut whole = self.node.storage.stats();
-        let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node.partitions.count().into()];
+    pub fn stats(self: &Rc<Self>) -> LocalBoxFuture<'_, StatsAnswer> {
+        Box::pin(async move {
+            let mut whole = self.node.storage.stats();
+            let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node.partitions.count().into()];
 
-        for (address, figured) in self.call_all_nodes(&Figures, async |at| Figures.run(at).await).await {
-            for Figured { partition, stats } in figured {
-                let Ok(stats) = StatsAnswer::decode(Format::Cbor, &stats) else { continue };
-                let newest = newest.get_mut(usize::from(partition));
-                // This node's own counters are already included.
-                if newest.is_some() || address != self.node.address {
-                    add_counters(&mut whole, &stats);
-                }
-                let Some(newest) = newest else { continue };
-                if newest.as_ref().is_none_or(|newest| newest.revision < stats.revision) {
-                    *newest = Some(stats);
+            for (address, figured) in self.call_all_nodes(&Figures, async |at| Figures.run(at).await).await {
+                for Figured { partition, stats } in figured {
+                    let Ok(stats) = StatsAnswer::decode(Format::Cbor, &stats) else { continue };
+                    let newest = newest.get_mut(usize::from(partition));
+                    // This node's own counters are already included.
+                    if newest.is_some() || address != self.node.address {
+                        add_counters(&mut whole, &stats);
+                    }
+                    let Some(newest) = newest else { continue };
+                    if newest.as_ref().is_none_or(|newest| newest.revision < stats.revision) {
+                        *newest = Some(stats);
+                    }
                 }
             }
-        }
 
-        for stats in newest.iter().flatten() {
-            add_sizes(&mut whole, stats);
-        }
-        for stats in self.node.own_stats().iter() {
-            add_memory(&mut whole, stats);
-        }
+            for stats in newest.iter().flatten() {
+                add_sizes(&mut whole, stats);
+            }
+            for stats in self.node.own_stats().iter() {
+                add_memory(&mut whole, stats);
+            }
 
-        let missing = newest.iter().filter(|stats| stats.is_none()).count();
-        if missing > 0 {
-            whole.durability.error =
-                Some(format!("{missing} partitions have no reachable replica, so their keys are not counted"));
-        }
-        whole
+            let missing = newest.iter().filter(|stats| stats.is_none()).count();
+            if missing > 0 {
+                whole.durability.error =
+                    Some(format!("{missing} partitions have no reachable replica, so their keys are not counted"));
+            }
+            whole
+        })
     }
 
     /// Waits until every reachable node has applied the latest token and setting changes. Logs the nodes that did not
     /// respond.
-    pub async fn let_nodes_catch_up(self: &Rc<Self>) {
-        let reached = self.call_all_nodes(&CatchUp, async |at| CatchUp.run(at).await).await;
-        for missed in
-            self.node.addresses().into_values().filter(|node| reached.iter().all(|(address, ())| address != node))
-        {
-            warn!("the node at {missed} is unreachable: it will apply this token or setting change when it returns");
-        }
+    pub fn let_nodes_catch_up(self: &Rc<Self>) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let reached = self.call_all_nodes(&CatchUp, async |at| CatchUp.run(at).await).await;
+            for missed in
+                self.node.addresses().into_values().filter(|node| reached.iter().all(|(address, ())| address != node))
+            {
+                warn!(
+                    "the node at {missed} is unreachable: it will apply this token or setting change when it returns"
+                );
+            }
+        })
     }
 }
 

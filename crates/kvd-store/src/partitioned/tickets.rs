@@ -9,6 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_two_phase::cbor::WireKey;
 use kvd_types::{Key, Kind as CollectionKind};
 use minicbor::bytes::ByteVec;
@@ -76,25 +77,27 @@ impl Ticket {
         }
     }
 
-    async fn poll(&self, timeout_ms: u16) -> Result<bool, StoreError> {
-        if !self.is_queued.replace(true) {
-            let (returned, request) = oneshot::channel();
-            let store = Rc::clone(&self.store);
-            let partition = self.partition;
-            self.returned.set(Some(returned));
-            tokio::task::spawn_local(async move {
-                if let Ok(request) = request.await
-                    && let Err(error) = store.try_call(partition, &request).await
-                {
-                    debug!(%error, "cannot return a blocked client's ticket, which will expire instead");
-                }
-            });
-        }
+    fn poll(&self, timeout_ms: u16) -> LocalBoxFuture<'_, Result<bool, StoreError>> {
+        Box::pin(async move {
+            if !self.is_queued.replace(true) {
+                let (returned, request) = oneshot::channel();
+                let store = Rc::clone(&self.store);
+                let partition = self.partition;
+                self.returned.set(Some(returned));
+                tokio::task::spawn_local(async move {
+                    if let Ok(request) = request.await
+                        && let Err(error) = store.try_call(partition, &request).await
+                    {
+                        debug!(%error, "cannot return a blocked client's ticket, which will expire instead");
+                    }
+                });
+            }
 
-        let keys = self.keys.iter().cloned().map(WireKey).collect();
-        let group = self.group.clone().map(ByteVec::from);
-        let request = AwaitTurn { ticket: self.id, keys, kind: self.kind as u8, timeout_ms, group };
-        self.store.try_call(self.partition, &request).await
+            let keys = self.keys.iter().cloned().map(WireKey).collect();
+            let group = self.group.clone().map(ByteVec::from);
+            let request = AwaitTurn { ticket: self.id, keys, kind: self.kind as u8, timeout_ms, group };
+            self.store.try_call(self.partition, &request).await
+        })
     }
 
     /// Joins the queues, unless the client has already done so. Returns whether it is known to be the client's turn.

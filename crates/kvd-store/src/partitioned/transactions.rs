@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use kvd_rest::body::{BeginAnswer, CommitAnswer};
 use kvd_rest::transaction::{Mode, TransactionId};
 use kvd_two_phase::PerPartition;
@@ -72,19 +72,21 @@ pub(crate) fn begin(
 
 /// Returns the partition and subtransaction ID for a request with this key. Returns `None` if neither the request nor the
 /// transaction has a key.
-pub(crate) async fn bind(
-    store: &Rc<Partitioned>,
-    principal: &Principal,
+pub(crate) fn bind<'a>(
+    store: &'a Rc<Partitioned>,
+    principal: &'a Principal,
     id: TransactionId,
     located_key: Option<PartitionedKey>,
-) -> Result<Option<(u16, WireId)>, StoreError> {
-    let located_key = located_key.map(|(key, partition)| (WireKey(key), partition));
-    call_coordinator(
-        store,
-        id,
-        &Bind { principal: WirePrincipal::of(principal), id: WireId(id), located_key, batch: None },
-    )
-    .await
+) -> LocalBoxFuture<'a, Result<Option<(u16, WireId)>, StoreError>> {
+    Box::pin(async move {
+        let located_key = located_key.map(|(key, partition)| (WireKey(key), partition));
+        call_coordinator(
+            store,
+            id,
+            &Bind { principal: WirePrincipal::of(principal), id: WireId(id), located_key, batch: None },
+        )
+        .await
+    })
 }
 
 /// Blocks commits while a batch writes to several subtransactions, or unblocks them afterwards.
@@ -99,15 +101,21 @@ pub(crate) async fn set_writing(
 }
 
 /// Commits or rolls back a transaction.
-pub(crate) async fn end(
-    store: &Rc<Partitioned>,
-    principal: &Principal,
+pub(crate) fn end<'a>(
+    store: &'a Rc<Partitioned>,
+    principal: &'a Principal,
     id: TransactionId,
     commits: bool,
-) -> Result<Revision, StoreError> {
-    call_coordinator(store, id, &EndTransaction { principal: WirePrincipal::of(principal), id: WireId(id), commits })
+) -> LocalBoxFuture<'a, Result<Revision, StoreError>> {
+    Box::pin(async move {
+        call_coordinator(
+            store,
+            id,
+            &EndTransaction { principal: WirePrincipal::of(principal), id: WireId(id), commits },
+        )
         .await
         .map(Revision)
+    })
 }
 
 /// Sends an RPC to the node that coordinates a transaction.

@@ -53,21 +53,29 @@ impl Replicated {
     }
 
     /// Executes one command as a local store does. Its commit stays invisible until a quorum has stored it.
-    pub async fn execute(&self, cx: &Context<'_>, command: CommandRef<'_>) -> Result<Executed, StoreError> {
-        self.wait_for_revision(cx.reads).await?;
-        if self.is_clock_paused() && uses_ttl(&command, self.local.storage.default_ttl_ms.is_some()) {
-            self.wait_for_clock().await;
-        }
-        self.local.execute(cx, command, self.member.leadership()).await
+    pub fn execute<'a>(
+        &'a self,
+        cx: &'a Context<'_>,
+        command: CommandRef<'a>,
+    ) -> LocalBoxFuture<'a, Result<Executed, StoreError>> {
+        Box::pin(async move {
+            self.wait_for_revision(cx.reads).await?;
+            if self.is_clock_paused() && uses_ttl(&command, self.local.storage.default_ttl_ms.is_some()) {
+                self.wait_for_clock().await;
+            }
+            self.local.execute(cx, command, self.member.leadership()).await
+        })
     }
 
     /// Commits an open transaction, and waits until a quorum has stored the commit.
-    pub async fn commit(&self, key: TransactionKey) -> Result<Revision, StoreError> {
-        self.wait_for_clock().await;
-        let receipt = self.receipt();
-        let outcome = self.local.commit(key).await?;
-        self.barrier(Receipt { position: outcome.position, ..receipt }).await?;
-        Ok(outcome.result.clone()?)
+    pub fn commit(&self, key: TransactionKey) -> LocalBoxFuture<'_, Result<Revision, StoreError>> {
+        Box::pin(async move {
+            self.wait_for_clock().await;
+            let receipt = self.receipt();
+            let outcome = self.local.commit(key).await?;
+            self.barrier(Receipt { position: outcome.position, ..receipt }).await?;
+            Ok(outcome.result.clone()?)
+        })
     }
 
     /// Returns the receipt for a linearizable request that is about to use the store.
@@ -95,8 +103,7 @@ impl Replicated {
     pub(crate) async fn confirm_in_group(&self, receipt: Receipt) -> Result<(), StoreError> {
         let confirmed = match receipt.reads {
             Reads::Linearizable => self.reads.confirm().await,
-            // Boxed because the future would otherwise add 2 KB to every connection, even on a standalone server.
-            Reads::Lease => Box::pin(self.reads.has_lease()).await,
+            Reads::Lease => self.reads.has_lease().await,
             Reads::Local(_) => return Ok(()),
         };
         // If leadership was lost and regained, another leader may have changed the data in between.
@@ -125,16 +132,18 @@ impl Replicated {
 
     /// Waits until this member has applied every log entry that was committed before the call, including token changes. A
     /// follower catches up with the leader, and the leader confirms its leadership. Without a quorum this never returns.
-    pub async fn sync(&self) {
-        let mut retries = interval_at(Instant::now() + SYNC_RETRY, SYNC_RETRY);
-        loop {
-            match self.wait_read_index().await {
-                Ok(true) => return,
-                Ok(false) if self.barrier(self.receipt()).await.is_ok() => return,
-                _ => retries.reset(),
+    pub fn sync(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut retries = interval_at(Instant::now() + SYNC_RETRY, SYNC_RETRY);
+            loop {
+                match self.wait_read_index().await {
+                    Ok(true) => return,
+                    Ok(false) if self.barrier(self.receipt()).await.is_ok() => return,
+                    _ => retries.reset(),
+                }
+                retries.tick().await;
             }
-            retries.tick().await;
-        }
+        })
     }
 
     /// Returns whether the cluster's clock is paused, as it is while the cluster is idle.
@@ -146,7 +155,7 @@ impl Replicated {
     /// Waits until the cluster's clock is running. Commands that set a TTL need this.
     pub async fn wait_for_clock(&self) {
         if self.is_clock_paused() {
-            Box::pin(self.member.cluster().wait_time_grant()).await;
+            self.member.cluster().wait_time_grant().await;
         }
     }
 

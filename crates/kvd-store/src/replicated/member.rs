@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use futures_util::future::BoxFuture;
 use kvd_cluster::{
     Cluster, ClusterError, Leader, Links, OnTokens, Outgoing, Peer, PeerPool, Purpose, Settings, Tokens,
 };
@@ -256,32 +257,40 @@ impl Member {
 
     /// Connects to the leader, or returns `None` if this member is the leader. If the leader is unreachable, retries
     /// until `LEADER_TIMEOUT`.
-    pub async fn connect(&self, is_forwarded: bool, purpose: &Purpose) -> Result<Option<(Peer, Outgoing)>, StoreError> {
-        let connecting = async {
-            loop {
-                let Some(peer) = self.remote_leader(is_forwarded).await? else { return Ok(None) };
-                tokio::select! {
-                    connected = self.links.connect(&peer.address, purpose) => match connected {
-                        Ok(stream) => return Ok(Some((peer, stream))),
-                        Err(error) => debug!(%error, "cannot connect to the leader"),
-                    },
-                    () = self.wait_leader_change(Some(&peer)) => {}
+    pub fn connect<'a>(
+        &'a self,
+        is_forwarded: bool,
+        purpose: &'a Purpose,
+    ) -> BoxFuture<'a, Result<Option<(Peer, Outgoing)>, StoreError>> {
+        Box::pin(async move {
+            let connecting = async {
+                loop {
+                    let Some(peer) = self.remote_leader(is_forwarded).await? else { return Ok(None) };
+                    tokio::select! {
+                        connected = self.links.connect(&peer.address, purpose) => match connected {
+                            Ok(stream) => return Ok(Some((peer, stream))),
+                            Err(error) => debug!(%error, "cannot connect to the leader"),
+                        },
+                        () = self.wait_leader_change(Some(&peer)) => {}
+                    }
+                    self.wait_leader_change_briefly(&peer).await;
                 }
-                self.wait_leader_change_briefly(&peer).await;
-            }
-        };
-        tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
+            };
+            tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
+        })
     }
 
     /// Connects to the leader, even if that is this member.
-    pub async fn connect_anywhere(&self, purpose: &Purpose) -> Result<(Peer, Outgoing), StoreError> {
-        if let Some(connected) = self.connect(false, purpose).await? {
-            return Ok(connected);
-        }
+    pub fn connect_anywhere<'a>(&'a self, purpose: &'a Purpose) -> BoxFuture<'a, Result<(Peer, Outgoing), StoreError>> {
+        Box::pin(async move {
+            if let Some(connected) = self.connect(false, purpose).await? {
+                return Ok(connected);
+            }
 
-        let peer = self.cluster.peer().ok_or(StoreError::NoLeader)?;
-        let stream = self.links.connect(&peer.address, purpose).await.map_err(|_| StoreError::NoLeader)?;
-        Ok((peer, stream))
+            let peer = self.cluster.peer().ok_or(StoreError::NoLeader)?;
+            let stream = self.links.connect(&peer.address, purpose).await.map_err(|_| StoreError::NoLeader)?;
+            Ok((peer, stream))
+        })
     }
 
     /// Waits until this member has been the leader and has lost leadership.
@@ -320,17 +329,21 @@ impl Member {
     }
 
     /// Replicates a token change to all members. Fails if there is no leader or the outcome is unknown.
-    pub async fn change_tokens(&self, tokens: Tokens) -> Result<(), StoreError> {
-        let cluster = Arc::clone(&self.cluster);
-        // Abandon the change at the timeout, so that it is not retried indefinitely after the client has received
-        // "outcome unknown".
-        let changing = async move { tokio::time::timeout(TOKENS_TIMEOUT, cluster.change_tokens(tokens)).await };
-        match self.handle.spawn(changing).await {
-            Ok(Ok(Ok(()))) => Ok(()),
-            Ok(Ok(Err(ClusterError::NotLeader | ClusterError::NoQuorum))) => Err(StoreError::NoLeader),
-            Ok(Ok(Err(refused @ ClusterError::Members(_)))) => Err(StoreError::MembersUnchanged(refused.to_string())),
-            _ => Err(StoreError::OUTCOME_UNKNOWN),
-        }
+    pub fn change_tokens(&self, tokens: Tokens) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let cluster = Arc::clone(&self.cluster);
+            // Abandon the change at the timeout, so that it is not retried indefinitely after the client has received
+            // "outcome unknown".
+            let changing = async move { tokio::time::timeout(TOKENS_TIMEOUT, cluster.change_tokens(tokens)).await };
+            match self.handle.spawn(changing).await {
+                Ok(Ok(Ok(()))) => Ok(()),
+                Ok(Ok(Err(ClusterError::NotLeader | ClusterError::NoQuorum))) => Err(StoreError::NoLeader),
+                Ok(Ok(Err(refused @ ClusterError::Members(_)))) => {
+                    Err(StoreError::MembersUnchanged(refused.to_string()))
+                }
+                _ => Err(StoreError::OUTCOME_UNKNOWN),
+            }
+        })
     }
 
     /// Returns a callback that compacts the Raft log after a snapshot.

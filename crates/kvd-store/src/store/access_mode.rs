@@ -13,6 +13,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_types::ReadOnly;
 
 use super::Store;
@@ -24,15 +25,20 @@ use crate::{blocking, partitioned};
 
 impl Store {
     /// Returns the access mode, which is `None` for a read-write store.
-    pub async fn read_only(&self, principal: &Principal) -> Result<Option<ReadOnly>, StoreError> {
-        principal.check_permission(&Access::Stats)?;
-        match self {
-            Store::Local(local) => Ok(local.engine().read_only().map(Arc::unwrap_or_clone)),
-            Store::Replicated(replicated) => Ok(replicated.read_only().await?.map(Arc::unwrap_or_clone)),
-            // Older nodes do not know the request, and the mode cannot have been set.
-            Store::Partitioned(_) if !self.supports_access_modes() => Ok(None),
-            Store::Partitioned(store) => partitioned::access::read_only(store).await,
-        }
+    pub fn read_only<'a>(
+        &'a self,
+        principal: &'a Principal,
+    ) -> LocalBoxFuture<'a, Result<Option<ReadOnly>, StoreError>> {
+        Box::pin(async move {
+            principal.check_permission(&Access::Stats)?;
+            match self {
+                Store::Local(local) => Ok(local.engine().read_only().map(Arc::unwrap_or_clone)),
+                Store::Replicated(replicated) => Ok(replicated.read_only().await?.map(Arc::unwrap_or_clone)),
+                // Older nodes do not know the request, and the mode cannot have been set.
+                Store::Partitioned(_) if !self.supports_access_modes() => Ok(None),
+                Store::Partitioned(store) => partitioned::access::read_only(store).await,
+            }
+        })
     }
 
     /// Returns the access mode of this server's engine, without confirming it with a quorum.
@@ -41,31 +47,39 @@ impl Store {
     }
 
     /// Changes the access mode. After a failure, the mode may have changed in a part of the store.
-    pub async fn set_read_only(&self, principal: &Principal, mode: Option<ReadOnly>) -> Result<(), StoreError> {
-        principal.check_permission(&Access::Control("set access mode"))?;
-        if !self.supports_access_modes() {
-            let why = "the access mode cannot change until all members support it: upgrade them, and try again";
-            return Err(StoreError::MembersUnchanged(why.to_owned()));
-        }
+    pub fn set_read_only<'a>(
+        &'a self,
+        principal: &'a Principal,
+        mode: Option<ReadOnly>,
+    ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            principal.check_permission(&Access::Control("set access mode"))?;
+            if !self.supports_access_modes() {
+                let why = "the access mode cannot change until all members support it: upgrade them, and try again";
+                return Err(StoreError::MembersUnchanged(why.to_owned()));
+            }
 
-        let changed = match self {
-            Store::Local(local) => {
-                let storage = Arc::clone(&local.storage);
-                let stored = blocking::run(move |_| storage.access_file.set(&storage.engine, mode)).await?;
-                match stored {
-                    Ok(()) => local.wait_visible(local.engine().newest_position()).await,
-                    Err(error) => Err(StoreError::OUTCOME_UNKNOWN.explained(format!("cannot store the mode: {error}"))),
+            let changed = match self {
+                Store::Local(local) => {
+                    let storage = Arc::clone(&local.storage);
+                    let stored = blocking::run(move |_| storage.access_file.set(&storage.engine, mode)).await?;
+                    match stored {
+                        Ok(()) => local.wait_visible(local.engine().newest_position()).await,
+                        Err(error) => {
+                            Err(StoreError::OUTCOME_UNKNOWN.explained(format!("cannot store the mode: {error}")))
+                        }
+                    }
                 }
-            }
-            Store::Replicated(replicated) => replicated.set_read_only(mode.as_ref()).await,
-            Store::Partitioned(store) => {
-                partitioned::access::set_read_only(store, WirePrincipal::of(principal), mode.as_ref()).await
-            }
-        };
+                Store::Replicated(replicated) => replicated.set_read_only(mode.as_ref()).await,
+                Store::Partitioned(store) => {
+                    partitioned::access::set_read_only(store, WirePrincipal::of(principal), mode.as_ref()).await
+                }
+            };
 
-        changed.map_err(|error| {
-            let message = format!("the change of the access mode may be incomplete, so repeat it: {error}");
-            error.explained(message)
+            changed.map_err(|error| {
+                let message = format!("the change of the access mode may be incomplete, so repeat it: {error}");
+                error.explained(message)
+            })
         })
     }
 

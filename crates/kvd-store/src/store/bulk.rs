@@ -3,6 +3,7 @@
 use std::slice;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_engine::Writer;
 use kvd_rest::body::ImportAnswer;
 use kvd_rest::export::Export;
@@ -106,25 +107,27 @@ impl Store {
 
     /// Deletes all keys that start with `prefix`, and returns their number. Without partitions, some keys may already be
     /// deleted after a failure, and the error says how many.
-    pub async fn delete_prefix(
-        &self,
-        cx: &Context<'_>,
+    pub fn delete_prefix<'a>(
+        &'a self,
+        cx: &'a Context<'_>,
         prefix: Key<'static>,
-    ) -> Result<(u64, StoreRevision), StoreError> {
-        cx.principal.authorize(&Access::DeletePrefix(&prefix))?;
-        if let Store::Partitioned(store) = self {
-            let (deleted, revisions) =
-                store.delete_all(cx, store.node.spanned_by(&prefix), Change::DeletePrefix(WireKey(prefix))).await?;
-            return Ok((deleted, StoreRevision::Partitions(revisions)));
-        }
+    ) -> LocalBoxFuture<'a, Result<(u64, StoreRevision), StoreError>> {
+        Box::pin(async move {
+            cx.principal.authorize(&Access::DeletePrefix(&prefix))?;
+            if let Store::Partitioned(store) = self {
+                let (deleted, revisions) =
+                    store.delete_all(cx, store.node.spanned_by(&prefix), Change::DeletePrefix(WireKey(prefix))).await?;
+                return Ok((deleted, StoreRevision::Partitions(revisions)));
+            }
 
-        let receipt = self.receipt(Reads::Linearizable);
-        let engine = self.local().engine().clone();
-        let writer = Writer::of_client(cx.writer);
-        // Like every write, the deletion continues if the client disconnects.
-        let deletion = blocking::run(move |_| delete_prefix(&engine, &prefix, &writer)).await?;
-        self.barrier(Receipt { position: deletion.position, ..receipt }).await?;
-        deletion.failure.map_or(Ok((deletion.deleted, StoreRevision::Whole(deletion.revision))), Err)
+            let receipt = self.receipt(Reads::Linearizable);
+            let engine = self.local().engine().clone();
+            let writer = Writer::of_client(cx.writer);
+            // Like every write, the deletion continues if the client disconnects.
+            let deletion = blocking::run(move |_| delete_prefix(&engine, &prefix, &writer)).await?;
+            self.barrier(Receipt { position: deletion.position, ..receipt }).await?;
+            deletion.failure.map_or(Ok((deletion.deleted, StoreRevision::Whole(deletion.revision))), Err)
+        })
     }
 
     /// Starts a watch. With partitions, `resumed` returns the position to resume from, given the number of watched partitions.
@@ -157,36 +160,39 @@ impl Store {
 
     /// Starts an export of a consistent snapshot. Errors are detected here wherever possible, before the response starts.
     /// The data is charged to `account`. Without one, the export has no data.
-    pub async fn export(
-        &self,
-        cx: &Context<'_>,
+    pub fn export<'a>(
+        &'a self,
+        cx: &'a Context<'_>,
         export: Export<'static>,
-        account: Option<&Arc<Account>>,
-    ) -> Result<Exporting, StoreError> {
-        let mut databases = export.databases().with(export.prefix.database()).iter();
-        databases.try_for_each(|database| cx.principal.authorize(&Access::Scan(database, export.prefix.as_bytes())))?;
-        match (self, cx.reads) {
-            (Store::Partitioned(store), _) => {
-                return MergedExport::begin(store, cx, export).await.map(Exporting::Merged);
+        account: Option<&'a Arc<Account>>,
+    ) -> LocalBoxFuture<'a, Result<Exporting, StoreError>> {
+        Box::pin(async move {
+            let mut databases = export.databases().with(export.prefix.database()).iter();
+            databases
+                .try_for_each(|database| cx.principal.authorize(&Access::Scan(database, export.prefix.as_bytes())))?;
+            match (self, cx.reads) {
+                (Store::Partitioned(store), _) => {
+                    return MergedExport::begin(store, cx, export).await.map(Exporting::Merged);
+                }
+                (Store::Replicated(replicated), reads) => replicated.wait_for_revision(reads).await?,
+                (Store::Local(local), Reads::Local(revision)) => local.check_revision(revision)?,
+                (Store::Local(_), _) => {}
             }
-            (Store::Replicated(replicated), reads) => replicated.wait_for_revision(reads).await?,
-            (Store::Local(local), Reads::Local(revision)) => local.check_revision(revision)?,
-            (Store::Local(_), _) => {}
-        }
 
-        let receipt = self.receipt(cx.reads);
-        let storage = &self.local().storage;
-        let view = storage.engine.view()?;
-        let revision = view.revision();
-        let databases = storage.used_databases();
+            let receipt = self.receipt(cx.reads);
+            let storage = &self.local().storage;
+            let view = storage.engine.view()?;
+            let revision = view.revision();
+            let databases = storage.used_databases();
 
-        let mut first = None;
-        if let Some(account) = account {
-            let exporter = Exporter::new(&storage.engine, view, export, &storage.buffers);
-            first = Some(Box::new(exporter.next_chunk_for(account).await?));
-        }
-        self.barrier(receipt).await?;
-        Ok(Exporting::Local { revision, databases, first })
+            let mut first = None;
+            if let Some(account) = account {
+                let exporter = Exporter::new(&storage.engine, view, export, &storage.buffers);
+                first = Some(Box::new(exporter.next_chunk_for(account).await?));
+            }
+            self.barrier(receipt).await?;
+            Ok(Exporting::Local { revision, databases, first })
+        })
     }
 
     /// Starts an import.
@@ -205,34 +211,36 @@ impl Store {
     }
 
     /// Stores one batch of an import's commands.
-    pub async fn import(
-        &self,
-        cx: &Context<'_>,
+    pub fn import<'a>(
+        &'a self,
+        cx: &'a Context<'_>,
         commands: Vec<Command<'static>>,
-        progress: &mut Importing,
-    ) -> Result<(), StoreError> {
-        cx.principal.authorize(&Access::Commands(&commands))?;
-        // The edits of a stream can break the references between its groups, consumers and pending entries.
-        if commands.iter().any(is_change) {
-            cx.principal.authorize(&Access::Control("import change records"))?;
-        }
+        progress: &'a mut Importing,
+    ) -> LocalBoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            cx.principal.authorize(&Access::Commands(&commands))?;
+            // The edits of a stream can break the references between its groups, consumers and pending entries.
+            if commands.iter().any(is_change) {
+                cx.principal.authorize(&Access::Control("import change records"))?;
+            }
 
-        if let StoreRevision::Partitions(revisions) = &mut progress.revision {
-            return import_partitions(self.partitioned(), cx, commands, (&mut progress.counts, revisions)).await;
-        }
+            if let StoreRevision::Partitions(revisions) = &mut progress.revision {
+                return import_partitions(self.partitioned(), cx, commands, (&mut progress.counts, revisions)).await;
+            }
 
-        self.wait_for_clock().await;
-        let storage = Arc::clone(&self.local().storage);
-        let request_bytes = cx.request_bytes;
-        let writer = Writer::of_client(cx.writer);
-        let (counts, position) =
-            blocking::run(move |_| import_batch(&storage, commands, request_bytes, &writer)).await?;
+            self.wait_for_clock().await;
+            let storage = Arc::clone(&self.local().storage);
+            let request_bytes = cx.request_bytes;
+            let writer = Writer::of_client(cx.writer);
+            let (counts, position) =
+                blocking::run(move |_| import_batch(&storage, commands, request_bytes, &writer)).await?;
 
-        progress.receipt.position = progress.receipt.position.and(position);
-        let counts = counts?;
-        progress.counts.created += counts.created;
-        progress.counts.replaced += counts.replaced;
-        progress.revision = StoreRevision::Whole(counts.revision.max(progress.revision.highest()));
-        Ok(())
+            progress.receipt.position = progress.receipt.position.and(position);
+            let counts = counts?;
+            progress.counts.created += counts.created;
+            progress.counts.replaced += counts.replaced;
+            progress.revision = StoreRevision::Whole(counts.revision.max(progress.revision.highest()));
+            Ok(())
+        })
     }
 }

@@ -89,9 +89,9 @@ impl Store {
                 }
                 local.execute(cx, command, None).await
             }
-            // Boxed so that these futures do not add to the size of every request on a standalone server.
-            Store::Replicated(replicated) => Box::pin(replicated.execute(cx, command)).await,
-            Store::Partitioned(partitioned) => Box::pin(partitioned.execute(cx, &command)).await,
+            // These futures are boxed, so they do not add to the size of every request on a standalone server.
+            Store::Replicated(replicated) => replicated.execute(cx, command).await,
+            Store::Partitioned(partitioned) => partitioned.execute(cx, &command).await,
         }
     }
 
@@ -266,7 +266,7 @@ impl Store {
     /// Returns the statistics of the whole store. The fields that describe the process are left empty.
     pub async fn stats(&self) -> StatsAnswer {
         match self {
-            Store::Partitioned(partitioned) => Box::pin(partitioned.stats()).await,
+            Store::Partitioned(partitioned) => partitioned.stats().await,
             _ => self.local().storage.stats(),
         }
     }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use kvd_rest::transaction::TransactionId;
 use kvd_types::{Command, Key, List, ListSorted, collections, tag};
 use minicbor::Decoder;
@@ -42,8 +43,8 @@ use crate::replicated::member::Member;
 /// Executes the requests that other nodes forward in a client's protocol. The server implements this trait. A method returns
 /// `None` if the request had no effect and should go to another replica.
 pub trait Protocols {
-    fn rest(&self, store: &Store, request: &Forwarded) -> impl Future<Output = Option<ForwardedResponse>>;
-    fn resp(&self, store: &Store, batch: &RespBatch) -> impl Future<Output = Option<BatchResponse>>;
+    fn rest<'a>(&'a self, store: &'a Store, request: &'a Forwarded) -> LocalBoxFuture<'a, Option<ForwardedResponse>>;
+    fn resp<'a>(&'a self, store: &'a Store, batch: &'a RespBatch) -> LocalBoxFuture<'a, Option<BatchResponse>>;
     /// Returns whether the command had any effect.
     fn scripts(&self, command: ScriptCommand) -> bool;
 }
@@ -159,15 +160,21 @@ impl Store {
 
     /// Sends a script command to all other nodes, and calls `local` for this one. Returns the result of each node that responded,
     /// and the number of nodes.
-    pub async fn broadcast(&self, command: ScriptCommand, local: impl Fn() -> bool) -> (Vec<bool>, usize) {
-        let Store::Partitioned(store) = self else { return (vec![local()], 1) };
-        let results = Box::pin(store.call_all_nodes(&command, async |_| Some(local()))).await;
-        (results.into_iter().map(|(_, result)| result).collect(), store.node.addresses().len())
+    pub fn broadcast<'a>(
+        &'a self,
+        command: ScriptCommand,
+        local: &'a dyn Fn() -> bool,
+    ) -> LocalBoxFuture<'a, (Vec<bool>, usize)> {
+        Box::pin(async move {
+            let Store::Partitioned(store) = self else { return (vec![local()], 1) };
+            let results = store.call_all_nodes(&command, async |_| Some(local())).await;
+            (results.into_iter().map(|(_, result)| result).collect(), store.node.addresses().len())
+        })
     }
 
     /// Waits briefly for a partition's changes after a revision. With `None`, only returns the current revision.
-    pub async fn changes(&self, partition: u16, after: Option<u64>) -> Result<Changes, StoreError> {
-        self.partitioned().try_call(partition, &NextChanges(after)).await
+    pub fn changes(&self, partition: u16, after: Option<u64>) -> LocalBoxFuture<'_, Result<Changes, StoreError>> {
+        Box::pin(async move { self.partitioned().try_call(partition, &NextChanges(after)).await })
     }
 
     /// Creates the ticket with which a client of this node can wait for members of these keys.
@@ -184,16 +191,18 @@ impl Store {
     /// Waits until every reachable node has applied the latest token and setting changes.
     pub async fn let_nodes_catch_up(&self) {
         if let Store::Partitioned(store) = self {
-            Box::pin(store.let_nodes_catch_up()).await;
+            store.let_nodes_catch_up().await;
         }
     }
 
     /// Executes an RPC from another node, and returns the encoded response.
-    pub async fn serve_rpc(&self, request: &[u8], protocols: &impl Protocols) -> Bytes {
-        let account = Account::new(&PEERS, None);
-        dispatch(self.partitioned(), request, protocols, &account).await.unwrap_or_else(|error| {
-            warn!("another node sent a request that this version of kvd does not understand: {error}");
-            encode_cbor(&RpcOutcome::<()>::Elsewhere(None)).into()
+    pub fn serve_rpc<'a>(&'a self, request: &'a [u8], protocols: &'a dyn Protocols) -> LocalBoxFuture<'a, Bytes> {
+        Box::pin(async move {
+            let account = Account::new(&PEERS, None);
+            dispatch(self.partitioned(), request, protocols, &account).await.unwrap_or_else(|error| {
+                warn!("another node sent a request that this version of kvd does not understand: {error}");
+                encode_cbor(&RpcOutcome::<()>::Elsewhere(None)).into()
+            })
         })
     }
 }
@@ -214,7 +223,7 @@ fn listed_prefix<'a>(access: &Access<'a>) -> Option<&'a Key<'a>> {
 async fn dispatch(
     store: &Rc<Partitioned>,
     request: &[u8],
-    protocols: &impl Protocols,
+    protocols: &dyn Protocols,
     account: &Arc<Account>,
 ) -> Result<Bytes, minicbor::decode::Error> {
     let mut rest = Decoder::new(request);

@@ -77,14 +77,14 @@ impl Store {
                 Ok(outcome.result.clone()?)
             }
             Store::Replicated(replicated) => replicated.commit(key).await,
-            Store::Partitioned(store) => Box::pin(transactions::end(store, principal, id, true)).await,
+            Store::Partitioned(store) => transactions::end(store, principal, id, true).await,
         }
     }
 
     pub async fn roll_back(&self, principal: &Principal, id: TransactionId) -> Result<(), StoreError> {
         principal.authorize(&Access::Transaction)?;
         match self {
-            Store::Partitioned(store) => Box::pin(transactions::end(store, principal, id, false)).await.map(drop),
+            Store::Partitioned(store) => transactions::end(store, principal, id, false).await.map(drop),
             _ => self.local().storage.transactions.roll_back(TransactionKey { id, owner: principal.owner() }),
         }
     }

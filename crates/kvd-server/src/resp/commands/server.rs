@@ -44,7 +44,7 @@ async fn broadcast(session: &Session<'_>, command: ScriptCommand) -> Result<(), 
     session.authorize(&Access::Control(name))?;
 
     let (results, nodes) =
-        session.store()?.broadcast(command, || session.service.shared.run_script_command(command)).await;
+        session.store()?.broadcast(command, &|| session.service.shared.run_script_command(command)).await;
     if results.len() < nodes {
         let name = name.to_ascii_uppercase();
         let reached = results.len();

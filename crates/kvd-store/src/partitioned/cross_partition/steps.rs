@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_cluster::next_tick;
 use kvd_two_phase::{CallError, Leader, MAINTENANCE_PERIOD, Message, Network, Response, Store as _};
 use kvd_types::Error;
@@ -108,24 +109,27 @@ impl Partitioned {
     }
 
     /// Periodically recovers interrupted transactions on the partitions that this node leads. One worker runs this task.
-    pub(crate) async fn run_recovery(self: &Rc<Self>) {
-        loop {
-            // Skip idle replicas, to avoid creating handles for them.
-            let is_busy = |replica: &Arc<Replica>| replica.participant_state().is_some_and(|state| !state.is_idle());
-            let busy: Vec<_> = self.node.replicas().into_iter().filter(is_busy).collect();
-            for leader in busy.iter().filter_map(|replica| self.leader(replica.number)) {
-                leader.maintain();
-            }
-
-            if busy.is_empty() {
-                // Only a protocol message or a new leader creates work, but a handler can outlive its message.
-                tokio::select! {
-                    () = self.node.has_stepped.notified() => {}
-                    () = self.node.map_changes() => {}
-                    () = next_tick(IDLE_PERIOD) => {}
+    pub(crate) fn run_recovery(self: &Rc<Self>) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                // Skip idle replicas, to avoid creating handles for them.
+                let is_busy =
+                    |replica: &Arc<Replica>| replica.participant_state().is_some_and(|state| !state.is_idle());
+                let busy: Vec<_> = self.node.replicas().into_iter().filter(is_busy).collect();
+                for leader in busy.iter().filter_map(|replica| self.leader(replica.number)) {
+                    leader.maintain();
                 }
+
+                if busy.is_empty() {
+                    // Only a protocol message or a new leader creates work, but a handler can outlive its message.
+                    tokio::select! {
+                        () = self.node.has_stepped.notified() => {}
+                        () = self.node.map_changes() => {}
+                        () = next_tick(IDLE_PERIOD) => {}
+                    }
+                }
+                next_tick(MAINTENANCE_PERIOD).await;
             }
-            next_tick(MAINTENANCE_PERIOD).await;
-        }
+        })
     }
 }
