@@ -265,6 +265,7 @@ impl Message for GetItem<'_> {
         encode(format, &ItemWire::of(ItemRef::of_get(self), format, base64))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         decode_response::<ItemWire<'_>>(format, body)?.into_get()
     }
@@ -276,6 +277,7 @@ impl Message for SetItem<'_> {
         encode(format, &ItemWire::of(ItemRef::of_set(self), format, false))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         decode_response::<ItemWire<'_>>(format, body)?.into_set()
     }
@@ -287,6 +289,7 @@ impl Message for MultiGetAnswer<'_> {
         frame.encode(format, base64, self.items.iter().map(ItemRef::of_get))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: AnswerWire<'_> = decode_response(format, body)?;
         let items = wire.items.into_iter().map(ItemWire::into_get).collect::<Result<_, _>>()?;
@@ -302,6 +305,7 @@ impl Message for MultiSetAnswer<'_> {
         frame.encode(format, false, self.items.iter().map(ItemRef::of_set))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: AnswerWire<'_> = decode_response(format, body)?;
         let count = |count: Option<u64>| {
@@ -355,6 +359,7 @@ impl Message for TransactionAnswer<'_> {
         encode(format, &TransactionWire::new(self.revision, &self.failed_checks, results))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: TransactionWire<ItemWire<'_>> = decode_response(format, body)?;
         if wire.committed != wire.failed_checks.is_empty() || wire.committed != (wire.branch == Branch::Ops) {
@@ -376,6 +381,7 @@ impl Message for IncrementAnswer<'_> {
         encode(format, &ItemWire::of_increment(self, format))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         decode_response::<ItemWire<'_>>(format, body)?.into_increment()
     }
@@ -398,6 +404,7 @@ impl Message for TtlAnswer<'_> {
         encode(format, &TtlWire { key, key_b64, ttl_ms: self.ttl_ms, expires_at_ms: self.expires_at_ms })
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let TtlWire { key, key_b64, ttl_ms, expires_at_ms } = decode_response(format, body)?;
         let bytes = unpair((key, key_b64)).ok_or_else(|| lacks("`key` or `key_b64`"))?;
@@ -413,6 +420,7 @@ macro_rules! plain_messages {
                 encode(format, self)
             }
 
+            #[inline]
             fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
                 decode_response(format, body)
             }

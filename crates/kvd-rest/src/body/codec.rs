@@ -167,8 +167,7 @@ pub(super) fn decode_seed<'b, S: DeserializeSeed<'b>>(
     })
 }
 
-/// Decodes a response body. Errors have no location, because users do not write responses and path tracking would
-/// double the compile time.
+/// Decodes a response body, or other input whose errors need no location. Path tracking would double the compile time.
 pub(super) fn decode_response<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8]) -> Result<T, InvalidMessage> {
     read(format, body, PhantomData)
 }

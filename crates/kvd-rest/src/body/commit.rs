@@ -194,6 +194,7 @@ impl Message for WatchCommit {
         self.encode_in(Database::ZERO, format, base64)
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: CommitWire<'_> = decode_response(format, body)?;
         let events = wire.events.into_iter().map(EventWire::into_event).collect::<Result<_, _>>()?;

@@ -74,6 +74,7 @@ impl Message for HistoryAnswer<'_> {
         encode(format, &HistoryWire { key, key_b64, items: self.items.iter().map(VersionWire::of).collect() })
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let HistoryWire { key, key_b64, items } = decode_response(format, body)?;
         let key =

@@ -318,6 +318,7 @@ impl Message for MemberPage {
         encode(format, &wire)
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let MembersWire { value_type, length, size, etag, ttl_ms, members, cursor, .. } =
             decode_response(format, body)?;
@@ -343,6 +344,7 @@ impl Message for MembersChanged {
         encode(format, &wire)
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let MembersWire { count, length, etag, members, ids, .. } = decode_response(format, body)?;
         Ok(MembersChanged {

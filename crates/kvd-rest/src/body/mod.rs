@@ -128,5 +128,7 @@ pub trait Message: Sized {
 
     /// Decodes the output of [`encode`](Message::encode). Unknown fields are ignored, so that older clients work with
     /// newer servers.
+    // The implementations are `#[inline]`, so that their callers compile them. `make run` optimises this crate for the server,
+    // which needs almost none of the decoders.
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage>;
 }

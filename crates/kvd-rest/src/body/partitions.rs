@@ -13,6 +13,7 @@ use super::codec::{InvalidMessage, decode_response};
 ///
 /// # Errors
 /// Fails if the body is not a valid response, or if the field does not map partition numbers to revisions.
+#[inline]
 pub fn decode_revisions(format: Format, body: &[u8]) -> Result<BTreeMap<u16, Revision>, InvalidMessage> {
     #[derive(Deserialize)]
     struct Response {

@@ -174,6 +174,7 @@ impl Patch {
         text
     }
 
+    #[inline]
     fn from_json(text: &[u8]) -> Result<Patch, InvalidMessage> {
         let wire: PatchWire<'_> = decode_response(Format::Json, text)?;
         let key = unpair((wire.key, wire.key_b64)).and_then(|key| Key::new(key.into_owned()).ok());
@@ -190,6 +191,7 @@ impl Patch {
 
 impl TypedCommit {
     /// Decodes the data of a `commit` event.
+    #[inline]
     pub fn from_json(text: &[u8]) -> Result<TypedCommit, InvalidMessage> {
         #[derive(Deserialize)]
         struct Unparsed<'a> {

@@ -106,6 +106,7 @@ impl Message for Problem {
         encode_problem(self.parts(), format, self.request_id())
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: ProblemWire<'_> = decode_response(format, body)?;
         let status =

@@ -99,6 +99,7 @@ impl Message for ServerStats {
         encode_merged(format, &self.stats, &self.added)
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         Ok(ServerStats { stats: decode_response(format, body)?, added: decode_response(format, body)? })
     }
@@ -321,6 +322,7 @@ impl Message for WhoamiDetails {
         encode_merged(format, &self.whoami, &self.restrictions)
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         Ok(WhoamiDetails { whoami: decode_response(format, body)?, restrictions: decode_response(format, body)? })
     }

@@ -125,6 +125,7 @@ impl Message for TypedTransactionAnswer<'_> {
         encode(format, &TransactionWire::new(self.revision, &self.failed_checks, results))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         // `TransactionAnswer` reads a write to members as a set. A second pass reads the other fields of such a result.
         let TransactionAnswer { revision, failed_checks, results } = TransactionAnswer::decode(format, body)?;

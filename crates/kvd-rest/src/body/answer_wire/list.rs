@@ -27,6 +27,7 @@ impl Message for ListItem {
         encode(format, &typed(self, None, format, base64))
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         decode_response::<ItemWire<'_>>(format, body)?.into_list()
     }
@@ -46,6 +47,7 @@ impl Message for Listing {
         encode_page(&self.page, &self.types, format, base64)
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let wire: AnswerWire<'_> = decode_response(format, body)?;
         let convert = |wire: ItemWire<'_>| {
@@ -64,6 +66,7 @@ impl Message for ListAnswer {
         encode_page(self, &[], format, base64)
     }
 
+    #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         Listing::decode(format, body).map(|listing| listing.page)
     }
