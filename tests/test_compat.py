@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from harness.commands import ROOT, TARGET_DIR, output
+from harness.commands import ROOT, output
 from harness.process import Lab
 
 COMPAT = ROOT / "tests/compat"
@@ -26,5 +26,4 @@ def test_released_data_and_programs_work(lab: Lab, script: str) -> None:
 
 
 def test_a_released_user_of_the_client_library_works(lab: Lab) -> None:
-    environment = {"KVD_COMPAT_TARGET": str(TARGET_DIR / "compat")}
-    print(output("bash", COMPAT / "api.sh", ROOT, lab.bin_dir, environment=environment, timeout_s=TIMEOUT_S))
+    print(output("bash", COMPAT / "api.sh", ROOT, lab.bin_dir, timeout_s=TIMEOUT_S))
