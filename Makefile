@@ -25,12 +25,14 @@ build: ## Build release binaries of kvd and kvcli
 	$(CARGO) build --release --locked -p kvd -p kvcli
 
 # Cargo shares nothing between the directories of two profiles. This rule therefore applies the settings of `quick` to `dev`, and
-# keeps the intermediate files with those of `make test`, so that most dependencies are compiled once for both.
+# keeps the intermediate files with those of `make test`, so that the dependencies are compiled once for both. That also needs
+# the tests' feature of tokio, which has no effect until a test pauses the clock.
 QUICK := $(TARGET_DIR)/quick
 build-quick:
 	@mkdir -p $(QUICK)
 	@sed -n '/^inherits/d; /^\[profile.quick\]/,$$p' Cargo.toml | sed 's/^\[profile.quick/[profile.dev/' > $(QUICK)/profile.toml
-	CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --config $(QUICK)/profile.toml --target-dir $(QUICK) --locked -p kvd -p kvcli
+	CARGO_BUILD_BUILD_DIR=$(TARGET_DIR) $(CARGO) build --config $(QUICK)/profile.toml --target-dir $(QUICK) --locked -p kvd -p kvcli \
+		--features tokio/test-util
 	@cd $(QUICK) && ln -sf debug/kvd debug/kvcli .
 
 build-%:

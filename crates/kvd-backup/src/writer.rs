@@ -11,7 +11,8 @@ use crate::manifest::{MANIFEST, PART_BYTES, part_name, sha256};
 use crate::storage::Storage;
 use crate::{Error, Id, Manifest, Origin, Part};
 
-/// The fastest regular level of zstd, so that compression keeps up with the export.
+/// The fastest regular level of zstd, so that compression keeps up with the export. `.cargo/config.toml` leaves out the
+/// strategies of the higher levels.
 const LEVEL: i32 = 1;
 
 /// A backup must finish well before pruning may delete its parts.

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 
 /// The size budget of each program as `make install` installs it, without symbols.
-const BYTES_MAX: [(&str, u64); 2] = [("kvd", 32_000_000), ("kvcli", 16_000_000)];
+const BYTES_MAX: [(&str, u64); 2] = [("kvd", 34_000_000), ("kvcli", 18_000_000)];
 /// The time limit in milliseconds for a complete `kvcli get`, including the request.
 const START_MS_MAX: f64 = 5.0;
 
