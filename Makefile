@@ -19,7 +19,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build build-quick run stop test test-full test-slow check fix install clean help help-all
+.PHONY: build build-quick run stop test test-full test-slow check check-code check-docs fix install clean help help-all
 
 build: ## Build release binaries of kvd and kvcli
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -68,11 +68,12 @@ define run-tests
 	@CARGO='$(CARGO)' sh mk/test.sh $1 -- $2
 endef
 
-FULL_SIZE_TESTS = $(shell grep '^[a-z]' .config/full-size-tests.txt)
+# CI sets this variable to nothing, so that it runs the slowest tests too.
+SKIPPED_TESTS = $(if $(KVD_TEST_FULL),,$(shell grep '^[a-z]' .config/full-size-tests.txt))
 
 test: ## Test the product, without its slowest tests and with a tenth of each randomised test
 	@echo "On two cores, the tests take about $(if $(KVD_TEST_FULL),10,4) minutes, after a first build of about 5 minutes."
-	$(call run-tests,,$(if $(KVD_TEST_FULL),,$(addprefix --skip ,$(FULL_SIZE_TESTS))))
+	$(call run-tests,,$(addprefix --skip ,$(SKIPPED_TESTS)))
 
 # The large models of kvd-two-phase need an optimised build, so only `make models` runs them. Only `make test-commands` runs
 # the tests that compare commands with Redis or Valkey, `make test-switching` those that move data to or from them, and
@@ -86,12 +87,16 @@ test-slow: ## Run the tests that CI leaves out: the slow ones, the documentation
 	$(call run-tests,$(TOOLS),)
 	$(CARGO) test --locked $(TOOLS) --doc
 
-check: ## Check formatting, style rules, lints and documentation
+check: check-code check-docs ## Check formatting, style rules, lints and documentation
+
+check-code:
 	@$(CARGO) fmt --version >/dev/null || { echo "make check needs rustfmt: rustup component add rustfmt"; exit 1; }
 	@$(CARGO) clippy --version >/dev/null || { echo "make check needs clippy: rustup component add clippy"; exit 1; }
 	$(CARGO) fmt --all --check
 	$(CARGO) --locked xtask tidy
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+
+check-docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 fix: ## Fix formatting and lints automatically

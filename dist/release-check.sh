@@ -18,6 +18,7 @@ STAGES=(
     "ci-tests                   ci tests"
     "ci-suites                  ci suites"
     "ci-readme                  ci readme"
+    "ci-extended                ci extended"
     "build                      make build"
     "soak-standalone            make soak ONLY=scenarios-standalone"
     "soak-cluster               make soak ONLY=scenarios-cluster"

@@ -69,9 +69,9 @@ test-backups: debug-build ## Test backups with an S3 server, failing requests an
 
 CONSOLE_PROGRAMS := has-console-packages $(if $(CHROMIUM),,has-chromium)
 
-test-console: $(CONSOLE_PROGRAMS) has-nginx $(DEBUG_BUILD) ## Test the web console in Chromium
+test-console: $(CONSOLE_PROGRAMS) has-nginx $(DEBUG_BUILD) ## Test the web console in Chromium, or ONLY="keys values"
 	cd console && BIN_DIR=$(abspath $(DEBUG_BIN)) SCREENSHOTS=$(abspath $(TARGET_DIR)/console-screenshots) \
-		node --test --test-reporter=spec --test-concurrency=2 tests/*.test.js
+		node --test --test-reporter=spec --test-concurrency=2 $(patsubst %,tests/%.test.js,$(or $(ONLY),*))
 
 bench-console: $(CONSOLE_PROGRAMS) has-wrk $(RELEASE_BUILD)
 	cd console && BIN_DIR=$(abspath $(RELEASE_BIN)) KEYS=$(KEYS) node tests/bench.js
