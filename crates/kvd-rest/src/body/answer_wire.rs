@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use self::item_ref::ItemRef;
 use super::answer::{Found, GetItem, ItemMeta, ListItem, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem};
-use super::codec::{InvalidMessage, decode_response, encode};
+use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::commit::WatchLagged;
 use super::field::{Base64, EtagText, MediaType, Plain, PlainOrNumber, pair, present, unpair};
 use super::health::HealthAnswer;
@@ -267,7 +267,7 @@ impl Message for GetItem<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_response::<ItemWire<'_>>(format, body)?.into_get()
+        decode_untracked::<ItemWire<'_>>(format, body)?.into_get()
     }
 }
 
@@ -279,7 +279,7 @@ impl Message for SetItem<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_response::<ItemWire<'_>>(format, body)?.into_set()
+        decode_untracked::<ItemWire<'_>>(format, body)?.into_set()
     }
 }
 
@@ -291,7 +291,7 @@ impl Message for MultiGetAnswer<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: AnswerWire<'_> = decode_response(format, body)?;
+        let wire: AnswerWire<'_> = decode_untracked(format, body)?;
         let items = wire.items.into_iter().map(ItemWire::into_get).collect::<Result<_, _>>()?;
         Ok(MultiGetAnswer { revision: Revision(wire.revision), items })
     }
@@ -307,7 +307,7 @@ impl Message for MultiSetAnswer<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: AnswerWire<'_> = decode_response(format, body)?;
+        let wire: AnswerWire<'_> = decode_untracked(format, body)?;
         let count = |count: Option<u64>| {
             count.ok_or_else(|| {
                 InvalidMessage::invalid(
@@ -361,7 +361,7 @@ impl Message for TransactionAnswer<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: TransactionWire<ItemWire<'_>> = decode_response(format, body)?;
+        let wire: TransactionWire<ItemWire<'_>> = decode_untracked(format, body)?;
         if wire.committed != wire.failed_checks.is_empty() || wire.committed != (wire.branch == Branch::Ops) {
             return Err(InvalidMessage::invalid(
                 "#/branch",
@@ -383,7 +383,7 @@ impl Message for IncrementAnswer<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_response::<ItemWire<'_>>(format, body)?.into_increment()
+        decode_untracked::<ItemWire<'_>>(format, body)?.into_increment()
     }
 }
 
@@ -406,7 +406,7 @@ impl Message for TtlAnswer<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let TtlWire { key, key_b64, ttl_ms, expires_at_ms } = decode_response(format, body)?;
+        let TtlWire { key, key_b64, ttl_ms, expires_at_ms } = decode_untracked(format, body)?;
         let bytes = unpair((key, key_b64)).ok_or_else(|| lacks("`key` or `key_b64`"))?;
         Ok(TtlAnswer { key: key_of(bytes, "#/key")?, ttl_ms, expires_at_ms })
     }
@@ -422,7 +422,7 @@ macro_rules! plain_messages {
 
             #[inline]
             fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-                decode_response(format, body)
+                decode_untracked(format, body)
             }
         }
     )*};

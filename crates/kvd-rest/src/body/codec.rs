@@ -168,7 +168,7 @@ pub(super) fn decode_seed<'b, S: DeserializeSeed<'b>>(
 }
 
 /// Decodes a response body, or other input whose errors need no location. Path tracking would double the compile time.
-pub(super) fn decode_response<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8]) -> Result<T, InvalidMessage> {
+pub(super) fn decode_untracked<'b, T: Deserialize<'b>>(format: Format, body: &'b [u8]) -> Result<T, InvalidMessage> {
     read(format, body, PhantomData)
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvd_types::{ContentType, Database, Effect, Etag, Key, Reason, Revision};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{InvalidMessage, decode_response, encode};
+use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::field::{Base64, EtagText, MediaType, Plain, RevisionDef, pair, unpair};
 use super::{Format, Message};
 use crate::database::shown;
@@ -196,7 +196,7 @@ impl Message for WatchCommit {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: CommitWire<'_> = decode_response(format, body)?;
+        let wire: CommitWire<'_> = decode_untracked(format, body)?;
         let events = wire.events.into_iter().map(EventWire::into_event).collect::<Result<_, _>>()?;
         Ok(WatchCommit { revision: Revision(wire.revision), events })
     }

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use kvd_types::{HistoryItem, Key, Reason, Revision};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{InvalidMessage, decode_response, decode_seed, encode};
+use super::codec::{InvalidMessage, decode_seed, decode_untracked, encode};
 use super::field::{Base64, Object, Plain, pair, unpair};
 use super::{Format, Message};
 use crate::problem::Problem;
@@ -76,7 +76,7 @@ impl Message for HistoryAnswer<'_> {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let HistoryWire { key, key_b64, items } = decode_response(format, body)?;
+        let HistoryWire { key, key_b64, items } = decode_untracked(format, body)?;
         let key =
             unpair((key, key_b64)).ok_or_else(|| InvalidMessage::invalid("#", "`key` or `key_b64` is missing"))?;
         let key = Key::new(key.into_owned()).map_err(|why| InvalidMessage::invalid("#", why.to_string()))?;

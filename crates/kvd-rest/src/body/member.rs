@@ -10,7 +10,7 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::codec::{InvalidMessage, decode_response, encode};
+use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::field::{Base64, EtagText, Object, Pair, Plain, pair, parsed, present, unpair};
 use super::{Format, Message};
 use crate::collections::{Member, MemberPage, MembersChanged, ValueType};
@@ -267,7 +267,7 @@ pub(crate) fn pack_member(member: &Member) -> Vec<u8> {
 }
 
 pub(crate) fn unpack_member(packed: &[u8]) -> Result<Member, InvalidMessage> {
-    decode_response::<Object<MemberWire<'_>>>(Format::Cbor, packed)?.0.into_member().ok_or_else(unknown_member)
+    decode_untracked::<Object<MemberWire<'_>>>(Format::Cbor, packed)?.0.into_member().ok_or_else(unknown_member)
 }
 
 pub(super) fn unknown_member() -> InvalidMessage {
@@ -321,7 +321,7 @@ impl Message for MemberPage {
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         let MembersWire { value_type, length, size, etag, ttl_ms, members, cursor, .. } =
-            decode_response(format, body)?;
+            decode_untracked(format, body)?;
         let (value_type, size) =
             value_type.zip(size).ok_or_else(|| InvalidMessage::invalid("#", "`type` or `size` is missing"))?;
         let etag = etag.map(|EtagText(etag)| etag);
@@ -346,7 +346,7 @@ impl Message for MembersChanged {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let MembersWire { count, length, etag, members, ids, .. } = decode_response(format, body)?;
+        let MembersWire { count, length, etag, members, ids, .. } = decode_untracked(format, body)?;
         Ok(MembersChanged {
             count: count.ok_or_else(|| InvalidMessage::invalid("#", "`count` is missing"))?,
             length,

@@ -6,7 +6,7 @@ use kvd_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::Format;
-use super::codec::{InvalidMessage, decode_response};
+use super::codec::{InvalidMessage, decode_untracked};
 
 /// Reads the `revisions` field of a response from several partitions. The map is empty if the response has no such
 /// field.
@@ -21,7 +21,7 @@ pub fn decode_revisions(format: Format, body: &[u8]) -> Result<BTreeMap<u16, Rev
         revisions: BTreeMap<String, u64>,
     }
 
-    let Response { revisions } = decode_response(format, body)?;
+    let Response { revisions } = decode_untracked(format, body)?;
     let entry = |(partition, revision): (String, u64)| match partition.parse() {
         Ok(partition) => Ok((partition, Revision(revision))),
         Err(_) => {

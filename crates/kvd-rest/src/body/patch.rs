@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::Format;
-use super::codec::{InvalidMessage, decode_response, encode};
+use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::commit::{EventWire, WatchCommit};
 use super::field::{Base64, EtagText, Object, Plain, pair, unpair};
 use super::member::{MemberWire, bytes_of, unknown_member};
@@ -176,7 +176,7 @@ impl Patch {
 
     #[inline]
     fn from_json(text: &[u8]) -> Result<Patch, InvalidMessage> {
-        let wire: PatchWire<'_> = decode_response(Format::Json, text)?;
+        let wire: PatchWire<'_> = decode_untracked(Format::Json, text)?;
         let key = unpair((wire.key, wire.key_b64)).and_then(|key| Key::new(key.into_owned()).ok());
         Ok(Patch {
             key: key.ok_or_else(|| InvalidMessage::invalid("#/events", "a patch has no valid key"))?,
@@ -200,12 +200,12 @@ impl TypedCommit {
             events: Vec<&'a RawValue>,
         }
 
-        let unparsed: Unparsed<'_> = decode_response(Format::Json, text)?;
+        let unparsed: Unparsed<'_> = decode_untracked(Format::Json, text)?;
 
         let mut events = Vec::new();
         let mut patches = Vec::new();
         for text in unparsed.events.iter().map(|event| event.get().as_bytes()) {
-            match decode_response::<EventWire<'_>>(Format::Json, text)? {
+            match decode_untracked::<EventWire<'_>>(Format::Json, text)? {
                 event if event.op == PATCH => patches.push(Patch::from_json(text)?),
                 event => events.push(event.into_event()?),
             }

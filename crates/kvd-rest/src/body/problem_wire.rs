@@ -8,7 +8,7 @@ use http::{HeaderValue, Response, StatusCode};
 use kvd_types::Key;
 use serde::{Deserialize, Serialize};
 
-use super::codec::{InvalidMessage, decode_response, encode};
+use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::field::{Base64, EtagText, Plain, pair, present, unpair};
 use super::{Format, Message};
 use crate::database::shown;
@@ -108,7 +108,7 @@ impl Message for Problem {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: ProblemWire<'_> = decode_response(format, body)?;
+        let wire: ProblemWire<'_> = decode_untracked(format, body)?;
         let status =
             StatusCode::from_u16(wire.status).map_err(|why| InvalidMessage::invalid("#/status", why.to_string()))?;
         let into_owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());

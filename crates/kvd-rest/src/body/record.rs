@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Format;
 use super::change::{CHANGE_FIELD, decode_change};
-use super::codec::{InvalidMessage, decode, decode_response, encode, encode_sized};
+use super::codec::{InvalidMessage, decode, decode_untracked, encode, encode_sized};
 use super::field::{Object, RevisionDef, True, present};
 use super::item::{ItemPosition, SetWire, database_of, is_long_as_text, item_error};
 use super::line::{LINE_FIELDS, decode_line};
@@ -110,7 +110,7 @@ pub(crate) enum Record<'b> {
 
 /// Decodes the header record. Returns the TTL for items without an expiry, and whether the file covers all databases.
 pub(crate) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl, bool), Problem> {
-    match decode_response::<Object<BeginWire>>(format, record) {
+    match decode_untracked::<Object<BeginWire>>(format, record) {
         Ok(Object(BeginWire { kvd_export: STRINGS_VERSION..=VERSION, default_ttl, all_databases, .. })) => {
             Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases))
         }
@@ -150,7 +150,7 @@ pub(crate) fn decode_record(format: Format, record: &[u8], index: u64, ttl: Ttl)
             let line = decode_line(format, record, position)?;
             Ok(Record::Line(Line { ttl: if line.ttl == Ttl::Default { ttl } else { line.ttl }, ..line }))
         }
-        Err(why) => match decode_response::<Object<EndWire>>(format, record) {
+        Err(why) => match decode_untracked::<Object<EndWire>>(format, record) {
             Ok(Object(EndWire { items, .. })) => Ok(Record::End(items)),
             Err(_) => Err(item_error(why, position)),
         },
@@ -159,5 +159,5 @@ pub(crate) fn decode_record(format: Format, record: &[u8], index: u64, ttl: Ttl)
 
 /// Returns the file's item count if `record` is the trailer.
 pub(crate) fn items_of_end(format: Format, record: &[u8]) -> Option<u64> {
-    decode_response::<Object<EndWire>>(format, record).ok().map(|Object(end)| end.items)
+    decode_untracked::<Object<EndWire>>(format, record).ok().map(|Object(end)| end.items)
 }

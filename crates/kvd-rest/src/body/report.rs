@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kvd_types::{LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limits, URL_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{InvalidMessage, decode_response, encode};
+use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::{ClientMemoryStats, Format, Message};
 
 /// The response to `GET /v1/stats`. Statistics that do not apply to the server are 0 or `None`.
@@ -101,7 +101,7 @@ impl Message for ServerStats {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        Ok(ServerStats { stats: decode_response(format, body)?, added: decode_response(format, body)? })
+        Ok(ServerStats { stats: decode_untracked(format, body)?, added: decode_untracked(format, body)? })
     }
 }
 
@@ -324,7 +324,7 @@ impl Message for WhoamiDetails {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        Ok(WhoamiDetails { whoami: decode_response(format, body)?, restrictions: decode_response(format, body)? })
+        Ok(WhoamiDetails { whoami: decode_untracked(format, body)?, restrictions: decode_untracked(format, body)? })
     }
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::SetItem;
 use super::answer_wire::{ItemWire, TransactionWire};
-use super::codec::{InvalidMessage, decode_response, encode};
+use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::field::{Base64, EtagText, Object, Plain, pair};
 use super::member::{IdText, MemberWire, members_of, wires};
 use super::transaction_answer::{OpResult, TransactionAnswer};
@@ -129,7 +129,7 @@ impl Message for TypedTransactionAnswer<'_> {
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
         // `TransactionAnswer` reads a write to members as a set. A second pass reads the other fields of such a result.
         let TransactionAnswer { revision, failed_checks, results } = TransactionAnswer::decode(format, body)?;
-        let ChangesWire { results: changes } = decode_response(format, body)?;
+        let ChangesWire { results: changes } = decode_untracked(format, body)?;
 
         let typed = |(result, wire): (OpResult<'static>, ChangedWire<'_>)| match (result, wire.count) {
             (OpResult::Set(SetItem { key, etag }), Some(count)) => {

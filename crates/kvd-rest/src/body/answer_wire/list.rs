@@ -6,7 +6,7 @@ use kvd_types::{Key, Revision};
 
 use super::item_ref::ItemRef;
 use super::{AnswerWire, ItemWire, key_of};
-use crate::body::codec::{InvalidMessage, decode_response, encode};
+use crate::body::codec::{InvalidMessage, decode_untracked, encode};
 use crate::body::field::{Base64, Plain, pair};
 use crate::body::{Format, ListAnswer, ListItem, Listing, Message};
 use crate::collections::ValueType;
@@ -29,7 +29,7 @@ impl Message for ListItem {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_response::<ItemWire<'_>>(format, body)?.into_list()
+        decode_untracked::<ItemWire<'_>>(format, body)?.into_list()
     }
 }
 
@@ -49,7 +49,7 @@ impl Message for Listing {
 
     #[inline]
     fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: AnswerWire<'_> = decode_response(format, body)?;
+        let wire: AnswerWire<'_> = decode_untracked(format, body)?;
         let convert = |wire: ItemWire<'_>| {
             let value_type = wire.etag.map(|_| wire.value_type.unwrap_or_default());
             wire.into_list().map(|item| (item, value_type))
