@@ -26,7 +26,7 @@ build: ## Build release binaries of kvd and kvcli
 
 # Cargo shares nothing between the directories of two profiles. This rule therefore applies the settings of `quick` to `dev`, and
 # keeps the intermediate files with those of `make test`, so that the dependencies are compiled once for both. That also needs
-# the tests' feature of tokio, which has no effect until a test pauses the clock.
+# the tests' feature of tokio, which only lets a test pause the clock, and costs little.
 QUICK := $(TARGET_DIR)/quick
 build-quick:
 	@mkdir -p $(QUICK)
@@ -81,7 +81,7 @@ test: ## Test the product, without its slowest tests and with a tenth of each ra
 test-full test-slow: export KVD_TEST_FULL := 1
 test-full: test test-slow ## Run all tests at full size
 
-test-slow: ## Run the tests that CI leaves out: the slow ones, the documentation's and the tools'
+test-slow: ## Run the tests that `make test` never runs: the slow ones, the documentation's and the tools'
 	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis --skip agree_with_valkey --skip backups::s3 --skip switching::)
 	$(CARGO) test --locked --doc
 	$(call run-tests,$(TOOLS),)

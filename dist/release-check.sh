@@ -46,6 +46,7 @@ STAGES=(
     "loom                       make loom"
     "libraries                  make test-libraries"
     "chart                      make test-chart"
+    "sources                    make test-sources"
     "portable                   make test-portable"
     "macos                      make check-macos"
     "arm64                      make test-arm64"

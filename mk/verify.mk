@@ -31,6 +31,9 @@ crash: ## Run long tests of power failures, damaged files and kills; see docs/in
 	$(CARGO) test --locked --release --target-dir $(TARGET_DIR)/crash -p kvd --test server \
 		-- --nocapture --test-threads=1 $(KVD_CRASH_TESTS)
 
+# The reports of both tools need file names and line numbers.
+asan valgrind: export CARGO_PROFILE_DEV_DEBUG := line-tables-only
+
 # The sanitizer flag is unstable. RUSTC_BOOTSTRAP makes a stable toolchain accept it.
 ASAN_TEST = KVD_TEST_FULL=1 RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address" $(CARGO) test --locked \
 	--target-dir $(TARGET_DIR)/asan --target $$(rustc -vV | sed -n 's/^host: //p')
