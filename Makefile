@@ -72,7 +72,7 @@ endef
 SKIPPED_TESTS = $(if $(KVD_TEST_FULL),,$(shell grep '^[a-z]' .config/full-size-tests.txt))
 
 test: ## Test the product, without its slowest tests and with a tenth of each randomised test
-	@echo "On two cores, the tests take about $(if $(KVD_TEST_FULL),10,4) minutes, after a first build of about 5 minutes."
+	@echo "On two 2 GHz cores, the tests take $(if $(SKIPPED_TESTS),about 6 minutes,10 minutes or more). Their first build takes about 6 minutes after make run."
 	$(call run-tests,,$(addprefix --skip ,$(SKIPPED_TESTS)))
 
 # The large models of kvd-two-phase need an optimised build, so only `make models` runs them. Only `make test-commands` runs
