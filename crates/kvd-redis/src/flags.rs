@@ -58,6 +58,8 @@ impl Flags {
     pub const WHOLE_STORE: Flags = Flags(1 << 25);
     /// The command waits for followers, for as long as the client has asked.
     pub const AWAITS_FOLLOWERS: Flags = Flags(1 << 26);
+    /// The command stores its values unchanged, so the store shares a large argument instead of copying it.
+    pub const SHARES_VALUES: Flags = Flags(1 << 31);
 
     // These properties override a flag where kvd differs from Valkey.
     /// The command needs memory, although it lacks `DENYOOM`.

@@ -59,7 +59,7 @@ pub use self::backend::status::{RequestedSnapshots, StoreInfo};
 pub use self::budget::account::{Account, Allowance, Charge, NoRoom};
 pub use self::budget::claims::{self, Claims, Refusal};
 pub use self::budget::counted::Counted;
-pub use self::budget::sizes::{SMALL_BYTES, TURN_BYTES_MAX, assured_part, commit_bytes};
+pub use self::budget::sizes::{self, SMALL_BYTES, TURN_BYTES_MAX};
 pub use self::budget::{BUFFERS, CLIENTS, PEERS, TRANSACTIONS};
 pub use self::budget::{Budget, BudgetStats, STALLED_TIMEOUT};
 pub use self::context::{BeforeLongRun, CommandRef, Context, Executed, Receipt, StoreRevision, replica_epoch};

@@ -1,23 +1,31 @@
 //! Enforces the memory limit before a write. This is the only step of a commit that waits or fails for lack of memory.
 //!
-//! Memory is recovered in this order:
+//! A write that does not fit takes the first of these steps that applies. A *remedy* frees memory, and the steps then start
+//! again. An *exception* admits the write above the limit.
 //!
-//! 1. Free old versions and retired memory that no reader needs, and drop caches.
-//! 2. Wait for readers to release retired memory, if there is a lot of it or eviction is off. A pin lasts only one
-//!    call.
-//! 3. Drop the ordered indexes, unless they are configured to stay.
-//! 4. Flush the journal or wait for replication, which frees queued commits and versions whose removal was not durable yet.
-//! 5. Revoke the oldest transaction, if old versions exceed their share of the limit.
-//! 6. Evict a few keys at a time, if the policy allows it.
-//! 7. Revoke the views of background work, such as a checksum.
-//! 8. For a large write, leave out the collections that running writes have built but not committed.
+//! | Step | Kind | Effect |
+//! |---|---|---|
+//! | `clean_up` | Remedy | Frees old versions and retired memory that no reader needs |
+//! | `is_within_evictions_in_flight` | Exception | A replicated cache exceeds the limit by 1/32 while its evictions replicate |
+//! | `drop_caches` | Remedy | Drops the watch backlog, cached listings and the history of deleted keys |
+//! | `is_within_volatile_pool` | Exception | A pool with expiring keys exceeds the limit by 1/32 while its stores evict |
+//! | `wait_for_readers` | Remedy | Waits for retired memory, if there is a lot of it or eviction is off |
+//! | `ordering::release_memory` | Remedy | Drops the ordered indexes, unless they are configured to stay |
+//! | `flush_commits` | Remedy | Frees queued commits, and versions whose removal was not durable yet |
+//! | `revoke_reader` | Remedy | Revokes the oldest transaction, if old versions exceed their share |
+//! | `evict_keys` | Remedy | Evicts a few keys, if the policy allows it |
+//! | `can_evict_later` | Exception | A replicated cache that has no key left accepts one write |
+//! | `revoke_background_view` | Remedy | Revokes the view of background work, such as a checksum |
+//! | `allow_another_flush` | Remedy | Flushes again if other writers have taken the freed memory |
+//! | `fits_without_running_requests` | Exception | A large write disregards uncommitted collections, up to 1/8 of the limit |
+//! | `wait_for_other_stores` | Remedy | Waits for the other stores of the pool to evict or to drop history |
 //!
 //! If none of that is enough, the write is rejected. A write that would not fit even in an empty store is rejected
 //! first, with a non-retryable error, so that nothing is evicted in vain.
 
 use std::time::Duration;
 
-use kvd_types::Error;
+use kvd_types::{Error, Revision};
 
 use crate::commit::position::Position;
 use crate::durability::flusher;
@@ -169,111 +177,195 @@ pub(crate) fn ensure_capacity_for_txn(
 /// Frees memory until `needed` bytes fit, in the order that the module's documentation lists.
 #[cold]
 fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<(), Error> {
-    let is_replicated_cache = store.eviction.evicts() && is_replicated(store);
-    // Whether the commits have been flushed since the last eviction.
-    let mut is_flushed = false;
-    let mut flushed_revision = store.sequencer.last();
-    let mut flushes = 0;
-    let mut is_eviction_useful = None;
-    let mut waited = Duration::ZERO;
-    let mut shed_request = None;
+    let mut write = WaitingWrite::new(store, needed);
     loop {
         // Check this before measuring, so that the measurement includes all that the other stores have freed.
-        let have_others_shed =
-            shed_request.zip(store.pool.as_ref()).is_some_and(|(request, pool)| pool.have_others_shed(request));
+        let have_others_shed = write.have_others_shed();
 
         // Clean up one slice at a time, and stop as soon as the write fits.
         let more_to_free = clean_up(store, worker);
         let memory = Memory::of(store, &mut worker.reader);
-        let fits = |used: u64| used.saturating_add(needed) <= memory.max;
-        let fits_after_flush = fits(memory.used - memory.transient_bytes());
-        if fits(memory.used) {
-            return Ok(());
-        }
-
-        // Waiting for each eviction to replicate would allow only one write per round trip.
-        let may_overdraw = is_replicated_cache && !store.keeps_history();
-        if may_overdraw && fits_after_flush && fits(memory.used.saturating_sub(in_flight_bytes_max(store))) {
+        if write.fits(&memory, memory.used) || write.is_within_evictions_in_flight(&memory) {
             return Ok(());
         }
 
         if more_to_free || drop_caches(store, worker) {
             continue;
         }
-        if let Some(pool) = volatile_pool(store)
-            && pool.used_bytes() + memory.transient_bytes() + needed <= pool.bytes_max() + in_flight_bytes_max(store)
-        {
+        if write.is_within_volatile_pool(&memory) {
             return Ok(());
         }
-        if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(memory.max) {
+
+        if write.wait_for_readers(&memory)
+            || ordering::release_memory(store, worker)
+            || write.flush_commits(&memory)?
+            || revoke_reader(store, &memory)
+            || write.evict_keys(worker, &memory)?
+        {
+            continue;
+        }
+        if write.can_evict_later(&memory) {
+            return Ok(());
+        }
+
+        if write.revoke_background_view(&memory) || write.allow_another_flush(&memory) {
+            continue;
+        }
+        if write.fits_without_running_requests(&memory) {
+            return Ok(());
+        }
+
+        if !write.wait_for_other_stores(&memory, have_others_shed) {
+            return Err(refuse(store, needed, memory.used));
+        }
+    }
+}
+
+/// A write that does not fit yet, and what has been tried for it. Each remedy returns whether it has applied.
+struct WaitingWrite<'s> {
+    store: &'s EngineState,
+    needed: u64,
+    is_replicated_cache: bool,
+    /// Whether the commits have been flushed since the last eviction.
+    is_flushed: bool,
+    flushed_revision: Revision,
+    flushes: u32,
+    is_eviction_useful: Option<bool>,
+    /// How long the write has waited for the other stores of the pool.
+    waited: Duration,
+    shed_request: Option<u64>,
+}
+
+impl WaitingWrite<'_> {
+    fn new(store: &EngineState, needed: u64) -> WaitingWrite<'_> {
+        WaitingWrite {
+            store,
+            needed,
+            is_replicated_cache: store.eviction.evicts() && is_replicated(store),
+            is_flushed: false,
+            flushed_revision: store.sequencer.last(),
+            flushes: 0,
+            is_eviction_useful: None,
+            waited: Duration::ZERO,
+            shed_request: None,
+        }
+    }
+
+    fn fits(&self, memory: &Memory, used: u64) -> bool {
+        used.saturating_add(self.needed) <= memory.max
+    }
+
+    fn fits_after_flush(&self, memory: &Memory) -> bool {
+        self.fits(memory, memory.used - memory.transient_bytes())
+    }
+
+    fn have_others_shed(&self) -> bool {
+        self.shed_request.zip(self.store.pool.as_ref()).is_some_and(|(request, pool)| pool.have_others_shed(request))
+    }
+
+    /// Waiting for each eviction to replicate would allow only one write per round trip.
+    fn is_within_evictions_in_flight(&self, memory: &Memory) -> bool {
+        self.is_replicated_cache
+            && !self.store.keeps_history()
+            && self.fits_after_flush(memory)
+            && self.fits(memory, memory.used.saturating_sub(in_flight_bytes_max(self.store)))
+    }
+
+    fn is_within_volatile_pool(&self, memory: &Memory) -> bool {
+        let Some(pool) = volatile_pool(self.store) else { return false };
+        pool.used_bytes() + memory.transient_bytes() + self.needed <= pool.bytes_max() + in_flight_bytes_max(self.store)
+    }
+
+    fn wait_for_readers(&self, memory: &Memory) -> bool {
+        let is_useful =
+            self.fits(memory, memory.used - memory.retired) && memory.retired > self.store.eviction.slack(memory.max);
+        if is_useful {
             // A reader holds its pin for only one call, so the wait is short.
             yield_now();
-            continue;
         }
-        if ordering::release_memory(store, worker) {
-            continue;
+        is_useful
+    }
+
+    /// Refuses the write if the commits cannot become visible now.
+    fn flush_commits(&mut self, memory: &Memory) -> Result<bool, Error> {
+        if self.is_flushed || !self.fits_after_flush(memory) {
+            return Ok(false);
         }
 
-        if !is_flushed && fits_after_flush {
-            // A flush frees queued commits, and versions that are retained until their removal is durable.
-            flushed_revision = store.sequencer.last();
-            flushes += 1;
-            if !flush(store)? {
-                return Err(refuse(store, needed, memory.used));
-            }
-            is_flushed = true;
-            continue;
+        self.flushed_revision = self.store.sequencer.last();
+        self.flushes += 1;
+        if !flush(self.store)? {
+            return Err(refuse(self.store, self.needed, memory.used));
         }
-        if revoke_reader(store, &memory) {
-            continue;
-        }
+        self.is_flushed = true;
+        Ok(true)
+    }
 
-        // Do not evict if the write would not fit even with all evictable keys gone.
-        let may_evict = fits(memory.permanent_bytes())
-            && *is_eviction_useful.get_or_insert_with(|| has_enough_evictable_keys(store, worker, &memory, needed));
-        let batch_bytes = if is_replicated_cache && is_flushed { store.eviction.slack(memory.max) } else { 0 };
-        if may_evict && evict::at_least(store, worker, batch_bytes)? {
-            is_flushed = false;
-            continue;
-        }
-        // A write can be larger than the store's share of its pool. The next writes then wait until the excess has been evicted.
-        // Without a pool, other writers can have evicted all keys for writes that are still being replicated.
-        if is_replicated_cache && store.eviction.evicts_any_key() && (store.pool.is_some() || fits_after_flush) {
-            return Ok(());
-        }
+    /// Evicts nothing if the write would not fit even with all evictable keys gone.
+    fn evict_keys(&mut self, worker: &mut Worker, memory: &Memory) -> Result<bool, Error> {
+        let WaitingWrite { store, needed, .. } = *self;
+        let may_evict = self.fits(memory, memory.permanent_bytes())
+            && *self.is_eviction_useful.get_or_insert_with(|| has_enough_evictable_keys(store, worker, memory, needed));
+        let batch_bytes =
+            if self.is_replicated_cache && self.is_flushed { store.eviction.slack(memory.max) } else { 0 };
 
-        if fits_after_flush && store.sequencer.revoke_oldest(Pinned::is_dispensable) {
-            continue;
+        let has_evicted = may_evict && evict::at_least(store, worker, batch_bytes)?;
+        if has_evicted {
+            self.is_flushed = false;
         }
+        Ok(has_evicted)
+    }
 
-        // Other writers can have used the memory that the flush has freed, for commits that are now in flight themselves.
-        let is_overtaken = fits_after_flush && store.sequencer.last() != flushed_revision;
-        let may_help = if needed < LARGE_WRITE_BYTES { !keeps_versions(store) } else { !store.keeps_history() };
-        if is_overtaken && may_help && flushes < FLUSHES_MAX {
-            is_flushed = false;
-            continue;
-        }
+    /// A write can be larger than the store's share of its pool. The next writes then wait until the excess has been evicted.
+    /// Without a pool, other writers can have evicted all keys for writes that are still being replicated.
+    fn can_evict_later(&self, memory: &Memory) -> bool {
+        self.is_replicated_cache
+            && self.store.eviction.evicts_any_key()
+            && (self.store.pool.is_some() || self.fits_after_flush(memory))
+    }
 
-        // If no version is kept, the held memory belongs to running requests, such as the collection that this write has built.
-        // Those requests are charged for it, and their results count when they commit.
-        let is_held_by_requests = !keeps_versions(store) && memory.held <= store.total_memory_max() / HELD_SHARE;
-        if needed >= LARGE_WRITE_BYTES && is_held_by_requests && fits(memory.used - memory.held) {
-            return Ok(());
+    fn revoke_background_view(&self, memory: &Memory) -> bool {
+        self.fits_after_flush(memory) && self.store.sequencer.revoke_oldest(Pinned::is_dispensable)
+    }
+
+    /// Other writers can have used the memory that the flush has freed, for commits that are now in flight themselves.
+    fn allow_another_flush(&mut self, memory: &Memory) -> bool {
+        let store = self.store;
+        let is_overtaken = self.fits_after_flush(memory) && store.sequencer.last() != self.flushed_revision;
+        let may_help = if self.needed < LARGE_WRITE_BYTES { !keeps_versions(store) } else { !store.keeps_history() };
+
+        let is_allowed = is_overtaken && may_help && self.flushes < FLUSHES_MAX;
+        if is_allowed {
+            self.is_flushed = false;
         }
+        is_allowed
+    }
+
+    /// If no version is kept, the held memory belongs to running requests, such as the collection that this write has built.
+    /// Those requests are charged for it, and their results count when they commit.
+    fn fits_without_running_requests(&self, memory: &Memory) -> bool {
+        let is_held_by_requests =
+            !keeps_versions(self.store) && memory.held <= self.store.total_memory_max() / HELD_SHARE;
+        self.needed >= LARGE_WRITE_BYTES && is_held_by_requests && self.fits(memory, memory.used - memory.held)
+    }
+
+    fn wait_for_other_stores(&mut self, memory: &Memory, have_others_shed: bool) -> bool {
+        let store = self.store;
 
         // The next maintenance of the pool's other stores drops the history of their deleted keys.
         let awaits_history = store.keeps_history() && is_pool_nearly_full(store) && !have_others_shed;
         // Their evictions free the pool only up to its limit, which does not help a large write.
-        let awaits_eviction = volatile_pool(store).is_some() && needed < in_flight_bytes_max(store);
-        if (awaits_history || awaits_eviction) && waited < POOL_TIMEOUT && !is_refusing(store, &memory) {
-            if awaits_history && shed_request.is_none() {
-                shed_request = store.pool.as_ref().map(PoolAccount::request_shedding);
-            }
-            std::thread::sleep(POOL_POLL_INTERVAL);
-            waited += POOL_POLL_INTERVAL;
-            continue;
+        let awaits_eviction = volatile_pool(store).is_some() && self.needed < in_flight_bytes_max(store);
+        if !(awaits_history || awaits_eviction) || self.waited >= POOL_TIMEOUT || is_refusing(store, memory) {
+            return false;
         }
-        return Err(refuse(store, needed, memory.used));
+
+        if awaits_history && self.shed_request.is_none() {
+            self.shed_request = store.pool.as_ref().map(PoolAccount::request_shedding);
+        }
+        std::thread::sleep(POOL_POLL_INTERVAL);
+        self.waited += POOL_POLL_INTERVAL;
+        true
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         "Reads a key's string value, and optionally changes or removes its expiry." Plan(getex);
     "getrange" 4 [READ] ONE String "2.4.0" "O(N) where N is the length of the returned string"
         "key start end" "Returns a string's bytes between two offsets, inclusive." Plan(getrange);
-    "getset" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+    "getset" 3 [WRITE DENYOOM FAST SHARES_VALUES] ONE String "1.0.0" "O(1)"
         "key value" "Replaces a key's string value and returns the old value." Plan(getset);
     "incr" 2 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
         "key" "Adds 1 to an integer value. A missing key counts as 0." Plan(incr);
@@ -50,23 +50,23 @@ pub(super) const COMMANDS: &[CommandSpec] = commands! {
         Plan(lcs);
     "mget" -2 [READ FAST] ALL String "1.0.0" "O(N) where N is the number of keys"
         "key..." "Returns the string values of one or more keys, read at a single revision." Plan(mget);
-    "mset" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
+    "mset" -3 [WRITE DENYOOM SHARES_VALUES] PAIRS String "1.0.1" "O(N) where N is the number of keys"
         "key value [key value...]" "Sets the string values of one or more keys atomically." Plan(mset);
-    "msetex" -4 [WRITE DENYOOM MOVABLE_KEYS] COUNTED_PAIRS String "8.4.0" "O(N) where N is the number of keys"
+    "msetex" -4 [WRITE DENYOOM MOVABLE_KEYS SHARES_VALUES] COUNTED_PAIRS String "8.4.0" "O(N) where N is the number of keys"
         "numkeys key value [key value...] [NX|XX] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
         "Sets several keys atomically, with a shared expiration time." Plan(msetex);
-    "msetnx" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
+    "msetnx" -3 [WRITE DENYOOM SHARES_VALUES] PAIRS String "1.0.1" "O(N) where N is the number of keys"
         "key value [key value...]" "Sets the string values of one or more keys, only when none of them exists." Plan(msetnx);
-    "psetex" 4 [WRITE DENYOOM] ONE String "2.6.0" "O(1)"
+    "psetex" 4 [WRITE DENYOOM SHARES_VALUES] ONE String "2.6.0" "O(1)"
         "key milliseconds value" "Stores a string that expires after a number of milliseconds." Plan(psetex);
-    "set" -3 [WRITE DENYOOM] ONE String "1.0.0" "O(1)"
+    "set" -3 [WRITE DENYOOM SHARES_VALUES] ONE String "1.0.0" "O(1)"
         "key value [NX|XX|IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
         "Sets the string value of a key, replacing any existing value." Plan(set);
-    "setex" 4 [WRITE DENYOOM] ONE String "2.0.0" "O(1)"
+    "setex" 4 [WRITE DENYOOM SHARES_VALUES] ONE String "2.0.0" "O(1)"
         "key seconds value" "Stores a string that expires after a number of seconds." Plan(setex);
-    "setnx" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+    "setnx" 3 [WRITE DENYOOM FAST SHARES_VALUES] ONE String "1.0.0" "O(1)"
         "key value" "Stores a string, unless the key already exists." Plan(setnx);
     "setrange" 4 [WRITE DENYOOM] ONE String "2.2.0" "O(N) with N being the length of the value"
         "key offset value" "Writes bytes into a string at an offset, padding any gap with zero bytes." Plan(setrange);

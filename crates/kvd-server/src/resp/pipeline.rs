@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::time::Instant;
 
 use kvd_redis::reply::ReplyFormat;
-use kvd_redis::{Action, CommandSpec, Commands, Flags, Group, Plan};
+use kvd_redis::{Action, Commands, Flags, Plan};
 use kvd_resp::error::{LOADING, NO_AUTH};
 use kvd_resp::parse::{Request, Requests};
-use kvd_store::Store;
+use kvd_store::{Store, sizes};
 
 use super::chunk::{self, CHUNK, Chunk};
 use super::commands::{actions, procedure, transaction};
@@ -232,19 +232,16 @@ impl<'r> Pipeline<'r> {
     /// request may run, or `None` if the output must be sent first. Otherwise it has written the error.
     async fn admit_large(&mut self, session: &mut Session<'_>, request: &Request<'_>) -> Option<bool> {
         let is_local = session.store.is_some_and(Store::has_keys) && !session.is_follower;
-        let is_set =
-            |spec: &CommandSpec| spec.name.contains("set") && spec.group == Group::String && spec.name != "setrange";
         let spec = kvd_redis::find(request).ok();
-        let is_shared = session.queue.is_some() || is_local && spec.is_some_and(is_set);
+        let is_shared =
+            session.queue.is_some() || is_local && spec.is_some_and(|spec| spec.flags.has(Flags::SHARES_VALUES));
         let may_commit = !session.is_follower && spec.is_some_and(|spec| spec.flags.has(Flags::WRITE));
         let Some(memory) = session.memory.as_mut().filter(|_| !is_shared) else { return Some(true) };
 
         let large_bytes = request.bytes() - request.short_bytes();
         let bytes = memory.values.bytes() + large_bytes;
-
-        // The copies of the commit may delay a write, but only the store knows whether the write fits.
-        let commit_bytes = if may_commit { kvd_store::commit_bytes(large_bytes) } else { 0 };
-        let commit_bytes = kvd_store::assured_part(commit_bytes, bytes + memory.buffers.bytes());
+        let held_bytes = bytes + memory.buffers.bytes();
+        let commit_bytes = if may_commit { sizes::redis_commit_bytes(large_bytes, held_bytes) } else { 0 };
 
         let reserved = memory.values.reserve(bytes + commit_bytes).await;
         session.refresh_auth();

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use kvd_rest::problem::Problem;
 use kvd_rest::request::{RequestKind, takes_no_body};
-use kvd_store::{Account, Charge};
+use kvd_store::{Account, Charge, sizes};
 use kvd_types::{Limit, LimitExceeded, Limits};
 use tokio::time::timeout;
 
@@ -22,14 +22,6 @@ use crate::state::ServerState;
 
 /// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
-
-/// A short item takes this many times its length once it is parsed. The number of items is limited, and so is their total.
-const PARSED_FACTOR: usize = 8;
-const PARSED_ITEMS_BYTES_MAX: usize = 3 << 20;
-
-/// The operations of `/v1/txn` need up to this much more than the items of other batches, because each has the fields of all
-/// kinds of operation and a reply of its own.
-const OPERATIONS_BYTES_MAX: usize = 10 << 20;
 
 /// The state of a request's body before the request is routed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -130,21 +122,16 @@ pub(super) async fn reserve_parsed(
     operation: &RequestKind<'_>,
     timer: &ConnectionTimer,
 ) -> Result<Charge, Problem> {
-    // Members are parsed, and then copied into the arguments of a Redis command.
-    let copies = if matches!(operation, RequestKind::ChangeMembers(_) | RequestKind::Acknowledge(_)) { 3 } else { 1 };
+    let needed_bytes = match operation {
+        RequestKind::Batch(_) => sizes::batch_bytes(length),
+        // Members are parsed, and then copied into the arguments of a Redis command.
+        RequestKind::ChangeMembers(_) | RequestKind::Acknowledge(_) => sizes::parsed_body_bytes(length, 3),
+        _ => sizes::parsed_body_bytes(length, 1),
+    };
 
-    let parsed_bytes = copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX);
-    let commit_bytes = if matches!(operation, RequestKind::Batch(_)) { kvd_store::commit_bytes(length) } else { 0 };
-    let needed_bytes = parsed_bytes + commit_bytes;
-
-    // Much of the operations' memory is freed before the commit, so it may delay a transaction, but must not refuse it.
     let mut charge = timer.account.charge_for_data();
-    if matches!(operation, RequestKind::Batch(batch) if batch.is_transaction()) {
-        let operations_bytes = (PARSED_FACTOR * length).min(OPERATIONS_BYTES_MAX);
-        if charge.reserve(needed_bytes + operations_bytes).await.is_err() {
-            charge.reserve(needed_bytes).await?;
-        }
-    } else {
+    let is_transaction = matches!(operation, RequestKind::Batch(batch) if batch.is_transaction());
+    if !is_transaction || charge.reserve(sizes::transaction_bytes(length)).await.is_err() {
         charge.reserve(needed_bytes).await?;
     }
 

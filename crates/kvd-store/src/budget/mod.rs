@@ -9,13 +9,13 @@
 //! |---|---|
 //! | `claims` | The memory of one attempt of a request, which is retried after a wait if it needs more |
 //! | `account` | The charges of one client |
-//! | `sizes` | The size of a budget, and how much memory the process has left |
+//! | `sizes` | The size of a budget, how much memory the process has left, and what writes reserve |
 //! | `counted` | The server's own tables, which count as stored data instead |
 
 pub(crate) mod account;
 pub mod claims;
 pub(crate) mod counted;
-pub(crate) mod sizes;
+pub mod sizes;
 #[cfg(test)]
 mod tests;
 

@@ -1,4 +1,4 @@
-//! Derives the size of a budget from `memory.max` and from the resident memory of the process.
+//! Derives the size of a budget from `memory.max` and from the resident memory of the process, and estimates what writes reserve.
 
 /// The memory that a client may hold without a charge. It is a part of the cost of a connection.
 pub const SMALL_BYTES: usize = 4 << 10;
@@ -24,14 +24,40 @@ const MARGIN_BYTES: usize = 12 << 20;
 /// A write whose commit needs more than this runs alone anyway, and could be refused for the full amount although it fits.
 const COMMIT_BYTES_MAX: usize = 10 << 20;
 
-/// Returns the memory to reserve for committing a write of `bytes`, which is copied into records or edits and into the journal.
-pub fn commit_bytes(bytes: usize) -> usize {
+/// A short item of a REST body takes this many times its length once it is parsed. The number of items is limited, and so is
+/// their total.
+const PARSED_FACTOR: usize = 8;
+const PARSED_ITEMS_BYTES_MAX: usize = 3 << 20;
+
+/// The operations of `/v1/txn` need up to this much more than the items of other batches, because each has the fields of all
+/// kinds of operation and a reply of its own.
+const OPERATIONS_BYTES_MAX: usize = 10 << 20;
+
+/// Returns the memory for committing a write of `bytes`, which is copied into records or edits and into the journal.
+fn commit_bytes(bytes: usize) -> usize {
     (2 * bytes).min(COMMIT_BYTES_MAX)
 }
 
-/// Returns as much of `wanted_bytes` as a request with `held_bytes` can add to them without risking a refusal.
-pub fn assured_part(wanted_bytes: usize, held_bytes: usize) -> usize {
-    wanted_bytes.min(LOAN_BYTES_MIN.saturating_sub(held_bytes))
+/// Returns what a Redis write that holds `held_bytes` reserves for committing its `large_bytes` of arguments. The result may
+/// delay the write but never refuses it, because only the store knows whether the write fits.
+pub fn redis_commit_bytes(large_bytes: usize, held_bytes: usize) -> usize {
+    commit_bytes(large_bytes).min(LOAN_BYTES_MIN.saturating_sub(held_bytes))
+}
+
+/// Returns the memory for the commands of a REST body with this length, whose values exist in `copies` copies.
+pub fn parsed_body_bytes(length: usize, copies: usize) -> usize {
+    copies * length + (PARSED_FACTOR * length).min(PARSED_ITEMS_BYTES_MAX)
+}
+
+/// Returns the memory for parsing and committing a REST batch with this length.
+pub fn batch_bytes(length: usize) -> usize {
+    parsed_body_bytes(length, 1) + commit_bytes(length)
+}
+
+/// Returns the memory for a body of `/v1/txn`. Much of it is freed before the commit, so a transaction that cannot get this
+/// amount runs with [`batch_bytes`].
+pub fn transaction_bytes(length: usize) -> usize {
+    batch_bytes(length) + (PARSED_FACTOR * length).min(OPERATIONS_BYTES_MAX)
 }
 
 /// The state of the process's memory, in bytes.
