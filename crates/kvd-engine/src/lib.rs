@@ -191,7 +191,7 @@ pub use durability::schedule::Schedule;
 pub use durability::snapshot::{SnapshotResult, SnapshotRun};
 pub use kvd_journal::EffectCursor;
 pub use memory::buffers::Buffers;
-pub use memory::heap::{Defragmentation, Heap};
+pub use memory::heap::{Defragmentation, Footprint, Heap};
 pub use memory::policy::MemoryPolicy;
 pub use memory::pool::{MemoryPool, PoolReservation};
 pub use memory::usage::tolerated_bytes;

@@ -241,8 +241,7 @@ impl Problem {
     pub fn request_without_room(needed_bytes: usize, free_bytes: usize) -> Problem {
         let detail = format!(
             "the request needs at least {needed_bytes} bytes of memory while it runs, but the process can use only \
-             {free_bytes} more; nothing was changed. Send or request less data at once, delete keys, or raise \
-             memory.max"
+             {free_bytes} more; nothing was changed. Split the request into smaller ones, or raise memory.max"
         );
         Problem::new(MEMORY_FULL, detail)
     }

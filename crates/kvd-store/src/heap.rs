@@ -19,11 +19,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use kvd_alloc::{Relocator, Usage};
 use kvd_config::resident_bytes_max;
-use kvd_engine::{Defragmentation, Heap};
+use kvd_engine::{Defragmentation, Footprint, Heap};
 use tracing::{debug, warn};
 
 use crate::budget::sizes::Sizes;
 use crate::budget::{self, BUFFERS, CLIENTS};
+use crate::pressure::Pressure;
 use crate::resident::counted_memory;
 use crate::util::locked;
 
@@ -92,14 +93,14 @@ pub struct HeapSettings {
 impl HeapSettings {
     /// Returns the sizes for the clients' budgets. Their bound includes the documented exceptions, because refusing requests
     /// would not help against those.
-    fn sizes(&self, resident_bytes: u64) -> Sizes {
+    fn sizes(&self, resident_bytes: u64, stores: &[Footprint]) -> Sizes {
         let memory_max = self.memory_bytes_max;
         if memory_max == u64::MAX {
             return Sizes::UNLIMITED;
         }
 
-        let stores = if resident_bytes > memory_max { HEAP.stored_bytes() } else { Vec::new() };
-        let data_bytes = memory_max.max(stores.iter().sum());
+        let stored_bytes = stores.iter().map(|store| store.stored_bytes).sum();
+        let data_bytes = memory_max.max(stored_bytes);
         let usual_bound = resident_bytes_max(data_bytes, self.is_member);
         let partition_bytes = stores.len().saturating_sub(1) as u64 * PARTITION_BYTES;
         let node_bound = (usual_bound + partition_bytes).min(data_bytes + NODE_BYTES_MAX);
@@ -110,9 +111,9 @@ impl HeapSettings {
             usual_bound.max(node_bound) - log_bytes + thread_bytes + CLIENTS.accounts() as u64 * CONNECTION_BYTES;
 
         let evictable = if self.evicts { memory_max / 2 } else { 0 };
-        let [memory_max, bound, evictable, resident] =
-            [memory_max, bound, evictable, resident_bytes].map(|bytes| bytes as usize);
-        Sizes { memory_max, bound, evictable, resident, held_elsewhere: 0 }
+        let [memory_max, bound, evictable, resident, stored] =
+            [memory_max, bound, evictable, resident_bytes, stored_bytes].map(|bytes| bytes as usize);
+        Sizes { memory_max, bound, evictable, resident, stored, held_elsewhere: 0 }
     }
 
     /// Returns how much the clients may hold before they displace stored data. It is the part of the bound above `memory.max`
@@ -125,8 +126,10 @@ impl HeapSettings {
     }
 
     fn publish(&self, resident_bytes: u64) {
-        let sizes = self.sizes(resident_bytes);
+        let stores = HEAP.footprints();
+        let sizes = self.sizes(resident_bytes, &stores);
         BUFFERS.exempt_requests(self.exempt_bytes());
+        Pressure::measure(self.memory_bytes_max, resident_bytes, &stores, BUFFERS.displacing_bytes()).publish();
 
         let held_bytes: usize = budget::all().iter().map(|budget| budget.held()).sum();
         for budget in budget::all() {

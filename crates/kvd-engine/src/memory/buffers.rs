@@ -45,7 +45,12 @@ impl Buffers {
     /// Returns the part of the total that counts toward the memory limit.
     #[inline]
     pub fn limited_bytes(&self) -> u64 {
-        self.0.bytes.load(Relaxed)
-            + self.0.request_bytes.load(Relaxed).saturating_sub(self.0.exempt_bytes.load(Relaxed))
+        self.0.bytes.load(Relaxed) + self.displacing_bytes()
+    }
+
+    /// Returns the part of the requests and responses that counts toward the memory limit.
+    #[inline]
+    pub fn displacing_bytes(&self) -> u64 {
+        self.0.request_bytes.load(Relaxed).saturating_sub(self.0.exempt_bytes.load(Relaxed))
     }
 }

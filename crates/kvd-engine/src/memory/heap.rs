@@ -32,8 +32,16 @@ pub(crate) trait Relocate: Send + Sync {
     /// Visits the next few hundred allocations, and returns whether more remain.
     fn relocate(&self, cursor: &mut Cursor, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> bool;
 
-    /// Returns the memory that the store uses, without the buffers outside it.
-    fn stored_bytes(&self) -> u64;
+    fn footprint(&self) -> Footprint;
+}
+
+/// The memory of one store.
+#[derive(Clone, Copy, Debug)]
+pub struct Footprint {
+    /// All that the store uses, without the buffers outside it.
+    pub stored_bytes: u64,
+    /// The part of `stored_bytes` in old versions, or 0 if no reader has pinned an old revision.
+    pub pinned_bytes: u64,
 }
 
 /// The position of a pass within one store.
@@ -66,10 +74,10 @@ impl Heap {
         Defragmentation { stores: self.stores().clone(), cursor: Cursor::default() }
     }
 
-    /// Returns the memory that each store uses, without the buffers outside it.
-    pub fn stored_bytes(&self) -> Vec<u64> {
+    /// Returns the memory of each store.
+    pub fn footprints(&self) -> Vec<Footprint> {
         let stores = self.stores().clone();
-        stores.iter().filter_map(Weak::upgrade).map(|store| store.stored_bytes()).collect()
+        stores.iter().filter_map(Weak::upgrade).map(|store| store.footprint()).collect()
     }
 
     /// Sets or removes a limit on the bytes per second that each thread writes. Reads and deletes are never delayed.

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use crate::memory::heap::{Cursor, Relocate};
+use crate::memory::heap::{Cursor, Footprint, Relocate};
 use crate::memory::usage::Memory;
 use crate::store::EngineState;
 
@@ -14,10 +14,12 @@ const VISITS_PER_STEP: usize = 1_024;
 const DUPLICATED_BYTES_MAX: u64 = 4 << 20;
 
 impl Relocate for EngineState {
-    fn stored_bytes(&self) -> u64 {
+    fn footprint(&self) -> Footprint {
         let (mut reader, _trash) = self.collector.join();
         let memory = Memory::of(self, &mut reader);
-        memory.used - memory.fixed
+        let visible = self.sequencer.visible().0;
+        let pinned_bytes = if self.sequencer.oldest_read_point() < visible { memory.held } else { 0 };
+        Footprint { stored_bytes: memory.used - memory.fixed, pinned_bytes }
     }
 
     fn relocate(&self, cursor: &mut Cursor, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> bool {

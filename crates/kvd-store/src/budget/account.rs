@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::sizes::SMALL_BYTES;
+use super::sizes::{SMALL_BYTES, TURN_BYTES_MAX};
 use super::{Budget, Grant, Purpose, ROOM_TIMEOUT};
 
 /// The size of a worker's allowance, and of the largest charge that can use it.
@@ -17,6 +17,10 @@ const ALLOWED_BYTES_MAX: usize = 64 << 10;
 
 /// How often the borrower measures the process while it waits for free memory.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long a borrower waits while the free memory does not grow and no other client has anything to release. The journal and the
+/// collector free the remains of earlier requests within this time.
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The part of one worker's allowance that is in use. Brief, small charges are counted here, so that they write to no cache line
 /// that the workers share.
@@ -40,6 +44,8 @@ pub struct Account {
 pub struct Charge {
     account: Arc<Account>,
     bytes: usize,
+    /// The part of `bytes` that comes from the reserve, which is at most one turn.
+    reserved_bytes: u32,
     /// Whether the bytes are in the worker's allowance instead of the budget.
     is_allowed: bool,
     /// Whether the account stays the borrower while this charge is large.
@@ -103,34 +109,23 @@ impl Account {
     /// Returns an empty charge.
     #[inline]
     pub fn charge(self: &Arc<Self>) -> Charge {
-        Charge {
-            account: Arc::clone(self),
-            bytes: 0,
-            is_allowed: false,
-            is_loan: false,
-            is_buffer: true,
-            purpose: Purpose::Held,
-        }
+        Charge::new(self, Purpose::Held, true)
     }
 
-    /// Returns an empty charge for running a request. It displaces no stored data, because that could refuse the request's own
-    /// write.
+    /// Returns an empty charge for running a request. It displaces stored data only in a cache that has no other memory for it,
+    /// because that could refuse the request's own write.
     pub fn charge_for_work(self: &Arc<Self>) -> Charge {
-        let mut charge = self.charge_for_data();
-        charge.purpose = Purpose::Work;
-        charge
+        Charge::new(self, Purpose::Work, false)
     }
 
     /// Returns an empty charge for memory that is about to become stored data, so that `memory.max` does not count it twice.
     pub fn charge_for_data(self: &Arc<Self>) -> Charge {
-        Charge {
-            account: Arc::clone(self),
-            bytes: 0,
-            is_allowed: false,
-            is_loan: false,
-            is_buffer: false,
-            purpose: Purpose::Held,
-        }
+        Charge::new(self, Purpose::Held, false)
+    }
+
+    /// Returns an empty charge for the backlog of a client that sends before it reads.
+    pub fn charge_for_backlog(self: &Arc<Self>) -> Charge {
+        Charge::new(self, Purpose::Backlog, true)
     }
 
     /// Charges a response until its last slice is dropped. A response that shares its allocation is skipped, because that memory
@@ -157,17 +152,24 @@ impl Drop for Account {
 }
 
 impl Charge {
-    /// Returns the charge for `bytes` that the budget has already added to the account, or for the loan if there are none.
-    pub(super) fn granted(account: &Arc<Account>, bytes: Option<usize>) -> Charge {
+    #[inline]
+    fn new(account: &Arc<Account>, purpose: Purpose, is_buffer: bool) -> Charge {
         let account = Arc::clone(account);
-        Charge {
-            account,
-            bytes: bytes.unwrap_or(0),
-            is_allowed: false,
-            is_loan: bytes.is_none(),
-            is_buffer: false,
-            purpose: Purpose::Held,
+        Charge { account, bytes: 0, reserved_bytes: 0, is_allowed: false, is_loan: false, is_buffer, purpose }
+    }
+
+    /// Returns a charge that owns a grant, and gives it back when it is dropped.
+    pub(super) fn granted(account: &Arc<Account>, grant: Grant, purpose: Purpose) -> Charge {
+        let mut charge = Charge::new(account, purpose, false);
+        match grant {
+            Grant::Shared(bytes) => charge.bytes = bytes,
+            Grant::Reserve(bytes) => {
+                charge.bytes = bytes;
+                charge.reserved_bytes = bytes as u32;
+            }
+            Grant::Loan => charge.is_loan = true,
         }
+        charge
     }
 
     pub fn bytes(&self) -> usize {
@@ -236,6 +238,18 @@ impl Charge {
         if change != 0 {
             self.account.budget.adjust(&self.account, change);
         }
+        if change < 0 {
+            self.refill_reserve(change.unsigned_abs());
+        }
+    }
+
+    /// Gives back up to `bytes_max` of what the charge has taken from the reserve.
+    fn refill_reserve(&mut self, bytes_max: usize) {
+        let bytes = bytes_max.min(self.reserved_bytes as usize);
+        if bytes > 0 {
+            self.reserved_bytes -= bytes as u32;
+            self.account.budget.refill_reserve(bytes, self.purpose);
+        }
     }
 
     /// Follows a change of this charge in the budget.
@@ -270,14 +284,11 @@ impl Charge {
         self.move_to_budget(self.bytes);
 
         let more = bytes - self.bytes;
-        match budget.try_grant(&self.account, more, self.purpose) {
-            Grant::Refused => return false,
-            Grant::Shared => {
-                self.note(more.cast_signed());
-                budget.release_unused_for(more);
-                return true;
-            }
-            Grant::Loan => self.absorb(Charge::granted(&self.account, None)),
+        let Some(grant) = budget.try_grant(&self.account, more, self.purpose) else { return false };
+        self.absorb(Charge::granted(&self.account, grant, self.purpose));
+        if !matches!(grant, Grant::Loan) {
+            budget.release_unused_for(more);
+            return true;
         }
 
         // A result that grows in small steps has already allocated what it asks for, but must stop once no memory is free.
@@ -291,6 +302,11 @@ impl Charge {
     /// Adds a grant to this charge, which is not in the allowance.
     fn absorb(&mut self, mut grant: Charge) {
         self.note(std::mem::take(&mut grant.bytes).cast_signed());
+        match std::mem::take(&mut grant.reserved_bytes) {
+            // The other sources cover the whole charge.
+            0 => self.refill_reserve(usize::MAX),
+            reserved_bytes => self.reserved_bytes += reserved_bytes,
+        }
         if !self.is_loan {
             self.is_loan = std::mem::take(&mut grant.is_loan);
         }
@@ -364,14 +380,17 @@ impl Charge {
     async fn wait_for_room(&mut self, bytes: usize, unused_bytes: usize) -> Result<(), NoRoom> {
         let budget = self.account.budget;
         let needed_bytes = self.account.charged_bytes() + bytes - self.bytes;
-        let deadline = Instant::now() + ROOM_TIMEOUT;
+        let started_at = Instant::now();
+        let mut grown_at = started_at;
+        let mut largest_room = 0;
 
         loop {
             let sizes = budget.sizes_before(unused_bytes);
             let is_assured = needed_bytes <= sizes.assured_loan_bytes();
             let free_bytes = needed_bytes.saturating_sub(unused_bytes).saturating_add(sizes.room());
             let no_room = NoRoom { needed_bytes, free_bytes };
-            let evictable_bytes = if self.is_buffer { sizes.evictable } else { 0 };
+            let may_evict = self.is_buffer || self.purpose == Purpose::Work;
+            let evictable_bytes = if may_evict { sizes.evictable } else { 0 };
             let reachable_bytes =
                 sizes.room().saturating_add(budget.releasable_bytes() + sizes.excess_bytes() + evictable_bytes);
             if !is_assured && unused_bytes > reachable_bytes {
@@ -383,15 +402,32 @@ impl Charge {
             if unused_bytes <= sizes.room() {
                 return Ok(());
             }
-            if Instant::now() >= deadline || budget.is_wait_futile(sizes.resident) {
+            if evictable_bytes > 0 && !is_assured {
+                self.count_as_buffer();
+            }
+
+            if sizes.room() == 0 || sizes.room() >= largest_room + TURN_BYTES_MAX {
+                largest_room = sizes.room();
+                grown_at = Instant::now();
+            }
+            let has_settled = grown_at.elapsed() >= SETTLE_TIMEOUT && budget.is_alone();
+            if has_settled || started_at.elapsed() >= ROOM_TIMEOUT || budget.is_wait_futile(sizes.resident) {
                 budget.note_futile_wait(sizes.resident);
 
                 // The pages of evicted keys can stay resident, so a cache may show less room than it has made.
-                return if is_assured || needed_bytes <= evictable_bytes { Ok(()) } else { Err(no_room) };
+                let has_evicted = self.purpose != Purpose::Work && needed_bytes <= evictable_bytes;
+                return if is_assured || has_evicted { Ok(()) } else { Err(no_room) };
             }
 
             let _awaiting = budget.await_room();
             sleep(ROOM_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Makes a charge in the budget count towards `memory.max`.
+    fn count_as_buffer(&mut self) {
+        if !std::mem::replace(&mut self.is_buffer, true) {
+            self.account.budget.buffers.change_requests(self.bytes as i64);
         }
     }
 }

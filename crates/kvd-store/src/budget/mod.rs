@@ -1,9 +1,13 @@
 //! Bounds the memory that clients make the server hold. See `docs/decisions/0036-client-memory.md`.
 //!
-//! A reservation is granted if it fits in the *shared part* of the budget. One account at a time, the *borrower*, may exceed that
-//! part for as long as the process has free memory. The borrower never waits in the queue, so clients that hold memory while they
-//! wait for more cannot deadlock: the borrower finishes, fails, or stalls and is closed, and then the loan goes to the next
-//! waiter.
+//! A reservation takes the first of three sources that can cover it, and otherwise waits in a queue:
+//!
+//! 1. The *shared part* of the budget.
+//! 2. The *reserve*, if its account stays within one turn. Large requests therefore never delay ordinary ones.
+//! 3. The *loan*, which goes to the oldest waiter. That account, the *borrower*, may use the free memory of the process.
+//!
+//! The borrower never waits in the queue, so clients that hold memory while they wait for more cannot deadlock: the borrower
+//! finishes, fails, or stalls and is closed.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -107,9 +111,8 @@ struct State {
     /// When a borrower last waited for free memory in vain, and the resident memory at that time.
     futile_wait: Option<(Instant, usize)>,
     waiters: VecDeque<Waiter>,
-    /// Whether the newest waiter gets the next loan. Alternating between the oldest and the newest waiter prevents starvation,
-    /// and keeps a new client from waiting behind a long queue of stalled clients.
-    is_turn_of_newest: bool,
+    /// How much of the reserve of each purpose is in use.
+    reserved_bytes: [usize; 3],
     loan: Option<Loan>,
 }
 
@@ -129,26 +132,20 @@ struct Loan {
 /// The purpose of a reservation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// Memory that a request keeps while it waits for more, such as its input. It may fill only half of the shared part, so that
-    /// the rest is left for running those requests.
+    /// Memory that a request keeps while it waits for more, such as its input.
     Held,
     Work,
+    /// The requests and responses of a client that sends before it reads.
+    Backlog,
 }
 
-/// The work that may pass the waiters, such as a report of the metrics. The waiters can hold the whole shared part, and then
-/// release it only one loan at a time.
-struct ShortWork {
-    bytes_max: usize,
-}
-
-/// The answer to a reservation that does not wait.
-#[derive(PartialEq, Eq)]
+/// The source of a granted reservation. Any bytes have been added to the account.
+#[derive(Clone, Copy)]
 enum Grant {
-    /// The bytes have been added to the account.
-    Shared,
+    Shared(usize),
+    Reserve(usize),
     /// The account is the borrower, and must check that the process has free memory.
     Loan,
-    Refused,
 }
 
 /// The state of a budget, for the server's statistics.
@@ -161,9 +158,14 @@ pub struct BudgetStats {
     pub closed_clients: u64,
 }
 
-impl ShortWork {
-    fn includes(&self, account: &Account, bytes: usize, purpose: Purpose) -> bool {
-        purpose == Purpose::Work && account.charged_bytes() + bytes <= self.bytes_max
+impl Purpose {
+    /// Returns the size of this purpose's reserve. Work has its own, because waiting requests can keep all of theirs.
+    fn reserve_bytes(self) -> usize {
+        match self {
+            Purpose::Held => 2 * TURN_BYTES_MAX,
+            Purpose::Work => TURN_BYTES_MAX,
+            Purpose::Backlog => 0,
+        }
     }
 }
 
@@ -188,7 +190,7 @@ impl Budget {
             shortage: None,
             futile_wait: None,
             waiters: VecDeque::new(),
-            is_turn_of_newest: false,
+            reserved_bytes: [0; 3],
             loan: None,
         };
 
@@ -297,23 +299,39 @@ impl Budget {
         }
     }
 
-    /// Reserves `bytes` more for an account, or makes it the borrower. The caller must then call [`Budget::end_loan`].
-    fn try_grant(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Grant {
+    /// Reserves `bytes` more for an account without waiting, or makes it the borrower.
+    fn try_grant(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Option<Grant> {
         self.change(|state| {
-            let is_short = || self.short_work(state).includes(account, bytes, purpose);
-            if !state.is_borrower(account) && (state.fits(self.held(), bytes, purpose) || is_short()) {
-                self.record(account, bytes.cast_signed());
-                Grant::Shared
-            } else if state.is_borrower(account) || state.loan.is_none() && state.waiters.is_empty() {
-                state.lend(account);
-                Grant::Loan
-            } else {
-                Grant::Refused
+            let is_borrower = state.is_borrower(account);
+            if !is_borrower && let Some(grant) = self.take(state, account, bytes, purpose) {
+                return Some(grant);
             }
+
+            let may_borrow = is_borrower || state.loan.is_none() && state.waiters.is_empty();
+            may_borrow.then(|| state.lend(account))
         })
     }
 
-    /// Waits for `bytes` of the shared part, or else for the loan, which arrives as an empty charge.
+    /// Adds `bytes` to an account, if the shared part or the reserve has them.
+    fn take(&self, state: &mut State, account: &Account, bytes: usize, purpose: Purpose) -> Option<Grant> {
+        let grant = if state.fits_shared(self.held(), bytes, purpose) {
+            Grant::Shared(bytes)
+        } else if state.fits_reserve(account, bytes, purpose) {
+            state.reserved_bytes[purpose as usize] += bytes;
+            Grant::Reserve(bytes)
+        } else {
+            return None;
+        };
+
+        self.record(account, bytes.cast_signed());
+        Some(grant)
+    }
+
+    fn refill_reserve(&self, bytes: usize, purpose: Purpose) {
+        self.change(|state| state.reserved_bytes[purpose as usize] -= bytes);
+    }
+
+    /// Waits for `bytes` of the shared part or the reserve, or else for the loan, which arrives as an empty charge.
     async fn wait(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Charge {
         let (granted, grant) = oneshot::channel();
         let is_borrower = self.change(|state| {
@@ -326,7 +344,7 @@ impl Budget {
             is_borrower
         });
         if is_borrower {
-            return Charge::granted(account, None);
+            return Charge::granted(account, Grant::Loan, purpose);
         }
 
         self.waits.fetch_add(1, Ordering::Relaxed); // Relaxed: only a count
@@ -411,52 +429,25 @@ impl Budget {
         result
     }
 
+    /// Grants each reservation that fits, in the order of their arrival. The first that does not fit gets the loan if it is free.
     fn serve_waiters(&self, state: &mut State) -> Vec<(oneshot::Sender<Charge>, Charge)> {
+        let covered_bytes = state.shared_bytes() + state.reserved_bytes.iter().sum::<usize>();
+        let is_repaid = |loan: &Loan| loan.account.charged_bytes() <= SMALL_BYTES || self.held() <= covered_bytes;
+        state.loan.take_if(|loan| loan.charges == 0 && is_repaid(loan));
+
         let mut grants = Vec::new();
-        loop {
-            let is_repaid =
-                |loan: &Loan| loan.account.charged_bytes() <= SMALL_BYTES || self.held() <= state.shared_bytes();
-            if state.loan.as_ref().is_some_and(|loan| loan.charges == 0 && is_repaid(loan)) {
-                state.loan = None;
-            }
+        for _ in 0..state.waiters.len() {
+            let Some(waiter) = state.waiters.pop_front().filter(|waiter| !waiter.granted.is_closed()) else { continue };
+            let Waiter { ref account, bytes, purpose, .. } = waiter;
 
-            while state.waiters.pop_front_if(|waiter| waiter.granted.is_closed()).is_some() {}
-            while state.waiters.pop_back_if(|waiter| waiter.granted.is_closed()).is_some() {}
-            let Some(last) = state.waiters.len().checked_sub(1) else { return grants };
-
-            let ends = if state.is_turn_of_newest { [last, 0] } else { [0, last] };
-            let fits = |waiter: &Waiter| state.fits(self.held(), waiter.bytes, waiter.purpose);
-            let fitting = ends.into_iter().find(|at| fits(&state.waiters[*at])).or_else(|| self.short_waiter(state));
-            if let Some(Waiter { account, bytes, granted, .. }) = fitting.and_then(|at| state.waiters.remove(at)) {
-                self.record(&account, bytes.cast_signed());
-                grants.push((granted, Charge::granted(&account, Some(bytes))));
-            } else if state.loan.is_none() {
-                // The borrower must not wait in the queue, so its other reservations leave the queue too.
-                let borrower = Arc::clone(&state.waiters[ends[0]].account);
-                while let Some(at) = state.waiters.iter().position(|waiter| Arc::ptr_eq(&waiter.account, &borrower)) {
-                    state.lend(&borrower);
-                    grants.extend(
-                        state.waiters.remove(at).map(|waiter| (waiter.granted, Charge::granted(&borrower, None))),
-                    );
-                }
-            } else {
-                return grants;
+            // The borrower must not wait in the queue, so its other reservations leave the queue too.
+            let may_borrow = state.loan.is_none() || state.is_borrower(account);
+            match self.take(state, account, bytes, purpose).or_else(|| may_borrow.then(|| state.lend(account))) {
+                Some(grant) => grants.push((waiter.granted, Charge::granted(account, grant, purpose))),
+                None => state.waiters.push_back(waiter),
             }
-            state.is_turn_of_newest = !state.is_turn_of_newest;
         }
-    }
-
-    fn short_work(&self, state: &State) -> ShortWork {
-        // The second limit applies if clients keep the results of their work while they wait for more.
-        let used_bytes = self.held().saturating_sub(state.loan_bytes());
-        let bytes_max = (state.shared_bytes() + state.shared_bytes() / 2).saturating_sub(used_bytes);
-        ShortWork { bytes_max: TURN_BYTES_MAX.saturating_sub(self.running_bytes(state)).min(bytes_max) }
-    }
-
-    /// Returns the position of the oldest waiter that may pass the others.
-    fn short_waiter(&self, state: &State) -> Option<usize> {
-        let short_work = self.short_work(state);
-        state.waiters.iter().position(|waiter| short_work.includes(&waiter.account, waiter.bytes, waiter.purpose))
+        grants
     }
 
     fn publish(&self, state: &State) {
@@ -516,22 +507,31 @@ impl State {
         self.loan.as_ref().map_or(0, |loan| loan.account.charged_bytes())
     }
 
-    fn lend(&mut self, account: &Arc<Account>) {
+    /// Adds a charge to the loan. That charge must call [`Budget::end_loan`].
+    fn lend(&mut self, account: &Arc<Account>) -> Grant {
         self.loan.get_or_insert_with(|| Loan { account: Arc::clone(account), charges: 0 }).charges += 1;
+        Grant::Loan
     }
 
     /// Returns whether the shared part has `bytes` left, and the process has free memory for them even if no charge has been used
     /// yet.
-    fn fits(&self, held_bytes: usize, bytes: usize, purpose: Purpose) -> bool {
+    fn fits_shared(&self, held_bytes: usize, bytes: usize, purpose: Purpose) -> bool {
         // A small loan counts towards the shared part, so that it is repaid as the other clients finish.
         let large_loan_bytes = Some(self.loan_bytes()).filter(|bytes| *bytes > self.shared_bytes() / 2).unwrap_or(0);
         let used_bytes = held_bytes.saturating_sub(large_loan_bytes);
         let used_bytes_max = match purpose {
-            Purpose::Held => self.shared_bytes().min(self.sizes.shared_bytes() / 2),
+            Purpose::Held | Purpose::Backlog => self.shared_bytes().min(self.sizes.input_bytes_max()),
             Purpose::Work => self.shared_bytes(),
         };
 
         used_bytes + bytes <= used_bytes_max && held_bytes + bytes <= self.sizes.room()
+    }
+
+    /// Work needs no free memory, so that a process near its bound still reports its metrics.
+    fn fits_reserve(&self, account: &Account, bytes: usize, purpose: Purpose) -> bool {
+        account.charged_bytes() + bytes <= TURN_BYTES_MAX
+            && self.reserved_bytes[purpose as usize] + bytes <= purpose.reserve_bytes()
+            && (purpose == Purpose::Work || bytes <= self.sizes.room())
     }
 
     fn has_lasting_shortage(&self) -> bool {

@@ -70,18 +70,28 @@ pub(crate) struct Sizes {
     /// How much a cache evicts at most to free memory for a request.
     pub(crate) evictable: usize,
     pub(crate) resident: usize,
+    /// The memory that the stores use.
+    pub(crate) stored: usize,
     /// The memory that the other budgets of the process hold.
     pub(crate) held_elsewhere: usize,
 }
 
 impl Sizes {
     pub(crate) const UNLIMITED: Sizes =
-        Sizes { memory_max: usize::MAX, bound: usize::MAX, evictable: 0, resident: 0, held_elsewhere: 0 };
+        Sizes { memory_max: usize::MAX, bound: usize::MAX, evictable: 0, resident: 0, stored: 0, held_elsewhere: 0 };
 
-    /// Returns the memory that the clients share. They may also use the part of `memory.max` that is free.
+    /// Returns the memory that the clients share. They may also use most of the part of `memory.max` that is free.
     pub(super) fn shared_bytes(&self) -> usize {
-        let bytes_min = SHARED_BYTES_MIN + self.memory_max / SHARED_SHARE;
-        bytes_min.max(self.memory_max.saturating_sub(self.resident))
+        self.shared_bytes_min().max(self.memory_max.saturating_sub(self.stored) / 4 * 3)
+    }
+
+    /// Returns how much of the shared part input may fill. The rest is left for running those requests.
+    pub(super) fn input_bytes_max(&self) -> usize {
+        self.shared_bytes() - self.shared_bytes_min() / 2
+    }
+
+    fn shared_bytes_min(&self) -> usize {
+        SHARED_BYTES_MIN + self.memory_max / SHARED_SHARE
     }
 
     pub(super) fn assured_loan_bytes(&self) -> usize {

@@ -11,16 +11,22 @@ use kvd_engine::Buffers;
 use kvd_types::scratch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::account::{Account, Charge};
+use super::account::{Account, Charge, SETTLE_TIMEOUT};
 use super::claims::{Claims, Delegation, claim};
 use super::sizes::{SMALL_BYTES, Sizes, TURN_BYTES_MAX};
-use super::{Budget, Process, ROOM_TIMEOUT};
+use super::{Budget, Process, Purpose, ROOM_TIMEOUT};
 
 const MIB: usize = 1 << 20;
 
 /// A full server. Its clients share 18 MiB, and the process has free memory for 60 MiB.
-const FULL: Sizes =
-    Sizes { memory_max: 120 * MIB, bound: 202 * MIB, evictable: 0, resident: 130 * MIB, held_elsewhere: 0 };
+const FULL: Sizes = Sizes {
+    memory_max: 120 * MIB,
+    bound: 202 * MIB,
+    evictable: 0,
+    resident: 130 * MIB,
+    stored: 120 * MIB,
+    held_elsewhere: 0,
+};
 const SHARED_BYTES: usize = 18 * MIB;
 
 /// A budget, and the resident memory that it measures.
@@ -86,7 +92,7 @@ fn small_work_passes_an_exhausted_budget() {
 
     let mut charge = server.account().charge();
     assert!(charge.try_reserve(SMALL_BYTES));
-    assert!(!charge.try_reserve(SMALL_BYTES + 1));
+    assert!(!charge.try_reserve(TURN_BYTES_MAX + 1));
     assert!(!charge.account().blocks_others());
 
     drop(stalled);
@@ -106,6 +112,46 @@ async fn short_work_passes_the_waiters_that_hold_the_shared_part() {
 
     // All short work shares one turn.
     assert!(!server.account().charge_for_work().try_reserve(MIB / 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ordinary_input_passes_large_requests() {
+    let server = Server::full();
+    let _running = (server.reserved(SHARED_BYTES), server.reserved(30 * MIB));
+    let mut waiter = server.account().charge();
+    let mut waiting = Box::pin(waiter.reserve(10 * MIB));
+    assert!(waiting.as_mut().now_or_never().is_none());
+
+    // Each request gives its part of the reserve back.
+    for _ in 0..100 {
+        assert!(server.account().charge().try_reserve(100_000));
+    }
+    assert!(!server.account().charge_for_backlog().try_reserve(100_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_request_that_almost_fits_fails_promptly() {
+    let server = Server::full();
+    server.set_resident(150 * MIB);
+
+    let mut charge = server.account().charge_for_work();
+    assert!(timeout(2 * SETTLE_TIMEOUT, charge.reserve(41 * MIB)).await.expect("nothing is being freed").is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_evicts_for_large_work() {
+    let server = Server::full();
+    server.budget.observe(Sizes { evictable: 60 * MIB, ..FULL });
+
+    let mut charge = server.account().charge_for_work();
+    let mut reserving = Box::pin(charge.reserve(80 * MIB));
+    assert!(reserving.as_mut().now_or_never().is_none());
+    assert_eq!(server.budget.buffers.displacing_bytes(), 80 << 20);
+
+    server.set_resident(110 * MIB);
+    assert_eq!(reserving.await, Ok(()));
+    drop(charge);
+    assert_eq!(server.budget.buffers.bytes(), 0);
 }
 
 #[test]
@@ -155,6 +201,7 @@ async fn a_request_that_waits_for_room_needs_the_memory_of_other_budgets() {
     let mut idle = Account::new(other_budget, None).charge();
     idle.set(10 * MIB);
     server.set_resident(180 * MIB);
+    server.budget.observe(Sizes { resident: 180 * MIB, held_elsewhere: 10 * MIB, ..FULL });
     assert!(!idle.account().blocks_others());
 
     let mut charge = server.account().charge();
@@ -167,7 +214,7 @@ async fn a_request_that_waits_for_room_needs_the_memory_of_other_budgets() {
 #[tokio::test(start_paused = true)]
 async fn a_lasting_shortage_does_not_stop_the_server() {
     // The process has no free memory at all, or too little for the requests.
-    for resident in [195 * MIB, 189 * MIB] {
+    for (resident, wait) in [(195 * MIB, ROOM_TIMEOUT), (189 * MIB, SETTLE_TIMEOUT)] {
         let server = Server::full();
         server.set_resident(resident);
         let start = Instant::now();
@@ -176,7 +223,7 @@ async fn a_lasting_shortage_does_not_stop_the_server() {
             assert_eq!(server.account().charge().reserve(2 * MIB).await, Ok(()));
         }
 
-        assert!((ROOM_TIMEOUT..2 * ROOM_TIMEOUT).contains(&start.elapsed()));
+        assert!((wait..2 * wait).contains(&start.elapsed()));
     }
 }
 
@@ -188,7 +235,7 @@ async fn only_a_recent_futile_wait_lets_a_borrower_skip_its_own() {
         server.set_resident(189 * MIB);
         assert_eq!(server.account().charge().reserve(2 * MIB).await, Ok(()));
         server.set_resident(FULL.resident);
-        start.elapsed() >= ROOM_TIMEOUT
+        start.elapsed() >= SETTLE_TIMEOUT
     };
 
     assert!(has_waited().await);
@@ -250,12 +297,16 @@ async fn random_clients_all_finish_within_the_budget() {
         let server = Server::full();
         let grow = async |account: &Arc<Account>, mut random: fastrand::Rng| {
             let mut charge = account.charge();
+            charge.reserve(random.usize(..TURN_BYTES_MAX)).await.unwrap();
             while charge.bytes() < CHARGE_BYTES_MAX && random.u8(..4) > 0 {
                 let bytes = random.usize(charge.bytes().max(TURN_BYTES_MAX) + 1..=CHARGE_BYTES_MAX);
                 charge.reserve(bytes).await.unwrap();
 
                 let held_bytes = server.budget.stats().held_bytes;
-                assert!(held_bytes <= SHARED_BYTES + 2 * CHARGE_BYTES_MAX, "seed {seed}: {held_bytes} bytes");
+                assert!(
+                    held_bytes <= SHARED_BYTES + 2 * CHARGE_BYTES_MAX + Purpose::Held.reserve_bytes(),
+                    "seed {seed}: {held_bytes} bytes"
+                );
                 sleep(Duration::from_millis(random.u64(..5))).await;
             }
         };
@@ -274,6 +325,7 @@ async fn random_clients_all_finish_within_the_budget() {
 
         let stats = server.budget.stats();
         assert_eq!((stats.held_bytes, stats.waiting, server.budget.buffers.bytes()), (0, 0, 0), "seed {seed}");
+        assert_eq!(server.budget.change(|state| state.reserved_bytes), [0; 3], "seed {seed}");
         assert!(stats.waits > 0, "seed {seed}");
         server.reserved(60 * MIB);
     }
