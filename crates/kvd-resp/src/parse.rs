@@ -6,7 +6,7 @@
 //! | A short argument | Stays in the read buffer and is referenced by its range |
 //! | An argument of at least [`LARGE_BYTES`] | Is read, mostly straight from the socket, into a buffer that the store shares |
 //! | An inline command | Its arguments are copied |
-//! | A request that does not fit in memory | Is discarded |
+//! | A request that exceeds a limit, or does not fit in memory | Is discarded |
 
 use std::ops::Range;
 
@@ -44,12 +44,20 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 /// options.
 const BESIDE_VALUE_BYTES_MAX: usize = 2 * KEY_BYTES_CEILING + 1024;
 
-/// An unrecoverable parse error. The server sends the error reply, if there is one, and closes the connection.
+/// A request above the limits is skipped, unless it also exceeds one of these sizes and is probably not a request at all. Redis
+/// has the same limit on an argument.
+const SKIPPED_BULK_BYTES_MAX: usize = 512 << 20;
+const SKIPPED_ARGUMENTS_MAX: usize = 1 << 26;
+
+/// A parse error. The server sends the error reply, if there is one, and closes the connection unless it can skip the request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// Invalid RESP. The message follows Redis's wording.
     #[error("ERR Protocol error: {0}")]
     Malformed(String),
+    /// A request of an authenticated client exceeds a limit. [`Parser::skip`] continues with the next request.
+    #[error("ERR {0}")]
+    TooLarge(String),
     /// The client is speaking HTTP or TLS. No reply is sent.
     #[error("the client is not using the Redis protocol")]
     OtherProtocol,
@@ -127,7 +135,7 @@ impl Parser {
     /// Applies the size limits for an authenticated client, starting with the next request.
     #[inline]
     pub fn trust(&mut self, limits: &Limits) {
-        if self.arguments_max == ARGUMENTS_MAX {
+        if self.is_trusted() {
             return;
         }
 
@@ -136,6 +144,10 @@ impl Parser {
         self.bulk_bytes_max = limits.value_bytes_max.max(KEY_BYTES_CEILING);
         let with_value = limits.value_bytes_max.saturating_add(BESIDE_VALUE_BYTES_MAX);
         self.request_bytes_max = limits.batch_bytes_max.max(with_value);
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.arguments_max == ARGUMENTS_MAX
     }
 
     /// Applies the small size limits for an unauthenticated client, starting with the next request.
@@ -160,10 +172,43 @@ impl Parser {
         (missing > 0).then(|| large.limit(missing))
     }
 
-    /// Returns whether the input buffer still has all received bytes of the current request, so that another parser could
-    /// start over with it.
-    pub fn is_in_input(&self) -> bool {
-        self.kept == 0 && self.large.is_none() && !self.is_skipping
+    /// Returns whether the rest of a request is being discarded.
+    pub fn is_skipping(&self) -> bool {
+        self.is_skipping
+    }
+
+    /// Returns whether a request has begun that [`skip`](Parser::skip) can discard.
+    pub fn can_skip(&self) -> bool {
+        self.missing > 0 && !self.is_skipping
+    }
+
+    /// Returns all received bytes after the requests that have been taken, so that another parser can continue with them. This
+    /// parser must not be skipping a request.
+    pub fn into_unparsed(self, input: &[u8]) -> Vec<u8> {
+        debug_assert!(self.ends.is_empty() && !self.is_skipping);
+        if self.kept == 0 && self.large.is_none() {
+            return input.to_vec();
+        }
+
+        // The input lacks the parts of large arguments that were read straight from the socket.
+        let mut unparsed = Vec::with_capacity(input.len() + self.kept_bytes());
+        unparsed.extend(format!("*{}\r\n", self.arguments.len() + self.missing).bytes());
+        for argument in self.arguments {
+            let bytes = match &argument {
+                Argument::Here(range) => &input[range.clone()],
+                Argument::Own(bytes) => &bytes[..],
+            };
+            unparsed.extend(format!("${}\r\n", bytes.len()).bytes());
+            unparsed.extend_from_slice(bytes);
+            unparsed.extend_from_slice(b"\r\n");
+        }
+
+        if let Some(len) = self.bulk {
+            unparsed.extend(format!("${len}\r\n").bytes());
+            unparsed.extend(self.large.unwrap_or_default());
+        }
+        unparsed.extend_from_slice(&input[self.at..]);
+        unparsed
     }
 
     /// Returns the memory that the current request uses outside the input buffer.
@@ -267,13 +312,20 @@ impl Parser {
                 Some(b'*') if self.short_request(input) => return Ok(true),
                 Some(b'*') => {
                     let Some(count) = self.number(input, "too big mbulk count string")? else { return Ok(false) };
-                    let count = count.filter(|count| *count <= self.arguments_max as i64);
+                    let count_max = if self.is_trusted() { SKIPPED_ARGUMENTS_MAX } else { self.arguments_max };
+                    let count = count.filter(|count| *count <= count_max as i64);
                     let count = count.ok_or_else(|| malformed("invalid multibulk length"))?;
                     // As in Redis, ignore an array with a zero or negative length.
                     self.missing = usize::try_from(count).unwrap_or(0);
                     if self.missing == 0 {
                         self.consumed = self.at;
                         return Ok(true);
+                    }
+                    if self.missing > self.arguments_max {
+                        return Err(ProtocolError::TooLarge(format!(
+                            "a request can have {ARGUMENTS_MAX} arguments, but this one has {count}; nothing was changed. \
+                             Split the request"
+                        )));
                     }
                 }
                 // The first byte of a TLS handshake.
@@ -340,16 +392,33 @@ impl Parser {
             Some(other) => return Err(malformed(format!("expected '$', got '{}'", other.escape_ascii()))),
         }
 
+        let line_at = self.at;
         let Some(len) = self.number(input, "too big bulk count string")? else { return Ok(None) };
-        let len = len.and_then(|len| usize::try_from(len).ok());
-        let len = len.filter(|len| *len <= self.bulk_bytes_max);
-        let len = len.ok_or_else(|| malformed("invalid bulk length"))?;
+        let is_plausible =
+            |len: &usize| *len <= self.bulk_bytes_max || self.is_trusted() && *len <= SKIPPED_BULK_BYTES_MAX;
+        let Some(len) = len.and_then(|len| usize::try_from(len).ok()).filter(is_plausible) else {
+            // `into_unparsed` must pass the invalid line on.
+            self.at = line_at;
+            return Err(malformed("invalid bulk length"));
+        };
 
         self.announced += len;
-        if self.announced > self.request_bytes_max {
-            return Err(malformed("too big request"));
+        if (len > self.bulk_bytes_max || self.announced > self.request_bytes_max) && !self.is_skipping {
+            self.bulk = Some(len);
+            return Err(self.too_large(len));
         }
         Ok(Some(len))
+    }
+
+    /// Returns the error for a request whose next argument, of `len` bytes, takes it above a limit.
+    #[cold]
+    fn too_large(&self, len: usize) -> ProtocolError {
+        let excess = if len > self.bulk_bytes_max {
+            format!("an argument of {len} bytes exceeds limits.value_bytes_max")
+        } else {
+            format!("a request of at least {} bytes exceeds limits.batch_bytes_max", self.announced)
+        };
+        ProtocolError::TooLarge(format!("{excess}; nothing was changed. Send less data, or raise that setting"))
     }
 
     fn argument(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {

@@ -37,12 +37,12 @@ fn malformed_input_returns_redis_error_after_earlier_requests() {
     for (bytes, error) in [
         (&b"*1\r\n+PING\r\n"[..], "expected '$', got '+'"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
-        (b"*1\r\n$100001\r\n", "invalid bulk length"),
+        (b"*1\r\n$536870913\r\n", "invalid bulk length"),
         (b"*1\r\n$x\r\n", "invalid bulk length"),
         (b"*1\r\n$+1\r\n", "invalid bulk length"),
         (b"*1\r\n$4\nPING\r\n", "invalid bulk length"),
         (b"*x\r\n", "invalid multibulk length"),
-        (b"*4194321\r\n", "invalid multibulk length"),
+        (b"*67108865\r\n", "invalid multibulk length"),
         (b"*1\r\n$4\r\nPINGxx", "expected CRLF after a bulk string"),
         (b"GET \"a\r\n", "unbalanced quotes in request"),
         (b"GET 'a'b\r\n", "unbalanced quotes in request"),
@@ -105,14 +105,56 @@ fn large_value_uses_at_most_16_times_the_received_bytes() {
 }
 
 #[test]
-fn total_request_size_is_limited() {
-    let large = format!("${}\r\n{}\r\n", 90_000, "x".repeat(90_000));
-    let (requests, error) = shown(format!("*4\r\n{large}{large}{large}").as_bytes());
-    assert_eq!((requests.len(), error.as_deref()), (0, Some("ERR Protocol error: too big request")));
+fn a_request_above_a_limit_is_reported_once_and_can_be_skipped() {
+    let request = |count: usize, len: usize| {
+        format!("*{count}\r\n{}", format!("${len}\r\n{}\r\n", "x".repeat(len)).repeat(count))
+    };
 
-    let short = format!("${}\r\n{}\r\n", 9_000, "x".repeat(9_000));
-    let (requests, error) = shown(format!("*1000\r\n{}", short.repeat(30)).as_bytes());
-    assert_eq!((requests.len(), error.as_deref()), (0, Some("ERR Protocol error: too big request")));
+    for (oversized, limit) in [
+        (request(2, 100_001), "limits.value_bytes_max"),
+        (request(4, 90_000), "limits.batch_bytes_max"),
+        (request(40, 9_000), "limits.batch_bytes_max"),
+    ] {
+        let mut input = BytesMut::from(format!("PING\r\n{oversized}QUIT\r\n").as_bytes());
+        let mut parser = Parser::new(&limits());
+        let mut requests = Requests::default();
+
+        let parsed = parser.parse(&input, 10);
+        assert!(matches!(&parsed, Err(ProtocolError::TooLarge(text)) if text.contains(limit)), "{parsed:?}");
+        parser.take(&mut input, &mut requests);
+        assert_eq!((requests.len(), requests.get(0).get(0)), (1, &b"PING"[..]));
+
+        parser.skip();
+        assert_eq!(parser.parse(&input, 10), Ok(true));
+        parser.take(&mut input, &mut requests);
+        assert_eq!((requests.len(), requests.get(0).get(0)), (1, &b"QUIT"[..]));
+    }
+
+    assert!(matches!(read(&[b"*4194321\r\n"]).1, Some(ProtocolError::TooLarge(_))));
+}
+
+#[test]
+fn an_incomplete_request_can_move_to_another_parser() {
+    let large = "x".repeat(20_000);
+    let request = bytes(&format!("MSET a {large} b {large}"));
+    let invalid = [&request[..20_038], b"$x\r\n"].concat();
+    let lengths = (0..40).chain(20_020..20_060).chain(request.len() - 5..request.len());
+
+    for received in lengths.map(|len| &request[..len]).chain([&invalid[..]]) {
+        let mut parser = Parser::new(&limits());
+        let mut input = BytesMut::new();
+        let mut parsed = Ok(true);
+        for byte in received {
+            match parser.large() {
+                Some(mut rest) => rest.put_u8(*byte),
+                None => input.put_u8(*byte),
+            }
+            parsed = parser.parse(&input, 1);
+        }
+
+        assert_eq!(parsed.is_err(), received == invalid);
+        assert!(parser.into_unparsed(&input) == received, "after {} bytes", received.len());
+    }
 }
 
 #[test]

@@ -31,6 +31,8 @@ pub struct Timings {
     pub operations: Vec<OperationTimings>,
     /// The number of error responses of each protocol.
     pub errors: Vec<(&'static str, u64)>,
+    /// The number of connections that were closed for each kind of limit.
+    pub closings: Vec<(&'static str, u64)>,
     /// `None` on an in-memory server.
     pub fsyncs: Option<Buckets>,
     /// `None` on a standalone server.
@@ -238,7 +240,7 @@ impl Text {
         }
     }
 
-    fn timings(&mut self, Timings { operations, errors, fsyncs, raft_commits, snapshots }: &Timings) {
+    fn timings(&mut self, Timings { operations, errors, closings, fsyncs, raft_commits, snapshots }: &Timings) {
         let labels = |timing: &OperationTimings| [("protocol", timing.protocol), ("operation", timing.operation)];
         if !operations.is_empty() {
             self.family("kvd_requests_total", COUNTER, "Requests by Redis command or REST operation.");
@@ -257,6 +259,12 @@ impl Text {
         self.family(name, COUNTER, "Error responses to Redis commands, and to REST requests for keys.");
         for (protocol, count) in errors {
             self.sample(name, &[("protocol", protocol)], count);
+        }
+
+        let name = "kvd_connections_closed_total";
+        self.family(name, COUNTER, "Connections that the server closed for a limit.");
+        for (reason, count) in closings {
+            self.sample(name, &[("reason", reason)], count);
         }
 
         for (name, help, buckets) in [

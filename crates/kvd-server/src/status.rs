@@ -10,6 +10,7 @@ use kvd_store::timing::{Distribution, FSYNCS, RAFT_COMMITS, SNAPSHOTS};
 use kvd_store::{Access, Backend, CLIENTS, PEERS, Principal, TRANSACTIONS, every};
 
 use crate::activity::{INTERVAL, Protocol};
+use crate::net::closings;
 use crate::net::holders::Holder;
 use crate::state::ServerState;
 
@@ -77,6 +78,7 @@ pub(crate) fn timings(server: &ServerState, backend: &Backend) -> Timings {
     Timings {
         operations: operations.collect(),
         errors: Protocol::ALL.map(|protocol| (protocol.name(), totals.errors(protocol))).into(),
+        closings: closings::totals(),
         fsyncs: is_durable.then(|| buckets(&FSYNCS.read())),
         raft_commits: backend.member().map(|_| buckets(&RAFT_COMMITS.read())),
         snapshots: is_durable.then(|| buckets(&SNAPSHOTS.read())),

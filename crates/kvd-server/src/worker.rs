@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use futures_util::FutureExt as _;
 use kvd_alloc::Reuse;
-use kvd_store::check_token_file;
+use kvd_store::{Pressure, check_token_file};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
@@ -18,9 +18,9 @@ use tracing::debug;
 
 use super::state::ServerState;
 use crate::net::connection_info::ConnectionInfo;
-use crate::net::listener::NewConnection;
+use crate::net::listener::{NewConnection, are_connections_short};
 use crate::net::stream::Protocol;
-use crate::net::timeouts::Timeouts;
+use crate::net::timeouts::{Conditions, Timeouts};
 use crate::peer::{self, Services};
 use crate::state::WorkerState;
 use crate::{backup, resp, rest, sentinel};
@@ -138,7 +138,10 @@ async fn serve(
         tokio::select! {
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),
             Some(inquiry) = inquiries.recv() => timeouts.answer(inquiry),
-            now = timeouts.sweep() => {
+            now = timeouts.sweep(|| conditions(&server)) => {
+                if index == 0 {
+                    server.channels.mailboxes.sweep();
+                }
                 protocols.rest.sweep(now);
                 server.holders.publish(index, timeouts.holders());
                 services.worker.recorder.rearm();
@@ -157,13 +160,21 @@ async fn serve(
     };
     let sweeping = async {
         loop {
-            protocols.rest.sweep(timeouts.sweep().await);
+            protocols.rest.sweep(timeouts.sweep(|| conditions(&server)).await);
         }
     };
     tokio::select! {
         () = services.end() => 0,
         never = sweeping => never,
         () = tokio::time::sleep(timeout) => open(),
+    }
+}
+
+fn conditions(server: &ServerState) -> Conditions {
+    Conditions {
+        is_timeout_set: server.config.is_body_idle_timeout_set,
+        are_connections_short: are_connections_short(),
+        pressure: Pressure::latest(),
     }
 }
 
@@ -185,6 +196,7 @@ impl Dispatcher {
         let NewConnection { socket, protocol, permit } = incoming;
         let ended = Ended { server: Arc::clone(&self.worker.server), index: self.worker.index, _permit: permit };
         let timer = timeouts.begin();
+        timer.address.set(socket.address());
         timer.set_tcp_descriptor(socket.tcp_descriptor());
         if protocol != Protocol::Private && self.worker.auth.requires_auth() {
             timeouts.require_auth(&timer);

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::iter::repeat;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -35,6 +35,14 @@ const OUT_OF_FILES_PAUSE: Duration = Duration::from_millis(100);
 
 /// Only the server's user and root may open the private socket.
 const PRIVATE_MODE: u32 = 0o600;
+
+/// Each acceptor that has reached its limit on connections holds a clone of this value.
+static FULL_ACCEPTORS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+
+/// Returns whether new clients must wait until a connection closes.
+pub(crate) fn are_connections_short() -> bool {
+    Arc::strong_count(&FULL_ACCEPTORS) > 1
+}
 
 /// The error context for a failed bind, which identifies the listen address.
 #[derive(Debug, thiserror::Error)]
@@ -134,7 +142,10 @@ impl Listeners {
         let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
         loop {
             // Take one permit for all listeners, so that an idle listener does not withhold a permit from the others.
+            let full = (permits.available_permits() == 0).then(|| Arc::clone(&FULL_ACCEPTORS));
             let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
+            drop(full);
+
             let accepts = self.0.iter().map(|(listener, _)| Box::pin(listener.accept()));
             let (accepted, index, _) = select_all(accepts).await;
             let protocol = self.0[index].1;

@@ -1,6 +1,7 @@
 //! Sockets: listening, TLS, timeouts and writing. Nothing here knows the store or the meaning of a request.
 
 pub(crate) mod certificate;
+pub(crate) mod closings;
 pub(crate) mod connection_info;
 pub(crate) mod holders;
 pub(crate) mod inquiries;

@@ -41,6 +41,14 @@ pub(crate) enum Accepted {
 }
 
 impl Accepted {
+    /// Returns the client's address, or `None` for a Unix socket or a connection that has already failed.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Accepted::Tcp(socket) | Accepted::Tls(socket) => socket.peer_addr().ok(),
+            Accepted::Unix(_) => None,
+        }
+    }
+
     /// Returns the descriptor of a TCP connection, or `None` for a Unix socket.
     pub(crate) fn tcp_descriptor(&self) -> Option<RawFd> {
         match self {
@@ -93,10 +101,6 @@ impl Stream {
             Stream::Unix(socket) => socket.poll_write_ready(context),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
-    }
-
-    pub(crate) async fn readable(&mut self) -> io::Result<()> {
-        poll_fn(|context| self.poll_read_ready(context)).await
     }
 
     pub(crate) async fn writable(&mut self) -> io::Result<()> {

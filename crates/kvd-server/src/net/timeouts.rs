@@ -12,12 +12,12 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use kvd_rest::clients::ClientEntry;
-use kvd_store::{Account, Allowance, CLIENTS, Principal, STALLED_TIMEOUT, every};
+use kvd_store::{Account, Allowance, CLIENTS, Pressure, Principal, STALLED_TIMEOUT, every};
 use kvd_types::Limits;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Interval};
-use tracing::{debug, warn};
 
+use super::closings::{self, Reason};
 use super::holders::Holder;
 use super::inquiries::{Inquiry, shown};
 use super::liveness;
@@ -53,12 +53,37 @@ enum Phase {
     Body,
     /// Waiting for a RESP client's next request, or for the turn of its blocking command. This phase has no timeout.
     Resting,
-    /// Waiting for the client to read the data sent to it. The timeout is `body_idle_timeout`.
+    /// Waiting for the client to read the data sent to it. The timeout is `body_idle_timeout`, under some [`Conditions`].
     Unread,
-    /// Waiting for the rest of a partially received RESP request. The timeout is `body_idle_timeout`.
+    /// Waiting for the rest of a partially received RESP request. The timeout is that of `Unread`.
     PartialRequest,
     /// Waiting for the next part of a streaming response. This phase has no timeout.
     Stream,
+}
+
+/// The state of the server that decides whether a paused client times out. Closing a connection is never harmless, because
+/// clients then resend their commands and miss messages.
+pub(crate) struct Conditions {
+    /// Whether the operator has set `body_idle_timeout`.
+    pub(crate) is_timeout_set: bool,
+    pub(crate) are_connections_short: bool,
+    pub(crate) pressure: Pressure,
+}
+
+impl Conditions {
+    /// Returns why a client must not pause, if there is a cause.
+    fn cause_against_pause(&self, timer: &ConnectionTimer) -> Option<&'static str> {
+        let is_exporting = timer.is_streaming() && !timer.is_endless();
+        match () {
+            () if self.is_timeout_set => Some("that setting is explicit"),
+            () if !timer.is_trusted() => Some("it has not authenticated"),
+            () if timer.is_closing.get() => Some("it has exceeded a limit"),
+            () if self.are_connections_short => Some("new clients are waiting for a connection"),
+            () if self.pressure.has_excess_buffers => Some("memory is short"),
+            () if self.pressure.has_excess_versions && is_exporting => Some("its export keeps too many old versions"),
+            () => None,
+        }
+    }
 }
 
 /// One connection's timeout state. Its socket, its session and the sweep share it on a single thread.
@@ -78,6 +103,10 @@ pub(crate) struct ConnectionTimer {
     unauthenticated_since: Cell<Option<Instant>>,
     /// Whether the client may stay unauthenticated. Its connection still counts towards the share of unauthenticated clients.
     is_auth_optional: Cell<bool>,
+    /// Whether only the leader, to which the connection is proxied, knows if the client has authenticated.
+    is_unverified: Cell<bool>,
+    /// Whether the connection has been counted as closed for a limit.
+    is_closing: Cell<bool>,
     /// The TCP socket, for as long as the sweep should check that its remote host responds.
     tcp_descriptor: Cell<Option<RawFd>>,
     /// The connection's account in the clients' budget.
@@ -112,6 +141,8 @@ impl ConnectionTimer {
             abort_handle: OnceCell::new(),
             unauthenticated_since: Cell::new(None),
             is_auth_optional: Cell::new(false),
+            is_unverified: Cell::new(false),
+            is_closing: Cell::new(false),
             tcp_descriptor: Cell::new(None),
             account: Account::new(&CLIENTS, Some(allowance)),
             moved_bytes: Cell::new(0),
@@ -205,6 +236,12 @@ impl ConnectionTimer {
         self.moved_bytes.set(self.moved_bytes.get().wrapping_add(bytes));
     }
 
+    /// Records that a client has sent more requests, which counts as progress even while it does not read.
+    pub(crate) fn has_received(&self, bytes: usize) {
+        self.has_moved(bytes);
+        self.since.set(self.clock.get());
+    }
+
     /// Returns whether the client makes no progress while it holds memory that others need. Call this at every sweep.
     fn has_stalled(&self, now: Instant) -> bool {
         let phase = self.phase.get();
@@ -227,12 +264,25 @@ impl ConnectionTimer {
 
     /// Records that the client has not read the data sent to it.
     pub(crate) fn reading_is_due(&self) {
-        self.enter(Phase::Unread);
+        if self.phase.get() != Phase::Unread {
+            self.enter(Phase::Unread);
+        }
     }
 
     /// Records that the client has authenticated.
     pub(crate) fn set_authenticated(&self) {
         self.unauthenticated_since.set(None);
+    }
+
+    /// Leaves the client's authentication to the leader. `is_verified` says whether this member knows the client too.
+    pub(crate) fn delegate_authentication(&self, is_verified: bool) {
+        self.set_authenticated();
+        self.is_unverified.set(!is_verified);
+    }
+
+    /// Returns whether the client has authenticated, or does not need to.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.unauthenticated_since.get().is_none() && !self.is_unverified.get()
     }
 
     /// Lifts the authentication deadline.
@@ -248,6 +298,13 @@ impl ConnectionTimer {
     /// Returns a handle that aborts the connection.
     pub(crate) fn abort_handle(&self) -> Option<AbortHandle> {
         self.abort_handle.get().cloned()
+    }
+
+    /// Counts and logs that the connection is being closed for a limit. `cause` completes "closed a connection that".
+    pub(crate) fn note_closing(&self, reason: Reason, cause: &str) {
+        if !self.is_closing.replace(true) {
+            closings::record(reason, self.address.get(), &format!("closed a connection that {cause}"));
+        }
     }
 
     /// Aborts the connection.
@@ -378,6 +435,7 @@ impl Timeouts {
         if self.unauthenticated.len() >= self.unauthenticated_max
             && let Some(oldest) = self.unauthenticated.pop_front().and_then(|oldest| oldest.upgrade())
         {
+            oldest.note_closing(Reason::Authentication, "was the oldest of too many unauthenticated connections");
             oldest.abort();
         }
         self.unauthenticated.push_back(Rc::downgrade(timer));
@@ -411,58 +469,70 @@ impl Timeouts {
     }
 
     /// Waits for the next tick, closes the connections that have timed out, and returns the tick's time.
-    pub(crate) async fn sweep(&mut self) -> Instant {
+    pub(crate) async fn sweep(&mut self, conditions: impl FnOnce() -> Conditions) -> Instant {
         let now = self.ticks.tick().await;
         self.clock.set(now);
         self.liveness_round = (self.liveness_round + 1) % LIVENESS_SWEEPS;
 
-        self.connections.retain(|timer| {
+        let conditions = conditions();
+        let mut connections = std::mem::take(&mut self.connections);
+        connections.retain(|timer| {
             let Some(timer) = timer.upgrade() else { return false };
-            let is_late = |since| now.saturating_duration_since(since) > AUTH_TIMEOUT;
-            if timer.unauthenticated_since.get().is_some_and(is_late) && !timer.is_auth_optional.get() {
-                debug!("closed a connection that did not authenticate in time");
-                timer.abort();
-                return false;
-            }
+            let Some((reason, cause)) = self.exceeded_limit(&timer, &conditions, now) else { return true };
 
-            let checked =
-                timer.tcp_descriptor.get().filter(|descriptor| descriptor % LIVENESS_SWEEPS == self.liveness_round);
-            if checked.is_some_and(liveness::has_vanished) {
-                debug!("closed a connection whose remote host does not respond");
-                timer.abort();
-                return false;
-            }
-
-            if timer.has_stalled(now) {
-                let client = timer.address.get().map(tracing::field::display);
-                let cause = match timer.phase.get() {
-                    Phase::Unread => "does not read its responses",
-                    Phase::Resting => "is idle",
-                    _ => "does not send the rest of its request",
-                };
-                warn!(
-                    client,
-                    charged_bytes = timer.account.held_bytes(),
-                    "closed a connection that {cause}, because other clients need its memory"
-                );
+            if reason == Reason::Memory {
                 CLIENTS.count_closed_client();
-                timer.abort();
-                return false;
             }
-
-            let limit = match timer.phase.get() {
-                Phase::Idle => self.idle,
-                Phase::Head => self.head,
-                Phase::Unread | Phase::PartialRequest => self.unread,
-                Phase::Request | Phase::Body | Phase::Resting | Phase::Stream => return true,
-            };
-            let has_timed_out = now.saturating_duration_since(timer.since.get()) > limit;
-            if has_timed_out {
-                debug!(phase = ?timer.phase.get(), "closed a connection that timed out");
-                timer.abort();
-            }
-            !has_timed_out
+            timer.note_closing(reason, &cause);
+            timer.abort();
+            false
         });
+        self.connections = connections;
         now
+    }
+
+    /// Returns the arguments of [`ConnectionTimer::note_closing`], if a connection must be closed.
+    fn exceeded_limit(
+        &self,
+        timer: &ConnectionTimer,
+        conditions: &Conditions,
+        now: Instant,
+    ) -> Option<(Reason, String)> {
+        let is_late = |since| now.saturating_duration_since(since) > AUTH_TIMEOUT;
+        if timer.unauthenticated_since.get().is_some_and(is_late) && !timer.is_auth_optional.get() {
+            return Some((Reason::Authentication, format!("did not authenticate within {AUTH_TIMEOUT:?}")));
+        }
+
+        let checked =
+            timer.tcp_descriptor.get().filter(|descriptor| descriptor % LIVENESS_SWEEPS == self.liveness_round);
+        if checked.is_some_and(liveness::has_vanished) {
+            return Some((Reason::Unreachable, "gets no response from its remote host".to_owned()));
+        }
+
+        let phase = timer.phase.get();
+        let pause = match phase {
+            Phase::Unread => "does not read its responses",
+            Phase::Resting => "is idle",
+            _ => "does not send the rest of its request",
+        };
+        if timer.has_stalled(now) {
+            let bytes = timer.account.held_bytes();
+            return Some((Reason::Memory, format!("{pause}, because other clients need its memory ({bytes} bytes)")));
+        }
+
+        let waited = now.saturating_duration_since(timer.since.get());
+        match phase {
+            Phase::Idle if waited > self.idle => {
+                Some((Reason::Idle, "was idle for limits.keep_alive_timeout".to_owned()))
+            }
+            Phase::Head if waited > self.head => {
+                Some((Reason::Timeout, format!("{pause} within limits.header_timeout")))
+            }
+            Phase::Unread | Phase::PartialRequest if waited > self.unread => {
+                let cause = conditions.cause_against_pause(timer)?;
+                Some((Reason::Timeout, format!("{pause} within limits.body_idle_timeout, because {cause}")))
+            }
+            _ => None,
+        }
     }
 }

@@ -3,16 +3,18 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::Waker;
 
 use kvd_engine::Buffers;
 use kvd_resp::encode::Push;
-use kvd_store::{Counted, locked};
+use kvd_store::{Counted, Pressure, locked};
 use kvd_types::Revision;
 use tokio::task::AbortHandle;
-use tracing::warn;
+
+use crate::net::closings::{self, Reason};
 
 /// The backlog in bytes above which the next message closes the connection. It matches the Redis default.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -67,8 +69,8 @@ pub(crate) struct PushMessage {
 
 /// The queue of push messages for one connection.
 pub(crate) struct Mailbox {
-    /// The connection's client ID.
-    id: u64,
+    /// The client's address, for the log.
+    address: Option<SocketAddr>,
     queue: Mutex<Queue>,
     /// Whether the queue is non-empty. Written under the queue's lock.
     has_messages: AtomicBool,
@@ -112,6 +114,14 @@ impl Mailboxes {
         self.share_bytes.store(share as usize, Ordering::Relaxed); // Relaxed: this limit guards no other data
     }
 
+    /// Shrinks the backlogs that no longer fit, because the data has grown.
+    pub(crate) fn sweep(&self) {
+        let sender = PushSender::new(self);
+        if sender.excess_bytes() > 0 {
+            sender.free_memory();
+        }
+    }
+
     /// Returns the memory budget that applies separately to queued messages, subscriptions and tracked keys.
     pub(crate) fn share_bytes(&self) -> usize {
         self.share_bytes.load(Ordering::Relaxed) // Relaxed: this limit guards no other data
@@ -132,10 +142,16 @@ impl Mailboxes {
         })
     }
 
-    /// Creates the mailbox of the connection `id`.
-    pub(crate) fn create(&self, id: u64, waker: Waker, abort_handle: Option<AbortHandle>) -> Arc<Mailbox> {
+    /// Creates the mailbox of the client at `address`.
+    pub(crate) fn create(
+        &self,
+        address: Option<SocketAddr>,
+        waker: Waker,
+        abort_handle: Option<AbortHandle>,
+    ) -> Arc<Mailbox> {
         let (has_messages, is_closed) = Default::default();
-        let mailbox = Arc::new(Mailbox { id, queue: Mutex::default(), has_messages, is_closed, waker, abort_handle });
+        let mailbox =
+            Arc::new(Mailbox { address, queue: Mutex::default(), has_messages, is_closed, waker, abort_handle });
 
         let mut all = locked(&self.all);
         if all.len() == all.capacity() {
@@ -230,7 +246,7 @@ impl Mailbox {
     /// Disconnects the client, because it would otherwise miss a message.
     pub(crate) fn disconnect(&self, mailboxes: &Mailboxes, reason: &str) {
         if self.close() {
-            warn!(client = self.id, "a subscriber was disconnected: {reason}");
+            closings::record(Reason::Subscriber, self.address, &format!("a subscriber was disconnected: {reason}"));
             mailboxes.disconnected.fetch_add(1, Ordering::Relaxed); // Relaxed: this count guards no other data
             if let Some(task) = &self.abort_handle {
                 task.abort();
@@ -292,11 +308,19 @@ impl<'s> PushSender<'s> {
         }
     }
 
+    /// Returns by how much the queued messages exceed both their share and the memory that the data does not need.
     fn excess_bytes(&self) -> usize {
-        (self.mailboxes.message_bytes.bytes() as usize).saturating_sub(self.mailboxes.share_bytes())
+        let bytes = self.mailboxes.message_bytes.bytes() as usize;
+        let share_bytes = self.mailboxes.share_bytes();
+        if bytes <= share_bytes {
+            return 0;
+        }
+
+        let spare_bytes = Pressure::latest().spare_bytes.min(SHARE_BYTES_MAX) as usize;
+        bytes.saturating_sub(share_bytes.max(spare_bytes))
     }
 
-    /// Shrinks the largest backlogs until the messages fit in their share. A client whose backlog is mostly invalidations
+    /// Shrinks the largest backlogs until the messages fit. A client whose backlog is mostly invalidations
     /// empties its cache, and any other client is disconnected.
     #[cold]
     fn free_memory(&self) {

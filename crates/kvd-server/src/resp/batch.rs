@@ -109,8 +109,10 @@ fn with_subscriber_counts(batch: &RespBatch, response: Bytes, counts: &Subscribe
     corrected.into()
 }
 
-/// Executes the requests, and returns how many ran. Stops when the output is full, when the budget refuses a
-/// request, or before a script that this server has not cached. Sets `wait` if a blocking command has found nothing.
+/// Executes the requests, and returns how many ran. Stops when the output is full, when the budget refuses a request, after an
+/// unknown outcome, or before a script that this server has not cached.
+///
+/// Sets `wait` if a blocking command has found nothing.
 async fn execute(
     session: &mut Session<'_>,
     store: &Store,
@@ -187,7 +189,7 @@ async fn execute(
             break;
         }
         count += 1;
-        if !is_covered {
+        if !is_covered || session.needs_review {
             break;
         }
     }

@@ -171,9 +171,10 @@ impl Client {
         unblocked
     }
 
-    fn mailbox(&self, id: u64, channels: &Channels) -> Arc<Mailbox> {
+    fn mailbox(&self, channels: &Channels) -> Arc<Mailbox> {
         Arc::clone(
-            self.mailbox.get_or_init(|| channels.mailboxes.create(id, self.waker.clone(), self.abort_handle.clone())),
+            self.mailbox
+                .get_or_init(|| channels.mailboxes.create(self.address, self.waker.clone(), self.abort_handle.clone())),
         )
     }
 
@@ -338,7 +339,7 @@ impl Clients {
         locked(&self.open)
             .get(&id)
             .filter(|client| locked(&client.info).user == user)
-            .map(|client| client.mailbox(id, &self.channels))
+            .map(|client| client.mailbox(&self.channels))
     }
 
     /// Returns the total number of connections accepted.
@@ -369,7 +370,7 @@ impl Registered<'_> {
     }
 
     pub(crate) fn mailbox(&self) -> Arc<Mailbox> {
-        self.entry.mailbox(self.id, &self.clients.channels)
+        self.entry.mailbox(&self.clients.channels)
     }
 
     #[inline]

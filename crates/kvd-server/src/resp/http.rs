@@ -31,6 +31,9 @@ const RESPONSE_FULL: &str = "ERR the command was not executed, because the respo
 const NO_ROOM: &str = "OOM the command was not executed, because the response has used up the free memory; send it again in \
      another request";
 
+const AFTER_UNKNOWN_OUTCOME: &str =
+    "ERR the command was not executed, because the outcome of an earlier one is unknown";
+
 /// The sender of an HTTP request.
 pub(crate) struct HttpClient<'a> {
     pub(crate) info: &'a ConnectionInfo,
@@ -201,9 +204,8 @@ impl<'s> Execution<'s, '_> {
                 Pause::Blocked(blocked) => self.wait(blocked).await,
                 Pause::Proxy { .. } => self.stopped = Some(NO_LEADER),
             }
-            if self.stopped.is_some() {
-                // The commands that have already started still get their replies.
-                self.pipeline.rest.end = self.pipeline.rest.start;
+            if let Some(error) = self.stopped {
+                self.pipeline.cancel(error);
             }
         }
     }
@@ -243,8 +245,9 @@ impl<'s> Execution<'s, '_> {
             });
         }
 
-        let recorder = &self.session.service.worker.recorder;
-        self.session.output.take_errors(|_, message| recorder.count_resp_error(message));
+        if self.session.review_errors().is_some() {
+            self.stopped.get_or_insert(AFTER_UNKNOWN_OUTCOME);
+        }
 
         let mut encoder = self.encoder.take().expect("no conversion is in progress");
         self.session.refresh_turn();

@@ -4,6 +4,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `connection`, `proxy` | The I/O loop of a client, and proxying from a follower to the leader |
+//! | `socket` | A client's socket, with the backlog of a long pipeline |
 //! | `batch` | Running the requests that a node has forwarded to a partition |
 //! | `http`, `subscriber` | Running the commands of a request to `/v1/redis`, and the subscriptions of an HTTP client |
 //! | `pipeline` | The request loop, which all of the above use |
@@ -44,6 +45,7 @@ mod session;
 mod settings;
 mod shared;
 mod slow_log;
+mod socket;
 mod statistics;
 mod stopwatch;
 mod subscriber;

@@ -151,6 +151,18 @@ impl<'r> Pipeline<'r> {
         Pause::Done
     }
 
+    /// Returns the indexes of the requests that have not run. No request may be pending in a partition.
+    pub(crate) fn unexecuted(&self) -> Range<usize> {
+        self.rest.start - self.chunk.len()..self.rest.end
+    }
+
+    /// Removes the requests that have not started, and returns their number. Those that have started still get their replies,
+    /// which is `error` if they have not reached their partition.
+    pub(crate) fn cancel(&mut self, error: &'static str) -> usize {
+        self.pending.refusal = Some(error);
+        std::mem::replace(&mut self.rest.end, self.rest.start) - self.rest.start
+    }
+
     /// Ends the stopwatch's lap after the last request that has run. No request may be pending in a partition.
     pub(crate) fn lap(&mut self, session: &Session<'_>) {
         self.stopwatch.lap(session, self.rest.start - self.chunk.len());

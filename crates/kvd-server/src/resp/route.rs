@@ -39,6 +39,10 @@ pub(crate) async fn route<'s, 'r>(
     index: usize,
     request: Request<'r>,
 ) -> Next<'s, 'r> {
+    if session.needs_review {
+        return Next::Full;
+    }
+
     let found = kvd_redis::find(&request).ok();
     let request = request.in_database(session.database);
     let spec = found.filter(|spec| !session.needs_auth(spec) && session.store.is_some());

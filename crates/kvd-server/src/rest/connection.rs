@@ -9,7 +9,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::FusedFuture;
-use http::Request;
+use http::{Request, StatusCode};
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -20,6 +20,7 @@ use super::edge;
 use super::gets::Remaining;
 use super::service::Service;
 use super::socket::{Handoff, Socket};
+use crate::net::closings::Reason;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
@@ -95,6 +96,12 @@ async fn serve_with_hyper(
         Box::pin(async move {
             timer.request_begins();
             let (mut response, is_read) = edge::serve(service, request, socket, client, timer).await;
+            if response.status() == StatusCode::REQUEST_TIMEOUT {
+                timer.note_closing(
+                    Reason::Timeout,
+                    "does not send the rest of its body within limits.body_idle_timeout",
+                );
+            }
             if let Either::Left(body) = response.body_mut() {
                 body.track(&timer.account);
             }
@@ -116,6 +123,9 @@ async fn serve_with_hyper(
     });
 
     let turn = turn.await;
+    if turn.as_ref().is_err_and(|error| error.downcast_ref().is_some_and(hyper::Error::is_parse_too_large)) {
+        timer.note_closing(Reason::Protocol, "sent a request head above limits.header_bytes_max, or over 100 headers");
+    }
     socket.send_rest().await?;
     Ok(match turn? {
         Handoff::FastPath => Some(connection.into_parts().read_buf),

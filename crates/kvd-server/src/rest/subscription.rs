@@ -49,7 +49,7 @@ pub(super) async fn serve(stream: StreamRequest<'_>, request: Subscription) -> R
     }
 
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let mailbox = service.server.channels.mailboxes.create(timer.id.get(), waker, timer.abort_handle());
+    let mailbox = service.server.channels.mailboxes.create(timer.address.get(), waker, timer.abort_handle());
     let guard = service.guards.add(principal);
     let (frames, writer) = channel_body::channel(timer, timer.stream_begins(true));
     let (subscribed, has_subscribed) = oneshot::channel();

@@ -24,6 +24,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
 use self::session::Session;
+use crate::net::closings::Reason;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
@@ -103,6 +104,7 @@ async fn execute_requests(
             Err(error) => {
                 if let ProtocolError::Malformed(_) = error {
                     session.output.error(&error.to_string());
+                    timer.note_closing(Reason::Protocol, &format!("sent an invalid request: {error}"));
                 }
                 session.should_close = true;
             }

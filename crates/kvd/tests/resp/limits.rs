@@ -63,10 +63,12 @@ fn keys_values_and_batches_are_bounded() {
     assert_eq!(connection.run_line("EXISTS b"), "(integer) 0");
     assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(101))), too_long);
 
-    // An argument that exceeds both the value limit and the longest possible key is a protocol error.
-    connection.send(&resp_request(&["SET".to_owned(), "a".to_owned(), "v".repeat(65_537)]));
-    assert_eq!(connection.read().to_string(), "(error) ERR Protocol error: invalid bulk length");
-    assert!(connection.is_closed());
+    // An argument that exceeds both the value limit and the longest possible key is skipped without being stored.
+    expect(&mut connection, "MULTI; DEL a", &["OK", "QUEUED"]);
+    let refused = connection.command(&["SET", "a", &"v".repeat(65_537)]).to_string();
+    assert!(refused.starts_with("(error) ERR an argument of 65537 bytes exceeds limits.value_bytes_max"), "{refused}");
+    assert!(connection.run_line("EXEC").starts_with("(error) EXECABORT"));
+    assert_eq!(connection.run_line("STRLEN a"), "(integer) 100");
 }
 
 #[test]

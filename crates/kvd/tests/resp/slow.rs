@@ -1,7 +1,7 @@
-//! Tests slow and idle RESP clients. An idle connection stays open, a client that stalls mid-request or stops reading
-//! is disconnected, and a slow reader uses bounded memory.
+//! Tests slow and idle RESP clients. An idle connection stays open, an explicit timeout disconnects a client that stalls
+//! mid-request or stops reading, and a client that sends before it reads uses bounded memory.
 
-use kvd_testkit::{RespConnection, Server, resp_request};
+use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 
 const SHORT: &[&str] = &[
     "--set",
@@ -48,6 +48,39 @@ fn client_that_does_not_read_is_throttled_then_disconnected() {
     let info = other.run_line("INFO memory");
     let rss: u64 = info.split("used_memory_rss:").nth(1).unwrap().split("\\r").next().unwrap().parse().unwrap();
     assert!(rss < 200 << 20, "{rss} bytes resident");
+}
+
+/// Sends numbered ECHO requests without reading, and then returns how many got their text before the first error.
+fn echo_before_reading(connection: &mut RespConnection, count: usize) -> usize {
+    // The lengths vary, so that the requests straddle the server's reads in many ways.
+    let text = |number: usize| format!("{number} ").repeat(1 + number * 7_919 % 8_000);
+    for number in 0..count {
+        connection.send(&resp_request(&["ECHO", &text(number)]));
+    }
+
+    (0..count).take_while(|number| connection.read() == RespReply::Bulk(text(*number).into_bytes())).count()
+}
+
+#[test]
+fn a_client_can_send_a_whole_pipeline_before_it_reads() {
+    let server = Server::start();
+    let mut connection = RespConnection::open(server.resp_address());
+
+    assert_eq!(echo_before_reading(&mut connection, 3_000), 3_000);
+    assert_eq!(connection.run_line("PING"), "PONG");
+}
+
+#[test]
+fn each_request_after_the_limit_of_a_pipeline_gets_an_error() {
+    let server = Server::start_with(&["--set=limits.batch_bytes_max=1MiB", "--set=limits.value_bytes_max=1MiB"]);
+    let mut connection = RespConnection::open(server.resp_address());
+
+    let executed = echo_before_reading(&mut connection, 4_000);
+    assert!((1..3_999).contains(&executed), "{executed}");
+    for _ in executed + 1..4_000 {
+        assert!(connection.read().to_string().contains("the pipeline exceeds limits.batch_bytes_max"));
+    }
+    assert!(connection.is_closed());
 }
 
 #[test]

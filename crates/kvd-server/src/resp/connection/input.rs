@@ -1,13 +1,17 @@
 //! Reserves the memory for a connection's input before it is read.
 
 use std::io;
+use std::ops::Range;
 
+use bytes::BytesMut;
 use kvd_resp::error::never_fits;
-use kvd_resp::parse::{LARGE_BYTES, Parser};
+use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError, Requests};
 use kvd_store::{NoRoom, SMALL_BYTES, Store};
 use kvd_types::RECORD_OVERHEAD_BYTES;
 
 use super::Connection;
+use super::output::Meanwhile;
+use crate::net::closings::Reason;
 use crate::resp::service::{IoBuffers, READ_BYTES, SHORT_READ_BYTES};
 
 /// The bytes of a request that do not count against `limits.inbound_bytes_max`. They leave space for the framing around a
@@ -22,6 +26,9 @@ const STEP_BYTES: usize = 256 << 10;
 
 /// The number of short reads after which a connection stops using large buffers.
 const SHORT_READS_MAX: u8 = 64;
+
+/// A blocked client frees its finished requests if its input exceeds this size, and the other requests do not.
+const BLOCKED_INPUT_BYTES: usize = 48 << 10;
 
 impl Connection<'_> {
     /// Returns how much to read at once. Most clients send short requests, and a blocked client keeps its buffer.
@@ -59,7 +66,7 @@ impl Connection<'_> {
                 parser.announced().is_some_and(|(bytes, _)| bytes >= self.session.transaction_bytes());
             if is_amid_request && is_request_too_large {
                 self.skip_request(parser, &self.session.error(no_room));
-                self.send().await?;
+                self.send(Meanwhile::Continue).await?;
             } else if let Some(memory) = &mut self.session.memory {
                 memory.no_room = Some(no_room);
             }
@@ -112,8 +119,53 @@ impl Connection<'_> {
         memory.input_bytes = buffers.input_bytes() + parser.kept_bytes();
     }
 
+    /// Returns whether the input holds much more memory than the requests in `needed` and those that are not parsed yet.
+    pub(super) fn should_compact_input(&self, buffers: &IoBuffers, needed: Range<usize>) -> bool {
+        let input_bytes = self.session.memory.as_ref().map_or(0, |memory| memory.input_bytes + memory.values.bytes());
+        let request_bytes = needed.map(|index| buffers.requests.get(index).kept_bytes());
+        input_bytes > BLOCKED_INPUT_BYTES && request_bytes.sum::<usize>() + buffers.input.len() <= BLOCKED_INPUT_BYTES
+    }
+
+    /// Replaces the buffers with copies that have only the requests in `needed` and the unparsed input.
+    pub(super) fn compact_input(&mut self, parser: &mut Parser, buffers: &mut IoBuffers, needed: Range<usize>) {
+        let mut arguments = Vec::new();
+        let mut ends = Vec::new();
+        for index in needed {
+            arguments.extend(buffers.requests.get(index).from(0));
+            ends.push(arguments.len());
+        }
+        let mut requests = Requests::default();
+        requests.copy(&arguments, &ends);
+
+        buffers.requests = requests;
+        buffers.input = BytesMut::from(&buffers.input[..]);
+        parser.shrink();
+        self.session.charge_input(buffers.input_bytes() + parser.kept_bytes(), buffers.requests.large_bytes());
+    }
+
+    /// Handles the input at which the parser has stopped with the result `parsed`.
+    #[inline]
+    pub(super) fn check_next_request(
+        &mut self,
+        parsed: &Result<bool, ProtocolError>,
+        parser: &mut Parser,
+        input: &[u8],
+    ) {
+        match parsed {
+            Ok(true) => self.check_partial_request(parser, input),
+            Ok(false) => {}
+            Err(error @ ProtocolError::TooLarge(_)) => self.skip_request(parser, &error.to_string()),
+            Err(error @ ProtocolError::Malformed(_)) => {
+                self.timer.note_closing(Reason::Protocol, &format!("sent an invalid request: {error}"));
+                self.session.write_error(&error.to_string());
+                self.session.should_close = true;
+            }
+            Err(ProtocolError::OtherProtocol) => self.session.should_close = true,
+        }
+    }
+
     /// Rejects and skips an incomplete request that would not fit even in an empty, idle server.
-    pub(super) fn check_partial_request(&mut self, parser: &mut Parser, input: &[u8]) {
+    fn check_partial_request(&mut self, parser: &mut Parser, input: &[u8]) {
         let Some((announced, value)) = parser.announced().filter(|_| parser.is_amid_request(input)) else { return };
         let bytes = input.len() + parser.kept_bytes();
         if announced.max(bytes) < LARGE_BYTES {

@@ -10,11 +10,12 @@ use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
 use kvd_engine::Position;
-use kvd_resp::parse::Parser;
+use kvd_resp::parse::{Parser, Requests};
 
 use super::Connection;
 use crate::net::connection_info::ConnectionInfo;
 use crate::resp::proxy::{self, Handover};
+use crate::resp::service::IoBuffers;
 use crate::state::ServerState;
 
 /// The flags that a connection shares with [`follow_leadership`].
@@ -103,12 +104,35 @@ impl Connection<'_> {
         }
     }
 
-    /// Continues with `handover` and `input` on the leader. Returns the input that this member must serve after all, or `None` if
-    /// the connection has ended.
-    pub(super) async fn go_to_leader(&mut self, handover: Handover, unparsed: Vec<u8>) -> io::Result<Option<BytesMut>> {
+    /// Takes a new admission after a wait for the client. Returns whether the leadership has moved meanwhile.
+    pub(super) async fn has_moved_during_send(&mut self) -> bool {
+        if !self.needs_admission() {
+            return false;
+        }
+
+        self.admit().await;
+        self.mobility.must_move()
+    }
+
+    /// Continues with `handover` and the unparsed input on the leader. Returns the input that this member must serve after all,
+    /// or `None` if the connection has ended.
+    pub(super) async fn go_to_leader(
+        &mut self,
+        handover: Handover,
+        parser: &mut Parser,
+        buffers: &mut IoBuffers,
+    ) -> io::Result<Option<BytesMut>> {
+        self.release_admission();
+        self.note_move();
+        self.session.refresh_store();
+
+        let parser = std::mem::replace(parser, Parser::new(&self.session.server.config.limits));
         let mut unexecuted = BytesMut::from(Bytes::from(handover.requests));
-        unexecuted.extend_from_slice(&unparsed);
-        drop(unparsed);
+        unexecuted.extend_from_slice(&parser.into_unparsed(&buffers.input));
+
+        // A proxied connection has no charge, so it must not keep the buffers of its first request.
+        buffers.input = BytesMut::new();
+        buffers.requests = Requests::default();
         self.session.charge_input(unexecuted.capacity(), 0);
 
         // Proxying a proxied connection again would add a hop with each change of leader.
@@ -120,11 +144,19 @@ impl Connection<'_> {
     }
 
     /// Ends the connection between two responses. A proxied connection that must move is handed back.
-    pub(super) async fn end(&mut self, parser: &Parser, input: &[u8]) -> io::Result<()> {
-        if self.mobility.must_move() && parser.is_in_input() && !self.session.should_close {
-            Box::pin(self.hand_back(input)).await?;
+    pub(super) async fn end(&mut self, parser: &mut Parser, input: &[u8]) -> io::Result<()> {
+        if self.must_hand_back(parser) && !self.session.should_close {
+            let parser = std::mem::replace(parser, Parser::new(&self.session.server.config.limits));
+            Box::pin(self.hand_back(&parser.into_unparsed(input))).await
+        } else {
+            Box::pin(self.socket.send(&[], false)).await
         }
-        Ok(())
+    }
+
+    /// A request that is being skipped cannot move, because it already has its reply.
+    #[inline]
+    pub(super) fn must_hand_back(&self, parser: &Parser) -> bool {
+        self.mobility.must_move() && self.session.is_proxied() && !parser.is_skipping()
     }
 
     /// Returns the connection to the member that proxies it. Does nothing if that member is too old to take it.

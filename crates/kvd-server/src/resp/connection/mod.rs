@@ -5,12 +5,14 @@
 //! |---|---|
 //! | `input` | Reserving memory for what the client sends |
 //! | `output` | Sending responses and push messages |
+//! | `overflow` | Refusing the rest of a pipeline that is too long |
 //! | `waiting` | Waiting for a blocked request |
 //! | `leadership` | Moving or closing the connection when the leader changes |
 
 mod input;
 mod leadership;
 mod output;
+mod overflow;
 mod waiting;
 
 use std::future::poll_fn;
@@ -19,14 +21,15 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf as _, BytesMut};
+use bytes::Buf as _;
 use kvd_redis::ReplyMode;
-use kvd_resp::parse::{Parser, ProtocolError, Requests};
+use kvd_resp::parse::Parser;
 use kvd_store::Admission;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
 use self::leadership::{Mobility, follow_leadership};
+use self::output::Meanwhile;
 use super::clients::Client;
 use super::gets::{answer_partitioned_gets, answer_plain_gets, store_for_partitioned_gets};
 use super::pipeline::{Pause, Pipeline};
@@ -34,6 +37,7 @@ use super::proxy::{self, Handover};
 use super::service::{IoBuffers, Service};
 use super::session::login::Login;
 use super::session::{Origin, Session};
+use super::socket::Socket;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
@@ -49,7 +53,7 @@ const IDLE_BYTES_MAX: usize = 64 << 10;
 
 /// A client's socket, and its session.
 struct Connection<'s> {
-    socket: Stream,
+    socket: Socket<'s>,
     timer: &'s ConnectionTimer,
     stopping: &'s watch::Receiver<bool>,
     session: Session<'s>,
@@ -58,17 +62,20 @@ struct Connection<'s> {
     mobility: &'s Mobility,
     /// Delays a leadership transfer while requests are in flight.
     admission: Option<Admission<'s>>,
+    /// The number of parsed requests that an overflow of the socket has left without a reply.
+    unanswered: usize,
 }
 
 /// Serves a connection until either side closes it or the server stops.
 pub(crate) async fn serve(
     service: &Service,
-    mut socket: Stream,
+    stream: Stream,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let server = &*service.worker.server;
+    let mut socket = Socket::new(stream, timer, server);
 
     // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
     if info.is_forwarded
@@ -78,7 +85,7 @@ pub(crate) async fn serve(
             (Ok(None), _) => {}
             (Ok(Some(_)), Some(marker)) => return Box::pin(proxy::hand_back(&mut socket, marker, None, &[])).await,
             (Ok(Some(_)), None) => return Ok(()),
-            (Err(_), _) => return proxy::refuse(server, &mut socket).await,
+            (Err(_), _) => return Box::pin(proxy::refuse(server, &mut socket)).await,
         }
     }
 
@@ -91,7 +98,7 @@ pub(crate) async fn serve(
 /// Reads and answers requests. On shutdown, requests that have fully arrived still get responses.
 async fn serve_requests(
     service: &Service,
-    socket: Stream,
+    socket: Socket<'_>,
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
     stopping: watch::Receiver<bool>,
@@ -114,8 +121,16 @@ async fn serve_requests(
 
     let origin = Origin { info, account: &timer.account, is_http: false };
     let session = Session::new(service, Some(origin), login, client);
-    let mut connection =
-        Connection { socket, timer, stopping: &stopping, session, short_reads_left: 0, mobility, admission: None };
+    let mut connection = Connection {
+        socket,
+        timer,
+        stopping: &stopping,
+        session,
+        short_reads_left: 0,
+        mobility,
+        admission: None,
+        unanswered: 0,
+    };
     timer.address.set(info.address);
     timer.rests();
 
@@ -130,7 +145,7 @@ async fn serve_requests(
         tokio::select! {
             biased;
             ready = connection.socket.readable() => ready?,
-            () = &mut end_signal => return connection.end(&parser, &[]).await,
+            () = &mut end_signal => return connection.end(&mut parser, &[]).await,
             () = connection.session.client.wait_for_message() => {}
         }
 
@@ -144,7 +159,7 @@ async fn serve_requests(
                 tokio::select! {
                     biased;
                     reserved = Box::pin(connection.reserve_input(&mut parser, &buffers)) => reserved?,
-                    () = &mut end_signal => return connection.end(&parser, &buffers.input).await,
+                    () = &mut end_signal => return connection.end(&mut parser, &buffers.input).await,
                 }
             }
 
@@ -161,7 +176,7 @@ async fn serve_requests(
             let bytes = tokio::select! {
                 biased;
                 read = read => Some(read?),
-                () = &mut end_signal => return connection.end(&parser, &buffers.input).await,
+                () = &mut end_signal => return connection.end(&mut parser, &buffers.input).await,
                 () = connection.session.client.wait_for_message(), if !is_amid_request => None,
             };
 
@@ -193,19 +208,13 @@ async fn serve_requests(
             };
             if answered > 0 && answered == buffers.input.len() {
                 buffers.input.clear();
-                connection.send().await?;
+                connection.send(Meanwhile::Continue).await?;
             } else {
                 buffers.input.advance(answered);
                 while let Some(handover) = connection.serve_input(&mut parser, &mut buffers).await? {
-                    connection.release_admission();
-
-                    // A proxied connection has no charge, so it must not keep the buffers of its first request.
-                    let unparsed = buffers.input.to_vec();
-                    buffers.input = BytesMut::new();
-                    buffers.requests = Requests::default();
-
                     // Boxed so that this future does not add to the size of every connection.
-                    let Some(input) = Box::pin(connection.go_to_leader(*handover, unparsed)).await? else {
+                    let Some(input) = Box::pin(connection.go_to_leader(*handover, &mut parser, &mut buffers)).await?
+                    else {
                         return Ok(());
                     };
                     buffers.input = input;
@@ -213,8 +222,20 @@ async fn serve_requests(
                 connection.release_admission();
             }
 
-            if connection.session.should_close || server.state() == State::Stopping {
-                return connection.end(&parser, &buffers.input).await;
+            if let Some(error) = connection.socket.overflow().filter(|_| !connection.session.should_close) {
+                connection.admission = None;
+                connection.session.end_transaction();
+                connection.session.settle();
+
+                let Connection { socket, unanswered, .. } = &mut connection;
+                return Box::pin(overflow::refuse_rest(socket, timer, &mut parser, &mut buffers, *unanswered, error))
+                    .await;
+            }
+            if connection.session.should_close
+                || server.state() == State::Stopping
+                || connection.must_hand_back(&parser)
+            {
+                return connection.end(&mut parser, &buffers.input).await;
             }
             is_amid_request = parser.is_amid_request(&buffers.input);
             if !is_amid_request {
@@ -288,33 +309,49 @@ impl<'s> Connection<'s> {
                 match pause {
                     Pause::Done => break None,
                     Pause::Proxy { is_late } => {
-                        let mut handover = Handover { is_late, ..Handover::default() };
-                        handover.extend(&buffers.requests, pipeline.rest.clone());
-                        break Some(Box::new(handover));
+                        break Some(Handover::new(None, &buffers.requests, pipeline.rest.clone(), is_late));
                     }
                     Pause::Full => {
+                        // The requests that wait in the chunk have already used up CLIENT REPLY SKIP, and so cannot move.
+                        let meanwhile = if self.session.has_plain_replies() {
+                            Meanwhile::ContinueOrMove
+                        } else {
+                            Meanwhile::Continue
+                        };
                         let start = Instant::now();
-                        self.send().await?;
+                        self.send(meanwhile).await?;
                         pipeline.stopwatch.exclude_since(start);
+
+                        if self.session.should_close {
+                            break None;
+                        }
+                        if Box::pin(self.has_moved_during_send()).await {
+                            break Some(Handover::new(None, &buffers.requests, pipeline.unexecuted(), false));
+                        }
                     }
                     Pause::Blocked(blocked) => {
-                        let can_move = parsed.is_ok() && parser.is_in_input();
-                        let result = Box::pin(self.wait(blocked, &mut pipeline.stopwatch, can_move)).await;
+                        let needed = pipeline.rest.start - 1..pipeline.rest.end;
+                        if self.should_compact_input(buffers, needed.clone()) {
+                            drop(pipeline);
+                            self.compact_input(parser, buffers, needed);
+                            pipeline = Pipeline::new(&buffers.requests, Some(Instant::now()));
+                            pipeline.rest.start = 1;
+                        }
+
+                        let result = Box::pin(self.wait(blocked, &mut pipeline.stopwatch)).await;
                         pipeline.lap(&self.session);
                         // Record the request even if its client has given up.
                         let moved = result.inspect_err(|_| {
                             pipeline.stopwatch.record(&self.session, &buffers.requests, Duration::ZERO)
                         })?;
-                        if let Some(request) = moved {
-                            self.note_move();
-                            self.session.refresh_store();
-
-                            let mut handover = Handover::default();
-                            handover.push(&request.into_arguments());
-                            handover.extend(&buffers.requests, pipeline.rest.clone());
-                            break Some(Box::new(handover));
+                        if moved.is_some() {
+                            break Some(Handover::new(moved, &buffers.requests, pipeline.rest.clone(), false));
                         }
                     }
+                }
+
+                if let Some(error) = self.socket.overflow() {
+                    self.unanswered += pipeline.cancel(error);
                 }
                 // The client's permissions may have changed during the pause.
                 self.session.refresh_auth();
@@ -335,34 +372,27 @@ impl<'s> Connection<'s> {
             }
 
             if handover.is_some() {
-                // Reset the parser. Any incomplete request is still entirely in the input buffer and will be parsed again.
-                *parser = Parser::new(limits);
-                return self.send().await.map(|()| handover);
+                self.send(Meanwhile::ContinueOrMove).await?;
+                // After an overflow, the leader would not know which requests are unanswered.
+                self.session.should_close |= self.socket.overflow().is_some();
+                return Ok(handover.filter(|_| !self.session.should_close));
             }
-
-            match &parsed {
-                _ if self.session.should_close => {}
-                Ok(true) => self.check_partial_request(parser, &buffers.input),
-                Ok(false) => {}
-                Err(error) => {
-                    if let ProtocolError::Malformed(_) = error {
-                        self.session.write_error(&error.to_string());
-                    }
-                    self.session.should_close = true;
-                }
+            if !self.session.should_close {
+                self.check_next_request(&parsed, parser, &buffers.input);
             }
 
             // A follower parses requests one at a time, but still batches their responses.
-            if self.session.is_follower && parsed == Ok(false) && number % 16 != 0 && !self.session.should_close {
+            let is_ending = self.session.should_close || self.socket.overflow().is_some();
+            if self.session.is_follower && parsed == Ok(false) && number % 16 != 0 && !is_ending {
                 continue;
             }
             if self.session.listener.is_some() {
                 self.deliver().await?;
             } else {
-                self.send().await?;
+                self.send(Meanwhile::ContinueOrMove).await?;
             }
 
-            if self.session.should_close || parsed == Ok(true) {
+            if self.session.should_close || parsed == Ok(true) || self.socket.overflow().is_some() {
                 break;
             }
             // Let other connections run.

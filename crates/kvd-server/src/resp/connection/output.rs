@@ -2,12 +2,19 @@
 
 use std::io;
 
-use kvd_resp::error::is_unknown_outcome;
-
 use super::Connection;
-use crate::net::write_output;
-use crate::resp::session::Session;
 use crate::resp::session::pushes::WRITE_BYTES;
+
+/// What may happen while a send waits for the client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Meanwhile {
+    /// Nothing, because the connection is about to wait or to end.
+    Nothing,
+    /// Further requests may run, if the socket's backlog takes the responses.
+    Continue,
+    /// The leadership may also move, so the next request needs a new admission.
+    ContinueOrMove,
+}
 
 impl Connection<'_> {
     /// Waits for the commits on which the buffered responses depend.
@@ -17,30 +24,20 @@ impl Connection<'_> {
     }
 
     /// Sends all buffered responses, after waiting for their commits.
-    pub(super) async fn send(&mut self) -> io::Result<()> {
+    pub(super) async fn send(&mut self, meanwhile: Meanwhile) -> io::Result<()> {
         if self.session.must_wait() {
             self.wait_for_commits().await;
         }
-        let Connection { socket, timer, session, .. } = self;
+        self.review_output();
+        self.session.replies.muted_from = self.session.replies.muted_from.and(Some(0));
 
-        if session.replies.muted_from.is_some() {
-            session.discard_muted();
-            session.replies.muted_from = Some(0);
-        }
-        review_errors(session);
-
-        while write_output::has_unsent(socket, &session.output) {
-            if let Some(bytes) = write_output::write(socket, &mut session.output)? {
-                session.service.traffic.sent_bytes.add(bytes);
-                timer.has_moved(bytes);
-                timer.request_begins();
-            } else {
-                timer.reading_is_due();
-                session.settle();
-                socket.writable().await?;
-            }
+        self.session.service.traffic.sent_bytes.add(self.session.output.len());
+        if !self.socket.try_send(&mut self.session.output)? {
+            // Boxed so that this future does not add to the size of every connection.
+            Box::pin(self.wait_for_client(meanwhile)).await?;
         }
 
+        let session = &mut self.session;
         session.refresh_turn();
         if session.output.capacity() > session.turn_bytes {
             // The client may stall at any later response, and would then keep the whole buffer.
@@ -49,10 +46,51 @@ impl Connection<'_> {
         Ok(())
     }
 
+    /// Removes what the client must not get. An unknown outcome ends the output and the connection, because clients know how to
+    /// recover from a closed connection, but treat an error as final.
+    #[inline]
+    fn review_output(&mut self) {
+        let session = &mut self.session;
+        let unknown_outcome_at = session.review_errors();
+        session.discard_muted();
+
+        if let Some(offset) = unknown_outcome_at {
+            let len = offset.min(session.output.len());
+            session.output.truncate(len);
+            session.should_close = true;
+        }
+    }
+
+    /// Waits until the client or the socket's backlog has taken the output.
+    async fn wait_for_client(&mut self, meanwhile: Meanwhile) -> io::Result<()> {
+        if meanwhile == Meanwhile::ContinueOrMove {
+            self.release_admission();
+        }
+        let Connection { socket, session, timer, .. } = self;
+        let may_continue = meanwhile != Meanwhile::Nothing && !session.should_close;
+
+        loop {
+            // The errors after an overflow rely on one reply for each request.
+            let may_defer = may_continue && (socket.overflow().is_none() || session.has_plain_replies());
+            if may_defer && socket.has_deferred(&session.output) {
+                break;
+            }
+
+            session.settle();
+            socket.wait_or_read_ahead(&mut session.output, may_defer).await?;
+            if socket.try_send(&mut session.output)? {
+                break;
+            }
+        }
+
+        timer.request_begins();
+        Ok(())
+    }
+
     /// Sends all responses, then the push messages queued so far.
     pub(super) async fn deliver(&mut self) -> io::Result<()> {
         self.wait_for_commits().await;
-        self.session.discard_muted();
+        self.review_output();
         // CLIENT REPLY does not mute pushes.
         let was_muted = self.session.replies.muted_from.take().is_some();
 
@@ -63,7 +101,7 @@ impl Connection<'_> {
         loop {
             let messages = mailbox.take(WRITE_BYTES.min(self.session.turn_bytes));
             self.session.write_pushes(&mailbox, &messages);
-            self.send().await?;
+            self.send(Meanwhile::Continue).await?;
             mailbox.sent(&messages);
             remaining = remaining.saturating_sub(messages.len());
 
@@ -84,23 +122,5 @@ impl Connection<'_> {
             tokio::task::yield_now().await;
         }
         Ok(())
-    }
-}
-
-/// Counts the errors in the output. In a cluster, an unknown outcome ends the output and the connection instead, because clients
-/// know how to recover from a closed connection, but treat an error as final.
-#[inline]
-fn review_errors(session: &mut Session<'_>) {
-    let mut unknown_outcome_at = None;
-    session.output.take_errors(|offset, message| {
-        session.service.worker.recorder.count_resp_error(message);
-        if is_unknown_outcome(message) && session.server.member().is_some() {
-            unknown_outcome_at.get_or_insert(offset);
-        }
-    });
-
-    if let Some(offset) = unknown_outcome_at {
-        session.output.truncate(offset);
-        session.should_close = true;
     }
 }

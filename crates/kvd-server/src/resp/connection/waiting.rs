@@ -10,6 +10,7 @@ use futures_util::future::LocalBoxFuture;
 use kvd_redis::Flags;
 
 use super::Connection;
+use super::output::Meanwhile;
 use crate::net::stopping::stop_requested;
 use crate::resp::session::blocked::{Blocked, MovableRequest, Resume};
 use crate::resp::stopwatch::Stopwatch;
@@ -19,19 +20,15 @@ impl<'s> Connection<'s> {
     /// Waits until a blocked request has written its reply. Earlier replies and push messages are sent meanwhile. Fails if the
     /// client disconnects.
     ///
-    /// Returns the request if it must continue on the next leader. `can_move` says whether the later input could follow it.
+    /// Returns the request if it must continue on the next leader.
     pub(super) async fn wait(
         &mut self,
         mut blocked: Blocked<'s>,
         stopwatch: &mut Stopwatch,
-        can_move: bool,
     ) -> io::Result<Option<Box<MovableRequest>>> {
         // The client has asked for the delay of WAIT, whereas commands such as KEYS and SAVE wait for real work.
         let is_deliberate = self.session.last_command.is_some_and(|spec| spec.flags.has(Flags::AWAITS_FOLLOWERS));
-        let mut movable = blocked.movable.take();
-        if !can_move {
-            movable = None;
-        }
+        let movable = blocked.movable.take();
 
         let mut has_waited = false;
         loop {
@@ -39,7 +36,9 @@ impl<'s> Connection<'s> {
             // A client that has a place in the queues gets its push messages from `wait_for_turn`.
             if !(is_idle && has_waited) {
                 let start = Instant::now();
-                let sent = if self.session.client.has_messages() { self.deliver().await } else { self.send().await };
+                let meanwhile = if is_idle { Meanwhile::Nothing } else { Meanwhile::Continue };
+                let sent =
+                    if self.session.client.has_messages() { self.deliver().await } else { self.send(meanwhile).await };
                 stopwatch.exclude_since(start);
                 sent?;
             }
@@ -73,7 +72,10 @@ impl<'s> Connection<'s> {
         self.session.settle();
         tokio::select! {
             biased;
-            resume = waiting => Ok(resume),
+            resume = waiting => {
+                self.timer.request_begins();
+                Ok(resume)
+            }
             // Wait for an error rather than EOF, because a client that closed only its write side still reads responses.
             failed = self.socket.failed() => failed.and(Err(io::ErrorKind::ConnectionReset.into())),
         }

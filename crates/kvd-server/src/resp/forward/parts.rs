@@ -2,17 +2,18 @@
 //! order. A batch stops early if its responses are large, and resumes after the client has received them.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvd_redis::{Action, CommandSpec, Flags, Naming, Plan};
 use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
-use kvd_resp::error::RespError;
+use kvd_resp::error::{RespError, UNKNOWN_OUTCOME_PREFIX};
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_rest::reads::Reads;
 use kvd_store::{Access, Account, BatchResponse, CLIENTS, Group, Published, RespBatch, Route, Store, StoreError};
+use memchr::memmem::Finder;
 use tracing::warn;
 
 use crate::resp::access::{access_of, publishing};
@@ -48,6 +49,8 @@ pub(crate) struct Pending<'r> {
     order: VecDeque<(usize, usize)>,
     /// Whether the parts have been sent, after which no request may join them.
     is_sent: bool,
+    /// The error for the requests that have not run, if the pipeline has been cancelled.
+    pub(crate) refusal: Option<&'static str>,
 }
 
 /// Returns the store of a session that forwards requests.
@@ -57,6 +60,9 @@ pub(crate) fn store_of<'s>(session: &Session<'s>) -> &'s Store {
 
 /// Appends responses from a partition to the output unchanged.
 pub(crate) fn pass(session: &mut Session<'_>, answers: Bytes) {
+    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(UNKNOWN_OUTCOME_PREFIX));
+    session.needs_review |= FINDER.find(&answers).is_some();
+
     session.output.note_foreign_replies();
     match session.account() {
         Some(account) if answers.len() >= LARGE_BYTES => session.output.share(account.track(answers)),
@@ -221,8 +227,8 @@ impl<'r> Pending<'r> {
         }
     }
 
-    /// Executes the pending requests and writes their responses in order. Returns `false` if it stopped because the output is
-    /// full, and must be called again.
+    /// Executes the pending requests and writes their responses in order. Returns `false` if it stopped because the output must
+    /// be sent. It must then be called again.
     pub(crate) async fn drain(&mut self, session: &mut Session<'_>) -> bool {
         let Some(store) = session.store else { return true };
         if self.is_empty() {
@@ -230,18 +236,21 @@ impl<'r> Pending<'r> {
         }
 
         session.settle();
-        if !std::mem::replace(&mut self.is_sent, true) && self.parts.len() > 1 {
+        if !std::mem::replace(&mut self.is_sent, true) && self.parts.len() > 1 && self.refusal.is_none() {
             join_all(self.parts.iter_mut().map(|part| part.prefetch(session.service, store))).await;
         }
 
         while let Some((index, missing)) = self.order.front_mut() {
-            if session.is_output_full() {
+            if session.is_output_full() || session.needs_review {
                 return false;
             }
 
             let part = &mut self.parts[*index];
             if part.done.answers.is_empty() {
                 session.settle();
+                if let Some(error) = self.refusal {
+                    part.accept(part.batch.refused(part.batch.requests.len(), error), session.service);
+                }
             }
             Box::pin(part.ask(session.service, store)).await;
             if !part.done.messages.is_empty() {
@@ -259,6 +268,6 @@ impl<'r> Pending<'r> {
         }
 
         *self = Pending::default();
-        true
+        !session.needs_review
     }
 }

@@ -9,11 +9,11 @@
 
 use std::io;
 
+use kvd_types::output::Output;
 use memchr::memmem;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::state::ConnectionState;
-use crate::net::stream::Stream;
 use crate::resp::session::Session;
 
 /// The text that separates the responses from a returned connection. It is hexadecimal, so no complete response ends with a
@@ -41,7 +41,7 @@ impl Marker {
 
 /// Returns a connection, with the requests in `unexecuted`. `session` is `None` if no request has been read.
 pub(crate) async fn hand_back(
-    socket: &mut Stream,
+    socket: &mut (impl AsyncRead + AsyncWrite + Unpin),
     marker: &str,
     session: Option<&Session<'_>>,
     unexecuted: &[u8],
@@ -55,13 +55,16 @@ pub(crate) async fn hand_back(
     writer.shutdown().await
 }
 
-/// Applies what has followed the marker to a session, and returns the requests that have not been executed.
-pub(super) fn take_back<'r>(session: &mut Session<'_>, returned: &'r [u8]) -> io::Result<&'r [u8]> {
-    let mut decoder = minicbor::Decoder::new(returned);
+/// Applies what has followed the marker to a session, and leaves the requests that have not been executed.
+pub(super) fn take_back(session: &mut Session<'_>, returned: &mut Output) -> io::Result<()> {
+    // The state is far shorter than the first piece.
+    let mut decoder = minicbor::Decoder::new(bytes::Buf::chunk(returned));
     let state: Option<ConnectionState> = decoder.decode().map_err(io::Error::other)?;
 
     if let Some(state) = state {
         state.restore(session).map_err(io::Error::other)?;
     }
-    Ok(&returned[decoder.position()..])
+    let state_len = decoder.position();
+    bytes::Buf::advance(returned, state_len);
+    Ok(())
 }

@@ -27,10 +27,12 @@ use tokio::sync::watch;
 
 pub(crate) use self::hand_back::hand_back;
 use self::hand_back::{Marker, take_back};
+use self::relay::Relay;
 use self::state::ConnectionState;
 use super::session::Session;
+use super::session::blocked::MovableRequest;
+use super::socket::Socket;
 use crate::net::stopping::stop_requested;
-use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::{ServerState, State};
 
@@ -52,7 +54,6 @@ fn encode_request<'a>(to: &mut Vec<u8>, arguments: impl ExactSizeIterator<Item =
 }
 
 /// The parsed requests that must run on another member.
-#[derive(Default)]
 pub(crate) struct Handover {
     /// The encoded requests.
     pub(crate) requests: Vec<u8>,
@@ -61,14 +62,21 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    pub(crate) fn push(&mut self, arguments: &[Vec<u8>]) {
-        encode_request(&mut self.requests, arguments.iter().map(Vec::as_slice));
-    }
-
-    pub(crate) fn extend(&mut self, requests: &Requests, indexes: Range<usize>) {
-        for index in indexes {
-            encode_request(&mut self.requests, requests.get(index).from(0));
+    /// Encodes a blocking command that has been waiting, if any, and then the requests at `indexes`.
+    pub(crate) fn new(
+        blocked: Option<Box<MovableRequest>>,
+        requests: &Requests,
+        indexes: Range<usize>,
+        is_late: bool,
+    ) -> Box<Handover> {
+        let mut encoded = Vec::new();
+        if let Some(blocked) = blocked {
+            encode_request(&mut encoded, blocked.into_arguments().iter().map(Vec::as_slice));
         }
+        for index in indexes {
+            encode_request(&mut encoded, requests.get(index).from(0));
+        }
+        Box::new(Handover { requests: encoded, is_late })
     }
 }
 
@@ -86,9 +94,9 @@ enum Replayed {
 ///
 /// Returns the input that this member must serve, because it is the leader or the connection was handed back. Returns `None`
 /// if the connection has ended. If no leader is found in time, sends an error and fails.
-pub(crate) async fn proxy(
+pub(super) async fn proxy(
     session: &mut Session<'_>,
-    socket: &mut Stream,
+    socket: &mut Socket<'_>,
     timer: &ConnectionTimer,
     stopping: &watch::Receiver<bool>,
     input: BytesMut,
@@ -116,31 +124,32 @@ pub(crate) async fn proxy(
             return Ok(Some(input));
         }
         Replayed::Rejected(error) => {
-            socket.write_all(&error).await?;
+            socket.send(&error, false).await?;
             socket.shutdown().await?;
             return Err(io::Error::other("the leader rejected the client's token or database"));
         }
     }
-    // The leader authenticates the client from now on.
-    timer.set_authenticated();
+    timer.delegate_authentication(!session.login.is_unauthenticated());
     timer.request_begins();
 
     let mut unsent = BytesMut::from(session.replies.restoring_request());
     unsent.unsplit(input);
     session.client.info().is_proxied = true;
     let release_input = || session.charge_input(0, 0);
-    let relaying =
-        relay::relay(socket, &mut upstream, (&marker, timer), (unsent, release_input), stop_requested(stopping));
-    let returned = tokio::select! {
-        returned = relaying => returned?,
-        () = member.wait_leader_change_with_grace(&leader) => None,
-    };
-    let Some(returned) = returned else { return Ok(None) };
+    let mut relay = Relay::new(&marker, timer, unsent);
+    tokio::select! {
+        relayed = relay.run(socket, &mut upstream, release_input, stop_requested(stopping)) => relayed?,
+        () = member.wait_leader_change(Some(&leader)) => {}
+    }
+    let grace = member.cluster().election_timeout();
+    let Some(mut returned) = Box::pin(relay.finish(socket, &mut upstream, grace)).await? else { return Ok(None) };
 
     session.client.info().is_proxied = false;
-    let unexecuted = take_back(session, &returned)?;
+    take_back(session, &mut returned)?;
+    timer.delegate_authentication(!session.login.is_unauthenticated());
+    socket.unread(returned);
     member.wait_leader_change_briefly(&leader).await;
-    Ok(Some(unexecuted.into()))
+    Ok(Some(BytesMut::new()))
 }
 
 /// Recreates a connection's state on the leader.
@@ -182,9 +191,9 @@ async fn skip_replay_responses(upstream: &mut (impl AsyncRead + Unpin), marker: 
 }
 
 /// Closes a connection that has found no leader. The client gets an error, unless the cause is that this server stops.
-pub(crate) async fn refuse(server: &ServerState, client: &mut Stream) -> io::Result<()> {
+pub(super) async fn refuse(server: &ServerState, client: &mut Socket<'_>) -> io::Result<()> {
     if server.state() != State::Stopping {
-        client.write_all(format!("-{NO_LEADER}\r\n").as_bytes()).await?;
+        client.send(format!("-{NO_LEADER}\r\n").as_bytes(), false).await?;
     }
     client.shutdown().await
 }

@@ -1,60 +1,180 @@
 //! Copies the bytes of a proxied connection in both directions.
+//!
+//! While the leader stays the same, it keeps the backlog of a client that does not read. When the leader changes, this member
+//! takes that backlog over.
 
 use std::future::{pending, poll_fn};
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Poll, ready};
+use std::time::Duration;
 
-use bytes::BytesMut;
-use kvd_store::Charge;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use bytes::{Buf as _, BytesMut};
+use kvd_store::{Charge, SMALL_BYTES};
+use kvd_types::output::{Output, PIECE_BYTES};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 use super::hand_back::Marker;
+use crate::net::closings::Reason;
 use crate::net::timeouts::ConnectionTimer;
+use crate::resp::socket::{Socket, enqueue, read_step};
 
 /// The most that one read returns, in bytes.
 const READ_BYTES: usize = 8 << 10;
 
-/// Relays `unsent` and the client's later requests to the leader, and its responses to the client. Once `stop` completes, no
-/// more requests are relayed, but the responses to the earlier ones still are. `on_sent` is called when `unsent` has been sent.
-///
-/// Returns `None` when the leader closes the connection. If the leader hands the connection back, returns the bytes that
-/// follow the marker, and then the requests that have not been sent.
-pub(super) async fn relay(
-    client: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    leader: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    (marker, timer): (&Marker, &ConnectionTimer),
-    (mut unsent, on_sent): (BytesMut, impl FnOnce()),
-    stop: impl Future<Output = ()>,
-) -> io::Result<Option<Vec<u8>>> {
-    let (mut from_client, mut to_client) = tokio::io::split(client);
-    let (mut from_leader, mut to_leader) = tokio::io::split(leader);
+/// The bytes that are on their way between a client and the leader.
+pub(super) struct Relay<'a> {
+    timer: &'a ConnectionTimer,
+    /// The requests that have been read but not written.
+    unsent: BytesMut,
+    responses: Responses<'a>,
+}
 
-    let sending = async {
-        let sent = tokio::select! {
-            sent = relay_requests(&mut from_client, &mut to_leader, &mut unsent, on_sent, timer) => sent,
-            () = stop => Ok(()),
+/// The bytes from the leader that the client has not got.
+struct Responses<'a> {
+    marker: &'a Marker,
+    received: BytesMut,
+    /// The length of the start of `received` that is certain to precede the marker.
+    ready_len: usize,
+    charge: Charge,
+    end: Option<End>,
+}
+
+/// What follows the leader's last response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    Marker,
+    Closed,
+}
+
+impl<'a> Relay<'a> {
+    pub(super) fn new(marker: &'a Marker, timer: &'a ConnectionTimer, unsent: BytesMut) -> Relay<'a> {
+        Relay { timer, unsent, responses: Responses::new(marker, timer) }
+    }
+
+    /// Relays until the responses end or the requests cannot be sent. The future can be dropped at any time, and
+    /// [`Relay::finish`] must follow in either case.
+    ///
+    /// Once `stop` completes, no more requests are relayed, but the responses to the earlier ones still are. `on_sent` is called
+    /// when the first requests have been sent.
+    pub(super) async fn run(
+        &mut self,
+        client: &mut Socket<'_>,
+        leader: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        on_sent: impl FnOnce(),
+        stop: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        let (mut from_client, mut to_client) = tokio::io::split(client);
+        let (mut from_leader, mut to_leader) = tokio::io::split(leader);
+
+        let sending = async {
+            let sent = tokio::select! {
+                sent = relay_requests(&mut from_client, &mut to_leader, &mut self.unsent, on_sent, self.timer) => sent,
+                () = stop => Ok(()),
+            };
+            // The leader finishes the requests that it has received, and then closes its side.
+            match sent.and(to_leader.shutdown().await) {
+                Ok(()) => pending().await,
+                Err(error) => debug!(%error, "cannot relay a client's requests"),
+            }
         };
-        // The leader finishes the requests that it has received, and then closes its side.
-        if let Err(error) = sent.and(to_leader.shutdown().await) {
-            debug!(%error, "cannot relay a client's requests");
+        tokio::select! {
+            relayed = self.responses.relay(&mut from_leader, &mut to_client) => relayed,
+            () = sending => Ok(()),
         }
-        pending().await
-    };
-    let returned = tokio::select! {
-        returned = relay_responses(&mut from_leader, &mut to_client, marker, timer) => returned?,
-        never = sending => never,
-    };
+    }
 
-    let Some(mut returned) = returned else {
-        to_client.shutdown().await?;
-        return Ok(None);
-    };
-    tokio::try_join!(to_leader.shutdown(), from_leader.read_to_end(&mut returned))?;
-    returned.extend_from_slice(&unsent);
-    Ok(Some(returned))
+    /// Relays the remaining responses, for as long as the leader sends them without pausing for `grace`.
+    ///
+    /// If the leader hands the connection back, returns the bytes that follow the marker, and then the requests that have not
+    /// been sent. Otherwise closes the connection.
+    pub(super) async fn finish(
+        self,
+        client: &mut Socket<'_>,
+        leader: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        grace: Duration,
+    ) -> io::Result<Option<Output>> {
+        let Relay { timer, unsent, mut responses } = self;
+
+        let mut remaining_grace = grace;
+        loop {
+            let may_defer = responses.end != Some(End::Closed);
+            client.send(&responses.received.split_to(std::mem::take(&mut responses.ready_len)), may_defer).await?;
+            match responses.end {
+                Some(End::Marker) => break,
+                Some(End::Closed) => return client.shutdown().await.map(|()| None),
+                None => {}
+            }
+
+            // A trickle of messages must not keep the connection with a former leader.
+            let start = Instant::now();
+            match timeout(remaining_grace, responses.receive(leader)).await {
+                Ok(Ok(SMALL_BYTES..)) => remaining_grace = grace,
+                Ok(Ok(_)) => remaining_grace = remaining_grace.saturating_sub(start.elapsed()),
+                Ok(Err(_)) | Err(_) => responses.end = Some(End::Closed),
+            }
+        }
+
+        let mut returned = Output::default();
+        enqueue(&mut returned, &responses.received[responses.marker.0.len()..]);
+        let (mut from_leader, mut to_leader) = tokio::io::split(leader);
+        let receiving = async {
+            while timeout(grace, read_step(&mut from_leader, &mut returned)).await?? > 0 {
+                if responses.charge.reserve(returned.held_bytes() + PIECE_BYTES).await.is_err() {
+                    timer.note_closing(Reason::Pipeline, "has a pipeline that is too long to move within memory.max");
+                    return Err(io::ErrorKind::OutOfMemory.into());
+                }
+            }
+            Ok(())
+        };
+        tokio::try_join!(to_leader.shutdown(), receiving)?;
+
+        returned.append(unsent.into());
+        Ok(Some(returned))
+    }
+}
+
+impl<'a> Responses<'a> {
+    fn new(marker: &'a Marker, timer: &ConnectionTimer) -> Responses<'a> {
+        Responses { marker, received: BytesMut::new(), ready_len: 0, charge: timer.account.charge(), end: None }
+    }
+
+    /// Reads from the leader once, and returns the number of bytes.
+    async fn receive(&mut self, leader: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
+        let bytes = read_charged(leader, &mut self.received, &mut self.charge).await?;
+        let marker_at = self.marker.find(&self.received);
+
+        self.ready_len = marker_at.unwrap_or_else(|| self.received.len() - self.marker.incomplete_len(&self.received));
+        self.end = if bytes == 0 { Some(End::Closed) } else { marker_at.map(|_| End::Marker) };
+        Ok(bytes)
+    }
+
+    /// Copies responses until their end has been received. The last of them can remain.
+    async fn relay(
+        &mut self,
+        leader: &mut (impl AsyncRead + Unpin),
+        client: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        while self.end.is_none() {
+            while self.ready_len > 0 {
+                let bytes = client.write(&self.received[..self.ready_len]).await?;
+                if bytes == 0 {
+                    return Err(io::ErrorKind::WriteZero.into());
+                }
+                self.received.advance(bytes);
+                self.ready_len -= bytes;
+            }
+            client.flush().await?;
+
+            self.received = BytesMut::from(&self.received[..]);
+            self.charge.set(0);
+            self.receive(leader).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Copies requests until the client closes its side. If the future is dropped, `unsent` has the bytes that were read but not
@@ -76,40 +196,9 @@ async fn relay_requests(
         charge.set(0);
         leader.flush().await?;
 
-        if read_charged(client, unsent, &mut charge).await? == 0 {
-            return Ok(());
-        }
-    }
-}
-
-/// Copies responses until the leader closes its side or sends the marker. Returns the bytes that were read after the marker.
-async fn relay_responses(
-    leader: &mut (impl AsyncRead + Unpin),
-    client: &mut (impl AsyncWrite + Unpin),
-    marker: &Marker,
-    timer: &ConnectionTimer,
-) -> io::Result<Option<Vec<u8>>> {
-    let mut received = BytesMut::new();
-    let mut charge = timer.account.charge();
-    loop {
-        if read_charged(leader, &mut received, &mut charge).await? == 0 {
-            return Ok(None);
-        }
-
-        let marker_at = marker.find(&received);
-        let response_len = marker_at.unwrap_or_else(|| received.len() - marker.incomplete_len(&received));
-
-        timer.reading_is_due();
-        client.write_all(&received[..response_len]).await?;
-        client.flush().await?;
-        timer.has_moved(response_len);
-        timer.request_begins();
-
-        received = BytesMut::from(&received[response_len..]);
-        charge.set(0);
-
-        if marker_at.is_some() {
-            return Ok(Some(received[marker.0.len()..].to_vec()));
+        match read_charged(client, unsent, &mut charge).await? {
+            0 => return Ok(()),
+            bytes => timer.has_received(bytes),
         }
     }
 }
@@ -142,7 +231,7 @@ mod tests {
 
     use futures_util::FutureExt as _;
     use kvd_types::Limits;
-    use tokio::time::Instant;
+    use tokio::io::AsyncReadExt as _;
 
     use super::*;
     use crate::net::timeouts::Timeouts;
@@ -158,7 +247,8 @@ mod tests {
         let marker = Marker::random().unwrap();
         let (mut leader, mut from_leader) = tokio::io::duplex(READ_BYTES);
         let (mut client, mut to_client) = tokio::io::duplex(READ_BYTES / 2);
-        let mut relaying = pin!(relay_responses(&mut from_leader, &mut to_client, &marker, &timer));
+        let mut responses = Responses::new(&marker, &timer);
+        let mut relaying = pin!(responses.relay(&mut from_leader, &mut to_client));
 
         leader.write_all(&[b'\n'; READ_BYTES]).await.unwrap();
         assert!(relaying.as_mut().now_or_never().is_none());
@@ -180,7 +270,12 @@ mod tests {
         for split in 0..stream.len() {
             let mut leader = tokio::io::AsyncReadExt::chain(&stream[..split], &stream[split..]);
             let mut relayed = Vec::new();
-            let mut returned = relay_responses(&mut leader, &mut relayed, &marker, &timer).await.unwrap().unwrap();
+            let mut rest = Responses::new(&marker, &timer);
+            rest.relay(&mut leader, &mut relayed).await.unwrap();
+            assert_eq!(rest.end, Some(End::Marker));
+
+            relayed.extend_from_slice(&rest.received[..rest.ready_len]);
+            let mut returned = rest.received[rest.ready_len + marker.0.len()..].to_vec();
             leader.read_to_end(&mut returned).await.unwrap();
 
             assert_eq!(relayed, responses.as_bytes(), "split at {split}");

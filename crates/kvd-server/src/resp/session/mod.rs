@@ -107,6 +107,8 @@ pub(crate) struct Session<'s> {
     pub(crate) needs_slow_path: bool,
     /// Whether a waiting request must reply now, because the client has finished or the server is stopping.
     pub(crate) is_ending: bool,
+    /// Whether a buffered reply may report an unknown outcome. The output must then be reviewed before the next request runs.
+    pub(crate) needs_review: bool,
     /// Whether to close the connection after sending the buffered output.
     pub(crate) should_close: bool,
 }
@@ -172,6 +174,7 @@ impl<'s> Session<'s> {
             written: BTreeSet::new(),
             needs_slow_path: false,
             is_ending: false,
+            needs_review: false,
             should_close: false,
         }
     }
@@ -311,7 +314,13 @@ impl<'s> Session<'s> {
     /// Returns whether the client subscribes, tracks keys, has muted its replies, or is monitored.
     #[inline]
     pub(crate) fn has_unusual_state(&self) -> bool {
-        self.listener.is_some() || self.replies.is_restricted() || self.service.shared.monitors.any()
+        !self.has_plain_replies() || self.service.shared.monitors.any()
+    }
+
+    /// Returns whether the client gets one reply for each request, and nothing else.
+    #[inline]
+    pub(crate) fn has_plain_replies(&self) -> bool {
+        self.listener.is_none() && !self.replies.is_restricted()
     }
 
     /// Changes the read consistency level, after confirming earlier responses under the old level.

@@ -2,6 +2,7 @@
 //! happens.
 
 use kvd_engine::Position;
+use kvd_resp::error::is_unknown_outcome;
 
 use super::Session;
 
@@ -41,6 +42,24 @@ impl Session<'_> {
     pub(crate) fn write_error(&mut self, text: &str) {
         self.begin_response(Position::NONE);
         self.output.error(text);
+        self.needs_review |= is_unknown_outcome(text.as_bytes());
+    }
+
+    /// Counts the errors in the output, which is about to be sent. In a cluster, returns the offset of the first that reports an
+    /// unknown outcome. No further request may run then, because it could overtake that write.
+    #[inline]
+    pub(crate) fn review_errors(&mut self) -> Option<usize> {
+        let mut unknown_outcome_at = None;
+        self.needs_review = false;
+        self.output.take_errors(|offset, message| {
+            if self.replies.muted_from.is_none_or(|muted_from| offset < muted_from) {
+                self.service.worker.recorder.count_resp_error(message);
+            }
+            if is_unknown_outcome(message) && self.server.member().is_some() {
+                unknown_outcome_at.get_or_insert(offset);
+            }
+        });
+        unknown_outcome_at
     }
 
     /// Returns whether `wait_visible` has anything to do.
