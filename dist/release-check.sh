@@ -24,6 +24,7 @@ STAGES=(
     "soak-cluster               make soak ONLY=scenarios-cluster"
     "soak-partitions            make soak ONLY=scenarios-partitions"
     "soak-long                  make soak ONLY=long"
+    "real-size                  make test-real-size FULL=1"
     "memory-standalone-read     make test-memory FULL=1 MODE=standalone BEHAVIOUR=read"
     "memory-standalone-no-read  make test-memory FULL=1 MODE=standalone BEHAVIOUR=no-read"
     "memory-standalone-partial  make test-memory FULL=1 MODE=standalone BEHAVIOUR=partial"

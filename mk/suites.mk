@@ -1,7 +1,8 @@
 # The tests with outside programs. tests/README.md describes them and their options.
 
 .PHONY: pytest test-compat test-clients test-cluster-clients test-libraries test-workers test-sentinel test-examples \
-	test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console test-memory
+	test-monitoring test-chart test-compose test-commands test-switching test-backups test-console bench-console test-memory \
+	test-real-size
 
 # $(call only,PARAMETER,VALUES) selects tests by a parameter. The modes `plain` and `partitioned` have other names in the harness.
 only = $(addprefix --only=$1=,$(patsubst partitioned,partitions,$(patsubst plain,cluster,$2)))
@@ -10,9 +11,9 @@ FAILOVER_OPTIONS = $(call only,mode,$(MODE)) $(addprefix --library=,$(LIBRARY)) 
 short-tests = $(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) -m 'not long'
 long-tests = $(PYTHON) -m pytest --bin-dir=$(RELEASE_BIN) --capture=no
 
-# The default leaves out the memory bound, which a debug build does not keep.
+# The default leaves out the memory bound, which a debug build does not keep, and the work for which it is too slow.
 pytest: $(DEBUG_BUILD) ## Run the Python tests that ARGS selects, as in ARGS=tests/clients/test_failover.py
-	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) $(or $(ARGS),tests -m 'not long' --ignore=tests/memory/test_bound.py)
+	$(PYTHON) -m pytest --bin-dir=$(DEBUG_BIN) $(or $(ARGS),tests -m 'not long' --ignore=tests/memory/test_bound.py --ignore=tests/real_size)
 
 test-compat: $(DEBUG_BUILD) ## Run the programs and open the data of earlier releases
 	$(short-tests) tests/test_compat.py
@@ -48,6 +49,9 @@ test-compose: $(RELEASE_BUILD) ## Run the services of the Compose file under loa
 test-memory: $(RELEASE_BUILD) ## Test the memory bound under large requests and stalled clients: a sample, CASE=NAME, or all cases with FULL=1
 	$(PYTHON) -m pytest --bin-dir=$(RELEASE_BIN) tests/memory $(if $(FULL)$(CASE),,-m 'not long') $(if $(NO_KILL),--no-kill) \
 		$(call only,mode,$(patsubst cluster,leader follower,$(MODE))) $(call only,behaviour,$(BEHAVIOUR)) $(call only,case,$(CASE)) $(ARGS)
+
+test-real-size: $(RELEASE_BUILD) ## Test long pipelines, slow clients and large requests with default clients: a sample, or all with FULL=1
+	$(PYTHON) -m pytest --bin-dir=$(RELEASE_BIN) tests/real_size $(if $(FULL),,-m 'not long') $(call only,mode,$(MODE)) $(ARGS)
 
 # These variables can name builds of your own.
 REDIS_SERVER ?= $(call program,redis-7.4)

@@ -1,0 +1,1 @@
+"""Ordinary work at real size, from real clients with their default settings."""
