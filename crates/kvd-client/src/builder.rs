@@ -11,7 +11,7 @@ use crate::connector::Connector;
 use crate::error::{Cause, ConfigMismatch};
 use crate::members::Members;
 use crate::tls::Files;
-use crate::transport::Transport;
+use crate::transport::{RequestTimeout, Transport};
 use crate::{Client, Error};
 
 /// A builder for a client with custom settings. See [`Client::builder`].
@@ -20,7 +20,7 @@ pub struct Builder {
     /// The server URLs. There is always at least one.
     urls: Vec<String>,
     connect_timeout: Duration,
-    request_timeout: Duration,
+    request_timeout: RequestTimeout,
     token: Option<Secret>,
     files: Files,
     sends_plain: bool,
@@ -58,7 +58,7 @@ impl Builder {
         Builder {
             urls: vec![url.to_owned()],
             connect_timeout: Duration::from_secs(5),
-            request_timeout: Duration::from_secs(60),
+            request_timeout: RequestTimeout::Idle(Duration::from_secs(60)),
             token: None,
             files: Files::default(),
             sends_plain: false,
@@ -123,9 +123,11 @@ impl Builder {
         self
     }
 
-    /// Sets the time limit for a call, from its start to the last byte of the response. The default is 60 s.
+    /// Sets the time limit for a call, from its start to the last byte of the response.
+    ///
+    /// By default, a call fails only after 60 s in which no data is sent or received, so a large value can cross a slow link.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
-        self.request_timeout = timeout;
+        self.request_timeout = RequestTimeout::Total(timeout);
         self
     }
 
@@ -162,5 +164,69 @@ impl Builder {
 
         let connector = Connector::new(&address, self.connect_timeout, &self.files).map_err(unusable)?;
         Ok(Transport::new(address, connector, self.request_timeout, authorization))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(1);
+
+    /// A slow body is transferred in this many steps, which together take twice the timeout.
+    const STEPS: usize = 40;
+    const STEP_PERIOD: Duration = Duration::from_millis(50);
+    const UPLOAD_STEP_BYTES: usize = 1 << 20;
+
+    /// Returns a client of a slow server, which falls silent after `sent_bytes` of its response's body.
+    fn slow_client(request_timeout: RequestTimeout, sent_bytes: usize) -> Client {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(256 << 10).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+
+        tokio::spawn(async move {
+            let mut stream = BufReader::new(listener.accept().await?.0);
+            let mut head = String::new();
+            while stream.read_line(&mut head).await? > 2 {}
+
+            let mut ticks = tokio::time::interval(STEP_PERIOD);
+            if head.starts_with("PUT") {
+                let mut buffer = vec![0; UPLOAD_STEP_BYTES];
+                for _ in 0..STEPS {
+                    ticks.tick().await;
+                    stream.read_exact(&mut buffer).await?;
+                }
+            }
+
+            let head = format!(
+                "HTTP/1.1 200 OK\r\netag: \"e1b2c3d4-1\"\r\nkvd-revision: 1\r\ncontent-length: {STEPS}\r\n\r\n"
+            );
+            stream.write_all(head.as_bytes()).await?;
+            for _ in 0..sent_bytes {
+                ticks.tick().await;
+                stream.write_all(b"x").await?;
+            }
+            stream.read_u8().await
+        });
+        Builder { request_timeout, ..Builder::new(&url) }.build().unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_slow_upload_and_a_slow_response_outlast_the_idle_timeout() {
+        let client = slow_client(RequestTimeout::Idle(TIMEOUT), STEPS);
+        client.set("key", vec![0; STEPS * UPLOAD_STEP_BYTES]).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn silence_or_a_total_timeout_ends_a_slow_response() {
+        for (timeout, sent_bytes) in [(RequestTimeout::Idle(TIMEOUT), 2), (RequestTimeout::Total(TIMEOUT), STEPS)] {
+            let error = slow_client(timeout, sent_bytes).get("key").await.unwrap_err();
+            assert!(matches!(error, Error::Timeout { .. }), "{timeout:?}: {error}");
+        }
     }
 }

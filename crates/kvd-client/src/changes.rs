@@ -13,6 +13,7 @@ use kvd_rest::watch::WatchPosition;
 use kvd_types::Key;
 use sse_stream::SseStream;
 
+use crate::progress::{Progress, TrackedBody};
 use crate::transport::Outgoing;
 use crate::{Client, Error, Reads, answer, verbs};
 
@@ -70,7 +71,8 @@ pub struct Changes {
     client: Client,
     /// The index of the server that sends the stream.
     at: usize,
-    stream: SseStream<Incoming>,
+    stream: SseStream<TrackedBody<Incoming>>,
+    progress: Progress,
 }
 
 impl Client {
@@ -105,7 +107,10 @@ impl Client {
             Err(error) if error.code() == Some("bad-query") => self.open(verbs::changes(Some(&after), false)).await?,
             opened => opened?,
         };
-        Ok(Changes { client: self.clone(), at, stream: SseStream::new(answer.into_body()) })
+
+        let progress = Progress::default();
+        let stream = SseStream::new(progress.track(answer.into_body()));
+        Ok(Changes { client: self.clone(), at, stream, progress })
     }
 }
 
@@ -117,11 +122,11 @@ impl Changes {
     /// Returns [`Error::ConnectionLost`] when the stream ends for any other reason.
     pub async fn next(&mut self) -> Result<Option<(Position, Option<String>)>, Error> {
         let reason = loop {
-            let event = match tokio::time::timeout(SILENCE_MAX, self.stream.next()).await {
-                Ok(Some(Ok(event))) => event,
-                Ok(Some(Err(error))) => break error.to_string(),
-                Ok(None) => break "the server closed the stream".to_owned(),
-                Err(_) => break "the server sent no keep-alive".to_owned(),
+            let event = match self.progress.unless_idle(SILENCE_MAX, self.stream.next()).await {
+                Some(Some(Ok(event))) => event,
+                Some(Some(Err(error))) => break error.to_string(),
+                Some(None) => break "the server closed the stream".to_owned(),
+                None => break "the server sent no keep-alive".to_owned(),
             };
             match (event.event.as_deref(), event.id.as_deref().and_then(Position::parse), event.data) {
                 (Some("commit"), Some(position), Some(data)) => return Ok(Some((position, Some(data)))),

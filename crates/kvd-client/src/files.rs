@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Imports an export file in multiple commits. The client's request timeout does not apply, because a large file
-    /// can take a long time.
+    /// can take a long time. The server aborts the import if `file` pauses for its `limits.body_idle_timeout`.
     ///
     /// # Errors
     /// Returns [`Error::Refused`] if the file is truncated, an item is invalid, or the store is full. The first

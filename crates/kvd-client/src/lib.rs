@@ -121,6 +121,7 @@ mod files;
 mod members;
 mod modify;
 mod probe;
+mod progress;
 mod queue;
 mod redis;
 mod request;

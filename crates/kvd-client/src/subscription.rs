@@ -8,6 +8,7 @@ use hyper::body::Incoming;
 use kvd_rest::redis::{Delivery, Subscription};
 use sse_stream::SseStream;
 
+use crate::progress::{Progress, TrackedBody};
 use crate::retry::{Attempts, Policy};
 use crate::transport::Outgoing;
 use crate::{Client, Error, request};
@@ -20,7 +21,8 @@ pub struct Subscriber {
     client: Client,
     request: Subscription,
     /// The index of the server, and its stream.
-    stream: Option<(usize, SseStream<Incoming>)>,
+    stream: Option<(usize, SseStream<TrackedBody<Incoming>>)>,
+    progress: Progress,
     /// The remaining attempts to reconnect, or `None` before the first connection.
     attempts: Option<Attempts>,
 }
@@ -39,7 +41,7 @@ impl Client {
     fn subscriber<N: AsRef<[u8]>>(&self, names: &[N], is_pattern: bool) -> Subscriber {
         let names = names.iter().map(|name| name.as_ref().to_vec()).collect();
         let request = Subscription { names, is_pattern, is_base64: true };
-        Subscriber { client: self.clone(), request, stream: None, attempts: None }
+        Subscriber { client: self.clone(), request, stream: None, progress: Progress::default(), attempts: None }
     }
 }
 
@@ -58,8 +60,8 @@ impl Subscriber {
                 continue;
             };
 
-            let reason = match tokio::time::timeout(SILENCE_MAX, stream.next()).await {
-                Ok(Some(Ok(event))) => {
+            let reason = match self.progress.unless_idle(SILENCE_MAX, stream.next()).await {
+                Some(Some(Ok(event))) => {
                     self.attempts = Some(Attempts::new(Policy::LOST_STREAM));
                     match Delivery::decode(event.data.as_deref().unwrap_or_default()) {
                         Ok(Some(delivery)) => return Ok(delivery),
@@ -67,9 +69,9 @@ impl Subscriber {
                         Err(error) => return Err(self.client.not_understood(*at, error.to_string())),
                     }
                 }
-                Ok(Some(Err(error))) => error.to_string(),
-                Ok(None) => "the server closed the stream".to_owned(),
-                Err(_) => "the server does not respond".to_owned(),
+                Some(Some(Err(error))) => error.to_string(),
+                Some(None) => "the server closed the stream".to_owned(),
+                None => "the server does not respond".to_owned(),
             };
 
             let lost = self.client.lost(*at, reason);
@@ -88,7 +90,7 @@ impl Subscriber {
         // Subscribing changes nothing, so the request is safe to resend.
         match self.client.open(Outgoing { request: request::bodiless(Method::POST, uri), is_write: false }).await {
             Ok((at, response)) => {
-                self.stream = Some((at, SseStream::new(response.into_body())));
+                self.stream = Some((at, SseStream::new(self.progress.track(response.into_body()))));
                 Ok(())
             }
             Err(error) if error.is_retryable() => self.wait_before_another(error).await,

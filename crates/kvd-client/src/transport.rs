@@ -2,6 +2,7 @@
 //! and responses can be buffered or streamed.
 
 use std::error::Error as StdError;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,11 +20,21 @@ use crate::Error;
 use crate::address::Address;
 use crate::connector::Connector;
 use crate::error::{Cause, ConfigMismatch};
+use crate::progress::{Progress, TrackedBody};
 use crate::tls;
 
 /// The idle time after which the client closes a pooled connection. It is well below the server's 5-minute keep-alive
 /// timeout, so a request rarely picks a closed connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time limit of a call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RequestTimeout {
+    /// Limits the whole call, including its attempts on other servers.
+    Total(Duration),
+    /// Limits the time in which no data is transferred.
+    Idle(Duration),
+}
 
 /// An HTTP request, with a flag that marks writes.
 #[derive(Clone, Debug)]
@@ -59,9 +70,9 @@ pub(crate) type Upload = UnsyncBoxBody<Bytes, Cause>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
-    http: HttpClient<Connector, Either<Full<Bytes>, Upload>>,
+    http: HttpClient<Connector, Either<TrackedBody<Full<Bytes>>, Upload>>,
     address: Address,
-    request_timeout: Duration,
+    request_timeout: RequestTimeout,
     /// The `Authorization` header that is sent with every request.
     authorization: Option<HeaderValue>,
 }
@@ -70,7 +81,7 @@ impl Transport {
     pub(crate) fn new(
         address: Address,
         connector: Connector,
-        request_timeout: Duration,
+        request_timeout: RequestTimeout,
         authorization: Option<HeaderValue>,
     ) -> Self {
         // hyper-util retries a request only if a pooled connection closed before any of the request was written, so a
@@ -87,16 +98,18 @@ impl Transport {
     }
 
     pub(crate) fn request_timeout(&self) -> Duration {
-        self.request_timeout
+        let (RequestTimeout::Total(timeout) | RequestTimeout::Idle(timeout)) = self.request_timeout;
+        timeout
     }
 
-    /// Sends a request and buffers the response. The request timeout is measured from `began`, and a pop's wait extends it.
+    /// Sends a request and buffers the response. A total timeout is measured from `began`. A pop's wait extends any timeout.
     pub(crate) async fn send(&self, outgoing: Outgoing, began: Instant) -> Result<Incoming, Error> {
         let is_write = outgoing.is_write;
-        let timeout = self.request_timeout.saturating_add(outgoing.wait().unwrap_or_default());
-        self.in_time(is_write, began, timeout, async {
-            let answer = self.begin(outgoing, None).await?;
-            self.finish(answer, is_write).await
+        let progress = Progress::default();
+        let timeout = self.request_timeout().saturating_add(outgoing.wait().unwrap_or_default());
+        self.in_time(is_write, began, timeout, &progress, async {
+            let answer = self.begin(outgoing, None, &progress).await?;
+            self.finish(answer, is_write, &progress).await
         })
         .await
     }
@@ -104,8 +117,9 @@ impl Transport {
     /// Sends a request with a streamed body and buffers the response. No timeout applies.
     pub(crate) async fn upload(&self, outgoing: Outgoing, body: Upload) -> Result<Incoming, Error> {
         let is_write = outgoing.is_write;
-        let answer = self.begin(outgoing, Some(body)).await?;
-        self.finish(answer, is_write).await
+        let progress = Progress::default();
+        let answer = self.begin(outgoing, Some(body), &progress).await?;
+        self.finish(answer, is_write, &progress).await
     }
 
     /// Sends a request and returns a successful response with its body unread. An error response is buffered and
@@ -116,12 +130,13 @@ impl Transport {
         began: Instant,
     ) -> Result<Result<Response<body::Incoming>, Incoming>, Error> {
         let is_write = outgoing.is_write;
-        self.in_time(is_write, began, self.request_timeout, async {
-            let answer = self.begin(outgoing, None).await?;
+        let progress = Progress::default();
+        self.in_time(is_write, began, self.request_timeout(), &progress, async {
+            let answer = self.begin(outgoing, None, &progress).await?;
             if answer.status().is_success() {
                 return Ok(Ok(answer));
             }
-            self.finish(answer, is_write).await.map(Err)
+            self.finish(answer, is_write, &progress).await.map(Err)
         })
         .await
     }
@@ -131,23 +146,32 @@ impl Transport {
         is_write: bool,
         began: Instant,
         timeout: Duration,
+        progress: &Progress,
         exchange: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         // Attempts on other servers may have used part of the timeout.
-        match tokio::time::timeout(timeout.saturating_sub(began.elapsed()), exchange).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(Error::Timeout { address: self.address.to_string(), timeout, is_write }),
-        }
+        let remaining = timeout.saturating_sub(began.elapsed());
+        let exchange = pin!(exchange);
+        let outcome = match self.request_timeout {
+            RequestTimeout::Total(_) => tokio::time::timeout(remaining, exchange).await.ok(),
+            RequestTimeout::Idle(_) => progress.unless_idle(timeout, exchange).await,
+        };
+        outcome.unwrap_or_else(|| Err(Error::Timeout { address: self.address.to_string(), timeout, is_write }))
     }
 
-    async fn begin(&self, outgoing: Outgoing, upload: Option<Upload>) -> Result<Response<body::Incoming>, Error> {
+    async fn begin(
+        &self,
+        outgoing: Outgoing,
+        upload: Option<Upload>,
+        progress: &Progress,
+    ) -> Result<Response<body::Incoming>, Error> {
         let Outgoing { mut request, is_write } = outgoing;
         self.address.resolve(&mut request);
         let (mut parts, body) = request.into_parts();
         if let Some(authorization) = &self.authorization {
             parts.headers.insert(AUTHORIZATION, authorization.clone());
         }
-        let body = upload.map_or_else(|| Either::Left(Full::new(body)), Either::Right);
+        let body = upload.map_or_else(|| Either::Left(progress.track(Full::new(body))), Either::Right);
 
         self.http.request(Request::from_parts(parts, body)).await.map_err(|error| {
             let http_error = error.source().and_then(|source| source.downcast_ref::<hyper::Error>());
@@ -170,9 +194,14 @@ impl Transport {
         })
     }
 
-    async fn finish(&self, answer: Response<body::Incoming>, is_write: bool) -> Result<Incoming, Error> {
+    async fn finish(
+        &self,
+        answer: Response<body::Incoming>,
+        is_write: bool,
+        progress: &Progress,
+    ) -> Result<Incoming, Error> {
         let (parts, body) = answer.into_parts();
-        let body = body.collect().await.map_err(|error| self.lost(is_write, error))?.to_bytes();
+        let body = progress.track(body).collect().await.map_err(|error| self.lost(is_write, error))?.to_bytes();
         Ok(Incoming { status: parts.status, headers: parts.headers, body })
     }
 

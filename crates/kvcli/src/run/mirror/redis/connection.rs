@@ -23,6 +23,9 @@ use crate::run::mirror::Stopped;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The number of bytes that must be written within one timeout.
+const WRITE_BYTES: usize = 256 << 10;
+
 /// The codes of the errors that can end without an operator's help.
 const TEMPORARY_ERRORS: [&str; 7] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "OOM", "CLUSTERDOWN"];
 
@@ -59,12 +62,15 @@ impl Outgoing {
 
     pub(super) async fn flush(&mut self) -> Result<(), Stopped> {
         let bytes = std::mem::take(&mut self.buffer);
-        let writing = async {
-            self.stream.write_all(&bytes).await?;
-            self.stream.flush().await
-        };
-        let written = timeout(TIMEOUT, writing).await.map_err(|_| disconnected(self.role, "it accepts no data"))?;
-        written.map_err(|error| disconnected(self.role, error))
+        for piece in bytes.chunks(WRITE_BYTES) {
+            let writing = async {
+                self.stream.write_all(piece).await?;
+                self.stream.flush().await
+            };
+            let written = timeout(TIMEOUT, writing).await.map_err(|_| disconnected(self.role, "it accepts no data"))?;
+            written.map_err(|error| disconnected(self.role, error))?;
+        }
+        Ok(())
     }
 }
 
