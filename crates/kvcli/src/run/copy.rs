@@ -1,5 +1,5 @@
 //! The `copy` and `rename` commands. A string is copied in an interactive transaction, which also works with servers that lack
-//! the routes for copy and rename. A collection is copied by the server.
+//! the routes for copy and rename. A collection or a large string is copied by the server.
 
 use kvd_client::blocking::Client;
 use kvd_client::{Error, Key, Set, Ttl};
@@ -8,6 +8,9 @@ use super::{Connection, modify};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
+
+/// The size from which the server copies a string. On a slow link, transferring it could outlast the transaction's idle timeout.
+const LARGE_BYTES: u64 = 1 << 20;
 
 /// Whether the source key is kept or deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,11 +38,26 @@ pub(super) fn copy(
         result => result,
     };
 
+    let execute_alone = || {
+        let is_large = match connection.head(from) {
+            // The response to a HEAD has no details, so the transaction reports the cause.
+            Err(Error::Refused { .. }) => false,
+            meta => meta?.is_some_and(|meta| meta.size >= LARGE_BYTES),
+        };
+        if is_large {
+            match execute_on_server(connection, from, to, source, force) {
+                Err(error) if error.code() == Some("no-such-route") => {}
+                result => return result,
+            }
+        }
+        or_on_server(connection.client.update(|tx| attempt(tx)))
+    };
+
     let outcome = match connection.tx {
         Some(_) => or_on_server(attempt(connection)).map_err(|error| {
             Failure::from(error).hint("the transaction may contain part of this command: roll it back and start again")
         })?,
-        None => or_on_server(connection.client.update(|tx| attempt(tx))).map_err(|error| {
+        None => execute_alone().map_err(|error| {
             if error.is_conflict() {
                 Failure::from(error)
                     .hint("nothing was changed, because other clients keep modifying these keys; try again")
