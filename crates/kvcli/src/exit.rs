@@ -112,7 +112,7 @@ impl From<Error> for Failure {
             return Failure { exit: Exit::Interrupted, error: None, hint: None };
         }
 
-        let hint = hint(&error).map(str::to_owned);
+        let hint = splitting_hint(&error).or_else(|| hint(&error).map(str::to_owned));
         let failure = match error.problem() {
             Some(problem) if problem.code() == "wrong-type" => {
                 Failure::from_problem(problem, without_rest_advice(problem.detail()))
@@ -149,14 +149,24 @@ fn without_rest_advice(detail: &str) -> &str {
     ["; read ", "; select "].iter().find_map(|advice| detail.split_once(advice)).map_or(detail, |(cause, _)| cause)
 }
 
+/// Returns the server's limit on the items of a batch, if the request has exceeded it.
+pub(crate) fn exceeded_items_max(error: &Error) -> Option<u64> {
+    let limit = error.problem()?.limit()?;
+    (limit.name == Limit::BatchItems.name()).then_some(limit.max)
+}
+
+fn splitting_hint(error: &Error) -> Option<String> {
+    let items_max = exceeded_items_max(error)?;
+    Some(format!(
+        "split the input with `split -l {items_max}`, or with `xargs -0 -n {items_max}` for NUL-terminated keys"
+    ))
+}
+
 fn hint(error: &Error) -> Option<&'static str> {
     let limit = error.problem().and_then(|problem| problem.limit()).map(|limit| &*limit.name);
 
     match error {
         _ if limit == Some(Limit::BatchBytes.name()) => Some("use fewer keys per command"),
-        _ if limit == Some(Limit::BatchItems.name()) => {
-            Some("use fewer keys per command, or use `kvcli import FILE`, which writes in batches")
-        }
         // The error message already says what to do.
         _ if error.is_disagreement() => None,
         // The hint says to restart with the original directory and options, because a server started in another

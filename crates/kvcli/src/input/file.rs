@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 
 use super::dumps::Dump;
 use super::item::{Item, Items, Text, bad, format_by_name, is_comment};
-use super::{Files, KEYS_MAX, csv, detect, key, name, properties, rdb, shell_quote, too_many, tsv};
+use super::{Files, csv, detect, key, name, properties, rdb, shell_quote, tsv};
 use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -35,7 +35,7 @@ pub(crate) struct FileOptions {
     pub(crate) no_header: bool,
 }
 
-/// Reads all pairs of a file. Fails if they exceed the size of one batch.
+/// Reads all pairs of a file.
 pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Result<Vec<Item>, Failure> {
     let file = name(path);
     let bytes = files.read(path)?;
@@ -45,7 +45,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
         if !options.no_header {
             files.notes.extend(header::warning(&file, &bytes, b'\t'));
         }
-        return within_limits(path, FileFormat::Tsv, tsv::items(file, &bytes[..], true).collect());
+        return tsv::items(file, &bytes[..], true).collect();
     }
 
     let is_cbor = match options.format {
@@ -76,7 +76,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
         );
     }
 
-    let items: Result<Vec<Item>, Failure> = match format {
+    match format {
         FileFormat::Json | FileFormat::Ndjson => {
             text::decode_utf8(&text).map_err(|error| bad(&file, error))?;
             match properties::items(&file, &text, files) {
@@ -87,20 +87,7 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
         }
         FileFormat::Env => env(&file, &text, files),
         _ => line_parser(&file, &text, true, options, format, files)?(Box::new(Cursor::new(text))).collect(),
-    };
-    within_limits(path, format, items)
-}
-
-/// Fails if the items exceed the size of one batch.
-fn within_limits(path: &[u8], format: FileFormat, items: Result<Vec<Item>, Failure>) -> Result<Vec<Item>, Failure> {
-    let items = items.and_then(|items| if items.len() > KEYS_MAX { Err(too_many(items.len())) } else { Ok(items) });
-    items.map_err(|failure| match failure.exit {
-        // `import` is not subject to the batch limits.
-        Exit::Limit if format != FileFormat::Json => {
-            failure.hint(format!("use `kvcli import {}`, which writes in batches", shell_quote(path)))
-        }
-        _ => failure,
-    })
+    }
 }
 
 /// Reads the pairs of a `.env` file.
@@ -214,10 +201,6 @@ pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, 
     }
     body.extend_from_slice(b"]}");
 
-    if locations.len() > KEYS_MAX {
-        return Err(too_many(locations.len()));
-    }
-
     let sets = mset(&body, Format::Json).map_err(|problem| {
         // Strip the position from the detail, because it refers to the joined body and not to the file.
         let detail = problem.detail().rsplit_once(" at line ").map_or(problem.detail(), |(detail, _)| detail);
@@ -267,7 +250,14 @@ fn one_value(line: &[u8]) -> Result<(), String> {
 fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(format.content_type()))]);
     let url = Uri::from_static("/v1/mset");
-    let mut request = request::parse(&Method::POST, &url, &headers, &Limits::DEFAULT)?;
+    // Only the server knows its limits.
+    let limits = Limits {
+        batch_items_max: usize::MAX,
+        batch_bytes_max: usize::MAX,
+        value_bytes_max: usize::MAX,
+        ..Limits::DEFAULT
+    };
+    let mut request = request::parse(&Method::POST, &url, &headers, &limits)?;
     let RequestKind::Batch(batch) = request.operation else {
         unreachable!("POST /v1/mset is a batch");
     };

@@ -115,7 +115,7 @@ pub(crate) fn open_import(
                 check_syntax(file, &head)?;
             }
             return Err(bad(file, "expected an export or a file with one pair per line, found a single document")
-                .hint(format!("use `kvcli set --from {}` for a document of up to 10,000 items", shell_quote(path))));
+                .hint(format!("use `kvcli set --from {}` for a document that fits in one batch", shell_quote(path))));
         }
         FileFormat::Ndjson => {
             check_line_ends(&head).map_err(|error| bad(file, error))?;

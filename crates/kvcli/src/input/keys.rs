@@ -7,7 +7,7 @@ use kvd_client::{Key, ListOptions};
 use kvd_types::LIST_ITEMS_MAX;
 use kvd_types::text::lines;
 
-use super::{Files, base64, check_count, key, name};
+use super::{Files, base64, key, name};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Keys, List};
 use crate::syntax;
@@ -27,7 +27,6 @@ pub(crate) fn keys(arguments: &Keys, files: &mut Files) -> Result<Vec<Key<'stati
         return Err(Failure::usage("no key given").hint("pass a key as an argument; for the empty key, use -k ''"));
     }
 
-    check_count(keys.len())?;
     Ok(keys)
 }
 

@@ -31,7 +31,6 @@ use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use kvd_client::Key;
-use kvd_types::Limits;
 use kvd_types::text;
 
 pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
@@ -52,9 +51,6 @@ pub(crate) use words::LineSplitter;
 
 use crate::exit::{Exit, Failure};
 use crate::syntax::SyntaxError;
-
-/// The maximum number of keys in one command, which is the default batch limit.
-const KEYS_MAX: usize = Limits::DEFAULT.batch_items_max;
 
 /// Reads the files named on a command line, and ensures that standard input is read at most once.
 #[derive(Debug, Default)]
@@ -153,20 +149,6 @@ impl Failure {
 
 fn key(bytes: Vec<u8>) -> Result<Key<'static>, Failure> {
     Key::new(bytes).map_err(|error| Failure::from(kvd_client::Error::from(error)))
-}
-
-fn check_count(keys: usize) -> Result<(), Failure> {
-    if keys <= KEYS_MAX {
-        return Ok(());
-    }
-    Err(too_many(keys).hint(format!(
-        "split the input with `split -l {KEYS_MAX}`, or with `xargs -0 -n {KEYS_MAX}` for NUL-terminated keys"
-    )))
-}
-
-fn too_many(keys: usize) -> Failure {
-    let error = anyhow::anyhow!("too many keys for one command: found {keys}, the limit is {KEYS_MAX}");
-    Failure::new(Exit::Limit, error)
 }
 
 /// Decodes standard or URL-safe base64, with or without padding.

@@ -10,7 +10,7 @@ use kvd_types::Ttl;
 
 use super::file::{self, FileOptions};
 use super::item::Item;
-use super::{Files, base64, check_count, key, name, shell_quote};
+use super::{Files, base64, key, name, shell_quote};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags;
@@ -35,9 +35,8 @@ pub(super) fn pairs_of(arguments: &flags::Pairs, files: &mut Files) -> Result<Ve
     complete(arguments, items)
 }
 
-/// Checks the number and uniqueness of the keys, and applies the flags as defaults for each pair.
+/// Checks the uniqueness of the keys, and applies the flags as defaults for each pair.
 fn complete(arguments: &flags::Pairs, items: Vec<Item>) -> Result<Vec<Set<'static>>, Failure> {
-    check_count(items.len())?;
     check_unique(&items)?;
 
     let content_type = arguments.content_type.as_ref().map(|text| ContentType::new(text.as_bytes()));

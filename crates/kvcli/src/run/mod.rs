@@ -128,7 +128,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             match arguments {
                 _ if arguments.dry_run => write::dry_run(output, sets)?,
                 _ if arguments.get => write::set_and_get(&connect()?, output, sets)?,
-                _ => write::set(&connect()?, output, sets)?,
+                _ => write::set(&connect()?, output, sets, arguments.from.as_deref())?,
             }
         }
         Command::Delete(arguments) if arguments.all => write::delete_all(connect, output, arguments.yes)?,

@@ -36,6 +36,7 @@ pub(super) fn set_expiry(
 
     let ttl = ttl_ms.map(|ms| ms.to_string());
     let name: &[u8] = if ttl.is_some() { b"PEXPIRE" } else { b"PERSIST" };
+    let commands_max = client.info()?.limits.batch_items_max as usize;
     let progress = counter(output, "keys");
     let mut listed = 0;
     let mut changed = 0;
@@ -54,7 +55,10 @@ pub(super) fn set_expiry(
         }
 
         let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
-        let replies = client.redis_pipeline(&commands).map_err(|error| partly(error.into()))?;
+        let mut replies = Vec::with_capacity(commands.len());
+        for commands in commands.chunks(commands_max) {
+            replies.extend(client.redis_pipeline(commands).map_err(|error| partly(error.into()))?);
+        }
         if let Some(RedisReply::Error(error)) = replies.iter().find(|reply| matches!(reply, RedisReply::Error(_))) {
             return Err(redis::failure_of(error)
                 .hint("some keys may have been changed; fix the cause, and run the command again"));

@@ -1,6 +1,7 @@
 //! The `set` and `delete` commands.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::path::Path;
 use std::time::SystemTime;
 
 use kvd_client::{Command, Delete, DeletePrefixAnswer, Key, MultiGetAnswer, OpResult, Revision, Set, Txn};
@@ -9,19 +10,26 @@ use kvd_rest::body::{self, Format, Message};
 use super::server::has_partitions;
 use super::{Connect, Connection, count_of_keys, nothing_to_do, pattern_hint, read};
 use crate::escape::escape;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, exceeded_items_max};
+use crate::input::shell_quote;
 use crate::render::{self, Output, View};
 
 /// The time of a deletion comes from the client's clock, and a node has only some partitions.
 const ON_NODES: &str = "each node (import every node's file; --list shows the exact time if the clocks differ)";
 
-pub(super) fn set(client: &Connection, output: &mut Output, mut sets: Vec<Set<'static>>) -> Result<Exit, Failure> {
+/// Sets keys atomically. `file` is their source, if they were read with `--from`.
+pub(super) fn set(
+    client: &Connection,
+    output: &mut Output,
+    mut sets: Vec<Set<'static>>,
+    file: Option<&Path>,
+) -> Result<Exit, Failure> {
     let as_json = output.view.is_json();
     let (count, created) = match sets.len() {
         0 => return nothing_to_do(output),
         1 if !as_json => (1, u64::from(client.set_with(sets.swap_remove(0))?.created)),
         count => {
-            let answer = client.set_many(sets)?;
+            let answer = client.set_many(sets).map_err(|error| batch_failure(error, file))?;
             if as_json {
                 output.json(&answer.encode(Format::Json, false))?;
             }
@@ -33,6 +41,18 @@ pub(super) fn set(client: &Connection, output: &mut Output, mut sets: Vec<Set<'s
         output.note(format_args!("ok: {}, {created} new", count_of_keys(count)))?;
     }
     Ok(Exit::Ok)
+}
+
+/// Suggests an import if `file` has too many items for one batch.
+fn batch_failure(error: kvd_client::Error, file: Option<&Path>) -> Failure {
+    let Some(file) = file.filter(|_| exceeded_items_max(&error).is_some()) else { return error.into() };
+    // An import cannot read the body of an mset request.
+    if file.extension().is_some_and(|extension| extension == "json" || extension == "cbor") {
+        return Failure::from(error).hint("divide the items among several files, or raise limits.batch_items_max");
+    }
+
+    let file = shell_quote(file.as_os_str().as_encoded_bytes());
+    Failure::from(error).hint(format!("use `kvcli import {file}`, which writes in batches"))
 }
 
 /// Sets keys and prints their previous values. The reads and writes run in one transaction.
