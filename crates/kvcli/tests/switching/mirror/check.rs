@@ -85,6 +85,29 @@ fn check_reports_disabled_and_renamed_commands() {
 }
 
 #[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn check_suggests_the_settings_that_large_keys_need() {
+    const ADVICE: &str = r#"set limits.value_bytes_max = "512MiB" and limits.batch_bytes_max = "1GiB""#;
+    let small = Server::start_with(&["--set=limits.value_bytes_max=1MiB", "--set=limits.batch_bytes_max=2MiB"]);
+    let large = Server::start_with(&["--set=limits.value_bytes_max=512MiB", "--set=limits.batch_bytes_max=1GiB"]);
+
+    for flavor in Flavor::ALL {
+        let source = start_source(flavor, "");
+        for (commands, code, is_advised) in [
+            ("SETRANGE string 1000000 x", 0, false),
+            (r#"EVAL "for i = 1, 3000 do redis.call('RPUSH', 'list', string.rep('x', 1000)) end" 0"#, 0, true),
+            ("SELECT 3\nSETBIT bitmap 4294967295 1", 5, true),
+        ] {
+            run_all(source.address(), &format!("FLUSHALL\n{commands}"));
+            let check =
+                |target: &Server, code| mirror(&format!("check {}", stores(&source.url(), &target.url())), code, "");
+            assert_eq!(check(&small, code).contains(ADVICE), is_advised, "{commands}");
+            assert!(!check(&large, 0).contains("bytes_max"), "{commands}");
+        }
+    }
+}
+
+#[test]
 fn options_that_do_not_apply_to_a_source_are_refused() {
     for (line, message) in [
         ("run --accept-loss --from 127.0.0.1:0", "only to a Redis source"),

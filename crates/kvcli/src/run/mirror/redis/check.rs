@@ -6,7 +6,7 @@ use std::iter;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use kvd_client::{Client, InfoAnswer, RedisReply};
+use kvd_client::{Client, InfoAnswer, InfoLimits, RedisReply};
 use kvd_rest::copies::MIRROR_KEY;
 use serde_json::json;
 
@@ -15,7 +15,7 @@ use super::commands::CommandTable;
 use super::compare::digests;
 use super::connection::{Connection, is_refusal};
 use super::info::{Info, part};
-use super::primaries::Primaries;
+use super::primaries::{Primaries, Request};
 use super::store::{Group, Kvd, Scan, Store, strings};
 use super::{fence, hidden_commands, replication};
 use crate::exit::{Exit, Failure};
@@ -61,6 +61,13 @@ const BUILT_IN_MODULES: [&str; 2] = ["lua", "vectorset"];
 /// The backlog below which a restarted mirror or a cut-over of a busy source probably needs a new snapshot.
 const BACKLOG_BYTES_ADVISED: u64 = 64 << 20;
 
+/// Redis's default limits on a string and on a request.
+const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
+const REDIS_REQUEST_BYTES_MAX: u64 = 1 << 30;
+
+/// The time limit of the search for keys that exceed the target's limits.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
+
 #[derive(Default)]
 struct Report {
     /// The source's product and version.
@@ -69,6 +76,9 @@ struct Report {
     data_bytes: u64,
     /// The expected duration of a comparison of all keys, if the pause of a cut-over needs one.
     pause: Option<Duration>,
+    /// The sizes of the largest string and of the largest other key that the search has found.
+    string_bytes: u64,
+    other_key_bytes: u64,
     /// The problems that keep the mirror from starting.
     obstacles: Vec<Failure>,
     /// The problems that applications would have after the cut-over.
@@ -82,8 +92,8 @@ pub(in crate::run::mirror) async fn check(
     target: &Target,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let Report { server, keys, data_bytes, pause, obstacles, problems, notes } =
-        Report::gather(address, target).await?;
+    let Report { server, keys, data_bytes, pause, obstacles, problems, notes, .. } =
+        Report::gather(address, target, true).await?;
     let problems: Vec<String> = obstacles.iter().map(describe).chain(problems).collect();
 
     if output.view.is_json() {
@@ -112,7 +122,7 @@ pub(in crate::run::mirror) async fn check(
 
 /// Prints the report on standard error, and fails only if the mirror cannot work.
 pub(super) async fn require_suitable(address: &Address, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let report = Report::gather(address, target).await?;
+    let report = Report::gather(address, target, false).await?;
     for problem in report.problems {
         output.warn(problem)?;
     }
@@ -132,7 +142,8 @@ fn describe(failure: &Failure) -> String {
 }
 
 impl Report {
-    async fn gather(address: &Address, target: &Target) -> Result<Report, Failure> {
+    /// Examines both stores. `searches_keys` adds the search for large keys, which can take several seconds.
+    async fn gather(address: &Address, target: &Target, searches_keys: bool) -> Result<Report, Failure> {
         let source = Primaries::open(address).await?;
         let commands = CommandTable::load(&mut Connection::open(&source.nodes[0].address).await?).await?;
         let mut infos = Vec::new();
@@ -152,6 +163,11 @@ impl Report {
             report.check_databases(info);
         }
         Box::pin(report.check_source(&source, &commands)).await?;
+        // A size of 0 means that the source does not report it.
+        let is_small = (1..target_info.limits.value_bytes_max / 2).contains(&data_bytes);
+        if searches_keys && !is_small && report.obstacles.is_empty() {
+            Box::pin(report.search_large_keys(Store::Redis(&source), &target_info.limits)).await?;
+        }
         report.add_obstacle(require_no_eviction(target.client()).await)?;
         if read_state(target.client()).await?.is_none() {
             report.add_obstacle(target.require_empty().await)?;
@@ -341,13 +357,55 @@ impl Report {
             .filter(|(name, _)| name.ends_with("_distrib_strings_sizes"));
         let buckets = histograms.flat_map(|(_, buckets)| buckets.split(','));
         let largest_bytes = buckets.filter_map(|bucket| bucket_bytes(bucket.split_once('=')?.0)).max();
-        if let Some(bytes) = largest_bytes.filter(|bytes| *bytes >= limits.value_bytes_max) {
-            let size = render::bytes(bytes);
-            let limit = render::bytes(limits.value_bytes_max);
+        // A bucket that starts at the limit probably has longer strings, unless Redis itself forbids them.
+        let counted_bytes = largest_bytes.map_or(0, |bytes| bytes + u64::from(bytes != REDIS_STRING_BYTES_MAX));
+        let string_bytes = self.string_bytes.max(counted_bytes);
+        if string_bytes > limits.value_bytes_max {
             self.problems.push(format!(
-                "the source has a string of at least {size}, but limits.value_bytes_max is {limit}; raise it"
+                "the source has a string of at least {}, but limits.value_bytes_max is {}; {}",
+                render::bytes(string_bytes),
+                render::bytes(limits.value_bytes_max),
+                size_advice(string_bytes <= REDIS_STRING_BYTES_MAX)
             ));
         }
+
+        if self.other_key_bytes > limits.batch_bytes_max {
+            self.notes.push(format!(
+                "the source has a key of about {}, but limits.batch_bytes_max is {}, so renaming it, copying it or reading \
+                 all of it can fail; {}",
+                render::bytes(self.other_key_bytes),
+                render::bytes(limits.batch_bytes_max),
+                size_advice(self.other_key_bytes <= REDIS_REQUEST_BYTES_MAX)
+            ));
+        }
+    }
+
+    /// Measures the keys that can exceed the target's limits.
+    async fn search_large_keys(&mut self, source: Store<'_>, limits: &InfoLimits) -> Result<(), Stopped> {
+        let mut scan = Scan::start(source, None).await?;
+        let started_at = Instant::now();
+
+        let mut measured = 0;
+        while let Some(names) = scan.next(source).await? {
+            if started_at.elapsed() > SEARCH_TIME_MAX || !source.features().has_memory_usage {
+                self.notes.push(format!(
+                    "the check has measured only {measured} keys; if `redis-cli --bigkeys` finds a string above \
+                     limits.value_bytes_max, {}",
+                    size_advice(limits.value_bytes_max < REDIS_STRING_BYTES_MAX)
+                ));
+                break;
+            }
+            measured += names.len();
+
+            for (name, size) in iter::zip(&names, source.sizes(&names).await?) {
+                let Some(bytes) = size.filter(|bytes| *bytes > limits.value_bytes_max) else { continue };
+                match source.try_run(name.db, &[Request::new("STRLEN", &name.key, &[])]).await?[..] {
+                    [RedisReply::Integer(length)] => self.string_bytes = self.string_bytes.max(length.unsigned_abs()),
+                    _ => self.other_key_bytes = self.other_key_bytes.max(bytes),
+                }
+            }
+        }
+        Ok(())
     }
 
     fn advise_on_settings(&mut self, info: &Info) {
@@ -374,6 +432,15 @@ impl Report {
                 render::bytes(backlog_bytes)
             ));
         }
+    }
+}
+
+/// Returns the advice for a key that exceeds a limit of the target.
+fn size_advice(fits_redis_defaults: bool) -> &'static str {
+    if fits_redis_defaults {
+        "set limits.value_bytes_max = \"512MiB\" and limits.batch_bytes_max = \"1GiB\", which match Redis's sizes"
+    } else {
+        "raise that limit"
     }
 }
 
