@@ -16,6 +16,7 @@ mod pipes;
 mod prefixes;
 mod queues;
 mod readme;
+mod real_size;
 mod redis;
 mod shell;
 mod sizes;

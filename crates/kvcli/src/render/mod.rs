@@ -18,12 +18,13 @@ mod top;
 mod units;
 mod values;
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write};
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{ContentLineStyle, LineStyle, Table, TableStyle};
-use kvd_client::RevisionLog;
+use kvd_client::{Revision, RevisionLog};
 
 pub(crate) use backups::{BackupRow, backup_table};
 use changes::removal_name;
@@ -183,7 +184,16 @@ impl Output {
 
     /// Writes a JSON document as JSON or NDJSON, depending on the output format.
     pub(crate) fn json(&mut self, text: &[u8]) -> Result<(), Failure> {
-        let text = &*json::with_revisions(text, &self.revisions.take())?;
+        self.json_with_revisions(text, &self.revisions.take())
+    }
+
+    /// Like [`Output::json`], but reports these per-partition revisions instead of the logged ones.
+    pub(crate) fn json_with_revisions(
+        &mut self,
+        text: &[u8],
+        revisions: &BTreeMap<u16, Revision>,
+    ) -> Result<(), Failure> {
+        let text = &*json::with_revisions(text, revisions)?;
         match self.view {
             View::Ndjson => json::lines(&mut self.out, text)?,
             _ => document(&mut self.out, text)?,

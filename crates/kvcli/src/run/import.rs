@@ -7,14 +7,14 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget};
-use kvd_client::Error;
 use kvd_files::expand;
 use kvd_rest::body::{Format, Message as _};
 use kvd_rest::import::{END_BYTES, format_of, items_at_end};
 
 use super::export_lines::{KeyLines, Renamed};
 use super::files::{SPINNER, bar_template, styled};
-use super::{Connect, count_of_keys, prefixes};
+use super::upload::ImportError;
+use super::{Connect, count_of_keys, prefixes, upload};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Import, ImportMode};
 use crate::input::{
@@ -196,16 +196,23 @@ pub(super) fn import(
         ImportMode::Replace => kvd_client::ImportMode::Replace,
     };
     let import = kvd_client::Import { mode, skip: arguments.skip, format: file.format };
-    let answer = connection.require_no_tx("an import")?.import(import, file.reader);
+    let client = connection.require_no_tx("an import")?;
+    // A regular file pauses only while the other databases of a snapshot are skipped.
+    let answer = if file.bytes.is_none() || arguments.database.is_some() {
+        upload::import(client, import, file.reader)
+    } else {
+        client.import(import, file.reader).map(|answer| (answer, output.revisions.take())).map_err(ImportError::from)
+    };
     file.progress.finish_and_clear();
-    let answer = answer.map_err(|error| refused(error, name, file.parse_error.take(), file.is_snapshot))?;
+    let (answer, revisions) =
+        answer.map_err(|error| refused(error, name, file.parse_error.take(), file.is_snapshot))?;
 
     let is_empty = answer.items == 0;
     if let Some(missing) = partial.missing() {
         output.warn(missing)?;
     }
     if output.view.is_json() {
-        output.json(&answer.encode(Format::Json, false))?;
+        output.json_with_revisions(&answer.encode(Format::Json, false), &revisions)?;
     } else if output.view.is_human_readable() {
         let kvd_client::ImportAnswer { items, created, replaced, skipped, .. } = answer;
         output.note(format_args!("imported {items}: {created} new, {replaced} replaced, {skipped} skipped"))?;
@@ -300,7 +307,8 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
 
 /// Converts an import error to a failure that names the file and explains how to resume. A local parse error takes
 /// precedence.
-fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: bool) -> Failure {
+fn refused(import_error: ImportError, name: &str, parse_error: Option<Failure>, is_snapshot: bool) -> Failure {
+    let error = &import_error.error;
     let has_parse_error = parse_error.is_some();
     let done = error.problem().and_then(kvd_client::Problem::items_done);
     let is_unknown = error.outcome_is_unknown();
@@ -310,7 +318,7 @@ fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: 
             Failure { error: failure.error.map(|error| anyhow::anyhow!("{error:#}; {state}")), ..failure }
         }
         (Some(failure), None) => failure,
-        (None, _) => Failure::from(error),
+        (None, _) => Failure::from(import_error),
     };
     let failure = if failure.exit == Exit::Usage { failure.at(name) } else { failure };
 

@@ -65,6 +65,7 @@ mod slow;
 mod status;
 mod top;
 mod transact;
+mod upload;
 mod versions;
 mod watch;
 mod watch_command;

@@ -49,6 +49,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/tests/switching/mirror/seeded.rs", "varies the time of each fault"),
     ("crates/kvcli/tests/switching/mirror/faults.rs", "shows that a failover does not proceed"),
     ("crates/kvcli/tests/backups/rewind.rs", "separates writes in time, and polls files that lag behind responses"),
+    ("crates/kvcli/tests/real_size.rs", "pauses a transfer for longer than the server's timeout"),
     ("crates/kvcli/tests/backups/standby.rs", "paces a reader of the standby"),
     ("crates/kvcli/tests/backups/seaweed.rs", "polls a server that does not announce its readiness"),
     ("tools/kvd-testkit/src/redis_server.rs", "polls a server that does not announce its readiness"),

@@ -20,8 +20,8 @@ use crate::exit::{Exit, Failure};
 use crate::flags::RestoreBackup;
 use crate::render::Output;
 use crate::run::access::describe;
-use crate::run::count_of_keys;
 use crate::run::write::confirmed;
+use crate::run::{count_of_keys, upload};
 
 const REOPEN: &str = "to accept writes without a complete restore, run `kvcli access read-write`";
 
@@ -280,9 +280,9 @@ fn load(repository: &Repository, client: &Client, output: &Output, manifest: &Ma
 
     let import = Import { format: Format::Cbor, ..Import::default() };
     let parts = Parts { parts: receiver, current: Cursor::default() };
-    let imported = client.all_databases().import(import, parts);
+    let imported = upload::import(&client.all_databases(), import, parts);
     progress.finish_and_clear();
-    imported.map_err(|error| super::memory_full(&error).unwrap_or_else(|| error.into()))?;
+    imported.map_err(|failed| super::memory_full(&failed.error).unwrap_or_else(|| failed.into()))?;
 
     match client.stats()?.evicted.saturating_sub(evicted_before) {
         0 => Ok(()),

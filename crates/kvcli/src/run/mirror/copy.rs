@@ -106,6 +106,7 @@ impl Copier {
             lines.push(record);
         }
         lines.items -= u64::from(head.more);
+        lines.has_more = head.more;
         Ok(())
     }
 }

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use crate::run::upload::trailer;
+
 const INTERRUPTED: &str =
     "a store has interrupted its export, for example because it has stopped or is short of memory";
 
@@ -114,6 +116,8 @@ pub(super) struct Lines {
     text: Vec<u8>,
     /// The number of items that end in these lines.
     pub(super) items: u64,
+    /// Whether another record of the last collection must follow these lines.
+    pub(super) has_more: bool,
 }
 
 impl Lines {
@@ -128,6 +132,7 @@ impl Lines {
     pub(super) fn push_cbor(&mut self, record: &[u8], ends_item: bool) {
         self.text.extend_from_slice(record);
         self.items += u64::from(ends_item);
+        self.has_more = !ends_item;
     }
 
     pub(super) fn size_bytes(&self) -> usize {
@@ -183,16 +188,6 @@ pub(super) fn ending(format: Format, state: &str, previous: Option<&str>, items:
         Ok(())
     });
     [&records[..], &trailer].concat().into()
-}
-
-/// Returns the last record of an import that has `items` items.
-pub(super) fn trailer(format: Format, items: u64) -> Bytes {
-    match format {
-        Format::Json => format!("{{\"end\":true,\"items\":{items}}}\n").into(),
-        Format::Cbor => {
-            cbor(0, |encoder| encoder.map(2)?.str("end")?.bool(true)?.str("items")?.u64(items).map(drop)).into()
-        }
-    }
 }
 
 /// Returns the CBOR that `encode` writes. `capacity_bytes` is an estimate of its size.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::anyhow;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -12,10 +13,13 @@ use kvd_client::{AccessMode, Client, Condition, Error, Format, Import, ImportAns
 use kvd_rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX};
 use kvd_types::Databases;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::Stopped;
-use super::records::{Lines, Name, ending, header, trailer};
+use super::records::{Lines, Name, ending, header};
 use crate::exit::{Exit, Failure};
+use crate::run::upload::{PAUSE_MAX, trailer};
 
 const CUTOVER_SUFFIX: &str = "-cutover";
 const REASON: &str = "it is the target of a mirror, which `kvcli mirror cutover` ends";
@@ -195,10 +199,20 @@ pub(super) fn databases(client: &Client) -> impl Iterator<Item = (u8, Client)> {
 pub(super) async fn absent(client: &Client, db: u8, keys: Vec<Vec<u8>>) -> Result<Vec<Name>, Error> {
     let client = client.database(db).expect("the database number is valid");
     let mut names = Vec::new();
-    for keys in keys.chunks(500) {
+    let mut checks_max = 500;
+    let mut remaining = &keys[..];
+    while let Some(keys) = remaining.chunks(checks_max).next() {
         let checks = keys.iter().fold(Txn::new(), |txn, key| txn.check(key, Condition::Exists));
-        let failed = client.transaction(&checks.otherwise()).await?.failed_checks;
+        let failed = match client.transaction(&checks.otherwise()).await {
+            // The server can have lower limits than the defaults.
+            Err(error) if error.code() == Some("limit-exceeded") && keys.len() > 1 => {
+                checks_max = keys.len() / 2;
+                continue;
+            }
+            answer => answer?.failed_checks,
+        };
         names.extend(failed.iter().filter_map(|at| keys.get(*at as usize)).map(|key| Name { db, key: key.clone() }));
+        remaining = &remaining[keys.len()..];
     }
     Ok(names)
 }
@@ -342,15 +356,50 @@ impl Claim {
 
     /// Imports `lines`.
     pub(super) async fn write(&mut self, lines: Lines) -> Result<ImportAnswer, Stopped> {
-        self.write_all(Format::Json, stream::iter([Ok(lines)]), |_| {}).await
+        self.import(Format::Json, stream::iter([Ok(lines)]), |_| {}).await
     }
 
-    /// Imports a stream of records in `format`, and reports the bytes to `progress`.
+    /// Imports a stream of records in `format`, and reports the bytes to `progress`. The target aborts an idle request, so a
+    /// pause between two items ends the request, and the next lines start another.
+    pub(super) async fn write_all(
+        &mut self,
+        format: Format,
+        lines: impl Stream<Item = io::Result<Lines>> + Send + 'static,
+        progress: impl Fn(usize) + Clone + Send + 'static,
+    ) -> Result<(), Stopped> {
+        let source = Arc::new(Mutex::new(Box::pin(lines.boxed().peekable())));
+        loop {
+            let until_pause = stream::unfold((Arc::clone(&source), false), move |(source, has_more)| async move {
+                let lines = loop {
+                    match timeout(PAUSE_MAX, source.lock().await.next()).await {
+                        Ok(lines) => break lines?,
+                        Err(_) if !has_more => return None,
+                        // A request cannot end within a collection, and only JSON has a record that the target ignores.
+                        Err(_) if format == Format::Json => {
+                            let mut blank = Lines::default().kept_alive();
+                            blank.has_more = true;
+                            break Ok(blank);
+                        }
+                        Err(_) => {}
+                    }
+                };
+                let has_more = lines.as_ref().is_ok_and(|lines| lines.has_more);
+                Some((lines, (source, has_more)))
+            });
+            self.import(format, until_pause, progress.clone()).await?;
+
+            if source.lock().await.as_mut().peek().await.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Imports `lines` in one request.
     ///
     /// The last item replaces the stored state, unless that has changed. If the target crashes and loses any part of the import,
     /// it also loses that item, and the next [`save`](Claim::save) fails. Partitions may store the item before the others, so the
     /// state must not depend on them.
-    pub(super) async fn write_all(
+    async fn import(
         &mut self,
         format: Format,
         lines: impl Stream<Item = io::Result<Lines>> + Send + 'static,
