@@ -36,9 +36,18 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Collecting this many commits into a batch takes long enough to delay the runtime's other tasks.
 const MANY_COMMITS: u64 = 4_096;
 
-/// How long a batch may take to commit, and a command may wait for a time grant. Followers can respond to heartbeats
+/// How long a small batch may take to commit, and a command may wait for a time grant. Followers can respond to heartbeats
 /// without accepting entries, so only this limit guarantees that every write gets a response.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The number of bytes for which a batch gets another second to commit.
+const COMMIT_BYTES_PER_SECOND: u64 = 4 << 20;
+
+/// Returns the time limit of a batch. It grows with the batch, so that a large value does not depose a healthy leader.
+fn commit_timeout(proposals: &[Proposal]) -> Duration {
+    let bytes: u64 = proposals.iter().map(|proposal| proposal.encoded.size().bytes() as u64).sum();
+    COMMIT_TIMEOUT + Duration::from_secs(bytes / COMMIT_BYTES_PER_SECOND)
+}
 
 struct Proposer {
     applier: Arc<LogApplier>,
@@ -98,12 +107,13 @@ impl Proposer {
                 self.checked = Instant::now();
                 let is_large = engine.last().0.saturating_sub(engine.revision().0) >= MANY_COMMITS;
                 let batch = if is_large { offload(|| self.applier.next_batch()) } else { self.applier.next_batch() };
+                let timeout = commit_timeout(batch.as_deref().unwrap_or_default());
                 let is_decided = match batch {
                     Some(proposals) => self.replicate(proposals).await,
                     None => self.heartbeats.has_quorum(),
                 };
 
-                if !is_decided || self.applier.time.waited() > COMMIT_TIMEOUT {
+                if !is_decided || self.applier.time.waited() > timeout {
                     offload(|| self.applier.step_down());
                 }
                 continue;
@@ -161,6 +171,7 @@ impl Proposer {
     /// Proposes the entries and returns whether all of them committed and took effect.
     async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
         let started = Instant::now();
+        let timeout = commit_timeout(&proposals);
         let load = Arc::clone(&self.load);
         let _in_flight = load.begin();
         // Time grants must not count as use, or a group with expiring keys would never become quiescent.
@@ -194,8 +205,8 @@ impl Proposer {
                     debug!("the outcome of a batch is unknown: {error}");
                     return false;
                 }
-                None if started.elapsed() > COMMIT_TIMEOUT => {
-                    warn!(parent: &self.applier.span, "no quorum has stored an entry within {COMMIT_TIMEOUT:?}");
+                None if started.elapsed() > timeout => {
+                    warn!(parent: &self.applier.span, "no quorum has stored an entry within {timeout:?}");
                     return false;
                 }
                 None if !self.heartbeats.has_quorum() => return false,
