@@ -133,6 +133,7 @@ impl<'s> Evaluator<'s> {
             answers.clear();
             let edited = operation::edit_locked(operand, current, environment, |operands| {
                 for operation in operations.clone().take(count) {
+                    let edits_len = operands.edits_len(0);
                     let answer = operation.run(operands, &store.limits)?;
                     // An operation that leaves no collection needs a commit of its own. A delete would lose the notifications of
                     // the earlier operations, and a later operation would keep the expiry of the deleted key.
@@ -140,7 +141,7 @@ impl<'s> Evaluator<'s> {
                     if is_last && !answers.is_empty() {
                         return Err(Error::Abandoned);
                     }
-                    answers.push(answer);
+                    answers.push((answer, is_last || operands.edits_len(0) != edits_len));
                     if is_last {
                         break;
                     }
@@ -156,10 +157,12 @@ impl<'s> Evaluator<'s> {
             }
         };
 
-        let changed = outcome.is_some();
         let adds_data = operations.take(answers.len()).any(|operation| operation.adds_data);
-        self.tally.sets += if changed { answers.len() } else { 0 };
-        replies.extend(answers.into_iter().map(|answer| Some(Reply::Answered { revision: PENDING, answer, changed })));
+        for (answer, has_edited) in answers {
+            let changed = has_edited && outcome.is_some();
+            self.tally.sets += usize::from(changed);
+            replies.push(Some(Reply::Answered { revision: PENDING, answer, changed }));
+        }
         outcome.map(|outcome| operation::mutation(store, outcome, current, moment, adds_data)).transpose()
     }
 

@@ -237,3 +237,14 @@ fn a_few_keys_get_a_full_segment_that_still_grows_and_shrinks() {
     }
     assert_eq!(client.settled().index_bytes, spread);
 }
+
+#[test]
+fn a_pipeline_counts_only_the_operations_that_change_a_collection() {
+    let mut client = Client::new(Config::default());
+
+    let replies = client.pipeline(&["sadd k 1", "sadd k 1", "srem k 3", "sadd k 2", "sadd k 2"].map(command));
+
+    let changed = replies.iter().map(|reply| matches!(reply, Ok(Reply::Answered { changed: true, .. })));
+    assert_eq!(Vec::from_iter(changed), [true, false, false, true, false]);
+    assert_eq!(client.engine.stats().operations.sets, 2);
+}

@@ -147,6 +147,14 @@ impl<'v> Operands<'v> {
         }
     }
 
+    /// Returns the size of the edits that have been made to a key's collection so far.
+    pub fn edits_len(&self, at: usize) -> usize {
+        match &self.slot(at).change {
+            Change::Edited(draft) | Change::Created(draft) => draft.edits().len(),
+            _ => 0,
+        }
+    }
+
     /// Returns the number of keys, including repeated ones.
     pub fn count(&self) -> usize {
         self.slots.len()
