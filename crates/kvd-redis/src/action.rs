@@ -318,6 +318,14 @@ pub enum TimeoutArgument {
 }
 
 impl BlockingCommand<'_> {
+    /// Prepares the command for the attempts of a client that is already waiting. As in Redis, a key that gets another type ends
+    /// the wait only for the consumer of a group.
+    pub fn mark_waiting(&mut self) {
+        if let (Command::Operation(operation), None) = (&mut self.command, &self.group) {
+            operation.properties.awaited_kind = Some(self.kind);
+        }
+    }
+
     /// Returns the keys that the command waits for.
     pub fn keys(&self) -> Vec<Key<'static>> {
         let mut keys = Vec::new();

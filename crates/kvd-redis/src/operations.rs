@@ -75,6 +75,7 @@ impl CommandSpec {
             is_on_strings: matches!(self.group, Group::String | Group::Bitmap),
             moves_members: self.flags.has(Flags::MOVES),
             has_encoded_arguments: false,
+            awaited_kind: None,
         };
         Ok(Operation { function, keys: keys?, arguments, adds_data: self.flags.add_data(), properties })
     }

@@ -118,6 +118,15 @@ impl<'a> Turn<'a> {
         Turn { store: replica, place: Place::Ticket(ticket) }
     }
 
+    /// Returns whether the client has joined the queues.
+    pub fn is_queued(&self) -> bool {
+        match self.place {
+            Place::Outside => false,
+            Place::Queued(_) => true,
+            Place::Ticket(ticket) => self.tickets().has_place(ticket),
+        }
+    }
+
     /// Returns whether the attempt must take nothing, because the client is new and the members of `keys` belong to clients that
     /// were already waiting.
     pub fn is_behind_others<'k>(&self, keys: impl Iterator<Item = &'k Key<'k>> + Clone, kind: Kind) -> bool {

@@ -41,6 +41,9 @@ pub struct Properties {
     pub moves_members: bool,
     /// Whether an argument can be an encoding of several values. The function then checks their sizes itself.
     pub has_encoded_arguments: bool,
+    /// The type of collection for which the client is already waiting. A key of another type then causes no error while the
+    /// remaining keys have nothing for the client.
+    pub awaited_kind: Option<Kind>,
 }
 
 /// A request to call a function with some keys.
@@ -92,7 +95,10 @@ impl Operation<'_> {
         }
 
         let mut answer = Answer::with_limit(bytes_max.min(limits.batch_bytes_max));
-        (self.function)(&mut Call { keys: operands, arguments: &self.arguments, reply: &mut answer, limits })?;
+        let mut call = Call { keys: operands, arguments: &self.arguments, reply: &mut answer, limits };
+        if let Err(error) = (self.function)(&mut call) {
+            return self.keep_waiting(error, operands, limits);
+        }
 
         if answer.size() > bytes_max {
             return Err(Error::TooLong);
@@ -109,6 +115,17 @@ impl Operation<'_> {
             scratch::admit_reply(answer.size())?;
         }
         Ok(answer)
+    }
+
+    /// Returns `error`, unless the client must keep waiting. See [`Properties::awaited_kind`].
+    #[cold]
+    fn keep_waiting(&self, error: Error, operands: &mut Operands<'_>, limits: &Limits) -> Result<Answer, Error> {
+        let (Error::WrongType, Some(kind)) = (&error, self.properties.awaited_kind) else { return Err(error) };
+
+        operands.reset_to_kind(kind);
+        let mut answer = Answer::with_limit(BRIEF_ANSWER_BYTES_MAX);
+        (self.function)(&mut Call { keys: operands, arguments: &self.arguments, reply: &mut answer, limits })?;
+        if answer.wait().is_some() { Ok(answer) } else { Err(error) }
     }
 
     /// Reserves the memory for storing the arguments, once in a collection and once in its edits.

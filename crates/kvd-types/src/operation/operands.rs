@@ -197,6 +197,14 @@ impl<'v> Operands<'v> {
         self.budget.get() != usize::MAX
     }
 
+    /// Discards all changes, and makes the keys of any type other than `kind` appear missing.
+    pub(super) fn reset_to_kind(&mut self, kind: Kind) {
+        for slot in &mut self.slots {
+            slot.change = Change::None;
+            slot.value.take_if(|value| !matches!(value, ValueRef::Collection(collection) if collection.kind() == kind));
+        }
+    }
+
     fn slot(&self, at: usize) -> &Slot<'v> {
         &self.slots[self.slots[at].first]
     }

@@ -95,6 +95,16 @@ fn check_streams(clients: &mut Clients<'_>, writer: &mut RespConnection) {
             assert!(reply.starts_with("(error) NOGROUP"), "{removal}: {reply}");
         }
     }
+
+    // A value of another type ends only the wait of a consumer.
+    writer.run_line("XGROUP CREATE s g $ MKSTREAM");
+    let [reader, consumer] = clients.block([read, read_group]);
+    expect(writer, "SET s text", &["OK"]);
+    assert!(replies([consumer])[0].starts_with("(error) WRONGTYPE"));
+    assert!(writer.run_line(read).starts_with("(error) WRONGTYPE"));
+    expect(writer, "DEL s; XADD s 3 f last", &["(integer) 1", "\"3-0\""]);
+    assert_eq!(replies([reader]), [r#"[["s", [["3-0", ["f", "last"]]]]]"#]);
+    expect(writer, "DEL s", &["(integer) 1"]);
 }
 
 /// Checks that each group gets every entry, and serves its consumers in the order of their arrival.

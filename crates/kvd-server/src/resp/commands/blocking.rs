@@ -257,12 +257,13 @@ pub(crate) async fn block<'s>(
     session: &mut Session<'s>,
     waiter: Waiter<'s>,
     executor: impl Executor + 's,
-    blocking: BlockingCommand<'_>,
+    mut blocking: BlockingCommand<'_>,
     wait: Wait,
 ) -> Result<Blocked<'s>, RespError> {
     let timeout = Timeout::new(session, &wait);
     reserve_queues(session, &blocking).await?;
 
+    blocking.mark_waiting();
     let mut command = blocking.command.into_owned();
     let Command::Operation(operation) = &mut command else { unreachable!("a blocking command is an operation") };
     for (position, replacement) in wait.replaced_arguments {
@@ -344,9 +345,12 @@ pub(crate) async fn attempt_for_node(session: &mut Session<'_>, request: &Reques
         Plan::Action(Action::Blocking(blocking)) => Ok(blocking),
         _ => Err(format!("ERR expected a blocking command, found '{}'", spec.name).into()),
     });
-    let blocking = planned.inspect_err(|error| session.write_error(error)).ok()?;
+    let mut blocking = planned.inspect_err(|error| session.write_error(error)).ok()?;
 
     let turn = Turn::of_ticket(session.store?, ticket);
+    if turn.is_queued() {
+        blocking.mark_waiting();
+    }
     let attempted = attempt_in_order(session, &turn, &blocking).await;
     let wait = attempted.inspect_err(|error| session.write_error(error)).ok()??;
     give_up(session, Unblock::Timeout);
