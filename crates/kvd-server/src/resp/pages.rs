@@ -15,6 +15,9 @@ use super::cursors::{self, Cursors};
 /// pages would repeat that work too often.
 const INDEXED_SCAN_COUNT: usize = 1_000;
 
+/// The maximum RESP framing overhead of one key or value, in bytes.
+pub(crate) const FRAME_BYTES: usize = 16;
+
 /// The part of a SCAN command that determines its page.
 pub(crate) struct ScanRequest {
     /// The literal prefix of the pattern, in the scanned database.
@@ -30,6 +33,21 @@ impl ScanRequest {
         let prefix = scan.pattern.and_then(|pattern| Key::new(glob::literal_prefix(pattern)).ok());
         let prefix = prefix.map_or(Key::empty(), Key::into_owned).in_database(database);
         ScanRequest { prefix, cursor: scan.cursor, count: scan.count, type_name: scan.type_name.map(<[u8]>::to_vec) }
+    }
+}
+
+/// The result of KEYS. Each page is encoded at once, because a key takes several times more memory in a list.
+#[derive(Default)]
+pub(crate) struct EncodedKeys {
+    count: usize,
+    elements: Output,
+}
+
+impl EncodedKeys {
+    pub(crate) fn write(mut self, output: &mut Output) {
+        let len = self.elements.len();
+        output.array(self.count);
+        output.take_from(&mut self.elements, len);
     }
 }
 
@@ -142,9 +160,9 @@ impl Pages<'_> {
         limits: &Limits,
         pattern: &[u8],
         continues: impl Fn() -> bool,
-    ) -> Result<Vec<Key<'static>>, Error> {
+    ) -> Result<EncodedKeys, Error> {
         // A prefix that is not a valid key cannot match any key.
-        let Ok(prefix) = Key::new(glob::literal_prefix(pattern)) else { return Ok(Vec::new()) };
+        let Ok(prefix) = Key::new(glob::literal_prefix(pattern)) else { return Ok(EncodedKeys::default()) };
         let prefix = prefix.in_database(database);
         let limit = LIST_ITEMS_MAX;
         let values = ListValues::None;
@@ -157,7 +175,7 @@ impl Pages<'_> {
             _ => false,
         };
 
-        let mut keys = Vec::new();
+        let mut keys = EncodedKeys::default();
         let mut bytes = 0;
         let mut cursor = None;
         loop {
@@ -177,11 +195,15 @@ impl Pages<'_> {
 
             let page_keys = items.into_iter().map(|item| item.key).collect();
             let Some(found) = filter_by_pattern(pattern, page_keys, &continues) else { return Ok(keys) };
-            bytes += found.iter().map(|key| key.len()).sum::<usize>();
-            keys.extend(found);
+            let page_bytes: usize = found.iter().map(|key| key.len()).sum();
+            bytes += page_bytes;
             limits.check_reply_bytes(bytes)?;
-            // The list can be copied as it grows, and the keys are copied into the reply.
-            scratch::reserve(bytes + keys.len() * size_of::<Key<'_>>())?;
+            scratch::reserve(page_bytes + found.len() * FRAME_BYTES)?;
+
+            keys.count += found.len();
+            for key in found {
+                keys.elements.element(key.as_bytes());
+            }
             if cursor.is_none() && sorted.after.is_none() || !continues() {
                 return Ok(keys);
             }
@@ -232,17 +254,13 @@ pub(crate) fn filter_by_pattern<'k>(
     Some(matching)
 }
 
-pub(crate) fn write_keys(output: &mut Output, keys: &[Key<'_>]) {
+pub(crate) fn write_scan(output: &mut Output, cursor: u64, keys: &[Key<'_>]) {
+    output.array(2);
+    output.bulk(cursor.to_string().as_bytes());
     output.array(keys.len());
     for key in keys {
         output.element(key.as_bytes());
     }
-}
-
-pub(crate) fn write_scan(output: &mut Output, cursor: u64, keys: &[Key<'_>]) {
-    output.array(2);
-    output.bulk(cursor.to_string().as_bytes());
-    write_keys(output, keys);
 }
 
 #[cfg(test)]

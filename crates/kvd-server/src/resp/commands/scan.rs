@@ -12,7 +12,7 @@ use kvd_types::{Error, Key, scratch};
 
 use crate::resp::access::access_of_action;
 use crate::resp::cursors::Cursors;
-use crate::resp::pages::{Pages, ScanRequest, filter_by_pattern, write_keys, write_scan};
+use crate::resp::pages::{Pages, ScanRequest, filter_by_pattern, write_scan};
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
 
@@ -47,7 +47,7 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
                 Pages::View(engine, &mut worker, engine.view()?)
                     .matching(database, &limits, &pattern, || awaited.is_awaited())
             };
-            Ok(Some(in_background(session, engine, matching, |output, keys| write_keys(output, &keys))))
+            Ok(Some(in_background(session, engine, matching, |output, keys| keys.write(output))))
         }
         Action::Scan(scan) => scan_page(session, store, engine, scan),
         _ => {

@@ -14,13 +14,11 @@ use super::layout;
 use super::parts::{Part, pass, store_of};
 use crate::resp::access::access_of_action;
 use crate::resp::cursors;
+use crate::resp::pages::FRAME_BYTES;
 use crate::resp::session::Session;
 
 /// The maximum number of partitions that are queried concurrently. It bounds the memory used by responses.
 const AT_ONCE: usize = 16;
-
-/// The maximum RESP framing overhead of one key or value, in bytes.
-const FRAME_BYTES: usize = 16;
 
 pub(crate) const UNKNOWN_FORMAT: &str =
     "ERR a partition returned a response format that this version of kvd does not support";

@@ -363,7 +363,7 @@ impl Context {
         match action {
             Action::Keys(pattern) => {
                 let keys = pages.matching(database, &self.shared.server.config.limits, pattern, continues)?;
-                pages::write_keys(output, &keys);
+                keys.write(output);
             }
             Action::Scan(scan) => {
                 let (next, keys) = pages.scan(&pages::ScanRequest::new(scan, database), Cursors::default())?;
