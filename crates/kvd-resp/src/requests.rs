@@ -2,12 +2,15 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kvd_types::Database;
 use kvd_types::LARGE_BYTES;
 
 /// The maximum capacity of the argument list that is retained between reads.
 pub(crate) const KEPT_ARGUMENTS: usize = 4 << 10;
+
+/// The initial capacity for copied arguments. It suffices for a typical transaction.
+const COPIED_BYTES_MIN: usize = 256;
 
 /// The storage of one argument.
 #[derive(Clone, Debug)]
@@ -121,11 +124,20 @@ impl Requests {
 
     /// Appends a request without retaining its read buffer. Short arguments are copied and large arguments are shared.
     pub fn push(&mut self, request: &Request<'_>) {
-        let to_owned = |index| match &request.arguments[index] {
-            Argument::Own(bytes) => Argument::Own(bytes.clone()),
-            Argument::Here(range) => Argument::Own(Bytes::copy_from_slice(&request.input[range.clone()])),
+        let mut input = if self.input.is_empty() {
+            BytesMut::with_capacity(request.short_bytes().max(COPIED_BYTES_MIN))
+        } else {
+            BytesMut::from(std::mem::take(&mut self.input))
         };
-        self.arguments.extend((0..request.len()).map(to_owned));
+
+        self.arguments.extend(request.arguments.iter().map(|argument| match argument {
+            Argument::Own(bytes) => Argument::Own(bytes.clone()),
+            Argument::Here(range) => {
+                input.extend_from_slice(&request.input[range.clone()]);
+                Argument::Here(input.len() - range.len()..input.len())
+            }
+        }));
+        self.input = input.freeze();
         self.ends.push(self.arguments.len());
     }
 }
@@ -187,10 +199,10 @@ impl<'r> Request<'r> {
         self.from(0).map(<[u8]>::len).sum()
     }
 
-    /// Estimates the memory needed to retain the request, including per-argument bookkeeping and allocation overhead.
+    /// Estimates the memory needed to retain the request, including per-argument bookkeeping and spare capacity.
     pub fn kept_bytes(&self) -> usize {
-        const ALLOCATION_BYTES: usize = 16;
-        self.bytes() + self.len() * (size_of::<Argument>() + ALLOCATION_BYTES)
+        const SPARE_BYTES: usize = 16;
+        self.bytes() + self.len() * (size_of::<Argument>() + SPARE_BYTES)
     }
 
     /// Returns the total length of the short arguments in bytes.

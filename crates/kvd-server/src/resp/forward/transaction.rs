@@ -10,7 +10,7 @@ use kvd_resp::answers;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Access, Group, Route, TURN_BYTES_MAX};
-use kvd_types::Key;
+use kvd_types::{Database, Key};
 
 use super::parts::{self, Destination, Part, pass, store_of};
 use super::{layout, messages};
@@ -18,6 +18,15 @@ use crate::resp::access::{access_of, check_inside};
 use crate::resp::commands::server;
 use crate::resp::commands::transaction::{begin_exec, check_room, plan_queued};
 use crate::resp::session::Session;
+
+/// How the node answers a queued command.
+enum Step<'q> {
+    Forwarded,
+    /// A forwarded SELECT, which also applies to the session.
+    Select(Database),
+    /// A command that the node executes itself.
+    Keyless(Box<Result<Plan<'q>, RespError>>),
+}
 
 pub(crate) async fn watch(
     session: &mut Session<'_>,
@@ -57,8 +66,7 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
     let mut route = Access::Checks(&checks).extend_route(Route::AnyPartition, partitions);
     let mut part = Part::new(session, Destination::Several);
     let mut database = session.database;
-    // The plan of each command, and whether it is forwarded.
-    let mut plans = Vec::new();
+    let mut steps = Vec::with_capacity(queue.specs.len());
     for (spec, request) in queue.queued() {
         let plan = plan_queued(spec, &request, &mut database);
         let access = plan.as_ref().map_or(Access::Connection, |plan| access_of(plan, database));
@@ -77,7 +85,11 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
             route = access.extend_route(route, partitions);
             part.batch.push(&request, &access);
         }
-        plans.push((plan, is_forwarded));
+        steps.push(match plan {
+            Ok(Plan::Action(Action::Select(database))) => Step::Select(database),
+            _ if is_forwarded => Step::Forwarded,
+            plan => Step::Keyless(Box::new(plan)),
+        });
     }
 
     part.destination = layout::destination_of(session, route, exec, false)?;
@@ -91,15 +103,15 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
     let counts = parts::publish_all(session, &part.done.messages).await;
     session.output.array(queue.specs.len());
     let mut action_bytes = 0;
-    for ((spec, request), (plan, is_forwarded)) in queue.queued().zip(plans) {
-        if !is_forwarded {
-            answer_keyless(session, plan, &request, &mut action_bytes).await;
+    for ((spec, request), step) in queue.queued().zip(steps) {
+        if let Step::Keyless(plan) = step {
+            answer_keyless(session, *plan, &request, &mut action_bytes).await;
             continue;
         }
 
         let answer = answers::take(&mut rest);
         let has_run = answers::refusal(&answer).is_none();
-        if has_run && let Ok(Plan::Action(Action::Select(database))) = plan {
+        if has_run && let Step::Select(database) = step {
             session.select(database);
         }
         pass(session, counts.correct(spec, &request, answer));
