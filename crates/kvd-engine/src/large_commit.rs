@@ -1,16 +1,23 @@
 //! Handles the temporary memory of a large commit, and the keys that expire during it.
 //!
+//! A client's commit reserves its memory in up to three steps, as the sizes become known: for its locks, for its list of
+//! mutations, and for installing and encoding them.
+//!
 //! A commit normally retries if one of its keys expires before it reaches the sequencer. A commit of a million cache
 //! entries would never finish that way. Unconditional sets and deletes produce the same state whether or not the old
 //! value has expired, so a large commit of only such writes proceeds, and its reply is corrected to the commit time.
 //! Any other large commit is rejected after a few attempts.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use kvd_types::{Command, Condition, Delete, Error, Key, Now, Reply, Set, Ttl, scratch};
+use kvd_types::{Command, Condition, Delete, Effect, Error, Key, Now, RECORD_OVERHEAD_BYTES, Reply, Set, Ttl, scratch};
 
 use crate::command::current::Current;
-use crate::store::Worker;
+use crate::commit::mutation::Mutation;
+use crate::commit::string_delta;
+use crate::index::{Hashed, HomeBucket, SHARED_BYTES};
+use crate::store::{EngineState, Worker};
 
 /// The largest number of keys for which a commit may retry without limit.
 pub(crate) const SMALL_KEYS_MAX: usize = 10_000;
@@ -18,18 +25,124 @@ pub(crate) const SMALL_KEYS_MAX: usize = 10_000;
 /// A commit of up to this many keys reserves no temporary memory, so that small deletes never wait for it.
 const UNRESERVED_KEYS_MAX: usize = 64;
 
-/// The temporary memory of a commit for each key: its hash, lock, current version, mutation, effect and version node.
+/// The memory for each locked key: its hash, its lock, its current version, and its position in four lists.
+const LOCK_BYTES: usize =
+    size_of::<Hashed<'_>>() + size_of::<HomeBucket<'_>>() + size_of::<Current<'_>>() + 4 * size_of::<usize>();
+
+pub(crate) const MUTATION_BYTES: usize = size_of::<(usize, Mutation<'_>)>();
+
+/// The memory for each installed mutation: its position, its version node, and two entries in the list of garbage.
+const INSTALLED_BYTES: usize = 104;
+const _: () = assert!(INSTALLED_BYTES >= MUTATION_BYTES);
+
+/// The size of an effect in the journal, apart from its key and its value.
+const EFFECT_HEAD_BYTES: usize = 24;
+
+/// The memory of all steps for a short key and value.
 const KEY_BYTES: usize = 448;
+
+/// A streamed commit frees its mutations in groups of this size.
+const FREED_MUTATIONS: usize = 1_024;
 
 const TRIES_MAX: u32 = 8;
 
 const KEYS_KEEP_EXPIRING: &str = "keys of this transaction expired during every attempt to commit it, so nothing \
      was changed: use fewer keys, or only unconditional sets and deletes";
 
-/// Reserves the temporary memory for a client's commit of this many keys.
+/// Reserves the memory for locking this many keys, and for a mutation of each.
 #[inline]
 pub(crate) fn reserve(keys: usize) -> Result<(), Error> {
-    scratch::reserve(if keys > UNRESERVED_KEYS_MAX { keys * KEY_BYTES } else { 0 })
+    reserve_locks(keys, MUTATION_BYTES)
+}
+
+/// Reserves the memory for locking this many keys, and `extra_bytes` for each of them.
+#[inline]
+pub(crate) fn reserve_locks(keys: usize, extra_bytes: usize) -> Result<(), Error> {
+    // Reservations do not add up on a thread that serves other clients, so check the total first.
+    check(keys, keys * KEY_BYTES)?;
+    reserve_list(keys, LOCK_BYTES + extra_bytes)
+}
+
+/// Works like [`scratch::check`], for a commit of this many keys.
+#[inline]
+pub(crate) fn check(keys: usize, bytes: usize) -> Result<(), Error> {
+    if keys > UNRESERVED_KEYS_MAX { scratch::check(bytes) } else { Ok(()) }
+}
+
+/// Reserves the memory for a list of `len` items.
+#[inline]
+pub(crate) fn reserve_list(len: usize, item_bytes: usize) -> Result<(), Error> {
+    scratch::reserve(if len > UNRESERVED_KEYS_MAX { len * item_bytes } else { 0 })
+}
+
+/// Reserves the memory for installing and encoding mutations. Each mutation has the position of its key in `keys`.
+#[inline]
+pub(crate) fn reserve_installation(
+    store: &EngineState,
+    keys: &[&Key<'_>],
+    mutations: &[(usize, Mutation<'_>)],
+) -> Result<(), Error> {
+    if mutations.len() <= UNRESERVED_KEYS_MAX {
+        return Ok(());
+    }
+    scratch::reserve(installation_bytes(store, keys, mutations))
+}
+
+fn installation_bytes(store: &EngineState, keys: &[&Key<'_>], mutations: &[(usize, Mutation<'_>)]) -> usize {
+    let is_queued = store.sequencer.queues();
+    let is_streamed = is_streamed(store, mutations, is_queued);
+    let has_whole_strings = is_queued && has_whole_strings(store, mutations);
+    let encodings = usize::from(is_queued) + usize::from(has_whole_strings);
+    let copied = |len: usize| if len < SHARED_BYTES { len } else { 0 };
+
+    let mut bytes = 0;
+    for (at, mutation) in mutations {
+        let key_len = keys[*at].len();
+        let empty_record_bytes = key_len + RECORD_OVERHEAD_BYTES as usize;
+        let (record_bytes, encoded_bytes) = match mutation {
+            // The record takes the place of the mutation's own copy of the value.
+            Mutation::Put { value: Cow::Owned(value), .. } if is_streamed && value.is_unique() => {
+                (key_len, copied(value.len()))
+            }
+            Mutation::Put { value, .. } => (empty_record_bytes + copied(value.len()), copied(value.len())),
+            Mutation::Patch(patch) => (empty_record_bytes, copied(patch.edits.len())),
+            Mutation::Delta(delta) => {
+                bytes += if has_whole_strings { copied(delta.value.len()) } else { 0 };
+                (empty_record_bytes, delta.edits.len())
+            }
+            Mutation::Delete(_) => (0, 0),
+        };
+        bytes += INSTALLED_BYTES + record_bytes + encodings * (EFFECT_HEAD_BYTES + key_len + encoded_bytes);
+    }
+
+    if is_streamed {
+        bytes - mutations.len() * MUTATION_BYTES
+    } else {
+        bytes + mutations.len() * encodings * size_of::<Effect<'_>>()
+    }
+}
+
+/// Returns whether a commit encodes and frees each mutation as it installs it, instead of building a list of effects.
+#[inline]
+pub(crate) fn is_streamed(store: &EngineState, mutations: &[(usize, Mutation<'_>)], is_queued: bool) -> bool {
+    mutations.len() > FREED_MUTATIONS && !(is_queued && has_whole_strings(store, mutations))
+}
+
+/// Returns whether watches need a second encoding of the commit, with whole strings in place of its deltas.
+fn has_whole_strings(store: &EngineState, mutations: &[(usize, Mutation<'_>)]) -> bool {
+    !string_delta::has_feed_on_disk(store)
+        && mutations.iter().any(|(_, mutation)| matches!(mutation, Mutation::Delta(_)))
+}
+
+/// Yields the mutations in order, and shrinks their list meanwhile.
+pub(crate) fn drain(mut mutations: Vec<(usize, Mutation<'_>)>) -> impl Iterator<Item = (usize, Mutation<'_>)> {
+    mutations.reverse();
+    std::iter::from_fn(move || {
+        if mutations.len().is_multiple_of(FREED_MUTATIONS) {
+            mutations.shrink_to_fit();
+        }
+        mutations.pop()
+    })
 }
 
 /// Rejects a large commit that has been retried too often.

@@ -3,6 +3,8 @@
 
 mod decode;
 
+use std::borrow::Borrow;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvd_types::{ContentType, Effect, Key, Reason, Revision};
 
@@ -101,10 +103,10 @@ impl Encoded {
     }
 
     /// Encodes a commit into the reusable buffer `buffer`, to avoid an allocation per commit. Fails at 2 GiB or more.
-    pub fn within<'a, 'k: 'a>(
+    pub fn within<'k>(
         buffer: &mut EncodeBuffer,
         time_ms: Option<u64>,
-        effects: impl IntoIterator<Item = &'a Effect<'k>>,
+        effects: impl IntoIterator<Item = impl Borrow<Effect<'k>>>,
     ) -> Result<Encoded, TooLarge> {
         let EncodeBuffer(memory) = buffer;
         if memory.capacity() == 0 {
@@ -118,10 +120,10 @@ impl Encoded {
     }
 
     /// Encodes a commit into `bytes`, and also returns the unused rest of the buffer.
-    fn in_memory<'a, 'k: 'a>(
+    fn in_memory<'k>(
         mut bytes: BytesMut,
         time_ms: Option<u64>,
-        effects: impl IntoIterator<Item = &'a Effect<'k>>,
+        effects: impl IntoIterator<Item = impl Borrow<Effect<'k>>>,
     ) -> (Result<Encoded, TooLarge>, BytesMut) {
         let mut shared = Vec::new();
         let mut shared_len = 0;
@@ -133,6 +135,7 @@ impl Encoded {
             count += 1;
         }
         for effect in effects {
+            let effect = effect.borrow();
             features |= Features::of_effect(effect);
             if let Some(value) = encode_effect(&mut bytes, effect) {
                 shared_len += value.len();

@@ -1,6 +1,7 @@
 //! The content type stored with a value. Values themselves are `bytes::Bytes`, so they can be sent without copying.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -12,7 +13,10 @@ pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 /// It consists of 1 to [`CONTENT_TYPE_BYTES_MAX`] printable ASCII characters with no leading or trailing space, so it
 /// fits in an HTTP header without quoting.
 #[derive(Clone, PartialEq, Eq)]
-pub struct ContentType(Bytes);
+pub struct ContentType(
+    // Most values have no content type, so a pointer keeps every command, entry and mutation small.
+    Arc<Bytes>,
+);
 
 /// The error returned for a content type that cannot be sent in an HTTP header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +41,7 @@ impl ContentType {
         if text.is_empty() || text.len() > CONTENT_TYPE_BYTES_MAX || !sendable || !trimmed {
             return Err(InvalidContentType);
         }
-        Ok(ContentType(Bytes::copy_from_slice(text)))
+        Ok(ContentType(Arc::new(Bytes::copy_from_slice(text))))
     }
 
     /// Returns the content type as text.

@@ -1,8 +1,6 @@
 //! Decides the outcome of sets and deletes from the current state of their keys. Shared by individual commands
 //! (`single` and `write`) and transactions (`overlay`).
 
-use std::collections::BTreeSet;
-
 use kvd_types::{Delete, Epoch, Error, Key, Set};
 use rapidhash::v3::rapidhash_v3;
 
@@ -33,7 +31,9 @@ impl<'c, 'k> Sets<'c, 'k> {
             return Err(Error::EmptyBatch);
         }
         let keys: Vec<&Key<'k>> = sets.iter().map(|set| &set.key).collect();
-        reject_duplicates(&keys)?;
+        if let Some((second, first)) = duplicates(&keys).into_iter().min() {
+            return Err(Error::DuplicateKey { first, second });
+        }
         Ok(Sets { sets, keys })
     }
 
@@ -63,8 +63,10 @@ impl<'c, 'k> Deletes<'c, 'k> {
         }
 
         let keys: Vec<&Key<'k>> = deletes.iter().map(|delete| &delete.key).collect();
-        let mut seen = BTreeSet::new();
-        let is_repeated = keys.iter().map(|key| !seen.insert(*key)).collect();
+        let mut is_repeated = vec![false; keys.len()];
+        for (second, _) in duplicates(&keys) {
+            is_repeated[second] = true;
+        }
         Ok(Deletes { deletes, keys, is_repeated, require_all })
     }
 
@@ -76,34 +78,40 @@ impl<'c, 'k> Deletes<'c, 'k> {
         epoch: Epoch,
     ) -> Result<Vec<usize>, Error> {
         condition::check_all(self.deletes.iter().map(|delete| &delete.condition), before.clone(), epoch)?;
+        self.existing(before.map(|before| before.is_some()))
+    }
 
+    /// Works like [`Deletes::found`] for items whose conditions hold. `exists` says whether each item's key has a value.
+    pub(crate) fn existing(&self, exists: impl Iterator<Item = bool>) -> Result<Vec<usize>, Error> {
         let mut found = Vec::with_capacity(self.keys.len());
         let mut missing = Vec::new();
-        for (at, (before, is_repeated)) in before.zip(&self.is_repeated).enumerate() {
-            let positions = if before.is_some() && !is_repeated { &mut found } else { &mut missing };
-            positions.push(at);
+        for (at, (exists, is_repeated)) in exists.zip(&self.is_repeated).enumerate() {
+            if exists && !is_repeated {
+                found.push(at);
+            } else if self.require_all {
+                missing.push(at);
+            }
         }
 
-        if self.require_all && !missing.is_empty() {
+        if !missing.is_empty() {
             return Err(Error::Missing { missing, total: self.keys.len() });
         }
         Ok(found)
     }
 }
 
-/// Returns [`Error::DuplicateKey`] for the first pair of items with the same key.
-fn reject_duplicates(keys: &[&Key<'_>]) -> Result<(), Error> {
+/// Returns the position of each repeated key, with the position of its previous occurrence.
+fn duplicates(keys: &[&Key<'_>]) -> Vec<(usize, usize)> {
     // Sorting hashes is several times faster than sorting keys. A hash collision only falls through to the exact check
     // below.
     let mut hashes: Vec<u64> = keys.iter().map(|key| rapidhash_v3(key.as_bytes())).collect();
     hashes.sort_unstable();
     if hashes.windows(2).all(|pair| pair[0] != pair[1]) {
-        return Ok(());
+        return Vec::new();
     }
 
     let mut order: Vec<usize> = (0..keys.len()).collect();
     order.sort_unstable_by_key(|item| (keys[*item], *item));
     let is_duplicate = |pair: &&[usize]| keys[pair[0]] == keys[pair[1]];
-    let lowest = order.windows(2).filter(is_duplicate).map(|pair| (pair[1], pair[0])).min();
-    lowest.map_or(Ok(()), |(second, first)| Err(Error::DuplicateKey { first, second }))
+    order.windows(2).filter(is_duplicate).map(|pair| (pair[1], pair[0])).collect()
 }

@@ -19,6 +19,9 @@ use crate::store::{EngineState, Worker};
 /// The longest operand for whose length journal space is reserved in advance.
 const ESTIMATED_BYTES_MAX: usize = 64 << 10;
 
+/// An upper estimate of the memory that a running operation has for each key, including the key's mutation.
+const OPERAND_BYTES: usize = 256;
+
 /// Executes an operation that only reads or has several keys.
 pub(crate) fn execute(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
     match (&operation.keys[..], operation.writes()) {
@@ -64,7 +67,7 @@ fn read_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>
 
 /// Runs an operation with all its keys locked, and commits what it changes.
 fn write_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
-    large_commit::reserve(operation.keys.len())?;
+    large_commit::reserve_locks(operation.keys.len(), OPERAND_BYTES)?;
     let keys: Vec<&Key<'_>> = operation.keys.iter().map(|operand| &operand.key).collect();
     let demand = estimate(store, worker, operation);
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
@@ -86,6 +89,7 @@ fn write_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_
             mutations.push((at, mutation));
         }
         protocol::check_capacity(granted, needed)?;
+        large_commit::reserve_installation(store, &keys, &mutations)?;
 
         for (_, current) in operation.keys.iter().zip(current).filter(|(operand, _)| !operand.is_written) {
             tally.get(current.alive.is_some());

@@ -18,7 +18,9 @@ pub(crate) fn multi_set(store: &EngineState, worker: &mut Worker, sets: &[Set<'_
     let committed = admit::many(store, worker, &batch.keys, demand, |current, moment, _| {
         replaced = batch.replaced(current.iter().map(|current| current.alive), store.epoch)?;
         let mutation = |(set, current): (_, &Current<'_>)| Mutation::set(set, current.alive, moment);
-        Ok(sets.iter().zip(current).map(mutation).enumerate().collect())
+        let mutations: Vec<_> = sets.iter().zip(current).map(mutation).enumerate().collect();
+        large_commit::reserve_installation(store, &batch.keys, &mutations)?;
+        Ok(mutations)
     })?;
 
     worker.counters.sets(sets.len());
@@ -31,13 +33,16 @@ pub(crate) fn multi_delete(
     deletes: &[Delete<'_>],
     require_all: bool,
 ) -> Result<Reply, Error> {
-    large_commit::reserve(deletes.len())?;
+    large_commit::reserve_locks(deletes.len(), 0)?;
     let batch = Deletes::new(deletes, require_all)?;
     let demand = batch.keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
 
     let committed = admit::many(store, worker, &batch.keys, demand, |current, _, _| {
         let found = batch.found(current.iter().map(|current| current.alive), store.epoch)?;
-        Ok(found.into_iter().map(|at| (at, Mutation::Delete(Reason::Asked))).collect())
+        large_commit::reserve_list(found.len(), large_commit::MUTATION_BYTES)?;
+        let mutations: Vec<_> = found.into_iter().map(|at| (at, Mutation::Delete(Reason::Asked))).collect();
+        large_commit::reserve_installation(store, &batch.keys, &mutations)?;
+        Ok(mutations)
     })?;
 
     let deleted = committed.changed;

@@ -232,7 +232,7 @@ pub(crate) struct CapacityDemand {
     /// An upper bound on the size in the journal.
     pub(crate) journal: BatchSize,
     pub(crate) purpose: Purpose,
-    /// An upper bound on the number of values written.
+    /// An upper bound on the number of values written, for which the index grows in advance. A new expiry does not count.
     pub(crate) puts: usize,
 }
 
@@ -280,7 +280,8 @@ impl CapacityDemand {
             }
             _ => len,
         };
-        CapacityDemand { journal: self.put_at_most(&modify.key, len.min(journal_len)).journal, ..whole }
+        let puts = if matches!(modify.rule, Rule::Expire { .. }) { self.puts } else { whole.puts };
+        CapacityDemand { journal: self.put_at_most(&modify.key, len.min(journal_len)).journal, puts, ..whole }
     }
 
     /// Subtracts the size of a value that is already in memory from the memory demand.

@@ -35,7 +35,7 @@ use crate::commit::position::Position;
 pub(crate) use crate::commit::preconditions::{CommitAbort, Committed};
 use crate::commit::preconditions::{CommitPreconditions, Roots};
 use crate::durability::space::Space;
-use crate::index::{Commit, Hashed, HomeBucket, Target};
+use crate::index::{Commit, Hashed, HomeBucket};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
 use crate::stats::Delta;
@@ -234,35 +234,56 @@ fn try_many<'c>(
     for (at, _) in mutations.iter().filter(|(at, _)| new_keys[bucket_of[*at]] > 0) {
         current[*at] = find(*at);
     }
+    drop(new_keys);
 
     // Install a version node for each key. Readers ignore the nodes until `commit` has a revision.
     let commit = Commit::new();
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let mut delta = Delta::default();
-    let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
     let mut whole_strings = Vec::new();
-    let mut targets: Vec<(Target<'_>, Option<Expiry>, usize)> = Vec::with_capacity(mutations.len());
-    for (at, mutation) in mutations {
+    let mut changed: Vec<(usize, Option<Expiry>)> = Vec::with_capacity(mutations.len());
+    let mut install = |(at, mutation): (usize, Mutation<'c>)| {
         let change = mutation.change(keys[at].as_bytes(), time_ms);
         let expiry = mutation.sweep_time(now);
         preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
         current[at].record_access(&change, hashed[at], &mut worker.access_log);
-        if is_queued && !faulty_steps::is_forgotten(&mutation) {
-            whole_strings.extend(mutation.keep_for_watches(store, keys[at], now, 0));
-            effects.push(mutation.effect(keys[at], now));
-        }
         current[at].count(&change, delta.of(keys[at].database()));
 
         // Fill each slot before searching for the next, so that two new keys in one bucket cannot get the same slot.
         let bucket = &buckets[bucket_of[at]];
         failpoint!(SlotsReservedPerKey, bucket.reserve(usize::from(current[at].target.is_none()), &guard));
-        let target = current[at].target.take().unwrap_or_else(|| bucket.vacant(index_of(at), hashed[at], &guard));
+        let target = current[at].target.get_or_insert_with(|| bucket.vacant(index_of(at), hashed[at], &guard));
         target.install(change, Some(commit));
-        targets.push((target, expiry, at));
+        changed.push((at, expiry));
+
+        if !is_queued || faulty_steps::is_forgotten(&mutation) {
+            return None;
+        }
+        whole_strings.extend(mutation.keep_for_watches(store, keys[at], now, 0));
+        Some(mutation.effect(keys[at], now))
+    };
+    if large_commit::is_streamed(store, &mutations, is_queued) {
+        // Pruning retires a version node and a record for each key.
+        worker.trash.reserve(2 * mutations.len() + 1);
+        let mut effects = large_commit::drain(mutations).filter_map(install);
+        if is_queued {
+            space.encode_each(&mut worker.lane, &mut worker.encode_buffer, time_ms, &mut effects, &worker.mark);
+        } else {
+            effects.for_each(drop);
+        }
+    } else {
+        let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
+        for mutation in mutations {
+            if let Some(effect) = install(mutation) {
+                effects.push(effect);
+            }
+        }
+        if is_queued {
+            space.encode(&mut worker.lane, &mut worker.encode_buffer, time_ms, &effects, &whole_strings, &worker.mark);
+        }
     }
-    if is_queued {
-        space.encode(&mut worker.lane, &mut worker.encode_buffer, time_ms, &effects, &whole_strings, &worker.mark);
-    }
+    drop(bucket_of);
+    let target_of = |at: usize| current[at].target.as_ref().expect("a changed key has a slot");
 
     let checked = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
     preconditions.earliest_expiry = checked.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
@@ -270,17 +291,17 @@ fn try_many<'c>(
     if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
         drop(seq);
         worker.lane.discard();
-        failpoint!(UndoForgetsSlot, targets.remove(0));
-        for (target, _, at) in &targets {
-            target.undo(hashed[*at], &guard, &mut worker.trash);
+        failpoint!(UndoForgetsSlot, changed.remove(0));
+        for (at, _) in &changed {
+            target_of(*at).undo(hashed[*at], &guard, &mut worker.trash);
         }
         worker.trash.retire(commit.as_garbage());
         return Err(abort);
     }
 
     if failpoint!(CommitKeyByKey) {
-        for (target, ..) in &targets {
-            seq.commit(&Delta::default(), None, |revision| target.set_revision(revision, &guard));
+        for (at, _) in &changed {
+            seq.commit(&Delta::default(), None, |revision| target_of(*at).set_revision(revision, &guard));
             drop(seq);
             seq = store.sequencer.enter();
         }
@@ -292,7 +313,8 @@ fn try_many<'c>(
         *expired = large_commit::expired_by(committed_at, keys, &current);
     }
 
-    for (target, expiry, at) in &targets {
+    for (at, expiry) in &changed {
+        let target = target_of(*at);
         let index = index_of(*at);
         target.set_revision(revision, &guard);
         prune_targets(store, index.database, worker.number, [target], &worker.points, &guard, &mut worker.trash);
@@ -301,7 +323,7 @@ fn try_many<'c>(
 
     drop(buckets);
     worker.trash.retire(commit.as_garbage());
-    Ok(Committed { revision, changed: targets.len() })
+    Ok(Committed { revision, changed: changed.len() })
 }
 
 /// Locks the home buckets of all keys, in database order. The third result maps each key to the index of its bucket.

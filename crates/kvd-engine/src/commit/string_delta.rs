@@ -107,7 +107,7 @@ pub(crate) fn edits(store: &EngineState, old: &[u8], new: &[u8], changed: Option
     edits.map(Bytes::from)
 }
 
-fn has_feed_on_disk(store: &EngineState) -> bool {
+pub(crate) fn has_feed_on_disk(store: &EngineState) -> bool {
     store.durable.get().is_some_and(|journal| !journal.is_member())
 }
 

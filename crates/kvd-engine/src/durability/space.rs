@@ -97,6 +97,25 @@ impl Space {
             }
         }
     }
+
+    /// Works like [`Space::encode`] without whole strings, but frees each effect of a batch before it takes the next.
+    pub(crate) fn encode_each(
+        &mut self,
+        lane: &mut LaneWriter,
+        buffer: &mut EncodeBuffer,
+        time_ms: Option<u64>,
+        effects: &mut dyn Iterator<Item = Effect<'_>>,
+        mark: &Option<Mark>,
+    ) {
+        match self {
+            Space::InLane => lane.staging.push(time_ms, &Vec::from_iter(effects)),
+            Space::InBatch(reservation) => {
+                let encoded =
+                    Encoded::within(buffer, time_ms, effects).expect("oversized commits are rejected earlier");
+                lane.batches.push(Batch::new(encoded, reservation.take()).marked(mark));
+            }
+        }
+    }
 }
 
 /// Encodes a commit with `whole_strings` in place of its deltas. Returns `None` if they exceed the size of a batch. Watches then

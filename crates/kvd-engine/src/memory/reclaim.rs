@@ -408,6 +408,11 @@ impl Trash {
         self.garbage.push(garbage);
     }
 
+    /// Prepares for `count` more objects, so that the list is not copied as it grows.
+    pub(crate) fn reserve(&mut self, count: usize) {
+        self.garbage.reserve(count);
+    }
+
     /// Notes that a retired object keeps collection nodes allocated, so that it is freed sooner.
     pub(crate) fn note_nodes(&mut self, bytes: u64) {
         self.bytes += bytes;

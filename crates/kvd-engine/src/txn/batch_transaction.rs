@@ -5,14 +5,16 @@
 //! nothing makes no commit, but the locks still guarantee that it read the newest state.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::slice;
 
+use hashbrown::HashTable;
 use kvd_failpoints::failpoint;
 use kvd_types::{
     Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction, Transfer,
     scratch,
 };
+use siphasher::sip::SipHasher13;
 
 use crate::SHARED_BYTES;
 use crate::command::allowance::Allowance;
@@ -26,10 +28,16 @@ use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{EngineState, Worker};
 use crate::txn::overlay::{self, Overlay, PENDING};
-use crate::txn::write::Write;
+use crate::txn::write::{Origin, Write};
 
 /// The number of keys that are found by linear search. Most transactions have one or two keys, and need no map.
 const FEW_KEYS: usize = 4;
+
+/// The initial capacity of the map of keys. Growing the map hashes all its keys again.
+const MAPPED_KEYS_MIN: usize = 112;
+
+// The list of mutations reuses the allocation of the pending writes, so one reservation covers both.
+const _: () = assert!(size_of::<Option<Write>>() <= large_commit::MUTATION_BYTES);
 
 struct Outcome {
     failed_checks: Vec<ItemFailure>,
@@ -57,8 +65,8 @@ pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: 
 
 fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
     let Transaction { checks, commands, .. } = transaction;
-    let named = Named::by(transaction)?;
-    large_commit::reserve(named.keys.len() + commands.len() / 2)?;
+    let named = Named::by(transaction, &store.keyed_hasher)?;
+    large_commit::reserve(named.keys.len())?;
     let unlocked_failures = failpoint!(ChecksBeforeLock).then(|| {
         let current: Vec<_> = checks.iter().map(|check| read::read_unlocked(store, worker, &check.key)).collect();
         condition::failures(
@@ -74,15 +82,23 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
     let mut decide = |current: &[Current<'_>], moment: Moment, demand: &CapacityDemand| -> Result<_, CommitAbort> {
         let failed_checks = unlocked_failures.clone().unwrap_or_else(|| named.failures(checks, current, store));
         let writes = vec![None; current.len()];
-        let mut keys =
-            Locked { named: &named, current, moment, writes, tally: Tally::default(), allowance: &mut allowance };
+        let mut keys = Locked {
+            named: &named,
+            current,
+            moment,
+            writes,
+            copied_bytes: 0,
+            tally: Tally::default(),
+            allowance: &mut allowance,
+        };
         let replies = execute_branch(&mut keys, store, transaction, &failed_checks)?;
 
-        let mutations = keys.mutations(store);
+        let mutations = keys.take_mutations(store);
         let needed = mutations.iter().fold(CapacityDemand::NONE, |needed, (at, mutation)| {
             needed.mutation(named.keys[*at], mutation, current[*at].freed_version(store))
         });
         protocol::check_capacity(demand, needed)?;
+        large_commit::reserve_installation(store, &named.keys, &mutations)?;
 
         outcome = Some(Outcome { failed_checks, replies, tally: keys.tally });
         Ok(mutations)
@@ -142,6 +158,7 @@ pub(crate) fn execute_branch(
         None => return Err(Error::PreconditionFailed { failures: failed_checks.to_vec(), total: checks.len() }),
     };
 
+    large_commit::reserve_list(commands.len(), size_of::<Result<Reply, Error>>())?;
     let mut replies = Vec::with_capacity(commands.len());
     let mut values = 0;
     let mut bytes = 0;
@@ -195,7 +212,9 @@ fn copied_bytes_of(reply: &Reply) -> usize {
 struct Named<'c> {
     keys: Vec<&'c Key<'c>>,
     /// The positions of the keys after the first [`FEW_KEYS`].
-    positions: BTreeMap<&'c Key<'c>, usize>,
+    positions: HashTable<usize>,
+    /// A secretly keyed hasher, so that clients cannot choose keys that collide.
+    hasher: &'c SipHasher13,
     /// The result of the last lookup.
     recent: Cell<usize>,
 }
@@ -203,8 +222,8 @@ struct Named<'c> {
 impl<'c> Named<'c> {
     /// Collects the keys of the checks and both branches. Fails with [`Error::NotInTransaction`] if a command is not
     /// allowed in a transaction.
-    fn by(transaction: &'c Transaction<'c>) -> Result<Named<'c>, Error> {
-        let mut named = Named { keys: Vec::new(), positions: BTreeMap::new(), recent: Cell::new(0) };
+    fn by(transaction: &'c Transaction<'c>, hasher: &'c SipHasher13) -> Result<Named<'c>, Error> {
+        let mut named = Named { keys: Vec::new(), positions: HashTable::new(), hasher, recent: Cell::new(0) };
         for check in &transaction.checks {
             named.add(&check.key);
         }
@@ -216,19 +235,30 @@ impl<'c> Named<'c> {
     }
 
     fn add(&mut self, key: &'c Key<'c>) {
-        if self.find(key).is_some() {
+        if self.find_among_first(key).is_some() {
             return;
         }
 
         if self.keys.len() >= FEW_KEYS {
-            self.positions.insert(key, self.keys.len());
+            if self.positions.is_empty() {
+                self.positions = HashTable::with_capacity(MAPPED_KEYS_MIN);
+            }
+            let hash = self.hasher.hash(key.as_bytes());
+            if self.positions.find(hash, |at| self.keys[*at] == key).is_some() {
+                return;
+            }
+            self.positions.insert_unique(hash, self.keys.len(), |at| self.hasher.hash(self.keys[*at].as_bytes()));
         }
         self.keys.push(key);
     }
 
+    fn find_among_first(&self, key: &Key<'_>) -> Option<usize> {
+        self.keys.iter().take(FEW_KEYS).position(|named| *named == key)
+    }
+
     fn find(&self, key: &Key<'_>) -> Option<usize> {
-        let among_first = self.keys.iter().take(FEW_KEYS).position(|named| *named == key);
-        among_first.or_else(|| self.positions.get(key).copied())
+        let find_in_map = || self.positions.find(self.hasher.hash(key.as_bytes()), |at| self.keys[*at] == key).copied();
+        self.find_among_first(key).or_else(find_in_map)
     }
 
     /// A command looks its key up several times, and the next command usually has the next key. The map is the slow path.
@@ -256,18 +286,19 @@ struct Locked<'a, 'c, 'g> {
     moment: Moment,
     /// The pending write of each key, indexed like `current`.
     writes: Vec<Option<Write>>,
+    /// The total size of the strings that the writes have copied from the store.
+    copied_bytes: usize,
     allowance: &'a mut Allowance,
     tally: Tally,
 }
 
 impl Locked<'_, '_, '_> {
     /// Returns the net changes to commit.
-    fn mutations(&self, store: &EngineState) -> Mutations<'static> {
-        let mutation = |(write, current): (&Option<Write>, &Current<'_>)| {
-            write.as_ref()?.mutation(store, current.alive, self.moment)
-        };
-        let mutations = self.writes.iter().zip(self.current).map(mutation).enumerate();
-        mutations.filter_map(|(at, mutation)| Some((at, mutation?))).collect()
+    fn take_mutations(&mut self, store: &EngineState) -> Mutations<'static> {
+        let writes = std::mem::take(&mut self.writes).into_iter().enumerate();
+        writes
+            .filter_map(|(at, write)| Some((at, write?.mutation(store, self.current[at].alive, self.moment)?)))
+            .collect()
     }
 }
 
@@ -294,8 +325,11 @@ impl Overlay for Locked<'_, '_, '_> {
     }
 
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
+        if let Write::Put { origin: Origin::Stored | Origin::Edited(_) | Origin::Derived, .. } = write {
+            self.copied_bytes += write.value_len();
+        }
         self.writes[self.named.position(key)] = Some(write);
-        Ok(())
+        large_commit::check(self.writes.len(), self.copied_bytes)
     }
 
     fn allowance(&mut self) -> &mut Allowance {

@@ -208,8 +208,7 @@ impl OptimisticTxn {
             Command::Modify(Modify { key, rule: Rule::SetRange { offset, .. }, .. })
                 if *offset > Scope::BRIEF_BYTES_MAX =>
             {
-                let at = self.track(key)?;
-                let pages = self.keys.all()[at].base.as_ref().and_then(|entry| entry.collection.as_ref());
+                let pages = self.base(key)?.and_then(|entry| entry.collection);
                 self.check_work(offset.saturating_sub(pages.map_or(0, |pages| pages.len())))?;
             }
             _ => {}
@@ -228,8 +227,8 @@ impl OptimisticTxn {
     /// Evaluates a condition against the stored key, and adds the key to the read set. After an error, the caller must
     /// discard the transaction.
     pub fn holds(&mut self, check: &Check<'_>) -> Result<bool, Abort> {
-        let at = self.track(&check.key)?;
-        Ok(condition::holds(&check.condition, self.keys.all()[at].base.as_ref(), self.engine.epoch()))
+        let base = self.base(&check.key)?;
+        Ok(condition::holds(&check.condition, base.as_ref(), self.engine.epoch()))
     }
 
     /// Sets a savepoint, replacing any previous one.
@@ -251,7 +250,7 @@ impl OptimisticTxn {
 
     /// Returns the keys with pending writes.
     pub fn written(&self) -> impl Iterator<Item = &Key<'static>> {
-        self.keys.all().iter().filter(|tracked| tracked.write.is_some()).map(|tracked| &tracked.key)
+        self.keys.all().iter().filter(|tracked| tracked.is_written()).map(|tracked| &tracked.key)
     }
 
     /// Commits like [`OptimisticTxn::commit`], but validates the reads even of a long transaction without writes.
@@ -275,8 +274,10 @@ impl OptimisticTxn {
     fn try_commit(&mut self) -> Result<Position, Abort> {
         let is_pinned = self.pinned.is_some();
         self.release();
-        let tracked_keys = self.keys.all();
-        if tracked_keys.is_empty() || is_pinned && tracked_keys.iter().all(|tracked| tracked.write.is_none()) {
+        self.keys.shrink_for_commit();
+        let keys = &self.keys;
+        let tracked_keys = keys.all();
+        if tracked_keys.is_empty() || is_pinned && tracked_keys.iter().all(|tracked| !tracked.is_written()) {
             return Ok(self.start_position);
         }
 
@@ -286,24 +287,25 @@ impl OptimisticTxn {
         let worker = &mut self.worker;
         let leadership_epoch = self.start_position.leadership_epoch();
         let demand = tracked_keys.iter().fold(CapacityDemand::NONE, |demand, tracked| {
-            tracked.write.as_ref().map_or(demand, |write| write.add_demand(demand, &tracked.key))
+            keys.write_of(tracked).map_or(demand, |write| write.add_demand(demand, &tracked.key))
         });
         let is_whole_checked = self.whole != Databases::NONE && !failpoint!(WholeNotChecked);
         worker.unchanged = is_whole_checked.then_some((self.whole, self.start_position.revision()));
 
         let committed = match tracked_keys {
             [tracked] => admit::one(store, worker, &tracked.key, demand, &mut |current, moment, _| {
-                decide(store, leadership_epoch, tracked, current, moment)
+                decide(store, leadership_epoch, keys, tracked, current, moment)
             }),
             _ => to_lock(store, worker, tracked_keys).and_then(|locked_keys| {
                 let names: Vec<&Key<'_>> = locked_keys.iter().map(|tracked| &tracked.key).collect();
                 admit::many(store, worker, &names, demand, |current, moment, _| {
-                    let mut mutations = Vec::new();
+                    let mut mutations = Vec::with_capacity(names.len());
                     for (at, (tracked, current)) in locked_keys.iter().zip(current).enumerate() {
-                        if let Some(mutation) = decide(store, leadership_epoch, tracked, current, moment)? {
+                        if let Some(mutation) = decide(store, leadership_epoch, keys, tracked, current, moment)? {
                             mutations.push((at, mutation));
                         }
                     }
+                    large_commit::reserve_installation(store, &names, &mutations)?;
                     Ok(mutations)
                 })
             }),
@@ -312,13 +314,23 @@ impl OptimisticTxn {
         Ok(worker.position)
     }
 
-    /// Returns the index of `key` in `keys`, reading it from the store on first use. A key is read again only if a
-    /// delete dropped its value and was then undone.
+    /// Returns the index of `key` in `keys`, reading it from the store on first use.
     fn track(&mut self, key: &Key<'_>) -> Result<usize, Abort> {
-        let found_at = self.keys.find(key);
-        let is_complete = |tracked: &TrackedKey| !tracked.lacks_value || tracked.write.is_some();
-        if let Some(at) = found_at.filter(|at| is_complete(&self.keys.all()[*at])) {
-            return Ok(at);
+        match self.keys.find(key) {
+            Some(at) => Ok(at),
+            None => self.base(key).map(|_| self.keys.all().len() - 1),
+        }
+    }
+
+    /// Returns a key's entry before the transaction's writes, and adds the key to the read set. A long transaction keeps no copy
+    /// of the entry, because it can read the key again at its pinned revision.
+    fn base(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Abort> {
+        let tracked = self.keys.find(key).map(|at| &self.keys.all()[at]);
+        if let Some(tracked) = tracked
+            && let kept = self.keys.entry_of(tracked)
+            && (kept.is_some() || tracked.revision.is_none())
+        {
+            return Ok(kept.cloned());
         }
         if self.is_supplied {
             return Err(Error::NotInTransaction { what: NOT_SUPPLIED }.into());
@@ -345,14 +357,11 @@ impl OptimisticTxn {
         }
         self.check_work(entry.as_ref().map_or(0, |entry| entry.value.len()))?;
 
-        let at = match found_at {
-            Some(at) => {
-                self.keys.restore_value(at, entry);
-                at
-            }
-            None => self.keys.add_named(key.borrow().into_owned(), entry),
-        };
-        self.check_size().map(|()| at)
+        if tracked.is_none() {
+            self.keys.add_named(key.borrow().into_owned(), entry.as_ref(), self.pinned.is_none());
+            self.check_size()?;
+        }
+        Ok(entry)
     }
 
     /// Checks the transaction's keys and bytes against the batch limits and the memory limit.
@@ -405,9 +414,9 @@ impl Drop for OptimisticTxn {
 
 /// Returns the keys that the commit locks: all of them, unless a bug is injected.
 fn to_lock<'k>(store: &EngineState, worker: &mut Worker, keys: &'k [TrackedKey]) -> Result<Vec<&'k TrackedKey>, Error> {
-    let is_locked = |tracked: &&TrackedKey| tracked.write.is_some() || !failpoint!(ReadSetUnlocked);
+    let is_locked = |tracked: &&TrackedKey| tracked.is_written() || !failpoint!(ReadSetUnlocked);
     for tracked in keys.iter().filter(|tracked| !is_locked(tracked)) {
-        if read::read_unlocked(store, worker, &tracked.key) != tracked.base {
+        if read::read_unlocked(store, worker, &tracked.key).map(|entry| entry.revision) != tracked.revision {
             return Err(Error::Conflict { keys: Vec::new() });
         }
     }
@@ -418,11 +427,12 @@ fn to_lock<'k>(store: &EngineState, worker: &mut Worker, keys: &'k [TrackedKey])
 fn decide(
     store: &EngineState,
     leadership_epoch: u64,
+    keys: &Keys,
     tracked: &TrackedKey,
     current: &Current<'_>,
     moment: Moment,
 ) -> Result<Option<Mutation<'static>>, CommitAbort> {
-    let read = tracked.base.as_ref().map(|entry| entry.revision);
+    let read = tracked.revision;
     let is_checked = if read.is_some() { !failpoint!(ReadNotChecked) } else { !failpoint!(AbsentNotRead) };
     // A leader change is also a conflict, because revisions may then be reused for different commits.
     if is_checked && read != current.alive.map(|version| version.revision)
@@ -430,7 +440,7 @@ fn decide(
     {
         return Err(Error::Conflict { keys: vec![tracked.key.clone()] }.into());
     }
-    Ok(tracked.write.as_ref().and_then(|write| write.mutation(store, current.alive, moment)))
+    Ok(keys.write_of(tracked).and_then(|write| write.mutation(store, current.alive, moment)))
 }
 
 impl Overlay for OptimisticTxn {
@@ -443,12 +453,11 @@ impl Overlay for OptimisticTxn {
     }
 
     fn read_base(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
-        let at = self.track(key).map_err(|abort| self.give_up(abort))?;
-        Ok(self.keys.all()[at].base.clone())
+        self.base(key).map_err(|abort| self.give_up(abort))
     }
 
     fn pending_write(&self, key: &Key<'_>) -> Option<&Write> {
-        self.keys.all()[self.keys.find(key)?].write.as_ref()
+        self.keys.write_of(&self.keys.all()[self.keys.find(key)?])
     }
 
     fn disposable_write(&mut self, key: &Key<'_>) -> Option<&mut Write> {
@@ -457,11 +466,6 @@ impl Overlay for OptimisticTxn {
 
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         let at = self.track(key).map_err(|abort| self.give_up(abort))?;
-        // Free the copy of the deleted value. If the delete is undone, the value can be read again at the pinned
-        // revision.
-        if matches!(write, Write::Delete) && self.pinned.is_some() && !self.is_supplied {
-            self.keys.drop_value(at);
-        }
         self.keys.write(at, write);
         self.check_size().map_err(|abort| self.give_up(abort))
     }

@@ -20,6 +20,7 @@ use crate::command::moment::{Moment, PendingExpiry};
 use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide};
 use crate::commit::string_delta;
+use crate::large_commit;
 use crate::stats::Tally;
 use crate::store::EngineState;
 use crate::txn::write::{Origin, PendingCollection, Write};
@@ -159,6 +160,26 @@ fn read_all<'c, 'k: 'c>(
     Ok(entries)
 }
 
+/// Reads the keys of a batch of writes, and keeps only the values that their conditions compare.
+fn read_for_conditions<'c, 'k: 'c>(
+    keys: &mut impl Overlay,
+    writes: impl ExactSizeIterator<Item = (&'c Key<'k>, &'c Condition)>,
+) -> Result<Vec<Option<Entry>>, Error> {
+    large_commit::reserve_list(writes.len(), size_of::<Option<Entry>>())?;
+
+    let mut entries = Vec::with_capacity(writes.len());
+    for (key, condition) in writes {
+        let mut entry = keys.read(key)?;
+        if let Some(entry) = &mut entry
+            && !matches!(condition, Condition::Value(_))
+        {
+            entry.value = Default::default();
+        }
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
 fn set(keys: &mut impl Overlay, set: &Set<'_>) -> Result<(), Error> {
     keys.write(&set.key, Write::set(set))?;
     keys.tally().sets += 1;
@@ -200,7 +221,7 @@ fn multi_get(
 
 fn multi_set(keys: &mut impl Overlay, store: &EngineState, sets: &[Set<'_>]) -> Result<Reply, Error> {
     let batch = Sets::new(sets)?;
-    let before = read_all(keys, batch.keys.iter().copied())?;
+    let before = read_for_conditions(keys, sets.iter().map(|set| (&set.key, &set.condition)))?;
     let replaced = batch.replaced(before.iter().map(Option::as_ref), store.epoch)?;
     sets.iter().try_for_each(|set| self::set(keys, set))?;
     Ok(Reply::MultiSet { revision: PENDING, created: sets.len() - replaced, replaced })
@@ -213,8 +234,13 @@ fn multi_delete(
     require_all: bool,
 ) -> Result<Reply, Error> {
     let batch = Deletes::new(deletes, require_all)?;
-    let before = read_all(keys, batch.keys.iter().copied())?;
-    let found = batch.found(before.iter().map(Option::as_ref), store.epoch)?;
+    let found = if deletes.iter().all(|delete| delete.condition == Condition::Always) {
+        let exists: Result<Vec<bool>, Error> = batch.keys.iter().map(|key| Ok(keys.read(key)?.is_some())).collect();
+        batch.existing(exists?.into_iter())?
+    } else {
+        let before = read_for_conditions(keys, deletes.iter().map(|delete| (&delete.key, &delete.condition)))?;
+        batch.found(before.iter().map(Option::as_ref), store.epoch)?
+    };
     found.iter().try_for_each(|at| keys.write(batch.keys[*at], Write::Delete))?;
 
     let deleted = found.len();

@@ -56,7 +56,11 @@ fn del<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() == 2 {
         return one(Command::Delete(Delete::new(key(request, 1)?)), ReplyFormat::Count);
     }
-    let deletes = keys_from(request, 1)?.into_iter().map(Delete::new).collect();
+
+    let mut deletes = Vec::with_capacity(request.len() - 1);
+    for index in 1..request.len() {
+        deletes.push(Delete::new(key(request, index)?));
+    }
     one(Command::MultiDelete { deletes, require_all: false }, ReplyFormat::Count)
 }
 

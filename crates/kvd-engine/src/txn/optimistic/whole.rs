@@ -51,8 +51,8 @@ impl OptimisticTxn {
         if page.cursor.is_none() {
             let database = list.prefix.database();
             let prefix = list.prefix.as_bytes();
-            items.extend(self.alive(|TrackedKey { key, base, .. }| {
-                base.is_none() && key.database() == database && key.as_bytes().starts_with(prefix)
+            items.extend(self.alive(|TrackedKey { key, revision, .. }| {
+                revision.is_none() && key.database() == database && key.as_bytes().starts_with(prefix)
             })?);
         }
 
@@ -65,10 +65,10 @@ impl OptimisticTxn {
         let sizes = *self.sizes.get_or_insert_with(|| self.engine.stats().databases.map(|totals| totals.keys));
         let tracked_keys = || self.keys.all().iter().filter(|tracked| tracked.key.database() == database);
         let is_alive = |tracked: &&TrackedKey| {
-            tracked.write.as_ref().map_or(tracked.base.is_some(), |write| write.is_alive(self.moment()))
+            self.keys.write_of(tracked).map_or(tracked.revision.is_some(), |write| write.is_alive(self.moment()))
         };
 
-        let stored = tracked_keys().filter(|tracked| tracked.base.is_some()).count() as u64;
+        let stored = tracked_keys().filter(|tracked| tracked.revision.is_some()).count() as u64;
         let untracked = sizes[database.index()].saturating_sub(stored);
         let alive = tracked_keys().filter(is_alive).count() as u64;
         alive + if self.whole.contains(database) { 0 } else { untracked }
