@@ -95,9 +95,10 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Converts between the two command types, whose variants have the same names. `$rest` are further match arms.
+/// Converts between the two command types, whose variants have the same names. `$fields` are further fields of a transaction,
+/// and `$rest` are further match arms.
 macro_rules! convert {
-    ($command:expr, $from:ident => $to:ident, $transaction:ident, $convert:expr, $($rest:tt)*) => {
+    ($command:expr, $from:ident => $to:ident, $transaction:ident { $($fields:tt)* }, $convert:expr, $($rest:tt)*) => {
         match $command {
             $from::Get { key } => $to::Get { key },
             $from::MultiGet { keys, require_all } => $to::MultiGet { keys, require_all },
@@ -113,6 +114,7 @@ macro_rules! convert {
                 commands: transaction.commands.into_iter().map($convert).collect(),
                 otherwise: transaction.otherwise.map(|commands| commands.into_iter().map($convert).collect()),
                 on_failure: transaction.on_failure,
+                $($fields)*
             }),
             $from::List(list) => $to::List(list),
             $from::ListSorted(list) => $to::ListSorted(list),
@@ -131,12 +133,12 @@ type InternalTransaction<'a> = kvd_types::Transaction<'a>;
 
 impl<'a> Command<'a> {
     pub(crate) fn into_internal(self) -> Internal<'a> {
-        convert!(self, Command => Internal, InternalTransaction, Command::into_internal,)
+        convert!(self, Command => Internal, InternalTransaction { encoder: None }, Command::into_internal,)
     }
 
     /// Reverses [`into_internal`](Command::into_internal).
     fn from_internal(command: Internal<'a>) -> Command<'a> {
-        convert!(command, Internal => Command, Transaction, Command::from_internal,
+        convert!(command, Internal => Command, Transaction {}, Command::from_internal,
             Internal::Operation(_) => unreachable!("a public command never converts to an operation"),)
     }
 

@@ -11,7 +11,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use kvd_types::{Command, Condition, Delete, Effect, Error, Key, Now, RECORD_OVERHEAD_BYTES, Reply, Set, Ttl, scratch};
+use kvd_types::{
+    Command, Condition, Delete, Effect, Error, Key, Now, RECORD_OVERHEAD_BYTES, Reply, ReplyEncoder, Revision, Set,
+    Ttl, scratch,
+};
 
 use crate::command::current::Current;
 use crate::commit::mutation::Mutation;
@@ -58,9 +61,14 @@ pub(crate) fn reserve(keys: usize) -> Result<(), Error> {
 /// Reserves the memory for locking this many keys, and `extra_bytes` for each of them.
 #[inline]
 pub(crate) fn reserve_locks(keys: usize, extra_bytes: usize) -> Result<(), Error> {
-    // Reservations do not add up on a thread that serves other clients, so check the total first.
-    check(keys, keys * KEY_BYTES)?;
+    check_total(keys)?;
     reserve_list(keys, LOCK_BYTES + extra_bytes)
+}
+
+/// Fails if a commit of this many keys is too large for a thread that serves other clients. Reservations do not add up there.
+#[inline]
+pub(crate) fn check_total(keys: usize) -> Result<(), Error> {
+    check(keys, keys * KEY_BYTES)
 }
 
 /// Works like [`scratch::check`], for a commit of this many keys.
@@ -183,6 +191,51 @@ pub(crate) fn run(
         correct(command, &mut reply, &mut expired.iter().collect());
     }
     Ok(reply)
+}
+
+/// The number of existing keys that each command of a transaction has found, or its error. The results of unconditional writes
+/// can be rebuilt from these numbers, which take far less memory.
+#[derive(Default)]
+pub(crate) struct FoundCounts(Vec<Result<usize, Box<Error>>>);
+
+impl FoundCounts {
+    pub(crate) fn push(&mut self, result: &Result<Reply, Error>) {
+        self.0.push(match result {
+            Ok(Reply::Set { created, .. }) => Ok(usize::from(!created)),
+            Ok(Reply::Deleted { found, .. }) => Ok(usize::from(*found)),
+            Ok(Reply::MultiSet { replaced: found, .. } | Reply::MultiDeleted { deleted: found, .. }) => Ok(*found),
+            Ok(_) => unreachable!("only blind writes are corrected"),
+            Err(error) => Err(Box::new(error.clone())),
+        });
+    }
+
+    /// Encodes all results again if keys have expired before the commit.
+    pub(crate) fn correct(self, encoder: &dyn ReplyEncoder, commands: &[Command<'_>], expired: &[Key<'_>], now: Now) {
+        if expired.is_empty() {
+            return;
+        }
+
+        let revision = Revision::default();
+        let mut expired = expired.iter().collect();
+        encoder.restart();
+        for (command, found) in commands.iter().zip(self.0) {
+            let mut result = found.map_err(|error| *error).map(|found| match command {
+                Command::Set(_) => Reply::Set { revision, created: found == 0 },
+                Command::Delete(_) => Reply::Deleted { revision, found: found > 0 },
+                Command::MultiSet { sets } => {
+                    Reply::MultiSet { revision, created: sets.len() - found, replaced: found }
+                }
+                Command::MultiDelete { deletes, .. } => {
+                    Reply::MultiDeleted { revision, deleted: found, missing: deletes.len() - found }
+                }
+                _ => unreachable!("only blind writes are corrected"),
+            });
+            if let Ok(reply) = &mut result {
+                correct(command, reply, &mut expired);
+            }
+            encoder.push(result, now);
+        }
+    }
 }
 
 /// Counts the writes of a command. Returns `None` if its outcome depends on the current values.

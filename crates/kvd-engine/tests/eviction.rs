@@ -216,7 +216,7 @@ fn peeked_keys_are_evicted_before_read_keys() {
         engine.execute(&mut worker, &Command::Peek { key: key(number) }).unwrap();
         let commands = vec![Command::Get { key: key(EACH + number) }];
         let on_failure = OnFailure::Abort;
-        let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure };
+        let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure, encoder: None };
         engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
         set(&engine, &mut worker, 2 * EACH + scanned, 500).unwrap();
     }

@@ -203,6 +203,7 @@ fn one_shot(engine: &Engine, worker: &mut Worker, keys: &[u64], unique: u64) -> 
         commands: gets().chain([set]).collect(),
         otherwise: Some(gets().collect()),
         on_failure: OnFailure::Abort,
+        encoder: None,
     });
 
     let Ok(Reply::Transaction { revision, failed_checks, replies }) = engine.execute(worker, &command) else {

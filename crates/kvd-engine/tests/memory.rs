@@ -318,7 +318,13 @@ fn overfull(config: Config) -> (Engine, kvd_engine::Worker) {
 fn a_full_store_admits_only_commits_that_free_more_than_they_take() {
     let delete = |number| Command::Delete(Delete::new(key(number)));
     let transaction = |commands| {
-        Command::Transaction(Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort })
+        Command::Transaction(Transaction {
+            checks: vec![],
+            commands,
+            otherwise: None,
+            on_failure: OnFailure::Abort,
+            encoder: None,
+        })
     };
 
     for history in [0, 2] {

@@ -221,7 +221,13 @@ fn a_get_and_a_write_of_one_key_equal_a_general_transaction() {
         let write = edit(&mut random);
         let key = write.single_key().unwrap().clone().into_owned();
         let commands = vec![Command::Get { key: key.clone() }, write];
-        let unchecked = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
+        let unchecked = Transaction {
+            checks: Vec::new(),
+            commands,
+            otherwise: None,
+            on_failure: OnFailure::Continue,
+            encoder: None,
+        };
         let checked = Transaction { checks: vec![Check { key, condition: Condition::Always }], ..unchecked.clone() };
 
         let expected = general.execute(&mut general_worker, &Command::Transaction(checked));

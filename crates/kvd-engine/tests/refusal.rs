@@ -227,7 +227,7 @@ impl World {
             Step::Together(writes) => {
                 let commands = writes.iter().map(|write| command(*write, at)).collect();
                 let on_failure = OnFailure::Abort;
-                let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure };
+                let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure, encoder: None };
 
                 let mut model = self.model.clone();
                 let mut allocated = 0;
@@ -369,8 +369,13 @@ fn changing_the_expiry_of_a_large_value_needs_no_memory() {
         let expire = command(Write::Expire { key: 1, ms: 1_000 * ms }, 0);
         let alone = engine.execute(&mut worker, &expire);
         assert!(matches!(alone, Ok(Reply::Modified { changed: true, .. })), "{alone:?}");
-        let transaction =
-            Transaction { checks: vec![], commands: vec![expire], otherwise: None, on_failure: OnFailure::Abort };
+        let transaction = Transaction {
+            checks: vec![],
+            commands: vec![expire],
+            otherwise: None,
+            on_failure: OnFailure::Abort,
+            encoder: None,
+        };
         engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
     }
 

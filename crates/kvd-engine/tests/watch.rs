@@ -131,8 +131,13 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
                 let rule = Rule::Append { bytes: "more".into() };
                 let modify = |key| Command::Modify(Modify { key, rule: rule.clone(), condition: Condition::Always });
                 let commands = keys.into_iter().map(modify).collect();
-                let transaction =
-                    Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Abort };
+                let transaction = Transaction {
+                    checks: Vec::new(),
+                    commands,
+                    otherwise: None,
+                    on_failure: OnFailure::Abort,
+                    encoder: None,
+                };
                 engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
             }
             70..85 => {

@@ -19,6 +19,7 @@ pub mod arguments;
 mod commands;
 mod compare;
 pub mod docs;
+mod encoder;
 mod flags;
 pub mod glob;
 mod group;
@@ -39,6 +40,7 @@ pub use action::{
     Messages, Naming, ReplyMode, Scan, Sort, TimeoutArgument, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
 };
 pub use commands::{COMMANDS, GET, find, lookup, unknown};
+pub use encoder::TransactionEncoder;
 pub use flags::Flags;
 pub use group::Group;
 pub use key_positions::KeyPositions;

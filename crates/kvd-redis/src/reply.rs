@@ -90,6 +90,21 @@ impl ReplyFormat {
             _ => 1,
         }
     }
+
+    /// Returns whether the reply depends only on the existence, the types and the expiries of keys.
+    pub fn ignores_values(self) -> bool {
+        matches!(self, ReplyFormat::Count | ReplyFormat::Found { .. } | ReplyFormat::Type | ReplyFormat::Expiry { .. })
+    }
+
+    /// Frees the string in the result of a get, if the reply does not depend on it.
+    pub fn without_unused_value(self, mut result: Result<Reply, Error>) -> Result<Reply, Error> {
+        if let Ok(Reply::Got { entry: Some(entry), .. }) = &mut result
+            && self.ignores_values()
+        {
+            entry.value = Bytes::new();
+        }
+        result
+    }
 }
 
 /// Writes the reply to one request, calling `next` for each store result that the format needs.
@@ -115,8 +130,12 @@ fn write_error(output: &mut Output, format: ReplyFormat, error: &Error) {
 
 fn found(keys: usize, mut next: impl FnMut() -> Result<Reply, Error>) -> Result<usize, Error> {
     // Consume all results even after an error, so that none is mistaken for a result of the next request.
-    let replies: Vec<_> = (0..keys).map(|_| next()).collect();
-    replies.into_iter().try_fold(0, |found, reply| Ok(found + usize::from(entry_of(&reply?).is_some())))
+    let mut found = Ok(0);
+    for _ in 0..keys {
+        let result = next();
+        found = found.and_then(|found| Ok(found + usize::from(entry_of(&result?).is_some())));
+    }
+    found
 }
 
 fn previous(first: Result<Reply, Error>, second: Result<Reply, Error>) -> Result<Option<Entry>, Error> {
@@ -279,7 +298,7 @@ fn encoding(entry: &Entry) -> &'static str {
 }
 
 /// Returns the positions from `start` to `end` inclusive, among `len` bytes. Negative indexes count from the end.
-fn range(len: usize, start: i64, end: i64) -> Range<usize> {
+pub fn range(len: usize, start: i64, end: i64) -> Range<usize> {
     let len = len as i64;
     if start < 0 && end < 0 && start > end {
         return 0..0;

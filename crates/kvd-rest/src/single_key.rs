@@ -50,7 +50,13 @@ pub(super) fn with_read<'a>(write: Command<'a>, key: Key<'a>, returning: Option<
         // Use a peek, because reading back the new value must not count as a client read.
         Some(Returning::New) => vec![write, Command::Peek { key }],
     };
-    Command::Transaction(Transaction { checks: vec![], commands, otherwise: None, on_failure: Default::default() })
+    Command::Transaction(Transaction {
+        checks: vec![],
+        commands,
+        otherwise: None,
+        on_failure: Default::default(),
+        encoder: None,
+    })
 }
 
 /// Builds the command for a set, including the read that `returning` requires.
@@ -120,5 +126,6 @@ pub(super) fn with_first_expiry<'a>(key: Key<'a>, commands: Vec<Command<'a>>, tt
         otherwise: Some(then_expire(commands, if_existing)),
         checks: vec![Check { key, condition: Condition::Absent }],
         on_failure: Default::default(),
+        encoder: None,
     })
 }

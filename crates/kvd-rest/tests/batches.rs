@@ -438,7 +438,8 @@ fn only_command_in_borrows_short_values_from_the_body() {
 fn transaction_keeps_neither_copies_of_short_values_nor_its_parse_buffer() {
     let sets = [set("empty", ""), set("short", "v".repeat((16 << 10) - 1)), set("large", "v".repeat(16 << 10))];
     let commands = sets.clone().map(Command::Set).to_vec();
-    let sent = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Abort };
+    let sent =
+        Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Abort, encoder: None };
 
     for format in [Json, Cbor] {
         let body = Bytes::from(encode_request(&Command::Transaction(sent.clone()), format).unwrap().body);

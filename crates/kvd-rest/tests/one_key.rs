@@ -223,6 +223,7 @@ fn write_can_return_the_previous_value() {
             commands: vec![Command::Get { key: key("a") }, write],
             otherwise: None,
             on_failure: OnFailure::Abort,
+            encoder: None,
         })
     };
     let (command, response_builder) = put("PUT /v1/keys/a?return=previous", &[("if-match", "*")]);

@@ -80,7 +80,13 @@ pub(crate) fn transactions() -> impl Strategy<Value = Command<'static>> {
             .prop_map(|(key, condition)| Check { key, condition });
     (vec(checks, 0..3), vec(operations(), 1..4), proptest::option::of(vec(operations(), 0..3))).prop_map(
         |(checks, commands, otherwise)| {
-            Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort })
+            Command::Transaction(Transaction {
+                checks,
+                commands,
+                otherwise,
+                on_failure: OnFailure::Abort,
+                encoder: None,
+            })
         },
     )
 }

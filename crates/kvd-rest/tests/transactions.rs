@@ -26,7 +26,7 @@ fn expire(name: &str, ttl: Ttl) -> Command<'static> {
 }
 
 fn transaction(commands: Vec<Command<'static>>) -> Transaction<'static> {
-    Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort }
+    Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort, encoder: None }
 }
 
 #[test]

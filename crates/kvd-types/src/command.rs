@@ -1,8 +1,10 @@
 //! Protocol-independent commands. The protocol layers parse requests into these types, and the engine executes them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
-use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Operation, Revision, Ttl};
+use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Operation, ReplyEncoder, Revision, Ttl};
 
 /// A request to the store. Keys are borrowed from a buffer with lifetime `'a`.
 #[derive(Clone, Debug, PartialEq)]
@@ -234,6 +236,8 @@ pub struct Transaction<'a> {
     pub otherwise: Option<Vec<Command<'a>>>,
     /// How the transaction handles a failed command.
     pub on_failure: OnFailure,
+    /// The receiver of the commands' results. If `None`, the transaction's reply contains them.
+    pub encoder: Option<Arc<dyn ReplyEncoder>>,
 }
 
 /// A transaction's precondition on one key.
@@ -449,6 +453,7 @@ impl<'a> Transaction<'a> {
             commands: owned(self.commands),
             otherwise: self.otherwise.map(owned),
             on_failure: self.on_failure,
+            encoder: self.encoder,
         }
     }
 }

@@ -152,7 +152,13 @@ mod tests {
         let transaction = |command| {
             let checks = vec![Check { key: long(), condition: Condition::Exists }];
             let commands = vec![command];
-            Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort })
+            Command::Transaction(Transaction {
+                checks,
+                commands,
+                otherwise: None,
+                on_failure: OnFailure::Abort,
+                encoder: None,
+            })
         };
         let to = Revision(1);
 
@@ -194,8 +200,13 @@ mod tests {
         let limits = Limits { transaction_ops_max: 4, value_bytes_max: 3, ..Limits::DEFAULT };
         let check = |commands, otherwise| {
             let checks = vec![Check { key: Key::empty(), condition: Condition::Absent }];
-            let transaction =
-                Transaction { checks, commands, otherwise: Some(otherwise), on_failure: OnFailure::Abort };
+            let transaction = Transaction {
+                checks,
+                commands,
+                otherwise: Some(otherwise),
+                on_failure: OnFailure::Abort,
+                encoder: None,
+            };
             limits.check(&Command::Transaction(transaction))
         };
         let many = || Command::MultiSet { sets: vec![set(b"a", b""), set(b"b", b"")] };

@@ -161,7 +161,13 @@ mod tests {
             |prefix| Command::List(List { prefix: key(prefix), limit: 1, cursor: None, values: ListValues::None });
         let transaction = |checked, commands, otherwise| {
             let checks = vec![Check { key: key(checked), condition: Condition::Exists }];
-            Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort })
+            Command::Transaction(Transaction {
+                checks,
+                commands,
+                otherwise,
+                on_failure: OnFailure::Abort,
+                encoder: None,
+            })
         };
         let read = false;
         let write = true;

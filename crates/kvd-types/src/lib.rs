@@ -58,7 +58,7 @@ pub use operation::{
 };
 pub use partition::{Partitions, SLOTS, slot, tag};
 pub use read_only::ReadOnly;
-pub use reply::{HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
+pub use reply::{EncodedSize, HistoryItem, Page, PageItem, Reply, ReplyEncoder, SortedPage, Transferred};
 pub use revision::{ANY_COLLECTION, ANY_STRING, Epoch, Etag, Revision};
 pub use time::{Expiry, Now, Ttl};
 pub use value::{CONTENT_TYPE_BYTES_MAX, ContentType, InvalidContentType};

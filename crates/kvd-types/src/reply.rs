@@ -1,6 +1,8 @@
 //! The results of successful commands. Failures are reported as [`Error`]s.
 
-use crate::{Answer, Cursor, Entry, Error, ItemFailure, Key, Reason, Revision};
+use std::fmt::Debug;
+
+use crate::{Answer, Cursor, Entry, Error, ItemFailure, Key, Now, Reason, Revision};
 
 /// The result of a successful [`Command`](crate::Command).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +75,8 @@ pub enum Reply {
         revision: Revision,
         /// The checks that failed. If there are any, `replies` belongs to the `otherwise` branch.
         failed_checks: Vec<ItemFailure>,
-        /// One result per command, in order. Errors appear only with `OnFailure::Continue`.
+        /// One result per command, in order. Errors appear only with `OnFailure::Continue`. With a [`ReplyEncoder`], the
+        /// list is empty or has no values.
         replies: Vec<Result<Reply, Error>>,
     },
     /// The reply to `List`.
@@ -108,6 +111,39 @@ pub enum Reply {
         /// The revision of the commit.
         revision: Revision,
     },
+}
+
+/// Encodes the results of a transaction's commands while it runs.
+///
+/// A result can contain a whole value of which the client gets only a part or a property. With an encoder, the engine does not
+/// keep that value, and its limits apply to the encoded size. The results do not have the revision of the commit yet.
+pub trait ReplyEncoder: Debug + Send + Sync {
+    /// Discards all results. The engine calls this before each attempt.
+    fn restart(&self);
+
+    /// Returns whether the next command only counts keys. The result of a multi-get is then an [`Answer`] with that number.
+    fn only_counts(&self) -> bool;
+
+    /// Encodes the result of the next command, which has run at `now`. Returns the size of all results so far.
+    fn push(&self, result: Result<Reply, Error>, now: Now) -> EncodedSize;
+
+    /// Returns whether the transaction's reply must still list the results, without their values.
+    fn needs_outcomes(&self) -> bool;
+}
+
+impl PartialEq for dyn ReplyEncoder {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::addr_eq(self, other)
+    }
+}
+
+/// The size of the output of a [`ReplyEncoder`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EncodedSize {
+    /// The length of the output.
+    pub bytes: usize,
+    /// The part of the output that is not shared with the store.
+    pub copied_bytes: usize,
 }
 
 /// A retained version of a key.

@@ -5,8 +5,13 @@ use kvd_types::{Command, Key, OnFailure, Transaction};
 
 /// Returns the key of such a transaction, or `None` for any other command.
 pub(crate) fn key_of<'c, 'k>(command: &'c Command<'k>) -> Option<&'c Key<'k>> {
-    let Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue }) =
-        command
+    let Command::Transaction(Transaction {
+        checks,
+        commands,
+        otherwise: None,
+        on_failure: OnFailure::Continue,
+        encoder: None,
+    }) = command
     else {
         return None;
     };

@@ -413,6 +413,13 @@ fn collect<'g>(
     Some((revision, found))
 }
 
+/// Checks the number and the total size of the values in a reply. A thread that serves other clients gets [`Error::TooLong`]
+/// instead of the limit's error, because its caller can retry with a [`ReplyEncoder`](kvd_types::ReplyEncoder).
+#[inline]
+pub(crate) fn check_values(store: &EngineState, count: usize, bytes: usize) -> Result<(), Error> {
+    store.limits.check_answer(count, bytes).or_else(|exceeded| scratch::check(bytes).and(Err(exceeded.into())))
+}
+
 /// Copies the entries after checking their total size. Without the check, 10,000 maximum-size values would need 640 GB.
 fn copy(store: &EngineState, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>, Error> {
     let is_packed = |value: &[u8]| (1..=PACKED_BYTES_MAX).contains(&value.len());
@@ -428,7 +435,7 @@ fn copy(store: &EngineState, found: &[Option<Found<'_>>]) -> Result<Vec<Option<E
             _ => other_bytes += found.value_ref().string_len().unwrap_or(0),
         }
     }
-    store.limits.check_answer(count, packed_bytes + other_bytes + shared_bytes)?;
+    check_values(store, count, packed_bytes + other_bytes + shared_bytes)?;
     // The response copies these values once more.
     scratch::reserve(2 * (packed_bytes + other_bytes))?;
 

@@ -29,6 +29,7 @@ pub(crate) fn read(
         commands: vec![command.clone()],
         otherwise: None,
         on_failure: OnFailure::Continue,
+        encoder: None,
     };
     match execute(&Command::Transaction(transaction))? {
         Reply::Transaction { mut replies, .. } => replies.pop().expect("a transaction returns one reply per command"),

@@ -11,8 +11,8 @@ use std::slice;
 use hashbrown::HashTable;
 use kvd_failpoints::failpoint;
 use kvd_types::{
-    Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction, Transfer,
-    scratch,
+    Answer, Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction,
+    Transfer, scratch,
 };
 use siphasher::sip::SipHasher13;
 
@@ -23,7 +23,7 @@ use crate::command::moment::Moment;
 use crate::command::{condition, paged, read};
 use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, CommitAbort, Mutations};
-use crate::large_commit;
+use crate::large_commit::{self, FoundCounts};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{EngineState, Worker};
@@ -32,6 +32,9 @@ use crate::txn::write::{Origin, Write};
 
 /// The number of keys that are found by linear search. Most transactions have one or two keys, and need no map.
 const FEW_KEYS: usize = 4;
+
+/// The most keys that a transaction locks only to count them.
+const LOCKED_READS_MAX: usize = 512;
 
 /// The initial capacity of the map of keys. Growing the map hashes all its keys again.
 const MAPPED_KEYS_MIN: usize = 112;
@@ -50,6 +53,14 @@ pub(crate) fn transaction(
     worker: &mut Worker,
     transaction: &Transaction<'_>,
 ) -> Result<Reply, Error> {
+    // A read of many keys must not make writers wait. The caller retries it at a pinned revision, without locks.
+    if let ([Command::MultiGet { keys, .. }], Some(_)) = (&transaction.commands[..], &transaction.encoder)
+        && keys.len() > LOCKED_READS_MAX
+        && !worker.allowance.is_unlimited
+    {
+        return Err(Error::TooLong);
+    }
+
     let (revision, outcome) = run(store, worker, transaction)?;
     let Outcome { failed_checks, replies, .. } = outcome;
     Ok(Reply::Transaction { revision, failed_checks, replies })
@@ -58,7 +69,8 @@ pub(crate) fn transaction(
 /// Executes a command that changes several keys as a one-command transaction.
 pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: Command<'_>) -> Result<Reply, Error> {
     let commands = vec![command];
-    let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
+    let transaction =
+        Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue, encoder: None };
     let (_, mut outcome) = run(store, worker, &transaction)?;
     outcome.replies.pop().expect("a transaction returns one reply per command")
 }
@@ -66,6 +78,7 @@ pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: 
 fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
     let Transaction { checks, commands, .. } = transaction;
     let named = Named::by(transaction, &store.keyed_hasher)?;
+    large_commit::check_total(named.keys.len() + commands.len() / 2)?;
     large_commit::reserve(named.keys.len())?;
     let unlocked_failures = failpoint!(ChecksBeforeLock).then(|| {
         let current: Vec<_> = checks.iter().map(|check| read::read_unlocked(store, worker, &check.key)).collect();
@@ -77,6 +90,8 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
     });
     let demand = demand(store, worker, commands);
 
+    let corrected_encoder = transaction.encoder.as_deref().filter(|_| worker.expired_meanwhile.is_some());
+    let mut found_counts = None;
     let mut outcome = None;
     let mut allowance = worker.allowance;
     let mut decide = |current: &[Current<'_>], moment: Moment, demand: &CapacityDemand| -> Result<_, CommitAbort> {
@@ -91,7 +106,8 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
             tally: Tally::default(),
             allowance: &mut allowance,
         };
-        let replies = execute_branch(&mut keys, store, transaction, &failed_checks)?;
+        found_counts = corrected_encoder.map(|_| FoundCounts::default());
+        let replies = execute_branch(&mut keys, store, transaction, &failed_checks, found_counts.as_mut())?;
 
         let mutations = keys.take_mutations(store);
         let needed = mutations.iter().fold(CapacityDemand::NONE, |needed, (at, mutation)| {
@@ -113,6 +129,11 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
         }
     };
     worker.allowance = allowance;
+    if let (Some(encoder), Some(found_counts), Some(expired)) =
+        (corrected_encoder, found_counts, &worker.expired_meanwhile)
+    {
+        found_counts.correct(encoder, commands, expired, store.sequencer.now());
+    }
 
     let mut outcome = outcome.expect("a successful commit has run the transaction");
     for reply in &mut outcome.replies {
@@ -148,8 +169,9 @@ pub(crate) fn note_reads(store: &EngineState, worker: &mut Worker, command: &Com
 pub(crate) fn execute_branch(
     keys: &mut impl Overlay,
     store: &EngineState,
-    Transaction { checks, commands, otherwise, on_failure }: &Transaction<'_>,
+    Transaction { checks, commands, otherwise, on_failure, encoder }: &Transaction<'_>,
     failed_checks: &[ItemFailure],
+    mut found_counts: Option<&mut FoundCounts>,
 ) -> Result<Vec<Result<Reply, Error>>, Error> {
     // `first` is the position of the branch's first command, used in error reports.
     let (commands, first) = match otherwise {
@@ -158,13 +180,25 @@ pub(crate) fn execute_branch(
         None => return Err(Error::PreconditionFailed { failures: failed_checks.to_vec(), total: checks.len() }),
     };
 
-    large_commit::reserve_list(commands.len(), size_of::<Result<Reply, Error>>())?;
-    let mut replies = Vec::with_capacity(commands.len());
+    let mut kept_count = commands.len();
+    if let Some(encoder) = encoder {
+        encoder.restart();
+        kept_count = if encoder.needs_outcomes() { kept_count } else { 0 };
+    }
+    large_commit::reserve_list(kept_count, size_of::<Result<Reply, Error>>())?;
+
+    let mut replies = Vec::with_capacity(kept_count);
     let mut values = 0;
     let mut bytes = 0;
+    let mut encoded_bytes = usize::MAX;
     let mut copied_bytes = 0;
     for (index, command) in commands.iter().enumerate() {
-        let reply = overlay::execute(keys, store, command);
+        let reply = match (command, encoder) {
+            (Command::MultiGet { keys: names, .. }, Some(encoder)) if encoder.only_counts() => {
+                overlay::count_existing(keys, names)
+            }
+            _ => overlay::execute(keys, store, command),
+        };
         match &reply {
             // The protocol could report the wrong type only after the other commands have been committed.
             Ok(Reply::Got { entry: Some(entry), .. })
@@ -190,11 +224,36 @@ pub(crate) fn execute_branch(
             }
         }
 
-        store.limits.check_answer(values, bytes)?;
+        if let Some(encoder) = encoder {
+            if let Some(found_counts) = &mut found_counts {
+                found_counts.push(&reply);
+            }
+            if kept_count > 0 {
+                replies.push(without_values(&reply));
+            }
+            let size = encoder.push(reply, keys.moment().now);
+            encoded_bytes = size.bytes;
+            copied_bytes = size.copied_bytes;
+        } else {
+            replies.push(reply);
+        }
+        read::check_values(store, values, encoded_bytes.min(bytes))?;
         scratch::admit_reply(copied_bytes)?;
-        replies.push(reply);
     }
     Ok(replies)
+}
+
+/// Returns a copy of a result that shows only what the command has changed.
+fn without_values(result: &Result<Reply, Error>) -> Result<Reply, Error> {
+    match *result {
+        Ok(Reply::Got { revision, .. }) => Ok(Reply::Got { revision, entry: None }),
+        Ok(Reply::MultiGot { revision, .. }) => Ok(Reply::MultiGot { revision, entries: Vec::new() }),
+        Ok(Reply::Modified { revision, changed, .. }) => Ok(Reply::Modified { revision, entry: None, changed }),
+        Ok(Reply::Answered { revision, changed, .. }) => {
+            Ok(Reply::Answered { revision, answer: Answer::default(), changed })
+        }
+        _ => result.clone(),
+    }
 }
 
 /// Returns the bytes of a reply that are copies of stored data. The reply shares large values with the store.

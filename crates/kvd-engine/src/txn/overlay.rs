@@ -9,8 +9,8 @@
 
 use kvd_types::collections::{Draft, Edit};
 use kvd_types::{
-    Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed,
-    Reply, Revision, Rule, Set, Transfer, Transferred, Ttl, scratch,
+    Answer, Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation,
+    Outcome as Changed, Reply, Revision, Rule, Set, Transfer, Transferred, Ttl, scratch,
 };
 
 use crate::command::allowance::Allowance;
@@ -18,7 +18,7 @@ use crate::command::decide::{Deletes, Sets};
 use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::{Moment, PendingExpiry};
 use crate::command::paged::{self, Edited, PartialWrite};
-use crate::command::{condition, decide};
+use crate::command::{condition, decide, read};
 use crate::commit::string_delta;
 use crate::large_commit;
 use crate::stats::Tally;
@@ -204,7 +204,7 @@ fn multi_get(
     scratch::reserve(names.len() * size_of::<Option<Entry>>())?;
     let entries = read_all(keys, names.iter())?;
     let found = entries.iter().flatten();
-    store.limits.check_answer(found.clone().count(), found.clone().filter_map(Entry::string_len).sum())?;
+    read::check_values(store, found.clone().count(), found.clone().filter_map(Entry::string_len).sum())?;
     scratch::reserve(found.filter(|entry| entry.collection.is_some()).filter_map(Entry::string_len).sum())?;
 
     let entries: Vec<_> = entries.into_iter().map(|entry| entry.map(paged::joined)).collect();
@@ -217,6 +217,20 @@ fn multi_get(
         keys.tally().get(entry.is_some());
     }
     Ok(Reply::MultiGot { revision: keys.revision(), entries })
+}
+
+/// Executes a multi-get whose client needs only the number of existing keys.
+pub(crate) fn count_existing(keys: &mut impl Overlay, names: &[Key<'_>]) -> Result<Reply, Error> {
+    let mut count = 0;
+    for key in names {
+        let exists = keys.read(key)?.is_some();
+        keys.tally().get(exists);
+        count += usize::from(exists);
+    }
+
+    let mut answer = Answer::default();
+    answer.count(count);
+    Ok(Reply::Answered { revision: keys.revision(), answer, changed: false })
 }
 
 fn multi_set(keys: &mut impl Overlay, store: &EngineState, sets: &[Set<'_>]) -> Result<Reply, Error> {

@@ -27,7 +27,7 @@ fn command(line: &str) -> Command<'static> {
 }
 
 fn transaction(commands: Vec<Command<'static>>, on_failure: OnFailure) -> Command<'static> {
-    Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure })
+    Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure, encoder: None })
 }
 
 fn modify(name: &str, rule: Rule) -> Command<'static> {

@@ -219,8 +219,13 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
             }
             Step::Together(writes) => {
                 let commands = writes.iter().map(|write| command(*write, model.now)).collect();
-                let transaction =
-                    Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort };
+                let transaction = Transaction {
+                    checks: vec![],
+                    commands,
+                    otherwise: None,
+                    on_failure: OnFailure::Abort,
+                    encoder: None,
+                };
                 engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
 
                 let mut expired = model.ends.clone();

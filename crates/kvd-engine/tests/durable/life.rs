@@ -505,7 +505,7 @@ impl StoreRun<'_> {
         let checks = checks.collect();
         let commands = self.branch();
         let otherwise = self.random.random::<bool>().then(|| self.branch());
-        Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort })
+        Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort, encoder: None })
     }
 
     fn branch(&mut self) -> Vec<Command<'static>> {

@@ -93,7 +93,8 @@ fn reads_are_of_the_commit() {
     let reader = spawn(&engine, |client| {
         let get = |number| Command::Get { key: key(number) };
         let commands = vec![get(X), get(Y), increment(X, 10), increment(Y, 10)];
-        let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort };
+        let transaction =
+            Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort, encoder: None };
         let Ok(Reply::Transaction { revision, replies, .. }) = client.execute(&Command::Transaction(transaction))
         else {
             panic!("refused")

@@ -223,6 +223,7 @@ impl Client {
             commands: sets.iter().map(|(number, value)| Command::Set(put(*number, *value))).collect(),
             otherwise: None,
             on_failure: OnFailure::Abort,
+            encoder: None,
         };
         match self.execute(&Command::Transaction(transaction)) {
             Ok(Reply::Transaction { revision, .. }) => Some(revision.0),

@@ -30,6 +30,7 @@ fn found(client: &mut Client, is_locked: bool) -> [bool; 2] {
             commands: vec![read],
             otherwise: None,
             on_failure: OnFailure::Abort,
+            encoder: None,
         });
     }
 

@@ -66,7 +66,8 @@ proptest! {
             Ok(position) if scope == Scope::Long && position.revision() == start => {}
             Ok(_) => {
                 let on_failure = OnFailure::Continue;
-                let transaction = Transaction { checks: Vec::new(), commands: within_limits, otherwise: None, on_failure };
+                let transaction =
+                    Transaction { checks: Vec::new(), commands: within_limits, otherwise: None, on_failure, encoder: None };
                 twin.execute(&mut twin.worker(), &Command::Transaction(transaction)).unwrap();
             }
             Err(abort) => prop_assert!(matches!(abort, Abort::Conflict(_)) && engine.revision() > start, "{abort:?}"),

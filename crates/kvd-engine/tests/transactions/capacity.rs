@@ -17,7 +17,7 @@ fn append(name: &str, len: usize) -> Command<'static> {
 
 fn transaction(commands: Vec<Command<'static>>) -> Command<'static> {
     let on_failure = OnFailure::Abort;
-    Command::Transaction(Transaction { checks: vec![], commands, otherwise: None, on_failure })
+    Command::Transaction(Transaction { checks: vec![], commands, otherwise: None, on_failure, encoder: None })
 }
 
 fn copy(to: &str) -> Command<'static> {
@@ -36,6 +36,7 @@ fn otherwise(commands: Vec<Command<'static>>) -> Command<'static> {
         commands: vec![],
         otherwise: Some(commands),
         on_failure: OnFailure::Abort,
+        encoder: None,
     })
 }
 

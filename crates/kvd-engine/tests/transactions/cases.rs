@@ -25,7 +25,7 @@ fn increment(name: &str, by: i64) -> Command<'static> {
 }
 
 fn all(commands: Vec<Command<'static>>) -> Transaction<'static> {
-    Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort }
+    Transaction { checks: vec![], commands, otherwise: None, on_failure: OnFailure::Abort, encoder: None }
 }
 
 fn check(name: &str, condition: Condition) -> Check<'static> {

@@ -7,6 +7,7 @@ mod capacity;
 mod cases;
 mod databases;
 mod interactive;
+mod large;
 mod model;
 mod rules;
 mod strategies;

@@ -80,7 +80,7 @@ impl Model {
     }
 
     fn transaction(&mut self, transaction: &Transaction<'_>) -> Result<Reply, Error> {
-        let Transaction { checks, commands, otherwise, on_failure } = transaction;
+        let Transaction { checks, commands, otherwise, on_failure, .. } = transaction;
         for command in commands.iter().chain(otherwise.iter().flatten()) {
             if matches!(command, Command::List(_) | Command::Clear | Command::Transaction(_)) {
                 return Err(Error::NotInTransaction { what: "" });

@@ -116,7 +116,7 @@ pub(crate) fn transaction() -> impl Strategy<Value = Command<'static>> {
     let on_failure = prop::sample::select(vec![OnFailure::Abort, OnFailure::Continue]);
     (vec(check, 0..3), vec(command(), 0..6), prop::option::of(vec(command(), 0..4)), on_failure).prop_map(
         |(checks, commands, otherwise, on_failure)| {
-            Command::Transaction(Transaction { checks, commands, otherwise, on_failure })
+            Command::Transaction(Transaction { checks, commands, otherwise, on_failure, encoder: None })
         },
     )
 }

@@ -145,6 +145,7 @@ pub(super) fn decode_change(
         commands,
         otherwise: None,
         on_failure: OnFailure::Continue,
+        encoder: None,
     }))
 }
 

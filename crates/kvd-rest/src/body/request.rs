@@ -44,7 +44,7 @@ pub fn encode_request(command: &Command<'_>, format: Format) -> Result<BatchRequ
             let commands = std::slice::from_ref(command);
             ("/v1/txn", transaction::encode(&[], commands, None, format)?)
         }
-        Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort }) => {
+        Command::Transaction(Transaction { checks, commands, otherwise, on_failure: OnFailure::Abort, .. }) => {
             ("/v1/txn", transaction::encode(checks, commands, otherwise.as_deref(), format)?)
         }
         Command::Transaction(Transaction { on_failure: OnFailure::Continue, .. })

@@ -122,7 +122,7 @@ pub fn if_met(key: Key<'static>, condition: Condition, command: Command<'static>
 
 fn transaction(key: Key<'static>, condition: Condition, commands: Vec<Command<'static>>) -> Command<'static> {
     let checks = (condition != Condition::Always).then_some(Check { key, condition }).into_iter().collect();
-    Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort })
+    Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort, encoder: None })
 }
 
 fn invalid(reason: impl ToString) -> Error {

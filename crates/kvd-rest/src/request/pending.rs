@@ -120,6 +120,7 @@ fn transaction<'b>(body: TransactionBody<'b>, increment: OperationFn) -> Command
         commands: branch(body.steps),
         otherwise: body.otherwise.map(branch),
         on_failure: OnFailure::Abort,
+        encoder: None,
     })
 }
 

@@ -8,8 +8,8 @@ use std::slice;
 use std::sync::Arc;
 
 use kvd_engine::Position;
-use kvd_redis::Commands;
 use kvd_redis::reply::{self, ReplyFormat};
+use kvd_redis::{Commands, TransactionEncoder};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{WRONG_TYPE, refusal};
 use kvd_resp::parse::{LARGE_BYTES, Request};
@@ -282,7 +282,7 @@ pub(crate) fn is_long(request: &Request<'_>, commands: &Commands<'_>, large_byte
 /// Executes a request that cannot join a chunk, because it is long or its keys are in several partitions.
 pub(crate) async fn run_alone(session: &mut Session<'_>, commands: Commands<'_>, format: ReplyFormat) {
     let (command, kind) = as_one(commands, format);
-    run_long(session, command, kind, &|_| !counts_keys(format)).await;
+    run_long(session, command, kind, &|_| !format.ignores_values()).await;
 }
 
 async fn run_long(
@@ -291,6 +291,23 @@ async fn run_long(
     kind: ReplyKind,
     needs_values: &dyn Fn(usize) -> bool,
 ) {
+    // Other nodes send no values for a count in any case.
+    let has_keys = session.store.is_some_and(Store::has_keys);
+    let limits = &session.server.config.resp_limits;
+    let keys_max = limits.batch_items_max.min(limits.transaction_ops_max);
+    let command = match (command, kind) {
+        (Command::MultiGet { keys, .. }, ReplyKind::One(ReplyFormat::Count)) if has_keys && keys.len() <= keys_max => {
+            return Box::pin(count_existing(session, keys)).await;
+        }
+        (Command::Transaction(gets), ReplyKind::Several(ReplyFormat::Found { keys }))
+            if has_keys && keys <= keys_max =>
+        {
+            let keys = gets.commands.iter().filter_map(Command::single_key).map(Key::borrow).collect();
+            return Box::pin(count_existing(session, keys)).await;
+        }
+        (command, _) => command,
+    };
+
     match execute(session, command, true, needs_values).await {
         Some((Ok(Reply::Answered { answer, .. }), position, _)) => {
             session.begin_response(position);
@@ -298,6 +315,29 @@ async fn run_long(
         }
         Some((result, position, now)) => write_reply(session, kind, now, result, position),
         None => {}
+    }
+}
+
+/// Executes a long EXISTS or TOUCH with an encoder, so that the values count against no limit.
+async fn count_existing(session: &mut Session<'_>, keys: Vec<Key<'_>>) {
+    let encoder =
+        Arc::new(TransactionEncoder::new(vec![ReplyFormat::Count], Vec::new(), session.output.protocol(), false));
+    let transaction = Transaction {
+        checks: Vec::new(),
+        commands: vec![Command::MultiGet { keys, require_all: false }],
+        otherwise: None,
+        on_failure: OnFailure::Continue,
+        encoder: Some(Arc::clone(&encoder) as _),
+    };
+
+    let Some((result, position, _)) = execute(session, Command::Transaction(transaction), true, &|_| false).await
+    else {
+        return;
+    };
+    session.begin_response(position);
+    match result {
+        Ok(_) => encoder.write_until(0, &mut session.output),
+        Err(error) => session.output.error(&refusal(&error)),
     }
 }
 
@@ -319,11 +359,6 @@ pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
         }
         Err(error) => session.output.error(&session.error(error)),
     }
-}
-
-/// Returns whether a reply only says how many keys exist, so that their values need not be fetched from other nodes.
-pub(crate) fn counts_keys(format: ReplyFormat) -> bool {
-    matches!(format, ReplyFormat::Count | ReplyFormat::Found { .. })
 }
 
 /// Executes one command. Returns its result, its position and the time for its reply, or writes an error and returns `None`.
@@ -397,8 +432,13 @@ fn as_one(commands: Commands<'_>, format: ReplyFormat) -> (Command<'_>, ReplyKin
     match commands {
         Commands::One(command) => (command, ReplyKind::One(format)),
         Commands::Several(commands) => {
-            let transaction =
-                Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
+            let transaction = Transaction {
+                checks: Vec::new(),
+                commands,
+                otherwise: None,
+                on_failure: OnFailure::Continue,
+                encoder: None,
+            };
             (Command::Transaction(transaction), ReplyKind::Several(format))
         }
     }

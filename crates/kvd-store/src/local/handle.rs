@@ -240,6 +240,11 @@ pub(crate) fn stored_bytes(engine: &Engine, worker: &mut Worker, key: &Key<'_>) 
 /// Estimates the size of the values that a write transaction will return, from the values that are currently stored.
 fn returned_bytes(engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> usize {
     let Command::Transaction(transaction) = command else { return 0 };
+    // The engine admits the exact size of an encoder's output.
+    if transaction.encoder.is_some() {
+        return 0;
+    }
+
     let mut branch_bytes = |commands: &[Command<'_>]| -> usize {
         let keys =
             commands.iter().filter(|command| matches!(command, Command::Get { .. })).filter_map(Command::single_key);

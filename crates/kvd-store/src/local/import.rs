@@ -34,7 +34,13 @@ pub(crate) fn import_batch(
             // Use a transaction because a multi-set rejects duplicate keys. In an import, the last occurrence of a key wins.
             let commands = [command].into_iter().chain(following).collect();
             let on_failure = OnFailure::Continue;
-            command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
+            command = Command::Transaction(Transaction {
+                checks: Vec::new(),
+                commands,
+                otherwise: None,
+                on_failure,
+                encoder: None,
+            });
         }
 
         let result = worker.as_writer(writer.clone(), |worker| engine.execute_internal(worker, &command));

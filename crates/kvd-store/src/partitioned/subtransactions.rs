@@ -155,7 +155,7 @@ pub(crate) async fn commit_parts(
 
     let intent = if commands.is_empty() { Intent::Read } else { Intent::WriteWithRevisions };
     let keys: Vec<Key<'static>> = checks.iter().map(|check| check.key.clone()).collect();
-    let whole = Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort };
+    let whole = Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort, encoder: None };
     let (runnable, wanted) = Runnable::new(&store.node, Command::Transaction(whole), &|_| true);
     let result = runnable.across(store, (principal.clone(), None), wanted, intent).await;
     let result = result.map_err(ended)?;

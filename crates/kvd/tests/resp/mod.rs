@@ -18,6 +18,7 @@ mod messages;
 mod parity;
 mod pipelines;
 mod protocols;
+mod reply_sizes;
 mod scans;
 mod script_commands;
 mod scripts;

@@ -109,6 +109,7 @@ async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
             commands,
             otherwise: None,
             on_failure: OnFailure::Continue,
+            encoder: None,
         })
     };
 

@@ -1,6 +1,6 @@
 //! Estimates the size of a response before its request runs, so that a write can wait for its memory.
 
-use kvd_redis::reply::ReplyFormat;
+use kvd_redis::reply::{self, ReplyFormat};
 use kvd_redis::{Action, Plan};
 use kvd_resp::parse::Request;
 use kvd_store::{Access, Store};
@@ -47,7 +47,10 @@ impl<'s> Sizes<'s> {
         ) {
             access_of(plan, self.database).each_key(&mut |database, key, _| {
                 let bytes = Key::new(key).map_or(0, |key| self.store.value_bytes(&key.in_database(database)));
-                sizes.push(bytes);
+                sizes.push(match format {
+                    ReplyFormat::Range { start, end } => reply::range(bytes, start, end).len(),
+                    _ => bytes,
+                });
             });
         }
 

@@ -3,7 +3,7 @@
 
 use kvd_engine::Position;
 use kvd_redis::reply::{self, ReplyFormat};
-use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
+use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan, TransactionEncoder};
 use kvd_resp::error::{self, RespError, never_fits, refusal};
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::blocking::LONG_WORK_BYTES;
@@ -12,6 +12,7 @@ use kvd_types::{
     Check, Command, Condition, Database, Error, KEY_BYTES_CEILING, Key, LimitExceeded, OnFailure, Reply, Transaction,
 };
 use std::slice;
+use std::sync::Arc;
 
 use super::{procedure, server};
 use crate::resp::access::{access_of, access_of_action, check_inside};
@@ -19,13 +20,51 @@ use crate::resp::chunk;
 use crate::resp::session::Session;
 use crate::resp::session::queue::{Queue, check_ops};
 
-/// One element of the EXEC response.
-enum Element<'q> {
-    /// A response formatted from the transaction's replies.
-    Data(ReplyFormat),
+/// The plans of a transaction's requests.
+struct Planned<'q> {
+    commands: Vec<Command<'q>>,
+    /// For each command, whether its reply depends on no value.
+    ignores_values: Vec<bool>,
+    /// The reply format of each request that has commands.
+    formats: Vec<ReplyFormat>,
+    /// The remaining requests, each with the number of `formats` that precede it.
+    others: Vec<(usize, Other<'q>)>,
+    /// Whether a result contains a value of which the client gets only a part or a property.
+    discards_values: bool,
+    is_long: bool,
+}
+
+/// A queued request that has no store commands.
+enum Other<'q> {
     /// A command that runs when its response is written, and its database.
     Action(Action<'q>, Database),
     Refused(RespError),
+}
+
+impl<'q> Planned<'q> {
+    fn actions(&self) -> impl Iterator<Item = (&Action<'q>, Database)> {
+        self.others.iter().filter_map(|(_, other)| match other {
+            Other::Action(action, database) => Some((action, *database)),
+            Other::Refused(_) => None,
+        })
+    }
+
+    fn clears(&self) -> bool {
+        self.commands.iter().any(|command| matches!(command, Command::ClearDatabases(_)))
+    }
+
+    /// Returns an encoder that takes over the formats, unless it is cheaper to keep the results until the commit.
+    fn take_encoder(&mut self, session: &Session<'_>) -> Option<Arc<TransactionEncoder>> {
+        let saves_memory = self.discards_values || self.commands.len() > chunk::CHUNK;
+        // HELLO runs after the commit, and determines the protocol of the later replies.
+        if !saves_memory || self.actions().any(|(action, _)| matches!(action, Action::Hello(_))) {
+            return None;
+        }
+
+        let formats = std::mem::take(&mut self.formats);
+        let gaps = self.others.iter().map(|(position, _)| *position).collect();
+        Some(Arc::new(TransactionEncoder::new(formats, gaps, session.output.protocol(), session.tracking().is_some())))
+    }
 }
 
 /// Parses a queued request for `database`. A SELECT updates `database` for the requests that follow.
@@ -204,7 +243,19 @@ pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
     session.store()?;
 
     let _charged = session.charge_queue(&queue);
-    run_queued(session, &queue.specs, &queue.requests, checks).await;
+    let planned = plan_all(session, &queue.specs, &queue.requests)?;
+    if planned.is_long && planned.others.is_empty() && !planned.clears() {
+        // A long transaction copies its keys in any case, so the queue can be freed before the commit needs memory.
+        let Planned { ignores_values, formats, discards_values, is_long, commands, others } = planned;
+        let commands = commands.into_iter().map(Command::into_owned).collect();
+        drop(others);
+        drop(queue);
+
+        let planned = Planned { commands, ignores_values, formats, others: Vec::new(), discards_values, is_long };
+        commit(session, planned, checks).await;
+    } else {
+        run_planned(session, planned, &queue.requests, checks).await;
+    }
     Ok(())
 }
 
@@ -215,10 +266,24 @@ pub(crate) async fn run_queued(
     requests: &Requests,
     checks: Vec<Check<'static>>,
 ) {
+    match plan_all(session, specs, requests) {
+        Ok(planned) => run_planned(session, planned, requests, checks).await,
+        Err(error) => session.write_error(&error),
+    }
+}
+
+/// Parses the queued requests. Fails if one of them exceeds a limit.
+fn plan_all<'q>(
+    session: &Session<'_>,
+    specs: &[&'static CommandSpec],
+    requests: &'q Requests,
+) -> Result<Planned<'q>, RespError> {
     let mut commands = Vec::with_capacity(specs.len());
-    let mut only_counts = Vec::with_capacity(specs.len());
+    let mut ignores_values = Vec::with_capacity(specs.len());
+    let mut formats = Vec::with_capacity(specs.len());
+    let mut others = Vec::new();
+    let mut discards_values = false;
     let mut database = session.database;
-    let mut elements = Vec::with_capacity(specs.len());
     for (spec, request) in specs.iter().zip(requests.iter()) {
         let format = match plan_queued(spec, &request, &mut database) {
             Ok(Plan::Get(key)) => {
@@ -238,64 +303,84 @@ pub(crate) async fn run_queued(
                 ReplyFormat::Answer
             }
             Ok(Plan::Action(action)) => {
-                elements.push(Element::Action(action, database));
+                others.push((formats.len(), Other::Action(action, database)));
                 continue;
             }
             Err(error) => {
-                elements.push(Element::Refused(error));
+                others.push((formats.len(), Other::Refused(error)));
                 continue;
             }
         };
-        let planned = &commands[only_counts.len()..];
-        if let Err(error) = planned.iter().try_for_each(|command| session.server.config.resp_limits.check(command)) {
-            return session.write_error(&refusal(&Error::LimitExceeded(error)));
-        }
 
-        only_counts.resize(commands.len(), chunk::counts_keys(format));
-        elements.push(Element::Data(format));
-    }
-
-    let actions = || {
-        elements.iter().filter_map(|element| {
-            if let Element::Action(action, database) = element { Some((action, *database)) } else { None }
-        })
-    };
-    let clears = commands.iter().any(|command| matches!(command, Command::ClearDatabases(_)));
-    // A flush on its own runs as an ordinary clear, which cannot conflict and has no size limit.
-    if clears && commands.len() + checks.len() > 1
-        || actions().any(|(action, _)| procedure::is_procedure(action, session.store))
-    {
-        let parts = commands.iter().zip(only_counts).map(|(command, only_counts)| match command {
-            Command::MultiGet { keys, .. } if only_counts => Access::Watch(keys),
-            Command::Get { key } | Command::Peek { key } if only_counts => Access::Watch(slice::from_ref(key)),
-            command => Access::Commands(slice::from_ref(command)),
-        });
-        let parts = parts.chain([Access::Checks(&checks)]);
-        let parts: Vec<_> =
-            parts.chain(actions().map(|(action, database)| access_of_action(action, database))).collect();
-        if let Err(error) =
-            Box::pin(procedure::run(session, &Vec::from_iter(requests.iter()), &parts, Some(&checks))).await
-        {
-            session.write_error(&error);
+        for command in &commands[ignores_values.len()..] {
+            session.server.config.resp_limits.check(command).map_err(|error| refusal(&Error::LimitExceeded(error)))?;
+            ignores_values.push(format.ignores_values());
+            discards_values |= match format {
+                ReplyFormat::Value | ReplyFormat::Values | ReplyFormat::Previous => false,
+                ReplyFormat::Length => true,
+                _ => matches!(command, Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. }),
+            };
         }
-        return;
+        formats.push(format);
     }
 
     let copies_arguments = commands.iter().any(|command| matches!(command, Command::Operation(_)));
     let copied_bytes = |request: Request<'_>| if copies_arguments { request.bytes() } else { request.short_bytes() };
     let is_long = requests.iter().map(copied_bytes).sum::<usize>() >= LONG_WORK_BYTES;
-    let command = if clears {
-        commands.remove(0)
+    Ok(Planned { commands, ignores_values, formats, others, discards_values, is_long })
+}
+
+/// Runs a transaction as a job if it needs one, and otherwise as one store command.
+async fn run_planned(
+    session: &mut Session<'_>,
+    planned: Planned<'_>,
+    requests: &Requests,
+    checks: Vec<Check<'static>>,
+) {
+    // A flush on its own runs as an ordinary clear, which cannot conflict and has no size limit.
+    let needs_job = planned.clears() && planned.commands.len() + checks.len() > 1
+        || planned.actions().any(|(action, _)| procedure::is_procedure(action, session.store));
+    if !needs_job {
+        return commit(session, planned, checks).await;
+    }
+
+    let parts = planned.commands.iter().zip(&planned.ignores_values).map(|(command, &ignores_values)| match command {
+        Command::MultiGet { keys, .. } if ignores_values => Access::Watch(keys),
+        Command::Get { key } | Command::Peek { key } if ignores_values => Access::Watch(slice::from_ref(key)),
+        command => Access::Commands(slice::from_ref(command)),
+    });
+    let parts = parts.chain([Access::Checks(&checks)]);
+    let parts: Vec<_> =
+        parts.chain(planned.actions().map(|(action, database)| access_of_action(action, database))).collect();
+    if let Err(error) = Box::pin(procedure::run(session, &Vec::from_iter(requests.iter()), &parts, Some(&checks))).await
+    {
+        session.write_error(&error);
+    }
+}
+
+/// Runs a transaction as one store command, and writes the EXEC response.
+async fn commit(session: &mut Session<'_>, mut planned: Planned<'_>, checks: Vec<Check<'static>>) {
+    let request_count = planned.formats.len() + planned.others.len();
+    let encoder = planned.take_encoder(session);
+    let command = if let [Command::ClearDatabases(databases)] = planned.commands[..] {
+        Command::ClearDatabases(databases)
     } else {
-        Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
+        let commands = std::mem::take(&mut planned.commands);
+        let encoder = encoder.clone().map(|encoder| encoder as _);
+        Command::Transaction(Transaction {
+            checks,
+            commands,
+            otherwise: None,
+            on_failure: OnFailure::Continue,
+            encoder,
+        })
     };
-    let publishes = actions().any(|(action, _)| matches!(action, Action::Publish { .. }));
+
+    let publishes = planned.actions().any(|(action, _)| matches!(action, Action::Publish { .. }));
     let long_run = session.long_run(publishes);
-    let needs_values = |index| only_counts.get(index) != Some(&true);
-    let Some((result, position, now)) = chunk::execute_with(session, &long_run, command, is_long, &needs_values).await
-    else {
-        return;
-    };
+    let needs_values = |index| planned.ignores_values.get(index) != Some(&true);
+    let executed = chunk::execute_with(session, &long_run, command, planned.is_long, &needs_values).await;
+    let Some((result, position, now)) = executed else { return };
     let turn = long_run.finish();
 
     session.begin_response(position);
@@ -305,23 +390,37 @@ pub(crate) async fn run_queued(
         Err(Error::PreconditionFailed { .. }) => return session.output.null_array(),
         Err(error) => return session.output.error(&refusal(&error)),
     };
+    let mut next_reply = || replies.next().expect("a transaction has a reply to each of its commands");
 
-    session.output.array(elements.len());
+    // Alternate between the replies of store commands and the reply of one other request.
+    session.output.array(request_count);
     let mut action_bytes = 0;
-    for element in elements {
-        match element {
-            Element::Data(ReplyFormat::Answer) => match replies.next() {
-                Some(Ok(Reply::Answered { answer, .. })) => chunk::write_answer(session, answer).await,
-                Some(Err(error)) => session.output.error(&refusal(&error)),
-                _ => unreachable!("an operation returns an answer"),
-            },
-            Element::Data(format) => {
-                reply::write(&mut session.output, format, now, || {
-                    replies.next().expect("a transaction has a reply to each of its commands")
-                });
+    let mut start = 0;
+    for gap in 0..=planned.others.len() {
+        let other = planned.others.get(gap);
+        if let Some(encoder) = &encoder {
+            encoder.write_until(gap, &mut session.output);
+        } else {
+            let end = other.map_or(planned.formats.len(), |(position, _)| *position);
+            for format in &planned.formats[start..end] {
+                match format {
+                    ReplyFormat::Answer => match next_reply() {
+                        Ok(Reply::Answered { answer, .. }) => chunk::write_answer(session, answer).await,
+                        Ok(_) => unreachable!("an operation returns an answer"),
+                        Err(error) => session.output.error(&refusal(&error)),
+                    },
+                    _ => reply::write(&mut session.output, *format, now, &mut next_reply),
+                }
             }
-            Element::Action(action, _) => Box::pin(server::answer_queued(session, &action, &mut action_bytes)).await,
-            Element::Refused(error) => session.output.error(&error),
+            start = end;
+        }
+
+        match other {
+            Some((_, Other::Action(action, _))) => {
+                Box::pin(server::answer_queued(session, action, &mut action_bytes)).await
+            }
+            Some((_, Other::Refused(error))) => session.output.error(error),
+            None => {}
         }
     }
     if let Some(turn) = turn {

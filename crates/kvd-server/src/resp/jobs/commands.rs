@@ -237,9 +237,19 @@ impl Context {
     pub(crate) fn run(&mut self, plan: Plan<'_>, output: &mut Output) -> Result<bool, Stop> {
         match plan {
             Plan::Get(key) => self.answer(&Command::Get { key }, ReplyFormat::Value, output)?,
+            // A multi-get would hold all values at once.
+            Plan::Data(Commands::One(Command::MultiGet { keys, .. }), ReplyFormat::Count) => {
+                let mut count = 0;
+                for key in keys {
+                    let reply = self.execute(&Command::Get { key })??;
+                    count += usize::from(matches!(reply, Reply::Got { entry: Some(_), .. }));
+                }
+                output.count(count);
+            }
             Plan::Data(Commands::One(command), format) => self.answer(&command, format, output)?,
             Plan::Data(Commands::Several(commands), format) => {
-                let replies: Result<Vec<_>, _> = commands.iter().map(|command| self.execute(command)).collect();
+                let execute = |command| self.execute(command).map(|result| format.without_unused_value(result));
+                let replies: Result<Vec<_>, _> = commands.iter().map(execute).collect();
                 let mut replies = replies?.into_iter();
                 reply::write(output, format, self.transaction.now(), || {
                     replies.next().expect("each command has a reply")
