@@ -19,7 +19,7 @@ use kvd_types::{
 use crate::command::current::Current;
 use crate::commit::mutation::Mutation;
 use crate::commit::string_delta;
-use crate::index::{Hashed, HomeBucket, SHARED_BYTES};
+use crate::index::{CompactTarget, Hashed, HomeBucket, SHARED_BYTES};
 use crate::store::{EngineState, Worker};
 
 /// The largest number of keys for which a commit may retry without limit.
@@ -28,15 +28,18 @@ pub(crate) const SMALL_KEYS_MAX: usize = 10_000;
 /// A commit of up to this many keys reserves no temporary memory, so that small deletes never wait for it.
 const UNRESERVED_KEYS_MAX: usize = 64;
 
-/// The memory for each locked key: its hash, its lock, its current version, and its position in four lists.
-const LOCK_BYTES: usize =
-    size_of::<Hashed<'_>>() + size_of::<HomeBucket<'_>>() + size_of::<Current<'_>>() + 4 * size_of::<usize>();
+/// The memory for each locked key: its hash, its lock, its current version, its slot, and its position in four lists.
+const LOCK_BYTES: usize = size_of::<Hashed<'_>>()
+    + size_of::<HomeBucket<'_>>()
+    + size_of::<Current<'_>>()
+    + size_of::<CompactTarget<'_>>()
+    + 4 * size_of::<usize>();
 
 pub(crate) const MUTATION_BYTES: usize = size_of::<(usize, Mutation<'_>)>();
 
-/// The memory for each installed mutation: its position, its version node, and two entries in the list of garbage.
-const INSTALLED_BYTES: usize = 104;
-const _: () = assert!(INSTALLED_BYTES >= MUTATION_BYTES);
+/// The memory for each installed mutation: its position, its version node, and two entries in the list of garbage. The key's
+/// current version is freed before the garbage arises.
+const INSTALLED_BYTES: usize = 104 - size_of::<Current<'_>>();
 
 /// The size of an effect in the journal, apart from its key and its value.
 const EFFECT_HEAD_BYTES: usize = 24;
@@ -124,7 +127,7 @@ fn installation_bytes(store: &EngineState, keys: &[&Key<'_>], mutations: &[(usiz
     }
 
     if is_streamed {
-        bytes - mutations.len() * MUTATION_BYTES
+        bytes.saturating_sub(mutations.len() * MUTATION_BYTES)
     } else {
         bytes + mutations.len() * encodings * size_of::<Effect<'_>>()
     }

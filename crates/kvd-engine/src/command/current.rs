@@ -1,5 +1,7 @@
 //! Looks up a key's state before a commit, while its home bucket is locked.
 
+use std::ops::Deref;
+
 use kvd_failpoints::failpoint;
 use kvd_types::{Expiry, Kind, Now, Revision};
 
@@ -11,11 +13,16 @@ use crate::store::EngineState;
 
 /// A key's state before a commit.
 pub(crate) struct Current<'g> {
-    pub(crate) target: Option<Target<'g>>,
     /// The newest stored version, even if it has expired.
     pub(crate) newest: Option<Version<'g>>,
     /// The newest stored version, unless it has expired.
     pub(crate) alive: Option<Version<'g>>,
+}
+
+/// A key's state and its place in the index. A commit of several keys keeps only the state and a compact target.
+pub(crate) struct Located<'g> {
+    pub(crate) current: Current<'g>,
+    pub(crate) target: Option<Target<'g>>,
     /// The index root in which the key was looked up.
     root: &'g Root,
     guard: &'g Guard<'g>,
@@ -45,17 +52,17 @@ impl EarliestExpiry {
     }
 }
 
-impl<'g> Current<'g> {
+impl<'g> Located<'g> {
     pub(crate) fn find(
         index: &Index,
         bucket: &HomeBucket<'g>,
         key: Hashed<'_>,
         now: Now,
         guard: &'g Guard<'_>,
-    ) -> Current<'g> {
+    ) -> Located<'g> {
         let (target, newest) = bucket.find(index, key, guard);
         let alive = newest.filter(|version| !version.record.is_expired(now));
-        Current { target, newest, alive, root: bucket.root(), guard }
+        Located { current: Current { newest, alive }, target, root: bucket.root(), guard }
     }
 
     /// Returns the key's retained history, including commits that are not visible yet, and the revision of the latest
@@ -64,7 +71,18 @@ impl<'g> Current<'g> {
         let empty = KeyHistory { depth, ..KeyHistory::default() };
         (self.target.map_or(empty, |target| target.past(depth, self.guard)), self.root.since())
     }
+}
 
+impl<'g> Deref for Located<'g> {
+    type Target = Current<'g>;
+
+    #[inline]
+    fn deref(&self) -> &Current<'g> {
+        &self.current
+    }
+}
+
+impl<'g> Current<'g> {
     /// Returns whether the key holds a stream, whose readers must be woken when it is deleted or replaced.
     #[inline]
     pub(crate) fn is_stream(&self) -> bool {

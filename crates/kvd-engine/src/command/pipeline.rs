@@ -9,7 +9,7 @@ use std::slice;
 
 use kvd_types::{Command, Error, Key, Modify, Reply, Revision, Rule};
 
-use crate::command::current::Current;
+use crate::command::current::Located;
 use crate::command::operation;
 use crate::command::single::{self, Evaluator};
 use crate::commit::WRITES_MAX;
@@ -176,7 +176,7 @@ impl Writes<'_, '_> {
         commands: &[Command<'_>],
         key: &'k Key<'k>,
         hashed: Hashed<'k>,
-        current: &Current<'g>,
+        current: &Located<'g>,
     ) -> Result<(), CommitAbort> {
         let store = self.store;
         let at = self.replies.len();

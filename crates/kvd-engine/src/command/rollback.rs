@@ -3,7 +3,7 @@
 use kvd_types::{Entry, Error, Reply, Revision, Rollback};
 
 use crate::command::allowance::Allowance;
-use crate::command::current::Current;
+use crate::command::current::Located;
 use crate::command::history::{depth_at, entry_at};
 use crate::command::{condition, paged};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
@@ -46,7 +46,7 @@ fn demand(store: &EngineState, worker: &mut Worker, rollback: &Rollback<'_>) -> 
 /// be locked.
 fn restored(
     store: &EngineState,
-    current: &Current<'_>,
+    current: &Located<'_>,
     to: Revision,
     allowance: Allowance,
 ) -> Result<Mutation<'static>, Error> {

@@ -14,7 +14,7 @@ use kvd_journal::{BatchSize, EncodeBuffer, STAGED_BYTES_MAX};
 use kvd_types::{Database, Expiry, Key, Revision};
 
 use crate::blocked::Wakeup;
-use crate::command::current::Current;
+use crate::command::current::Located;
 use crate::command::moment::Moment;
 use crate::commit::cleanup::{after_commits, free_replaced_nodes, prune_targets, resize};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
@@ -121,7 +121,7 @@ pub(super) fn run<'k>(
 impl<'g, 'k> Pass<'g, 'k> {
     /// Locks the first key of the pass, and returns its state.
     #[inline]
-    pub(crate) fn lock(&mut self, hashed: Hashed<'_>) -> Current<'g> {
+    pub(crate) fn lock(&mut self, hashed: Hashed<'_>) -> Located<'g> {
         debug_assert!(self.buckets.is_empty(), "a pass that holds a lock must not wait for another");
         let bucket = self.index.lock(self.root, hashed, self.guard);
 
@@ -133,14 +133,14 @@ impl<'g, 'k> Pass<'g, 'k> {
 
     /// Locks a further key and returns its state, unless that requires waiting or the time has advanced.
     #[inline(always)]
-    pub(crate) fn try_lock(&mut self, hashed: Hashed<'_>) -> Option<Current<'g>> {
+    pub(crate) fn try_lock(&mut self, hashed: Hashed<'_>) -> Option<Located<'g>> {
         let bucket = self.index.try_lock(self.root, hashed, self.guard)?;
         (self.store.sequencer.now() == self.preconditions.now).then(|| self.find(bucket, hashed))
     }
 
     #[inline(always)]
-    fn find(&mut self, bucket: HomeBucket<'g>, hashed: Hashed<'_>) -> Current<'g> {
-        let current = Current::find(self.index, &bucket, hashed, self.preconditions.now, self.guard);
+    fn find(&mut self, bucket: HomeBucket<'g>, hashed: Hashed<'_>) -> Located<'g> {
+        let current = Located::find(self.index, &bucket, hashed, self.preconditions.now, self.guard);
         self.buckets.push(bucket);
         if !failpoint!(PassIgnoresExpiry) {
             self.preconditions.earliest_expiry = self.preconditions.earliest_expiry.or(current.expiry());
@@ -180,7 +180,7 @@ impl<'g, 'k> Pass<'g, 'k> {
 
     /// Adds the mutation of the key that was locked last. Builds its record and its journal batch, and finds its slot.
     #[inline(always)]
-    pub(crate) fn add(&mut self, key: &'k Key<'k>, hashed: Hashed<'k>, current: &Current<'g>, mutation: Mutation<'_>) {
+    pub(crate) fn add(&mut self, key: &'k Key<'k>, hashed: Hashed<'k>, current: &Located<'g>, mutation: Mutation<'_>) {
         let now = self.preconditions.now;
         let is_patch = matches!(mutation, Mutation::Patch(_));
         let was_stream = current.is_stream();

@@ -25,7 +25,7 @@ use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, Purpose};
 use kvd_types::{Database, Error, Expiry, Key};
 
-use crate::command::current::{Current, EarliestExpiry};
+use crate::command::current::{Current, EarliestExpiry, Located};
 use crate::command::moment::Moment;
 use crate::commit::cleanup::{after_commit, free_replaced_nodes, prune_targets, resize};
 use crate::commit::faulty_steps;
@@ -35,7 +35,7 @@ use crate::commit::position::Position;
 pub(crate) use crate::commit::preconditions::{CommitAbort, Committed};
 use crate::commit::preconditions::{CommitPreconditions, Roots};
 use crate::durability::space::Space;
-use crate::index::{Commit, Hashed, HomeBucket};
+use crate::index::{Commit, Hashed, HomeBucket, Target};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
 use crate::stats::Delta;
@@ -214,9 +214,11 @@ fn try_many<'c>(
     let mut preconditions = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
     let now = preconditions.now;
     let is_queued = preconditions.is_queued;
-    let find =
-        |at: usize| -> Current<'_> { Current::find(index_of(at), &buckets[bucket_of[at]], hashed[at], now, &guard) };
-    let mut current: Vec<Current<'_>> = (0..keys.len()).map(find).collect();
+    let find = |at: usize| {
+        let located = Located::find(index_of(at), &buckets[bucket_of[at]], hashed[at], now, &guard);
+        (located.current, located.target.map(Target::compact))
+    };
+    let (mut current, mut targets): (Vec<_>, Vec<_>) = (0..keys.len()).map(find).unzip();
     let mutations = decide(&current, store.moment(now))?;
     if mutations.is_empty() {
         return preconditions.finish_without_changes();
@@ -224,7 +226,7 @@ fn try_many<'c>(
 
     // Reserve slots for all new keys first. That can move entries, so the affected keys are then looked up again.
     let mut new_keys = vec![0; buckets.len()];
-    for (at, _) in mutations.iter().filter(|(at, _)| current[*at].target.is_none()) {
+    for (at, _) in mutations.iter().filter(|(at, _)| targets[*at].is_none()) {
         new_keys[bucket_of[*at]] += 1;
     }
     for (bucket, new_keys) in buckets.iter().zip(&new_keys) {
@@ -232,7 +234,7 @@ fn try_many<'c>(
         bucket.reserve(*new_keys, &guard);
     }
     for (at, _) in mutations.iter().filter(|(at, _)| new_keys[bucket_of[*at]] > 0) {
-        current[*at] = find(*at);
+        (current[*at], targets[*at]) = find(*at);
     }
     drop(new_keys);
 
@@ -251,8 +253,12 @@ fn try_many<'c>(
 
         // Fill each slot before searching for the next, so that two new keys in one bucket cannot get the same slot.
         let bucket = &buckets[bucket_of[at]];
-        failpoint!(SlotsReservedPerKey, bucket.reserve(usize::from(current[at].target.is_none()), &guard));
-        let target = current[at].target.get_or_insert_with(|| bucket.vacant(index_of(at), hashed[at], &guard));
+        failpoint!(SlotsReservedPerKey, bucket.reserve(usize::from(targets[at].is_none()), &guard));
+        let target = match targets[at] {
+            Some(target) => bucket.expand(index_of(at), hashed[at], target),
+            None => bucket.vacant(index_of(at), hashed[at], &guard),
+        };
+        targets[at] = Some(target.compact());
         target.install(change, Some(commit));
         changed.push((at, expiry));
 
@@ -263,8 +269,6 @@ fn try_many<'c>(
         Some(mutation.effect(keys[at], now))
     };
     if large_commit::is_streamed(store, &mutations, is_queued) {
-        // Pruning retires a version node and a record for each key.
-        worker.trash.reserve(2 * mutations.len() + 1);
         let mut effects = large_commit::drain(mutations).filter_map(install);
         if is_queued {
             space.encode_each(&mut worker.lane, &mut worker.encode_buffer, time_ms, &mut effects, &worker.mark);
@@ -282,8 +286,10 @@ fn try_many<'c>(
             space.encode(&mut worker.lane, &mut worker.encode_buffer, time_ms, &effects, &whole_strings, &worker.mark);
         }
     }
-    drop(bucket_of);
-    let target_of = |at: usize| current[at].target.as_ref().expect("a changed key has a slot");
+    let target_of = |at: usize| {
+        let target = targets[at].expect("a changed key has a slot");
+        buckets[bucket_of[at]].expand(index_of(at), hashed[at], target)
+    };
 
     let checked = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
     preconditions.earliest_expiry = checked.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
@@ -313,11 +319,14 @@ fn try_many<'c>(
         *expired = large_commit::expired_by(committed_at, keys, &current);
     }
 
+    // Pruning retires a version node and a record for each key.
+    drop(current);
+    worker.trash.reserve(2 * changed.len() + 1);
     for (at, expiry) in &changed {
         let target = target_of(*at);
         let index = index_of(*at);
         target.set_revision(revision, &guard);
-        prune_targets(store, index.database, worker.number, [target], &worker.points, &guard, &mut worker.trash);
+        prune_targets(store, index.database, worker.number, [&target], &worker.points, &guard, &mut worker.trash);
         *is_counted |= target.account(index, hashed[*at], *expiry, &guard);
     }
 

@@ -52,7 +52,7 @@ use root::Location;
 pub(crate) use root::Root;
 pub(crate) use scan::{Expired, Reordered};
 pub(crate) use table::SegmentLimits;
-pub(crate) use target::{HomeBucket, Target};
+pub(crate) use target::{CompactTarget, HomeBucket, Target};
 pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};
 pub(crate) use word::{Removal, Word};
 

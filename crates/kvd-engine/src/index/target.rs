@@ -30,7 +30,25 @@ pub(crate) struct Target<'g> {
     is_new: bool,
 }
 
+/// The part of a [`Target`] that does not follow from its key and its bucket.
+#[derive(Clone, Copy)]
+pub(crate) struct CompactTarget<'g> {
+    slot: Slot<'g>,
+    before: Word,
+}
+
 impl<'g> HomeBucket<'g> {
+    /// Reverses [`Target::compact`] for a key of this bucket.
+    pub(crate) fn expand(
+        &self,
+        index: &Index,
+        key: Hashed<'_>,
+        CompactTarget { slot, before }: CompactTarget<'g>,
+    ) -> Target<'g> {
+        let hash = index.hashing.hash_for(key, self.root.is_keyed);
+        Target { slot, before, hash, segment: self.segment, root: self.root, is_new: before.is_empty() }
+    }
+
     /// Returns the key's slot and its newest version.
     pub(crate) fn find(
         &self,
@@ -70,6 +88,10 @@ impl<'g> HomeBucket<'g> {
 }
 
 impl<'g> Target<'g> {
+    pub(crate) fn compact(self) -> CompactTarget<'g> {
+        CompactTarget { slot: self.slot, before: self.before }
+    }
+
     /// Starts to count the old versions of this key, and of other keys that were locked in the same root.
     pub(crate) fn held_bytes(&self) -> HeldBytes<'g> {
         HeldBytes::new(self.root)

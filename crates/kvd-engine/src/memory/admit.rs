@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use kvd_types::{Database, Databases, Error, Key, Reason};
 
-use crate::command::current::Current;
+use crate::command::current::{Current, Located};
 use crate::command::moment::Moment;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch, nominal_bytes};
 use crate::commit::pass::Pass;
@@ -39,7 +39,7 @@ const EMPTY_COLLECTION_BYTES: usize = 128;
 
 /// Chooses the mutation of one key. It is a trait object, so that its callers share one copy of the commit path.
 type DecideOne<'d, 'c> =
-    dyn FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort> + 'd;
+    dyn FnMut(&Located<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort> + 'd;
 
 /// Admits the first write of a pass, and runs the pass with [`protocol::commit_pass`]. `add_writes` must check each mutation with
 /// the [`Admission`].

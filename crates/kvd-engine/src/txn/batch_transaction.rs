@@ -120,8 +120,8 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
         Ok(mutations)
     };
     let committed = match named.keys[..] {
-        [key] => admit::one(store, worker, key, demand, &mut |current, moment, demand| {
-            let mut mutations = decide(slice::from_ref(current), moment, demand)?;
+        [key] => admit::one(store, worker, key, demand, &mut |located, moment, demand| {
+            let mut mutations = decide(slice::from_ref(&located.current), moment, demand)?;
             Ok(mutations.pop().map(|(_, mutation)| mutation))
         })?,
         _ => {

@@ -43,7 +43,7 @@ fn a_delete_reserves_little_memory_and_less_for_missing_keys() {
     let engine = filled();
     let command = Command::MultiDelete { deletes: keys().map(Delete::new).collect(), require_all: false };
 
-    for (expected, key_bytes_max) in [(KEYS, 320), (0, 180)] {
+    for (expected, key_bytes_max) in [(KEYS, 250), (0, 130)] {
         let bytes = Rc::new(Cell::new(0));
         let reply =
             scratch::metered(Box::new(Sum(Rc::clone(&bytes))), || engine.execute(&mut engine.worker(), &command));
