@@ -166,6 +166,35 @@ pub(crate) fn overwritten(old: &[u8], offset: usize, bytes: &[u8]) -> Bytes {
     new.into()
 }
 
+/// Returns the offset and the bytes that `rule` writes to `old`, if it changes a part of that string within the limits.
+pub(crate) fn written_part<'r>(rule: &'r Rule, old: &[u8], limits: &Limits) -> Option<(usize, &'r [u8])> {
+    let (offset, bytes) = match rule {
+        Rule::Append { bytes } => (old.len(), &bytes[..]),
+        Rule::SetRange { offset, bytes } => (*offset, &bytes[..]),
+        _ => return None,
+    };
+
+    let end = offset.saturating_add(bytes.len());
+    limits.check_value_bytes(old.len().max(end), old.len()).ok()?;
+    (!bytes.is_empty() && old.get(offset..end) != Some(bytes)).then_some((offset, bytes))
+}
+
+/// Works like [`overwritten`], but reuses the allocation of `old` unless it is shared.
+pub(crate) fn overwritten_in_place(old: Bytes, offset: usize, bytes: &[u8]) -> Bytes {
+    if !old.is_unique() {
+        return overwritten(&old, offset, bytes);
+    }
+
+    // A record counts only the length of its value, so there must be no spare capacity. The allocator's size classes still make
+    // most reallocations free.
+    let end = offset + bytes.len();
+    let mut new = Vec::from(old);
+    new.reserve_exact(end.saturating_sub(new.len()));
+    new.resize(new.len().max(end), 0);
+    new[offset..end].copy_from_slice(bytes);
+    new.into_boxed_slice().into()
+}
+
 fn expire(current: CurrentValue<'_>, ttl: Ttl, only: ExpiryCondition, moment: Moment) -> Outcome {
     if ttl == Ttl::Keep {
         return Outcome::Unchanged;

@@ -464,6 +464,12 @@ impl Overlay for OptimisticTxn {
         self.keys.write_since_savepoint(self.keys.find(key)?)
     }
 
+    fn release_string(&mut self, key: &Key<'_>) {
+        if let Some(at) = self.keys.find(key) {
+            self.keys.release_string(at);
+        }
+    }
+
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         let at = self.track(key).map_err(|abort| self.give_up(abort))?;
         self.keys.write(at, write);

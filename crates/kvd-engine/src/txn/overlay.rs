@@ -20,6 +20,7 @@ use crate::command::moment::{Moment, PendingExpiry};
 use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide, read};
 use crate::commit::string_delta;
+use crate::index::SHARED_BYTES;
 use crate::large_commit;
 use crate::stats::Tally;
 use crate::store::EngineState;
@@ -45,6 +46,14 @@ pub(crate) trait Overlay {
     /// Returns the key's pending write if the next write discards it for good, or else aborts the transaction.
     fn disposable_write(&mut self, _key: &Key<'_>) -> Option<&mut Write> {
         None
+    }
+
+    /// Drops the string of the key's [disposable write](Overlay::disposable_write), if it has one. The caller must then write the
+    /// key.
+    fn release_string(&mut self, key: &Key<'_>) {
+        if let Some(Write::Put { value, .. }) = self.disposable_write(key) {
+            *value = Default::default();
+        }
     }
 
     /// Buffers a write, replacing the key's previous pending write.
@@ -265,7 +274,7 @@ fn multi_delete(
 }
 
 fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> Result<Reply, Error> {
-    let before = keys.read(&modify.key)?;
+    let mut before = keys.read(&modify.key)?;
     condition::check_one(&modify.condition, before.as_ref(), store.epoch)?;
 
     // A pending plain string is journaled whole in any case.
@@ -284,7 +293,16 @@ fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> 
         return Ok(Reply::Modified { revision: PENDING, entry: keys.read(&modify.key)?, changed: true });
     }
 
-    let outcome = modify::apply(&modify.rule, before.as_ref().map(CurrentValue::from), keys.moment(), &store.limits)?;
+    // Copying a large pending string for each partial write would take quadratic time.
+    let outcome = if let Some(Entry { value, revision: PENDING, .. }) = &mut before
+        && value.len() >= SHARED_BYTES
+        && let Some((offset, bytes)) = modify::written_part(&modify.rule, value, &store.limits)
+    {
+        keys.release_string(&modify.key);
+        Outcome::Value(modify::overwritten_in_place(std::mem::take(value), offset, bytes))
+    } else {
+        modify::apply(&modify.rule, before.as_ref().map(CurrentValue::from), keys.moment(), &store.limits)?
+    };
     let write = match outcome {
         Outcome::Unchanged => {
             return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });

@@ -65,3 +65,19 @@ fn unreturned_values_do_not_count_with_partitions() {
     let nodes = Nodes::start(2, 3);
     check_reply_sizes(&nodes[0]);
 }
+
+#[test]
+fn partial_writes_change_neither_earlier_replies_nor_undone_values() {
+    let server = Server::start();
+    let client = &mut open(&server);
+    let value = "v".repeat(20_000);
+    let set = format!("SET k {value}");
+    let failing = r#"EVAL "redis.call('setrange', 'k', 0, 'x') redis.call('append', 'k', 'x') error('no')" 0"#;
+
+    for middle in ["PING", failing] {
+        let reply = exec(client, &[&set, "APPEND k a", "GET k", "SETRANGE k 0 b", "APPEND k c", middle, "APPEND k d"]);
+
+        assert!(reply.contains(&format!("\"{value}a\"")) && reply.ends_with("(integer) 20003]"), "{middle}");
+        expect(client, "GETRANGE k 0 1; GETRANGE k -4 -1", &["\"bv\"", "\"vacd\""]);
+    }
+}

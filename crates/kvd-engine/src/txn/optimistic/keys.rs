@@ -167,6 +167,16 @@ impl Keys {
         Some(&mut self.writes[index as usize])
     }
 
+    /// Drops the string of the key's pending write, unless a rollback would restore it.
+    pub(super) fn release_string(&mut self, at: usize) {
+        let Some(write) = self.write_since_savepoint(at) else { return };
+        let counted_bytes = write.value_len();
+        if let Write::Put { value, .. } = write {
+            *value = Default::default();
+            self.bytes -= counted_bytes;
+        }
+    }
+
     fn replace(&mut self, at: usize, write: Option<Write>) -> Option<Write> {
         self.bytes += write.as_ref().map_or(0, Write::value_len);
 
