@@ -124,8 +124,12 @@ impl Partitioned {
 
             let mut work = async |found: PerPartition<ReadResult>| {
                 let read_set = ReadSet::new(&wanted, found);
-                let write_set = request.evaluate(Arc::clone(&read_set.supplied)).await;
+                let mut write_set = request.evaluate(Arc::clone(&read_set.supplied)).await;
                 let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
+                // Only the statistics are needed after the commit.
+                if let Some(write_set) = &mut write_set {
+                    write_set.writes = Vec::new();
+                }
                 ((read_set.into_result(()), write_set), changes)
             };
 

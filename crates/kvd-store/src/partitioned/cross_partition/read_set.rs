@@ -129,7 +129,7 @@ pub(crate) fn content_type(value: &Value) -> Option<ContentType> {
 impl ReadSet {
     pub(crate) fn new(wanted: &RequestedKeys, found: PerPartition<ReadResult>) -> ReadSet {
         let now_ms = found.values().filter_map(|found| found.now_ms).min().unwrap_or_else(wall_ms);
-        let mut keys = Vec::new();
+        let mut keys = Vec::with_capacity(found.values().map(|found| found.versions.len()).sum());
         let mut ahead_ms = PerPartition::new();
         let mut read = Revisions::default();
         let account = LazyCell::new(MemoryAccount::default);
