@@ -26,6 +26,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// to the number of keys in a request.
 const KEYS_PER_TIMEOUT: usize = 25_000;
 
+/// The size of the values that extends both timeouts by a second, once an attempt has read them.
+const BYTES_PER_SECOND: usize = 8 << 20;
+
 /// The divisor of the lock timeout for whole-partition locks, which block all other requests while they are held.
 const PARTITION_LOCK_TIMEOUT_DIVISOR: u32 = 4;
 
@@ -118,8 +121,10 @@ pub async fn write<T>(
     // write uses the lowest-numbered partition as its primary, so that they all wait in the same queue.
     let mut common_primary = plan.parts.keys().next().copied().filter(|first| *first != plan.primary);
 
-    while Instant::now() < until {
-        match attempt(network, clock, &mut plan, (age, lock_timeout, until), &mut run).await {
+    let mut transfer_time = Duration::ZERO;
+    while Instant::now() < until + transfer_time {
+        let times = (age, lock_timeout + transfer_time, until + transfer_time);
+        match attempt(network, clock, &mut plan, times, &mut transfer_time, &mut run).await {
             Ok(done) => return Ok(done),
             Err(Stop::Failed(failure)) => return Err(failure),
             Err(Stop::Retry(partition)) => plan.primary = common_primary.take().unwrap_or(partition),
@@ -133,11 +138,13 @@ pub async fn write<T>(
     Err(Failure::Busy)
 }
 
+/// Raises `transfer_time` to the time that the values which it reads may need between the nodes.
 async fn attempt<T>(
     network: &impl Network,
     clock: &LamportClock,
     plan: &mut Plan,
     (age, lock_timeout, until): (Timestamp, Duration, Instant),
+    transfer_time: &mut Duration,
     run: &mut impl AsyncFnMut(PerPartition<ReadResult>) -> (T, PerPartition<Change>),
 ) -> Result<(T, PerPartition<Applied>), Stop> {
     let primary = plan.primary;
@@ -151,6 +158,9 @@ async fn attempt<T>(
         Ok(Response::Begun(id, found)) => (id, found),
         other => return Err(stop(primary, other)),
     };
+    let mut allow_for =
+        |bytes: usize| *transfer_time = Duration::from_secs((bytes / BYTES_PER_SECOND) as u64).max(*transfer_time);
+    allow_for(primary_result.bytes());
 
     let mut locked =
         LockedPartitions { network: network.clone(), id, partitions: plan.parts.keys().copied().collect() };
@@ -165,6 +175,7 @@ async fn attempt<T>(
             gather(network, plan, prepares.collect(), PerPartition::from([(primary, primary_result)]), lock_timeout)
                 .await?;
         clock.observe(found.values().map(|found| found.count).max().unwrap_or(0));
+        allow_for(found.values().map(ReadResult::bytes).sum());
 
         let offers = MemoryOffers::take(&mut found);
         let (outcome, mut changes) = run(found).await;
