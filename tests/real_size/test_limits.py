@@ -26,8 +26,11 @@ def test_an_oversized_value_is_skipped(store: Store) -> None:
     assert "limits.value_bytes_max" in error
     assert not exists
 
+    transaction = client(store.entry).pipeline()
+    transaction.set("{tag}other", "v")
+    transaction.set("{tag}oversized", b"v" * 70_000_000)
     with pytest.raises(ResponseError, match="limits.value_bytes_max"):
-        client(store.entry).pipeline().set("{tag}other", "v").set("{tag}oversized", b"v" * 70_000_000).execute()
+        transaction.execute()
     assert not client(store.entry).exists("{tag}other")
     store.expect_undisturbed()
 
@@ -57,10 +60,9 @@ def test_the_rest_of_an_oversized_pipeline_gets_errors(store: Store, fill: Fill)
 @stores(Fill.UNLIMITED)
 def test_a_client_that_never_reads_is_bounded_and_closed(store: Store) -> None:
     requests = encode("ECHO", "t" * 10_000) * 100
-    with socket.create_connection(("127.0.0.1", store.entry.resp_port), TIMEOUT_S) as connection:
-        with pytest.raises(ConnectionError):
-            while True:
-                connection.sendall(requests)
+    with socket.create_connection(("127.0.0.1", store.entry.resp_port), TIMEOUT_S) as connection, pytest.raises(ConnectionError):
+        while True:
+            connection.sendall(requests)
 
     assert store.closings() == {"pipeline": 1}
     assert usage.peak_resident_bytes(store.entry.pid) < 400 * MIB

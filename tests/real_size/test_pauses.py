@@ -78,10 +78,11 @@ def test_slow_clients_finish(store: Store, valkey: Server, request: pytest.Fixtu
 
     pause = f"sleep {PAUSE_S}"
     download = f"curl -fsS {store.entry.url}/v1/keys/download"
-    records = [f"""echo '{{"key":"imported:{number}","value":"{number}"}}'""" for number in (1, 2)]
+    # kvcli reads the start of its input before it sends anything, so the pause must come later.
+    records = [f"""seq -f '{{"key":"imported","value":"%0200g"}}' {count}""" for count in (20_000, 2)]
     expected_outputs = {
         f"kvcli export exported: | ({pause}; grep -c eeee)": EXPORTED_KEYS,
-        f"({records[0]}; {pause}; {records[1]}) | kvcli import - >&2 && kvcli get imported:2": 2,
+        f"({records[0]}; {pause}; {records[1]}) | kvcli import - >&2 && kvcli get imported": 2,
         f"{download} | ({pause}; wc -c)": DOWNLOAD_BYTES,
     }
     if request.node.get_closest_marker("long"):

@@ -112,7 +112,7 @@ def test_pipelines_give_the_results_of_valkey(store: Store, valkey: Server) -> N
         store.expect_undisturbed()
 
 
-@stores(Fill.UNLIMITED, Fill.CACHE, sample="standalone-cache partitions-unlimited")
+@stores(Fill.UNLIMITED, Fill.CACHE, sample="standalone-cache")
 def test_a_bulk_load_completes(store: Store, valkey: Server) -> None:
     store.fill()
     expect_same("load", load(store.entry), load(valkey))

@@ -336,11 +336,21 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     warnings.extend(count_warnings(&resp_limits));
     warnings.extend(layers.months_warnings());
 
+    // Earlier versions of `kvd config init` wrote this value.
+    let is_body_idle_timeout_set = layers.value("limits.body_idle_timeout").is_some();
+    if is_body_idle_timeout_set && limits.body_idle_timeout == Limits::DEFAULT.body_idle_timeout {
+        warnings.push(
+            "limits.body_idle_timeout is set, so kvd closes paused clients even while memory is free; to keep them \
+             connected, remove the setting and restart kvd"
+                .to_owned(),
+        );
+    }
+
     let config = Config {
         warnings,
         data_dir: data_dir.path,
         data_dir_warning: data_dir.warning,
-        is_body_idle_timeout_set: layers.value("limits.body_idle_timeout").is_some(),
+        is_body_idle_timeout_set,
         is_listen_set: layers.value("server.listen").is_some(),
         listen: settings.server.listen,
         resp: settings.resp.listen,

@@ -28,6 +28,9 @@ pub(crate) const DISCONNECT_CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// A client has stalled if it sends and reads less than this many bytes in [`STALLED_TIMEOUT`].
 const PROGRESS_BYTES_MIN: usize = 8 << 10;
 
+/// How long buffers must exceed the spare memory before paused clients are closed. A large request does so only briefly.
+const EXCESS_DURATION_MIN: Duration = Duration::from_secs(10);
+
 /// How long a client may take to authenticate, if authentication is required.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -272,6 +275,7 @@ impl ConnectionTimer {
     /// Records that the client has authenticated.
     pub(crate) fn set_authenticated(&self) {
         self.unauthenticated_since.set(None);
+        self.is_unverified.set(false);
     }
 
     /// Leaves the client's authentication to the leader. `is_verified` says whether this member knows the client too.
@@ -386,6 +390,8 @@ pub(crate) struct Timeouts {
     unauthenticated_max: usize,
     /// Selects the descriptors whose TCP state the current sweep checks. It is below [`LIVENESS_SWEEPS`].
     liveness_round: RawFd,
+    /// Since when every sweep has found excess buffers.
+    excess_since: Option<Instant>,
 }
 
 impl Timeouts {
@@ -416,6 +422,7 @@ impl Timeouts {
             unauthenticated: VecDeque::new(),
             unauthenticated_max: (limits.connections_max / UNAUTHENTICATED_SHARE / workers).max(UNAUTHENTICATED_MIN),
             liveness_round: 0,
+            excess_since: None,
         }
     }
 
@@ -474,7 +481,11 @@ impl Timeouts {
         self.clock.set(now);
         self.liveness_round = (self.liveness_round + 1) % LIVENESS_SWEEPS;
 
-        let conditions = conditions();
+        let mut conditions = conditions();
+        self.excess_since = conditions.pressure.has_excess_buffers.then(|| self.excess_since.unwrap_or(now));
+        conditions.pressure.has_excess_buffers =
+            self.excess_since.is_some_and(|since| now - since >= EXCESS_DURATION_MIN);
+
         let mut connections = std::mem::take(&mut self.connections);
         connections.retain(|timer| {
             let Some(timer) = timer.upgrade() else { return false };

@@ -41,8 +41,8 @@ const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(3);
 
 const OVER_BATCH_LIMIT: &str = "ERR the command was not executed, because the pipeline exceeds limits.batch_bytes_max; \
      send shorter pipelines, or raise that setting";
-const OVER_MEMORY_LIMIT: &str = "OOM the command was not executed, because the pipeline does not fit in memory; send shorter \
-     pipelines, or raise memory.max and limits.inbound_bytes_max";
+const OVER_MEMORY_LIMIT: &str = "OOM the command was not executed, because the pipeline does not fit in the free memory; send \
+     shorter pipelines, or raise memory.max and limits.inbound_bytes_max";
 
 /// A connection that ends with a larger backlog returns its pages at once, because the client is likely to send it again.
 const RETAINED_BYTES_MAX: usize = 64 << 20;
@@ -267,6 +267,7 @@ impl<'s> Socket<'s> {
     /// Sends the deferred replies, and waits until the client has closed its side or the connection has failed.
     pub(super) async fn read_closed(&mut self) {
         if poll_fn(|context| self.poll_deferred(context)).await.is_ok() {
+            self.timer.rests();
             self.stream.read_closed().await;
         }
     }
@@ -286,7 +287,7 @@ impl<'s> Socket<'s> {
         ready!(coop::poll_proceed(context)).made_progress();
 
         let backlog = self.backlog.as_mut().expect("the caller has checked this");
-        let len = backlog.requests.chunk().len().min(buffer.remaining()).min(STEP_BYTES);
+        let len = backlog.requests.chunk().len().min(buffer.remaining());
         buffer.put_slice(&backlog.requests.chunk()[..len]);
         backlog.requests.advance(len);
         backlog.settle();
@@ -305,6 +306,8 @@ fn try_write(stream: &mut Stream, output: &mut Output, timer: &ConnectionTimer) 
     Ok(true)
 }
 
+/// Waits until there is input, or until the stream is writable and the result is `false`.
+///
 /// The end of the input does not count, because a client that has closed its side can still read.
 async fn has_input_before_writable(stream: &mut Stream) -> io::Result<bool> {
     poll_fn(|context| {

@@ -120,7 +120,7 @@ impl Claimed {
                     || self.charge.try_reserve_for(total, unused_bytes));
 
         // A retry must get further than this attempt, even if the allocator's count differs slightly.
-        if is_covered { Ok(()) } else { Err(Refusal::Budget(total + total / 16)) }
+        if is_covered { Ok(()) } else { Err(Refusal::Budget(total + STEP_BYTES.min(total / 16))) }
     }
 
     /// Records the outcome of a claim, and returns whether the attempt may continue. Later claims can only raise a refusal.

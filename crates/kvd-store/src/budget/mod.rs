@@ -3,7 +3,7 @@
 //! A reservation takes the first of three sources that can cover it, and otherwise waits in a queue:
 //!
 //! 1. The *shared part* of the budget.
-//! 2. The *reserve*, if its account stays within one turn. Large requests therefore never delay ordinary ones.
+//! 2. The *reserve*, if its account stays within one turn. Ordinary requests therefore pass the large ones.
 //! 3. The *loan*, which goes to the oldest waiter. That account, the *borrower*, may use the free memory of the process.
 //!
 //! The borrower never waits in the queue, so clients that hold memory while they wait for more cannot deadlock: the borrower
@@ -527,10 +527,15 @@ impl State {
         used_bytes + bytes <= used_bytes_max && held_bytes + bytes <= self.sizes.room()
     }
 
-    /// Work needs no free memory, so that a process near its bound still reports its metrics.
+    /// Returns whether the reserve has `bytes` left for this account.
     fn fits_reserve(&self, account: &Account, bytes: usize, purpose: Purpose) -> bool {
+        // Input that grows in steps may turn out to be large, and then keeps what it has taken while it waits.
+        let is_growing = purpose == Purpose::Held && account.charged_bytes() > TURN_BYTES_BUSY;
+        let reserve_bytes = purpose.reserve_bytes() / if is_growing { 2 } else { 1 };
+
+        // Work needs no free memory, so that a process near its bound still reports its metrics.
         account.charged_bytes() + bytes <= TURN_BYTES_MAX
-            && self.reserved_bytes[purpose as usize] + bytes <= purpose.reserve_bytes()
+            && self.reserved_bytes[purpose as usize] + bytes <= reserve_bytes
             && (purpose == Purpose::Work || bytes <= self.sizes.room())
     }
 

@@ -122,6 +122,11 @@ async fn ordinary_input_passes_large_requests() {
     let mut waiting = Box::pin(waiter.reserve(10 * MIB));
     assert!(waiting.as_mut().now_or_never().is_none());
 
+    let mut growing: Vec<_> = (0..8).map(|_| server.account().charge()).collect();
+    for charge in &mut growing {
+        while charge.try_reserve(charge.bytes() + (32 << 10)) {}
+    }
+
     // Each request gives its part of the reserve back.
     for _ in 0..100 {
         assert!(server.account().charge().try_reserve(100_000));

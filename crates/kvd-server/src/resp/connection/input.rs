@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::BytesMut;
 use kvd_resp::error::never_fits;
 use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError, Requests};
-use kvd_store::{NoRoom, SMALL_BYTES, Store};
+use kvd_store::{NoRoom, SMALL_BYTES, Store, TURN_BYTES_MAX};
 use kvd_types::RECORD_OVERHEAD_BYTES;
 
 use super::Connection;
@@ -19,10 +19,13 @@ use crate::resp::service::{IoBuffers, READ_BYTES, SHORT_READ_BYTES};
 const UNCOUNTED_BYTES: usize = 4 << 10;
 
 /// The memory that a short argument needs while its request runs, besides the parser's own.
-const PLANNED_ARGUMENT_BYTES: usize = 80;
+const PLANNED_ARGUMENT_BYTES: usize = 88;
 
 /// A long request reserves its memory in steps of this size.
 const STEP_BYTES: usize = 256 << 10;
+
+/// The size of a read from a long pipeline in a cluster, where the requests of each read wait for a round trip.
+const BULK_READ_BYTES: usize = 112 << 10;
 
 /// The number of short reads after which a connection stops using large buffers.
 const SHORT_READS_MAX: u8 = 64;
@@ -34,13 +37,20 @@ impl Connection<'_> {
     /// Returns how much to read at once. Most clients send short requests, and a blocked client keeps its buffer.
     #[inline]
     pub(super) fn read_bytes(&self) -> usize {
-        if self.short_reads_left > 0 && !self.session.is_frugal() { READ_BYTES } else { SHORT_READ_BYTES }
+        if self.short_reads_left == 0 || self.session.is_frugal() {
+            SHORT_READ_BYTES
+        } else if self.is_bulk && self.session.turn_bytes == TURN_BYTES_MAX {
+            BULK_READ_BYTES
+        } else {
+            READ_BYTES
+        }
     }
 
     #[inline]
     pub(super) fn note_read(&mut self, bytes: usize) {
         self.short_reads_left =
             if bytes >= SHORT_READ_BYTES / 2 { SHORT_READS_MAX } else { self.short_reads_left.saturating_sub(1) };
+        self.is_bulk = bytes >= READ_BYTES && self.session.server.member().is_some();
         self.session.service.traffic.received_bytes.add(bytes);
         self.timer.has_moved(bytes);
     }

@@ -153,7 +153,7 @@ impl Connection<'_> {
         }
     }
 
-    /// A request that is being skipped cannot move, because it already has its reply.
+    /// Returns whether a proxied connection must move now. A request that is being skipped cannot, because it has its reply.
     #[inline]
     pub(super) fn must_hand_back(&self, parser: &Parser) -> bool {
         self.mobility.must_move() && self.session.is_proxied() && !parser.is_skipping()

@@ -59,6 +59,8 @@ struct Connection<'s> {
     session: Session<'s>,
     /// The number of short reads after which the connection stops using large buffers.
     short_reads_left: u8,
+    /// Whether the latest read suggests a long pipeline that should run in larger batches.
+    is_bulk: bool,
     mobility: &'s Mobility,
     /// Delays a leadership transfer while requests are in flight.
     admission: Option<Admission<'s>>,
@@ -95,7 +97,7 @@ pub(crate) async fn serve(
     if is_standalone { serving.await } else { Box::pin(follow_leadership(server, info, &mobility, serving)).await }
 }
 
-/// Reads and answers requests. On shutdown, requests that have fully arrived still get responses.
+/// Reads and answers requests. On shutdown, the complete requests in the input buffer still get responses.
 async fn serve_requests(
     service: &Service,
     socket: Socket<'_>,
@@ -127,6 +129,7 @@ async fn serve_requests(
         stopping: &stopping,
         session,
         short_reads_left: 0,
+        is_bulk: false,
         mobility,
         admission: None,
         unanswered: 0,

@@ -8,8 +8,6 @@ use crate::resp::session::pushes::WRITE_BYTES;
 /// What may happen while a send waits for the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Meanwhile {
-    /// Nothing, because the connection is about to wait or to end.
-    Nothing,
     /// Further requests may run, if the socket's backlog takes the responses.
     Continue,
     /// The leadership may also move, so the next request needs a new admission.
@@ -67,11 +65,10 @@ impl Connection<'_> {
             self.release_admission();
         }
         let Connection { socket, session, timer, .. } = self;
-        let may_continue = meanwhile != Meanwhile::Nothing && !session.should_close;
 
         loop {
             // The errors after an overflow rely on one reply for each request.
-            let may_defer = may_continue && (socket.overflow().is_none() || session.has_plain_replies());
+            let may_defer = !session.should_close && (socket.overflow().is_none() || session.has_plain_replies());
             if may_defer && socket.has_deferred(&session.output) {
                 break;
             }

@@ -36,9 +36,11 @@ impl<'s> Connection<'s> {
             // A client that has a place in the queues gets its push messages from `wait_for_turn`.
             if !(is_idle && has_waited) {
                 let start = Instant::now();
-                let meanwhile = if is_idle { Meanwhile::Nothing } else { Meanwhile::Continue };
-                let sent =
-                    if self.session.client.has_messages() { self.deliver().await } else { self.send(meanwhile).await };
+                let sent = if self.session.client.has_messages() {
+                    self.deliver().await
+                } else {
+                    self.send(Meanwhile::Continue).await
+                };
                 stopwatch.exclude_since(start);
                 sent?;
             }

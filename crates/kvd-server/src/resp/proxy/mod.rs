@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kvd_cluster::{Client, Outgoing, Purpose};
+use kvd_cluster::{Client, Leader, Outgoing, Purpose};
 use kvd_resp::parse::Requests;
 use kvd_store::{NO_LEADER, StoreError};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
@@ -142,7 +142,10 @@ pub(super) async fn proxy(
         () = member.wait_leader_change(Some(&leader)) => {}
     }
     let grace = member.cluster().election_timeout();
-    let Some(mut returned) = Box::pin(relay.finish(socket, &mut upstream, grace)).await? else { return Ok(None) };
+    let is_still_leader = || matches!(member.leader(), Leader::Remote(current) if current == leader);
+    let Some(mut returned) = Box::pin(relay.finish(socket, &mut upstream, grace, is_still_leader)).await? else {
+        return Ok(None);
+    };
 
     session.client.info().is_proxied = false;
     take_back(session, &mut returned)?;

@@ -96,6 +96,7 @@ impl<'a> Relay<'a> {
         client: &mut Socket<'_>,
         leader: &mut (impl AsyncRead + AsyncWrite + Unpin),
         grace: Duration,
+        is_still_leader: impl Fn() -> bool,
     ) -> io::Result<Option<Output>> {
         let Relay { timer, unsent, mut responses } = self;
 
@@ -109,10 +110,10 @@ impl<'a> Relay<'a> {
                 None => {}
             }
 
-            // A trickle of messages must not keep the connection with a former leader.
+            // No requests are relayed, so push messages must not keep the connection open.
             let start = Instant::now();
             match timeout(remaining_grace, responses.receive(leader)).await {
-                Ok(Ok(SMALL_BYTES..)) => remaining_grace = grace,
+                Ok(Ok(SMALL_BYTES..)) if !is_still_leader() => remaining_grace = grace,
                 Ok(Ok(_)) => remaining_grace = remaining_grace.saturating_sub(start.elapsed()),
                 Ok(Err(_)) | Err(_) => responses.end = Some(End::Closed),
             }
