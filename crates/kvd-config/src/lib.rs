@@ -93,8 +93,6 @@ pub struct Config {
     /// The limits for Redis clients. They allow more keys per request than the REST `limits`, unless `batch_items_max`
     /// or `transaction_ops_max` is set explicitly.
     pub resp_limits: Limits,
-    /// Whether `limits.body_idle_timeout` is set explicitly. It then applies to every client, even if nothing is short.
-    pub is_body_idle_timeout_set: bool,
     /// `limits.inbound_bytes_max` as configured, before the memory limit caps it.
     pub uncapped_inbound_bytes_max: usize,
     /// The absolute path of the directory for the journal, snapshots, pid file and log. It may not exist yet.
@@ -336,21 +334,10 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     warnings.extend(count_warnings(&resp_limits));
     warnings.extend(layers.months_warnings());
 
-    // Earlier versions of `kvd config init` wrote this value.
-    let is_body_idle_timeout_set = layers.value("limits.body_idle_timeout").is_some();
-    if is_body_idle_timeout_set && limits.body_idle_timeout == Limits::DEFAULT.body_idle_timeout {
-        warnings.push(
-            "limits.body_idle_timeout is set, so kvd closes paused clients even while memory is free; to keep them \
-             connected, remove the setting and restart kvd"
-                .to_owned(),
-        );
-    }
-
     let config = Config {
         warnings,
         data_dir: data_dir.path,
         data_dir_warning: data_dir.warning,
-        is_body_idle_timeout_set,
         is_listen_set: layers.value("server.listen").is_some(),
         listen: settings.server.listen,
         resp: settings.resp.listen,

@@ -10,6 +10,7 @@ use anyhow::{Context, anyhow};
 use futures_util::FutureExt as _;
 use kvd_alloc::Reuse;
 use kvd_store::{Pressure, check_token_file};
+use kvd_types::Limits;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
@@ -172,7 +173,8 @@ async fn serve(
 
 fn conditions(server: &ServerState) -> Conditions {
     Conditions {
-        is_timeout_set: server.config.is_body_idle_timeout_set,
+        // `kvd config init` and `kvd config show` write the default value, so that value shows no intent.
+        is_timeout_set: server.config.limits.body_idle_timeout != Limits::DEFAULT.body_idle_timeout,
         are_connections_short: are_connections_short(),
         pressure: Pressure::latest(),
     }

@@ -67,7 +67,7 @@ enum Phase {
 /// The state of the server that decides whether a paused client times out. Closing a connection is never harmless, because
 /// clients then resend their commands and miss messages.
 pub(crate) struct Conditions {
-    /// Whether the operator has set `body_idle_timeout`.
+    /// Whether the operator has changed `body_idle_timeout`.
     pub(crate) is_timeout_set: bool,
     pub(crate) are_connections_short: bool,
     pub(crate) pressure: Pressure,
@@ -78,7 +78,7 @@ impl Conditions {
     fn cause_against_pause(&self, timer: &ConnectionTimer) -> Option<&'static str> {
         let is_exporting = timer.is_streaming() && !timer.is_endless();
         match () {
-            () if self.is_timeout_set => Some("that setting is explicit"),
+            () if self.is_timeout_set => Some("that setting differs from its default"),
             () if !timer.is_trusted() => Some("it has not authenticated"),
             () if timer.is_closing.get() => Some("it has exceeded a limit"),
             () if self.are_connections_short => Some("new clients are waiting for a connection"),

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::sizes::{SMALL_BYTES, TURN_BYTES_MAX};
 use super::{Budget, Grant, Purpose, ROOM_TIMEOUT};
+use crate::util::locked;
 
 /// The size of a worker's allowance, and of the largest charge that can use it.
 const ALLOWANCE_BYTES: usize = 1 << 20;
@@ -410,9 +411,14 @@ impl Charge {
                 largest_room = sizes.room();
                 grown_at = Instant::now();
             }
-            let has_settled = grown_at.elapsed() >= SETTLE_TIMEOUT && budget.is_alone();
-            if has_settled || started_at.elapsed() >= ROOM_TIMEOUT || budget.is_wait_futile(sizes.resident) {
-                budget.note_futile_wait(sizes.resident);
+
+            // Assured loans proceed without free memory. Many of them in a row could exceed the bound, so they wait longer.
+            let is_crowded = is_assured && budget.stats().waiting > 0;
+            let futile_since = budget.futile_since(sizes.resident).unwrap_or(grown_at);
+            let is_futile =
+                budget.is_alone() && futile_since.elapsed() >= if is_crowded { ROOM_TIMEOUT } else { SETTLE_TIMEOUT };
+            if is_futile || started_at.elapsed() >= ROOM_TIMEOUT || locked(&budget.state).has_lasting_shortage() {
+                budget.note_futile_wait(futile_since.min(started_at), sizes.resident);
 
                 // The pages of evicted keys can stay resident, so a cache may show less room than it has made.
                 let has_evicted = self.purpose != Purpose::Work && needed_bytes <= evictable_bytes;

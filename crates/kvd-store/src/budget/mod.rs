@@ -108,12 +108,19 @@ struct State {
     shared_bytes_max: usize,
     /// Since when the process has had no free memory, and its resident memory at that time.
     shortage: Option<(Instant, usize)>,
-    /// When a borrower last waited for free memory in vain, and the resident memory at that time.
-    futile_wait: Option<(Instant, usize)>,
+    futile_wait: Option<FutileWait>,
     waiters: VecDeque<Waiter>,
     /// How much of the reserve of each purpose is in use.
     reserved_bytes: [usize; 3],
     loan: Option<Loan>,
+}
+
+/// The latest waits for free memory, which have followed each other and ended without it.
+#[derive(Clone, Copy)]
+struct FutileWait {
+    started_at: Instant,
+    ended_at: Instant,
+    resident: usize,
 }
 
 struct Waiter {
@@ -394,20 +401,17 @@ impl Budget {
         self.releasable_bytes() < TURN_BYTES_MAX
     }
 
-    /// Returns whether waiting for free memory is pointless. That is so after a lasting shortage, or if a recent wait at this
-    /// resident memory was futile and no client has anything to release. An older wait says nothing, because a later peak of the
-    /// same size may be brief.
-    fn is_wait_futile(&self, resident: usize) -> bool {
-        let is_alone = self.is_alone();
-        let state = locked(&self.state);
-        let is_unchanged = |(ended, futile_resident): (Instant, usize)| {
-            ended.elapsed() < ROOM_TIMEOUT && futile_resident.abs_diff(resident) < SHORTAGE_STEP_BYTES
-        };
-        state.has_lasting_shortage() || is_alone && state.futile_wait.is_some_and(is_unchanged)
+    /// Returns since when borrowers have waited in vain at this resident memory. An old wait says nothing, because a later peak
+    /// of the same size may be brief.
+    fn futile_since(&self, resident: usize) -> Option<Instant> {
+        let wait = locked(&self.state).futile_wait?;
+        let is_unchanged =
+            wait.ended_at.elapsed() < ROOM_TIMEOUT && wait.resident.abs_diff(resident) < SHORTAGE_STEP_BYTES;
+        is_unchanged.then_some(wait.started_at)
     }
 
-    fn note_futile_wait(&self, resident: usize) {
-        locked(&self.state).futile_wait = Some((Instant::now(), resident));
+    fn note_futile_wait(&self, started_at: Instant, resident: usize) {
+        locked(&self.state).futile_wait = Some(FutileWait { started_at, ended_at: Instant::now(), resident });
     }
 
     /// Calls `change` with the locked state, and then serves the waiters as far as the budget allows.
@@ -531,7 +535,7 @@ impl State {
     fn fits_reserve(&self, account: &Account, bytes: usize, purpose: Purpose) -> bool {
         // Input that grows in steps may turn out to be large, and then keeps what it has taken while it waits.
         let is_growing = purpose == Purpose::Held && account.charged_bytes() > TURN_BYTES_BUSY;
-        let reserve_bytes = purpose.reserve_bytes() / if is_growing { 2 } else { 1 };
+        let reserve_bytes = purpose.reserve_bytes().min(self.shared_bytes() / 4) / if is_growing { 2 } else { 1 };
 
         // Work needs no free memory, so that a process near its bound still reports its metrics.
         account.charged_bytes() + bytes <= TURN_BYTES_MAX

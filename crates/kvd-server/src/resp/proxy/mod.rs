@@ -139,7 +139,7 @@ pub(super) async fn proxy(
     let mut relay = Relay::new(&marker, timer, unsent);
     tokio::select! {
         relayed = relay.run(socket, &mut upstream, release_input, stop_requested(stopping)) => relayed?,
-        () = member.wait_leader_change(Some(&leader)) => {}
+        () = member.wait_leader_change_with_grace(&leader) => {}
     }
     let grace = member.cluster().election_timeout();
     let is_still_leader = || matches!(member.leader(), Leader::Remote(current) if current == leader);

@@ -100,7 +100,8 @@ impl<'a> Relay<'a> {
     ) -> io::Result<Option<Output>> {
         let Relay { timer, unsent, mut responses } = self;
 
-        let mut remaining_grace = grace;
+        // The leader has had its time. If it had to wait for the client, its next responses have already arrived.
+        let mut remaining_grace = grace / 10;
         loop {
             let may_defer = responses.end != Some(End::Closed);
             client.send(&responses.received.split_to(std::mem::take(&mut responses.ready_len)), may_defer).await?;
