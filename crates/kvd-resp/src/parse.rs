@@ -414,11 +414,13 @@ impl Parser {
     #[cold]
     fn too_large(&self, len: usize) -> ProtocolError {
         let excess = if len > self.bulk_bytes_max {
-            format!("an argument of {len} bytes exceeds limits.value_bytes_max")
+            format!(
+                "an argument of {len} bytes exceeds limits.value_bytes_max, which can be at most limits.batch_bytes_max"
+            )
         } else {
             format!("a request of at least {} bytes exceeds limits.batch_bytes_max", self.announced)
         };
-        ProtocolError::TooLarge(format!("{excess}; nothing was changed. Send less data, or raise that setting"))
+        ProtocolError::TooLarge(format!("{excess}; nothing was changed. Send less data, or raise the limit"))
     }
 
     fn argument(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {

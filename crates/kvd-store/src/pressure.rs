@@ -1,4 +1,4 @@
-//! Tells whether paused clients take memory that the data may need. While they do not, they may pause for any time.
+//! Reports whether paused clients take memory that the data may need. While they do not, they may pause for any time.
 
 use std::sync::Mutex;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Operation, ReplyEncoder, Revision, Ttl};
+use crate::{ContentType, Cursor, Database, Databases, Etag, Key, Operation, ReplyEncoder, Revision, Ttl};
 
 /// A request to the store. Keys are borrowed from a buffer with lifetime `'a`.
 #[derive(Clone, Debug, PartialEq)]
@@ -304,21 +304,6 @@ pub enum ListValues {
     Meta,
     /// The metadata and the value.
     Full,
-}
-
-/// The position at which a scan resumes, in the store's hash order. Opaque to clients.
-///
-/// Index growth does not affect this order, so a key that exists throughout a scan is returned exactly once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursor {
-    /// Identifies the store and the server run that issued the cursor. A cursor from another store or an earlier run is
-    /// rejected.
-    pub epoch: Epoch,
-    /// The lowest hash that has not been scanned yet.
-    pub next_hash: u64,
-    /// Whether `next_hash` is a keyed hash. A store switches to keyed hashing when it detects hash flooding, and scans
-    /// must then restart.
-    pub is_keyed: bool,
 }
 
 impl Command<'_> {

@@ -39,8 +39,8 @@ mod value;
 
 pub use answer::{Answer, Item, Items, OpenItem, Wait};
 pub use command::{
-    Check, Command, Condition, Cursor, Delete, ExpiryCondition, List, ListSorted, ListValues, Modify, OnFailure,
-    Rollback, Rule, Set, Transaction, Transfer,
+    Check, Command, Condition, Delete, ExpiryCondition, List, ListSorted, ListValues, Modify, OnFailure, Rollback,
+    Rule, Set, Transaction, Transfer,
 };
 pub use database::{Database, Databases, UnknownDatabase};
 pub use effect::{Effect, Reason};
@@ -58,7 +58,7 @@ pub use operation::{
 };
 pub use partition::{Partitions, SLOTS, slot, tag};
 pub use read_only::ReadOnly;
-pub use reply::{EncodedSize, HistoryItem, Page, PageItem, Reply, ReplyEncoder, SortedPage, Transferred};
+pub use reply::{Cursor, EncodedSize, HistoryItem, Page, PageItem, Reply, ReplyEncoder, SortedPage, Transferred};
 pub use revision::{ANY_COLLECTION, ANY_STRING, Epoch, Etag, Revision};
 pub use time::{Expiry, Now, Ttl};
 pub use value::{CONTENT_TYPE_BYTES_MAX, ContentType, InvalidContentType};

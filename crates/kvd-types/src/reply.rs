@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use crate::{Answer, Cursor, Entry, Error, ItemFailure, Key, Now, Reason, Revision};
+use crate::{Answer, Entry, Epoch, Error, ItemFailure, Key, Now, Reason, Revision};
 
 /// The result of a successful [`Command`](crate::Command).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -203,4 +203,19 @@ pub struct PageItem {
     pub key: Key<'static>,
     /// The key's value and metadata.
     pub entry: Entry,
+}
+
+/// The position at which a scan resumes, in the store's hash order. Opaque to clients.
+///
+/// Index growth does not affect this order, so a key that exists throughout a scan is returned exactly once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// Identifies the store and the server run that issued the cursor. A cursor from another store or an earlier run is
+    /// rejected.
+    pub epoch: Epoch,
+    /// The lowest hash that has not been scanned yet.
+    pub next_hash: u64,
+    /// Whether `next_hash` is a keyed hash. A store switches to keyed hashing when it detects hash flooding, and scans
+    /// must then restart.
+    pub is_keyed: bool,
 }

@@ -42,7 +42,7 @@ const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(3);
 const OVER_BATCH_LIMIT: &str = "ERR the command was not executed, because the pipeline exceeds limits.batch_bytes_max; \
      send shorter pipelines, or raise that setting";
 const OVER_MEMORY_LIMIT: &str = "OOM the command was not executed, because the pipeline does not fit in the free memory; send \
-     shorter pipelines, or raise memory.max and limits.inbound_bytes_max";
+     shorter pipelines, or raise the lower of memory.max and limits.inbound_bytes_max";
 
 /// A connection that ends with a larger backlog returns its pages at once, because the client is likely to send it again.
 const RETAINED_BYTES_MAX: usize = 64 << 20;

@@ -1,8 +1,8 @@
 //! The memory that one client holds. A [`Charge`] covers one buffer or one piece of work, and an [`Account`] adds them up.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,8 @@ pub struct Account {
     allowed_bytes: AtomicUsize,
     /// The size that the client's next response from another node is unlikely to exceed.
     pub(super) expected_bytes: AtomicUsize,
+    /// The place in the queue of the current request, or 0 if it has not waited.
+    pub(super) ticket: AtomicU64,
 }
 
 /// Memory that is charged to an account until this value is dropped.
@@ -78,11 +80,25 @@ impl AsRef<[u8]> for Tracked {
 impl Account {
     pub fn new(budget: &'static Budget, allowance: Option<Arc<Allowance>>) -> Arc<Account> {
         budget.accounts.fetch_add(usize::from(allowance.is_some()), Ordering::Relaxed); // Relaxed: only a count
-        Arc::new(Account { budget, allowance, bytes: 0.into(), allowed_bytes: 0.into(), expected_bytes: 0.into() })
+        Arc::new(Account {
+            budget,
+            allowance,
+            bytes: 0.into(),
+            allowed_bytes: 0.into(),
+            expected_bytes: 0.into(),
+            ticket: 0.into(),
+        })
     }
 
     pub(super) fn charged_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed) // Relaxed: only a size
+    }
+
+    /// Returns the account's place in the queue, which is `next` for a new request. A request that has waited before keeps its
+    /// place. Unfinished requests would otherwise fill the budget, while new ones start ahead of them.
+    pub(super) fn ticket(&self, next: u64) -> u64 {
+        // Relaxed: the number guards no other data.
+        self.ticket.compare_exchange(0, next, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(next)
     }
 
     /// Returns the sum of the account's charges.

@@ -4,7 +4,7 @@
 //!
 //! 1. The *shared part* of the budget.
 //! 2. The *reserve*, if its account stays within one turn. Ordinary requests therefore pass the large ones.
-//! 3. The *loan*, which goes to the oldest waiter. That account, the *borrower*, may use the free memory of the process.
+//! 3. The *loan*, which goes to the oldest request. That account, the *borrower*, may use the free memory of the process.
 //!
 //! The borrower never waits in the queue, so clients that hold memory while they wait for more cannot deadlock: the borrower
 //! finishes, fails, or stalls and is closed.
@@ -125,6 +125,8 @@ struct FutileWait {
 
 struct Waiter {
     account: Arc<Account>,
+    /// The number by which the queue is sorted.
+    ticket: u64,
     bytes: usize,
     purpose: Purpose,
     granted: oneshot::Sender<Charge>,
@@ -299,6 +301,9 @@ impl Budget {
     fn adjust(&self, account: &Account, change: isize) {
         let before = self.record(account, change);
         let highest = before.max(before.wrapping_add_signed(change));
+        if change < 0 && account.charged_bytes() <= TURN_BYTES_BUSY {
+            account.ticket.store(0, Ordering::Relaxed); // Relaxed: the number guards no other data
+        }
 
         // SeqCst: `change` first clears this limit and then reads the total, so either it or this thread sees the other's write.
         if highest >= self.published.0.quiet_bytes_max.load(Ordering::SeqCst) {
@@ -346,7 +351,11 @@ impl Budget {
             if is_borrower {
                 state.lend(account);
             } else {
-                state.waiters.push_back(Waiter { account: Arc::clone(account), bytes, purpose, granted });
+                let ticket = account.ticket(self.waits.fetch_add(1, Ordering::Relaxed) + 1); // Relaxed: only a count
+                let position = state.waiters.partition_point(|waiter| waiter.ticket <= ticket);
+                state
+                    .waiters
+                    .insert(position, Waiter { account: Arc::clone(account), ticket, bytes, purpose, granted });
             }
             is_borrower
         });
@@ -354,7 +363,6 @@ impl Budget {
             return Charge::granted(account, Grant::Loan, purpose);
         }
 
-        self.waits.fetch_add(1, Ordering::Relaxed); // Relaxed: only a count
         grant.await.expect("a waiter stays queued until it is granted or cancelled")
     }
 
@@ -433,7 +441,7 @@ impl Budget {
         result
     }
 
-    /// Grants each reservation that fits, in the order of their arrival. The first that does not fit gets the loan if it is free.
+    /// Grants each reservation that fits, oldest request first. The first that does not fit gets the loan if it is free.
     fn serve_waiters(&self, state: &mut State) -> Vec<(oneshot::Sender<Charge>, Charge)> {
         let covered_bytes = state.shared_bytes() + state.reserved_bytes.iter().sum::<usize>();
         let is_repaid = |loan: &Loan| loan.account.charged_bytes() <= SMALL_BYTES || self.held() <= covered_bytes;

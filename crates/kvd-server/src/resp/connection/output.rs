@@ -5,7 +5,7 @@ use std::io;
 use super::Connection;
 use crate::resp::session::pushes::WRITE_BYTES;
 
-/// What may happen while a send waits for the client.
+/// The events that are allowed while a send waits for the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Meanwhile {
     /// Further requests may run, if the socket's backlog takes the responses.

@@ -43,7 +43,7 @@ struct Responses<'a> {
     end: Option<End>,
 }
 
-/// What follows the leader's last response.
+/// The way in which the leader's responses end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Marker,
