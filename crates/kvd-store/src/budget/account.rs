@@ -41,14 +41,14 @@ pub struct Account {
     pub(super) expected_bytes: AtomicUsize,
     /// The place in the queue of the current request, or 0 if it has not waited.
     pub(super) ticket: AtomicU64,
+    /// How much the account has taken from the reserve of each purpose. It changes only under the budget's lock.
+    pub(super) reserved_bytes: [AtomicUsize; 3],
 }
 
 /// Memory that is charged to an account until this value is dropped.
 pub struct Charge {
     account: Arc<Account>,
     bytes: usize,
-    /// The part of `bytes` that comes from the reserve, which is at most one turn.
-    reserved_bytes: u32,
     /// Whether the bytes are in the worker's allowance instead of the budget.
     is_allowed: bool,
     /// Whether the account stays the borrower while this charge is large.
@@ -87,6 +87,7 @@ impl Account {
             allowed_bytes: 0.into(),
             expected_bytes: 0.into(),
             ticket: 0.into(),
+            reserved_bytes: Default::default(),
         })
     }
 
@@ -172,18 +173,14 @@ impl Charge {
     #[inline]
     fn new(account: &Arc<Account>, purpose: Purpose, is_buffer: bool) -> Charge {
         let account = Arc::clone(account);
-        Charge { account, bytes: 0, reserved_bytes: 0, is_allowed: false, is_loan: false, is_buffer, purpose }
+        Charge { account, bytes: 0, is_allowed: false, is_loan: false, is_buffer, purpose }
     }
 
     /// Returns a charge that owns a grant, and gives it back when it is dropped.
     pub(super) fn granted(account: &Arc<Account>, grant: Grant, purpose: Purpose) -> Charge {
         let mut charge = Charge::new(account, purpose, false);
         match grant {
-            Grant::Shared(bytes) => charge.bytes = bytes,
-            Grant::Reserve(bytes) => {
-                charge.bytes = bytes;
-                charge.reserved_bytes = bytes as u32;
-            }
+            Grant::Bytes(bytes) => charge.bytes = bytes,
             Grant::Loan => charge.is_loan = true,
         }
         charge
@@ -255,18 +252,6 @@ impl Charge {
         if change != 0 {
             self.account.budget.adjust(&self.account, change);
         }
-        if change < 0 {
-            self.refill_reserve(change.unsigned_abs());
-        }
-    }
-
-    /// Gives back up to `bytes_max` of what the charge has taken from the reserve.
-    fn refill_reserve(&mut self, bytes_max: usize) {
-        let bytes = bytes_max.min(self.reserved_bytes as usize);
-        if bytes > 0 {
-            self.reserved_bytes -= bytes as u32;
-            self.account.budget.refill_reserve(bytes, self.purpose);
-        }
     }
 
     /// Follows a change of this charge in the budget.
@@ -319,11 +304,6 @@ impl Charge {
     /// Adds a grant to this charge, which is not in the allowance.
     fn absorb(&mut self, mut grant: Charge) {
         self.note(std::mem::take(&mut grant.bytes).cast_signed());
-        match std::mem::take(&mut grant.reserved_bytes) {
-            // The other sources cover the whole charge.
-            0 => self.refill_reserve(usize::MAX),
-            reserved_bytes => self.reserved_bytes += reserved_bytes,
-        }
         if !self.is_loan {
             self.is_loan = std::mem::take(&mut grant.is_loan);
         }

@@ -148,11 +148,11 @@ enum Purpose {
     Backlog,
 }
 
-/// The source of a granted reservation. Any bytes have been added to the account.
+/// A granted reservation.
 #[derive(Clone, Copy)]
 enum Grant {
-    Shared(usize),
-    Reserve(usize),
+    /// These bytes have been added to the account.
+    Bytes(usize),
     /// The account is the borrower, and must check that the process has free memory.
     Loan,
 }
@@ -301,8 +301,8 @@ impl Budget {
     fn adjust(&self, account: &Account, change: isize) {
         let before = self.record(account, change);
         let highest = before.max(before.wrapping_add_signed(change));
-        if change < 0 && account.charged_bytes() <= TURN_BYTES_BUSY {
-            account.ticket.store(0, Ordering::Relaxed); // Relaxed: the number guards no other data
+        if change < 0 {
+            self.note_release(account);
         }
 
         // SeqCst: `change` first clears this limit and then reads the total, so either it or this thread sees the other's write.
@@ -326,21 +326,35 @@ impl Budget {
 
     /// Adds `bytes` to an account, if the shared part or the reserve has them.
     fn take(&self, state: &mut State, account: &Account, bytes: usize, purpose: Purpose) -> Option<Grant> {
-        let grant = if state.fits_shared(self.held(), bytes, purpose) {
-            Grant::Shared(bytes)
-        } else if state.fits_reserve(account, bytes, purpose) {
+        if !state.fits_shared(self.held(), bytes, purpose) {
+            if !state.fits_reserve(account, bytes, purpose) {
+                return None;
+            }
             state.reserved_bytes[purpose as usize] += bytes;
-            Grant::Reserve(bytes)
-        } else {
-            return None;
-        };
+            account.reserved_bytes[purpose as usize].fetch_add(bytes, Ordering::Relaxed); // Relaxed: the lock orders the writes
+        }
 
         self.record(account, bytes.cast_signed());
-        Some(grant)
+        Some(Grant::Bytes(bytes))
     }
 
-    fn refill_reserve(&self, bytes: usize, purpose: Purpose) {
-        self.change(|state| state.reserved_bytes[purpose as usize] -= bytes);
+    /// Takes back the place in the queue and the part of the reserve that a shrunken account no longer needs. Both follow the
+    /// whole account, because memory moves between its charges.
+    fn note_release(&self, account: &Account) {
+        if account.charged_bytes() <= TURN_BYTES_BUSY {
+            account.ticket.store(0, Ordering::Relaxed); // Relaxed: the number guards no other data
+        }
+
+        for (purpose, reserved) in account.reserved_bytes.iter().enumerate() {
+            // Relaxed: a grant happens before the release of its charge.
+            if reserved.load(Ordering::Relaxed) > account.charged_bytes() {
+                self.change(|state| {
+                    let kept_bytes = account.charged_bytes();
+                    let taken_bytes = reserved.fetch_min(kept_bytes, Ordering::Relaxed); // Relaxed: the lock orders the writes
+                    state.reserved_bytes[purpose] -= taken_bytes.saturating_sub(kept_bytes);
+                });
+            }
+        }
     }
 
     /// Waits for `bytes` of the shared part or the reserve, or else for the loan, which arrives as an empty charge.

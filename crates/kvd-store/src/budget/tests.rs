@@ -160,6 +160,23 @@ async fn a_cache_evicts_for_large_work() {
 }
 
 #[test]
+fn memory_that_moves_to_another_charge_stays_in_the_reserve() {
+    let server = Server::full();
+    let _running = (server.reserved(SHARED_BYTES), server.reserved(30 * MIB));
+
+    let keep = |_| {
+        let mut reservation = server.account().charge();
+        reservation.try_reserve(MIB / 2).then(|| {
+            let mut kept = reservation.account().charge();
+            kept.set(MIB / 2);
+            kept
+        })
+    };
+    let kept: Vec<_> = (0..10).filter_map(keep).collect();
+    assert_eq!(kept.len(), 4);
+}
+
+#[test]
 fn the_exempt_amount_belongs_to_the_worker() {
     let server = Server::full();
     let allowance = Arc::default();
