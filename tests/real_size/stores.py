@@ -14,7 +14,7 @@ from harness.server import Server, Settings
 from memory.cap import Cap
 from memory.store import Topology
 
-# A full store has this much of its limit in data, like 245 of 256 MiB.
+# A full store uses this much of its limit, like 245 of 256 MiB.
 FULLNESS = 0.955
 
 FILLER = "f" * 8000
@@ -69,16 +69,16 @@ class Store:
     def fill(self) -> None:
         """Adds filler keys to the test's own data, if the store should be full."""
         batch = 0
-        while self._fill in (Fill.FULL, Fill.CACHE) and self._data_bytes() < FULLNESS * self._memory_max - MIB / 2:
+        while self._fill in (Fill.FULL, Fill.CACHE) and self._used_bytes() < FULLNESS * self._memory_max - MIB / 2:
             with self.leader.connect() as connection:
                 connection.pipeline([("SET", f"filler:{batch}:{number}", FILLER) for number in range(60)])
 
             batch += 1
             assert batch < 4 * self._memory_max / MIB, "the store does not fill up"
 
-    def _data_bytes(self) -> int:
+    def _used_bytes(self) -> int:
         memory = self.leader.get_json("/v1/stats")["memory"]
-        return int(memory["used"] - memory["retired"] - memory["buffers"])
+        return int(memory["used"] - memory["retired"])
 
     def closings(self) -> dict[str, int]:
         """Returns how many connections the nodes have closed for each reason that has occurred."""
