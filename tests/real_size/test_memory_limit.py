@@ -52,6 +52,17 @@ def test_many_keys_can_be_listed_and_given_an_expiry(store: Store, valkey: Serve
     store.expect_undisturbed()
 
 
+@stores(Fill.CACHE)
+def test_a_cache_evicts_for_a_large_delete(store: Store) -> None:
+    keys = create_keys(store.leader, 80_000)
+    store.fill()
+
+    client(store.entry).delete(*keys)
+
+    assert client(store.entry).keys("key:*") == []
+    store.expect_undisturbed()
+
+
 def upload(server: Server, may_finish: Event) -> bytes:
     """Sends a request of 10 MB that stores nothing. It arrives at 200 KB/s until it may finish."""
     request = encode("PUBLISH", "nobody", b"u" * 10_000_000)

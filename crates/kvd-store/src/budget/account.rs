@@ -1,16 +1,16 @@
 //! The memory that one client holds. A [`Charge`] covers one buffer or one piece of work, and an [`Account`] adds them up.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use super::shortage::ROOM_TIMEOUT;
 use super::sizes::{SMALL_BYTES, TURN_BYTES_MAX};
-use super::{Budget, Grant, Purpose, ROOM_TIMEOUT};
-use crate::util::locked;
+use super::{Budget, Grant, Purpose};
 
 /// The size of a worker's allowance, and of the largest charge that can use it.
 const ALLOWANCE_BYTES: usize = 1 << 20;
@@ -18,10 +18,6 @@ const ALLOWED_BYTES_MAX: usize = 64 << 10;
 
 /// How often the borrower measures the process while it waits for free memory.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// How long a borrower waits while the free memory does not grow and no other client has anything to release. The journal and the
-/// collector free the remains of earlier requests within this time.
-pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The part of one worker's allowance that is in use. Brief, small charges are counted here, so that they write to no cache line
 /// that the workers share.
@@ -39,8 +35,6 @@ pub struct Account {
     allowed_bytes: AtomicUsize,
     /// The size that the client's next response from another node is unlikely to exceed.
     pub(super) expected_bytes: AtomicUsize,
-    /// The place in the queue of the current request, or 0 if it has not waited.
-    pub(super) ticket: AtomicU64,
     /// How much the account has taken from the reserve of each purpose. It changes only under the budget's lock.
     pub(super) reserved_bytes: [AtomicUsize; 3],
 }
@@ -86,20 +80,12 @@ impl Account {
             bytes: 0.into(),
             allowed_bytes: 0.into(),
             expected_bytes: 0.into(),
-            ticket: 0.into(),
             reserved_bytes: Default::default(),
         })
     }
 
     pub(super) fn charged_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed) // Relaxed: only a size
-    }
-
-    /// Returns the account's place in the queue, which is `next` for a new request. A request that has waited before keeps its
-    /// place. Unfinished requests would otherwise fill the budget, while new ones start ahead of them.
-    pub(super) fn ticket(&self, next: u64) -> u64 {
-        // Relaxed: the number guards no other data.
-        self.ticket.compare_exchange(0, next, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(next)
     }
 
     /// Returns the sum of the account's charges.
@@ -130,8 +116,8 @@ impl Account {
         Charge::new(self, Purpose::Held, true)
     }
 
-    /// Returns an empty charge for running a request. It displaces stored data only in a cache that has no other memory for it,
-    /// because that could refuse the request's own write.
+    /// Returns an empty charge for running a request. It does not count towards `memory.max`, because that could refuse
+    /// the request's own write.
     pub fn charge_for_work(self: &Arc<Self>) -> Charge {
         Charge::new(self, Purpose::Work, false)
     }
@@ -293,8 +279,7 @@ impl Charge {
             return true;
         }
 
-        // A result that grows in small steps has already allocated what it asks for, but must stop once no memory is free.
-        let has_room = unused_bytes.max(1) <= budget.sizes_before(unused_bytes).room();
+        let has_room = budget.has_room(&budget.sizes_before(unused_bytes), unused_bytes);
         if has_room {
             self.move_to_budget(bytes);
         }
@@ -326,24 +311,12 @@ impl Charge {
         Box::pin(self.wait(bytes, bytes, unused_bytes)).await
     }
 
-    /// Works like [`Charge::reserve`], for memory that the caller cannot do without. If the process has no free memory, the
-    /// account becomes the borrower, and waits up to `ROOM_TIMEOUT` for the other clients. It then proceeds even above the bound.
+    /// Works like [`Charge::reserve`], for memory that the caller cannot do without. After the wait, it proceeds even above the
+    /// bound.
     pub async fn insist(&mut self, bytes: usize) {
         let unused_bytes = bytes.saturating_sub(self.bytes);
-        if self.reserve(bytes).await.is_ok() {
-            return;
-        }
-
-        let budget = self.account.budget;
-        self.absorb(budget.wait(&self.account, usize::MAX / 4, self.purpose).await);
-        self.move_to_budget(bytes);
-
-        // The charge keeps further reservations out. Each measurement also returns the free pages to the operating system.
-        let deadline = Instant::now() + ROOM_TIMEOUT;
-        while unused_bytes > budget.sizes_before(unused_bytes).room() && !budget.is_alone() && Instant::now() < deadline
-        {
-            let _awaiting = budget.await_room();
-            sleep(ROOM_POLL_INTERVAL).await;
+        if !self.try_reserve(bytes) && !self.wait_for_turn(bytes, bytes, unused_bytes).await {
+            self.wait_for_room(bytes, unused_bytes, true).await.expect("an indispensable charge is never refused");
         }
     }
 
@@ -354,17 +327,12 @@ impl Charge {
         wanted_bytes: usize,
         unused_bytes: usize,
     ) -> Result<(), NoRoom> {
-        self.move_to_budget(self.bytes);
-        if !self.is_loan {
-            self.absorb(self.account.budget.wait(&self.account, wanted_bytes - self.bytes, self.purpose).await);
-        }
-        if self.bytes >= needed_bytes {
-            self.account.budget.release_unused_for(unused_bytes);
+        if self.wait_for_turn(needed_bytes, wanted_bytes, unused_bytes).await {
             return Ok(());
         }
 
         let before = self.bytes;
-        let result = self.wait_for_room(needed_bytes, unused_bytes).await;
+        let result = self.wait_for_room(needed_bytes, unused_bytes, false).await;
         if result.is_err() {
             self.move_to_budget(before);
             self.end_growth();
@@ -372,65 +340,79 @@ impl Charge {
         result
     }
 
+    /// Waits in the queue. Returns `true` if the charge has been raised, and `false` if the account is the borrower instead.
+    async fn wait_for_turn(&mut self, needed_bytes: usize, wanted_bytes: usize, unused_bytes: usize) -> bool {
+        self.move_to_budget(self.bytes);
+        if !self.is_loan {
+            self.absorb(self.account.budget.wait(&self.account, wanted_bytes - self.bytes, self.purpose).await);
+        }
+
+        let is_raised = self.bytes >= needed_bytes;
+        if is_raised {
+            self.account.budget.release_unused_for(unused_bytes);
+        }
+        is_raised
+    }
+
     /// Raises the borrower's charge to `bytes`, and waits until the process has free memory for the part that is not allocated
-    /// yet.
-    async fn wait_for_room(&mut self, bytes: usize, unused_bytes: usize) -> Result<(), NoRoom> {
+    /// yet. If it does not come, an *assured* charge proceeds, and any other is refused.
+    async fn wait_for_room(&mut self, bytes: usize, unused_bytes: usize, is_indispensable: bool) -> Result<(), NoRoom> {
         let budget = self.account.budget;
         let needed_bytes = self.account.charged_bytes() + bytes - self.bytes;
         let started_at = Instant::now();
-        let mut grown_at = started_at;
-        let mut largest_room = 0;
+        let mut eviction = None;
 
         loop {
             let sizes = budget.sizes_before(unused_bytes);
-            let is_assured = needed_bytes <= sizes.assured_loan_bytes();
+            let is_assured = is_indispensable || needed_bytes <= sizes.assured_loan_bytes();
             let free_bytes = needed_bytes.saturating_sub(unused_bytes).saturating_add(sizes.room());
             let no_room = NoRoom { needed_bytes, free_bytes };
-            let may_evict = self.is_buffer || self.purpose == Purpose::Work;
-            let evictable_bytes = if may_evict { sizes.evictable } else { 0 };
-            let reachable_bytes =
-                sizes.room().saturating_add(budget.releasable_bytes() + sizes.excess_bytes() + evictable_bytes);
-            if !is_assured && unused_bytes > reachable_bytes {
+
+            let freeable_bytes = budget.releasable_bytes() + sizes.excess_bytes() + sizes.evictable;
+            let is_hopeless = unused_bytes > sizes.room().saturating_add(freeable_bytes);
+            if is_hopeless && !is_assured {
                 return Err(no_room);
             }
 
-            // From here on, the charge keeps further reservations out, and makes a cache evict.
+            // From here on, the charge keeps further reservations out.
             self.move_to_budget(bytes);
-            if unused_bytes <= sizes.room() {
+            if budget.has_room(&sizes, unused_bytes) || is_hopeless && budget.is_alone() {
                 return Ok(());
             }
-            if evictable_bytes > 0 && !is_assured {
-                self.count_as_buffer();
+
+            if budget.is_shortage_lasting(&sizes) || started_at.elapsed() >= ROOM_TIMEOUT {
+                // A cache makes room for a buffer anyway, although the pages of the evicted keys can stay resident.
+                let displaces_keys = self.is_buffer && needed_bytes <= sizes.evictable;
+                return if is_assured || displaces_keys { Ok(()) } else { Err(no_room) };
             }
 
-            if sizes.room() == 0 || sizes.room() >= largest_room + TURN_BYTES_MAX {
-                largest_room = sizes.room();
-                grown_at = Instant::now();
+            if !is_assured {
+                eviction.get_or_insert_with(|| Eviction::start(budget, sizes.evicted_bytes(unused_bytes)));
             }
-
-            // Assured loans proceed without free memory. Many of them in a row could exceed the bound, so they wait longer.
-            let is_crowded = is_assured && budget.stats().waiting > 0;
-            let futile_since = budget.futile_since(sizes.resident).unwrap_or(grown_at);
-            let is_futile =
-                budget.is_alone() && futile_since.elapsed() >= if is_crowded { ROOM_TIMEOUT } else { SETTLE_TIMEOUT };
-            if is_futile || started_at.elapsed() >= ROOM_TIMEOUT || locked(&budget.state).has_lasting_shortage() {
-                budget.note_futile_wait(futile_since.min(started_at), sizes.resident);
-
-                // The pages of evicted keys can stay resident, so a cache may show less room than it has made.
-                let has_evicted = self.purpose != Purpose::Work && needed_bytes <= evictable_bytes;
-                return if is_assured || has_evicted { Ok(()) } else { Err(no_room) };
-            }
-
             let _awaiting = budget.await_room();
             sleep(ROOM_POLL_INTERVAL).await;
         }
     }
+}
 
-    /// Makes a charge in the budget count towards `memory.max`.
-    fn count_as_buffer(&mut self) {
-        if !std::mem::replace(&mut self.is_buffer, true) {
-            self.account.budget.buffers.change_requests(self.bytes as i64);
-        }
+/// Makes a cache keep a part of `memory.max` free, until this value is dropped.
+struct Eviction {
+    budget: &'static Budget,
+    bytes: u64,
+}
+
+impl Eviction {
+    fn start(budget: &'static Budget, bytes: usize) -> Eviction {
+        // Large buffers have displaced a part of the keys already.
+        let bytes = (bytes as u64).saturating_sub(budget.buffers.displacing_bytes());
+        budget.buffers.add(bytes);
+        Eviction { budget, bytes }
+    }
+}
+
+impl Drop for Eviction {
+    fn drop(&mut self) {
+        self.budget.buffers.remove(self.bytes);
     }
 }
 

@@ -14,11 +14,13 @@
 //! | `claims` | The memory of one attempt of a request, which is retried after a wait if it needs more |
 //! | `account` | The charges of one client |
 //! | `sizes` | The size of a budget, how much memory the process has left, and what writes reserve |
+//! | `shortage` | How long the process has lacked free memory |
 //! | `counted` | The server's own tables, which count as stored data instead |
 
 pub(crate) mod account;
 pub mod claims;
 pub(crate) mod counted;
+mod shortage;
 pub mod sizes;
 #[cfg(test)]
 mod tests;
@@ -31,22 +33,15 @@ use std::time::Duration;
 
 use kvd_engine::Buffers;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use self::account::{Account, Charge};
+use self::shortage::{ROOM_TIMEOUT, SETTLE_TIMEOUT, Shortage};
 use self::sizes::{SMALL_BYTES, Sizes, TURN_BYTES_BUSY, TURN_BYTES_MAX};
 use crate::resident;
 use crate::util::locked;
 
 /// How long a client may make no progress while it holds memory that other clients need.
 pub const STALLED_TIMEOUT: Duration = Duration::from_millis(2_500);
-
-/// How long large work waits for the process to have free memory. Stalled clients are closed well within this time. A longer
-/// shortage has another cause, and must not stop the server permanently.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// A shortage starts again when the process has grown by this many bytes.
-const SHORTAGE_STEP_BYTES: usize = 4 << 20;
 
 static PROCESS: LazyLock<Arc<Process>> = LazyLock::new(|| Process::new(resident::bytes_within));
 
@@ -106,27 +101,15 @@ struct State {
     sizes: Sizes,
     /// `limits.inbound_bytes_max`, which also limits the shared part.
     shared_bytes_max: usize,
-    /// Since when the process has had no free memory, and its resident memory at that time.
-    shortage: Option<(Instant, usize)>,
-    futile_wait: Option<FutileWait>,
+    shortage: Option<Shortage>,
     waiters: VecDeque<Waiter>,
     /// How much of the reserve of each purpose is in use.
     reserved_bytes: [usize; 3],
     loan: Option<Loan>,
 }
 
-/// The latest waits for free memory, which have followed each other and ended without it.
-#[derive(Clone, Copy)]
-struct FutileWait {
-    started_at: Instant,
-    ended_at: Instant,
-    resident: usize,
-}
-
 struct Waiter {
     account: Arc<Account>,
-    /// The number by which the queue is sorted.
-    ticket: u64,
     bytes: usize,
     purpose: Purpose,
     granted: oneshot::Sender<Charge>,
@@ -197,7 +180,6 @@ impl Budget {
             sizes: Sizes::UNLIMITED,
             shared_bytes_max: usize::MAX / 2,
             shortage: None,
-            futile_wait: None,
             waiters: VecDeque::new(),
             reserved_bytes: [0; 3],
             loan: None,
@@ -223,9 +205,9 @@ impl Budget {
     pub(crate) fn observe(&self, sizes: Sizes) {
         self.change(|state| {
             state.sizes = sizes;
-            let continues = |(_, resident): &(Instant, usize)| sizes.resident < resident + SHORTAGE_STEP_BYTES;
-            let shortage = state.shortage.filter(continues).unwrap_or_else(|| (Instant::now(), sizes.resident));
-            state.shortage = (sizes.room() == 0).then_some(shortage);
+            if sizes.room() == 0 {
+                state.note_shortage(sizes.resident);
+            }
         });
     }
 
@@ -338,13 +320,9 @@ impl Budget {
         Some(Grant::Bytes(bytes))
     }
 
-    /// Takes back the place in the queue and the part of the reserve that a shrunken account no longer needs. Both follow the
-    /// whole account, because memory moves between its charges.
+    /// Takes back the part of the reserve that a shrunken account no longer needs. The reserve follows the whole account, because
+    /// memory moves between its charges.
     fn note_release(&self, account: &Account) {
-        if account.charged_bytes() <= TURN_BYTES_BUSY {
-            account.ticket.store(0, Ordering::Relaxed); // Relaxed: the number guards no other data
-        }
-
         for (purpose, reserved) in account.reserved_bytes.iter().enumerate() {
             // Relaxed: a grant happens before the release of its charge.
             if reserved.load(Ordering::Relaxed) > account.charged_bytes() {
@@ -360,22 +338,10 @@ impl Budget {
     /// Waits for `bytes` of the shared part or the reserve, or else for the loan, which arrives as an empty charge.
     async fn wait(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Charge {
         let (granted, grant) = oneshot::channel();
-        let is_borrower = self.change(|state| {
-            let is_borrower = state.is_borrower(account);
-            if is_borrower {
-                state.lend(account);
-            } else {
-                let ticket = account.ticket(self.waits.fetch_add(1, Ordering::Relaxed) + 1); // Relaxed: only a count
-                let position = state.waiters.partition_point(|waiter| waiter.ticket <= ticket);
-                state
-                    .waiters
-                    .insert(position, Waiter { account: Arc::clone(account), ticket, bytes, purpose, granted });
-            }
-            is_borrower
+        self.change(|state| {
+            self.waits.fetch_add(u64::from(!state.is_borrower(account)), Ordering::Relaxed); // Relaxed: only a count
+            state.waiters.push_back(Waiter { account: Arc::clone(account), bytes, purpose, granted });
         });
-        if is_borrower {
-            return Charge::granted(account, Grant::Loan, purpose);
-        }
 
         grant.await.expect("a waiter stays queued until it is granted or cancelled")
     }
@@ -423,17 +389,22 @@ impl Budget {
         self.releasable_bytes() < TURN_BYTES_MAX
     }
 
-    /// Returns since when borrowers have waited in vain at this resident memory. An old wait says nothing, because a later peak
-    /// of the same size may be brief.
-    fn futile_since(&self, resident: usize) -> Option<Instant> {
-        let wait = locked(&self.state).futile_wait?;
-        let is_unchanged =
-            wait.ended_at.elapsed() < ROOM_TIMEOUT && wait.resident.abs_diff(resident) < SHORTAGE_STEP_BYTES;
-        is_unchanged.then_some(wait.started_at)
+    /// Notes that the borrower lacks free memory, and returns whether the shortage has lasted too long to wait for its end.
+    fn is_shortage_lasting(&self, sizes: &Sizes) -> bool {
+        let is_alone = self.is_alone();
+        let mut state = locked(&self.state);
+        let is_calm = is_alone && state.waiters.is_empty() && sizes.room() > 0;
+        state.note_shortage(sizes.resident) >= if is_calm { SETTLE_TIMEOUT } else { ROOM_TIMEOUT }
     }
 
-    fn note_futile_wait(&self, started_at: Instant, resident: usize) {
-        locked(&self.state).futile_wait = Some(FutileWait { started_at, ended_at: Instant::now(), resident });
+    /// Returns whether the borrower's `bytes` fit in the process, which ends a shortage.
+    fn has_room(&self, sizes: &Sizes, bytes: usize) -> bool {
+        // A result that grows in small steps has already allocated what it asks for, but must stop once no memory is free.
+        let has_room = bytes.max(1) <= sizes.room();
+        if has_room {
+            locked(&self.state).shortage = None;
+        }
+        has_room
     }
 
     /// Calls `change` with the locked state, and then serves the waiters as far as the budget allows.
@@ -479,7 +450,8 @@ impl Budget {
     fn publish(&self, state: &State) {
         let shared_bytes = state.shared_bytes();
         let used_bytes = self.held().saturating_sub(state.loan_bytes());
-        let is_near_bound = state.shortage.is_some() && !state.has_lasting_shortage();
+        let is_near_bound =
+            state.sizes.room() == 0 && state.shortage.as_ref().is_some_and(|shortage| shortage.age() < ROOM_TIMEOUT);
 
         // Reservations fill the shared part, but must not slow down the clients that need none.
         let turn_bytes = if is_near_bound || used_bytes > shared_bytes + shared_bytes / 4 {
@@ -565,7 +537,9 @@ impl State {
             && (purpose == Purpose::Work || bytes <= self.sizes.room())
     }
 
-    fn has_lasting_shortage(&self) -> bool {
-        self.shortage.is_some_and(|(since, _)| since.elapsed() >= ROOM_TIMEOUT)
+    /// Returns the age of the shortage.
+    fn note_shortage(&mut self, resident: usize) -> Duration {
+        let shortage = Shortage::note(self.shortage.take(), resident);
+        self.shortage.insert(shortage).age()
     }
 }

@@ -110,6 +110,13 @@ impl Sizes {
         self.resident.saturating_sub(self.memory_max.saturating_add(PROGRAM_BYTES))
     }
 
+    /// Returns how much of `memory.max` a cache must keep free, so that the process has room for `bytes`. The margin covers the
+    /// pages that stay resident because they are only partly free.
+    pub(super) fn evicted_bytes(&self, bytes: usize) -> usize {
+        let free_bytes = self.memory_max.saturating_sub(self.stored);
+        (free_bytes + bytes.saturating_sub(self.room()) + MARGIN_BYTES).min(self.evictable)
+    }
+
     /// Returns by how much the process may grow. It is 0 near the bound.
     pub(crate) fn room(&self) -> usize {
         self.bound.saturating_sub(MARGIN_BYTES).saturating_sub(self.resident)

@@ -11,10 +11,10 @@ use kvd_engine::Buffers;
 use kvd_types::scratch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::account::{Account, Charge, SETTLE_TIMEOUT};
+use super::account::{Account, Charge};
 use super::claims::{Claims, Delegation, claim};
 use super::sizes::{SMALL_BYTES, Sizes, TURN_BYTES_MAX};
-use super::{Budget, Process, Purpose, ROOM_TIMEOUT};
+use super::{Budget, Process, Purpose, ROOM_TIMEOUT, SETTLE_TIMEOUT};
 
 const MIB: usize = 1 << 20;
 
@@ -151,7 +151,7 @@ async fn a_cache_evicts_for_large_work() {
     let mut charge = server.account().charge_for_work();
     let mut reserving = Box::pin(charge.reserve(80 * MIB));
     assert!(reserving.as_mut().now_or_never().is_none());
-    assert_eq!(server.budget.buffers.displacing_bytes(), 80 << 20);
+    assert_eq!(server.budget.buffers.limited_bytes(), 32 << 20);
 
     server.set_resident(110 * MIB);
     assert_eq!(reserving.await, Ok(()));

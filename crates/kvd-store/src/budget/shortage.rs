@@ -1,0 +1,46 @@
+//! The one clock for all waits for free memory. Requests share it, so that a queue of them does not repeat a futile wait.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How long large work waits for the process to have free memory. Stalled clients are closed well within this time. A longer
+/// shortage has another cause, and must not stop the server permanently.
+pub(super) const ROOM_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The time within which the journal and the collector free the remains of earlier requests.
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Smaller changes of the resident memory are disregarded.
+const STEP_BYTES: usize = 4 << 20;
+
+/// A period in which the process has had too little free memory.
+pub(super) struct Shortage {
+    /// When the resident memory last left `resident`.
+    changed_at: Instant,
+    noted_at: Instant,
+    /// The sizes that the process has had during the shortage.
+    resident: Range<usize>,
+}
+
+impl Shortage {
+    /// Notes that memory is short at this resident size. `earlier` continues if it was noted recently.
+    pub(super) fn note(earlier: Option<Shortage>, resident: usize) -> Shortage {
+        let now = Instant::now();
+        let mut sizes = resident.saturating_sub(STEP_BYTES)..resident + STEP_BYTES;
+
+        if let Some(earlier) = earlier.filter(|earlier| now - earlier.noted_at < SETTLE_TIMEOUT) {
+            if earlier.resident.contains(&resident) {
+                return Shortage { noted_at: now, ..earlier };
+            }
+            sizes = sizes.start.min(earlier.resident.start)..sizes.end.max(earlier.resident.end);
+        }
+        Shortage { changed_at: now, noted_at: now, resident: sizes }
+    }
+
+    /// Returns for how long the shortage has become neither better nor worse.
+    pub(super) fn age(&self) -> Duration {
+        self.changed_at.elapsed()
+    }
+}
