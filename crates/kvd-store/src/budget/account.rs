@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::shortage::ROOM_TIMEOUT;
-use super::sizes::{SMALL_BYTES, TURN_BYTES_MAX};
+use super::sizes::SMALL_BYTES;
 use super::{Budget, Grant, Purpose};
 
 /// The size of a worker's allowance, and of the largest charge that can use it.
