@@ -2,7 +2,7 @@
 
 .PHONY: bench budgets bench-list bench-redis bench-quick bench-commands bench-collections bench-scaling bench-listing bench-aims \
 	bench-instructions bench-tls bench-eviction bench-backups bench-mirror bench-redis-mirror bench-failover bench-cluster \
-	bench-partitions bench-chart
+	bench-partitions bench-isolation bench-chart
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine $(ARGS)
@@ -60,6 +60,10 @@ bench-aims: $(RELEASE_BUILD) #: Check REST, durable writes and the engine agains
 
 bench-instructions: has-valgrind $(RELEASE_BUILD) #: Count the instructions per request, or with a token (ARGS=--tokens); takes several minutes
 	$(call benchmark,instructions) $(bench_only)
+
+# `set -f` keeps the shell from expanding the patterns in ONLY.
+bench-isolation: $(RELEASE_BUILD) #: Compare the longest GET beside heavy jobs (or ONLY=memory) with Valkey, in all settings or in MODE=standalone,cluster; takes 5 minutes for each of ROUNDS=3
+	set -f; $(call benchmark,isolation) $(bench_peers) $(bench_rounds) $(bench_only) $(if $(MODE),--mode $(subst $(bench_comma), ,$(MODE)))
 
 bench-tls: $(RELEASE_BUILD) #: Compare TLS with plain HTTP; takes under a minute
 	$(call benchmark,tls) $(bench_rounds)
