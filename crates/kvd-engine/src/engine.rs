@@ -127,7 +127,7 @@ impl Engine {
     /// Removes expired keys from up to `segments` index segments. Returns the longest delay between expiry and removal,
     /// in milliseconds. During a rehash, some keys may be skipped until they have moved.
     pub fn sweep(&self, worker: &mut Worker, segments: usize) -> u64 {
-        expire::sweep(self.store(worker), worker, segments)
+        worker.maintaining(|worker| expire::sweep(self.store(worker), worker, segments))
     }
 
     /// Frees retired memory and unneeded versions, and evicts keys ahead of writers if eviction is on. Returns whether
@@ -135,7 +135,7 @@ impl Engine {
     ///
     /// A call takes up to tens of milliseconds. Call it several times a second from a background thread.
     pub fn maintain(&self, worker: &mut Worker) -> bool {
-        maintenance::maintain(self.store(worker), worker)
+        worker.maintaining(|worker| maintenance::maintain(self.store(worker), worker))
     }
 
     /// Advances the timeouts that depend on real time. They cannot use the store's clock, which stops in an idle cluster.
@@ -164,6 +164,12 @@ impl Engine {
         let (sealed, batches) = self.0.sequencer.seal(&mut Queue::default(), None);
         self.0.sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         (sealed, batches)
+    }
+
+    /// Returns the store's time at the latest [`seal`](Engine::seal). No later commit has treated a key as live that had expired
+    /// by then.
+    pub fn sealed_at(&self) -> Now {
+        self.0.sequencer.enter().clock_state().sealed
     }
 
     /// Reports that the sealed commits up to `revision` are durable, and makes them visible. Only the consumer of the

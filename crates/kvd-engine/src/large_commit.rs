@@ -1,29 +1,17 @@
-//! Handles the temporary memory of a large commit, and the keys that expire during it.
+//! Handles the temporary memory of a large commit.
 //!
 //! A client's commit reserves its memory in up to three steps, as the sizes become known: for its locks, for its list of
 //! mutations, and for installing and encoding them.
-//!
-//! A commit normally retries if one of its keys expires before it reaches the sequencer. A commit of a million cache
-//! entries would never finish that way. Unconditional sets and deletes produce the same state whether or not the old
-//! value has expired, so a large commit of only such writes proceeds, and its reply is corrected to the commit time.
-//! Any other large commit is rejected after a few attempts.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 
-use kvd_types::{
-    Command, Condition, Delete, Effect, Error, Key, Now, RECORD_OVERHEAD_BYTES, Reply, ReplyEncoder, Revision, Set,
-    Ttl, scratch,
-};
+use kvd_types::{Effect, Error, Key, RECORD_OVERHEAD_BYTES, scratch};
 
 use crate::command::current::Current;
 use crate::commit::mutation::Mutation;
 use crate::commit::string_delta;
 use crate::index::{CompactTarget, Hashed, HomeBucket, SHARED_BYTES};
-use crate::store::{EngineState, Worker};
-
-/// The largest number of keys for which a commit may retry without limit.
-pub(crate) const SMALL_KEYS_MAX: usize = 10_000;
+use crate::store::EngineState;
 
 /// A commit of up to this many keys reserves no temporary memory, so that small deletes never wait for it.
 const UNRESERVED_KEYS_MAX: usize = 64;
@@ -49,11 +37,6 @@ const KEY_BYTES: usize = 448;
 
 /// A streamed commit frees its mutations in groups of this size.
 const FREED_MUTATIONS: usize = 1_024;
-
-const TRIES_MAX: u32 = 8;
-
-const KEYS_KEEP_EXPIRING: &str = "keys of this transaction expired during every attempt to commit it, so nothing \
-     was changed: use fewer keys, or only unconditional sets and deletes";
 
 /// Reserves the memory for locking this many keys, and for a mutation of each.
 #[inline]
@@ -154,134 +137,4 @@ pub(crate) fn drain(mut mutations: Vec<(usize, Mutation<'_>)>) -> impl Iterator<
         }
         mutations.pop()
     })
-}
-
-/// Rejects a large commit that has been retried too often.
-pub(crate) fn check_tries(worker: &Worker, keys: usize, tries: u32) -> Result<(), Error> {
-    if tries <= TRIES_MAX || keys <= SMALL_KEYS_MAX || worker.is_applying || worker.expired_meanwhile.is_some() {
-        return Ok(());
-    }
-    Err(Error::NotInTransaction { what: KEYS_KEEP_EXPIRING })
-}
-
-/// Returns the keys that were live when the commit was evaluated but have expired by `now`.
-pub(crate) fn expired_by(now: Now, keys: &[&Key<'_>], current: &[Current<'_>]) -> Vec<Key<'static>> {
-    let has_expired = |current: &Current<'_>| current.alive.is_some_and(|version| version.record.is_expired(now));
-    keys.iter()
-        .zip(current)
-        .filter(|(_, current)| has_expired(current))
-        .map(|(key, _)| key.borrow().into_owned())
-        .collect()
-}
-
-/// Runs a command. If it consists of many unconditional writes, keys may expire while it runs, and the reply is
-/// corrected for them.
-pub(crate) fn run(
-    worker: &mut Worker,
-    command: &Command<'_>,
-    execute: impl FnOnce(&mut Worker) -> Result<Reply, Error>,
-) -> Result<Reply, Error> {
-    if blind_writes(command).is_none_or(|writes| writes <= SMALL_KEYS_MAX) {
-        return execute(worker);
-    }
-
-    worker.expired_meanwhile = Some(Vec::new());
-    let result = execute(worker);
-    let expired = worker.expired_meanwhile.take().unwrap_or_default();
-
-    let mut reply = result?;
-    if !expired.is_empty() {
-        correct(command, &mut reply, &mut expired.iter().collect());
-    }
-    Ok(reply)
-}
-
-/// The number of existing keys that each command of a transaction has found, or its error. The results of unconditional writes
-/// can be rebuilt from these numbers, which take far less memory.
-#[derive(Default)]
-pub(crate) struct FoundCounts(Vec<Result<usize, Box<Error>>>);
-
-impl FoundCounts {
-    pub(crate) fn push(&mut self, result: &Result<Reply, Error>) {
-        self.0.push(match result {
-            Ok(Reply::Set { created, .. }) => Ok(usize::from(!created)),
-            Ok(Reply::Deleted { found, .. }) => Ok(usize::from(*found)),
-            Ok(Reply::MultiSet { replaced: found, .. } | Reply::MultiDeleted { deleted: found, .. }) => Ok(*found),
-            Ok(_) => unreachable!("only blind writes are corrected"),
-            Err(error) => Err(Box::new(error.clone())),
-        });
-    }
-
-    /// Encodes all results again if keys have expired before the commit.
-    pub(crate) fn correct(self, encoder: &dyn ReplyEncoder, commands: &[Command<'_>], expired: &[Key<'_>], now: Now) {
-        if expired.is_empty() {
-            return;
-        }
-
-        let revision = Revision::default();
-        let mut expired = expired.iter().collect();
-        encoder.restart();
-        for (command, found) in commands.iter().zip(self.0) {
-            let mut result = found.map_err(|error| *error).map(|found| match command {
-                Command::Set(_) => Reply::Set { revision, created: found == 0 },
-                Command::Delete(_) => Reply::Deleted { revision, found: found > 0 },
-                Command::MultiSet { sets } => {
-                    Reply::MultiSet { revision, created: sets.len() - found, replaced: found }
-                }
-                Command::MultiDelete { deletes, .. } => {
-                    Reply::MultiDeleted { revision, deleted: found, missing: deletes.len() - found }
-                }
-                _ => unreachable!("only blind writes are corrected"),
-            });
-            if let Ok(reply) = &mut result {
-                correct(command, reply, &mut expired);
-            }
-            encoder.push(result, now);
-        }
-    }
-}
-
-/// Counts the writes of a command. Returns `None` if its outcome depends on the current values.
-fn blind_writes(command: &Command<'_>) -> Option<usize> {
-    let is_blind_set = |set: &Set<'_>| set.condition == Condition::Always && set.ttl != Ttl::Keep;
-    let is_blind_delete = |delete: &Delete<'_>| delete.condition == Condition::Always;
-
-    match command {
-        Command::Set(set) => is_blind_set(set).then_some(1),
-        Command::MultiSet { sets } => sets.iter().all(is_blind_set).then_some(sets.len()),
-        Command::Delete(delete) => is_blind_delete(delete).then_some(1),
-        Command::MultiDelete { deletes, require_all: false } => {
-            deletes.iter().all(is_blind_delete).then_some(deletes.len())
-        }
-        Command::Transaction(transaction) if transaction.checks.is_empty() => {
-            transaction.commands.iter().map(blind_writes).sum()
-        }
-        _ => None,
-    }
-}
-
-/// Makes the first write of each expired key report that the key was absent.
-fn correct<'k>(command: &'k Command<'k>, reply: &mut Reply, expired: &mut BTreeSet<&'k Key<'k>>) {
-    match (command, reply) {
-        (Command::Set(set), Reply::Set { created, .. }) => *created |= expired.remove(&set.key),
-        (Command::Delete(delete), Reply::Deleted { found, .. }) => *found &= !expired.remove(&delete.key),
-        (Command::MultiSet { sets }, Reply::MultiSet { created, replaced, .. }) => {
-            let absent = sets.iter().filter(|set| expired.remove(&set.key)).count();
-            *created += absent;
-            *replaced -= absent;
-        }
-        (Command::MultiDelete { deletes, .. }, Reply::MultiDeleted { deleted, missing, .. }) => {
-            let absent = deletes.iter().filter(|delete| expired.remove(&delete.key)).count();
-            *deleted -= absent;
-            *missing += absent;
-        }
-        (Command::Transaction(transaction), Reply::Transaction { replies, .. }) => {
-            for (command, reply) in transaction.commands.iter().zip(replies) {
-                if let Ok(reply) = reply {
-                    correct(command, reply, expired);
-                }
-            }
-        }
-        _ => unreachable!("only blind writes are corrected"),
-    }
 }

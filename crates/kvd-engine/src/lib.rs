@@ -91,6 +91,9 @@
 //!
 //! The first three share the code that executes commands (`overlay`).
 //!
+//! **Progress.** Work that keeps conflicting with other commits or with expiries makes a [`LastAttempt`], which cannot conflict.
+//! A thread that serves many clients never waits for one, nor for a bucket or for capacity ([`request_thread`]).
+//!
 //! **Clear.** A clear is a commit on the index *root*, which versions the entire table as a node versions one key. A
 //! new root is installed and gets its revision in SEQ. Reads resolve the root first. Every commit checks in SEQ that
 //! its root is still the newest, and retries otherwise (see `index/root`).
@@ -164,6 +167,7 @@ mod large_commit;
 mod memory;
 mod ordering;
 mod rehash;
+pub mod request_thread;
 mod stats;
 mod store;
 mod sync;
@@ -174,6 +178,7 @@ pub use blocked::BlockedClient;
 pub use command::read::Found;
 pub use commit::apply::NotApplied;
 pub use commit::change_feed::{Change, NotRetained};
+pub use commit::last_attempt::LastAttempt;
 pub use commit::position::Position;
 pub use commit::queue::Batch;
 pub use commit::sequencer::{Visibility, Writer};
@@ -198,7 +203,7 @@ pub use memory::usage::tolerated_bytes;
 pub use stats::{DatabaseTotals, Operations, Stats, Totals, WatchStats};
 pub use store::{Engine, Worker};
 pub use txn::batch_transaction::fill_in_revision;
-pub use txn::interactive::{Update, View};
+pub use txn::interactive::{FinishedUpdate, Update, View};
 pub use txn::optimistic::{Abort, OptimisticTxn, Scope, SuppliedKeys, WriteSet};
 
 /// The length in bytes from which the store shares a value with its writer instead of copying it.

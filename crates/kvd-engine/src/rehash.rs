@@ -1,8 +1,9 @@
 //! Drives an incremental rehash of the index from commits, scans and maintenance.
 
-use kvd_types::Database;
+use kvd_types::{Database, Error};
 
 use crate::index::{Horizon, Newest};
+use crate::request_thread;
 use crate::store::{EngineState, Worker};
 
 /// Migrates up to `buckets` buckets per database if a rehash is running. Returns whether more remain. No lock or epoch
@@ -14,9 +15,24 @@ pub(crate) fn move_some(store: &EngineState, worker: &mut Worker, buckets: usize
 
 /// Finishes the rehash of the root at `horizon`, for a scan that needs all keys in one hash order.
 pub(crate) fn move_all_at(store: &EngineState, worker: &mut Worker, database: Database, horizon: impl Horizon) {
+    request_thread::assert_may_block();
+    try_move_all_at(store, worker, database, horizon).expect("only a request thread fails");
+}
+
+/// Works like [`move_all_at`], but fails on a request thread if a rehash is running.
+pub(crate) fn try_move_all_at(
+    store: &EngineState,
+    worker: &mut Worker,
+    database: Database,
+    horizon: impl Horizon,
+) -> Result<(), Error> {
     while move_some_at(store, worker, database, horizon, 256) {
+        if request_thread::is_current() {
+            return Err(Error::TooLong);
+        }
         worker.trash.submit_if_full();
     }
+    Ok(())
 }
 
 fn move_some_at(

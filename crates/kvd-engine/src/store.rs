@@ -1,7 +1,6 @@
 //! The shared state of a store, and the per-thread state in [`Worker`]. Other modules implement the operations on them.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
-use std::time::Duration;
 
 use kvd_journal::{ENTRY_BYTES, EncodeBuffer};
 use kvd_types::collections::MemoryAccount;
@@ -135,8 +134,6 @@ pub struct Worker {
     pub(crate) position: Position,
     /// The buffer bytes used by the current request. See [`Worker::set_request_bytes`].
     pub(crate) request_bytes: u64,
-    /// See [`Heap::throttle`].
-    pub(crate) throttle_debt: Duration,
     /// The number of members that an operation may visit, and its source of randomness.
     pub(crate) allowance: Allowance,
     pub(crate) writer: crate::commit::sequencer::Writer,
@@ -152,8 +149,8 @@ pub struct Worker {
     pub(crate) unchanged: Option<(Databases, Revision)>,
     /// Opaque bytes that the next commit carries into the Raft log.
     pub(crate) mark: Option<Mark>,
-    /// If set, a multi-key commit does not retry when keys expire during it, and lists those keys here instead.
-    pub(crate) expired_meanwhile: Option<Vec<Key<'static>>>,
+    /// Whether commits fail instead of waiting for a last attempt, because the thread also advances clocks and serves other stores.
+    pub(crate) is_maintaining: bool,
 }
 
 /// The memory limit in bytes, or `u64::MAX` for no limit. It is a standard atomic even in model checker builds, because
@@ -175,6 +172,18 @@ impl MemoryMax {
 }
 
 impl Worker {
+    pub(crate) fn engine(&self) -> Engine {
+        Engine(Arc::clone(&self.store))
+    }
+
+    /// Calls `work` with [`is_maintaining`](Worker::is_maintaining) set.
+    pub(crate) fn maintaining<R>(&mut self, work: impl FnOnce(&mut Worker) -> R) -> R {
+        self.is_maintaining = true;
+        let result = work(self);
+        self.is_maintaining = false;
+        result
+    }
+
     /// Starts or stops recording key accesses to match the policy set by [`Engine::set_memory_policy`]. Call this
     /// before each use of a long-lived worker, or eviction treats the keys that the worker reads as unused.
     #[inline]
@@ -307,7 +316,6 @@ impl Engine {
             points,
             position: Position::NONE,
             request_bytes: 0,
-            throttle_debt: Duration::ZERO,
             writer: Default::default(),
             is_applying: false,
             applied_time_ms: None,
@@ -315,7 +323,7 @@ impl Engine {
             keeps_shown: false,
             unchanged: None,
             mark: None,
-            expired_meanwhile: None,
+            is_maintaining: false,
         }
     }
 

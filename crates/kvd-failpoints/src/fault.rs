@@ -158,6 +158,12 @@ pub enum Fault {
     ReadNotChecked,
     /// An optimistic transaction that clears or swaps databases misses concurrent commits to them.
     WholeNotChecked,
+    /// Other workers commit during a last attempt.
+    LastAttemptAdmitsWrites,
+    /// The reader time advances during a last attempt.
+    LastAttemptExpiresForReaders,
+    /// A commit that was evaluated during a last attempt counts its TTLs from the frozen time.
+    FrozenTimeNotChecked,
     /// Expiry is not rechecked under the sequencer lock.
     NoExpiryRecheck,
     /// A read loads the current time after the key's slot instead of before it.

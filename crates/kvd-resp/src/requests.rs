@@ -42,6 +42,11 @@ impl Requests {
         self.ends.is_empty()
     }
 
+    /// Returns the number of arguments of all requests.
+    pub fn arguments(&self) -> usize {
+        self.arguments.len()
+    }
+
     pub fn large_bytes(&self) -> usize {
         self.large_bytes
     }

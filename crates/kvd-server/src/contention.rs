@@ -1,5 +1,6 @@
 //! Gives priority to a job that conflicts repeatedly. The job takes the lanes of its keys, which are striped locks, and new jobs
-//! and writes of those keys wait. Lanes only prevent starvation: correctness does not depend on them, and reads ignore them.
+//! and writes of those keys wait. Lanes only avoid a last attempt, for which all writes would wait. Correctness and progress do
+//! not depend on them, so reads and commands with very many keys ignore them.
 //!
 //! A long command on collections also takes lanes. Commands for strings wait for it only while some job has priority.
 
@@ -10,7 +11,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kvd_store::Access;
+use kvd_store::blocking::MANY_ITEMS;
+use kvd_store::{Access, CommandRef};
 use kvd_types::{Command, Database, Key, Modify, Rule};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{timeout, timeout_at};
@@ -18,7 +20,7 @@ use tokio::time::{timeout, timeout_at};
 /// The number of lock stripes, large enough that a job with a hundred keys rarely delays a write to another key.
 const LANES: usize = 8_192;
 
-/// A job that holds more lanes than this delays many writes to other keys.
+/// A job with more keys than this takes only the lanes of those that have conflicted.
 pub(crate) const FEW_LANES: usize = 128;
 
 /// A lease lasts twice as long as the job's previous run, plus this margin.
@@ -126,7 +128,7 @@ impl ContentionQueue {
 
     /// Calls `visit` with each key that the commands should not write while its lane is taken.
     fn each_yielding_key(&self, commands: &[Command<'_>], visit: &mut impl FnMut(&Key<'_>)) {
-        for command in commands {
+        for command in commands.iter().filter(|command| !CommandRef::Brief(command).has_many_items()) {
             match command {
                 Command::Operation(operation) => {
                     for operand in operation.keys.iter().filter(|operand| operand.is_written) {
@@ -148,9 +150,13 @@ impl ContentionQueue {
     }
 
     /// Acquires the lanes of all keys of a long command that writes a collection. Other writers of these keys then wait here
-    /// instead of at a bucket lock, where they would block their worker thread.
+    /// instead of making the command conflict.
     pub(crate) async fn take_all(&self, command: &Command<'_>) -> Option<ContentionGuard<'_>> {
-        if !may_write_collection(command) {
+        let has_many_keys = match command {
+            Command::Operation(operation) => operation.keys.len() > MANY_ITEMS,
+            other => CommandRef::Brief(other).has_many_items(),
+        };
+        if has_many_keys || !may_write_collection(command) {
             return None;
         }
 
@@ -203,9 +209,6 @@ impl<'s> Priority<'s> {
 
         self.release();
         self.lanes.extend(lanes);
-
-        // The job keeps its lower lanes while it waits for a higher one, which a long command can hold for seconds.
-        let deadline = if self.lanes.len() > FEW_LANES { deadline.min(Instant::now() + self.lease) } else { deadline };
         self.guard = timeout_at(deadline.into(), queue.take(&queue.jobs, &self.lanes)).await.ok();
     }
 

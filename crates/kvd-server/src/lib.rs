@@ -10,6 +10,7 @@
 //! | `status` | The process's share of statistics, and the task that samples them |
 //! | `state`, `memory_settings`, `slow_log_settings` | The state that all threads share, and each worker's view of it |
 //! | `activity` | Request counts, latencies, hot keys and the slow log |
+//! | `time_slice` | How long a connection may run before the others |
 //! | `contention` | The queues in which writes wait for a script that keeps conflicting |
 //! | `backup` | The store's side of scheduled backups |
 //! | `pubsub` | Subscriptions, key tracking and push messages |
@@ -35,6 +36,7 @@ mod shutdown;
 mod slow_log_settings;
 mod state;
 mod status;
+mod time_slice;
 mod worker;
 
 pub use self::backup::check_backup_location;

@@ -1,6 +1,7 @@
 //! The worker threads, one per core. Each has its own single-threaded runtime, so a connection stays on one thread.
 //! This module starts and stops the workers and assigns connections to them.
 
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -24,7 +25,7 @@ use crate::net::stream::Protocol;
 use crate::net::timeouts::{Conditions, Timeouts};
 use crate::peer::{self, Services};
 use crate::state::WorkerState;
-use crate::{backup, resp, rest, sentinel};
+use crate::{backup, resp, rest, sentinel, time_slice};
 
 pub(crate) struct Workers {
     server: Arc<ServerState>,
@@ -93,6 +94,7 @@ impl Handle {
                 Err(error) => return drop(has_started.send(Err(error))),
             };
             drop(has_started.send(Ok(())));
+            kvd_engine::request_thread::mark();
             let aborted = runtime.block_on(serve(index, resp, incoming, drain_signal));
             // Sending fails only if the main thread has stopped waiting.
             let _ = has_drained.send(aborted);
@@ -238,7 +240,12 @@ impl Dispatcher {
 /// Spawns a connection's task on this thread.
 fn spawn(ended: Ended, connection: impl Future<Output = anyhow::Result<()>> + 'static) -> AbortHandle {
     // An async block would store the connection's future twice.
-    let task = connection.map(move |served| {
+    let mut connection = Box::pin(connection);
+    let sliced = poll_fn(move |context| {
+        time_slice::begin();
+        connection.as_mut().poll(context)
+    });
+    let task = sliced.map(move |served| {
         drop(ended);
         if let Err(error) = served {
             debug!(%error, "a connection ended early");

@@ -14,6 +14,9 @@ use crate::error::StoreError;
 /// millisecond, which would stall the worker's other connections.
 pub const LONG_WORK_BYTES: usize = 256 << 10;
 
+/// The same limit for the number of arguments, keys or commands.
+pub const MANY_ITEMS: usize = 4_096;
+
 type AnyResult = Box<dyn Any + Send>;
 
 tokio::task_local! {
@@ -68,6 +71,12 @@ pub async fn run_if_long<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StoreError> {
     if bytes < LONG_WORK_BYTES { Ok(work()) } else { run(move |_| work()).await }
+}
+
+/// Drops a large value on the blocking thread pool.
+pub async fn free(value: impl Send + 'static) {
+    // A panic has been logged, and does not change the outcome of the request.
+    let _ = run(move |_| drop(value)).await;
 }
 
 /// Runs `work` on a thread that shutdown does not wait for. The outer error means that the thread could not start, and

@@ -11,6 +11,7 @@ use kvd_rest::transaction::TransactionId;
 use kvd_types::{Command, Epoch, Error, Key, Limits, Now, Partitions, Reply, Revision};
 
 use crate::auth::authorize::Principal;
+use crate::blocking::MANY_ITEMS;
 
 /// The client of a request, and the options that apply to it.
 #[derive(Clone, Copy)]
@@ -83,12 +84,32 @@ impl<'a> Deref for CommandRef<'a> {
 }
 
 impl CommandRef<'_> {
+    /// Returns whether the command has so many keys or arguments that a worker thread must not even free them.
+    pub fn has_many_items(self) -> bool {
+        items(&self) > MANY_ITEMS
+    }
+
     /// Returns the command in a form that another thread can use.
     pub fn to_shared(self) -> Arc<Command<'static>> {
         match self {
             CommandRef::Brief(command) => Arc::new(command.clone().into_owned()),
             CommandRef::Long(command) => Arc::clone(command),
         }
+    }
+}
+
+/// Counts the keys and arguments of a command, until they are many.
+fn items(command: &Command<'_>) -> usize {
+    match command {
+        Command::MultiGet { keys, .. } => keys.len(),
+        Command::MultiSet { sets } => sets.len(),
+        Command::MultiDelete { deletes, .. } => deletes.len(),
+        Command::Operation(operation) => operation.arguments.len(),
+        Command::Transaction(transaction) => {
+            let commands = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
+            transaction.checks.len() + commands.take(MANY_ITEMS + 1).map(items).sum::<usize>()
+        }
+        _ => 1,
     }
 }
 

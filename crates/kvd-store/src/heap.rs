@@ -43,7 +43,7 @@ const CHANGE_BYTES: u64 = 256 << 10;
 /// Waste below this size is always tolerated.
 const WASTE_BYTES_MIN: u64 = 8 << 20;
 
-/// Each throttled writer may use the remaining memory divided by this number in a second, but at least `WRITE_RATE_MIN`.
+/// Throttled writers may use the remaining memory divided by this number in a second, but at least `WRITE_RATE_MIN`.
 const HEADROOM_SHARE: u64 = 2;
 const WRITE_RATE_MIN: u64 = 1 << 20;
 

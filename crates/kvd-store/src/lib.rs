@@ -74,6 +74,7 @@ pub use self::local::optimistic::Optimistic;
 pub use self::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};
 pub use self::local::storage::{CLUSTER, Partition};
 pub use self::local::transactions::{Arrival, Reservation};
+pub use self::local::wait_queue::{QueuedRequest, WaitQueue};
 pub use self::offline::OfflineDir;
 pub use self::offline_export::OfflineExport;
 pub use self::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};

@@ -2,6 +2,7 @@
 //! real `LeaderClock` through failovers, leadership transfers, and proposals that commit after their leader is gone.
 
 mod idle;
+mod last_attempt;
 
 use std::collections::HashSet;
 

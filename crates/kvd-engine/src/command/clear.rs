@@ -4,6 +4,7 @@ use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, Encoded, Purpose};
 use kvd_types::{Databases, Effect, Error, Reply, Revision};
 
+use crate::commit::last_attempt::Retries;
 use crate::commit::position::Position;
 use crate::commit::protocol::CommitAbort;
 use crate::commit::queue::Batch;
@@ -21,10 +22,11 @@ pub(crate) fn clear(store: &EngineState, worker: &mut Worker, databases: Databas
         }
     }
 
+    let mut retries = Retries::default();
     let (revision, deleted) = loop {
         match try_clear(store, worker, databases) {
             Ok(cleared) => break cleared,
-            Err(CommitAbort::Retry) => {}
+            Err(CommitAbort::Retry) => retries.note_failure(store, worker, 1)?,
             Err(CommitAbort::Rejected(error)) => return Err(error),
             Err(CommitAbort::NeedsCapacity(_) | CommitAbort::Expired(_)) => unreachable!("a clear writes no value"),
         }
@@ -62,6 +64,9 @@ fn try_clear(store: &EngineState, worker: &mut Worker, databases: Databases) -> 
             worker.writer.check(&seq)?;
         }
 
+        if seq.excludes(worker.number) {
+            return Err(CommitAbort::Retry);
+        }
         // Retry if another of the selected databases received its first key since `indexes` was collected.
         if in_use().count() != indexes.len() && !failpoint!(NewDatabaseNotCleared) {
             return Err(CommitAbort::Retry);

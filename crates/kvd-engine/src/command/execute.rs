@@ -7,7 +7,7 @@ use crate::command::{
 };
 use crate::commit::position::Position;
 use crate::index::Hashed;
-use crate::large_commit;
+use crate::request_thread;
 use crate::store::{Engine, EngineState, Worker};
 use crate::txn::batch_transaction;
 
@@ -15,7 +15,9 @@ impl Engine {
     /// Executes one command. A command that fails has no effect.
     pub fn execute(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         match self.execute_brief(worker, command) {
-            Err(Error::TooLong) => long::execute(self, worker, command, |worker| self.execute_brief(worker, command)),
+            Err(Error::TooLong) if !request_thread::is_current() => {
+                long::execute(self, worker, command, |worker| self.execute_brief(worker, command))
+            }
             result => result,
         }
     }
@@ -171,13 +173,9 @@ fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) ->
         Command::List(list) => unsorted::list(store, worker, list),
         Command::ListSorted(list) => sorted::list(store, worker, list),
         Command::Set(set) => pipeline::execute_one(store, worker, command, &set.key),
-        Command::MultiSet { sets } => {
-            large_commit::run(worker, command, |worker| write::multi_set(store, worker, sets))
-        }
+        Command::MultiSet { sets } => write::multi_set(store, worker, sets),
         Command::Delete(delete) => pipeline::execute_one(store, worker, command, &delete.key),
-        Command::MultiDelete { deletes, require_all } => {
-            large_commit::run(worker, command, |worker| write::multi_delete(store, worker, deletes, *require_all))
-        }
+        Command::MultiDelete { deletes, require_all } => write::multi_delete(store, worker, deletes, *require_all),
         Command::Modify(modify) => pipeline::execute_one(store, worker, command, &modify.key),
         Command::Transfer(_) => batch_transaction::single_command(store, worker, command.clone()),
         Command::Operation(operation) => match single::key_of(command) {
@@ -186,9 +184,7 @@ fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) ->
         },
         Command::Transaction(transaction) => match single::key_of(command) {
             Some(key) => pipeline::execute_one(store, worker, command, key),
-            None => {
-                large_commit::run(worker, command, |worker| batch_transaction::transaction(store, worker, transaction))
-            }
+            None => batch_transaction::transaction(store, worker, transaction),
         },
         Command::Clear => clear::clear(store, worker, Database::ZERO.into()),
         Command::ClearDatabases(databases) => clear::clear(store, worker, *databases),

@@ -81,7 +81,7 @@ pub(crate) fn entry_at(
 
     let guard = worker.reader.pin();
     let horizon = || depth_at(store, newest());
-    let (visible, past, cleared) = store.index_of(key.database()).history(store.hash(key), horizon, &guard);
+    let (visible, past, cleared) = store.index_of(key.database()).history(store.hash(key), horizon, &guard)?;
 
     store.check_known(revision, visible, &past)?;
     match past.at(revision) {
@@ -103,7 +103,7 @@ pub(crate) fn history(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -
     let guard = worker.reader.pin();
     let horizon = || depth_at(store, store.sequencer.visible());
     let (revision, KeyHistory { versions, .. }, _) =
-        store.index_of(key.database()).history(store.hash(key), horizon, &guard);
+        store.index_of(key.database()).history(store.hash(key), horizon, &guard)?;
     Ok(Reply::History { revision, versions: versions.iter().map(item).collect() })
 }
 

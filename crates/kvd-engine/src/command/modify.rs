@@ -8,6 +8,7 @@ use kvd_types::{Entry, Error, Expiry, ExpiryCondition, Limits, Rule, Ttl, ValueR
 
 use crate::command::moment::Moment;
 use crate::index::Version;
+use crate::request_thread;
 
 /// The maximum length of an `i64` in decimal, including the sign.
 const INTEGER_BYTES_MAX: usize = 20;
@@ -57,6 +58,7 @@ pub(crate) fn apply(
     let value = match current.map(|current| current.value) {
         Some(ValueRef::String(plain)) => Some(plain),
         Some(other) if !matches!(rule, Rule::Expire { .. }) => {
+            request_thread::check_copy(other.string_len().unwrap_or(0))?;
             joined = other.string().ok_or(Error::WrongType)?;
             Some(&*joined)
         }
@@ -148,6 +150,7 @@ fn overwrite(value: Option<&[u8]>, offset: usize, bytes: &[u8], limits: &Limits)
     let old = value.unwrap_or_default();
     let end = offset.saturating_add(bytes.len());
     limits.check_value_bytes(old.len().max(end), old.len())?;
+    request_thread::check_copy(old.len().max(end))?;
 
     if value.is_some() && old.get(offset..end) == Some(bytes) {
         return Ok(Outcome::Unchanged);

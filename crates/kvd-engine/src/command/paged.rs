@@ -8,6 +8,7 @@ use kvd_types::{Collection, Entry, Error, Kind, Modify, Rule, ValueRef};
 
 use crate::commit::mutation::CapacityDemand;
 use crate::index::{Newest, Record, SHARED_BYTES};
+use crate::request_thread;
 use crate::store::{EngineState, Worker};
 
 /// The length from which a partial write splits a string into pages.
@@ -81,11 +82,14 @@ impl<'w> PartialWrite<'w> {
         if self.end() <= self.len && *self.string.string_range(self.offset..self.end()) == *self.bytes {
             return Ok(None);
         }
-        Ok(Some(self.write(store)))
+        self.write(store).map(Some)
     }
 
     /// Performs a write that is within the limits.
-    pub(crate) fn write(&self, store: &EngineState) -> Edited {
+    pub(crate) fn write(&self, store: &EngineState) -> Result<Edited, Error> {
+        let split_bytes = if matches!(self.string, ValueRef::String(_)) { self.len } else { 0 };
+        request_thread::check_copy(split_bytes + self.offset.saturating_sub(self.len) + self.bytes.len())?;
+
         let before = match self.string {
             ValueRef::Collection(pages) => pages.clone(),
             ValueRef::String(plain) => split(store, plain),
@@ -93,7 +97,7 @@ impl<'w> PartialWrite<'w> {
         let mut draft = Draft::after(&before);
         draft.write(self.offset, self.bytes);
         let (after, edits) = draft.finish();
-        Edited { before, after, edits }
+        Ok(Edited { before, after, edits })
     }
 }
 

@@ -138,7 +138,7 @@ impl Writes<'_, '_> {
             let at = self.replies.len();
             let Some(key) = single::key_of(command).filter(|key| Some(key.database()) == database) else { break };
             let current = match at {
-                0 => pass.lock(hashed[at]),
+                0 => pass.lock(hashed[at])?,
                 _ if !self.may_join(pass, command) => break,
                 _ => match pass.try_lock(hashed[at]) {
                     Some(current) => current,

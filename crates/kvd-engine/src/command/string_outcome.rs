@@ -12,6 +12,7 @@ use crate::command::moment::Moment;
 use crate::command::paged::{Edited, PartialWrite};
 use crate::commit::mutation::{Mutation, Patch};
 use crate::commit::string_delta;
+use crate::request_thread;
 use crate::store::EngineState;
 
 /// Replaces the string, and keeps its content type and expiry. `value` must fill its allocation.
@@ -59,10 +60,11 @@ pub(super) fn written(
     if let Some(partial) = stored.and_then(|stored| PartialWrite::at(store, stored, Some(offset), &bytes))
         && current.alive.is_some_and(|version| version.record.content_type_text().is_none())
     {
-        let Edited { after, edits, .. } = partial.write(store);
+        let Edited { after, edits, .. } = partial.write(store)?;
         return Ok(Mutation::Patch(Patch::new(current.alive, after, edits.into(), current.expiry())));
     }
 
+    request_thread::check_copy(len.max(range.end))?;
     let old = stored.map(|stored| stored.string_range(0..len)).unwrap_or_default();
     Ok(changed(store, current, moment, modify::overwritten(&old, offset, &bytes), Some(range)))
 }

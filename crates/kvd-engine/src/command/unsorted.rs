@@ -42,7 +42,7 @@ pub(crate) fn list_at(
 
     loop {
         // A scan needs all keys in one hash order, so finish any rehash first.
-        rehash::move_all_at(store, worker, database, At(pinned.revision));
+        rehash::try_move_all_at(store, worker, database, At(pinned.revision))?;
         match page(store, worker, list, pinned) {
             Ok(page) => {
                 pinned.check()?;

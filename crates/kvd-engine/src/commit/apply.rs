@@ -143,7 +143,7 @@ fn apply_first(
         memory_bytes += demand(effects).memory_bytes;
         edited_bytes += effects.iter().map(edit_bytes).sum::<usize>();
     }
-    store.heap.throttle(memory_bytes, &mut worker.throttle_debt);
+    store.heap.throttle(memory_bytes);
     usage::free_after_replay(store, worker, edited_bytes);
     applied
 }
@@ -168,7 +168,7 @@ fn apply_pass(
             let hashed = store.hash(key(effect));
             let size = demand(slice::from_ref(effect)).journal;
             let current = match at {
-                0 => Some(pass.lock(hashed)),
+                0 => Some(pass.lock(hashed)?),
                 _ if pass.fits(size) => pass.try_lock(hashed),
                 _ => None,
             };

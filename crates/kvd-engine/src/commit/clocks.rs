@@ -4,9 +4,14 @@
 //! **The reader time advances with VISIBLE.** A commit is invisible while it waits for fsync. If it extends a TTL just
 //! before the key expires, a reader that used NOW would miss the key and then find it again after the fsync.
 //!
+//! **A last attempt freezes both times.** The ticks that arrive meanwhile are only delayed, so a key can expire late, but never
+//! early, and never comes back.
+//!
 //! **Files store every expiry as system time**, because no other clock survives a restart. When the system clock is
 //! changed, the relative TTLs already on disk become wrong. A snapshot rewrites them, and no fsync is reported until
 //! that snapshot exists. Files therefore need no record of clock changes, and older versions of kvd can read them.
+
+use std::sync::atomic::AtomicBool;
 
 use kvd_failpoints::failpoint;
 use kvd_types::Now;
@@ -57,13 +62,20 @@ pub(crate) struct Clocks {
     corrected: AtomicU64,
     /// The value of `clock_changes` up to which syncs need not wait for a snapshot.
     waived: AtomicU64,
+    /// Whether a last attempt has frozen the time. It is a standard atomic even in model checker builds, because every decision
+    /// that follows from it is made under the sequencer lock.
+    is_frozen: AtomicBool,
 }
 
 /// Clock state protected by the sequencer lock.
 #[derive(Default)]
 pub(crate) struct LockedClockState {
     /// The store's time when the group that is being synced was sealed.
-    sealed: Now,
+    pub(crate) sealed: Now,
+    /// While the time is frozen, the time that the store would have otherwise.
+    pub(crate) delayed: Option<Now>,
+    /// The monotonic time to which the store caught up after the latest last attempt.
+    thawed_ms: u64,
     /// The approximate clock offset with which the relative TTLs on disk were written.
     written_offset_ms: i64,
     /// Whether any key was ever given a relative TTL. Such a TTL stays relative in memory even after a snapshot.
@@ -93,8 +105,13 @@ impl Clocks {
     /// Advances the time, under the sequencer lock. `is_all_visible` says whether all commits are visible.
     pub(crate) fn tick(&self, state: &mut LockedClockState, now: Now, is_all_visible: bool) {
         let before = self.now();
-        if now.elapsed_ms < before.elapsed_ms {
+        if now.elapsed_ms < state.delayed.unwrap_or(before).elapsed_ms {
             return; // a later clock reading was already applied
+        }
+        if let Some(delayed) = &mut state.delayed {
+            *delayed = now;
+            failpoint!(LastAttemptExpiresForReaders, self.readers.store(now));
+            return;
         }
 
         let has_offset_changed = now.offset_ms.abs_diff(before.offset_ms) >= JITTER_MS;
@@ -110,6 +127,25 @@ impl Clocks {
                 self.clock_changes.fetch_add(1, Ordering::Release); // Release: pairs with the load in `clock_change_count`
             }
         }
+    }
+
+    /// Delays all ticks until [`thaw`](Clocks::thaw). Both require the sequencer lock.
+    pub(crate) fn freeze(&self, state: &mut LockedClockState) {
+        state.delayed = Some(self.now());
+        self.is_frozen.store(true, Ordering::Release); // Release: pairs with the load in `is_frozen`
+    }
+
+    pub(crate) fn thaw(&self, state: &mut LockedClockState, is_all_visible: bool) {
+        if let Some(now) = state.delayed.take() {
+            state.thawed_ms = now.elapsed_ms;
+            self.tick(state, now, is_all_visible);
+            self.is_frozen.store(false, Ordering::Release); // Release: pairs with the load in `is_frozen`
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.is_frozen.load(Ordering::Acquire) // Acquire: pairs with the atomic stores in `freeze` and `thaw`
     }
 
     /// Resets both clocks. Must be called before the store is shared.
@@ -171,6 +207,12 @@ impl Clocks {
 }
 
 impl LockedClockState {
+    /// Returns whether `now` may be a frozen time. A TTL that counts from it would end early.
+    #[inline]
+    pub(crate) fn is_outdated(&self, now: Now) -> bool {
+        now.elapsed_ms < self.thawed_ms && !failpoint!(FrozenTimeNotChecked)
+    }
+
     /// Records that a relative TTL is about to be written.
     pub(crate) fn note_duration(&mut self) {
         self.has_durations = true;

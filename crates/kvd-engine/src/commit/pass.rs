@@ -11,7 +11,7 @@
 use arrayvec::ArrayVec;
 use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, EncodeBuffer, STAGED_BYTES_MAX};
-use kvd_types::{Database, Expiry, Key, Revision};
+use kvd_types::{Database, Error, Expiry, Key, Revision};
 
 use crate::blocked::Wakeup;
 use crate::command::current::Located;
@@ -26,6 +26,7 @@ use crate::durability::space::Space;
 use crate::index::{Change, Hashed, HomeBucket, Index, ReadPoints, Root, Target};
 use crate::memory::access_log::AccessLog;
 use crate::memory::reclaim::{Guard, Trash};
+use crate::request_thread;
 use crate::stats::Delta;
 use crate::store::{EngineState, Worker};
 
@@ -121,14 +122,14 @@ pub(super) fn run<'k>(
 impl<'g, 'k> Pass<'g, 'k> {
     /// Locks the first key of the pass, and returns its state.
     #[inline]
-    pub(crate) fn lock(&mut self, hashed: Hashed<'_>) -> Located<'g> {
+    pub(crate) fn lock(&mut self, hashed: Hashed<'_>) -> Result<Located<'g>, Error> {
         debug_assert!(self.buckets.is_empty(), "a pass that holds a lock must not wait for another");
-        let bucket = self.index.lock(self.root, hashed, self.guard);
+        let bucket = self.index.lock_or_give_up(self.root, hashed, self.guard).ok_or_else(request_thread::give_up)?;
 
         // The wait can be long, and the time of the pass must not precede that of the key's previous commit.
         self.preconditions.now = self.store.sequencer.now();
         self.time_ms = self.store.version_time(self.preconditions.now, self.time_ms);
-        self.find(bucket, hashed)
+        Ok(self.find(bucket, hashed))
     }
 
     /// Locks a further key and returns its state, unless that requires waiting or the time has advanced.
@@ -251,7 +252,7 @@ impl<'g, 'k> Pass<'g, 'k> {
         let may_replace = !sequencer.keeps_versions() && self.prepared.iter().all(|write| write.target.is_plain());
         let mut revision = None;
         if may_replace {
-            let seq = self.enter(writer, trash)?;
+            let seq = self.enter(writer, worker_number, trash)?;
             if !seq.keeps_versions() || failpoint!(NeedNotChecked) {
                 revision = Some(self.replace_records(seq, trash));
             }
@@ -272,9 +273,14 @@ impl<'g, 'k> Pass<'g, 'k> {
 
     /// Enters the sequencer and checks the preconditions. If one of them fails, all writes are undone.
     #[inline]
-    fn enter(&mut self, writer: &Writer, trash: &mut Trash) -> Result<SequencerGuard<'g>, CommitAbort> {
+    fn enter(
+        &mut self,
+        writer: &Writer,
+        worker_number: usize,
+        trash: &mut Trash,
+    ) -> Result<SequencerGuard<'g>, CommitAbort> {
         let mut seq = self.store.sequencer.enter();
-        if let Err(abort) = self.preconditions.check(&mut seq, &self.delta, writer) {
+        if let Err(abort) = self.preconditions.check(&mut seq, &self.delta, writer, worker_number) {
             drop(seq);
             self.undo(trash);
             return Err(if self.has_several_commands { CommitAbort::Retry } else { abort });
@@ -341,7 +347,7 @@ impl<'g, 'k> Pass<'g, 'k> {
             write.target.install(write.change.take().expect("a change is installed once"), None);
         }
 
-        let mut seq = self.enter(writer, trash)?;
+        let mut seq = self.enter(writer, worker_number, trash)?;
         let lane = self.preconditions.is_queued.then_some(&mut *self.lane);
         let publishers = self.prepared.iter().map(|write| |revision| write.target.set_revision(revision, guard));
         let revision = seq.commit_each(&self.delta, lane, publishers);

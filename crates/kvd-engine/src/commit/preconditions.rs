@@ -20,7 +20,7 @@ pub(crate) struct Committed {
 
 /// The reason why a commit attempt stopped. Nothing has changed.
 pub(crate) enum CommitAbort {
-    /// A precondition changed, for example through an expiry or a clear. The commit must be retried.
+    /// A precondition changed, for example through an expiry, a clear or a last attempt. The commit must be retried.
     Retry,
     /// The commit must be retried with this larger reservation.
     NeedsCapacity(CapacityDemand),
@@ -113,11 +113,16 @@ impl<'a> CommitPreconditions<'a> {
         seq: &mut SequencerGuard<'_>,
         delta: &Delta,
         writer: &Writer,
+        worker_number: usize,
     ) -> Result<(), CommitAbort> {
         self.store.check_writable()?;
         seq.check_role(self.is_applied)?;
         if !self.is_applied {
             writer.check(seq)?;
+        }
+
+        if seq.excludes(worker_number) || seq.clock_state().is_outdated(self.now) {
+            return Err(CommitAbort::Retry);
         }
 
         let now = seq.now();

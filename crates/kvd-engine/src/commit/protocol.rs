@@ -4,12 +4,12 @@
 //! | Step | On failure |
 //! |---|---|
 //! | Reserve memory and journal space | Reject; nothing has changed |
-//! | Lock the home buckets of all keys read or written, by database and address | Cannot fail |
+//! | Lock the home buckets of all keys read or written, by database and address | A request thread gives up |
 //! | Call `decide` on the newest versions, at NOW | Reject, finish without changes, reserve more, or remove expired keys |
 //! | Build the records, find the slots, install version nodes | Cannot fail |
 //! | In SEQ: check that no key read has expired, and that there was no clock change or clear | Undo the nodes; retry or reject |
 //! | In SEQ: check that the store is not a follower, and that its access mode admits the writer | Undo the nodes; reject |
-//! | In SEQ: check that a new watch has not turned on queueing | Undo the nodes; retry |
+//! | In SEQ: check that no other worker makes its last attempt, and that no new watch has turned on queueing | Undo the nodes; retry |
 //! | In SEQ: assign the revision, queue, publish | Cannot fail; this is the commit point |
 //! | Prune each key's old versions, unlock, retire the garbage | Cannot fail |
 //! | Wake the clients that wait for a changed collection | Cannot fail |
@@ -29,6 +29,7 @@ use crate::command::current::{Current, EarliestExpiry, Located};
 use crate::command::moment::Moment;
 use crate::commit::cleanup::{after_commit, free_replaced_nodes, prune_targets, resize};
 use crate::commit::faulty_steps;
+use crate::commit::last_attempt::Retries;
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::pass::{self, Pass};
 use crate::commit::position::Position;
@@ -38,6 +39,7 @@ use crate::durability::space::Space;
 use crate::index::{Commit, Hashed, HomeBucket, Target};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
+use crate::request_thread;
 use crate::stats::Delta;
 use crate::store::{EngineState, Worker};
 
@@ -78,7 +80,7 @@ pub(crate) fn commit_pass<'k>(
     demand: &CapacityDemand,
     mut add_writes: impl FnMut(&mut Pass<'_, 'k>, &CapacityDemand) -> Result<(), CommitAbort>,
 ) -> Result<Outcome, Error> {
-    attempt(store, worker, demand, |worker, space| {
+    attempt(store, worker, 1, demand, |worker, space| {
         let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
         pass::run(store, worker, database, space, |pass| add_writes(pass, &granted))
     })
@@ -106,12 +108,9 @@ pub(crate) fn commit_many<'c>(
         presized.extend(index.presize(new_keys, &worker.reader.pin(), &mut worker.trash).then_some((index, new_keys)));
     });
 
-    let mut tries = 0;
     let mut wakeups = Vec::new();
     let mut is_counted = false;
-    let outcome = attempt(store, worker, demand, |worker, space| {
-        tries += 1;
-        large_commit::check_tries(worker, keys.len(), tries)?;
+    let outcome = attempt(store, worker, keys.len(), demand, |worker, space| {
         let granted = CapacityDemand { journal: space.granted(worker, demand.journal), ..*demand };
         try_many(store, worker, keys, &hashed, space, &mut is_counted, |current, moment| {
             let mutations = decide(current, moment, &granted)?;
@@ -169,9 +168,11 @@ pub(crate) fn commit_empty(store: &EngineState, worker: &mut Worker) -> Result<(
 fn attempt(
     store: &EngineState,
     worker: &mut Worker,
+    key_count: usize,
     demand: &CapacityDemand,
     mut try_commit: impl FnMut(&mut Worker, Space) -> Result<Committed, CommitAbort>,
 ) -> Result<Outcome, Error> {
+    let mut retries = Retries::default();
     loop {
         let space = Space::reserve(store, worker, demand.journal, demand.purpose)?;
         let leadership_epoch = store.sequencer.leadership_epoch();
@@ -180,7 +181,7 @@ fn attempt(
                 worker.position = Position::new(leadership_epoch, committed.revision);
                 return Ok(Outcome::Done(committed));
             }
-            Err(CommitAbort::Retry) => {}
+            Err(CommitAbort::Retry) => retries.note_failure(store, worker, key_count)?,
             Err(CommitAbort::NeedsCapacity(needed)) => return Ok(Outcome::NeedsCapacity(needed)),
             Err(CommitAbort::Expired(keys)) => return Ok(Outcome::Expired(keys)),
             Err(CommitAbort::Rejected(error)) => {
@@ -291,10 +292,9 @@ fn try_many<'c>(
         buckets[bucket_of[at]].expand(index_of(at), hashed[at], target)
     };
 
-    let checked = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
-    preconditions.earliest_expiry = checked.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
+    preconditions.earliest_expiry = current.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
     let mut seq = store.sequencer.enter();
-    if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
+    if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer, worker.number) {
         drop(seq);
         worker.lane.discard();
         failpoint!(UndoForgetsSlot, changed.remove(0));
@@ -313,11 +313,7 @@ fn try_many<'c>(
         }
     }
     let revision = seq.commit(&delta, is_queued.then_some(&mut worker.lane), |revision| commit.store(revision));
-    let committed_at = seq.now();
     seq.read_points(&mut worker.points);
-    if let Some(expired) = &mut worker.expired_meanwhile {
-        *expired = large_commit::expired_by(committed_at, keys, &current);
-    }
 
     // Pruning retires a version node and a record for each key.
     drop(current);
@@ -345,17 +341,21 @@ fn lock_many<'g>(
     let index = store.index_of(keys.first().map_or(Database::ZERO, |key| key.database()));
     if keys.iter().all(|key| key.database() == index.database) {
         let root = index.newest(guard);
-        let (buckets, bucket_of) = index.lock_many(root, hashed, guard);
+        let (buckets, bucket_of) = index.lock_many(root, hashed, guard).ok_or_else(request_thread::give_up)?;
         return Ok((Roots::one(index, root), buckets, bucket_of));
     }
 
+    let mut has_given_up = false;
     let mut roots = Vec::new();
     let mut buckets = Vec::new();
     let mut bucket_of = vec![0; keys.len()];
     let database_of = |at: usize| keys[at].database();
     store.by_database(hashed, database_of, |index, hashed| {
         let root = index.newest(guard);
-        let (database_buckets, database_bucket_of) = index.lock_many(root, hashed, guard);
+        let Some((database_buckets, database_bucket_of)) = index.lock_many(root, hashed, guard) else {
+            has_given_up = true;
+            return;
+        };
         let positions = (0..keys.len()).filter(|at| database_of(*at) == index.database);
         for (at, bucket) in positions.zip(database_bucket_of) {
             bucket_of[at] = buckets.len() + bucket;
@@ -363,6 +363,9 @@ fn lock_many<'g>(
         buckets.extend(database_buckets);
         roots.push((index, root));
     });
+    if has_given_up {
+        return Err(request_thread::give_up().into());
+    }
     let roots = Roots { first: roots.remove(0), others: roots };
 
     // A clear replaces its roots one at a time under the sequencer lock. No read or error may be based on a mix of old

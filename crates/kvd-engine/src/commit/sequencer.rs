@@ -13,6 +13,7 @@
 
 mod access;
 mod committing;
+mod exclusion;
 mod following;
 mod sizes;
 
@@ -22,11 +23,12 @@ use kvd_failpoints::failpoint;
 use kvd_types::{Database, Error, Now, ReadOnly, Revision};
 
 pub use self::access::Writer;
+use self::exclusion::Exclusion;
 use self::sizes::Sizes;
 use crate::commit::clocks::{Clocks, LockedClockState};
 use crate::commit::queue::{Batch, Lanes, Queue};
 use crate::index::{HistoryLimits, Horizon, ReadPoints};
-use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, injectable, lock};
+use crate::sync::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, injectable, lock};
 use crate::txn::pinned::Pinned;
 
 /// The initial capacity of the pin list. Larger lists are allocated outside the sequencer lock.
@@ -74,6 +76,7 @@ pub(crate) struct Sequencer {
     /// The revision up to which the history of deleted keys is dropped. It only decreases when commits are discarded.
     forgotten: AtomicU64,
     transactions_max: usize,
+    last_attempt_ended: Condvar,
 }
 
 /// The state under the sequencer lock. `last` and the start of database 0 share a cache line with the mutex.
@@ -90,6 +93,7 @@ struct State {
     lanes: Lanes,
     time: LockedClockState,
     read_only: Option<Arc<ReadOnly>>,
+    exclusion: Exclusion,
 }
 
 /// A guard for the sequencer lock.
@@ -120,6 +124,7 @@ impl Sequencer {
             lanes: Lanes::default(),
             time: LockedClockState::default(),
             read_only: None,
+            exclusion: Exclusion::default(),
         };
 
         Sequencer {
@@ -140,6 +145,7 @@ impl Sequencer {
             leadership_epoch: AtomicU64::new(0),
             forgotten: AtomicU64::new(0),
             transactions_max,
+            last_attempt_ended: Condvar::new(),
         }
     }
 
@@ -424,6 +430,10 @@ impl Sequencer {
 impl SequencerGuard<'_> {
     pub(crate) fn now(&self) -> Now {
         self.sequencer.now()
+    }
+
+    pub(crate) fn clock_state(&self) -> &LockedClockState {
+        &self.state.time
     }
 
     /// Returns whether all commits are visible.

@@ -15,6 +15,7 @@ use kvd_types::{Error, Revision};
 
 use crate::commit::position::Position;
 use crate::commit::sequencer::Sequencer;
+use crate::request_thread;
 use crate::sync::{AtomicU64, Condvar, Mutex, Ordering, lock};
 
 /// The value of `wakes_at` while the flusher is awake.
@@ -89,6 +90,7 @@ impl Waiting {
     /// Blocks until `position` is visible. Returns [`Error::OutcomeUnknown`] if the commit was discarded or visibility
     /// has stalled.
     pub(crate) fn wait(&self, sequencer: &Sequencer, position: Position) -> Result<(), Error> {
+        request_thread::assert_may_block();
         if sequencer.is_visible(position) == Some(true) {
             return Ok(());
         }

@@ -10,7 +10,7 @@
 //! | The files exceed the soft limit | The same, and the log is no longer kept for lagging followers |
 //! | The files approach the hard limit | Writes are delayed until a snapshot has freed space (backpressure) |
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -78,6 +78,9 @@ pub(crate) struct DiskAccount {
     state: Mutex<Option<State>>,
     /// The bytes that were written under backpressure, and for which no writer has waited yet.
     debt_bytes: AtomicU64,
+    /// Held by the writer that pays the debt, and whether there is one.
+    payer: Mutex<()>,
+    is_paying: AtomicBool,
 }
 
 struct State {
@@ -279,7 +282,16 @@ impl DiskAccount {
     /// Returns whether the next writer must wait for [`pauses`](DiskAccount::pauses).
     #[inline]
     pub(crate) fn has_debt(&self) -> bool {
-        self.debt_bytes.load(Ordering::Relaxed) > 0 // Relaxed: the count guards no other data
+        // Relaxed: the count and the flag guard no other data.
+        self.debt_bytes.load(Ordering::Relaxed) > 0 || self.is_paying.load(Ordering::Relaxed)
+    }
+
+    /// Calls `pause` for each of the [`pauses`](DiskAccount::pauses). The other writers wait meanwhile.
+    pub(crate) fn pay_debt(&self, pause: impl Fn(Duration)) {
+        let _payer = locked(&self.payer);
+        self.is_paying.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
+        self.pauses().for_each(pause);
+        self.is_paying.store(false, Ordering::Relaxed); // Relaxed: the flag guards no other data
     }
 
     /// Takes the debt, and returns the pauses that pay for it. They end early if space is freed.

@@ -32,6 +32,7 @@ use crate::commit::waiting::Halt;
 use crate::durability::disk_usage;
 use crate::durability::journal::{Journal, WriterState};
 use crate::durability::pause::Pause;
+use crate::request_thread;
 use crate::store::{Engine, EngineState};
 use crate::sync::{MutexGuard, Ordering, lock};
 
@@ -82,6 +83,7 @@ pub struct Durability {
 impl Journal {
     /// Runs one flush on the calling thread. `must_sync` forces an fsync regardless of the policy.
     pub(super) fn flush(&self, store: &EngineState, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
+        request_thread::assert_may_block();
         if let Some(log) = self.log() {
             log.wait_for_space();
             return Ok(Flushed::default());
@@ -259,6 +261,7 @@ fn into_journal(batch: Batch) -> kvd_journal::Batch {
 /// Fails if the store no longer accepts commits.
 pub(crate) fn catch_up(store: &EngineState) -> Result<bool, Error> {
     let Some(journal) = store.durable.get() else { return Ok(store.sequencer.is_visibility_immediate()) };
+    request_thread::check_wait()?;
     let must_sync = !store.sequencer.is_visibility_immediate();
     let last = store.sequencer.last();
 

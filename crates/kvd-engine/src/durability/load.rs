@@ -137,7 +137,7 @@ pub(crate) fn block(
     part: Part,
     tail: Option<&SkippedPatches>,
 ) -> Result<(), Error> {
-    engine.parts().heap.throttle(groups.iter().map(Group::bytes).sum(), &mut worker.throttle_debt);
+    engine.parts().heap.throttle(groups.iter().map(Group::bytes).sum());
 
     let mut window = Window::new(engine, worker, part);
     for group in groups {

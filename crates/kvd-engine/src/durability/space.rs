@@ -9,6 +9,7 @@ use crate::commit::mutation::CapacityDemand;
 use crate::commit::queue::{Batch, LaneWriter, Mark};
 use crate::durability::journal::Journal;
 use crate::durability::pause::Pause;
+use crate::request_thread;
 use crate::store::{EngineState, Worker};
 use crate::sync::lock;
 
@@ -173,7 +174,7 @@ fn wait_for<T>(
     mut try_reserve: impl FnMut() -> Result<T, ReserveError>,
 ) -> Result<T, Error> {
     if journal.account.has_debt() {
-        wait_for_snapshots(journal);
+        wait_for_snapshots(journal)?;
     }
 
     let mut has_tried = false;
@@ -194,6 +195,7 @@ fn wait_for<T>(
             }
         };
 
+        request_thread::check_wait()?;
         // The next reservation attempt reports any failure of this flush.
         let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
     }
@@ -201,10 +203,10 @@ fn wait_for<T>(
 
 /// Delays a writer that outruns the snapshots. A cluster member delays its log entries instead, which blocks no thread.
 #[cold]
-fn wait_for_snapshots(journal: &Journal) {
+fn wait_for_snapshots(journal: &Journal) -> Result<(), Error> {
     if !journal.is_member() {
-        for pause in journal.account.pauses() {
-            std::thread::sleep(pause);
-        }
+        request_thread::check_wait()?;
+        journal.account.pay_debt(request_thread::pause);
     }
+    Ok(())
 }

@@ -11,6 +11,7 @@ use super::record::Record;
 use super::word::{DecodedWord, Word};
 use super::{search, version};
 use crate::memory::reclaim::Guard;
+use crate::request_thread;
 use crate::sync::{AtomicU64, Ordering, injectable, yield_now};
 
 pub(super) const SLOTS: usize = if cfg!(kvd_loom) { 2 } else { 7 };
@@ -20,8 +21,9 @@ const WAITERS: u64 = 1 << 1;
 const MOVED: u64 = 1 << 2;
 const CHANGE: u64 = 1 << 3;
 
-/// The number of spins before a waiting writer parks.
+/// The number of spins before a waiting writer parks, and before a request thread gives up, which costs more.
 const SPINS: usize = 64;
+const REQUEST_THREAD_SPINS: usize = 512;
 
 #[repr(C, align(64))]
 pub(crate) struct Bucket {
@@ -38,14 +40,14 @@ pub(crate) struct Locked<'g> {
     pub(super) bucket: &'g Bucket,
 }
 
-/// Locks each distinct bucket in address order. Returns `None` if any bucket has moved.
+/// Locks each distinct bucket in address order. Returns `None` if any bucket has moved, or if [`Bucket::lock`] does.
 pub(super) fn lock_all(mut buckets: Vec<&Bucket>) -> Option<Vec<Locked<'_>>> {
     buckets.sort_unstable_by_key(|bucket| bucket.address());
     buckets.dedup_by_key(|bucket| bucket.address());
 
     let mut locks = Vec::with_capacity(buckets.len());
     for bucket in buckets {
-        let locked = bucket.lock();
+        let locked = bucket.lock()?;
         if bucket.is_moved() {
             return None;
         }
@@ -132,8 +134,9 @@ impl Bucket {
         }
     }
 
-    /// Locks the bucket. Multiple buckets must be locked in ascending address order.
-    pub(super) fn lock(&self) -> Locked<'_> {
+    /// Locks the bucket. Multiple buckets must be locked in ascending address order. On a request thread, returns `None` instead
+    /// of parking.
+    pub(super) fn lock(&self) -> Option<Locked<'_>> {
         let mut spins = 0;
         loop {
             let header = self.header.load(Ordering::Relaxed); // Relaxed: the compare-exchange validates this value
@@ -142,17 +145,19 @@ impl Bucket {
             let exchange =
                 self.header.compare_exchange_weak(unlocked, header | LOCKED, Ordering::Acquire, Ordering::Relaxed);
             if exchange.is_ok() {
-                return Locked { bucket: self };
+                return Some(Locked { bucket: self });
             }
 
             if cfg!(any(kvd_loom, kvd_shuttle)) {
                 yield_now();
             } else if header & LOCKED != 0 {
                 spins += 1;
-                if spins < SPINS {
+                if spins >= SPINS && !request_thread::is_current() {
+                    self.wait();
+                } else if spins < REQUEST_THREAD_SPINS {
                     std::hint::spin_loop();
                 } else {
-                    self.wait();
+                    return None;
                 }
             }
         }

@@ -4,7 +4,7 @@
 //! reader skip it.
 
 use kvd_failpoints::failpoint;
-use kvd_types::Revision;
+use kvd_types::{Error, Revision};
 
 use super::record::Record;
 use super::scan::Reordered;
@@ -12,6 +12,7 @@ use super::version::{self, At, Change, Newest, Node};
 use super::word::{DecodedWord, Removal, Word};
 use super::{Hashed, HomeBucket, Index, Root, Target, root};
 use crate::memory::reclaim::{Guard, Trash};
+use crate::request_thread;
 
 /// The limits on a key's history.
 #[derive(Clone, Copy, Default)]
@@ -100,11 +101,11 @@ impl Index {
         key: Hashed<'_>,
         horizon: impl Fn() -> (Revision, HistoryLimits),
         guard: &'g Guard<'_>,
-    ) -> (Revision, KeyHistory<'g>, Revision) {
+    ) -> Result<(Revision, KeyHistory<'g>, Revision), Error> {
         loop {
             let (visible, _) = horizon();
             let root = root::resolve(&self.root, At(visible), guard);
-            let bucket = self.lock(root, key, guard);
+            let bucket = self.lock_or_give_up(root, key, guard).ok_or_else(request_thread::give_up)?;
 
             // Read the visible revision again under the bucket lock, because newer commits may have displaced old
             // versions. All commits to the key up to this revision are now complete.
@@ -115,7 +116,7 @@ impl Index {
 
             let head = bucket.find(self, key, guard).0.map_or(Word::EMPTY, |target| target.slot.word());
             failpoint!(PastUnlocked, drop(bucket));
-            return (visible, KeyHistory::of(head, visible, depth, guard), root.since());
+            return Ok((visible, KeyHistory::of(head, visible, depth, guard), root.since()));
         }
     }
 

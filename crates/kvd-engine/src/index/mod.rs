@@ -57,6 +57,7 @@ pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Versio
 pub(crate) use word::{Removal, Word};
 
 use crate::memory::reclaim::{Guard, Trash};
+use crate::request_thread;
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, Padded, lock};
 use kvd_failpoints::failpoint;
 use kvd_platform::prefetch;
@@ -184,11 +185,22 @@ impl Index {
 
     /// Locks the home bucket of `key`.
     pub(crate) fn lock<'g>(&self, root: &'g Root, key: Hashed<'_>, guard: &'g Guard<'_>) -> HomeBucket<'g> {
+        request_thread::assert_may_block();
+        self.lock_or_give_up(root, key, guard).expect("only a request thread gives up")
+    }
+
+    /// Works like [`Index::lock`], but returns `None` instead of parking a request thread.
+    pub(crate) fn lock_or_give_up<'g>(
+        &self,
+        root: &'g Root,
+        key: Hashed<'_>,
+        guard: &'g Guard<'_>,
+    ) -> Option<HomeBucket<'g>> {
         loop {
             let Location { root, segment, bucket, .. } = root.locate(key, &self.hashing, guard);
-            let locked = bucket.lock();
+            let locked = bucket.lock()?;
             if !bucket.is_moved() {
-                return HomeBucket { locked, segment, root };
+                return Some(HomeBucket { locked, segment, root });
             }
         }
     }
@@ -203,13 +215,13 @@ impl Index {
     }
 
     /// Locks the distinct home buckets of `keys` in address order. The second result maps each key to the index of its
-    /// bucket.
+    /// bucket. Returns `None` instead of parking a request thread.
     pub(crate) fn lock_many<'g>(
         &self,
         root: &'g Root,
         keys: &[Hashed<'_>],
         guard: &'g Guard<'_>,
-    ) -> (Vec<HomeBucket<'g>>, Vec<usize>) {
+    ) -> Option<(Vec<HomeBucket<'g>>, Vec<usize>)> {
         let mut pause = None;
         'again: loop {
             let locations: Vec<_> = keys.iter().map(|key| root.locate(*key, &self.hashing, guard)).collect();
@@ -221,7 +233,7 @@ impl Index {
             for at in order {
                 let Location { root, segment, bucket, .. } = locations[at];
                 if buckets.last().is_none_or(|last| !std::ptr::eq(last.locked.bucket, bucket)) {
-                    let locked = bucket.lock();
+                    let locked = bucket.lock()?;
                     if bucket.is_moved() {
                         pause = pause.or_else(|| self.resizing.pause_for(keys.len()));
                         continue 'again;
@@ -230,7 +242,7 @@ impl Index {
                 }
                 bucket_of[at] = buckets.len() - 1;
             }
-            return (buckets, bucket_of);
+            return Some((buckets, bucket_of));
         }
     }
 

@@ -5,6 +5,7 @@ use kvd_types::Revision;
 
 use super::{Index, ReadPoints, Root, Word, version};
 use crate::memory::reclaim::{Guard, Trash};
+use crate::request_thread;
 use crate::sync::Ordering;
 
 /// A change in the size of a root's old versions. It is applied on drop, because all writers share the root's counter.
@@ -63,7 +64,13 @@ impl<'g> Pruner<'g> {
 
         // During a rehash, the hash may belong to either root. Pruning in the wrong root is harmless.
         for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
-            let Some((segment, locked)) = root.table.lock(hash, guard) else { continue };
+            let Some((segment, locked)) = root.table.lock(hash, guard) else {
+                // A request thread leaves a locked bucket for later.
+                if request_thread::is_current() {
+                    pending_revision = pending_revision.max(Some(Revision(points.visible)));
+                }
+                continue;
+            };
 
             let mut emptied = 0;
             locked.nodes(Word::tag_of(hash), guard, |slot| {

@@ -19,6 +19,7 @@ use super::segment::SegmentWord;
 use super::word::Word;
 use super::{Horizon, Index, version};
 use crate::memory::reclaim::{Guard, Trash};
+use crate::request_thread;
 use crate::sync::{Ordering, lock};
 
 /// The value of `moved_below` when all buckets have moved.
@@ -77,6 +78,10 @@ impl Index {
     ) -> bool {
         let root = root::resolve(&self.root, horizon, guard);
         let Some(next) = root.next(guard) else { return false };
+        // Moving a bucket can require a wait for its lock.
+        if request_thread::is_current() {
+            return true;
+        }
 
         // Relaxed: buckets can move in any order. Moving the flooded bucket first is only an optimization.
         let flooded = root.flooded.swap(NONE, Ordering::Relaxed);

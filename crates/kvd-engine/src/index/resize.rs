@@ -425,7 +425,7 @@ fn bit(depth: u32) -> u64 {
     1 << (63 - depth)
 }
 
-/// Locks all buckets of `segments`. Returns `None` if any bucket has moved.
+/// Locks all buckets of `segments`. Returns `None` if any bucket has moved, or instead of parking a request thread.
 fn lock_segments<'g>(segments: &[SegmentWord], guard: &'g Guard<'_>) -> Option<Vec<Locked<'g>>> {
     let buckets = |segment: &SegmentWord| {
         let segment = *segment;

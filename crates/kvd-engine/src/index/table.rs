@@ -139,11 +139,11 @@ impl Table {
         (segment, segment.bucket_at(segment.index_of(hash), guard))
     }
 
-    /// Locks the bucket for `hash`. Returns `None` if it was rehashed into another table.
+    /// Locks the bucket for `hash`. Returns `None` if it was rehashed into another table, or instead of parking a request thread.
     pub(super) fn lock<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> Option<(SegmentWord, Locked<'g>)> {
         loop {
             let (segment, bucket) = self.locate(hash, guard)?;
-            let locked = bucket.lock();
+            let locked = bucket.lock()?;
             if !bucket.is_moved() {
                 return Some((segment, locked));
             }

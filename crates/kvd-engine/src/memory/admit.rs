@@ -13,13 +13,13 @@ use kvd_types::{Database, Databases, Error, Key, Reason};
 
 use crate::command::current::{Current, Located};
 use crate::command::moment::Moment;
+use crate::commit::last_attempt::Retries;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch, nominal_bytes};
 use crate::commit::pass::Pass;
 use crate::commit::protocol::{self, CommitAbort, Committed, Mutations, Outcome};
 use crate::commit::sequencer::Writer;
 use crate::durability::flusher;
 use crate::index::Version;
-use crate::large_commit::SMALL_KEYS_MAX;
 use crate::memory::expiry_change::{self, ExpiryGrowth};
 use crate::memory::limit;
 use crate::memory::usage::Memory;
@@ -66,7 +66,7 @@ pub(crate) fn one<'c>(
 ) -> Result<Committed, Error> {
     let hashed = store.hash(key);
     pass(store, worker, key.database(), demand, |pass, granted, admission| {
-        let current = pass.lock(hashed);
+        let current = pass.lock(hashed)?;
         if let Some(mut mutation) = decide(&current, pass.moment(), granted)? {
             admission.check_one(store, granted, key, &current, &mut mutation)?;
             pass.add(key, hashed, &current, mutation);
@@ -98,7 +98,6 @@ pub(crate) fn many<'c>(
 /// Removes those of `keys` that are still expired. The commit is independent of any write that `worker` is making.
 pub(crate) fn remove_expired(store: &EngineState, worker: &mut Worker, keys: &[Key<'_>]) -> Result<(), Error> {
     let mark = worker.mark.take();
-    let expired_meanwhile = worker.expired_meanwhile.take();
 
     let keys = Vec::from_iter(keys);
     let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
@@ -109,10 +108,29 @@ pub(crate) fn remove_expired(store: &EngineState, worker: &mut Worker, keys: &[K
         })
     });
     worker.mark = mark;
-    worker.expired_meanwhile = expired_meanwhile;
 
     worker.counters.expired(committed?.changed);
     Ok(())
+}
+
+/// Removes the expired keys that one commit would overwrite. If more have expired after that, it leads to a last attempt.
+#[derive(Default)]
+pub(crate) struct ExpiryRemovals(Option<Retries>);
+
+impl ExpiryRemovals {
+    pub(crate) fn remove(
+        &mut self,
+        store: &EngineState,
+        worker: &mut Worker,
+        expired: &[Key<'_>],
+        key_count: usize,
+    ) -> Result<(), Error> {
+        match &mut self.0 {
+            Some(retries) => retries.note_failure(store, worker, key_count)?,
+            None => self.0 = Some(Retries::default()),
+        }
+        remove_expired(store, worker, expired)
+    }
 }
 
 /// Makes memory available and runs `commit`, which must check its mutations with the [`Admission`]. Retries if the commit needs
@@ -126,8 +144,9 @@ fn admit(
     mut commit: impl FnMut(&mut Worker, &CapacityDemand, &Admission) -> Result<Outcome, Error>,
 ) -> Result<Committed, Error> {
     // A commit that depends on whole databases, such as a swap, would conflict with its own removal of their expired keys.
-    let mut unchecked = worker.unchanged.map_or(Databases::NONE, |(databases, _)| databases);
+    let unchecked = worker.unchanged.map_or(Databases::NONE, |(databases, _)| databases);
     let mut has_retried = false;
+    let mut removals = ExpiryRemovals::default();
     loop {
         let mut granted = demand;
         let memory_error = match limit::ensure_capacity(store, worker, demand.memory_bytes) {
@@ -153,13 +172,7 @@ fn admit(
                 demand = needed.with_headroom()
             }
             Outcome::NeedsCapacity(needed) => demand = needed,
-            Outcome::Expired(keys) => {
-                remove_expired(store, worker, &keys)?;
-                // Further keys of a large commit could expire during every attempt.
-                if key_count > SMALL_KEYS_MAX {
-                    unchecked = Databases::ALL;
-                }
-            }
+            Outcome::Expired(keys) => removals.remove(store, worker, &keys, key_count)?,
         }
     }
 }

@@ -242,7 +242,7 @@ fn step(store: &EngineState, worker: &mut Worker) -> Result<u64, Error> {
             Ok(victims) => break victims,
             Err(Reordered) => {
                 for database in store.in_use.iter() {
-                    rehash::move_all_at(store, worker, database, Newest);
+                    rehash::try_move_all_at(store, worker, database, Newest)?;
                 }
             }
         }
@@ -264,7 +264,6 @@ fn remove(store: &EngineState, worker: &mut Worker, victims: &[Victim]) -> Resul
     let position = worker.position;
     // Suspend the worker's commit preconditions, because they apply to the client's write and not to this eviction.
     let unchanged = worker.unchanged.take();
-    let expired = worker.expired_meanwhile.take();
 
     let mut expired_count = 0;
     let decide = &mut |current: &[Current<'_>], _, _: &_| {
@@ -285,7 +284,6 @@ fn remove(store: &EngineState, worker: &mut Worker, victims: &[Victim]) -> Resul
         worker.as_writer(Writer::Store, |worker| protocol::commit_many(store, worker, &keys, &demand, decide));
     worker.position = position;
     worker.unchanged = unchanged;
-    worker.expired_meanwhile = expired;
 
     let Outcome::Done(committed) = outcome? else { unreachable!("a delete needs no memory") };
     worker.counters.expired(expired_count);

@@ -10,7 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-/// A throttled writer sleeps once it is this far ahead of its rate.
+use kvd_types::Error;
+
+use crate::request_thread;
+
+/// Throttled writers wait once they are this far ahead of their rate.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 
 /// The longest delay for one write, which is well below an election timeout.
@@ -23,8 +27,10 @@ pub struct Heap(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     stores: Mutex<Vec<Weak<dyn Relocate>>>,
-    /// The bytes per second that each thread may write, or 0 for no limit.
+    /// The bytes per second that may be written, or 0 for no limit.
     write_rate: AtomicU64,
+    /// How far the writers are ahead of that rate.
+    debt: Mutex<Duration>,
 }
 
 /// A store whose allocations can move.
@@ -80,7 +86,7 @@ impl Heap {
         stores.iter().filter_map(Weak::upgrade).map(|store| store.footprint()).collect()
     }
 
-    /// Sets or removes a limit on the bytes per second that each thread writes. Reads and deletes are never delayed.
+    /// Sets or removes a limit on the bytes per second that are written. Reads and deletes are never delayed.
     pub fn limit_write_rate(&self, bytes_per_second: Option<u64>) {
         self.0.write_rate.store(bytes_per_second.unwrap_or(0), Ordering::Relaxed); // Relaxed: the rate guards no other data
     }
@@ -96,14 +102,34 @@ impl Heap {
         Some(self.0.write_rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0) // Relaxed: the rate guards no other data
     }
 
-    /// Delays a write of `bytes` if the rate is limited. `debt` collects the delays that are too short to sleep.
+    /// Delays a write of `bytes` if the rate is limited.
     #[inline]
-    pub(crate) fn throttle(&self, bytes: u64, debt: &mut Duration) {
-        let Some(rate) = self.write_rate() else { return };
-        *debt += Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate);
-        if *debt >= DELAY_MIN {
-            std::thread::sleep(std::mem::take(debt).min(DELAY_MAX));
+    pub(crate) fn throttle(&self, bytes: u64) {
+        self.throttle_or_give_up(bytes).expect("only a request thread gives up");
+    }
+
+    /// Works like [`Heap::throttle`], on any thread.
+    #[inline]
+    pub(crate) fn throttle_or_give_up(&self, bytes: u64) -> Result<(), Error> {
+        let Some(rate) = self.write_rate() else { return Ok(()) };
+        let lock = || self.0.debt.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut debt = lock();
+        let delay = (*debt + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate)).min(DELAY_MAX);
+        if delay < DELAY_MIN {
+            *debt = delay;
+            return Ok(());
         }
+
+        // The debt stays during the pause, so that it delays the other writers too.
+        request_thread::check_wait()?;
+        *debt = delay;
+        drop(debt);
+        request_thread::pause(delay);
+
+        let mut debt = lock();
+        *debt = debt.saturating_sub(delay);
+        Ok(())
     }
 
     fn stores(&self) -> MutexGuard<'_, Vec<Weak<dyn Relocate>>> {

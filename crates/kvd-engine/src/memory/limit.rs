@@ -33,6 +33,7 @@ use crate::memory::pool::PoolAccount;
 use crate::memory::usage::{Memory, clean_up, keeps_versions};
 use crate::memory::{evict, version_gc};
 use crate::ordering;
+use crate::request_thread;
 use crate::store::{Engine, EngineState, Worker};
 use crate::sync::yield_now;
 use crate::txn::pinned::Pinned;
@@ -53,6 +54,9 @@ const GRANT_SHARE: u64 = 16;
 /// Their leaders can be remote.
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The number of remedies after which a write on a request thread gives up.
+const BRIEF_STEPS_MAX: u64 = 16;
 
 /// How often a write waits for the commits of other writers before it is refused.
 const FLUSHES_MAX: u32 = 64;
@@ -142,6 +146,7 @@ pub(crate) fn ensure_capacity_for_txn(
 ) -> Result<(), Error> {
     let mut freed = 0;
     while store.collector.retired_bytes() > RETIRED_BYTES_MAX && freed <= needed {
+        request_thread::check_wait()?;
         // Free only as much memory as this write needs, because clearing a database can retire gigabytes.
         store.collector.collect();
         match store.collector.free_heavy() {
@@ -155,7 +160,7 @@ pub(crate) fn ensure_capacity_for_txn(
         return Ok(());
     }
 
-    store.heap.throttle(needed, &mut worker.throttle_debt);
+    store.heap.throttle_or_give_up(needed)?;
     if is_pool_overdrawn(store) {
         wait_for_pool(store, worker, needed)?;
     }
@@ -178,7 +183,13 @@ pub(crate) fn ensure_capacity_for_txn(
 #[cold]
 fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<(), Error> {
     let mut write = WaitingWrite::new(store, needed);
+    let mut steps = 0;
     loop {
+        steps += 1;
+        if steps > BRIEF_STEPS_MAX {
+            request_thread::check_wait()?;
+        }
+
         // Check this before measuring, so that the measurement includes all that the other stores have freed.
         let have_others_shed = write.have_others_shed();
 
@@ -215,7 +226,7 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
             return Ok(());
         }
 
-        if !write.wait_for_other_stores(&memory, have_others_shed) {
+        if !write.wait_for_other_stores(&memory, have_others_shed)? {
             return Err(refuse(store, needed, memory.used));
         }
     }
@@ -279,7 +290,7 @@ impl WaitingWrite<'_> {
     fn wait_for_readers(&self, memory: &Memory) -> bool {
         let is_useful =
             self.fits(memory, memory.used - memory.retired) && memory.retired > self.store.eviction.slack(memory.max);
-        if is_useful {
+        if is_useful && !request_thread::is_current() {
             // A reader holds its pin for only one call, so the wait is short.
             yield_now();
         }
@@ -304,12 +315,17 @@ impl WaitingWrite<'_> {
     /// Evicts nothing if the write would not fit even with all evictable keys gone.
     fn evict_keys(&mut self, worker: &mut Worker, memory: &Memory) -> Result<bool, Error> {
         let WaitingWrite { store, needed, .. } = *self;
-        let may_evict = self.fits(memory, memory.permanent_bytes())
-            && *self.is_eviction_useful.get_or_insert_with(|| has_enough_evictable_keys(store, worker, memory, needed));
+        if !self.fits(memory, memory.permanent_bytes()) {
+            return Ok(false);
+        }
+        if self.is_eviction_useful.is_none() {
+            self.is_eviction_useful = Some(has_enough_evictable_keys(store, worker, memory, needed)?);
+        }
+
         let batch_bytes =
             if self.is_replicated_cache && self.is_flushed { store.eviction.slack(memory.max) } else { 0 };
 
-        let has_evicted = may_evict && evict::at_least(store, worker, batch_bytes)?;
+        let has_evicted = self.is_eviction_useful == Some(true) && evict::at_least(store, worker, batch_bytes)?;
         if has_evicted {
             self.is_flushed = false;
         }
@@ -349,7 +365,7 @@ impl WaitingWrite<'_> {
         self.needed >= LARGE_WRITE_BYTES && is_held_by_requests && self.fits(memory, memory.used - memory.held)
     }
 
-    fn wait_for_other_stores(&mut self, memory: &Memory, have_others_shed: bool) -> bool {
+    fn wait_for_other_stores(&mut self, memory: &Memory, have_others_shed: bool) -> Result<bool, Error> {
         let store = self.store;
 
         // The next maintenance of the pool's other stores drops the history of their deleted keys.
@@ -357,27 +373,34 @@ impl WaitingWrite<'_> {
         // Their evictions free the pool only up to its limit, which does not help a large write.
         let awaits_eviction = volatile_pool(store).is_some() && self.needed < in_flight_bytes_max(store);
         if !(awaits_history || awaits_eviction) || self.waited >= POOL_TIMEOUT || is_refusing(store, memory) {
-            return false;
+            return Ok(false);
         }
+        request_thread::check_wait()?;
 
         if awaits_history && self.shed_request.is_none() {
             self.shed_request = store.pool.as_ref().map(PoolAccount::request_shedding);
         }
-        std::thread::sleep(POOL_POLL_INTERVAL);
+        request_thread::pause(POOL_POLL_INTERVAL);
         self.waited += POOL_POLL_INTERVAL;
-        true
+        Ok(true)
     }
 }
 
 /// Returns `false` if the volatile policy would evict many keys for a write, and still not free enough memory.
-fn has_enough_evictable_keys(store: &EngineState, worker: &mut Worker, memory: &Memory, needed: u64) -> bool {
+fn has_enough_evictable_keys(
+    store: &EngineState,
+    worker: &mut Worker,
+    memory: &Memory,
+    needed: u64,
+) -> Result<bool, Error> {
     // The check reads keys, so small writes skip it. They cannot cause many evictions.
     if !store.eviction.is_volatile() || needed <= store.eviction.slack(store.total_memory_max()) {
-        return true;
+        return Ok(true);
     }
+    request_thread::check_wait()?;
 
     let missing_bytes = (memory.used - memory.transient_bytes() + needed).saturating_sub(memory.max);
-    evict::has_expiring_bytes(store, worker, missing_bytes)
+    Ok(evict::has_expiring_bytes(store, worker, missing_bytes))
 }
 
 /// Returns the store's pool, if its stores evict only keys with an expiry, and some of them have such keys.
@@ -399,6 +422,7 @@ fn flush(store: &EngineState) -> Result<bool, Error> {
         return flusher::catch_up(store);
     }
 
+    request_thread::check_wait()?;
     let position = Position::new(store.sequencer.leadership_epoch(), store.sequencer.last());
     store.sequencer.enter().check_role(false)?;
     // The wait is bounded, because a leader that cannot replicate steps down.
@@ -476,7 +500,8 @@ fn wait_for_pool(store: &EngineState, worker: &mut Worker, needed: u64) -> Resul
         if waited >= POOL_TIMEOUT || is_refusing(store, &memory) {
             return Err(refuse(store, needed, memory.used));
         }
-        std::thread::sleep(POOL_POLL_INTERVAL);
+        request_thread::check_wait()?;
+        request_thread::pause(POOL_POLL_INTERVAL);
         waited += POOL_POLL_INTERVAL;
     }
     Ok(())

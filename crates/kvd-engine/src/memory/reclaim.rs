@@ -48,8 +48,9 @@ const ADVANCE_INTERVAL: Duration = Duration::from_millis(1);
 /// The bytes retired since the last advance at which writers ignore [`ADVANCE_INTERVAL`].
 const DEFERRED_BYTES_MAX: u64 = 16 << 20;
 
-/// The maximum number of bags freed by one collection.
+/// The maximum number of bags freed by one collection, and of objects in each.
 const BAGS_AT_ONCE: usize = 4;
+const FREED_ITEMS_MAX: usize = 2_048;
 
 /// Objects of at least this many bytes are left to `free_heavy`, because freeing them would stall a request thread.
 const HEAVY_BYTES: u64 = 4 << 20;
@@ -149,7 +150,16 @@ impl State {
     }
 
     fn take_ready(&mut self, epoch: u64) -> Option<Bag> {
-        if self.is_ready(epoch) { self.bags.pop_front() } else { None }
+        if !self.is_ready(epoch) {
+            return None;
+        }
+
+        // The bag of a large commit is freed in pieces.
+        let Bag { epoch, garbage } = self.bags.front_mut()?;
+        match garbage.len().saturating_sub(FREED_ITEMS_MAX) {
+            0 => self.bags.pop_front(),
+            kept => Some(Bag { epoch: *epoch, garbage: garbage.split_off(kept) }),
+        }
     }
 }
 
@@ -445,7 +455,13 @@ impl Trash {
 
         let node_bytes = self.node_bytes;
         let garbage = self.take();
+        let mut pieces = garbage.len() / FREED_ITEMS_MAX;
         self.collector.collect_in_passing(garbage, node_bytes);
+
+        // A large commit frees as much as it has retired.
+        while pieces >= BAGS_AT_ONCE && self.collector.collect() {
+            pieces -= BAGS_AT_ONCE;
+        }
     }
 
     /// Parks the retired objects, and returns the number of this worker's parked objects.

@@ -5,6 +5,7 @@ use kvd_journal::Error as JournalError;
 
 use crate::memory::reclaim::Reader;
 use crate::memory::version_gc;
+use crate::request_thread;
 use crate::store::{EngineState, Worker};
 use crate::sync::yield_now;
 
@@ -155,7 +156,8 @@ pub(crate) fn clean_up(store: &EngineState, worker: &mut Worker) -> bool {
 
     let mut freed = 0;
     while freed < FREED_AT_ONCE_BYTES {
-        let Some(bytes) = store.collector.free_heavy() else {
+        let freed_bytes = if request_thread::is_current() { None } else { store.collector.free_heavy() };
+        let Some(bytes) = freed_bytes else {
             return store.account.free_some() || more_to_settle || more_to_collect;
         };
         freed += bytes;

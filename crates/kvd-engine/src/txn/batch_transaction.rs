@@ -23,7 +23,7 @@ use crate::command::moment::Moment;
 use crate::command::{condition, paged, read};
 use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, CommitAbort, Mutations};
-use crate::large_commit::{self, FoundCounts};
+use crate::large_commit;
 use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{EngineState, Worker};
@@ -90,8 +90,6 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
     });
     let demand = demand(store, worker, commands);
 
-    let corrected_encoder = transaction.encoder.as_deref().filter(|_| worker.expired_meanwhile.is_some());
-    let mut found_counts = None;
     let mut outcome = None;
     let mut allowance = worker.allowance;
     let mut decide = |current: &[Current<'_>], moment: Moment, demand: &CapacityDemand| -> Result<_, CommitAbort> {
@@ -106,8 +104,7 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
             tally: Tally::default(),
             allowance: &mut allowance,
         };
-        found_counts = corrected_encoder.map(|_| FoundCounts::default());
-        let replies = execute_branch(&mut keys, store, transaction, &failed_checks, found_counts.as_mut())?;
+        let replies = execute_branch(&mut keys, store, transaction, &failed_checks)?;
 
         let mutations = keys.take_mutations(store);
         let needed = mutations.iter().fold(CapacityDemand::NONE, |needed, (at, mutation)| {
@@ -129,11 +126,6 @@ fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) 
         }
     };
     worker.allowance = allowance;
-    if let (Some(encoder), Some(found_counts), Some(expired)) =
-        (corrected_encoder, found_counts, &worker.expired_meanwhile)
-    {
-        found_counts.correct(encoder, commands, expired, store.sequencer.now());
-    }
 
     let mut outcome = outcome.expect("a successful commit has run the transaction");
     for reply in &mut outcome.replies {
@@ -171,7 +163,6 @@ pub(crate) fn execute_branch(
     store: &EngineState,
     Transaction { checks, commands, otherwise, on_failure, encoder }: &Transaction<'_>,
     failed_checks: &[ItemFailure],
-    mut found_counts: Option<&mut FoundCounts>,
 ) -> Result<Vec<Result<Reply, Error>>, Error> {
     // `first` is the position of the branch's first command, used in error reports.
     let (commands, first) = match otherwise {
@@ -225,9 +216,6 @@ pub(crate) fn execute_branch(
         }
 
         if let Some(encoder) = encoder {
-            if let Some(found_counts) = &mut found_counts {
-                found_counts.push(&reply);
-            }
             if kept_count > 0 {
                 replies.push(without_values(&reply));
             }

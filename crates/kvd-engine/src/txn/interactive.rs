@@ -164,7 +164,7 @@ impl Update {
         let store = self.point.store(engine, worker);
         worker.position = self.position();
         let result = self.run(store, worker, command);
-        if result.is_err() {
+        if result.as_ref().is_err_and(|error| *error != Error::TooLong) {
             worker.counters.rejected(command);
         }
         result
@@ -335,24 +335,44 @@ impl Update {
     /// Atomically validates the read set and applies all writes. Fails with [`Error::Conflict`] if a key that was read
     /// has changed, and the caller should then retry the transaction.
     pub fn commit(self, engine: &Engine, worker: &mut Worker) -> Result<Revision, Error> {
-        let store = self.point.store(engine, worker);
-        let revision = self.revision();
-        worker.position = self.position();
-        let readable = self.point.pinned.check();
+        self.point.store(engine, worker);
+        self.finish().commit(engine, worker)
+    }
 
-        let Update { point, keys, memory, mut tally, .. } = self;
-        // Validation only compares revisions, so unpin now and let the commit free the versions that it replaces.
-        drop((point, memory));
+    /// Ends the transaction's reads. Validation only compares revisions, so the commit can free the versions that it replaces.
+    pub fn finish(self) -> FinishedUpdate {
+        let position = self.position();
+        let revision = self.point.pinned.check().map(|()| self.revision());
+        FinishedUpdate { revision, position, keys: self.keys, tally: self.tally }
+    }
+}
 
-        let has_writes = keys.iter().any(|(_, tracked)| tracked.write.is_some());
-        let committed = match readable {
-            Ok(()) if has_writes => commit(store, worker, &keys, &mut tally).map(|committed| committed.revision),
-            other => other.map(|()| revision),
+/// A read-write transaction that only remains to be committed.
+pub struct FinishedUpdate {
+    /// The revision that was read, unless it has been discarded.
+    revision: Result<Revision, Error>,
+    position: Position,
+    keys: KeyMap<TrackedKey>,
+    tally: Tally,
+}
+
+impl FinishedUpdate {
+    /// Works like [`Update::commit`]. Call it again only after [`Error::TooLong`].
+    pub fn commit(&self, engine: &Engine, worker: &mut Worker) -> Result<Revision, Error> {
+        let store = engine.store(worker);
+        let mut tally = self.tally;
+        worker.position = self.position;
+
+        let has_writes = self.keys.iter().any(|(_, tracked)| tracked.write.is_some());
+        let committed = match self.revision {
+            Ok(_) if has_writes => commit(store, worker, &self.keys, &mut tally).map(|committed| committed.revision),
+            _ => self.revision.clone(),
         };
         worker.trash.submit_if_full();
 
         match committed {
             Ok(_) => worker.counters.tally(&tally),
+            Err(Error::TooLong) => {}
             Err(_) => worker.counters.rejected_keys(tally.sets + tally.deletes),
         }
         committed

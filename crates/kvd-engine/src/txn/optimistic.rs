@@ -25,12 +25,14 @@ use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read};
+use crate::commit::last_attempt::{self, LastAttempt};
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
 use crate::commit::protocol::CommitAbort;
 use crate::index::{At, Newest};
 use crate::large_commit;
 use crate::memory::admit;
+use crate::request_thread;
 use crate::stats::{self, Tally};
 use crate::store::{Engine, EngineState, Worker};
 use crate::txn::batch_transaction;
@@ -90,6 +92,8 @@ pub struct OptimisticTxn {
     start_position: Position,
     /// The time used for expiry, frozen for the whole transaction.
     now: Now,
+    /// Whether another worker's last attempt had frozen `now`. The expiry times that follow from it would be early.
+    is_now_outdated: bool,
     /// The pinned revision of a long transaction.
     pinned: Option<Arc<Pinned>>,
     keys: Keys,
@@ -117,6 +121,7 @@ impl Engine {
             worker: self.worker(),
             start_position: Position::NONE,
             now: Now::default(),
+            is_now_outdated: false,
             pinned: None,
             keys: Keys::new(self.parts().keyed_hasher),
             is_supplied: false,
@@ -144,6 +149,7 @@ impl OptimisticTxn {
         store.check_open()?;
 
         let sequencer = &store.sequencer;
+        self.is_now_outdated = sequencer.clocks.is_frozen() && sequencer.enter().excludes(self.worker.number);
         self.pinned = (scope == Scope::Long).then(|| sequencer.pin_last());
         (self.start_position, self.now) = match &self.pinned {
             Some(pinned) => (Position::new(pinned.leadership_epoch, pinned.revision), pinned.now),
@@ -151,6 +157,12 @@ impl OptimisticTxn {
             None => (Position::new(sequencer.leadership_epoch(), sequencer.last()), sequencer.now()),
         };
         Ok(())
+    }
+
+    /// Makes the following runs a last attempt, until the result is dropped. Waits for earlier last attempts. Returns `None` on a
+    /// follower.
+    pub fn begin_last_attempt(&self) -> Option<LastAttempt> {
+        LastAttempt::begin(&self.worker)
     }
 
     /// Aborts the transaction and discards its reads and writes.
@@ -277,7 +289,8 @@ impl OptimisticTxn {
         self.keys.shrink_for_commit();
         let keys = &self.keys;
         let tracked_keys = keys.all();
-        if tracked_keys.is_empty() || is_pinned && tracked_keys.iter().all(|tracked| !tracked.is_written()) {
+        let has_writes = tracked_keys.iter().any(TrackedKey::is_written);
+        if tracked_keys.is_empty() || is_pinned && !has_writes {
             return Ok(self.start_position);
         }
 
@@ -285,6 +298,11 @@ impl OptimisticTxn {
 
         let store = self.engine.parts();
         let worker = &mut self.worker;
+        if self.is_now_outdated && has_writes {
+            last_attempt::wait_unless_owner(store, worker)?;
+            return Err(Abort::Conflict(None));
+        }
+
         let leadership_epoch = self.start_position.leadership_epoch();
         let demand = tracked_keys.iter().fold(CapacityDemand::NONE, |demand, tracked| {
             keys.write_of(tracked).map_or(demand, |write| write.add_demand(demand, &tracked.key))
@@ -294,11 +312,12 @@ impl OptimisticTxn {
 
         let committed = match tracked_keys {
             [tracked] => admit::one(store, worker, &tracked.key, demand, &mut |current, moment, _| {
-                decide(store, leadership_epoch, keys, tracked, current, moment)
+                decide(store, leadership_epoch, keys, tracked, current, at_commit(store, moment))
             }),
             _ => to_lock(store, worker, tracked_keys).and_then(|locked_keys| {
                 let names: Vec<&Key<'_>> = locked_keys.iter().map(|tracked| &tracked.key).collect();
                 admit::many(store, worker, &names, demand, |current, moment, _| {
+                    let moment = at_commit(store, moment);
                     let mut mutations = Vec::with_capacity(names.len());
                     for (at, (tracked, current)) in locked_keys.iter().zip(current).enumerate() {
                         if let Some(mutation) = decide(store, leadership_epoch, keys, tracked, current, moment)? {
@@ -310,6 +329,10 @@ impl OptimisticTxn {
                 })
             }),
         };
+        if committed.is_err() && !has_writes {
+            // A long run needs no locks for its reads, so it need not wait.
+            request_thread::take_given_up();
+        }
         committed?;
         Ok(worker.position)
     }
@@ -410,6 +433,17 @@ impl Drop for OptimisticTxn {
     fn drop(&mut self) {
         self.release();
     }
+}
+
+/// Returns the time from which a commit's TTLs count. A last attempt has frozen `moment` at its start.
+#[inline]
+fn at_commit(store: &EngineState, mut moment: Moment) -> Moment {
+    if store.sequencer.clocks.is_frozen()
+        && let Some(delayed) = store.sequencer.enter().clock_state().delayed
+    {
+        moment.now.elapsed_ms = delayed.elapsed_ms;
+    }
+    moment
 }
 
 /// Returns the keys that the commit locks: all of them, unless a bug is injected.

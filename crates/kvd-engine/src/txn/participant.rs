@@ -10,6 +10,7 @@ use kvd_types::{Databases, Effect, Entry, Error, Expiry, Key, Reply};
 use crate::command::current::Current;
 use crate::command::{clear, read};
 use crate::commit::apply;
+use crate::commit::last_attempt;
 use crate::commit::mutation::{Mutation, Patch};
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, CommitAbort, Outcome};
@@ -17,7 +18,6 @@ use crate::commit::sequencer::Visible;
 use crate::commit::sequencer::Writer;
 use crate::durability::space;
 use crate::index::{Newest, Version};
-use crate::large_commit::SMALL_KEYS_MAX;
 use crate::memory::usage::Memory;
 use crate::memory::{admit, limit};
 use crate::store::{Engine, EngineState, Worker};
@@ -51,6 +51,8 @@ impl Engine {
     /// or fails if memory or the disk is full.
     pub fn ensure_capacity(&self, worker: &mut Worker, bytes: u64) -> Result<u64, Error> {
         let store = self.store(worker);
+        // The write counts its TTLs from the time that it reads next, which must not be frozen.
+        last_attempt::wait_unless_owner(store, worker)?;
         if bytes > 0 {
             limit::ensure_capacity(store, worker, bytes)?;
             space::reserve(store, worker, BatchSize::EMPTY.put(0, bytes as usize, 0), Purpose::Write)?;
@@ -85,12 +87,10 @@ impl Engine {
         &self,
         worker: &mut Worker,
         effects: &[Effect<'_>],
-        mark: Option<Vec<u8>>,
+        mark: Option<Arc<Vec<u8>>>,
     ) -> Result<u64, Error> {
         let store = self.store(worker);
-        worker.mark = mark.map(Arc::new);
-        // The effects are already decided, so a key that expires during the commit must not change them.
-        worker.expired_meanwhile = Some(Vec::new());
+        worker.mark = mark;
 
         let changed = worker.as_writer(Writer::Store, |worker| change(store, worker, effects));
         let committed = changed.and_then(|cleared| match cleared {
@@ -99,7 +99,6 @@ impl Engine {
         });
 
         worker.mark = None;
-        worker.expired_meanwhile = None;
         worker.trash.submit_if_full();
         committed
     }
@@ -124,14 +123,14 @@ fn change(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> R
             let mut demand = apply::demand(effects);
             demand.purpose = Purpose::Delete;
 
-            let mut checks_expiry = true;
+            let mut removals = admit::ExpiryRemovals::default();
             loop {
                 let decide = &mut |current: &[Current<'_>], _, _: &_| {
                     let mut mutations = Vec::new();
                     let mut expired = Vec::new();
                     for (at, effect) in effects.iter().enumerate() {
                         let Some(mutation) = mutation(store, effect, current[at].alive) else { continue };
-                        if checks_expiry && protocol::overwrites_expired(&current[at], &mutation) {
+                        if protocol::overwrites_expired(&current[at], &mutation) {
                             expired.push(keys[at].borrow().into_owned());
                         }
                         mutations.push((at, mutation));
@@ -142,9 +141,8 @@ fn change(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> R
                 match protocol::commit_many(store, worker, &keys, &demand, decide)? {
                     Outcome::Done(committed) => return Ok((committed.changed > 0).then_some(0)),
                     Outcome::NeedsCapacity(_) => unreachable!("the commit needs no more capacity than it requested"),
-                    Outcome::Expired(expired) => admit::remove_expired(store, worker, &expired)?,
+                    Outcome::Expired(expired) => removals.remove(store, worker, &expired, keys.len())?,
                 }
-                checks_expiry = keys.len() <= SMALL_KEYS_MAX;
             }
         }
     }

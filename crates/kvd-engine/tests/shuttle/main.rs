@@ -19,6 +19,7 @@ mod databases;
 mod durable;
 mod eviction;
 mod history;
+mod last_attempts;
 mod order;
 mod ordered;
 mod pipelines;

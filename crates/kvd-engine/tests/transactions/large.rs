@@ -5,7 +5,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use kvd_engine::{Config, Engine};
+use kvd_engine::{Config, Engine, request_thread};
 use kvd_types::*;
 
 const KEYS: usize = 12_000;
@@ -101,4 +101,82 @@ fn encoded_results_omit_the_keys_that_expire_before_the_commit() {
 
     assert!(matches!(reply, Ok(Reply::Transaction { replies, .. }) if replies.is_empty()));
     assert!(*encoder.found.lock().unwrap() == [true, false].repeat(KEYS / 2));
+}
+
+/// Calls a function in each attempt of a transaction, while its keys are locked.
+struct Interruption<F>(F);
+
+impl<F> fmt::Debug for Interruption<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Interruption")
+    }
+}
+
+impl<F: Fn() + Send + Sync> ReplyEncoder for Interruption<F> {
+    fn restart(&self) {
+        self.0();
+    }
+
+    fn only_counts(&self) -> bool {
+        false
+    }
+
+    fn push(&self, _: Result<Reply, Error>, _: Now) -> EncodedSize {
+        EncodedSize::default()
+    }
+
+    fn needs_outcomes(&self) -> bool {
+        false
+    }
+}
+
+/// Removes the expiry of all keys in one transaction.
+fn persist_all(engine: &Engine, interrupt: impl Fn(&Engine) + Send + Sync + 'static) {
+    let rule = Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Always };
+    let persist = |key| Command::Modify(Modify { key, rule: rule.clone(), condition: Condition::Always });
+    let interrupted = engine.clone();
+    let transaction = Transaction {
+        checks: Vec::new(),
+        commands: keys().map(persist).collect(),
+        otherwise: None,
+        on_failure: OnFailure::Continue,
+        encoder: Some(Arc::new(Interruption(move || interrupt(&interrupted)))),
+    };
+    engine.execute(&mut engine.worker(), &Command::Transaction(transaction)).unwrap();
+}
+
+#[test]
+fn a_transaction_commits_although_a_key_expires_in_every_attempt() {
+    let engine = filled();
+    let sets = keys().zip(1..).map(|(key, ms)| Set { ttl: Ttl::Ms(ms), ..Set::new(key, "v") }).collect();
+    engine.execute(&mut engine.worker(), &Command::MultiSet { sets }).unwrap();
+
+    persist_all(&engine, |engine| engine.tick(engine.now().elapsed_ms + 1));
+
+    assert_eq!(engine.now().elapsed_ms, 2);
+    engine.tick(KEYS as u64);
+    let worker = &mut engine.worker();
+    assert_eq!(keys().filter(|key| engine.look(worker, key, false).is_some()).count(), KEYS - 1);
+}
+
+#[test]
+fn a_request_thread_reads_a_locked_key_and_gives_up_its_writes() {
+    let engine = filled();
+    persist_all(&engine, |engine| {
+        let engine = engine.clone();
+        let serving = std::thread::spawn(move || {
+            request_thread::mark();
+            let worker = &mut engine.worker();
+            let sets = Vec::from_iter(keys().take(2).map(|key| Set::new(key, "new")));
+            assert_eq!(engine.look(worker, &sets[0].key, false).unwrap().value, "v");
+
+            for command in [Command::Set(sets[0].clone()), Command::MultiSet { sets }] {
+                assert_eq!(engine.execute(worker, &command), Err(Error::TooLong));
+                assert!(request_thread::take_given_up());
+            }
+        });
+        serving.join().unwrap();
+    });
+
+    assert_eq!(engine.revision(), Revision(2));
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use http::Method;
 use kvd_redis::GET;
+use kvd_store::blocking::MANY_ITEMS;
 use kvd_store::timing::micros;
 use kvd_types::Database;
 
@@ -192,8 +193,12 @@ impl Recorder {
     fn sample_keys(&self, sampler: &Sampler, count: usize, each_key: EachKey<'_>, samples_all: bool) {
         let (picked, weight) = sampler.pick(count, samples_all);
         for index in picked {
+            let mut keys = 0;
             each_key(index, &mut |database, key| {
-                self.activity.hot_keys.offer(self.worker, (database, key), weight, |bound| sampler.below(bound));
+                keys += 1;
+                if keys <= MANY_ITEMS {
+                    self.activity.hot_keys.offer(self.worker, (database, key), weight, |bound| sampler.below(bound));
+                }
             });
         }
     }

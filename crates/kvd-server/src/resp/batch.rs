@@ -1,6 +1,8 @@
 //! Runs a batch of requests that a node has routed to a store: a replica of a partition, the node group, or the node's own store
 //! if the keys are in several partitions. The batch gets a session of its own, and uses the same request loop as a connection.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use kvd_redis::Plan;
 use kvd_resp::answers;
@@ -10,7 +12,7 @@ use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, SMALL_BYTES, Stor
 use kvd_types::Wait;
 
 use super::commands::sizes::Sizes;
-use super::commands::{blocking, transaction};
+use super::commands::{blocking, exec};
 use super::forward::messages::publish_in_order;
 use super::forward::parts::SubscriberCounts;
 use super::jobs::commands::plan;
@@ -21,6 +23,7 @@ use super::service::{SHORT_READ_BYTES, Service};
 use super::session::blocked::Blocked;
 use super::session::login::Login;
 use super::session::{Notification, Session};
+use crate::time_slice;
 
 /// Executes a batch, and waits until its responses may be sent. `plans` are the parsed requests, or empty if the batch comes
 /// from another node. Returns `None` if nothing was done, and the batch must be sent again.
@@ -143,13 +146,10 @@ async fn execute(
         }
         match requests.iter().map(|request| kvd_redis::find(&request)).collect::<Result<Vec<_>, _>>() {
             Ok(specs) => {
-                Box::pin(transaction::run_queued(
-                    session,
-                    &specs,
-                    requests,
-                    watched.iter().map(WatchedKey::check).collect(),
-                ))
-                .await
+                let checks = watched.iter().map(WatchedKey::check).collect();
+                if let Err(error) = Box::pin(exec::run_queued(session, &specs, requests, checks)).await {
+                    session.write_error(&error);
+                }
             }
             // The sender runs a newer version, with a command that this version does not know.
             Err(error) => session.write_error(&kvd_resp::error::exec_abort(&error)),
@@ -157,7 +157,7 @@ async fn execute(
         return requests.len();
     }
 
-    let mut pipeline = Pipeline::new(requests, None);
+    let mut pipeline = Pipeline::forwarded(requests);
     let mut count = 0;
     // Run the requests one at a time. These responses are copied, so a chunk of large values would use a lot of memory.
     for request in requests.iter() {
@@ -191,6 +191,9 @@ async fn execute(
         count += 1;
         if !is_covered || session.needs_review {
             break;
+        }
+        if count < requests.len() && time_slice::is_over(Instant::now()) {
+            time_slice::end().await;
         }
     }
 

@@ -64,7 +64,7 @@ pub(crate) async fn run(
     service: &Service,
     client: HttpClient<'_>,
     request: RedisRequest,
-    requests: &Requests,
+    requests: &Arc<Requests>,
     invalid: &[InvalidCommand],
 ) -> Result<Bytes, Problem> {
     let now = service.worker.clock.get();
@@ -93,7 +93,7 @@ pub(crate) async fn run(
         requests,
         invalid,
         is_transaction: request.shape == Shape::Transaction,
-        pipeline: Pipeline::new(requests, Some(Instant::now())),
+        pipeline: Pipeline::new(requests, Instant::now()),
         encoder: Some(encoder),
         charge: client.account.charge(),
         stopped: None,

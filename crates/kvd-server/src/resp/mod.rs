@@ -11,7 +11,8 @@
 //! | `route` | The slow path, which decides whether a request runs here |
 //! | `forward` | Sending requests to partitions, and merging their replies |
 //! | `commands` | Commands that are more than one store command, and connection and server commands |
-//! | `chunk`, `gets` | Executing store commands, and the GET fast path |
+//! | `chunk`, `gets` | Executing consecutive store commands, and the GET fast path |
+//! | `execute`, `planning` | Executing one store command that may be long or may wait, and planning a large request |
 //! | `stopwatch` | Timing the requests of a pipeline |
 //! | `session` | A client's state and its buffered replies, without I/O |
 //! | `service`, `jobs` | The state of a worker, and scripts and other procedures |
@@ -28,6 +29,7 @@ mod commands;
 mod common;
 mod connection;
 mod cursors;
+mod execute;
 mod forward;
 mod gets;
 pub(crate) mod http;
@@ -37,6 +39,7 @@ mod long_run;
 mod monitor;
 mod pages;
 mod pipeline;
+mod planning;
 mod proxy;
 mod route;
 mod scripts;

@@ -2,25 +2,31 @@
 //! does no I/O, and instead pauses when its caller has something to do.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
 use kvd_redis::reply::ReplyFormat;
-use kvd_redis::{Action, Commands, Flags, Plan};
+use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::error::{LOADING, NO_AUTH};
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Store, sizes};
 
 use super::chunk::{self, CHUNK, Chunk};
 use super::commands::{actions, procedure, transaction};
+use super::execute::{self, Runnable};
 use super::forward::parts::Pending;
+use super::planning;
 use super::route::{self, Next};
 use super::session::Session;
 use super::session::blocked::Blocked;
 use super::stopwatch::Stopwatch;
+use crate::time_slice;
 
 /// Requests that are being executed.
 pub(crate) struct Pipeline<'r> {
     requests: &'r Requests,
+    /// The same requests, if a blocking thread can plan them.
+    shared: Option<&'r Arc<Requests>>,
     /// The indexes of the requests that have not been started.
     pub(crate) rest: Range<usize>,
     /// The plan of the next request, if it has already been parsed.
@@ -52,13 +58,26 @@ enum Rest<'r> {
     Stalled,
     Commands(Box<Commands<'r>>, ReplyFormat),
     Action(Action<'r>),
+    /// The request is too large to be planned on this thread.
+    Large(&'static CommandSpec, &'r Arc<Requests>),
 }
 
 impl<'r> Pipeline<'r> {
-    /// Creates a pipeline. Its requests are timed from `start`, unless that is `None`.
-    pub(crate) fn new(requests: &'r Requests, start: Option<Instant>) -> Pipeline<'r> {
+    /// Creates the pipeline of a client. Its requests are timed from `start`.
+    pub(crate) fn new(requests: &'r Arc<Requests>, start: Instant) -> Pipeline<'r> {
+        Pipeline::with(requests, Some(requests), Some(start))
+    }
+
+    /// Creates the pipeline of a forwarded batch, which its sender times.
+    pub(crate) fn forwarded(requests: &'r Requests) -> Pipeline<'r> {
+        Pipeline::with(requests, None, None)
+    }
+
+    #[inline]
+    fn with(requests: &'r Requests, shared: Option<&'r Arc<Requests>>, start: Option<Instant>) -> Pipeline<'r> {
         Pipeline {
             requests,
+            shared,
             rest: 0..requests.len(),
             planned: None,
             admitted: None,
@@ -100,14 +119,11 @@ impl<'r> Pipeline<'r> {
 
                 // The rare futures are boxed so that they do not add to the size of every connection.
                 if session.needs_slow_path {
-                    // Routing may run the chunk, and cannot be repeated if the chunk stalls.
-                    if self.chunk.may_stall(session) && !self.chunk.run(session) {
-                        continue 'stalled;
-                    }
                     let Pipeline { chunk, pending, stopwatch, rest, .. } = self;
                     match Box::pin(route::route(session, chunk, pending, stopwatch, rest.start, request)).await {
                         Next::Execute(plan) => self.planned = plan,
                         Next::Full => return Pause::Full,
+                        Next::Stalled => continue 'stalled,
                         Next::Proxy { is_late } => {
                             self.lap(session);
                             return Pause::Proxy { is_late };
@@ -129,13 +145,18 @@ impl<'r> Pipeline<'r> {
                     Rest::Nothing if self.stopwatch.lap_len(self.rest.start - self.chunk.len()) < CHUNK => continue,
                     Rest::Nothing => {}
                     Rest::Stalled => continue 'stalled,
-                    Rest::Commands(commands, format) => Box::pin(chunk::run_alone(session, *commands, format)).await,
+                    Rest::Commands(commands, format) => Box::pin(execute::run_alone(session, *commands, format)).await,
                     Rest::Action(action) => match Box::pin(actions::act(session, action, request)).await {
                         Some(blocked) => return Pause::Blocked(blocked),
                         None => session.refresh_auth(),
                     },
+                    Rest::Large(spec, requests) => Box::pin(self.run_large(session, spec, requests)).await,
                 }
                 self.lap(session);
+
+                if !self.rest.is_empty() && self.stopwatch.lap_start().is_some_and(time_slice::is_over) {
+                    Box::pin(self.end_time_slice(session)).await;
+                }
             }
 
             if self.chunk.run(session) {
@@ -198,6 +219,10 @@ impl<'r> Pipeline<'r> {
             return Rest::Nothing;
         } else if session.store.is_none() && !spec.flags.allow_loading() {
             Err(LOADING.into())
+        } else if planning::is_large(spec, &request, self.requests.large_bytes())
+            && let Some(requests) = self.shared.filter(|_| self.stopwatch.valid != Some(index))
+        {
+            return if self.chunk.run(session) { Rest::Large(spec, requests) } else { self.postpone() };
         } else {
             spec.plan(&request.in_database(session.database))
         };
@@ -232,6 +257,33 @@ impl<'r> Pipeline<'r> {
             }
         }
         Rest::Nothing
+    }
+
+    /// Plans and executes the current request on blocking threads. If it is an action, it becomes the next request again.
+    async fn run_large(&mut self, session: &mut Session<'_>, spec: &'static CommandSpec, requests: &Arc<Requests>) {
+        let index = self.rest.start - 1;
+        self.stopwatch.lap(session, index);
+        session.settle();
+
+        let planned = planning::plan_large(spec, requests, index, session.database).await;
+        self.stopwatch.valid = planned.is_ok().then_some(index);
+        match planned {
+            Ok(Some((commands, format))) => {
+                let (command, kind) = execute::as_one(commands, format);
+                execute::run(session, Runnable::Long(command), kind).await;
+            }
+            Ok(None) => self.rest.start = index,
+            Err(error) => session.write_error(&error),
+        }
+    }
+
+    async fn end_time_slice(&mut self, session: &mut Session<'_>) {
+        let start = Instant::now();
+        session.settle();
+        time_slice::end().await;
+
+        self.stopwatch.exclude_since(start);
+        session.refresh_auth();
     }
 
     /// Makes the current request the next one again, because the commands before it have not finished.

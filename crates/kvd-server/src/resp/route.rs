@@ -25,6 +25,8 @@ pub(crate) enum Next<'s, 'r> {
     Handled(Option<Blocked<'s>>),
     /// Send the output, and then route the request again.
     Full,
+    /// Resume the chunk, and then route the request again.
+    Stalled,
     Proxy {
         is_late: bool,
     },
@@ -52,7 +54,9 @@ pub(crate) async fn route<'s, 'r>(
 
     if let Some((spec, plan)) = &plan {
         if (session.is_follower || session.is_relaxed) && !can_serve_locally(session, spec, plan) {
-            chunk.run_ignoring_lanes(session);
+            if !chunk.run(session) {
+                return Next::Stalled;
+            }
             if let Some(is_late) = needs_leader(session, spec, plan).await {
                 return Next::Proxy { is_late };
             }
@@ -79,15 +83,18 @@ pub(crate) async fn route<'s, 'r>(
         stopwatch.lap(session, index);
     }
 
+    // Routing cannot be repeated after this point.
+    if (!keeps_state || session.may_intercept()) && !chunk.run(session) {
+        return Next::Stalled;
+    }
+
     session.replies.end_skip();
     if !keeps_state {
-        chunk.run_ignoring_lanes(session);
         session.set_muted(is_muted).await;
     }
 
     let screened = session.screen(&request);
     if !matches!(screened, Screened::Run) {
-        chunk.run_ignoring_lanes(session);
         session.answer_screened(&screened);
         return Next::Handled(None);
     }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use futures_util::future::LocalBoxFuture;
 use kvd_redis::Plan;
 use kvd_resp::encode::Output;
-use kvd_resp::parse::Requests;
+use kvd_resp::parse::{Parser, Requests};
 use kvd_store::{BatchResponse, RespBatch, Store};
 
 use super::jobs::Jobs;
@@ -39,7 +39,8 @@ pub(crate) struct Service {
 pub(super) struct IoBuffers {
     /// Received bytes that have not been parsed yet.
     pub(super) input: BytesMut,
-    pub(super) requests: Requests,
+    /// The parsed requests. They are shared only while a blocking thread plans one of them.
+    pub(super) requests: Arc<Requests>,
     pub(super) output: Output,
     /// The most space that a read has reserved in `input`.
     read_bytes: usize,
@@ -48,6 +49,17 @@ pub(super) struct IoBuffers {
 }
 
 impl IoBuffers {
+    /// Moves the complete requests out of the input.
+    #[inline]
+    pub(super) fn take_requests(&mut self, parser: &mut Parser) {
+        parser.take(&mut self.input, Arc::get_mut(&mut self.requests).expect("no request is being planned"));
+    }
+
+    #[inline]
+    pub(super) fn clear_requests(&mut self) {
+        Arc::get_mut(&mut self.requests).expect("no request is being planned").clear();
+    }
+
     #[inline]
     pub(super) fn prepare_read(&mut self, bytes: usize) {
         self.read_bytes = self.read_bytes.max(bytes);

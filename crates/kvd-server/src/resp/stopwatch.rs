@@ -7,8 +7,9 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use kvd_redis::CommandSpec;
+use kvd_redis::{CommandSpec, Group};
 use kvd_resp::parse::{Request, Requests};
+use kvd_store::blocking::MANY_ITEMS;
 use kvd_types::Database;
 
 use super::access::access_of;
@@ -25,6 +26,8 @@ pub(crate) struct Stopwatch {
     /// The laps that have not been recorded. `last` is separate, so that a pipeline with one lap needs no allocation.
     earlier: Vec<Lap>,
     last: Option<Lap>,
+    /// The index of the latest large request whose arguments are known to be valid.
+    pub(crate) valid: Option<usize>,
 }
 
 struct Lap {
@@ -38,7 +41,12 @@ struct Lap {
 
 impl Stopwatch {
     pub(crate) fn new(start: Option<Instant>) -> Stopwatch {
-        Stopwatch { start, first: 0, run: None, earlier: Vec::new(), last: None }
+        Stopwatch { start, first: 0, run: None, earlier: Vec::new(), last: None, valid: None }
+    }
+
+    #[inline]
+    pub(crate) fn lap_start(&self) -> Option<Instant> {
+        self.start
     }
 
     /// Returns how many of the requests before index `end` belong to the current lap.
@@ -105,8 +113,15 @@ impl Stopwatch {
             let mut record = |spec: Option<&'static CommandSpec>, group: Range<usize>| {
                 let keyed = spec.filter(|spec| spec.has_keys()).zip(lap.database);
                 let each_key = |index, see: SeeKey<'_>| {
-                    if let Some((spec, database)) = keyed {
-                        keys_of(spec, requests.get(group.start + index), database, see);
+                    let Some((spec, database)) = keyed else { return };
+                    let request = requests.get(group.start + index);
+                    if request.len() > MANY_ITEMS
+                        && self.valid == Some(group.start + index)
+                        && spec.group != Group::Scripting
+                    {
+                        spec.each_key(&request, |key| see(database, key));
+                    } else {
+                        keys_of(spec, request, database, see);
                     }
                 };
                 let finished = Finished {

@@ -9,7 +9,7 @@ use kvd_rest::problem::Problem;
 use kvd_rest::response::ResponseBuilder;
 use kvd_store::{Receipt, Store};
 use kvd_types::output::Output;
-use kvd_types::{Command, Key, Reply};
+use kvd_types::{Command, Error, Key, Reply};
 
 use super::client::HttpClientState;
 use super::gets::FastPath;
@@ -91,6 +91,7 @@ impl FastPath {
         let started = Instant::now();
         let mut awaited = Position::NONE;
         let mut is_rejected = false;
+        let mut must_wait = false;
         let executed = store.execute_each(&principal, slice::from_ref(&command), Position::NONE, |result, position| {
             awaited = position;
             is_rejected = result.is_err();
@@ -99,6 +100,7 @@ impl FastPath {
                     self.heads.see(store, timer.now(), |heads| heads.stored(revision, created, output));
                 }
                 Ok(_) => unreachable!("a set returns Reply::Set"),
+                Err(Error::TooLong) => must_wait = true,
                 Err(error) => {
                     self.reject_put(store, &ResponseBuilder::default().command_error(&command, error), timer, output)
                 }
@@ -106,7 +108,13 @@ impl FastPath {
         });
 
         let Command::Set(set) = command else { unreachable!("the command was built above") };
-        executed.ok().map(|()| Executed { length, position: awaited, key: set.key, started, is_rejected })
+        executed.ok().filter(|()| !must_wait).map(|()| Executed {
+            length,
+            position: awaited,
+            key: set.key,
+            started,
+            is_rejected,
+        })
     }
 
     #[cold]

@@ -1,5 +1,7 @@
 //! Serves `/v1/redis` and the routes below it. This module parses the body, and `resp::http` executes the commands.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::Response;
 use kvd_resp::parse::Requests;
@@ -43,6 +45,7 @@ pub(super) async fn serve(
     // Each command is recorded under its own name instead.
     connection.timing.discard();
     let client = HttpClient { info: &client.info, account: &connection.timer.account, principal, auth_version };
+    let requests = Arc::new(requests);
     commands::run(&service.resp, client, request, &requests, &invalid).await.map(redis::respond)
 }
 

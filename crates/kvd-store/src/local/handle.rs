@@ -2,11 +2,13 @@
 //! blocking thread pool.
 
 use std::cell::{Cell, RefCell};
+use std::ops::ControlFlow;
 use std::slice;
 use std::sync::Arc;
 
-use kvd_engine::{Engine, Position, Scope, Worker, Writer};
-use kvd_types::{Command, Error, Key, Reply, Revision, scratch};
+use kvd_engine::{Engine, Position, Scope, Worker, Writer, request_thread};
+use kvd_types::{Command, Error, Key, Limits, Reply, Revision, scratch};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::optimistic::Optimistic;
 use super::storage::Storage;
@@ -73,15 +75,6 @@ impl Local {
         command: CommandRef<'_>,
         leadership: Option<u64>,
     ) -> Result<Executed, StoreError> {
-        // The REST parser only checks each array of a transaction separately, and the engine enforces the higher limits of
-        // the Redis protocol.
-        if matches!(*command, Command::Transaction(_))
-            && let Err(exceeded) = cx.limits.check(&command)
-        {
-            self.with_worker(|worker| worker.count_rejected(&command));
-            return Err(exceeded.into());
-        }
-
         // A request on a replica holds latches, and a long request builds a large result. Neither may wait for response
         // memory after it has written.
         let reserves_first = self.storage.partition.is_some() || matches!(command, CommandRef::Long(_));
@@ -105,45 +98,116 @@ impl Local {
             None => None,
         };
 
-        let executed = match command {
-            CommandRef::Brief(command) => scratch::briefly(CLIENTS.turn_bytes(), || {
-                self.with_worker(|worker| execute(&self.storage, worker, &call, command, Scope::Brief))
-            }),
-            CommandRef::Long(command) => {
-                Box::pin(self.execute_long(call.clone(), Arc::clone(command), cx.request_bytes)).await
+        let brief = match command {
+            CommandRef::Brief(brief) => brief,
+            CommandRef::Long(long) => {
+                let executed = Box::pin(self.execute_long(cx, call.clone(), Arc::clone(long), None)).await;
+                if !is_too_long(&executed) {
+                    return executed;
+                }
+                return Box::pin(self.execute_again(cx, call, command, None)).await;
             }
         };
-        if !matches!(executed, Ok(Executed { result: Err(Error::TooLong), .. })) {
+
+        let attempt = || {
+            let executed = scratch::briefly(CLIENTS.turn_bytes(), || {
+                self.with_worker(|worker| execute(&self.storage, worker, &call, cx.limits, brief, Scope::Brief))
+            });
+            if is_too_long(&executed) { None } else { Some(executed) }
+        };
+        if let Some(executed) = attempt() {
             return executed;
         }
 
         Box::pin(async {
-            // A long read uses the visible data, so the client's earlier writes must become visible first.
-            self.wait_visible(call.unacknowledged).await?;
-            if let (Some(hook), CommandRef::Brief(command)) = (cx.before_long_run, command) {
-                hook.prepare(command).await;
+            match self.retry(attempt).await {
+                ControlFlow::Break(executed) => executed,
+                ControlFlow::Continue(permit) => self.execute_again(cx, call.clone(), command, permit).await,
             }
-
-            // The first attempt has already reserved the memory for the response.
-            let call = Call { unacknowledged: Position::NONE, claims: None, ..call };
-            self.execute_long(call, command.to_shared(), cx.request_bytes).await
         })
         .await
+    }
+
+    /// Continues a request whose `attempt` has just failed with [`Error::TooLong`]. Breaks with the result of a retry. Otherwise
+    /// the request must run on a blocking thread, with a permit if it is going to wait there.
+    async fn retry<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> ControlFlow<T, Option<OwnedSemaphorePermit>> {
+        let mut queued = self.storage.wait_queue.join();
+        while request_thread::take_given_up() {
+            if let Some(permit) = queued.next_attempt().await {
+                return ControlFlow::Continue(Some(permit));
+            }
+            if let Some(result) = attempt() {
+                return ControlFlow::Break(result);
+            }
+        }
+        ControlFlow::Continue(None)
+    }
+
+    /// Runs `work` on this thread, unless it `is_long` or fails with [`Error::TooLong`].
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        is_long: bool,
+        mut work: impl FnMut(&Engine, &mut Worker) -> Result<T, Error> + Send + 'static,
+    ) -> Result<Result<T, Error>, StoreError> {
+        let mut permit = None;
+        if !is_long {
+            let mut attempt = || match self.with_worker(|worker| work(self.engine(), worker)) {
+                Err(Error::TooLong) => None,
+                result => Some(result),
+            };
+            if let Some(result) = attempt() {
+                return Ok(result);
+            }
+            permit = match self.retry(attempt).await {
+                ControlFlow::Break(result) => return Ok(result),
+                ControlFlow::Continue(permit) => permit,
+            };
+        }
+
+        let engine = self.engine().clone();
+        let running = blocking::run(move |_| {
+            let _permit = permit;
+            work(&engine, &mut engine.worker())
+        });
+        running.await
+    }
+
+    /// Executes a command on a blocking thread, after it has failed with [`Error::TooLong`].
+    async fn execute_again(
+        &self,
+        cx: &Context<'_>,
+        call: Call,
+        command: CommandRef<'_>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<Executed, StoreError> {
+        // A long read uses the visible data, so the client's earlier writes must become visible first.
+        self.wait_visible(call.unacknowledged).await?;
+        if let (Some(hook), CommandRef::Brief(command), None) = (cx.before_long_run, command, &permit) {
+            hook.prepare(command).await;
+        }
+
+        // The first attempt has already reserved the memory for the response.
+        let call = Call { unacknowledged: Position::NONE, claims: None, ..call };
+        self.execute_long(cx, call, command.to_shared(), permit).await
     }
 
     /// Executes a command on a blocking thread.
     async fn execute_long(
         &self,
+        cx: &Context<'_>,
         call: Call,
         command: Arc<Command<'static>>,
-        request_bytes: usize,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Executed, StoreError> {
         let storage = Arc::clone(&self.storage);
+        let request_bytes = cx.request_bytes;
+        let limits = cx.limits.clone();
         let work = blocking::run_metered(move |awaited| {
+            let _permit = permit;
             let mut worker = storage.engine.worker();
             worker.set_request_bytes(request_bytes);
             worker.scan_while(awaited);
-            execute(&storage, &mut worker, &call, &command, Scope::Long)
+            execute(&storage, &mut worker, &call, &limits, &command, Scope::Long)
         });
         work.await?
     }
@@ -172,13 +236,7 @@ impl Local {
         self.storage.clock.tick_for_ttl(self.engine());
         Ok(match self.storage.transactions.commit(key)? {
             Committing::Ended(outcome) => outcome,
-            Committing::Leased(lease) if lease.bytes() < LONG_WORK_BYTES => {
-                self.with_worker(|worker| lease.commit(self.engine(), worker))
-            }
-            Committing::Leased(lease) => {
-                let engine = self.engine().clone();
-                blocking::run(move |_| lease.commit(&engine, &mut engine.worker())).await?
-            }
+            Committing::Leased(lease) => self.run(lease.bytes() >= LONG_WORK_BYTES, lease.into_commit()).await??,
         })
     }
 
@@ -194,13 +252,27 @@ impl Local {
     }
 }
 
+fn is_too_long(executed: &Result<Executed, StoreError>) -> bool {
+    matches!(executed, Ok(Executed { result: Err(Error::TooLong), .. }))
+}
+
 fn execute(
     storage: &Storage,
     worker: &mut Worker,
     call: &Call,
+    limits: &Limits,
     command: &Command<'_>,
     scope: Scope,
 ) -> Result<Executed, StoreError> {
+    // The REST parser only checks each array of a transaction separately, and the engine enforces the higher limits of the Redis
+    // protocol.
+    if matches!(command, Command::Transaction(_))
+        && let Err(exceeded) = limits.check(command)
+    {
+        worker.count_rejected(command);
+        return Err(exceeded.into());
+    }
+
     let engine = &storage.engine;
     if call.claims.as_ref().is_some_and(|claims| !claims.admit(encoded_bytes(returned_bytes(engine, worker, command))))
     {

@@ -10,6 +10,7 @@
 //! | `access_file`, `timeline_file` | The stored access mode and timelines of a standalone server |
 //! | `tickets` | The blocked clients of a partition's replica |
 //! | `visibility_wait` | Waiting until a commit is visible |
+//! | `wait_queue` | Waiting for a bucket, for memory or for the disk |
 //! | `threads`, `helper` | Starting and stopping `background`, `flusher` and `snapshots` |
 //! | `clock`, `group_commit`, `priority_lock`, `snapshot_requests` | The policies and state of those threads |
 
@@ -37,4 +38,5 @@ pub(crate) mod tickets;
 pub(crate) mod timeline_file;
 pub(crate) mod transactions;
 pub(crate) mod visibility_wait;
+pub(crate) mod wait_queue;
 mod watch_loader;

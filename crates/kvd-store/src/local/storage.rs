@@ -18,6 +18,7 @@ use super::settings::engine_policy;
 use super::snapshot_requests::SnapshotRequests;
 use super::tickets::Tickets;
 use super::transactions::Transactions;
+use super::wait_queue::WaitQueue;
 use crate::access::uses_ttl;
 use crate::error::StoreError;
 
@@ -38,6 +39,7 @@ pub struct Storage {
     /// The open interactive transactions.
     pub transactions: Arc<Transactions>,
     pub(crate) tickets: Tickets,
+    pub(crate) wait_queue: WaitQueue,
     pub snapshots: SnapshotRequests,
     /// Shared by the replicas of a node.
     pub(crate) disk_budget: Arc<DiskBudget>,
@@ -79,6 +81,7 @@ impl Storage {
             clock,
             transactions: Arc::new(Transactions::new(&config.limits, config.memory.max, buffers.clone())),
             tickets: Tickets::default(),
+            wait_queue: WaitQueue::default(),
             snapshots: SnapshotRequests::default(),
             disk_budget: Arc::new(DiskBudget::new(journal_bytes)),
             snapshot_lock: Arc::default(),

@@ -482,20 +482,30 @@ impl Lease {
         Ok(Reply::Transaction { revision: open.kind.revision(), failed_checks: Vec::new(), replies })
     }
 
-    /// Commits the transaction, and retains the outcome for a client that retries.
-    pub fn commit(mut self, engine: &Engine, worker: &mut Worker) -> Arc<Outcome> {
-        let open = self.open.take().expect("the lease is still active");
-        let (result, position) = match open.kind {
-            Kind::ReadOnly(view) => (Ok(view.revision()), Position::NONE),
-            Kind::ReadWrite(update) => {
-                let result = update.commit(engine, worker);
-                (result, worker.position())
-            }
+    /// Returns a function that commits the transaction, and retains the outcome for a client that retries. The function fails
+    /// only with [`Error::TooLong`], and can then be called again.
+    pub fn into_commit(mut self) -> impl FnMut(&Engine, &mut Worker) -> Result<Arc<Outcome>, Error> + Send {
+        let Open { kind, charge, .. } = self.open.take().expect("the lease is still active");
+        let revision = kind.revision();
+        let update = match kind {
+            Kind::ReadOnly(_) => None,
+            Kind::ReadWrite(update) => Some(update.finish()),
         };
 
-        let outcome = Arc::new(Outcome { result, position });
-        // Store the outcome before the lease is dropped, so that a concurrent retry finds either a busy transaction or
-        // the outcome.
+        move |engine, worker| {
+            let _charge = &charge;
+            let outcome = match update.as_ref().map(|update| update.commit(engine, worker)) {
+                None => Outcome { result: Ok(revision), position: Position::NONE },
+                Some(Err(Error::TooLong)) => return Err(Error::TooLong),
+                Some(result) => Outcome { result, position: worker.position() },
+            };
+            Ok(self.remember(outcome))
+        }
+    }
+
+    /// Stores the outcome before the lease is dropped, so that a concurrent retry finds either a busy transaction or the outcome.
+    fn remember(&self, outcome: Outcome) -> Arc<Outcome> {
+        let outcome = Arc::new(outcome);
         self.transactions.remember(self.name, Arc::clone(&outcome));
         outcome
     }

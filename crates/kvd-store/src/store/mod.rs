@@ -35,6 +35,7 @@ use crate::backend::Backend;
 use crate::context::{CommandRef, Context, Executed, Receipt};
 use crate::error::StoreError;
 use crate::local::handle::{Local, stored_bytes};
+use crate::local::wait_queue::WaitQueue;
 use crate::partitioned::gets::Gets;
 use crate::partitioned::router::Partitioned;
 use crate::replicated::handle::Replicated;
@@ -223,6 +224,10 @@ impl Store {
     /// Calls `work` with this thread's worker for the engine.
     pub fn with_worker<R>(&self, work: impl FnOnce(&mut Worker) -> R) -> R {
         self.local().with_worker(work)
+    }
+
+    pub fn wait_queue(&self) -> &WaitQueue {
+        &self.local().storage.wait_queue
     }
 
     /// Returns the size of a key's value, to estimate the size of a response.

@@ -25,7 +25,9 @@ impl LogApplier {
             return None;
         }
 
-        let now_ms = self.engine.now().wall_ms();
+        // A follower's time must not pass an expiry that a later commit extends. Only the last entry therefore advances it.
+        let now_ms = self.engine.sealed_at().wall_ms();
+        let visible_ms = self.engine.readers_now().wall_ms();
         let until_ms = self.time.propose()?;
         let mut header =
             RaftBatch { leadership_id: leader.leadership_id, first: *revision + 1, last: *revision, now_ms, until_ms };
@@ -44,6 +46,7 @@ impl LogApplier {
 
             let (chunk, remaining) = rest.split_at_mut(count);
             header.last = header.first + count as u64 - 1;
+            header.now_ms = if remaining.is_empty() { now_ms } else { visible_ms };
 
             let mut reservation = None;
             for next in chunk.iter_mut().filter_map(Batch::take_reservation) {

@@ -25,6 +25,10 @@ impl Sequencer {
     pub(crate) fn follow(&self) {
         let mut seq = self.enter();
         self.follows.store(true, Ordering::Relaxed); // Relaxed: the sequencer lock publishes the flag to `check_role`
+        if let Some(ticket) = seq.last_attempt() {
+            seq.end_last_attempt(ticket);
+        }
+
         while let Some(newest) = seq.state.pins.last().filter(|pin| pin.revision > self.visible()) {
             newest.revoke();
             let at = seq.state.pins.len() - 1;

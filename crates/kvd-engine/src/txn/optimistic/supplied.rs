@@ -72,7 +72,7 @@ impl OptimisticTxn {
         let conditions = checks.iter().map(|check| &check.condition);
         let failed_checks = condition::failures(conditions, entries.iter().map(Option::as_ref), store.epoch);
 
-        let replies = batch_transaction::execute_branch(self, store, transaction, &failed_checks, None);
+        let replies = batch_transaction::execute_branch(self, store, transaction, &failed_checks);
         if matches!(replies, Err(Error::TooLong)) {
             return Err(Abort::NotBrief);
         }

@@ -9,7 +9,7 @@ use kvd_rest::reads::Reads;
 use kvd_store::{Access, Backend, StoreError};
 use kvd_types::{Database, Revision};
 
-use super::{blocking, configure, lcs, procedure, pubsub, scan, server, transaction, wait};
+use super::{blocking, configure, exec, lcs, procedure, pubsub, scan, server, transaction, wait};
 use crate::resp::access::access_of_action;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
@@ -34,9 +34,9 @@ async fn try_act<'s>(
     // The large futures are boxed so that they do not add to the cost of every command.
     match action {
         Action::Multi => transaction::multi(session)?,
-        Action::Exec => Box::pin(transaction::exec(session)).await?,
+        Action::Exec => Box::pin(exec::exec(session)).await?,
         Action::Discard => transaction::discard(session)?,
-        Action::Watch(keys) => transaction::watch(session, keys)?,
+        Action::Watch(keys) => Box::pin(transaction::watch(session, keys)).await?,
         Action::Unwatch => {
             session.watched.take();
             session.ok();

@@ -17,9 +17,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::resp::clients::Client;
+use crate::resp::execute::{self, Runnable};
+use crate::resp::jobs;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::{Blocked, MovableRequest};
-use crate::resp::{chunk, jobs};
 
 /// The error for a client that was waiting when the store became read-only.
 const NOW_READ_ONLY: &str = "UNBLOCKED force unblock from blocking operation, the store has become read-only";
@@ -113,7 +114,7 @@ async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
         })
     };
 
-    let Some((mut result, position, _)) = chunk::execute(session, command, false, &|_| true).await else {
+    let Some((mut result, position, _)) = execute::execute(session, Runnable::Brief(command), &|_| true).await else {
         return Attempt::Failed;
     };
     if let Ok(Reply::Transaction { mut replies, .. }) = result {
@@ -202,7 +203,7 @@ async fn end_turn(session: &mut Session<'_>, turn: &Turn<'_>, attempted: Attempt
         }
         Attempt::Served(answer) => {
             turn.leave(true);
-            chunk::write_answer(session, answer).await;
+            execute::write_answer(session, answer).await;
         }
         Attempt::ReadOnly(error) => {
             turn.leave(false);

@@ -5,7 +5,7 @@ use kvd_resp::error::refusal;
 use kvd_store::{Account, StoreError, blocking, claims};
 use kvd_types::{Command, Key, Reply};
 
-use crate::resp::chunk;
+use crate::resp::execute::{self, Runnable};
 use crate::resp::session::Session;
 
 /// A comparison up to this [size](lcs::table_bytes) takes less than a millisecond. A larger one runs on a blocking thread.
@@ -13,7 +13,7 @@ const BRIEF_TABLE_BYTES_MAX: usize = 1 << 20;
 
 /// Executes a read, and begins its response. Writes an error and returns `None` if the read fails.
 async fn read(session: &mut Session<'_>, command: Command<'_>) -> Option<Reply> {
-    let (result, position, _) = chunk::execute(session, command, false, &|_| true).await?;
+    let (result, position, _) = execute::execute(session, Runnable::Brief(command), &|_| true).await?;
     session.begin_response(position);
     result.inspect_err(|error| session.output.error(&refusal(error))).ok()
 }

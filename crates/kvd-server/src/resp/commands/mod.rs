@@ -3,7 +3,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `actions` | Dispatches the commands below, and implements connection and server commands |
-//! | `transaction` | MULTI, EXEC and WATCH |
+//! | `transaction`, `exec` | MULTI and WATCH; EXEC |
 //! | `procedure` | Scripts and other commands that run as jobs |
 //! | `scan`, `lcs` | KEYS, SCAN and RANDOMKEY; LCS |
 //! | `pubsub`, `tracking` | Pub/sub and client-side caching |
@@ -17,6 +17,7 @@ pub(crate) mod actions;
 pub(crate) mod blocking;
 pub(crate) mod configure;
 pub(crate) mod diagnostics;
+pub(crate) mod exec;
 pub(crate) mod lcs;
 pub(crate) mod procedure;
 pub(crate) mod pubsub;

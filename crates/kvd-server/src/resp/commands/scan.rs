@@ -52,14 +52,21 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
         Action::Scan(scan) => scan_page(session, store, engine, scan),
         _ => {
             let hash = RandomState::new().hash_one(());
-            let key = store
-                .with_worker(|worker| Pages::Visible(engine, worker).random(database, hash))
-                .map_err(|error| refusal(&error))?;
+            let write = |output: &mut Output, key: Option<Key<'static>>| match key {
+                Some(key) => output.bulk(key.as_bytes()),
+                None => output.null(),
+            };
+            let key = match store.with_worker(|worker| Pages::Visible(engine, worker).random(database, hash)) {
+                Err(Error::TooLong) => {
+                    let choose =
+                        move |engine: &Engine, _| Pages::Visible(engine, &mut engine.worker()).random(database, hash);
+                    return Ok(Some(in_background(session, engine, choose, write)));
+                }
+                result => result.map_err(|error| refusal(&error))?,
+            };
+
             session.begin_response(Position::NONE);
-            match key {
-                Some(key) => session.output.bulk(key.as_bytes()),
-                None => session.output.null(),
-            }
+            write(&mut session.output, key);
             Ok(None)
         }
     }

@@ -147,7 +147,7 @@ impl Connection<'_> {
         let mut requests = Requests::default();
         requests.copy(&arguments, &ends);
 
-        buffers.requests = requests;
+        buffers.requests = requests.into();
         buffers.input = BytesMut::from(&buffers.input[..]);
         parser.shrink();
         self.session.charge_input(buffers.input_bytes() + parser.kept_bytes(), buffers.requests.large_bytes());

@@ -132,7 +132,7 @@ impl Connection<'_> {
 
         // A proxied connection has no charge, so it must not keep the buffers of its first request.
         buffers.input = BytesMut::new();
-        buffers.requests = Requests::default();
+        buffers.requests = Requests::default().into();
         self.session.charge_input(unexecuted.capacity(), 0);
 
         // Proxying a proxied connection again would add a hop with each change of leader.

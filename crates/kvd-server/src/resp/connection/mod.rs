@@ -25,6 +25,7 @@ use bytes::Buf as _;
 use kvd_redis::ReplyMode;
 use kvd_resp::parse::Parser;
 use kvd_store::Admission;
+use kvd_store::blocking::{self, MANY_ITEMS};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
@@ -34,7 +35,7 @@ use super::clients::Client;
 use super::gets::{answer_partitioned_gets, answer_plain_gets, store_for_partitioned_gets};
 use super::pipeline::{Pause, Pipeline};
 use super::proxy::{self, Handover};
-use super::service::{IoBuffers, Service};
+use super::service::{IoBuffers, SHORT_READ_BYTES, Service};
 use super::session::login::Login;
 use super::session::{Origin, Session};
 use super::socket::Socket;
@@ -43,6 +44,7 @@ use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::State;
+use crate::time_slice;
 
 /// The maximum number of requests in a batch. It limits how long one client can delay the others.
 const REQUESTS_MAX: usize = 1_024;
@@ -240,6 +242,12 @@ async fn serve_requests(
             {
                 return connection.end(&mut parser, &buffers.input).await;
             }
+
+            // Only after a long read can the next one succeed without a wait.
+            if bytes >= SHORT_READ_BYTES && time_slice::is_over(Instant::now()) {
+                connection.session.settle();
+                time_slice::end().await;
+            }
             is_amid_request = parser.is_amid_request(&buffers.input);
             if !is_amid_request {
                 break;
@@ -291,7 +299,7 @@ impl<'s> Connection<'s> {
             };
 
             let parsed = parser.parse(&buffers.input, requests_max);
-            parser.take(&mut buffers.input, &mut buffers.requests);
+            buffers.take_requests(parser);
             let has_requests = !buffers.requests.is_empty();
             if has_requests {
                 self.charge_requests(buffers);
@@ -299,7 +307,7 @@ impl<'s> Connection<'s> {
             self.session.service.traffic.requests.add(buffers.requests.len());
 
             let started = self.session.gets_started.take().unwrap_or_else(Instant::now);
-            let mut pipeline = Pipeline::new(&buffers.requests, Some(started));
+            let mut pipeline = Pipeline::new(&buffers.requests, started);
             let handover = loop {
                 let pause = pipeline.run(&mut self.session).await;
                 let mut waited = Duration::ZERO;
@@ -337,7 +345,7 @@ impl<'s> Connection<'s> {
                         if self.should_compact_input(buffers, needed.clone()) {
                             drop(pipeline);
                             self.compact_input(parser, buffers, needed);
-                            pipeline = Pipeline::new(&buffers.requests, Some(Instant::now()));
+                            pipeline = Pipeline::new(&buffers.requests, Instant::now());
                             pipeline.rest.start = 1;
                         }
 
@@ -361,7 +369,11 @@ impl<'s> Connection<'s> {
             };
 
             drop(pipeline);
-            buffers.requests.clear();
+            if buffers.requests.arguments() > 8 * MANY_ITEMS {
+                Box::pin(blocking::free(std::mem::take(&mut buffers.requests))).await;
+            } else {
+                buffers.clear_requests();
+            }
             if has_requests && handover.is_none() {
                 self.release_requests(parser, buffers);
             }

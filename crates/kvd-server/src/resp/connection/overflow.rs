@@ -68,9 +68,9 @@ fn discard_requests(parser: &mut Parser, buffers: &mut IoBuffers) -> io::Result<
     let mut count = 0;
     loop {
         let parsed = parser.parse(&buffers.input, REQUESTS_MAX);
-        parser.take(&mut buffers.input, &mut buffers.requests);
+        buffers.take_requests(parser);
         count += buffers.requests.len();
-        buffers.requests.clear();
+        buffers.clear_requests();
 
         match parsed {
             Ok(true) | Err(ProtocolError::TooLarge(_)) if parser.can_skip() => {

@@ -25,6 +25,7 @@ use tracing::{debug, info, warn};
 
 use super::memory::LuaMemory;
 use super::types::{ClientContext, Job, Question, Stop};
+use crate::contention::{FEW_LANES, Lanes};
 use crate::resp::access::{access_of, check_call};
 use crate::resp::common::{self, Caller};
 use crate::resp::cursors::Cursors;
@@ -162,10 +163,12 @@ impl Context {
 
         // A conflict names only one key, and a slow job cannot afford a run for each contended key.
         let contention = &self.shared.server.contention;
-        let lanes: Vec<_> = self.transaction.used().map(|key| contention.lane_of(key)).collect();
+        let has_few_keys = self.transaction.used().nth(FEW_LANES).is_none();
+        let lanes: Option<Lanes> =
+            has_few_keys.then(|| self.transaction.used().map(|key| contention.lane_of(key)).collect());
         self.transaction.commit(validates_reads).map_err(|abort| match abort {
             Abort::Conflict(Some(key)) => {
-                Stop::Contended { changed: contention.lane_of(&key), used: lanes.into_iter().collect() }
+                Stop::Contended(lanes.unwrap_or_else(|| Lanes::from([contention.lane_of(&key)])))
             }
             other => other.into(),
         })

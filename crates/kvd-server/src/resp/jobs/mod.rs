@@ -2,7 +2,8 @@
 //! that contain such commands or scans.
 //!
 //! They run as jobs in optimistic transactions, so a run that does not commit has no effect and can be repeated. A job
-//! starts on the worker thread, and moves to a blocking thread if it takes too long.
+//! starts on the worker thread, and moves to a blocking thread if it takes too long. If it keeps conflicting, it first takes
+//! the lanes of its keys, and then makes a [last attempt](kvd_engine::LastAttempt). Each conflict restarts its time limit.
 
 pub(super) mod commands;
 mod memory;
@@ -15,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvd_engine::{Abort, Scope, SuppliedKeys};
+use kvd_engine::{Abort, Scope, SuppliedKeys, request_thread};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
@@ -29,7 +30,7 @@ use self::memory::LuaMemory;
 use self::runner::Runner;
 use self::types::{ClientContext, Job, JobResult, Stop, has_script};
 use super::shared::Shared;
-use crate::contention::{FEW_LANES, Lanes, Priority};
+use crate::contention::{Lanes, Priority};
 
 /// How long a job may block a worker thread.
 const BRIEF: Duration = Duration::from_millis(1);
@@ -45,9 +46,9 @@ const CONFLICTS_BEFORE_LANE: u32 = 16;
 /// The number of conflicts after which a job reads from a pinned snapshot, so that it can conflict only if it writes.
 const CONFLICTS_BEFORE_LONG: u32 = 64;
 
-/// The number of conflicts after which a long job takes the lanes of all its keys, even if they are many. Until then, such a job
-/// takes only those of the keys that have conflicted.
-const CONFLICTS_BEFORE_MANY_LANES: u32 = 3;
+/// The number of long runs that conflict before a job makes its last attempt. The first run has no lanes, and writes that were in
+/// flight can abort the second.
+const LONG_CONFLICTS_MAX: u32 = 3;
 
 /// The number of arguments for which a job without a script gets one additional `script.time_max` of running time.
 const ARGUMENTS_PER_TIME_MAX: usize = 25_000;
@@ -86,7 +87,7 @@ impl Jobs {
         self.busy.set(self.busy.get() + started.elapsed());
 
         result.map_err(|stop| match stop {
-            Stop::Abort(Abort::NotBrief) => Scope::Long,
+            Stop::Abort(Abort::NotBrief) if !request_thread::take_given_up() => Scope::Long,
             Stop::Time if shared.long_jobs.has_capacity() => Scope::Long,
             _ => Scope::Brief,
         })
@@ -103,17 +104,19 @@ impl Jobs {
         supplied: Option<Arc<SuppliedKeys>>,
     ) -> Result<JobResult, RespError> {
         let time_max = time_limit(shared.server.config.script.time_max, requests);
-        let mut end = None;
+        let mut deadline = None;
         let mut priority = Priority::default();
         let contention = &shared.server.contention;
         if contention.any_taken() {
-            end = Some(Instant::now() + time_max);
             // Stop waiting for other jobs after half of the time limit.
             Box::pin(timeout(time_max / 2, contention.wait_for_holders(parts))).await.unwrap_or(());
         }
 
         let mut conflicts = 0;
+        let mut long_conflicts = 0;
         let mut brief_runs = 0;
+        let mut queued = None;
+        let mut wait_permit = None;
         let mut lua_memory = None;
         loop {
             if self.busy.get() >= BRIEF {
@@ -121,8 +124,13 @@ impl Jobs {
                 tokio::task::yield_now().await;
             }
 
+            // A job must leave the queue before it waits for the requests in it.
+            queued.take_if(|_| scope == Scope::Long);
+            let is_last = long_conflicts >= LONG_CONFLICTS_MAX;
+            let _turn = if is_last { Some(Box::pin(store.wait_queue().turn_for_last_attempt()).await) } else { None };
+
             let started = Instant::now();
-            let end = *end.get_or_insert(started + time_max);
+            let end = *deadline.get_or_insert(started + time_max);
             let result = match scope {
                 _ if started >= end => Err(Stop::Time),
                 Scope::Brief => {
@@ -134,16 +142,32 @@ impl Jobs {
                 Scope::Long => {
                     let job = Job { requests, checks, deadline: end, supplied: supplied.clone() };
                     let memory = *lua_memory.get_or_insert_with(|| LuaMemory::first(&shared.server));
-                    Box::pin(claims::repeatable(threads::run(shared, store, &job, client(), memory, &mut priority)))
-                        .await
+                    Box::pin(claims::repeatable(threads::run(
+                        shared,
+                        store,
+                        &job,
+                        client(),
+                        memory,
+                        is_last,
+                        &mut priority,
+                    )))
+                    .await
                 }
             };
             let duration = started.elapsed();
             self.busy.set(self.busy.get() + duration);
 
+            drop(wait_permit.take());
+            if !is_last && result.as_ref().is_err_and(Stop::is_conflict) {
+                long_conflicts += u32::from(scope == Scope::Long);
+                deadline = None;
+                queued = None;
+            }
+
             match result {
                 Ok(done) => return Ok(done),
                 Err(_) if claims::is_refused() => return Err(NO_MEMORY.into()),
+                Err(stop) if stop.is_conflict() && long_conflicts >= LONG_CONFLICTS_MAX => priority.release(),
                 Err(Stop::Abort(Abort::Conflict(key))) => {
                     conflicts += 1;
                     if conflicts >= CONFLICTS_BEFORE_LONG {
@@ -158,11 +182,13 @@ impl Jobs {
                         _ => priority.release(),
                     }
                 }
-                Err(Stop::Contended { changed, used }) => {
-                    conflicts += 1;
-                    let takes_all = used.len() <= FEW_LANES || conflicts >= CONFLICTS_BEFORE_MANY_LANES;
-                    let lanes = if takes_all { used } else { Lanes::from([changed]) };
-                    Box::pin(priority.raise(contention, lanes, duration, end)).await;
+                Err(Stop::Contended(lanes)) => Box::pin(priority.raise(contention, lanes, duration, end)).await,
+                Err(Stop::Abort(Abort::NotBrief)) if scope == Scope::Brief && request_thread::take_given_up() => {
+                    deadline = None;
+                    wait_permit = queued.get_or_insert_with(|| store.wait_queue().join()).next_attempt().await;
+                    if wait_permit.is_some() {
+                        scope = Scope::Long;
+                    }
                 }
                 Err(Stop::Time) if scope == Scope::Brief => {
                     brief_runs += 1;
@@ -172,7 +198,7 @@ impl Jobs {
                 }
                 Err(Stop::Abort(Abort::NotBrief)) => scope = Scope::Long,
                 Err(Stop::Memory(grown)) => lua_memory = Some(grown),
-                Err(Stop::Time) => return Err(timeout_error(requests, time_max, conflicts)),
+                Err(Stop::Time) => return Err(timeout_error(requests, time_max)),
                 Err(Stop::Abort(Abort::Rejected(Error::LimitExceeded(over)))) => {
                     return Err(
                         format!("ERR {over}; nothing has changed. Use smaller requests, or raise that limit").into()
@@ -221,17 +247,12 @@ fn time_limit(time_max: Duration, requests: &[Request<'_>]) -> Duration {
 }
 
 /// Returns the error for a job that exceeded its time limit.
-fn timeout_error(requests: &[Request<'_>], time_max: Duration, conflicts: u32) -> RespError {
+fn timeout_error(requests: &[Request<'_>], time_max: Duration) -> RespError {
     let what = if has_script(requests) { "script" } else { "request" };
-    let ended =
-        format!("ERR the {what} ran for more than {} s and was stopped; nothing has changed", time_max.as_secs_f64());
-    match conflicts {
-        0 => format!("{ended}. Process less data per call, or raise script.time_max").into(),
-        _ => format!(
-            "{ended}. Other clients changed its keys while it ran, so it needed {} attempts: retry when there is \
-                 less contention, or raise script.time_max",
-            conflicts + 1
-        )
-        .into(),
-    }
+    format!(
+        "ERR the {what} ran for more than {} s and was stopped; nothing has changed. Process less data per call, or raise \
+         script.time_max",
+        time_max.as_secs_f64()
+    )
+    .into()
 }

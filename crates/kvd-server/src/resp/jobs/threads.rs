@@ -6,11 +6,12 @@
 //! was committed.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
+use kvd_engine::LastAttempt;
 use kvd_resp::parse::Requests;
-use kvd_store::{Store, blocking};
+use kvd_store::{Store, blocking, locked};
 use kvd_types::scratch;
 use tokio::time::timeout_at;
 
@@ -31,11 +32,32 @@ impl CommitFlag {
     fn claim(&self) -> bool {
         !self.0.swap(true, Ordering::Relaxed) // Relaxed: only the order of the two swaps matters
     }
+
+    /// Clears the flag after this caller's commit has failed.
+    fn withdraw(&self) {
+        self.0.store(false, Ordering::Relaxed); // Relaxed: see `claim`
+    }
 }
 
 impl Drop for CommitFlag {
     fn drop(&mut self) {
         self.claim();
+    }
+}
+
+/// A handle to a job's last attempt. Dropping either handle ends the attempt, so a thread that hangs cannot hold back writes.
+#[derive(Clone, Default)]
+struct SharedAttempt(Arc<Mutex<Option<LastAttempt>>>);
+
+impl SharedAttempt {
+    fn is_running(&self) -> bool {
+        locked(&self.0).as_ref().is_some_and(LastAttempt::is_running)
+    }
+}
+
+impl Drop for SharedAttempt {
+    fn drop(&mut self) {
+        locked(&self.0).take();
     }
 }
 
@@ -46,6 +68,7 @@ pub(crate) async fn run(
     job: &Job<'_>,
     client: ClientContext,
     lua_memory: LuaMemory,
+    is_last: bool,
     priority: &mut Priority<'_>,
 ) -> Result<JobResult, Stop> {
     let threads = &shared.long_jobs;
@@ -54,6 +77,9 @@ pub(crate) async fn run(
     let mut kills = has_script.then(|| threads.kills.subscribe());
     let verdict = CommitFlag(Arc::default());
     let on_thread = CommitFlag(Arc::clone(&verdict.0));
+
+    let last_attempt = is_last.then(SharedAttempt::default);
+    let _connection_handle = last_attempt.clone();
 
     let shared = Arc::clone(shared);
     let transaction = store.optimistic_for_thread();
@@ -75,8 +101,29 @@ pub(crate) async fn run(
                 scratch::reserve(lua_memory.bytes() / 2 * 3)?;
             }
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, supplied };
+            let mut transaction = transaction();
+            if let Some(handle) = &last_attempt {
+                let attempt = transaction.begin_last_attempt();
+                *locked(&handle.0) = attempt;
+            }
+
             Runner::on_blocking_thread(&shared, Arc::clone(&on_thread.0), lua_memory, |runner| {
-                runner.run(transaction(), &job, client, |_| on_thread.claim()).1
+                loop {
+                    let mut has_claimed = false;
+                    let may_commit = |_| {
+                        has_claimed = on_thread.claim();
+                        has_claimed
+                    };
+                    let result;
+                    (transaction, result) = runner.run(transaction, &job, client.clone(), may_commit);
+
+                    // A cache can evict one of the job's keys for the job's own commit. The next run then finds that memory free.
+                    let has_conflicted = has_claimed && result.as_ref().is_err_and(Stop::is_conflict);
+                    if !has_conflicted || !last_attempt.as_ref().is_some_and(SharedAttempt::is_running) {
+                        return result;
+                    }
+                    on_thread.withdraw();
+                }
             })
         });
         running.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))

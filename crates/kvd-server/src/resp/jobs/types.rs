@@ -76,11 +76,8 @@ pub(crate) struct JobResult {
 /// The reason why a run ended without committing.
 pub(crate) enum Stop {
     Abort(Abort),
-    /// Another commit has changed a key of a long run. Contains its lane, and those of all keys that the run has used.
-    Contended {
-        changed: usize,
-        used: Lanes,
-    },
+    /// A key of a long run has changed. Contains the lanes that the next run should hold.
+    Contended(Lanes),
     /// The run timed out or was cancelled.
     Time,
     /// A script has run out of Lua memory. Contains the memory for the next run.
@@ -89,6 +86,12 @@ pub(crate) enum Stop {
     Budget(usize),
     /// The run failed with this error for the client.
     Refused(RespError),
+}
+
+impl Stop {
+    pub(crate) fn is_conflict(&self) -> bool {
+        matches!(self, Stop::Contended(_) | Stop::Abort(Abort::Conflict(_)))
+    }
 }
 
 impl From<Abort> for Stop {

@@ -143,6 +143,11 @@ impl<'s> Session<'s> {
         }
     }
 
+    /// Returns whether `screen` can intercept a request.
+    pub(crate) fn may_intercept(&self) -> bool {
+        self.listener.is_some() && (self.has_other_rights() || self.is_subscribed())
+    }
+
     /// Writes the response to a request that `screen` intercepted.
     pub(crate) fn answer_screened(&mut self, screened: &Screened<'_>) {
         match screened {

@@ -10,7 +10,7 @@ fn commit(transactions: &Arc<Transactions>, engine: &Engine, count: usize) -> Ve
     let mut commit = || {
         let name = transactions.begin(engine, Mode::ReadWrite, None, Owner::default()).unwrap().name;
         let Ok(Committing::Leased(lease)) = transactions.commit(name) else { panic!("expected an open transaction") };
-        lease.commit(engine, &mut worker);
+        lease.into_commit()(engine, &mut worker).unwrap();
         name
     };
     (0..count).map(|_| commit()).collect()

@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -49,18 +50,13 @@ impl ReplicaStore {
         self.served.replica.engine()
     }
 
-    /// Runs `work` inline, or on a blocking thread if it involves many keys.
+    /// Runs `work` inline, or on a blocking thread if it involves many keys or has to wait.
     async fn work<T: Send + 'static>(
         &self,
         keys: usize,
-        work: impl FnOnce(&Engine, &mut Worker) -> T + Send + 'static,
-    ) -> Result<T, Rejection> {
-        let engine = self.engine();
-        if keys <= BRIEF_KEYS_MAX {
-            return Ok(self.served.handle.local.with_worker(|worker| work(engine, worker)));
-        }
-        let engine = engine.clone();
-        blocking::run(move |_| work(&engine, &mut engine.worker())).await.map_err(Rejection::from)
+        work: impl FnMut(&Engine, &mut Worker) -> Result<T, Error> + Send + 'static,
+    ) -> Result<Result<T, Error>, Rejection> {
+        self.served.handle.local.run(keys > BRIEF_KEYS_MAX, work).await.map_err(Rejection::from)
     }
 
     /// Returns whether none of these keys was written after `from`, up to and including `to`.
@@ -129,9 +125,9 @@ impl Store for ReplicaStore {
         let before = self.engine().revision();
         let comparing = self.work(keys.len(), move |engine, worker| {
             let mut look = |key: &Key<'_>| engine.look(worker, key, false).map(|entry| entry.revision.0);
-            keys.iter().all(|(WireKey(key), revision)| look(key) == *revision).then(|| engine.revision())
+            Ok(keys.iter().all(|(WireKey(key), revision)| look(key) == *revision).then(|| engine.revision()))
         });
-        let after = comparing.await.ok()??;
+        let after = comparing.await.ok()?.ok()??;
 
         let mut absent: Vec<&[u8]> =
             seen.keys.iter().filter(|(_, at)| at.is_none()).map(|(key, _)| key.0.as_bytes()).collect();
@@ -178,8 +174,9 @@ impl Store for ReplicaStore {
             }
             Some(Change::DeletePrefix(WireKey(prefix))) => {
                 let prefix = prefix.clone();
-                let deleting = self.work(usize::MAX, move |engine, _| delete_prefix(engine, &prefix, &Writer::Store));
-                let deletion = deleting.await.map_err(NotCommitted::Refused)?;
+                let engine = self.engine().clone();
+                let deleting = blocking::run(move |_| delete_prefix(&engine, &prefix, &Writer::Store));
+                let deletion = deleting.await.map_err(|error| NotCommitted::Refused(error.into()))?;
                 // If the deletion failed, the prepared lock stays in place, so no client sees the partial result. The
                 // primary partition will resend the message that releases the lock.
                 deletion.failure.map_or(Ok(()), |error| Err(NotCommitted::Refused(error.into())))?;
@@ -187,12 +184,13 @@ impl Store for ReplicaStore {
             }
         }
 
-        let mark = (!marks.is_empty()).then(|| minicbor::to_vec(&marks).expect("writing to memory cannot fail"));
+        let mark =
+            (!marks.is_empty()).then(|| minicbor::to_vec(&marks).expect("writing to memory cannot fail")).map(Arc::new);
         // A decision contains the values of all partitions, so its copy must not stay until the commit has been replicated.
         drop(marks);
 
         let committing = self.work(effects.len(), move |engine, worker| {
-            engine.commit_marked(worker, &effects, mark).map(|cleared| (cleared, worker.position()))
+            engine.commit_marked(worker, &effects, mark.clone()).map(|cleared| (cleared, worker.position()))
         });
         match committing.await.map_err(|_| NotCommitted::Unknown)? {
             Ok((cleared, position)) => {
