@@ -1,14 +1,14 @@
 //! The memory that one client holds. A [`Charge`] covers one buffer or one piece of work, and an [`Account`] adds them up.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::shortage::ROOM_TIMEOUT;
+use super::shortage::{ROOM_TIMEOUT, SETTLE_TIMEOUT};
 use super::sizes::SMALL_BYTES;
 use super::{Budget, Grant, Purpose};
 
@@ -35,6 +35,8 @@ pub struct Account {
     allowed_bytes: AtomicUsize,
     /// The size that the client's next response from another node is unlikely to exceed.
     pub(super) expected_bytes: AtomicUsize,
+    /// The place in the queue of the current request, or 0 if it has not waited.
+    pub(super) ticket: AtomicU64,
     /// How much the account has taken from the reserve of each purpose. It changes only under the budget's lock.
     pub(super) reserved_bytes: [AtomicUsize; 3],
 }
@@ -80,12 +82,20 @@ impl Account {
             bytes: 0.into(),
             allowed_bytes: 0.into(),
             expected_bytes: 0.into(),
+            ticket: 0.into(),
             reserved_bytes: Default::default(),
         })
     }
 
     pub(super) fn charged_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed) // Relaxed: only a size
+    }
+
+    /// Returns the account's place in the queue, which is `next` for a new request. A request that has waited before keeps its
+    /// place. Unfinished requests would otherwise fill the budget, while new ones start ahead of them.
+    pub(super) fn ticket(&self, next: u64) -> u64 {
+        // Relaxed: the number guards no other data.
+        self.ticket.compare_exchange(0, next, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(next)
     }
 
     /// Returns the sum of the account's charges.
@@ -380,7 +390,9 @@ impl Charge {
                 return Ok(());
             }
 
-            if budget.is_shortage_lasting(&sizes) || started_at.elapsed() >= ROOM_TIMEOUT {
+            // Earlier waits say nothing about the memory that this one's eviction frees.
+            let is_evicting = !is_assured && sizes.evictable > 0 && started_at.elapsed() < SETTLE_TIMEOUT;
+            if budget.is_shortage_lasting(&sizes) && !is_evicting || started_at.elapsed() >= ROOM_TIMEOUT {
                 // A cache makes room for a buffer anyway, although the pages of the evicted keys can stay resident.
                 let displaces_keys = self.is_buffer && needed_bytes <= sizes.evictable;
                 return if is_assured || displaces_keys { Ok(()) } else { Err(no_room) };

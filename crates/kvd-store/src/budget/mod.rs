@@ -110,6 +110,8 @@ struct State {
 
 struct Waiter {
     account: Arc<Account>,
+    /// The number by which the queue is sorted.
+    ticket: u64,
     bytes: usize,
     purpose: Purpose,
     granted: oneshot::Sender<Charge>,
@@ -320,9 +322,13 @@ impl Budget {
         Some(Grant::Bytes(bytes))
     }
 
-    /// Takes back the part of the reserve that a shrunken account no longer needs. The reserve follows the whole account, because
-    /// memory moves between its charges.
+    /// Takes back the place in the queue and the part of the reserve that a shrunken account no longer needs. Both follow the
+    /// whole account, because memory moves between its charges.
     fn note_release(&self, account: &Account) {
+        if account.charged_bytes() <= TURN_BYTES_BUSY {
+            account.ticket.store(0, Ordering::Relaxed); // Relaxed: the number guards no other data
+        }
+
         for (purpose, reserved) in account.reserved_bytes.iter().enumerate() {
             // Relaxed: a grant happens before the release of its charge.
             if reserved.load(Ordering::Relaxed) > account.charged_bytes() {
@@ -339,8 +345,9 @@ impl Budget {
     async fn wait(&self, account: &Arc<Account>, bytes: usize, purpose: Purpose) -> Charge {
         let (granted, grant) = oneshot::channel();
         self.change(|state| {
-            self.waits.fetch_add(u64::from(!state.is_borrower(account)), Ordering::Relaxed); // Relaxed: only a count
-            state.waiters.push_back(Waiter { account: Arc::clone(account), bytes, purpose, granted });
+            let ticket = account.ticket(self.waits.fetch_add(1, Ordering::Relaxed) + 1); // Relaxed: only a count
+            let position = state.waiters.partition_point(|waiter| waiter.ticket <= ticket);
+            state.waiters.insert(position, Waiter { account: Arc::clone(account), ticket, bytes, purpose, granted });
         });
 
         grant.await.expect("a waiter stays queued until it is granted or cancelled")

@@ -17,11 +17,11 @@ const STEP_BYTES: usize = 4 << 20;
 
 /// A period in which the process has had too little free memory.
 pub(super) struct Shortage {
-    /// When the resident memory last left `resident`.
+    /// When the resident memory was last outside `resident_range`.
     changed_at: Instant,
     noted_at: Instant,
     /// The sizes that the process has had during the shortage.
-    resident: Range<usize>,
+    resident_range: Range<usize>,
 }
 
 impl Shortage {
@@ -31,12 +31,12 @@ impl Shortage {
         let mut sizes = resident.saturating_sub(STEP_BYTES)..resident + STEP_BYTES;
 
         if let Some(earlier) = earlier.filter(|earlier| now - earlier.noted_at < SETTLE_TIMEOUT) {
-            if earlier.resident.contains(&resident) {
+            if earlier.resident_range.contains(&resident) {
                 return Shortage { noted_at: now, ..earlier };
             }
-            sizes = sizes.start.min(earlier.resident.start)..sizes.end.max(earlier.resident.end);
+            sizes = sizes.start.min(earlier.resident_range.start)..sizes.end.max(earlier.resident_range.end);
         }
-        Shortage { changed_at: now, noted_at: now, resident: sizes }
+        Shortage { changed_at: now, noted_at: now, resident_range: sizes }
     }
 
     /// Returns for how long the shortage has become neither better nor worse.
