@@ -73,6 +73,11 @@ impl BlockedClients {
         self.counts[kind as usize].load(Ordering::Relaxed) > 0
     }
 
+    /// Returns whether no client waits. The keys of the commit that asks must be locked.
+    pub(crate) fn is_empty(&self) -> bool {
+        !Kind::ALL.into_iter().any(|kind| self.any(kind))
+    }
+
     /// Returns the wake-ups for a write whose key is locked. `written` is the key's new collection, and `was_stream` says whether
     /// the key held a stream. Without the `edits` of an existing stream, all its queues are woken.
     #[inline]

@@ -5,12 +5,13 @@
 
 use std::borrow::Cow;
 
+use kvd_platform::prefetch;
 use kvd_types::{Effect, Error, Key, RECORD_OVERHEAD_BYTES, scratch};
 
 use crate::command::current::Current;
 use crate::commit::mutation::Mutation;
 use crate::commit::string_delta;
-use crate::index::{CompactTarget, Hashed, HomeBucket, SHARED_BYTES};
+use crate::index::{CompactTarget, Hashed, HomeBucket, PREFETCH_DISTANCE, SHARED_BYTES};
 use crate::store::EngineState;
 
 /// A commit of up to this many keys reserves no temporary memory, so that small deletes never wait for it.
@@ -128,13 +129,30 @@ fn has_whole_strings(store: &EngineState, mutations: &[(usize, Mutation<'_>)]) -
         && mutations.iter().any(|(_, mutation)| matches!(mutation, Mutation::Delta(_)))
 }
 
-/// Yields the mutations in order, and shrinks their list meanwhile.
-pub(crate) fn drain(mut mutations: Vec<(usize, Mutation<'_>)>) -> impl Iterator<Item = (usize, Mutation<'_>)> {
+/// Yields the mutations in order. Under a memory limit, it shrinks their list meanwhile, which costs a pass to reverse it.
+pub(crate) fn drain<'c>(
+    store: &EngineState,
+    mut mutations: Vec<(usize, Mutation<'c>)>,
+) -> impl Iterator<Item = (usize, Mutation<'c>)> + use<'c> {
+    let mut forward =
+        if store.memory_max.get() == u64::MAX { std::mem::take(&mut mutations) } else { Vec::new() }.into_iter();
     mutations.reverse();
+
+    // The CPU does not anticipate these sequential reads among the random ones of the commit.
+    let load = |later: *const (usize, Mutation<'c>)| {
+        prefetch(later.cast());
+        prefetch(later.cast::<u8>().wrapping_add(MUTATION_BYTES / 2));
+    };
     std::iter::from_fn(move || {
+        if mutations.is_empty() {
+            load(forward.as_slice().as_ptr().wrapping_add(PREFETCH_DISTANCE));
+            return forward.next();
+        }
+
         if mutations.len().is_multiple_of(FREED_MUTATIONS) {
             mutations.shrink_to_fit();
         }
+        load(mutations.as_ptr_range().end.wrapping_sub(PREFETCH_DISTANCE));
         mutations.pop()
     })
 }

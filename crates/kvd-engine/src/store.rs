@@ -149,7 +149,7 @@ pub struct Worker {
     pub(crate) unchanged: Option<(Databases, Revision)>,
     /// Opaque bytes that the next commit carries into the Raft log.
     pub(crate) mark: Option<Mark>,
-    /// Whether commits fail instead of waiting for a last attempt, because the thread also advances clocks and serves other stores.
+    /// Whether commits fail instead of waiting for a last attempt, because the thread also has other stores to maintain.
     pub(crate) is_maintaining: bool,
 }
 

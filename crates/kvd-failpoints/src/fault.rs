@@ -162,7 +162,7 @@ pub enum Fault {
     LastAttemptAdmitsWrites,
     /// The reader time advances during a last attempt.
     LastAttemptExpiresForReaders,
-    /// A commit that was evaluated during a last attempt counts its TTLs from the frozen time.
+    /// A write that arrives during a last attempt counts its TTLs from the frozen time.
     FrozenTimeNotChecked,
     /// Expiry is not rechecked under the sequencer lock.
     NoExpiryRecheck,

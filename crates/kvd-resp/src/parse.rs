@@ -298,6 +298,10 @@ impl Parser {
         if self.arguments.is_empty() && self.arguments.capacity() > KEPT_ARGUMENTS {
             self.arguments = Vec::new();
         }
+        // Copying a long list as it grows would stall the thread. The spare capacity is for the requests that follow.
+        if self.arguments.len() > KEPT_ARGUMENTS && self.arguments.capacity() < self.arguments.len() + self.missing {
+            self.arguments.reserve_exact(self.missing + KEPT_ARGUMENTS);
+        }
 
         self.at -= self.consumed;
         self.searched = self.searched.saturating_sub(self.consumed);

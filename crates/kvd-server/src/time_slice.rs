@@ -2,22 +2,49 @@
 //! which can bring any amount of work.
 
 use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::ready;
 use std::time::{Duration, Instant};
+
+use tokio::task::yield_now;
 
 const SLICE: Duration = Duration::from_micros(750);
 
 /// A loop over cheap items reads the clock once for this many.
 const ITEMS_PER_CHECK: usize = 128;
 
+const LONG_TRANSFER_BYTES: usize = 32 << 10;
+
 thread_local! {
     /// When the running task first asked for the time. A task that never asks reads no clock.
     static STARTED: Cell<Option<Instant>> = const { Cell::new(None) };
+    static HAS_MOVED_MUCH: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Starts a slice. The worker calls this whenever it polls a connection.
+/// Gives a connection a new slice whenever it is polled.
+pub(crate) fn sliced<F: Future>(connection: F) -> impl Future<Output = F::Output> {
+    let mut connection = Box::pin(connection);
+    let mut must_yield = false;
+    poll_fn(move |context| {
+        if std::mem::take(&mut must_yield) {
+            ready!(pin!(yield_now()).poll(context));
+        }
+
+        STARTED.set(None);
+        let result = connection.as_mut().poll(context);
+        must_yield = HAS_MOVED_MUCH.take();
+        result
+    })
+}
+
+/// Notes a read or write by hyper. After a long one, the worker polls the other sockets before it polls this connection again.
+/// hyper wakes its own task, and Tokio would otherwise run that task dozens of times in a row.
 #[inline]
-pub(crate) fn begin() {
-    STARTED.set(None);
+pub(crate) fn note_transfer(bytes: usize) {
+    if bytes >= LONG_TRANSFER_BYTES {
+        HAS_MOVED_MUCH.set(true);
+    }
 }
 
 #[inline]
@@ -37,6 +64,6 @@ pub(crate) fn is_over_at(index: usize) -> bool {
 
 /// Lets the other connections run.
 pub(crate) async fn end() {
-    tokio::task::yield_now().await;
-    begin();
+    yield_now().await;
+    STARTED.set(None);
 }

@@ -1,7 +1,6 @@
 //! The worker threads, one per core. Each has its own single-threaded runtime, so a connection stays on one thread.
 //! This module starts and stops the workers and assigns connections to them.
 
-use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -240,12 +239,7 @@ impl Dispatcher {
 /// Spawns a connection's task on this thread.
 fn spawn(ended: Ended, connection: impl Future<Output = anyhow::Result<()>> + 'static) -> AbortHandle {
     // An async block would store the connection's future twice.
-    let mut connection = Box::pin(connection);
-    let sliced = poll_fn(move |context| {
-        time_slice::begin();
-        connection.as_mut().poll(context)
-    });
-    let task = sliced.map(move |served| {
+    let task = time_slice::sliced(connection).map(move |served| {
         drop(ended);
         if let Err(error) = served {
             debug!(%error, "a connection ended early");

@@ -26,7 +26,7 @@ pub(crate) fn clear(store: &EngineState, worker: &mut Worker, databases: Databas
     let (revision, deleted) = loop {
         match try_clear(store, worker, databases) {
             Ok(cleared) => break cleared,
-            Err(CommitAbort::Retry) => retries.note_failure(store, worker, 1)?,
+            Err(CommitAbort::Retry | CommitAbort::Excluded) => retries.note_failure(store, worker, 1)?,
             Err(CommitAbort::Rejected(error)) => return Err(error),
             Err(CommitAbort::NeedsCapacity(_) | CommitAbort::Expired(_)) => unreachable!("a clear writes no value"),
         }
@@ -65,7 +65,7 @@ fn try_clear(store: &EngineState, worker: &mut Worker, databases: Databases) -> 
         }
 
         if seq.excludes(worker.number) {
-            return Err(CommitAbort::Retry);
+            return Err(CommitAbort::Excluded);
         }
         // Retry if another of the selected databases received its first key since `indexes` was collected.
         if in_use().count() != indexes.len() && !failpoint!(NewDatabaseNotCleared) {

@@ -74,8 +74,6 @@ pub(crate) struct LockedClockState {
     pub(crate) sealed: Now,
     /// While the time is frozen, the time that the store would have otherwise.
     pub(crate) delayed: Option<Now>,
-    /// The monotonic time to which the store caught up after the latest last attempt.
-    thawed_ms: u64,
     /// The approximate clock offset with which the relative TTLs on disk were written.
     written_offset_ms: i64,
     /// Whether any key was ever given a relative TTL. Such a TTL stays relative in memory even after a snapshot.
@@ -137,7 +135,6 @@ impl Clocks {
 
     pub(crate) fn thaw(&self, state: &mut LockedClockState, is_all_visible: bool) {
         if let Some(now) = state.delayed.take() {
-            state.thawed_ms = now.elapsed_ms;
             self.tick(state, now, is_all_visible);
             self.is_frozen.store(false, Ordering::Release); // Release: pairs with the load in `is_frozen`
         }
@@ -207,12 +204,6 @@ impl Clocks {
 }
 
 impl LockedClockState {
-    /// Returns whether `now` may be a frozen time. A TTL that counts from it would end early.
-    #[inline]
-    pub(crate) fn is_outdated(&self, now: Now) -> bool {
-        now.elapsed_ms < self.thawed_ms && !failpoint!(FrozenTimeNotChecked)
-    }
-
     /// Records that a relative TTL is about to be written.
     pub(crate) fn note_duration(&mut self) {
         self.has_durations = true;

@@ -1,6 +1,6 @@
 //! Guarantees progress for work that keeps conflicting. See `docs/decisions/0037-isolation.md`.
 //!
-//! During a worker's *last attempt*, no other worker commits and the store's time stands still, so no key changes or expires.
+//! During a worker's *last attempt*, no other worker commits and the store's clock is frozen, so no key changes or expires.
 //! Reads continue. The commit is still validated as usual, so a last attempt may end at any time without harm.
 
 use kvd_types::Error;

@@ -20,8 +20,10 @@ pub(crate) struct Committed {
 
 /// The reason why a commit attempt stopped. Nothing has changed.
 pub(crate) enum CommitAbort {
-    /// A precondition changed, for example through an expiry, a clear or a last attempt. The commit must be retried.
+    /// A precondition changed, for example through an expiry or a clear. The commit must be retried.
     Retry,
+    /// The commit has overlapped another worker's last attempt, and must be retried.
+    Excluded,
     /// The commit must be retried with this larger reservation.
     NeedsCapacity(CapacityDemand),
     /// The commit must be retried after these expired keys have been removed.
@@ -121,8 +123,8 @@ impl<'a> CommitPreconditions<'a> {
             writer.check(seq)?;
         }
 
-        if seq.excludes(worker_number) || seq.clock_state().is_outdated(self.now) {
-            return Err(CommitAbort::Retry);
+        if seq.excludes(worker_number) {
+            return Err(CommitAbort::Excluded);
         }
 
         let now = seq.now();

@@ -9,7 +9,7 @@
 //! | Build the records, find the slots, install version nodes | Cannot fail |
 //! | In SEQ: check that no key read has expired, and that there was no clock change or clear | Undo the nodes; retry or reject |
 //! | In SEQ: check that the store is not a follower, and that its access mode admits the writer | Undo the nodes; reject |
-//! | In SEQ: check that no other worker makes its last attempt, and that no new watch has turned on queueing | Undo the nodes; retry |
+//! | In SEQ: check that no last attempt excludes the commit, and no new watch has turned on queueing | Undo the nodes; retry |
 //! | In SEQ: assign the revision, queue, publish | Cannot fail; this is the commit point |
 //! | Prune each key's old versions, unlock, retire the garbage | Cannot fail |
 //! | Wake the clients that wait for a changed collection | Cannot fail |
@@ -23,25 +23,32 @@
 
 use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, Purpose};
+use kvd_platform::prefetch;
 use kvd_types::{Database, Error, Expiry, Key};
 
 use crate::command::current::{Current, EarliestExpiry, Located};
 use crate::command::moment::Moment;
 use crate::commit::cleanup::{after_commit, free_replaced_nodes, prune_targets, resize};
 use crate::commit::faulty_steps;
-use crate::commit::last_attempt::Retries;
+use crate::commit::last_attempt::{self, Retries};
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::pass::{self, Pass};
 use crate::commit::position::Position;
 pub(crate) use crate::commit::preconditions::{CommitAbort, Committed};
 use crate::commit::preconditions::{CommitPreconditions, Roots};
 use crate::durability::space::Space;
-use crate::index::{Commit, Hashed, HomeBucket, Target};
+use crate::index::{Commit, Hashed, HomeBucket, PREFETCH_DISTANCE, Target, prefetch_ahead};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
 use crate::request_thread;
 use crate::stats::Delta;
 use crate::store::{EngineState, Worker};
+
+/// The buckets and records of more keys than this leave the CPU cache between the steps of a commit.
+const CACHED_KEYS_MAX: usize = 1_024;
+
+/// The number of keys that are pruned before they are counted. Counting is atomic, and so waits for all earlier writes to memory.
+const PRUNED_KEYS: usize = 32;
 
 /// Checks that the reserved capacity covers what the commit needs.
 pub(crate) fn check_capacity(granted: &CapacityDemand, needed: CapacityDemand) -> Result<(), CommitAbort> {
@@ -100,7 +107,9 @@ pub(crate) fn commit_many<'c>(
     free_replaced_nodes(store);
     let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.hash(key)).collect();
     let database_of = |at: usize| keys[at].database();
-    store.by_database(&hashed, database_of, |index, hashed| index.prefetch(hashed, &worker.reader.pin()));
+    if keys.len() <= CACHED_KEYS_MAX {
+        store.by_database(&hashed, database_of, |index, hashed| index.prefetch(hashed, &worker.reader.pin()));
+    }
 
     let mut presized = Vec::new();
     store.by_database(&hashed, database_of, |index, hashed| {
@@ -115,6 +124,10 @@ pub(crate) fn commit_many<'c>(
         try_many(store, worker, keys, &hashed, space, &mut is_counted, |current, moment| {
             let mutations = decide(current, moment, &granted)?;
             wakeups.clear();
+            if store.blocked.is_empty() {
+                return Ok(mutations);
+            }
+
             for (at, mutation) in &mutations {
                 let of_key = mutation.wakeups(store, current[*at].is_stream());
                 wakeups.extend(of_key.into_iter().map(|wakeup| (*at, wakeup)));
@@ -172,6 +185,11 @@ fn attempt(
     demand: &CapacityDemand,
     mut try_commit: impl FnMut(&mut Worker, Space) -> Result<Committed, CommitAbort>,
 ) -> Result<Outcome, Error> {
+    // A TTL must not count from a time that was frozen before the write arrived.
+    if store.sequencer.clocks.is_frozen() && demand.journal != BatchSize::EMPTY && !failpoint!(FrozenTimeNotChecked) {
+        last_attempt::wait_unless_owner(store, worker)?;
+    }
+
     let mut retries = Retries::default();
     loop {
         let space = Space::reserve(store, worker, demand.journal, demand.purpose)?;
@@ -182,6 +200,8 @@ fn attempt(
                 return Ok(Outcome::Done(committed));
             }
             Err(CommitAbort::Retry) => retries.note_failure(store, worker, key_count)?,
+            // This counts as for a small commit, so that one last attempt does not cause the next.
+            Err(CommitAbort::Excluded) => retries.note_failure(store, worker, 1)?,
             Err(CommitAbort::NeedsCapacity(needed)) => return Ok(Outcome::NeedsCapacity(needed)),
             Err(CommitAbort::Expired(keys)) => return Ok(Outcome::Expired(keys)),
             Err(CommitAbort::Rejected(error)) => {
@@ -215,7 +235,17 @@ fn try_many<'c>(
     let mut preconditions = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
     let now = preconditions.now;
     let is_queued = preconditions.is_queued;
+    let prefetch_after = |at: usize| {
+        if keys.len() > CACHED_KEYS_MAX {
+            prefetch_ahead(&buckets, &bucket_of[at..], &hashed[at..], &guard);
+            if let Some(later) = keys.get(at + PREFETCH_DISTANCE) {
+                prefetch(std::ptr::from_ref(*later).cast());
+                prefetch(hashed[at + PREFETCH_DISTANCE].key().as_ptr());
+            }
+        }
+    };
     let find = |at: usize| {
+        prefetch_after(at);
         let located = Located::find(index_of(at), &buckets[bucket_of[at]], hashed[at], now, &guard);
         (located.current, located.target.map(Target::compact))
     };
@@ -226,18 +256,21 @@ fn try_many<'c>(
     }
 
     // Reserve slots for all new keys first. That can move entries, so the affected keys are then looked up again.
-    let mut new_keys = vec![0; buckets.len()];
-    for (at, _) in mutations.iter().filter(|(at, _)| targets[*at].is_none()) {
-        new_keys[bucket_of[*at]] += 1;
+    if targets.iter().any(Option::is_none) {
+        let mut new_keys = vec![0; buckets.len()];
+        for (at, _) in mutations.iter().filter(|(at, _)| targets[*at].is_none()) {
+            new_keys[bucket_of[*at]] += 1;
+        }
+        for (bucket, new_keys) in buckets.iter().zip(&new_keys) {
+            failpoint!(SlotsReservedPerKey, break);
+            bucket.reserve(*new_keys, &guard);
+        }
+        for at in 0..keys.len() {
+            if targets[at].is_some() && new_keys[bucket_of[at]] > 0 {
+                (current[at], targets[at]) = find(at);
+            }
+        }
     }
-    for (bucket, new_keys) in buckets.iter().zip(&new_keys) {
-        failpoint!(SlotsReservedPerKey, break);
-        bucket.reserve(*new_keys, &guard);
-    }
-    for (at, _) in mutations.iter().filter(|(at, _)| new_keys[bucket_of[*at]] > 0) {
-        (current[*at], targets[*at]) = find(*at);
-    }
-    drop(new_keys);
 
     // Install a version node for each key. Readers ignore the nodes until `commit` has a revision.
     let commit = Commit::new();
@@ -246,6 +279,7 @@ fn try_many<'c>(
     let mut whole_strings = Vec::new();
     let mut changed: Vec<(usize, Option<Expiry>)> = Vec::with_capacity(mutations.len());
     let mut install = |(at, mutation): (usize, Mutation<'c>)| {
+        prefetch_after(at);
         let change = mutation.change(keys[at].as_bytes(), time_ms);
         let expiry = mutation.sweep_time(now);
         preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
@@ -270,7 +304,7 @@ fn try_many<'c>(
         Some(mutation.effect(keys[at], now))
     };
     if large_commit::is_streamed(store, &mutations, is_queued) {
-        let mut effects = large_commit::drain(mutations).filter_map(install);
+        let mut effects = large_commit::drain(store, mutations).filter_map(install);
         if is_queued {
             space.encode_each(&mut worker.lane, &mut worker.encode_buffer, time_ms, &mut effects, &worker.mark);
         } else {
@@ -318,12 +352,17 @@ fn try_many<'c>(
     // Pruning retires a version node and a record for each key.
     drop(current);
     worker.trash.reserve(2 * changed.len() + 1);
-    for (at, expiry) in &changed {
-        let target = target_of(*at);
-        let index = index_of(*at);
-        target.set_revision(revision, &guard);
-        prune_targets(store, index.database, worker.number, [&target], &worker.points, &guard, &mut worker.trash);
-        *is_counted |= target.account(index, hashed[*at], *expiry, &guard);
+    for group in changed.chunks(PRUNED_KEYS) {
+        for (at, _) in group {
+            prefetch_after(*at);
+            let target = target_of(*at);
+            let index = index_of(*at);
+            target.set_revision(revision, &guard);
+            prune_targets(store, index.database, worker.number, [&target], &worker.points, &guard, &mut worker.trash);
+        }
+        for (at, expiry) in group {
+            *is_counted |= target_of(*at).account(index_of(*at), hashed[*at], *expiry, &guard);
+        }
     }
 
     drop(buckets);

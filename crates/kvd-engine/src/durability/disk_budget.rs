@@ -78,8 +78,9 @@ pub(crate) struct DiskAccount {
     state: Mutex<Option<State>>,
     /// The bytes that were written under backpressure, and for which no writer has waited yet.
     debt_bytes: AtomicU64,
-    /// Held by the writer that pays the debt, and whether there is one.
+    /// Held by the writer that pays the debt.
     payer: Mutex<()>,
+    /// Whether a writer holds `payer`.
     is_paying: AtomicBool,
 }
 

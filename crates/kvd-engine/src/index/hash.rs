@@ -46,7 +46,7 @@ impl<'k> Hashed<'k> {
     /// A placeholder for initializing arrays.
     pub(crate) const NONE: Hashed<'static> = Hashed { key: &[], fast: 0 };
 
-    pub(super) fn key(&self) -> &'k [u8] {
+    pub(crate) fn key(&self) -> &'k [u8] {
         self.key
     }
 

@@ -52,7 +52,7 @@ use root::Location;
 pub(crate) use root::Root;
 pub(crate) use scan::{Expired, Reordered};
 pub(crate) use table::SegmentLimits;
-pub(crate) use target::{CompactTarget, HomeBucket, Target};
+pub(crate) use target::{CompactTarget, HomeBucket, PREFETCH_DISTANCE, Target, prefetch_ahead};
 pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};
 pub(crate) use word::{Removal, Word};
 
@@ -224,14 +224,23 @@ impl Index {
     ) -> Option<(Vec<HomeBucket<'g>>, Vec<usize>)> {
         let mut pause = None;
         'again: loop {
-            let locations: Vec<_> = keys.iter().map(|key| root.locate(*key, &self.hashing, guard)).collect();
-            let mut order: Vec<usize> = (0..locations.len()).collect();
-            order.sort_unstable_by_key(|at| locations[*at].bucket.address());
+            let locate = |(at, key): (usize, &Hashed<'_>)| {
+                if let Some(later) = keys.get(at + 2 * PREFETCH_DISTANCE) {
+                    root.table.prefetch(later.fast(), guard);
+                }
+                let Location { root, segment, bucket, .. } = root.locate(*key, &self.hashing, guard);
+                (bucket, segment, root, at)
+            };
+            let mut homes: Vec<_> = keys.iter().enumerate().map(locate).collect();
+            homes.sort_unstable_by_key(|(bucket, ..)| bucket.address());
 
-            let mut buckets: Vec<HomeBucket<'g>> = Vec::with_capacity(locations.len());
-            let mut bucket_of = vec![0; locations.len()];
-            for at in order {
-                let Location { root, segment, bucket, .. } = locations[at];
+            let mut buckets: Vec<HomeBucket<'g>> = Vec::with_capacity(homes.len());
+            let mut bucket_of = vec![0; homes.len()];
+            for (position, &(bucket, segment, root, at)) in homes.iter().enumerate() {
+                if let Some(&(later, _, _, later_at)) = homes.get(position + PREFETCH_DISTANCE) {
+                    prefetch(std::ptr::from_ref(later).cast());
+                    prefetch(std::ptr::from_ref(&bucket_of[later_at]).cast());
+                }
                 if buckets.last().is_none_or(|last| !std::ptr::eq(last.locked.bucket, bucket)) {
                     let locked = bucket.lock()?;
                     if bucket.is_moved() {
@@ -255,16 +264,20 @@ impl Index {
     /// Resizes the segments of these keys where needed. No lock may be held.
     pub(crate) fn resize_due(&self, keys: &[Hashed<'_>], guard: &Guard<'_>, trash: &mut Trash) {
         // Resize round-robin. Finishing one segment's splits first would enlarge the directory for only a few segments.
-        let mut again = true;
-        while again {
-            again = false;
-            for key in keys {
-                let location = self.locate(*key, Newest, guard);
-                if location.root.table.is_resize_due(location.segment, guard) {
-                    again |= self.resize_step(location.root, location.hash, guard, trash) == Step::Again;
-                }
+        let mut resize = |key: &Hashed<'_>| {
+            let root = self.newest(guard);
+            let is_due = |root: &Root, segment| root.table.is_resize_due(segment, guard);
+            // The directory answers without loading the key's bucket.
+            if root.next(guard).is_none()
+                && !is_due(root, root.table.segment(self.hashing.hash_for(*key, root.is_keyed), guard))
+            {
+                return false;
             }
-        }
+
+            let Location { root, segment, hash, .. } = self.locate(*key, Newest, guard);
+            is_due(root, segment) && self.resize_step(root, hash, guard, trash) == Step::Again
+        };
+        while keys.iter().fold(false, |again, key| resize(key) | again) {}
     }
 
     #[cold]

@@ -39,11 +39,13 @@ pub(crate) struct Pruner<'g> {
     index: &'g Index,
     held: HeldBytes<'g>,
     guard: &'g Guard<'g>,
+    /// Whether a request thread has found a bucket locked. It then leaves that key and the following ones for later.
+    pub(crate) has_given_up: bool,
 }
 
 impl<'g> Pruner<'g> {
     pub(crate) fn new(index: &'g Index, guard: &'g Guard<'g>) -> Pruner<'g> {
-        Pruner { index, held: HeldBytes::new(index.newest(guard)), guard }
+        Pruner { index, held: HeldBytes::new(index.newest(guard)), guard, has_given_up: false }
     }
 
     /// Prunes the keys with this hash. Returns the newest revision among keys that must be pruned again later.
@@ -61,12 +63,15 @@ impl<'g> Pruner<'g> {
         let Pruner { index, guard, .. } = *self;
         let newest = self.held.root;
         let mut pending_revision = None;
+        if self.has_given_up {
+            return Some(Revision(points.visible));
+        }
 
         // During a rehash, the hash may belong to either root. Pruning in the wrong root is harmless.
         for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
             let Some((segment, locked)) = root.table.lock(hash, guard) else {
-                // A request thread leaves a locked bucket for later.
                 if request_thread::is_current() {
+                    self.has_given_up = true;
                     pending_revision = pending_revision.max(Some(Revision(points.visible)));
                 }
                 continue;

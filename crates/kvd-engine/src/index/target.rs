@@ -1,6 +1,7 @@
 //! A commit's access to one key: the locked home bucket, and the key's slot in it.
 
 use kvd_failpoints::failpoint;
+use kvd_platform::prefetch;
 use kvd_types::{Expiry, Revision};
 
 use super::bucket::{Locked, Slot};
@@ -35,6 +36,24 @@ pub(crate) struct Target<'g> {
 pub(crate) struct CompactTarget<'g> {
     slot: Slot<'g>,
     before: Word,
+}
+
+/// The number of keys between two stages of prefetching.
+pub(crate) const PREFETCH_DISTANCE: usize = 6;
+
+/// Prefetches what a large commit needs for its next `keys`. Each stage reads only what the stage before it has loaded.
+#[inline(never)]
+pub(crate) fn prefetch_ahead(buckets: &[HomeBucket<'_>], bucket_of: &[usize], keys: &[Hashed<'_>], guard: &Guard<'_>) {
+    let Some(farthest) = bucket_of.get(3 * PREFETCH_DISTANCE) else { return };
+    prefetch(std::ptr::from_ref(&buckets[*farthest]).cast());
+    prefetch(std::ptr::from_ref(&buckets[*farthest]).wrapping_add(1).cast::<u8>().wrapping_sub(1));
+
+    let home = &buckets[bucket_of[2 * PREFETCH_DISTANCE]];
+    prefetch(std::ptr::from_ref(home.locked.bucket).cast());
+    prefetch(std::ptr::from_ref(home.segment.header(guard)).cast());
+
+    // A table with a keyed hash has other tags, so there this stage is only wasted.
+    buckets[bucket_of[PREFETCH_DISTANCE]].locked.bucket.prefetch(Word::tag_of(keys[PREFETCH_DISTANCE].fast()));
 }
 
 impl<'g> HomeBucket<'g> {

@@ -86,7 +86,7 @@ pub(crate) fn many<'c>(
     admit(store, worker, keys.len(), demand, |worker, demand, admission| {
         protocol::commit_many(store, worker, keys, demand, &mut |current, moment, demand| {
             let mut mutations = decide(current, moment, demand)?;
-            if !mutations.is_empty() {
+            if !mutations.is_empty() && (admission.is_bounded() || current.iter().any(Current::has_expired)) {
                 let changes = mutations.iter_mut().map(|(at, mutation)| (keys[*at], &current[*at], mutation));
                 admission.check(store, demand, changes)?;
             }
@@ -192,6 +192,12 @@ impl Admission {
         self.memory_error.is_some()
     }
 
+    /// Returns whether the commit's growth must be checked.
+    #[inline]
+    fn is_bounded(&self) -> bool {
+        self.is_memory_full() || self.overdraft.is_some()
+    }
+
     /// Checks the mutation of a single-key commit, while its key is locked.
     #[inline(always)]
     pub(crate) fn check_one(
@@ -202,7 +208,7 @@ impl Admission {
         current: &Current<'_>,
         mutation: &mut Mutation<'_>,
     ) -> Result<(), CommitAbort> {
-        if !self.is_memory_full() && self.overdraft.is_none() && !current.has_expired() {
+        if !self.is_bounded() && !current.has_expired() {
             return Ok(());
         }
         self.check(store, granted, std::iter::once((key, current, mutation)))

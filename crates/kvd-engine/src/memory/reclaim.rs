@@ -309,6 +309,10 @@ impl Collector {
         more
     }
 
+    pub(crate) fn has_heavy(&self) -> bool {
+        !lock(&self.state).heavy.is_empty()
+    }
+
     /// Frees one large object or part of it. Returns the bytes freed, or `None` if no large object is ready.
     pub(crate) fn free_heavy(&self) -> Option<u64> {
         let garbage = lock(&self.state).heavy.pop()?;

@@ -154,10 +154,13 @@ pub(crate) fn clean_up(store: &EngineState, worker: &mut Worker) -> bool {
     worker.trash.submit();
     let more_to_collect = store.collector.collect();
 
+    if request_thread::is_current() && store.collector.has_heavy() {
+        return true;
+    }
+
     let mut freed = 0;
     while freed < FREED_AT_ONCE_BYTES {
-        let freed_bytes = if request_thread::is_current() { None } else { store.collector.free_heavy() };
-        let Some(bytes) = freed_bytes else {
+        let Some(bytes) = store.collector.free_heavy() else {
             return store.account.free_some() || more_to_settle || more_to_collect;
         };
         freed += bytes;

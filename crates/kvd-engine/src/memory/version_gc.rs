@@ -36,7 +36,10 @@ fn settle_queue(store: &EngineState, worker: &mut Worker, queue: &GcQueue, keys:
         if due.is_empty() {
             break;
         }
-        settle(store, worker, &due);
+        if !settle(store, worker, &due) {
+            // Reporting the whole amount makes the caller stop, and assume that more remains.
+            return keys;
+        }
         settled += due.len();
         if !due.is_full() {
             break;
@@ -46,7 +49,9 @@ fn settle_queue(store: &EngineState, worker: &mut Worker, queue: &GcQueue, keys:
 }
 
 /// Collects the old versions of up to [`POPPED_MAX`] keys, given by their hashes. The caller must hold no lock and no pin.
-fn settle(store: &EngineState, worker: &mut Worker, keys: &[(Database, u64)]) {
+/// Returns `false` if a request thread has left keys for later.
+fn settle(store: &EngineState, worker: &mut Worker, keys: &[(Database, u64)]) -> bool {
+    let mut is_complete = true;
     let copy_points = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
     copy_points(&mut worker.points);
 
@@ -57,6 +62,7 @@ fn settle(store: &EngineState, worker: &mut Worker, keys: &[(Database, u64)]) {
         let prune =
             |(_, hash): &(Database, u64)| pruner.prune(*hash, &mut worker.points, copy_points, &mut worker.trash);
         let pending_revisions: ArrayVec<Option<Revision>, POPPED_MAX> = keys.iter().map(prune).collect();
+        is_complete &= !pruner.has_given_up;
         drop(pruner);
 
         // Revisit a key later if versions remain, or if it predates a clear that could still be discarded.
@@ -67,6 +73,7 @@ fn settle(store: &EngineState, worker: &mut Worker, keys: &[(Database, u64)]) {
         store.settling.of(worker.number).note(index.database, &pending.collect::<ArrayVec<_, POPPED_MAX>>());
     }
     worker.trash.submit_if_full();
+    is_complete
 }
 
 /// Frees cleared index roots that no reader needs.

@@ -271,6 +271,10 @@ impl<'c> Named<'c> {
     /// allowed in a transaction.
     fn by(transaction: &'c Transaction<'c>, hasher: &'c SipHasher13) -> Result<Named<'c>, Error> {
         let mut named = Named { keys: Vec::new(), positions: HashTable::new(), hasher, recent: Cell::new(0) };
+        if transaction.commands.len() > MAPPED_KEYS_MIN {
+            named.positions = HashTable::with_capacity(transaction.commands.len());
+        }
+
         for check in &transaction.checks {
             named.add(&check.key);
         }
@@ -287,7 +291,7 @@ impl<'c> Named<'c> {
         }
 
         if self.keys.len() >= FEW_KEYS {
-            if self.positions.is_empty() {
+            if self.positions.capacity() == 0 {
                 self.positions = HashTable::with_capacity(MAPPED_KEYS_MIN);
             }
             let hash = self.hasher.hash(key.as_bytes());

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_types::{ANY_COLLECTION, ANY_STRING, Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
+use twox_hash::XxHash3_64;
 
 use super::conditional::set_compared;
 use super::expiry::{self, TimeFormat};
@@ -198,14 +199,22 @@ fn pairs<'r>(
 
 /// Parses the key-value pairs at the positions in `range`, whose length is even.
 fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Condition) -> Result<Vec<Set<'r>>, RespError> {
-    let mut seen_keys = HashSet::with_capacity(range.len() / 2);
     let mut sets = Vec::with_capacity(range.len() / 2);
-    for at in range.step_by(2).rev() {
-        if seen_keys.insert(request.get(at)) {
-            sets.push(Set { condition: condition.clone(), ..Set::new(key(request, at)?, request.value(at + 1)) });
-        }
+    let mut hashes = Vec::with_capacity(range.len() / 2);
+    for at in range.clone().step_by(2) {
+        sets.push(Set { condition: condition.clone(), ..Set::new(key(request, at)?, request.value(at + 1)) });
+        hashes.push(XxHash3_64::oneshot(request.get(at)));
     }
-    sets.reverse();
+
+    // Sorting the hashes usually shows that no key is repeated, several times faster than a set of the keys.
+    hashes.sort_unstable();
+    if hashes.windows(2).any(|pair| pair[0] == pair[1]) {
+        let mut seen_keys = HashSet::with_capacity(sets.len());
+        let mut keys = range.step_by(2).rev().map(|at| request.get(at));
+        sets.reverse();
+        sets.retain(|_| seen_keys.insert(keys.next()));
+        sets.reverse();
+    }
     Ok(sets)
 }
 

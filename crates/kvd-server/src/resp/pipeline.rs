@@ -150,7 +150,14 @@ impl<'r> Pipeline<'r> {
                         Some(blocked) => return Pause::Blocked(blocked),
                         None => session.refresh_auth(),
                     },
-                    Rest::Large(spec, requests) => Box::pin(self.run_large(session, spec, requests)).await,
+                    Rest::Large(spec, requests) => {
+                        if let Some(action) = Box::pin(self.run_large(session, spec, requests)).await
+                            && let Some(blocked) = Box::pin(actions::act(session, action, request)).await
+                        {
+                            return Pause::Blocked(blocked);
+                        }
+                        session.refresh_auth();
+                    }
                 }
                 self.lap(session);
 
@@ -220,7 +227,7 @@ impl<'r> Pipeline<'r> {
         } else if session.store.is_none() && !spec.flags.allow_loading() {
             Err(LOADING.into())
         } else if planning::is_large(spec, &request, self.requests.large_bytes())
-            && let Some(requests) = self.shared.filter(|_| self.stopwatch.valid != Some(index))
+            && let Some(requests) = self.shared
         {
             return if self.chunk.run(session) { Rest::Large(spec, requests) } else { self.postpone() };
         } else {
@@ -259,22 +266,31 @@ impl<'r> Pipeline<'r> {
         Rest::Nothing
     }
 
-    /// Plans and executes the current request on blocking threads. If it is an action, it becomes the next request again.
-    async fn run_large(&mut self, session: &mut Session<'_>, spec: &'static CommandSpec, requests: &Arc<Requests>) {
+    /// Plans and executes the current request on blocking threads. An action is only returned.
+    async fn run_large(
+        &mut self,
+        session: &mut Session<'_>,
+        spec: &'static CommandSpec,
+        requests: &Arc<Requests>,
+    ) -> Option<Action<'r>> {
         let index = self.rest.start - 1;
         self.stopwatch.lap(session, index);
         session.settle();
 
         let planned = planning::plan_large(spec, requests, index, session.database).await;
-        self.stopwatch.valid = planned.is_ok().then_some(index);
+        self.stopwatch.planned_large = planned.is_ok().then_some(index);
         match planned {
             Ok(Some((commands, format))) => {
                 let (command, kind) = execute::as_one(commands, format);
                 execute::run(session, Runnable::Long(command), kind).await;
             }
-            Ok(None) => self.rest.start = index,
+            Ok(None) => match spec.plan(&self.requests.get(index).in_database(session.database)) {
+                Ok(Plan::Action(action)) => return Some(action),
+                _ => unreachable!("planning a request always gives the same result"),
+            },
             Err(error) => session.write_error(&error),
         }
+        None
     }
 
     async fn end_time_slice(&mut self, session: &mut Session<'_>) {

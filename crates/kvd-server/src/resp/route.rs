@@ -5,6 +5,7 @@ use kvd_redis::{Action, CommandSpec, Flags, Group, Hello, Plan, Tracking};
 use kvd_resp::parse::Request;
 use kvd_rest::reads::Reads;
 use kvd_store::Store;
+use kvd_store::blocking::MANY_ITEMS;
 use kvd_types::Database;
 
 use super::access::access_of;
@@ -50,7 +51,13 @@ pub(crate) async fn route<'s, 'r>(
     let spec = found.filter(|spec| !session.needs_auth(spec) && session.store.is_some());
     let is_queued = spec.is_some_and(|spec| session.queue.is_some() && !spec.flags.has(Flags::NOW));
     // Without a plan, the request loop queues the request or reports its error.
-    let plan = if is_queued { None } else { spec.and_then(|spec| Some((spec, spec.plan(&request).ok()?))) };
+    // It also plans a large request off this thread, if that request will run here in any case.
+    let runs_here = !session.is_follower && !session.is_relaxed && session.store.is_some_and(Store::has_keys);
+    let is_large = runs_here && request.len() > MANY_ITEMS;
+    if let Some(store) = session.store.filter(|store| is_large && store.is_clock_paused()) {
+        store.wait_for_clock().await;
+    }
+    let plan = if is_queued || is_large { None } else { spec.and_then(|spec| Some((spec, spec.plan(&request).ok()?))) };
 
     if let Some((spec, plan)) = &plan {
         if (session.is_follower || session.is_relaxed) && !can_serve_locally(session, spec, plan) {
@@ -83,7 +90,7 @@ pub(crate) async fn route<'s, 'r>(
         stopwatch.lap(session, index);
     }
 
-    // Routing cannot be repeated after this point.
+    // The replies of the earlier requests must precede a change of the reply mode, and an intercepted request.
     if (!keeps_state || session.may_intercept()) && !chunk.run(session) {
         return Next::Stalled;
     }

@@ -12,7 +12,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
 use kvd_store::Charge;
@@ -26,6 +26,7 @@ use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
 use crate::net::write_output;
 use crate::state::ServerState;
+use crate::time_slice;
 
 /// The backlog grows in steps of this size.
 const STEP_BYTES: usize = 16 << 10;
@@ -160,6 +161,11 @@ impl<'s> Socket<'s> {
     /// Waits until the client reads, or grows the backlog by one step. Call this when [`Socket::try_send`] has returned `false`.
     /// With `may_defer`, the backlog can take replies from `output`. Without it, an overflow is an error.
     pub(super) async fn wait_or_read_ahead(&mut self, output: &mut Output, may_defer: bool) -> io::Result<()> {
+        if time_slice::is_over(Instant::now()) {
+            time_slice::end().await;
+            return Ok(());
+        }
+
         let Socket { stream, timer, server, backlog } = self;
         timer.reading_is_due();
         if !timer.is_trusted() {
@@ -302,6 +308,9 @@ fn try_write(stream: &mut Stream, output: &mut Output, timer: &ConnectionTimer) 
         let Some(bytes) = write_output::write(stream, output)? else { return Ok(false) };
         timer.has_moved(bytes);
         timer.request_begins();
+        if !output.is_empty() && time_slice::is_over(Instant::now()) {
+            return Ok(false);
+        }
     }
     Ok(true)
 }
@@ -376,7 +385,7 @@ impl AsyncWrite for Socket<'_> {
 impl Drop for Socket<'_> {
     fn drop(&mut self) {
         if self.backlog.take().is_some_and(|backlog| backlog.charge.bytes() > RETAINED_BYTES_MAX) {
-            kvd_alloc::release_all_unused();
+            tokio::task::spawn_blocking(kvd_alloc::release_all_unused);
         }
     }
 }

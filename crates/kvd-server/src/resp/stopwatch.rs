@@ -26,8 +26,8 @@ pub(crate) struct Stopwatch {
     /// The laps that have not been recorded. `last` is separate, so that a pipeline with one lap needs no allocation.
     earlier: Vec<Lap>,
     last: Option<Lap>,
-    /// The index of the latest large request whose arguments are known to be valid.
-    pub(crate) valid: Option<usize>,
+    /// The index of the latest large request whose plan has succeeded on a blocking thread, so that its arguments are valid.
+    pub(crate) planned_large: Option<usize>,
 }
 
 struct Lap {
@@ -41,7 +41,7 @@ struct Lap {
 
 impl Stopwatch {
     pub(crate) fn new(start: Option<Instant>) -> Stopwatch {
-        Stopwatch { start, first: 0, run: None, earlier: Vec::new(), last: None, valid: None }
+        Stopwatch { start, first: 0, run: None, earlier: Vec::new(), last: None, planned_large: None }
     }
 
     #[inline]
@@ -116,7 +116,7 @@ impl Stopwatch {
                     let Some((spec, database)) = keyed else { return };
                     let request = requests.get(group.start + index);
                     if request.len() > MANY_ITEMS
-                        && self.valid == Some(group.start + index)
+                        && self.planned_large == Some(group.start + index)
                         && spec.group != Group::Scripting
                     {
                         spec.each_key(&request, |key| see(database, key));

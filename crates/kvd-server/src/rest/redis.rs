@@ -7,7 +7,7 @@ use http::Response;
 use kvd_resp::parse::Requests;
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::{self, Commands, InvalidCommand, RedisRequest, Shape};
-use kvd_store::blocking::{self, LONG_WORK_BYTES};
+use kvd_store::blocking::{self, LONG_WORK_BYTES, MANY_ITEMS};
 use kvd_store::{Charge, Principal};
 use kvd_types::Limits;
 
@@ -46,7 +46,11 @@ pub(super) async fn serve(
     connection.timing.discard();
     let client = HttpClient { info: &client.info, account: &connection.timer.account, principal, auth_version };
     let requests = Arc::new(requests);
-    commands::run(&service.resp, client, request, &requests, &invalid).await.map(redis::respond)
+    let response = commands::run(&service.resp, client, request, &requests, &invalid).await;
+    if requests.arguments() > MANY_ITEMS {
+        Box::pin(blocking::free(requests)).await;
+    }
+    response.map(redis::respond)
 }
 
 /// Reserves the memory for the arguments of a body. Short arguments need far more memory than their JSON, and long ones are

@@ -13,6 +13,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -26,6 +27,7 @@ use tokio::time::interval;
 use crate::net::stream::Stream;
 use crate::net::timeouts::{ConnectionTimer, DISCONNECT_CHECK_PERIOD};
 use crate::net::write_output;
+use crate::time_slice;
 
 /// The largest write, in bytes, that is copied to the buffer. A larger write goes directly to the socket, after any
 /// buffered data.
@@ -141,6 +143,10 @@ impl Socket {
             let written = write_output::write(self.borrow().stream.inner_mut(), output)?;
             if let Some(bytes) = written {
                 self.borrow().timer.has_moved(bytes);
+                if !output.is_empty() && time_slice::is_over(Instant::now()) {
+                    self.borrow().output_charge.set(input_bytes + output.held_bytes());
+                    time_slice::end().await;
+                }
             } else {
                 self.borrow().timer.reading_is_due();
                 self.borrow().output_charge.set(input_bytes + output.held_bytes());
@@ -418,6 +424,7 @@ impl AsyncRead for Counting<'_> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut *self.stream).poll_read(context, buffer))?;
         self.bytes = buffer.filled().len() - before;
+        time_slice::note_transfer(self.bytes);
         Poll::Ready(Ok(()))
     }
 }
@@ -438,6 +445,9 @@ impl Write for Socket {
         }
         ready!(this.poll_send(context))?;
         let result = Pin::new(&mut this.stream).poll_write_vectored(context, pieces);
+        if let Poll::Ready(Ok(bytes)) = result {
+            time_slice::note_transfer(bytes);
+        }
         this.is_blocked = result.is_pending();
         this.after_write(result)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The number of blocking threads on which the requests of one store wait.
 const THREADS_MAX: u32 = 4;
@@ -53,6 +53,13 @@ impl WaitQueue {
 }
 
 impl QueuedRequest {
+    /// Waits for a retry on the worker, for a request that currently cannot run on a blocking thread.
+    pub async fn back_off(&mut self, queue: &WaitQueue) {
+        let interval = self.retry_interval;
+        *self = QueuedRequest { retry_interval: RETRY_INTERVAL_MAX.min(2 * interval), ..queue.join() };
+        sleep(interval).await;
+    }
+
     /// Waits for the request's next attempt. Returns `None` if it should retry on its worker, or else the permit with which it
     /// should run on a blocking thread.
     pub async fn next_attempt(&mut self) -> Option<OwnedSemaphorePermit> {

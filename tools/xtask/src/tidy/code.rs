@@ -70,6 +70,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("tools/kvd-trials/src/time.rs", "times faults and paces clients"),
     ("crates/kvd-store/src/replicated/member.rs", "times out responses from a former leader"),
     ("crates/kvd-engine/src/request_thread.rs", "throttles writers, and polls for evictions on other nodes"),
+    ("crates/kvd-store/src/local/wait_queue.rs", "retries requests that wait for different things"),
     ("crates/kvd-store/src/budget/account.rs", "polls the resident memory"),
     ("crates/kvd-store/src/budget/tests.rs", "advances a paused clock"),
     ("crates/kvd-store/src/heap.rs", "polls the allocator, and paces defragmentation"),

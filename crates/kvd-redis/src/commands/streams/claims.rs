@@ -4,6 +4,7 @@ use kvd_types::collections::Draft;
 use kvd_types::collections::stream::{self, Group, Id, Pending};
 use kvd_types::{Answer, Call, Error, Item, Kind};
 
+use super::PENDING_EDIT_COST;
 use super::{answer_entry, answer_id, check_name, ids, printable, stream_and_group, touch_consumer};
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
 
@@ -82,6 +83,7 @@ pub(super) fn xclaim(call: &mut Call) -> Result<(), Error> {
     let (_, group) = stream_and_group(call.keys, 0, &call.arguments[1], &call.arguments[2], "")?;
     let mut claim = Claim::new(call.arguments, now_ms, "ERR Invalid min-idle-time argument for XCLAIM")?;
     let entry_ids: Vec<Id> = call.arguments[5..].iter().map_while(|id| ids::explicit(id).ok()).collect();
+    call.keys.charge(PENDING_EDIT_COST * entry_ids.len())?;
     let mut rest = &call.arguments[5 + entry_ids.len()..];
     let mut time_ms = -1;
     let mut last_id = Id::MIN;
@@ -153,6 +155,7 @@ pub(super) fn xautoclaim(call: &mut Call) -> Result<(), Error> {
         }
         call.keys.charge(1)?;
         if claim.now_ms.saturating_sub(delivered_at_ms) >= claim.idle_ms_min || stream::entry(contents, id)?.is_none() {
+            call.keys.charge(PENDING_EDIT_COST)?;
             chosen.push(id);
         }
     }

@@ -4,6 +4,7 @@ use kvd_types::collections::Contents;
 use kvd_types::collections::stream::{self, Group, Id};
 use kvd_types::{Call, Error, Kind, Operands};
 
+use super::PENDING_EDIT_COST;
 use super::{check_name, ids, named_group, subcommand_syntax, touch_consumer};
 use crate::arguments::{Arguments, integer, invalid, is};
 
@@ -128,7 +129,7 @@ pub(super) fn delete_consumer(call: &mut Call) -> Result<(), Error> {
 /// Removes a consumer and its pending entries, and returns their number.
 fn remove_consumer(operands: &mut Operands<'_>, group: &[u8], consumer: &[u8]) -> Result<usize, Error> {
     let pending = stream::pending_entries(existing(operands)?, group, Some(consumer), Id::MIN, Id::MAX);
-    operands.charge(pending.len())?;
+    operands.charge(PENDING_EDIT_COST * pending.len())?;
     let ids = pending.map(|pending| Ok(pending?.id)).collect::<Result<Vec<_>, Error>>()?;
 
     let draft = operands.edit(0, Kind::Stream)?;

@@ -22,6 +22,9 @@ use crate::members::charge_bytes;
 
 const NO_SUCH_KEY: Error = invalid("ERR no such key");
 
+/// Changing a pending entry takes as long as visiting this many members.
+const PENDING_EDIT_COST: usize = 8;
+
 /// How often a consumer that gets no entries has its seen time stored. Each update is a write that wakes the stream's blocked
 /// readers, so updating it on every attempt would make idle consumers wake each other in a loop.
 const SEEN_TIME_STEP_MS: u64 = 5_000;

@@ -44,8 +44,8 @@ enum Other<'q> {
 
 impl Planned<'_, 'static> {
     /// Chooses the thread of a large transaction. Large values are cheap, unless they are copied into a collection.
-    fn runnable(&self, requests: &Requests) -> fn(Command<'static>) -> Runnable<'static> {
-        if requests.arguments() > MANY_ITEMS {
+    fn runnable(&self, requests: &Requests, checks: &[Check<'_>]) -> fn(Command<'static>) -> Runnable<'static> {
+        if requests.arguments() + checks.len() > MANY_ITEMS {
             return Runnable::Long;
         }
 
@@ -153,7 +153,7 @@ pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
     session.store()?;
 
     let _charged = session.charge_queue(&queue);
-    if is_large(session, &queue.requests, queue.bytes) {
+    if is_large(session, &queue.requests, &checks, queue.bytes) {
         return Box::pin(exec_large(session, queue, checks)).await;
     }
     let planned = plan_all(session, &queue.specs, &queue.requests)?;
@@ -165,9 +165,10 @@ async fn exec_large(session: &mut Session<'_>, queue: Queue, checks: Vec<Check<'
     let Queue { requests, specs, .. } = queue;
     let requests = Arc::new(requests);
     let planned = plan_in_pieces(session, &specs, &requests, Some(&requests)).await?;
-    let runnable = planned.runnable(&requests);
+    let runnable = planned.runnable(&requests, &checks);
     if !planned.others.is_empty() || planned.clears() {
         run_planned(session, planned, &requests, checks, runnable).await;
+        blocking::free(requests).await;
         return Ok(());
     }
 
@@ -188,9 +189,9 @@ pub(crate) async fn run_queued(
     requests: &Requests,
     checks: Vec<Check<'static>>,
 ) -> Result<(), RespError> {
-    if is_large(session, requests, requests.iter().map(|request| request.bytes()).sum()) {
+    if is_large(session, requests, &checks, requests.iter().map(|request| request.bytes()).sum()) {
         let planned = Box::pin(plan_in_pieces(session, specs, requests, None)).await?;
-        let runnable = planned.runnable(requests);
+        let runnable = planned.runnable(requests, &checks);
         run_planned(session, planned, requests, checks, runnable).await;
     } else {
         let planned = plan_all(session, specs, requests)?;
@@ -200,8 +201,9 @@ pub(crate) async fn run_queued(
 }
 
 /// Returns whether a transaction with `bytes` of arguments must be prepared for a blocking thread.
-fn is_large(session: &Session<'_>, requests: &Requests, bytes: usize) -> bool {
-    (requests.arguments() > MANY_ITEMS || bytes >= LONG_WORK_BYTES) && session.store.is_some_and(Store::has_keys)
+fn is_large(session: &Session<'_>, requests: &Requests, checks: &[Check<'_>], bytes: usize) -> bool {
+    (requests.arguments() + checks.len() > MANY_ITEMS || bytes >= LONG_WORK_BYTES)
+        && session.store.is_some_and(Store::has_keys)
 }
 
 /// Parses the queued requests. Fails if one of them exceeds a limit.

@@ -9,6 +9,7 @@ use crate::pubsub::feed::Feed;
 use crate::resp::access::subscribing;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
+use crate::time_slice;
 
 /// Subscribes to all of these names, or to none if any check fails.
 pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) {
@@ -16,19 +17,22 @@ pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: 
         // Deliver this client's earlier messages first, so that the new subscriptions do not receive them.
         session.wait_visible().await;
     }
-    if let Err(refusal) = try_subscribe(session, naming, names) {
+    if let Err(refusal) = try_subscribe(session, naming, names).await {
         session.write_error(&refusal);
     }
     session.listener_changed();
 }
 
-fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
+async fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
     names.iter().try_for_each(|name| session.authorize(&subscribing(naming, name)))?;
     session.listen().subscriptions.check(naming, names)?;
     let service = session.service;
     let store = session.store()?;
 
-    for &name in names {
+    for (index, &name) in names.iter().enumerate() {
+        if time_slice::is_over_at(index) {
+            time_slice::end().await;
+        }
         if receives_keyspace_events(naming, name) && store.has_keys() && session.listen().subscriptions.feed.is_none() {
             let engine = session.engine(&subscribing(naming, name))?;
             session.listen().subscriptions.feed =

@@ -185,7 +185,12 @@ impl Jobs {
                 Err(Stop::Contended(lanes)) => Box::pin(priority.raise(contention, lanes, duration, end)).await,
                 Err(Stop::Abort(Abort::NotBrief)) if scope == Scope::Brief && request_thread::take_given_up() => {
                     deadline = None;
-                    wait_permit = queued.get_or_insert_with(|| store.wait_queue().join()).next_attempt().await;
+                    let queued = queued.get_or_insert_with(|| store.wait_queue().join());
+                    if shared.long_jobs.has_capacity() {
+                        wait_permit = Box::pin(queued.next_attempt()).await;
+                    } else {
+                        Box::pin(queued.back_off(store.wait_queue())).await;
+                    }
                     if wait_permit.is_some() {
                         scope = Scope::Long;
                     }

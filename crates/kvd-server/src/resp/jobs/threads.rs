@@ -79,7 +79,7 @@ pub(crate) async fn run(
     let on_thread = CommitFlag(Arc::clone(&verdict.0));
 
     let last_attempt = is_last.then(SharedAttempt::default);
-    let _connection_handle = last_attempt.clone();
+    let connection_handle = last_attempt.clone();
 
     let shared = Arc::clone(shared);
     let transaction = store.optimistic_for_thread();
@@ -137,5 +137,10 @@ pub(crate) async fn run(
         },
         Some(_) = async { Some(kills.as_mut()?.changed().await) } => Stop::Refused(KILLED.into()),
     };
-    if verdict.claim() { Err(stop) } else { running.await }
+
+    drop(connection_handle);
+    if verdict.claim() {
+        return Err(stop);
+    }
+    running.await.map_err(|failure| if is_last && failure.is_conflict() { stop } else { failure })
 }
