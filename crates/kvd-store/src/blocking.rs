@@ -14,7 +14,7 @@ use crate::error::StoreError;
 /// millisecond, which would stall the worker's other connections.
 pub const LONG_WORK_BYTES: usize = 256 << 10;
 
-/// The same limit for the number of arguments, keys or commands.
+/// The number of arguments, keys or commands above which a request is handled on a blocking thread.
 pub const MANY_ITEMS: usize = 4_096;
 
 type AnyResult = Box<dyn Any + Send>;

@@ -23,7 +23,7 @@ impl Engine {
     }
 
     /// Like [`execute`](Engine::execute), but fails with [`Error::TooLong`] instead of visiting many members of a collection. Use
-    /// it on a thread that serves other clients.
+    /// it on a thread that serves other clients. There, that error also replaces every [wait](request_thread).
     pub fn execute_brief(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let result = run_counted(self.store(worker), worker, command);
         worker.trash.submit_if_full();

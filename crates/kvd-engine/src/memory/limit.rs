@@ -11,6 +11,7 @@
 //! | `is_within_volatile_pool` | Exception | A pool with expiring keys exceeds the limit by 1/32 while its stores evict |
 //! | `wait_for_readers` | Remedy | Waits for retired memory, if there is a lot of it or eviction is off |
 //! | `ordering::release_memory` | Remedy | Drops the ordered indexes, unless they are configured to stay |
+//! | `restore_headroom` | Remedy | Evicts a few keys, if the background eviction of a standalone cache has fallen behind |
 //! | `flush_commits` | Remedy | Frees queued commits, and versions whose removal was not durable yet |
 //! | `revoke_reader` | Remedy | Revokes the oldest transaction, if old versions exceed their share |
 //! | `evict_keys` | Remedy | Evicts a few keys, if the policy allows it |
@@ -209,6 +210,7 @@ fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<
 
         if write.wait_for_readers(&memory)
             || ordering::release_memory(store, worker)
+            || write.restore_headroom(worker, &memory)?
             || write.flush_commits(&memory)?
             || revoke_reader(store, &memory)
             || write.evict_keys(worker, &memory)?
@@ -295,6 +297,14 @@ impl WaitingWrite<'_> {
             yield_now();
         }
         is_useful
+    }
+
+    /// Without the headroom, the journal would have to be flushed after every few writes.
+    fn restore_headroom(&mut self, worker: &mut Worker, memory: &Memory) -> Result<bool, Error> {
+        let is_behind = !self.is_replicated_cache
+            && memory.queue > 0
+            && memory.transient_bytes() < self.store.eviction.slack(memory.max);
+        Ok(is_behind && self.evict_keys(worker, memory)?)
     }
 
     /// Refuses the write if the commits cannot become visible now.

@@ -11,6 +11,7 @@ use kvd_resp::parse::Request;
 use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, SMALL_BYTES, Store, WatchedKey, claims};
 use kvd_types::Wait;
 
+use super::chunk::CHUNK;
 use super::commands::sizes::Sizes;
 use super::commands::{blocking, exec};
 use super::forward::messages::publish_in_order;
@@ -192,7 +193,8 @@ async fn execute(
         if !is_covered || session.needs_review {
             break;
         }
-        if count < requests.len() && time_slice::is_over(Instant::now()) {
+        // A pause divides the writes among more log entries.
+        if count % CHUNK == 0 && count < requests.len() && time_slice::is_over(Instant::now()) {
             time_slice::end().await;
         }
     }

@@ -25,7 +25,7 @@ use crate::time_slice;
 /// Requests that are being executed.
 pub(crate) struct Pipeline<'r> {
     requests: &'r Requests,
-    /// The same requests, if a blocking thread can plan them.
+    /// A handle to `requests`, if a blocking thread can plan them.
     shared: Option<&'r Arc<Requests>>,
     /// The indexes of the requests that have not been started.
     pub(crate) rest: Range<usize>,

@@ -393,7 +393,7 @@ impl Charge {
             // Earlier waits say nothing about the memory that this one's eviction frees.
             let is_evicting = !is_assured && sizes.evictable > 0 && started_at.elapsed() < SETTLE_TIMEOUT;
             if budget.is_shortage_lasting(&sizes) && !is_evicting || started_at.elapsed() >= ROOM_TIMEOUT {
-                // A cache makes room for a buffer anyway, although the pages of the evicted keys can stay resident.
+                // A cache evicts for a buffer anyway, although the pages of the evicted keys can stay resident.
                 let displaces_keys = self.is_buffer && needed_bytes <= sizes.evictable;
                 return if is_assured || displaces_keys { Ok(()) } else { Err(no_room) };
             }

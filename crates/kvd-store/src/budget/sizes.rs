@@ -110,7 +110,7 @@ impl Sizes {
         self.resident.saturating_sub(self.memory_max.saturating_add(PROGRAM_BYTES))
     }
 
-    /// Returns how much of `memory.max` a cache must keep free, so that the process has room for `bytes`. The margin covers the
+    /// Returns how much of `memory.max` a cache must keep free, so that the process can allocate `bytes`. The margin covers the
     /// pages that stay resident because they are only partly free.
     pub(super) fn evicted_bytes(&self, bytes: usize) -> usize {
         let free_bytes = self.memory_max.saturating_sub(self.stored);
