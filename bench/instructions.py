@@ -3,6 +3,8 @@
 The counts do not depend on the machine's load. The server has a journal. Each case uses random keys and changing values, and a
 case of a write fails unless the revision advances. Needs valgrind and a C compiler.
 
+The cases `rest-*` use 50 connections without pipelining. All other cases use one connection.
+
 The cases `cluster-*` and `partitions-*` count all threads of one of three nodes, which leads the groups of the keys that are
 written. Their counts include timers and heartbeats, so they grow on a busy machine. They simulate no caches, because that
 would slow the node down until it loses its leaderships.
@@ -14,12 +16,15 @@ import random
 import shutil
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import driver
+from workloads import rest_requests
 from workloads.http_pipeline import HttpPipeline, encode_http
+from workloads.rest_requests import CONNECTIONS, RestRequest
 from workloads.scripts import TOKEN_BUCKET, sha
 
 from harness.checks import Failure, wait_while
@@ -87,7 +92,7 @@ def distinct_keys() -> list[str]:
 class Case:
     name: str
     title: str
-    request: Callable[[], bytes]
+    request: Callable[[], bytes] = bytes
     setup: Callable[[], list[bytes]] = list
     # The share of the requests that must commit. Consecutive writes of one collection can share a commit.
     commits_min: float = 0.9
@@ -99,6 +104,13 @@ class Case:
     fsync: str = "interval"
     # The number of partitions of a store with several nodes, 0 for a cluster without partitions, or None for a standalone server.
     partitions: int | None = None
+    # A request that many connections send. It replaces `request` and `setup`.
+    rest: RestRequest | None = None
+
+
+def rest_case(request: RestRequest) -> Case:
+    commits_min = 0.9 if request.writes else 0
+    return Case(f"rest-{request.name}", request.title, commits_min=commits_min, requests=20 * CONNECTIONS, rest=request)
 
 
 def set_string() -> bytes:
@@ -111,6 +123,10 @@ def get_string() -> bytes:
 
 def get_over_http() -> bytes:
     return encode_http(f"GET /v1/keys/{key('key')}")
+
+
+def put_over_http() -> bytes:
+    return encode_http(f"PUT /v1/keys/{key('key')}", value(), "application/octet-stream")
 
 
 def mset_over_http() -> bytes:
@@ -184,14 +200,8 @@ CASES = [
     ),
     Case("http-get-1", "GET over HTTP, not pipelined", get_over_http, fill_strings, commits_min=0, depth=1, is_http=True),
     Case("http-get", "GET over HTTP", get_over_http, fill_strings, commits_min=0, is_http=True),
-    Case(
-        "put",
-        "PUT, not pipelined",
-        lambda: encode_http(f"PUT /v1/keys/{key('key')}", value(), "application/octet-stream"),
-        fill_strings,
-        depth=1,
-        is_http=True,
-    ),
+    Case("put", "PUT, not pipelined", put_over_http, fill_strings, depth=1, is_http=True),
+    Case("put-16", "PUT", put_over_http, fill_strings, is_http=True),
     Case(
         "mget",
         "`mget` of 100 keys as JSON",
@@ -211,6 +221,7 @@ CASES = [
         is_http=True,
         requests=64,
     ),
+    *map(rest_case, rest_requests.ROUTES + rest_requests.CLIENTS),
     Case("cluster-set-1", "SET in a cluster, not pipelined", set_string, depth=1, requests=512, partitions=0),
     Case("cluster-set", "SET in a cluster", set_string, requests=4_096, partitions=0),
     Case("partitions-set-1", "SET in partitions, not pipelined", set_string, depth=1, requests=512, partitions=PARTITIONS),
@@ -287,9 +298,29 @@ class Session:
 
     def measure(self, case: Case) -> Path:
         """Runs a case, and returns the profile of the worker thread."""
+        if case.rest:
+            return self.measure_rest(case, case.rest)
+
         self.load(case.setup())
+        return self.count(case, lambda: self.send(case))
+
+    def measure_rest(self, case: Case, request: RestRequest) -> Path:
+        etag = rest_requests.prepare(self.server)
+        with ExitStack() as stack:
+            connections = [HttpPipeline(stack, self.server) for _ in range(CONNECTIONS)]
+
+            def send() -> None:
+                for _ in range(case.requests // CONNECTIONS):
+                    for connection in connections:
+                        connection.send([request.encode(etag)])
+                    for connection in connections:
+                        connection.receive(request.status)
+
+            return self.count(case, send)
+
+    def count(self, case: Case, send: Callable[[], None]) -> Path:
         output("callgrind_control", "--instr=on", self.server.pid)
-        threads = profile(self.server, lambda: self.send(case), self.revision, case.commits_min * case.requests)
+        threads = profile(self.server, send, self.revision, case.commits_min * case.requests)
         output("callgrind_control", "--instr=off", self.server.pid)
 
         runtimes = [path for path in threads if "tokio::runtime::io::driver" in path.read_text()]

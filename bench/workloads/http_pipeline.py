@@ -25,16 +25,20 @@ class HttpPipeline:
 
     def exchange(self, requests: Sequence[bytes]) -> list[bytes]:
         """Sends requests that must succeed in one write, and returns the bodies of the responses."""
-        self._socket.sendall(b"".join(request.replace(b"\r\n", b"\r\n" + self._authorization, 1) for request in requests))
-        return [self._receive() for _ in requests]
+        self.send(requests)
+        return [self.receive() for _ in requests]
 
-    def _receive(self) -> bytes:
+    def send(self, requests: Sequence[bytes]) -> None:
+        self._socket.sendall(b"".join(request.replace(b"\r\n", b"\r\n" + self._authorization, 1) for request in requests))
+
+    def receive(self, expected: int | None = None) -> bytes:
+        """Returns the body of the next response, which must have the expected status, or by default be a success."""
         status, *headers = self._head()
         lengths = [int(header.split(b":")[1]) for header in headers if header.lower().startswith(b"content-length:")]
         body = self._reader.read(sum(lengths))
 
-        if not status.startswith(b"HTTP/1.1 2"):
-            raise Failure(f"expected a success, found {status.decode().strip()} {body.decode()}")
+        if not status.startswith(f"HTTP/1.1 {expected or 2}".encode()):
+            raise Failure(f"expected {expected or 'a success'}, found {status.decode().strip()} {body.decode()}")
         return body
 
     def _head(self) -> Iterable[bytes]:
