@@ -176,7 +176,10 @@ impl Exporter {
             // An export cannot skip a value, however large it is.
             let mut charge = account.charge_for_data();
             charge.insist(WORKING_BYTES + sorted_bytes + self.large_record_bytes).await;
-            let chunk = blocking::run(move |awaited| self.next_chunk(&awaited)).await??;
+
+            // The thread owns the charge, because it continues to allocate if the client disconnects.
+            let (chunk, mut charge) = blocking::run(move |awaited| (self.next_chunk(&awaited), charge)).await?;
+            let chunk = chunk?;
 
             let kept_bytes = chunk.rest.as_ref().map_or(0, |exporter| exporter.held_bytes() + exporter.copied_bytes());
             charge.set(chunk.text.len() + kept_bytes);
