@@ -69,10 +69,14 @@ def shell(server: Server, script: str) -> str:
 @pytest.mark.parametrize("memory_mib", [256])
 @stores(Fill.UNLIMITED, Fill.FULL, sample="standalone-unlimited")
 def test_slow_clients_finish(store: Store, valkey: Server, request: pytest.FixtureRequest) -> None:
+    # A node copies a value from another node's partition. A full one has no memory for two paused copies of the usual size.
+    is_copied = "partitions-full" in request.node.name
+    download_bytes = DOWNLOAD_BYTES // 5 if is_copied else DOWNLOAD_BYTES
+
     for server in (store.leader, valkey):
         client(server).rpush("jobs", *(f"{number:1000}" for number in range(2_000)))
     with store.leader.connect() as connection:
-        connection.call("SET", "download", b"d" * DOWNLOAD_BYTES)
+        connection.call("SET", "download", b"d" * download_bytes)
         connection.pipeline([("SET", f"exported:{number}", "e" * 2_000) for number in range(EXPORTED_KEYS)])
     store.fill()
 
@@ -83,10 +87,10 @@ def test_slow_clients_finish(store: Store, valkey: Server, request: pytest.Fixtu
     expected_outputs = {
         f"kvcli export exported: | ({pause}; grep -c eeee)": EXPORTED_KEYS,
         f"({records[0]}; {pause}; {records[1]}) | kvcli import - >&2 && kvcli get imported": 2,
-        f"{download} | ({pause}; wc -c)": DOWNLOAD_BYTES,
+        f"{download} | ({pause}; wc -c)": download_bytes,
     }
     if request.node.get_closest_marker("long"):
-        expected_outputs[f"{download} --limit-rate 200k | wc -c"] = DOWNLOAD_BYTES
+        expected_outputs[f"{download} --limit-rate 200k | wc -c"] = download_bytes
 
     jobs = [slow_subscriber, paused_pop, paused_request, paused_transaction]
     with ThreadPoolExecutor(2 * len(jobs) + len(expected_outputs)) as threads:
