@@ -1,7 +1,7 @@
 """Runs the same workloads against kvd and its alternatives, checks the results against targets, and updates the report.
 
 A side is a program under test together with the protocol that reaches it. Each round measures every side once. The load comes
-from `kvd-bench load`. The benchmarks `maps` and `journal` need no server, and run in `kvd-bench`. The report,
+from `kvd-bench load` or wrk. The benchmarks `maps` and `journal` need no server, and run in `kvd-bench`. The report,
 docs/bench/tables.md, describes each benchmark. Benchmarks that are not selected keep their results.
 
 The benchmarks `connections`, `snapshot`, `expiry` and `growth` run at most three rounds.
@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import http.client
 import json
+import math
 import os
 import random
 import re
@@ -29,7 +30,9 @@ import aims_report
 import driver
 from aims_report import DURABLE_RATE, HTTP_GET_CPU, MSET_CPU, REDIS_ROUTE_CPU, Metric, Results
 from driver import CORES, Program, expect_equal, pinned, turns
+from workloads import rest_requests
 from workloads.http_pipeline import HttpPipeline, encode_http
+from workloads.rest_requests import RestRequest
 from workloads.store import POLL_INTERVAL_S, START_INTERVAL_S, Store, check_commits
 
 from harness import commands
@@ -38,7 +41,7 @@ from harness.commands import ENVIRONMENT, ROOT, output
 from harness.process import Lab, Process, temporary_lab
 from harness.programs import program
 from harness.resp import Argument, encode
-from harness.usage import suspended
+from harness.usage import cpu_seconds, suspended
 
 # The results that `kvd-bench load` prints.
 LoadResults = dict[str, Any]
@@ -219,9 +222,9 @@ class Run:
             with self.stack.enter_context(contextlib.ExitStack()) as stack:
                 yield side, self.start(stack, side, cores)
 
-    def start_baseline(self, name: str, *arguments: str) -> Endpoint:
+    def start_baseline(self, name: str, *arguments: str, keys: int | None = None) -> Endpoint:
         """Starts an HTTP server that supports only GET, and generates its keys itself."""
-        command = [str(self.programs[name].path), *arguments, f"--keys={self.options.keys}", "--value-bytes=64"]
+        command = [str(self.programs[name].path), *arguments, f"--keys={keys or self.options.keys}", "--value-bytes=64"]
         process = Process(self.new_lab(self.stack), "baseline", command, cpus=SERVER_CORES)
         process.start()
 
@@ -286,6 +289,48 @@ def http_gets(run: Run) -> None:
     endpoints = [store.endpoint(side), *baselines]
     record_gets(run, endpoints, HTTP_GET_CPU, run.options.seconds)
     record_gets(run, endpoints, "GET, 16 pipelined: server CPU per request, us", run.options.seconds / 2, depth=16)
+
+
+def replay(run: Run, endpoint: Endpoint, request: RestRequest, file: Path) -> tuple[int, float]:
+    """Lets wrk send the requests in `file`. Returns their number, and the server's CPU time for each in microseconds."""
+    options = ["--threads=1", f"--connections={rest_requests.CONNECTIONS}", f"--duration={math.ceil(run.options.seconds)}"]
+    script = Path(__file__).with_name("replay.lua")
+
+    cpu_before = cpu_seconds(endpoint.pid)
+    with pinned(CLIENT_CORES):
+        report = output(program("wrk"), *options, "--script", script, f"http://127.0.0.1:{endpoint.port}", "--", file)
+    cpu = cpu_seconds(endpoint.pid) - cpu_before
+
+    count, *errors = map(int, report.splitlines()[-1].split())
+    expect_equal(f"the error statuses and socket errors of {request.name}", errors, [count if request.status >= 400 else 0, 0])
+    return count, cpu * 1e6 / count
+
+
+def small_requests(run: Run) -> None:
+    store = run.start(run.stack, KVD_HTTP, SERVER_CORES)
+    kvd = store.endpoint(Side("kvd", "kvd", "http"))
+    baselines = [run.start_baseline("fasthttp", keys=rest_requests.KEYS)] if "fasthttp" in run.programs else []
+    file = store.lab.directory / "requests"
+
+    # wrk runs for whole seconds, so the smoke test has only one row.
+    rows = [rest_requests.PUT] if run.options.quick else rest_requests.ROUTES + rest_requests.CLIENTS
+    for row in rows:
+        etag = rest_requests.prepare(store)
+        with contextlib.ExitStack() as stack:
+            connection = HttpPipeline(stack, store)
+            connection.send([row.encode(etag)])
+            connection.receive(row.status)
+
+        for endpoint in turns(run.options.rounds, [kvd, *baselines]):
+            request = row if endpoint == kvd else rest_requests.GET
+            file.write_bytes(b"".join(request.encode(etag) + b"\0" for _ in range(4 * rest_requests.KEYS)))
+
+            revision = store.revision()
+            with suspended(other.pid for other in [kvd, *baselines] if other != endpoint):
+                count, cpu_us = replay(run, endpoint, request, file)
+            if request.writes:
+                check_commits(store.revision() - revision, count)
+            run.record(f"{row.title}, us", endpoint.side.name, cpu_us)
 
 
 def batches(run: Run) -> None:
@@ -487,6 +532,7 @@ def command_line(run: Run) -> None:
 
 BENCHMARKS: dict[str, Callable[[Run], None]] = {
     "http": http_gets,
+    "requests": small_requests,
     "batches": batches,
     "redis-route": redis_route,
     "durable": durable,
@@ -532,9 +578,9 @@ def find_programs(options: argparse.Namespace) -> dict[str, Program]:
     if "http" in with_servers:
         programs.append(driver.identify("epoll loop", options.kvd_bench))
 
-    if with_servers - {"http", "redis-route"}:
+    if with_servers - {"http", "requests", "redis-route"}:
         programs += driver.find_peers(options.peers)
-    if "http" in with_servers and (fasthttp := build_fasthttp(options.dir)):
+    if with_servers & {"http", "requests"} and (fasthttp := build_fasthttp(options.dir)):
         programs.append(fasthttp)
 
     for build in programs:

@@ -36,6 +36,13 @@ Each server runs on one core, and 50 connections read from the other core. The b
 returns the same headers as kvd, but validates almost nothing and has no durability. If fasthttp is installed, a
 minimal Go server (`bench/fasthttp`) also takes part.""",
     ),
+    "requests": (
+        "Small requests over HTTP",
+        """\
+The values are the server's CPU time for each request. wrk sends the requests for 4,096 keys on 50 connections, without
+pipelining, and the server runs on the other core. In every row, `bench/fasthttp` serves a plain GET for comparison. The
+rows that name a client use the headers that were captured from it.""",
+    ),
     "batches": (
         "Multi-key requests",
         """\

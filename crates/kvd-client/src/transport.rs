@@ -14,6 +14,7 @@ use hyper::body;
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::rt::TokioExecutor;
 use kvd_rest::queue;
+use kvd_rest::request::RequestHead;
 use tokio::time::Instant;
 
 use crate::Error;
@@ -46,7 +47,7 @@ pub(crate) struct Outgoing {
 impl Outgoing {
     /// Returns how long the request asks the server to wait, if it is a pop that does.
     pub(crate) fn wait(&self) -> Option<Duration> {
-        queue::requested_wait(self.request.method(), self.request.uri(), self.request.headers())
+        RequestHead::of_request(&self.request).requested_wait()
     }
 
     /// Returns a copy of a pop that waits only for `remaining`.

@@ -1,14 +1,13 @@
 //! The body of `/v1/admin/access`, and the `Kvd-Writer` header.
 
-use bytes::Bytes;
-use http::{HeaderValue, Response};
 use kvd_types::ReadOnly;
 use serde::{Deserialize, Serialize};
 
 use super::body::Format;
 use super::code::{BAD_HEADER, INVALID_ITEM, MIXED_ACCESS};
 use super::problem::Problem;
-use super::response::ResponseBuilder;
+use super::response::{Response, ResponseBuilder};
+use crate::headers::FieldValue;
 
 /// The header with which a request names its writer.
 pub const KVD_WRITER: &str = "kvd-writer";
@@ -44,7 +43,7 @@ pub fn parse(body: &[u8]) -> Result<Option<ReadOnly>, Problem> {
 }
 
 /// Validates the value of `Kvd-Writer`.
-pub(crate) fn writer(value: &HeaderValue, is_in_transaction: bool) -> Result<&str, Problem> {
+pub(crate) fn writer(value: FieldValue<'_>, is_in_transaction: bool) -> Result<&str, Problem> {
     if is_in_transaction {
         return Err(Problem::new(
             BAD_HEADER,
@@ -67,7 +66,7 @@ pub fn mixed(read_only: usize, partitions: usize) -> Problem {
 
 impl ResponseBuilder {
     /// Builds the response to `GET /v1/admin/access`.
-    pub fn access(&self, mode: Option<&ReadOnly>) -> Response<Bytes> {
+    pub fn access(&self, mode: Option<&ReadOnly>) -> Response {
         let body = AccessBody {
             mode: if mode.is_some() { AccessKind::ReadOnly } else { AccessKind::ReadWrite },
             writer: mode.and_then(ReadOnly::writer).map(str::to_owned),

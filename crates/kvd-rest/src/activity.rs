@@ -3,13 +3,13 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Method, Response};
+use http::Method;
 use serde::{Deserialize, Serialize};
 
 use super::body::Format;
 use super::code::{BAD_QUERY, UNHEALTHY};
 use super::problem::Problem;
-use super::response::ResponseBuilder;
+use super::response::{Response, ResponseBuilder};
 
 /// A request about the recent activity of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,13 +57,13 @@ impl Problem {
 
 impl ResponseBuilder {
     /// Builds the response to `GET /v1/samples`, `GET /v1/popular`, `GET /v1/slow` or `GET /v1/clients`.
-    pub fn activity(&self, answer: &impl Serialize) -> Response<Bytes> {
+    pub fn activity(&self, answer: &impl Serialize) -> Response {
         let body = serde_json::to_vec(answer).expect("the activity types have no maps and no failing serializers");
         self.activity_json(body.into())
     }
 
     /// Builds such a response from the JSON that another member has sent.
-    pub fn activity_json(&self, body: Bytes) -> Response<Bytes> {
+    pub fn activity_json(&self, body: Bytes) -> Response {
         self.text(Format::Json.content_type(), body)
     }
 }

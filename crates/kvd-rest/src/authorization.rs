@@ -6,13 +6,11 @@ use std::fmt;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
-use bytes::Bytes;
-use http::Response;
 use kvd_types::{Database, Grant, Revision};
 
 use super::body::{Restrictions, WhoamiAnswer, WhoamiDetails};
 use super::problem::Problem;
-use super::response::ResponseBuilder;
+use super::response::{Response, ResponseBuilder};
 
 /// The first line of a token listing from a member that could not reach a quorum.
 pub const UNCONFIRMED: &str = "# This member cannot reach a quorum, so these tokens may be out of date.\n";
@@ -72,7 +70,7 @@ impl ResponseBuilder {
         name: Option<&str>,
         grant: &Grant,
         expires_at_ms: Option<u64>,
-    ) -> Response<Bytes> {
+    ) -> Response {
         self.whoami_with_restrictions(revision, name, grant, Restrictions::default(), expires_at_ms)
     }
 
@@ -84,7 +82,7 @@ impl ResponseBuilder {
         grant: &Grant,
         restrictions: Restrictions,
         expires_at_ms: Option<u64>,
-    ) -> Response<Bytes> {
+    ) -> Response {
         let (read, read_b64) = texts(&grant.reads);
         let (write, write_b64) = texts(&grant.writes);
         let name = name.map(str::to_owned);

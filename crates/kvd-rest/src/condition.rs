@@ -6,6 +6,7 @@ use http::{HeaderName, HeaderValue};
 use kvd_types::{Condition, Etag};
 
 use super::code::BAD_HEADER;
+use super::headers::FieldValue;
 use super::problem::Problem;
 
 /// Returns the header that expresses `condition` for a single key. Returns `None` if there is no condition, or if it
@@ -40,18 +41,27 @@ pub(crate) struct TagList {
 
 impl TagList {
     /// Adds the tags of one `If-Match` line. Weak tags are dropped because they never match.
-    pub(crate) fn add_strong(&mut self, value: &HeaderValue) -> Result<(), Problem> {
+    pub(crate) fn add_strong(&mut self, value: FieldValue<'_>) -> Result<(), Problem> {
         self.add(value, false, "If-Match")
     }
 
     /// Adds the tags of one `If-None-Match` line, ignoring any `W/` prefix.
-    pub(crate) fn add_weak(&mut self, value: &HeaderValue) -> Result<(), Problem> {
+    pub(crate) fn add_weak(&mut self, value: FieldValue<'_>) -> Result<(), Problem> {
         self.add(value, true, "If-None-Match")
     }
 
-    fn add(&mut self, value: &HeaderValue, weak_too: bool, header: &str) -> Result<(), Problem> {
+    fn add(&mut self, value: FieldValue<'_>, weak_too: bool, header: &str) -> Result<(), Problem> {
         if value == "*" {
             self.any = true;
+            return Ok(());
+        }
+
+        // Nearly all clients return one tag as they received it.
+        if let [b'"', text @ .., b'"'] = value.as_bytes()
+            && let Some(tag) = Etag::from_ascii(text)
+            && self.tags.is_empty()
+        {
+            self.tags = vec![tag];
             return Ok(());
         }
 
@@ -86,7 +96,7 @@ pub(crate) fn of_write(if_match: Option<TagList>, if_none_match: Option<TagList>
 }
 
 /// Returns the tag of an `If-Range` header if it is a single strong tag in kvd's format. Dates never match.
-pub(crate) fn if_range_tag(value: &HeaderValue) -> Option<Etag> {
+pub(crate) fn if_range_tag(value: FieldValue<'_>) -> Option<Etag> {
     match parse_tags(value.as_bytes())?.as_slice() {
         [(false, tag)] => *tag,
         _ => None,
@@ -121,10 +131,9 @@ fn parse_tags(mut rest: &[u8]) -> Option<Vec<(bool, Option<Etag>)>> {
 /// Splits `text` into its first tag and the remainder. A tag without quotes must be in kvd's format, so that an invalid
 /// value such as `undefined` is reported instead of failing to match.
 fn split_tag(text: &[u8]) -> Option<(Option<Etag>, &[u8])> {
-    let parse = |tag: &[u8]| str::from_utf8(tag).ok()?.parse().ok();
     let Some(opened) = text.strip_prefix(b"\"") else {
         let end = text.iter().position(|&byte| byte == b',' || byte <= b' ').unwrap_or(text.len());
-        return Some((Some(parse(&text[..end])?), &text[end..]));
+        return Some((Some(Etag::from_ascii(&text[..end])?), &text[end..]));
     };
 
     let end = opened.iter().position(|&byte| byte == b'"')?;
@@ -133,5 +142,5 @@ fn split_tag(text: &[u8]) -> Option<(Option<Etag>, &[u8])> {
     if tag.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
         return None;
     }
-    Some((parse(tag), &opened[end + 1..]))
+    Some((Etag::from_ascii(tag), &opened[end + 1..]))
 }

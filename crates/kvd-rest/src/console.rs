@@ -1,10 +1,11 @@
 //! Recognizes requests for the web console. Its files contain no data, so they need no token and are not API routes.
 
-use http::header::ACCEPT;
-use http::{HeaderMap, Method, Uri};
+use http::Method;
 
 use super::code::NO_SUCH_ROUTE;
+use super::headers::{Header, Headers};
 use super::problem::Problem;
+use super::request::RequestHead;
 
 /// The path of the console's page.
 pub const PATH: &str = "/ui/";
@@ -23,26 +24,26 @@ pub enum ConsoleRequest<'a> {
 
 impl<'a> ConsoleRequest<'a> {
     /// Returns `None` if the request is not a GET or HEAD of the console.
-    pub fn parse(method: &Method, uri: &'a Uri, headers: &HeaderMap) -> Option<ConsoleRequest<'a>> {
-        let request = match uri.path() {
+    pub fn parse(head: &RequestHead<'a>) -> Option<ConsoleRequest<'a>> {
+        let request = match head.path {
             PATH => ConsoleRequest::File("index.html"),
             "/ui" => ConsoleRequest::Redirect,
-            "/" if accepts_html(headers) => ConsoleRequest::Redirect,
+            "/" if accepts_html(&head.headers) => ConsoleRequest::Redirect,
             path => ConsoleRequest::File(path.strip_prefix(PATH)?),
         };
-        matches!(*method, Method::GET | Method::HEAD).then_some(request)
+        matches!(*head.method, Method::GET | Method::HEAD).then_some(request)
     }
 }
 
-fn accepts_html(headers: &HeaderMap) -> bool {
-    headers.get_all(ACCEPT).iter().any(|accept| accept.to_str().is_ok_and(|accept| accept.contains("text/html")))
+fn accepts_html(headers: &Headers<'_>) -> bool {
+    headers.get_all(Header::Accept).any(|accept| accept.to_str().is_some_and(|accept| accept.contains("text/html")))
 }
 
 /// Returns whether a browser is opening the console's page, for example from a link on another site.
-pub(super) fn is_navigation(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
-    let request = ConsoleRequest::parse(method, uri, headers);
+pub(super) fn is_navigation(head: &RequestHead<'_>) -> bool {
+    let request = ConsoleRequest::parse(head);
     matches!(request, Some(ConsoleRequest::Redirect | ConsoleRequest::File("index.html")))
-        && headers.get("sec-fetch-mode").is_some_and(|mode| mode == "navigate")
+        && head.headers.get(Header::SecFetchMode).is_some_and(|mode| mode == "navigate")
 }
 
 impl Problem {

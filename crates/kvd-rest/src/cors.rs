@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 use http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
-    ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
+    ACCESS_CONTROL_REQUEST_METHOD,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 
-use super::response::SUPPORTED_METHODS;
+use super::headers::FieldValue;
+use super::response::{HeaderLines, SUPPORTED_METHODS};
 
 /// How long a browser may cache a preflight response, in seconds. The request that follows is still checked.
 const PREFLIGHT_MAX_AGE_S: HeaderValue = HeaderValue::from_static("600");
@@ -39,8 +39,7 @@ pub fn preflight(request: &HeaderMap) -> Response<Bytes> {
 }
 
 /// Adds the headers that let a page from `origin` read a response.
-pub fn add_headers(origin: HeaderValue, response: &mut HeaderMap) {
-    response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    response.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
-    response.append(VARY, ORIGIN.into());
+pub fn add_headers(origin: FieldValue<'_>, response: &mut HeaderLines) {
+    response.push(b"access-control-allow-origin", origin.as_bytes());
+    response.push_lines("access-control-expose-headers: *\r\nvary: origin\r\n");
 }

@@ -63,11 +63,12 @@ impl Selection {
 
 impl Query<'_> {
     /// Removes and parses the `db` parameter, if the route accepts it.
+    #[inline]
     pub(super) fn take_selection(&mut self, field: Option<DbField>) -> Result<Option<Selection>, Problem> {
         let Some(text) = field.and_then(|_| self.take(FIELD)) else { return Ok(None) };
 
         let takes_all = matches!(field, Some(DbField::Export | DbField::Import));
-        let hint = match String::from_utf8_lossy(&text).parse() {
+        let hint = match str::from_utf8(&text).unwrap_or_default().parse() {
             Ok(Selection::All) if !takes_all => "; only export and import accept `all`",
             Ok(selection) => return Ok(Some(selection)),
             Err(UnknownDatabase) if takes_all => ", or `all`",

@@ -1,13 +1,14 @@
 //! Parses `GET /v1/export` requests and encodes the response one record at a time.
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, VARY, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{HeaderName, HeaderValue, Response};
 use kvd_types::{Database, Databases, Epoch, Error, Key, Now, PageItem, Revision, Ttl};
 
 use super::body::{Format, encode_begin_record, encode_end_record, encode_item, sized_bytes};
 use super::caching::NO_STORE;
 use super::collections::{Lines, NextWork, PAGE_BYTES};
 use super::database::Selection;
+use super::headers::Headers;
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, push_key};
@@ -44,7 +45,7 @@ impl<'a> Export<'a> {
     pub(super) fn read(
         selection: Option<Selection>,
         query: &mut Query<'a>,
-        headers: &HeaderMap,
+        headers: &Headers<'_>,
     ) -> Result<Export<'a>, Problem> {
         let format = negotiate::sequence_format(headers)?;
         let prefix = query.take_key("prefix", "prefix_b64")?.unwrap_or(Key::empty());

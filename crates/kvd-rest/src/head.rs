@@ -1,26 +1,25 @@
-//! Extracts the request headers that kvd uses, in a single pass. Other headers are ignored.
-
-use http::{HeaderMap, HeaderValue};
+//! Interprets the request headers that several routes share, in a single pass.
 
 use super::code::{BAD_HEADER, NOT_IMPLEMENTED};
 use super::condition::TagList;
+use super::headers::{FieldValue, Header, Headers};
 use super::problem::Problem;
 
 #[derive(Debug, Default)]
 pub(crate) struct Head<'h> {
-    pub(crate) content_type: Option<&'h HeaderValue>,
+    pub(crate) content_type: Option<FieldValue<'h>>,
     /// Whether `Content-Encoding` is anything other than `identity`.
     pub(crate) is_encoded: bool,
     /// The `Content-Range` header. It indicates a partial PUT, which the server rejects.
-    pub(crate) content_range: Option<&'h HeaderValue>,
+    pub(crate) content_range: Option<FieldValue<'h>>,
     pub(crate) if_match: Option<TagList>,
     pub(crate) if_none_match: Option<TagList>,
-    pub(crate) range: Option<&'h HeaderValue>,
-    pub(crate) if_range: Option<&'h HeaderValue>,
-    pub(crate) ttl: Option<&'h HeaderValue>,
+    pub(crate) range: Option<FieldValue<'h>>,
+    pub(crate) if_range: Option<FieldValue<'h>>,
+    pub(crate) ttl: Option<FieldValue<'h>>,
     /// The open transaction that the request runs in.
-    pub(crate) transaction: Option<&'h HeaderValue>,
-    pub(crate) writer: Option<&'h HeaderValue>,
+    pub(crate) transaction: Option<FieldValue<'h>>,
+    pub(crate) writer: Option<FieldValue<'h>>,
     /// Whether the request has `Prefer: return=representation`.
     pub(crate) wants_representation: bool,
     /// Whether the request may have a non-empty body.
@@ -28,30 +27,30 @@ pub(crate) struct Head<'h> {
 }
 
 impl<'h> Head<'h> {
-    pub(crate) fn read(headers: &'h HeaderMap) -> Result<Self, Problem> {
-        let mut head = Head::default();
+    #[inline]
+    pub(crate) fn read(&mut self, headers: &Headers<'h>) -> Result<(), Problem> {
         let mut transfer_codings = 0;
         let mut only_chunked = true;
-        for (name, value) in headers {
-            match name.as_str() {
-                "if-match" => head.if_match.get_or_insert_default().add_strong(value)?,
-                "if-none-match" => head.if_none_match.get_or_insert_default().add_weak(value)?,
-                "range" => once(&mut head.range, value, "Range")?,
-                "if-range" => once(&mut head.if_range, value, "If-Range")?,
-                "content-type" => once(&mut head.content_type, value, "Content-Type")?,
-                "content-encoding" => head.is_encoded |= codings(value).any(|coding| !is_identity(coding)),
-                "content-range" => head.content_range = Some(value),
-                "content-length" => head.has_body |= value.as_bytes().iter().any(|digit| *digit != b'0'),
-                "transfer-encoding" => {
-                    head.has_body = true;
+        for (name, value) in headers.iter() {
+            match name {
+                Header::IfMatch => self.if_match.get_or_insert_default().add_strong(value)?,
+                Header::IfNoneMatch => self.if_none_match.get_or_insert_default().add_weak(value)?,
+                Header::Range => once(&mut self.range, value, "Range")?,
+                Header::IfRange => once(&mut self.if_range, value, "If-Range")?,
+                Header::ContentType => once(&mut self.content_type, value, "Content-Type")?,
+                Header::ContentEncoding => self.is_encoded |= codings(value).any(|coding| !is_identity(coding)),
+                Header::ContentRange => self.content_range = Some(value),
+                Header::ContentLength => self.has_body |= value.as_bytes().iter().any(|digit| *digit != b'0'),
+                Header::TransferEncoding => {
+                    self.has_body = true;
                     transfer_codings += codings(value).filter(|coding| !is_identity(coding)).count();
                     only_chunked &=
                         codings(value).all(|coding| is_identity(coding) || coding.eq_ignore_ascii_case(b"chunked"));
                 }
-                "kvd-ttl" => once(&mut head.ttl, value, "Kvd-TTL")?,
-                "kvd-tx" => once(&mut head.transaction, value, "Kvd-Tx")?,
-                "kvd-writer" => once(&mut head.writer, value, "Kvd-Writer")?,
-                "prefer" => head.wants_representation |= wants_representation(value),
+                Header::KvdTtl => once(&mut self.ttl, value, "Kvd-TTL")?,
+                Header::KvdTx => once(&mut self.transaction, value, "Kvd-Tx")?,
+                Header::KvdWriter => once(&mut self.writer, value, "Kvd-Writer")?,
+                Header::Prefer => self.wants_representation |= wants_representation(value),
                 _ => {}
             }
         }
@@ -61,12 +60,12 @@ impl<'h> Head<'h> {
             let detail = "unsupported Transfer-Encoding: only chunked is supported";
             return Err(Problem::new(NOT_IMPLEMENTED, detail));
         }
-        Ok(head)
+        Ok(())
     }
 }
 
 /// Splits a header value into its comma-separated codings.
-fn codings(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+fn codings(value: FieldValue<'_>) -> impl Iterator<Item = &[u8]> {
     value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).filter(|coding| !coding.is_empty())
 }
 
@@ -74,19 +73,19 @@ fn is_identity(coding: &[u8]) -> bool {
     coding.eq_ignore_ascii_case(b"identity")
 }
 
-fn once<'h>(slot: &mut Option<&'h HeaderValue>, value: &'h HeaderValue, header: &str) -> Result<(), Problem> {
+fn once<'h>(slot: &mut Option<FieldValue<'h>>, value: FieldValue<'h>, header: &str) -> Result<(), Problem> {
     match slot.replace(value) {
         None => Ok(()),
         Some(_) => Err(Problem::new(BAD_HEADER, format!("duplicate {header} header"))),
     }
 }
 
-fn wants_representation(value: &HeaderValue) -> bool {
+fn wants_representation(value: FieldValue<'_>) -> bool {
     let is_return = |preference: &str| {
         preference.split(';').next().and_then(|preference| preference.split_once('=')).is_some_and(|(name, value)| {
             name.trim().eq_ignore_ascii_case("return")
                 && value.trim().trim_matches('"').eq_ignore_ascii_case("representation")
         })
     };
-    value.to_str().is_ok_and(|value| value.split(',').any(is_return))
+    value.to_str().is_some_and(|value| value.split(',').any(is_return))
 }

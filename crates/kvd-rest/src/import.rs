@@ -5,7 +5,6 @@
 //!  begin --{"kvd_export":1}--> items --{"end":true,"items":N}--> ended (the trailer is required, and nothing may follow it)
 //! ```
 
-use http::HeaderMap;
 use kvd_types::{Command, Condition, Database, Key, Kind, OnFailure, Set, Ttl};
 use memchr::memchr;
 
@@ -14,6 +13,7 @@ use super::body::{
 };
 use super::code::{BAD_QUERY, INCOMPLETE_FILE, INVALID_ITEM, MALFORMED_BODY};
 use super::collections::{Line, Member};
+use super::headers::Headers;
 pub use super::member_writes::restore::collection_bytes;
 use super::negotiate;
 use super::problem::Problem;
@@ -52,7 +52,7 @@ impl Import {
         format!("/v1/import?mode={mode}&skip={}", self.skip)
     }
 
-    pub(super) fn read(query: &mut Query<'_>, headers: &HeaderMap) -> Result<Import, Problem> {
+    pub(super) fn read(query: &mut Query<'_>, headers: &Headers<'_>) -> Result<Import, Problem> {
         let format = negotiate::sequence_body_format(headers)?;
         let mode = match query.take("mode") {
             None => ImportMode::default(),

@@ -1,6 +1,7 @@
 //! The REST protocol, as specified in docs/rest.md. The server and the client share this crate, so they always agree on the
 //! protocol. It does no I/O. Besides encoding and decoding, it has the operations on members, which the engine runs.
 //!
+//! `small_request` frames small requests, and `plain_get` is the fast path for the most frequent ones.
 //! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
 //! `collections` defines and reads members, and `member_writes` changes them. `redis` carries Redis commands.
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
@@ -27,6 +28,8 @@ mod error_mapping;
 mod etag;
 pub mod export;
 mod head;
+mod header_lines;
+pub mod headers;
 pub mod history;
 pub mod import;
 pub mod member_writes;
@@ -37,7 +40,6 @@ pub mod origin;
 pub mod partitions;
 pub mod path;
 pub mod plain_get;
-pub mod plain_put;
 pub mod problem;
 pub mod query;
 pub mod query_encoding;
@@ -50,6 +52,7 @@ pub mod response;
 mod route_path;
 pub mod settings;
 mod single_key;
+pub mod small_request;
 mod store;
 pub mod transaction;
 pub mod ttl;

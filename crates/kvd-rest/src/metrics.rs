@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Response;
-
 use super::body::{
     BackupStats, ClientMemoryStats, ClusterAnswer, DatabaseStats, HealthAlarm, HealthAnswer, PartitionsAnswer,
     StatsAnswer,
 };
-use super::response::ResponseBuilder;
+use super::response::{Response, ResponseBuilder};
 
 /// The media type of the Prometheus text exposition format, version 0.0.4.
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -67,7 +64,7 @@ impl ResponseBuilder {
         timings: &Timings,
         cluster: OfCluster<'_>,
         refusals: &[HealthAlarm],
-    ) -> Response<Bytes> {
+    ) -> Response {
         self.text(CONTENT_TYPE, text(version, stats, backup, client_memory, timings, cluster, refusals).into())
     }
 }

@@ -1,16 +1,16 @@
 //! Content negotiation between JSON and CBOR, using `Content-Type` and `Accept` (RFC 9110, section 12.5.1). Raw values
 //! are not negotiated: they are returned as stored.
 
-use http::header::{ACCEPT, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue};
-
 use super::body::Format;
 use super::code::{BAD_HEADER, NOT_ACCEPTABLE, UNSUPPORTED_MEDIA_TYPE};
+use super::headers::{FieldValue, Header, Headers};
 use super::problem::Problem;
 
 /// Returns the format of a batch body. The default is JSON.
-pub(crate) fn body_format(content_type: Option<&HeaderValue>) -> Result<Format, Problem> {
-    let Some(value) = content_type else { return Ok(Format::Json) };
+pub(crate) fn body_format(content_type: Option<FieldValue<'_>>) -> Result<Format, Problem> {
+    let Some(value) = content_type.filter(|value| *value != Format::Json.content_type()) else {
+        return Ok(Format::Json);
+    };
     let (media_type, mut parameters) = split(value.to_str().unwrap_or_default());
     let utf8 = parameters.all(|(name, value)| !name.eq_ignore_ascii_case("charset") || is_utf8(value));
 
@@ -30,8 +30,8 @@ pub(crate) fn body_format(content_type: Option<&HeaderValue>) -> Result<Format, 
 }
 
 /// Returns the format of an import file. The default is newline-delimited JSON.
-pub(crate) fn sequence_body_format(headers: &HeaderMap) -> Result<Format, Problem> {
-    let Some(value) = headers.get(CONTENT_TYPE) else { return Ok(Format::Json) };
+pub(crate) fn sequence_body_format(headers: &Headers<'_>) -> Result<Format, Problem> {
+    let Some(value) = headers.get(Header::ContentType) else { return Ok(Format::Json) };
     let (media_type, mut parameters) = split(value.to_str().unwrap_or_default());
     let utf8 = parameters.all(|(name, value)| !name.eq_ignore_ascii_case("charset") || is_utf8(value));
     let format = [Format::Json, Format::Cbor].into_iter().find(|format| {
@@ -53,7 +53,7 @@ fn is_utf8(charset: &str) -> bool {
 }
 
 /// Returns the response format that `Accept` prefers, or `default` if it has no preference.
-pub(crate) fn response_format(headers: &HeaderMap, default: Format) -> Result<Format, Problem> {
+pub(crate) fn response_format(headers: &Headers<'_>, default: Format) -> Result<Format, Problem> {
     let formats = [Format::Json, Format::Cbor].map(Format::content_type);
     let Some([json, cbor]) = qualities(headers, formats)? else { return Ok(default) };
     preferred(json, cbor, default).ok_or_else(|| {
@@ -66,7 +66,7 @@ pub(crate) fn response_format(headers: &HeaderMap, default: Format) -> Result<Fo
 }
 
 /// Returns the format of an export. `application/json` and `application/cbor` select the corresponding sequence format.
-pub(crate) fn sequence_format(headers: &HeaderMap) -> Result<Format, Problem> {
+pub(crate) fn sequence_format(headers: &Headers<'_>) -> Result<Format, Problem> {
     let json = Format::Json;
     let cbor = Format::Cbor;
     let names = [json.sequence_type(), json.content_type(), cbor.sequence_type(), cbor.content_type()];
@@ -89,7 +89,7 @@ fn preferred(json: f32, cbor: f32, default: Format) -> Option<Format> {
 }
 
 /// Checks that the client accepts `media_type`, the only type that the route produces.
-pub(crate) fn check_accepts(headers: &HeaderMap, media_type: &'static str) -> Result<(), Problem> {
+pub(crate) fn check_accepts(headers: &Headers<'_>, media_type: &'static str) -> Result<(), Problem> {
     match qualities(headers, [media_type])? {
         Some([quality]) if quality <= 0.0 => {
             Err(Problem::new(NOT_ACCEPTABLE, format!("this route responds only with {media_type}")))
@@ -99,14 +99,17 @@ pub(crate) fn check_accepts(headers: &HeaderMap, media_type: &'static str) -> Re
 }
 
 /// Returns the quality value of each media type, or `None` if the request has no `Accept` header.
-fn qualities<const N: usize>(headers: &HeaderMap, media_types: [&str; N]) -> Result<Option<[f32; N]>, Problem> {
-    let mut preferences = [Preference::default(); N];
-    let mut lines = headers.get_all(ACCEPT).iter().peekable();
-    if lines.peek().is_none() {
-        return Ok(None);
+fn qualities<const N: usize>(headers: &Headers<'_>, media_types: [&str; N]) -> Result<Option<[f32; N]>, Problem> {
+    let Some(first) = headers.get(Header::Accept) else { return Ok(None) };
+
+    // Most clients accept everything, or name exactly one type.
+    let is_named = media_types.map(|media_type| first == "*/*" || first == media_type);
+    if is_named.contains(&true) && !headers.is_repeated(Header::Accept) {
+        return Ok(Some(is_named.map(f32::from)));
     }
 
-    for line in lines {
+    let mut preferences = [Preference::default(); N];
+    for line in headers.get_all(Header::Accept) {
         for range in line.to_str().unwrap_or_default().split(',') {
             let (media_range, parameters) = split(range);
             let quality = quality(parameters)?;

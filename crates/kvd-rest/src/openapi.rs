@@ -6,7 +6,7 @@ mod tags;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use http::{Method, Response};
+use http::Method;
 use serde_json::{Map, Value, json};
 
 use super::body::Format;
@@ -14,7 +14,7 @@ use super::code::CODES;
 use super::database::DbField;
 use super::request::endpoint::{Body, Endpoint, ResponseContent, ResponseSpec};
 use super::request::routes::{ROUTES, Route};
-use super::response::ResponseBuilder;
+use super::response::{Response, ResponseBuilder};
 use super::route_path::Path;
 
 static COMPONENTS: LazyLock<Value> =
@@ -28,7 +28,7 @@ pub fn document() -> Bytes {
 }
 
 impl ResponseBuilder {
-    pub fn openapi(&self) -> Response<Bytes> {
+    pub fn openapi(&self) -> Response {
         self.text(Format::Json.content_type(), document())
     }
 }

@@ -22,15 +22,18 @@
 //! may come from a rebound page, so its response must not contain details.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::OnceLock;
 
-use http::header::{HOST, ORIGIN};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
+use http::{Method, Version};
 
 use super::code::{BAD_HEADER, CROSS_SITE, UNKNOWN_HOST};
 use super::console::{self, ConsoleRequest};
+use super::headers::{FieldValue, Header, Headers};
 use super::problem::Problem;
+use super::request::RequestHead;
 
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+/// A longer authority is not remembered.
+const REMEMBERED_BYTES_MAX: usize = 256;
 
 /// The liveness and readiness probes, which are served under any host name.
 const PROBES: [&str; 2] = ["/healthz", "/readyz"];
@@ -42,6 +45,8 @@ pub struct HostAllowlist {
     hosts: Vec<Host>,
     /// The allowed origins in addition to the server's own.
     origins: Vec<String>,
+    /// The first authorities that were allowed. Clients use only a few, and comparing is much cheaper than parsing.
+    remembered: [OnceLock<Box<[u8]>>; 8],
 }
 
 /// A host without its port. Names are compared case-insensitively.
@@ -82,7 +87,7 @@ impl HostAllowlist {
             host.ok_or_else(|| InvalidHost { host: text.to_owned() })
         };
         let hosts = hosts.into_iter().map(|text| read(text.as_ref())).collect::<Result<_, _>>()?;
-        Ok(HostAllowlist { hosts, origins: Vec::new() })
+        Ok(HostAllowlist { hosts, origins: Vec::new(), remembered: Default::default() })
     }
 
     /// Allows requests from web pages with these origins. Each origin must satisfy [`is_origin`].
@@ -91,12 +96,12 @@ impl HostAllowlist {
     }
 
     /// Returns the request's `Origin` header if there is exactly one, and it names an allowed origin.
-    pub fn listed_origin<'h>(&self, headers: &'h HeaderMap) -> Option<&'h HeaderValue> {
+    pub fn listed_origin<'h>(&self, headers: &Headers<'h>) -> Option<FieldValue<'h>> {
         if self.origins.is_empty() {
             return None;
         }
 
-        let mut origins = headers.get_all(ORIGIN).iter();
+        let mut origins = headers.get_all(Header::Origin);
         let origin = origins.next()?;
         let is_listed = self.origins.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin.as_bytes()));
         (is_listed && origins.next().is_none()).then_some(origin)
@@ -104,14 +109,21 @@ impl HostAllowlist {
 
     /// Checks the host and origin of a request. Fails with 400 for a missing or malformed `Host`, 421 for a host that
     /// is not allowed, and 403 for a cross-site request.
-    pub fn check(
-        &self,
-        version: Version,
-        method: &Method,
-        uri: &Uri,
-        headers: &HeaderMap,
-    ) -> Result<Admission, Problem> {
-        let mut hosts = headers.get_all(HOST).iter();
+    #[inline]
+    pub fn check(&self, head: &RequestHead<'_>) -> Result<Admission, Problem> {
+        let headers = &head.headers;
+        let is_ordinary = !headers.contains_any(&[Header::Origin, Header::SecFetchSite])
+            && !headers.is_repeated(Header::Host)
+            && head.authority().is_none();
+        if is_ordinary && headers.get(Header::Host).is_some_and(|host| self.is_remembered(host.as_bytes())) {
+            return Ok(Admission::Full);
+        }
+        self.check_fully(head)
+    }
+
+    fn check_fully(&self, head: &RequestHead<'_>) -> Result<Admission, Problem> {
+        let RequestHead { version, method, path, ref headers, .. } = *head;
+        let mut hosts = headers.get_all(Header::Host);
         let host = hosts.next().map(|host| host.to_str().unwrap_or_default());
         if hosts.next().is_some() {
             return Err(Problem::new(BAD_HEADER, "duplicate Host header"));
@@ -129,24 +141,44 @@ impl HostAllowlist {
             ));
         }
 
-        let (authority, is_ours) = match uri.authority() {
+        let (authority, is_ours) = match head.authority() {
             // The authority of an absolute-form target overrides Host (RFC 9112, section 3.2).
-            Some(authority) => (authority.as_str(), self.is_allowed(authority.as_str())),
+            Some(authority) => (authority, self.is_allowed(authority)),
             // Browsers always send `Host`, so a health probe without it cannot come from a web page.
-            None => (host.unwrap_or_default(), is_host_ours || host.is_none() && is_probe(method, uri.path())),
+            None => (host.unwrap_or_default(), is_host_ours || host.is_none() && is_probe(method, path)),
         };
-        if !is_ours && !is_probe(method, uri.path()) {
+        if !is_ours && !is_probe(method, path) {
             return Err(unknown_host(authority));
         }
 
         if self.listed_origin(headers).is_none() {
-            check_same_origin(authority, method, uri, headers)?;
+            check_same_origin(authority, head)?;
         }
         Ok(if is_ours { Admission::Full } else { Admission::ProbeOnly })
     }
 
     /// Returns whether the authority in a `Host` header is allowed.
-    pub(super) fn is_allowed(&self, authority: &str) -> bool {
+    fn is_allowed(&self, authority: &str) -> bool {
+        if self.is_remembered(authority.as_bytes()) {
+            return true;
+        }
+
+        let is_listed = self.is_listed(authority);
+        if is_listed
+            && authority.len() <= REMEMBERED_BYTES_MAX
+            && let Some(slot) = self.remembered.iter().find(|slot| slot.get().is_none())
+        {
+            slot.get_or_init(|| authority.as_bytes().into());
+        }
+        is_listed
+    }
+
+    #[inline]
+    fn is_remembered(&self, authority: &[u8]) -> bool {
+        self.remembered.iter().map_while(OnceLock::get).any(|remembered| **remembered == *authority)
+    }
+
+    fn is_listed(&self, authority: &str) -> bool {
         let Some((host, _)) = split_port(authority) else { return false };
         if host.eq_ignore_ascii_case("localhost") {
             return true;
@@ -208,15 +240,15 @@ pub fn is_origin(text: &str) -> bool {
 }
 
 /// Fails with 403 if a request comes from a page of another origin.
-fn check_same_origin(authority: &str, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
-    if from_other_site(method, headers) && !console::is_navigation(method, uri, headers) {
+fn check_same_origin(authority: &str, head: &RequestHead<'_>) -> Result<(), Problem> {
+    if from_other_site(head.method, &head.headers) && !console::is_navigation(head) {
         let detail = "cross-origin requests from web pages are not allowed, unless the page's origin is in \
                       http.allowed_origins on the server";
         return Err(Problem::new(CROSS_SITE, detail));
     }
 
-    let Some(origin) = other_origin(authority, headers) else { return Ok(()) };
-    if ConsoleRequest::parse(method, uri, headers).is_some() {
+    let Some(origin) = other_origin(authority, &head.headers) else { return Ok(()) };
+    if ConsoleRequest::parse(head).is_some() {
         return Ok(());
     }
     let detail = format!(
@@ -262,8 +294,8 @@ fn split_port(authority: &str) -> Option<(&str, &str)> {
 
 /// Returns whether `Sec-Fetch-Site` marks the request as cross-site. Clients other than browsers do not send this
 /// header.
-fn from_other_site(method: &Method, headers: &HeaderMap) -> bool {
-    headers.get_all(SEC_FETCH_SITE).iter().any(|site| match site.as_bytes() {
+fn from_other_site(method: &Method, headers: &Headers<'_>) -> bool {
+    headers.get_all(Header::SecFetchSite).any(|site| match site.as_bytes() {
         b"same-origin" => false,
         b"none" => !method.is_safe(),
         _ => true,
@@ -272,7 +304,7 @@ fn from_other_site(method: &Method, headers: &HeaderMap) -> bool {
 
 /// Returns the value of an `Origin` header that names anything other than this server. The scheme is ignored, because a proxy
 /// may terminate TLS.
-fn other_origin<'h>(authority: &str, headers: &'h HeaderMap) -> Option<&'h str> {
+fn other_origin<'h>(authority: &str, headers: &Headers<'h>) -> Option<&'h str> {
     let is_own = |origin: &str| {
         let Some(page) = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://")) else {
             return false;
@@ -282,7 +314,7 @@ fn other_origin<'h>(authority: &str, headers: &'h HeaderMap) -> Option<&'h str> 
         }
 
         let lacks_only_port = split_port(page).is_some_and(|(host, _)| host.eq_ignore_ascii_case(authority));
-        lacks_only_port && headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "same-origin")
+        lacks_only_port && headers.get(Header::SecFetchSite).is_some_and(|site| site == "same-origin")
     };
-    headers.get_all(ORIGIN).iter().map(|origin| origin.to_str().unwrap_or_default()).find(|origin| !is_own(origin))
+    headers.get_all(Header::Origin).map(|origin| origin.to_str().unwrap_or_default()).find(|origin| !is_own(origin))
 }

@@ -6,8 +6,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use kvd_types::{Command, Epoch, Error, Key, Now, Partitions, Reply, Revision, Transfer};
 
 use super::body::{
@@ -15,9 +14,10 @@ use super::body::{
     TypedTransactionAnswer, encode,
 };
 use super::code::{BAD_HEADER, BAD_QUERY, CONFLICT, CROSS_PARTITION};
+use super::headers::{Header, Headers};
 use super::problem::{ItemProblem, Problem};
-use super::query::{self, Query, bad_cursor, digits};
-use super::response::{ResponseBuilder, StoreContext};
+use super::query::{Query, bad_cursor, digits};
+use super::response::{Response, ResponseBuilder, StoreContext};
 use super::watch::WatchPosition;
 
 /// The header that carries per-partition revisions in a streaming response, such as `0=17, 1=5`.
@@ -63,7 +63,7 @@ impl ResponseBuilder {
         CrossPartitionContext { now, revisions, locate }: &CrossPartitionContext<'_>,
         command: &Command<'_>,
         result: Result<Reply, Error>,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         let revision = revisions.highest();
         let store = |key: &Key<'_>| StoreContext { epoch: locate(key).0, now: *now };
         let reply = result.map_err(|error| {
@@ -113,7 +113,7 @@ impl ResponseBuilder {
 
     /// Builds a response from `message` plus a `revisions` field. The field is spliced into the encoded body, because
     /// adding it to the public message types would break code that constructs or matches them.
-    pub fn merged(&self, revisions: &Revisions, message: &impl Message) -> Response<Bytes> {
+    pub fn merged(&self, revisions: &Revisions, message: &impl Message) -> Response {
         let with_body = ResponseBuilder { head: false, ..self.clone() }.message(revisions.highest(), message);
         let numbers: BTreeMap<_, _> =
             revisions.0.iter().map(|(partition, revision)| (partition.to_string(), revision.0)).collect();
@@ -220,12 +220,11 @@ pub struct ListCursor {
 impl ListCursor {
     /// Parses the request's cursor, if it has one. Fails with 400 if the cursor is not valid for this kind of listing.
     pub fn of_request(
-        uri: &Uri,
-        headers: &HeaderMap,
+        query: Option<&str>,
         partitions: Partitions,
         is_sorted: bool,
     ) -> Result<Option<ListCursor>, Problem> {
-        let Some(text) = Query::parse(query::of_request(uri, headers)?)?.take("cursor") else { return Ok(None) };
+        let Some(text) = Query::parse(query)?.take("cursor") else { return Ok(None) };
         let fits = |cursor: &ListCursor| match cursor.partition {
             Some(partition) => !is_sorted && partition < partitions.count(),
             None => is_sorted && cursor.after.is_some(),
@@ -266,8 +265,8 @@ pub struct EventId(pub Vec<WatchPosition>);
 
 impl EventId {
     /// Parses `Last-Event-ID`, if the request has it. Fails with 400 unless it has exactly `partitions` revisions.
-    pub fn of_request(headers: &HeaderMap, partitions: usize) -> Result<Option<EventId>, Problem> {
-        let mut values = headers.get_all("last-event-id").iter();
+    pub fn of_request(headers: &Headers<'_>, partitions: usize) -> Result<Option<EventId>, Problem> {
+        let mut values = headers.get_all(Header::LastEventId);
         let Some(value) = values.next() else { return Ok(None) };
         let seen = value.to_str().unwrap_or_default().split('-').map(WatchPosition::parse);
         match seen.collect::<Option<Vec<_>>>() {
@@ -299,10 +298,8 @@ mod tests {
     fn cursor_round_trips_and_is_rejected_by_other_list_kind() {
         let partitions = Partitions::new(4).unwrap();
         let after = Some(Key::new(&b"a.~\xff"[..]).unwrap());
-        let read = |text: &str, is_sorted| {
-            let uri = format!("/v1/keys?cursor={text}").parse().unwrap();
-            ListCursor::of_request(&uri, &HeaderMap::new(), partitions, is_sorted)
-        };
+        let read =
+            |text: &str, is_sorted| ListCursor::of_request(Some(&format!("cursor={text}")), partitions, is_sorted);
 
         for cursor in [
             ListCursor { partition: None, after: after.clone(), rests: vec![Some(7), None, Some(0), None] },
@@ -327,8 +324,7 @@ mod tests {
         let message = DeletePrefixAnswer { deleted: 2, revision: revisions.highest() };
 
         for format in [Format::Json, Format::Cbor] {
-            let body =
-                ResponseBuilder { format, ..ResponseBuilder::default() }.merged(&revisions, &message).into_body();
+            let body = ResponseBuilder { format, ..ResponseBuilder::default() }.merged(&revisions, &message).body;
             assert_eq!(DeletePrefixAnswer::decode(format, &body).unwrap(), message);
 
             let all: serde_json::Value = match format {

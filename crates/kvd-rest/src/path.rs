@@ -6,9 +6,10 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http::HeaderMap;
 use kvd_types::{Key, KeyTooLong};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+
+use super::headers::{Header, Headers};
 
 pub(crate) const PATH_PREFIX: &str = "/v1/keys/";
 
@@ -122,8 +123,8 @@ pub fn decode_base64url(raw: &str) -> Result<Key<'static>, BadKey> {
 }
 
 /// Decodes the key in the [`KVD_KEY`] header, if the header is present.
-pub(crate) fn key_in_header(headers: &HeaderMap) -> Option<Result<Key<'static>, BadKey>> {
-    let mut values = headers.get_all(KVD_KEY).iter();
+pub(crate) fn key_in_header(headers: &Headers<'_>) -> Option<Result<Key<'static>, BadKey>> {
+    let mut values = headers.get_all(Header::KvdKey);
     let value = values.next()?;
     if values.next().is_some() {
         return Some(Err(BadKey::Twice));

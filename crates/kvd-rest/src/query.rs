@@ -15,6 +15,7 @@ use kvd_types::{
 use percent_encoding::{percent_encode, utf8_percent_encode};
 
 use super::code::{BAD_CURSOR, BAD_HEADER, BAD_QUERY};
+use super::headers::{Header, Headers};
 use super::path::{RESERVED, decode_base64url, unescape};
 use super::problem::Problem;
 
@@ -87,7 +88,7 @@ pub(super) fn replace<B>(request: &mut Request<B>, query: &str) -> Result<(), Pr
 
 /// Replaces the value of a parameter in a request's query, whether the query is in the URL or in the header.
 pub(super) fn replace_field(uri: &mut Uri, headers: &mut HeaderMap, name: &str, value: impl Display) {
-    let Ok(Some(query)) = of_request(uri, headers) else { return };
+    let Ok(Some(query)) = of_request(uri.query(), &Headers::of_map(headers)) else { return };
     let replacement = format!("{name}={value}");
     let has_name = |field: &str| {
         let encoded_name = field.split_once('=').map_or(field, |(name, _)| name);
@@ -110,14 +111,15 @@ pub(super) fn replace_field(uri: &mut Uri, headers: &mut HeaderMap, name: &str, 
 }
 
 /// Returns the query of a request, from the URL or from the header.
-pub(super) fn of_request<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Result<Option<&'a str>, Problem> {
-    if uri.query() != Some(IN_HEADER) {
-        return Ok(uri.query());
+#[inline]
+pub(super) fn of_request<'a>(in_url: Option<&'a str>, headers: &Headers<'a>) -> Result<Option<&'a str>, Problem> {
+    if in_url != Some(IN_HEADER) {
+        return Ok(in_url);
     }
 
-    let mut values = headers.get_all(KVD_QUERY).iter();
+    let mut values = headers.get_all(Header::KvdQuery);
     let query = match (values.next(), values.next()) {
-        (Some(value), None) => value.to_str().ok(),
+        (Some(value), None) => value.to_str(),
         _ => None,
     };
     let detail = "`query=header` requires exactly one Kvd-Query header that contains the URL-encoded query";
@@ -189,13 +191,20 @@ pub(crate) struct Query<'a> {
 pub(super) type Text<'a> = Cow<'a, [u8]>;
 
 impl<'a> Query<'a> {
+    #[inline]
     pub(crate) fn parse(query: Option<&'a str>) -> Result<Self, Problem> {
-        let mut parsed = Query::default();
-        for field in query.unwrap_or_default().split('&').filter(|field| !field.is_empty()) {
-            let (name, value) = field.split_once('=').unwrap_or((field, ""));
-            let decode = |text: &'a str| {
-                unescape(text.as_bytes())
-                    .map_err(|why| Problem::new(BAD_QUERY, format!("query parameter `{}`: {why}", brief(name))))
+        query.map_or_else(|| Ok(Query::default()), Query::parse_text)
+    }
+
+    fn parse_text(query: &'a str) -> Result<Self, Problem> {
+        let mut parsed = Query { fields: Vec::with_capacity(4) };
+        for field in query.as_bytes().split(|byte| *byte == b'&').filter(|field| !field.is_empty()) {
+            let mut halves = field.splitn(2, |byte| *byte == b'=');
+            let name = halves.next().unwrap_or_default();
+            let value = halves.next().unwrap_or_default();
+            let decode = |text: &'a [u8]| {
+                unescape(text)
+                    .map_err(|why| Problem::new(BAD_QUERY, format!("query parameter `{}`: {why}", lossy(name))))
             };
             let decoded_name = decode(name)?;
             let value = decode(value)?;
@@ -211,6 +220,7 @@ impl<'a> Query<'a> {
         Ok(parsed)
     }
 
+    #[inline]
     pub(super) fn take(&mut self, name: &str) -> Option<Text<'a>> {
         let position = self.fields.iter().position(|(field, _)| **field == *name.as_bytes())?;
         Some(self.fields.swap_remove(position).1)
@@ -332,7 +342,8 @@ impl<'a> Query<'a> {
     }
 
     /// Fails if any parameter was not consumed.
-    pub(crate) fn finish(self) -> Result<(), Problem> {
+    #[inline]
+    pub(crate) fn finish(&self) -> Result<(), Problem> {
         let Some((name, _)) = self.fields.first() else { return Ok(()) };
         let name = lossy(name);
         Err(Problem::new(BAD_QUERY, format!("unknown query parameter `{name}` for this route")))

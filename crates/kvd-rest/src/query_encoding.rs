@@ -4,10 +4,12 @@
 //! query then has the same meaning on every other node, regardless of that node's settings and version.
 
 use http::header::VARY;
-use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use http::{HeaderName, HeaderValue, Request};
 use serde::{Deserialize, Serialize};
 
 use super::code::BAD_HEADER;
+use super::header_lines::HeaderLines;
+use super::headers::{Header, Headers};
 use super::problem::Problem;
 use super::query;
 
@@ -40,8 +42,8 @@ pub enum PlusReading {
 }
 
 /// Returns the encoding that the `Kvd-Query-Encoding` header names, if the header is present.
-pub(crate) fn requested(headers: &HeaderMap) -> Result<Option<QueryEncoding>, Problem> {
-    let mut values = headers.get_all(KVD_QUERY_ENCODING).iter();
+pub(crate) fn requested(headers: &Headers<'_>) -> Result<Option<QueryEncoding>, Problem> {
+    let mut values = headers.get_all(Header::KvdQueryEncoding);
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
         return Err(Problem::new(BAD_HEADER, "duplicate Kvd-Query-Encoding header"));
@@ -60,12 +62,14 @@ pub(crate) fn requested(headers: &HeaderMap) -> Result<Option<QueryEncoding>, Pr
 /// Rewrites a form-encoded query to the literal encoding. Returns `None` if the query has no `+`. A request with invalid
 /// headers is left unchanged, because parsing it reports the error. Fails if the rewritten URL is too long.
 pub fn make_literal<B>(request: &mut Request<B>, default: QueryEncoding) -> Result<Option<PlusReading>, Problem> {
-    let Ok(Some(text)) = query::of_request(request.uri(), request.headers()) else { return Ok(None) };
+    let Some(in_url) = request.uri().query() else { return Ok(None) };
+    let headers = Headers::of_map(request.headers());
+    let Ok(Some(text)) = query::of_request(Some(in_url), &headers) else { return Ok(None) };
     if !text.contains('+') {
         return Ok(None);
     }
 
-    let Ok(requested) = requested(request.headers()) else { return Ok(None) };
+    let Ok(requested) = requested(&headers) else { return Ok(None) };
     if requested.unwrap_or(default) == QueryEncoding::Form {
         let literal = text.replace('+', "%20");
         query::replace(request, &literal)?;
@@ -75,14 +79,14 @@ pub fn make_literal<B>(request: &mut Request<B>, default: QueryEncoding) -> Resu
 
 impl PlusReading {
     /// Adds the response headers for a query with a `+`. Only a client that named no encoding gets a hint.
-    pub fn add_headers(self, response: &mut HeaderMap) {
-        response.append(VARY, KVD_QUERY_ENCODING.into());
+    pub fn add_headers(self, response: &mut HeaderLines) {
+        response.append(&VARY, &KVD_QUERY_ENCODING.into());
 
         let hint = match self {
             PlusReading::Requested => return,
             PlusReading::Assumed(QueryEncoding::Literal) => LITERAL_HINT,
             PlusReading::Assumed(QueryEncoding::Form) => FORM_HINT,
         };
-        response.insert(KVD_HINT, HeaderValue::from_static(hint));
+        response.insert(&KVD_HINT, &HeaderValue::from_static(hint));
     }
 }

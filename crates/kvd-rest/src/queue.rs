@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, Method, Uri};
+use http::{HeaderMap, Uri};
 use kvd_types::{Condition, Key, Ttl};
 
 use crate::body::{self, Format};
@@ -60,17 +60,6 @@ pub(crate) fn take_wait(query: &mut Query<'_>) -> Result<Option<Duration>, Probl
         Ok(Ttl::Ms(wait_ms)) if Duration::from_millis(wait_ms) <= WAIT_MAX => Ok(Some(Duration::from_millis(wait_ms))),
         _ => Err(Problem::new(BAD_QUERY, "`wait` must be a duration from `1ms` to `1h`, such as `500ms` or `30s`")),
     }
-}
-
-/// Returns how long a request that has not been parsed asks to wait. Returns `None` unless it is a pop with a valid `wait`.
-pub fn requested_wait(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Duration> {
-    let is_pop = method == Method::POST && ["/v1/pop/", "/v1/pop64/"].iter().any(|path| uri.path().starts_with(path));
-    if !is_pop {
-        return None;
-    }
-
-    let mut query = query::of_request(uri, headers).and_then(Query::parse).ok()?;
-    take_wait(&mut query).ok()?
 }
 
 /// Replaces the `wait` of a pop that is about to be sent to another server with the time that remains.

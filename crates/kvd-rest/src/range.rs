@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use http::HeaderValue;
+use super::headers::FieldValue;
 
 /// A parsed `Range: bytes=` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +26,8 @@ pub(crate) enum Part {
 
 impl ByteRange {
     /// Parses a `Range` header. Returns `None` if the header must be ignored.
-    pub(crate) fn parse(value: &HeaderValue) -> Option<ByteRange> {
-        let (unit, set) = value.to_str().ok()?.split_once('=')?;
+    pub(crate) fn parse(value: FieldValue<'_>) -> Option<ByteRange> {
+        let (unit, set) = value.to_str()?.split_once('=')?;
         if !unit.eq_ignore_ascii_case("bytes") || set.contains(',') {
             return None;
         }

@@ -1,50 +1,50 @@
 //! Finds and sets the read consistency level of a request, on the routes that accept one.
 
-use http::{HeaderMap, Method, Request, Uri};
+use http::Request;
 
 use super::consistency::FIELD;
 pub use super::consistency::{Reads, UnknownRead};
+use super::headers::Header;
 use super::query::{self, Query};
+use super::request::RequestHead;
 use super::request::endpoint::Endpoint;
-use super::request::routes::Route;
-use super::transaction::KVD_TX;
 
 impl Reads {
     /// Adds this consistency level to a client's request, if the request is a read.
     pub fn ask<B>(self, request: &mut Request<B>) {
-        if read(request.method(), request.uri(), request.headers()).is_some() {
+        if read(&RequestHead::of_request(request)).is_some() {
             query::add_field(request, FIELD, self);
         }
     }
 }
 
 /// Returns the request's route entry if the request accepts a consistency level.
-fn read(method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<&'static Endpoint> {
-    let endpoint = Route::find(uri.path()).and_then(|(route, _)| route.endpoint(method));
-    endpoint.filter(|endpoint| endpoint.is_read && !headers.contains_key(KVD_TX))
+fn read(head: &RequestHead<'_>) -> Option<&'static Endpoint> {
+    head.endpoint.filter(|endpoint| endpoint.is_read && !head.headers.contains(Header::KvdTx))
 }
 
 /// Returns whether all up-to-date members give the same response to a read. This is true for reads of the current
 /// values of named keys. It is not true for old versions, because members may retain different amounts of history.
-pub fn is_member_independent(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
+pub fn is_member_independent(head: &RequestHead<'_>) -> bool {
     let is_of_keys = |endpoint: &Endpoint| matches!(endpoint.name, "get" | "mget" | "getTtl");
     let is_of_now = || {
-        let query = query::of_request(uri, headers).and_then(Query::parse);
+        let query = head.query_text().and_then(Query::parse);
         query.is_ok_and(|mut query| query.take("rev").is_none())
     };
-    read(method, uri, headers).is_some_and(is_of_keys) && is_of_now()
+    read(head).is_some_and(is_of_keys) && is_of_now()
 }
 
 /// Returns the consistency level of a request, or `default` if it specifies none. Returns `None` if the request is not
 /// a read or is invalid.
-pub fn requested_consistency(method: &Method, uri: &Uri, headers: &HeaderMap, default: Reads) -> Option<Reads> {
-    read(method, uri, headers)?;
-    let mut query = Query::parse(query::of_request(uri, headers).ok()?).ok()?;
+pub fn requested_consistency(head: &RequestHead<'_>, default: Reads) -> Option<Reads> {
+    read(head)?;
+    let mut query = Query::parse(head.query_text().ok()?).ok()?;
     query.take_reads().ok().map(|reads| reads.unwrap_or(default))
 }
 
 #[cfg(test)]
 mod tests {
+    use http::Method;
     use kvd_types::Revision;
 
     use super::*;
@@ -70,9 +70,8 @@ mod tests {
         long.headers_mut().extend(query);
         Reads::Lease.ask(&mut long);
 
-        let consistency = |request: &Request<()>| {
-            requested_consistency(request.method(), request.uri(), request.headers(), Reads::Linearizable)
-        };
+        let consistency =
+            |request: &Request<()>| requested_consistency(&RequestHead::of_request(request), Reads::Linearizable);
         assert_eq!(consistency(&long), Some(Reads::Lease));
         assert_eq!(consistency(&request(Method::POST, "/v1/mget?read=local")), Some(Reads::Local(Revision(0))));
         assert_eq!(consistency(&request(Method::GET, "/v1/keys/a")), Some(Reads::Linearizable));
@@ -91,7 +90,7 @@ mod tests {
             (Method::PUT, "/v1/keys/a", false),
         ] {
             assert_eq!(
-                is_member_independent(&method, &url.parse().unwrap(), &HeaderMap::new()),
+                is_member_independent(&RequestHead::of_request(&request(method.clone(), url))),
                 expected,
                 "{method} {url}"
             );

@@ -3,6 +3,7 @@
 
 mod admin;
 pub(super) mod endpoint;
+pub(super) mod head;
 mod pending;
 pub(super) mod routes;
 mod scope;
@@ -10,11 +11,11 @@ mod scope;
 use http::{HeaderMap, Method, Uri};
 use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Ttl};
 
+pub use head::RequestHead;
 pub use pending::{Batch, Begin, Put};
-pub use scope::{is_about_keys, is_local, is_public, operation_index, operations, takes_no_body};
+pub use scope::operations;
 
 use self::endpoint::Body;
-use self::routes::Route;
 use super::body::{Bounds, Format, Verb};
 use super::code::{BAD_HEADER, BAD_KEY, BAD_QUERY, NO_SUCH_ROUTE, NOT_IMPLEMENTED, UNSUPPORTED};
 use super::condition::{self, TagList, if_range_tag};
@@ -22,13 +23,14 @@ use super::consistency;
 use super::database::Selection;
 use super::export::Export;
 use super::head::Head;
+use super::headers::Headers;
 use super::history::Rollback;
 use super::import::Import;
 use super::member_writes::PendingChange;
 use super::negotiate::{body_format, response_format};
 use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
-use super::query::{self, Query};
+use super::query::Query;
 use super::query_encoding;
 use super::queue::{Acknowledgement, ListPop};
 use super::range::ByteRange;
@@ -196,8 +198,8 @@ impl RequestKind<'_> {
 struct RouteInput<'a, 'h> {
     method: &'h Method,
     path_param: PathParam<'a>,
-    head: Head<'h>,
-    headers: &'h HeaderMap,
+    head: &'h mut Head<'a>,
+    headers: &'h Headers<'a>,
     query: Query<'a>,
     selection: Option<Selection>,
     response_builder: ResponseBuilder,
@@ -209,32 +211,27 @@ struct RouteInput<'a, 'h> {
 /// Parses a request head. `limits` are applied later, when a batch body is decoded; the store enforces the key and
 /// value size limits.
 pub fn parse<'a>(
-    method: &Method,
+    method: &'a Method,
     uri: &'a Uri,
     headers: &'a HeaderMap,
     limits: &Limits,
 ) -> Result<Request<'a>, Problem> {
-    parse_for(method, uri, headers, limits, false)
+    parse_for(&RequestHead::new(method, uri, headers), limits, false)
 }
 
 /// Like [`parse`], but also for a store with partitions. If `is_routed` is set, `Last-Event-ID` and list cursors
 /// outside transactions are left for `partitions` to parse.
-pub fn parse_for<'a>(
-    method: &Method,
-    uri: &'a Uri,
-    headers: &'a HeaderMap,
-    limits: &Limits,
-    is_routed: bool,
-) -> Result<Request<'a>, Problem> {
-    if !routes::is_known(method) {
+#[inline(always)]
+pub fn parse_for<'a>(request: &RequestHead<'a>, limits: &Limits, is_routed: bool) -> Result<Request<'a>, Problem> {
+    let RequestHead { method, path, ref headers, route, endpoint, .. } = *request;
+    if endpoint.is_none() && !routes::is_known(method) {
         return Err(Problem::new(
             NOT_IMPLEMENTED,
             "unknown method: this server supports GET, HEAD, PUT, POST and DELETE",
         ));
     }
 
-    let path = uri.path();
-    if method == Method::OPTIONS && matches!(path, "*" | "/") {
+    if endpoint.is_none() && method == Method::OPTIONS && matches!(path, "*" | "/") {
         // Some load balancers probe with `OPTIONS /` instead of `OPTIONS *`.
         let response_builder = ResponseBuilder::default();
         return Ok(Request {
@@ -246,8 +243,7 @@ pub fn parse_for<'a>(
         });
     }
 
-    // Find the endpoint.
-    let Some((route, mut path_param)) = Route::find(path) else {
+    let Some((route, mut path_param)) = route.and_then(|route| Some((route, route.path.read(path)?))) else {
         let detail = "no such route; keys are at /v1/keys/KEY, and server information is at /v1/info";
         return Err(Problem::new(NO_SUCH_ROUTE, detail));
     };
@@ -256,20 +252,21 @@ pub fn parse_for<'a>(
     {
         *key = in_header;
     }
-    let endpoint = route.endpoint(method).ok_or_else(|| Problem::method_not_allowed(&route.methods()))?;
+    let endpoint = endpoint.ok_or_else(|| Problem::method_not_allowed(&route.methods()))?;
 
-    if uri.query().is_some() {
+    if request.query.is_some() {
         // The server has already applied the encoding, so only an invalid header remains to be reported.
         query_encoding::requested(headers)?;
     }
-    let mut query = Query::parse(query::of_request(uri, headers)?)?;
+    let mut query = Query::parse(request.query_text()?)?;
     if endpoint.method == Method::GET {
         // Browser libraries add this parameter to bypass caches.
         query.take("_");
     }
 
     // Check the headers against what the endpoint accepts.
-    let head = Head::read(headers)?;
+    let head = &mut Head::default();
+    head.read(headers)?;
     if head.ttl.is_some() && endpoint.refuses_ttl {
         return Err(Problem::new(
             BAD_HEADER,
@@ -289,9 +286,7 @@ pub fn parse_for<'a>(
         Some(_) if !endpoint.is_in_transaction => {
             return Err(Problem::new(BAD_HEADER, "this request cannot run in a transaction; omit the Kvd-Tx header"));
         }
-        Some(name) => {
-            Some(name.to_str().ok().and_then(|name| name.parse().ok()).ok_or_else(Problem::transaction_ended)?)
-        }
+        Some(name) => Some(name.to_str().and_then(|name| name.parse().ok()).ok_or_else(Problem::transaction_ended)?),
         None => None,
     };
     let is_in_transaction = transaction.is_some() || matches!(endpoint.name, "begin" | "commit");
@@ -387,7 +382,7 @@ impl<'a> RouteInput<'a, '_> {
 
 fn get<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
     let key = input.key()?;
-    input.response_builder.read = read(&mut input.head, input.method);
+    input.response_builder.read = read(input.head, input.method);
     Ok(RequestKind::Run(match input.query.take_revision("rev")? {
         Some(revision) => Command::GetAt { key, revision },
         None => Command::Get { key },
@@ -414,14 +409,14 @@ fn put<'a>(input: &mut RouteInput<'a, '_>) -> Read<'a> {
         return Err(Problem::new(UNSUPPORTED, "PUT replaces the entire value; Content-Range is not supported"));
     }
 
-    let content_type = input.head.content_type.map(|value| ContentType::new(value.as_bytes())).transpose();
+    let content_type = input.head.content_type.filter(|value| *value != ContentType::DEFAULT);
+    let content_type = content_type.map(|value| ContentType::new(value.as_bytes())).transpose();
     let content_type = content_type.map_err(|why| Problem::new(BAD_HEADER, format!("Content-Type: {why}")))?;
     let ttl = single_key::ttl(input.head.ttl, &mut input.query)?.unwrap_or_default();
     let condition = input.condition()?;
     let returning = single_key::returning(input.head.wants_representation, &mut input.query)?;
     input.response_builder.returning = returning;
 
-    let content_type = content_type.filter(|content_type| content_type.as_str() != ContentType::DEFAULT);
     Ok(RequestKind::Put(Put { key, content_type, ttl, condition, returning }))
 }
 

@@ -5,15 +5,10 @@
 mod members;
 mod value;
 
-use std::sync::LazyLock;
-
 use bytes::Bytes;
-use http::header::{
-    ACCEPT_RANGES, ALLOW, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, LOCATION, VARY,
-    X_CONTENT_TYPE_OPTIONS,
-};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
-use kvd_types::{Command, ContentType, Entry, Etag, ItemFailure, Modify, Reply, Revision, Rule, Transaction};
+use http::header::{ALLOW, CONTENT_LENGTH, LOCATION};
+use http::{HeaderValue, Method, StatusCode};
+use kvd_types::{Command, Entry, Etag, ItemFailure, Modify, Reply, Revision, Rule, Transaction};
 
 use self::value::written_value;
 use super::body::{
@@ -24,10 +19,9 @@ use super::body::{
 use super::collections::MemberRequest;
 use super::condition::TagList;
 use super::consistency::Reads;
-use super::etag::quoted;
+pub use super::header_lines::{HeaderLines, Response};
 use super::problem::Problem;
 use super::range::ByteRange;
-use super::store::KVD_REVISION;
 pub use super::store::StoreContext;
 use super::transaction;
 
@@ -35,24 +29,13 @@ use super::transaction;
 pub(super) const SUPPORTED_METHODS: [Method; 5] =
     [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
 
-const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+/// The headers of every response that contains a value. They prevent browsers from running a stored HTML page under this
+/// server's origin.
+pub(super) const SANDBOX_LINES: &str = "x-content-type-options: nosniff\r\n\
+    content-security-policy: default-src 'none'; sandbox\r\n\
+    cross-origin-resource-policy: same-origin\r\n";
 
-const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
-
-/// A header template for responses that contain a value. Cloning it is faster than inserting, and hashing, each name.
-pub(super) static VALUE_HEADERS: LazyLock<HeaderMap> = LazyLock::new(|| {
-    let to_fill_in = HeaderValue::from_static("");
-    HeaderMap::from_iter([
-        (CONTENT_TYPE, HeaderValue::from_static(ContentType::DEFAULT)),
-        (ETAG, to_fill_in.clone()),
-        (KVD_REVISION, to_fill_in),
-        (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
-        // Prevent browsers from running a stored HTML page under this server's origin.
-        (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-        (CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
-        (CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-origin")),
-    ])
-});
+pub(super) const RANGES_LINE: &str = "accept-ranges: bytes\r\n";
 
 /// The value to return in the response to a single-key write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,12 +99,7 @@ pub(super) struct Read {
 impl ResponseBuilder {
     /// Builds the response to an executed command. Fails for outcomes that are errors only in HTTP: a missing key, a
     /// failed read condition or an unsatisfiable range.
-    pub fn respond(
-        &self,
-        store: StoreContext,
-        command: &Command<'_>,
-        reply: Reply,
-    ) -> Result<Response<Bytes>, Problem> {
+    pub fn respond(&self, store: StoreContext, command: &Command<'_>, reply: Reply) -> Result<Response, Problem> {
         match (reply, command) {
             (reply, _) if self.members.is_some() => self.respond_with_members(store, command, reply),
             // The remaining TTL of an old version is meaningless, so omit it.
@@ -201,25 +179,25 @@ impl ResponseBuilder {
     }
 
     /// Builds the response to deleting all keys, or all keys with a prefix.
-    pub fn deleted_all(&self, revision: Revision, deleted: u64) -> Response<Bytes> {
+    pub fn deleted_all(&self, revision: Revision, deleted: u64) -> Response {
         self.message(revision, &DeletePrefixAnswer { deleted, revision })
     }
 
     /// Builds the 201 response for a new transaction.
-    pub fn begun(&self, answer: &BeginAnswer) -> Response<Bytes> {
+    pub fn begun(&self, answer: &BeginAnswer) -> Response {
         let mut response = self.message(answer.revision, answer);
-        *response.status_mut() = StatusCode::CREATED;
+        response.status = StatusCode::CREATED;
         let location = format!("{}/{}", transaction::PATH, answer.id);
-        response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).expect("transaction IDs are ASCII"));
+        response.headers.append(&LOCATION, &HeaderValue::try_from(location).expect("transaction IDs are ASCII"));
         response
     }
 
-    pub fn committed(&self, revision: Revision) -> Response<Bytes> {
+    pub fn committed(&self, revision: Revision) -> Response {
         self.message(revision, &CommitAnswer { revision })
     }
 
     /// Builds an empty 204 response.
-    pub fn done(&self) -> Response<Bytes> {
+    pub fn done(&self) -> Response {
         no_content()
     }
 
@@ -238,11 +216,16 @@ impl ResponseBuilder {
         self.head
     }
 
-    pub fn imported(&self, imported: &ImportAnswer) -> Response<Bytes> {
+    /// Returns whether the request is `POST /v1/incr/{key}`.
+    pub fn is_increment(&self) -> bool {
+        self.is_increment
+    }
+
+    pub fn imported(&self, imported: &ImportAnswer) -> Response {
         self.message(imported.revision, imported)
     }
 
-    pub fn stats(&self, stats: &StatsAnswer) -> Response<Bytes> {
+    pub fn stats(&self, stats: &StatsAnswer) -> Response {
         self.message(Revision(stats.revision), stats)
     }
 
@@ -252,62 +235,60 @@ impl ResponseBuilder {
         stats: StatsAnswer,
         backup: Option<BackupStats>,
         client_memory: ClientMemoryStats,
-    ) -> Response<Bytes> {
+    ) -> Response {
         self.message(Revision(stats.revision), &ServerStats { stats, added: AddedStats { backup, client_memory } })
     }
 
-    pub fn tokens(&self, toml: String) -> Response<Bytes> {
+    pub fn tokens(&self, toml: String) -> Response {
         self.text("application/toml", toml.into())
     }
 
-    pub fn info(&self, info: &InfoAnswer) -> Response<Bytes> {
+    pub fn info(&self, info: &InfoAnswer) -> Response {
         self.message(Revision(info.revision), info)
     }
 
     /// Builds the response to `GET /v1/cluster`, `GET /v1/health` or `GET /v1/partitions`.
-    pub fn cluster(&self, revision: Revision, cluster: &impl Message) -> Response<Bytes> {
+    pub fn cluster(&self, revision: Revision, cluster: &impl Message) -> Response {
         self.message(revision, cluster)
     }
 
     /// Builds the response to a successful probe, with an optional warning. A failed probe returns a [`Problem`].
-    pub fn probe(&self, warning: Option<&str>) -> Response<Bytes> {
+    pub fn probe(&self, warning: Option<&str>) -> Response {
         let warned = |warning| serde_json::json!({"status": "ok", "warning": warning}).to_string().into();
         let body = warning.map_or(Bytes::from_static(b"{\"status\":\"ok\"}"), warned);
         self.text(Format::Json.content_type(), body)
     }
 
-    pub(super) fn text(&self, content_type: &'static str, body: Bytes) -> Response<Bytes> {
-        let mut response = Response::new(body);
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    pub(super) fn text(&self, content_type: &'static str, body: Bytes) -> Response {
+        let mut response = Response::new(StatusCode::OK, body);
+        response.headers.push(b"content-type", content_type.as_bytes());
         self.finish(response)
     }
 
     /// Builds the response to a reload: 204 if all changes took effect, or 200 with the settings that need a restart.
-    pub fn reloaded(&self, needs_restart: Vec<String>) -> Response<Bytes> {
+    pub fn reloaded(&self, needs_restart: Vec<String>) -> Response {
         if needs_restart.is_empty() {
             return no_content();
         }
         self.text(Format::Json.content_type(), ReloadAnswer { needs_restart }.encode(Format::Json, false).into())
     }
 
-    pub fn options(&self) -> Response<Bytes> {
-        let mut response = Response::new(Bytes::new());
+    pub fn options(&self) -> Response {
+        let mut response = Response::new(StatusCode::OK, Bytes::new());
         let methods = SUPPORTED_METHODS.each_ref().map(Method::as_str).join(", ");
         let methods = HeaderValue::try_from(methods).expect("method names are valid header values");
-        response.headers_mut().insert(ALLOW, methods);
+        response.headers.append(&ALLOW, &methods);
         response
     }
 
     /// Builds the 204 response for a completed snapshot at `revision`.
-    pub fn snapshotted(&self, revision: Revision) -> Response<Bytes> {
+    pub fn snapshotted(&self, revision: Revision) -> Response {
         bodiless(StatusCode::NO_CONTENT, None, revision)
     }
 
     /// Builds the 202 response for work that continues in the background.
-    pub fn accepted(&self) -> Response<Bytes> {
-        let mut response = Response::new(Bytes::new());
-        *response.status_mut() = StatusCode::ACCEPTED;
-        self.finish(response)
+    pub fn accepted(&self) -> Response {
+        self.finish(Response::new(StatusCode::ACCEPTED, Bytes::new()))
     }
 
     /// Returns whether a transaction is only the server's way to run a single-key request, so errors must not mention it.
@@ -321,7 +302,7 @@ impl ResponseBuilder {
         store: StoreContext,
         wrapper: &Transaction<'_>,
         replies: Vec<Reply>,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         let reply = replies.into_iter().next().ok_or_else(Problem::internal)?;
         self.respond(store, &wrapper.commands[0], reply)
     }
@@ -332,7 +313,7 @@ impl ResponseBuilder {
         Modify { key, rule, .. }: &Modify<'_>,
         revision: Revision,
         entry: Option<Entry>,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         let shown = |response| Ok(self.with_preference(response));
         match (rule, entry) {
             (Rule::Increment { .. }, Some(entry)) => {
@@ -341,9 +322,7 @@ impl ResponseBuilder {
             }
             (Rule::Expire { .. }, None) => Err(Problem::missing_key(revision)),
             (Rule::Expire { .. }, Some(entry)) if self.returning.is_some() => {
-                let mut response = self.message(revision, &TtlAnswer::new(store, key, &entry));
-                response.headers_mut().extend(store.etag(entry.revision).map(|etag| (ETAG, quoted(etag))));
-                shown(response)
+                shown(self.tagged(revision, store.etag(entry.revision), &TtlAnswer::new(store, key, &entry)))
             }
             (Rule::Expire { .. }, Some(entry)) => {
                 Ok(bodiless(StatusCode::NO_CONTENT, store.etag(entry.revision), revision))
@@ -359,7 +338,7 @@ impl ResponseBuilder {
         revision: Revision,
         failed_checks: &[ItemFailure],
         replies: Vec<Reply>,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         let commands = transaction.branch(failed_checks.is_empty());
         let results = commands.iter().zip(replies).map(|(command, reply)| TypedResult::new(store, command, reply));
         let results: Option<Vec<_>> = results.collect();
@@ -369,12 +348,7 @@ impl ResponseBuilder {
     }
 
     /// Builds the response to a write that returns the previous or new value.
-    fn returned(
-        &self,
-        store: StoreContext,
-        returning: Returning,
-        replies: Vec<Reply>,
-    ) -> Result<Response<Bytes>, Problem> {
+    fn returned(&self, store: StoreContext, returning: Returning, replies: Vec<Reply>) -> Result<Response, Problem> {
         let mut replies = replies.into_iter();
         match (returning, replies.next(), replies.next()) {
             (Returning::Previous, Some(Reply::Got { entry, .. }), Some(written)) => {
@@ -397,49 +371,41 @@ impl ResponseBuilder {
     }
 
     /// Adds `Preference-Applied` if the request asked for the new state.
-    fn with_preference(&self, mut response: Response<Bytes>) -> Response<Bytes> {
+    fn with_preference(&self, mut response: Response) -> Response {
         if self.returning == Some(Returning::New) {
-            response.headers_mut().insert(PREFERENCE_APPLIED, HeaderValue::from_static("return=representation"));
+            response.headers.push_lines("preference-applied: return=representation\r\n");
         }
         response
     }
 
-    pub(super) fn message(&self, revision: Revision, message: &impl Message) -> Response<Bytes> {
+    pub(super) fn message(&self, revision: Revision, message: &impl Message) -> Response {
         self.encoded(revision, message.encode(self.format, self.base64))
     }
 
-    fn encoded(&self, revision: Revision, body: Vec<u8>) -> Response<Bytes> {
-        let mut response = Response::new(Bytes::from(body));
-        let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static(self.format.content_type()));
-        headers.insert(VARY, HeaderValue::from_static("accept"));
-        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
+    fn encoded(&self, revision: Revision, body: Vec<u8>) -> Response {
+        let mut response = Response::new(StatusCode::OK, Bytes::from(body));
+        response.headers.push(b"content-type", self.format.content_type().as_bytes());
+        response.headers.push_lines("vary: accept\r\nx-content-type-options: nosniff\r\n");
+        response.headers.push_revision(revision);
         self.finish(response)
     }
 
     /// For a HEAD request, removes the body and sets Content-Length to its length.
-    pub(super) fn finish(&self, mut response: Response<Bytes>) -> Response<Bytes> {
+    pub(super) fn finish(&self, mut response: Response) -> Response {
         if self.head {
-            let body = std::mem::take(response.body_mut());
-            response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
+            let body = std::mem::take(&mut response.body);
+            response.headers.append(&CONTENT_LENGTH, &HeaderValue::from(body.len()));
         }
         response
     }
 }
 
-fn no_content() -> Response<Bytes> {
-    let mut response = Response::new(Bytes::new());
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    response
+fn no_content() -> Response {
+    Response::new(StatusCode::NO_CONTENT, Bytes::new())
 }
 
-fn bodiless(status: StatusCode, etag: Option<Etag>, revision: Revision) -> Response<Bytes> {
-    let mut response = Response::new(Bytes::new());
-    *response.status_mut() = status;
-    if let Some(etag) = etag {
-        response.headers_mut().insert(ETAG, quoted(etag));
-    }
-    response.headers_mut().insert(KVD_REVISION, HeaderValue::from(revision.0));
+fn bodiless(status: StatusCode, etag: Option<Etag>, revision: Revision) -> Response {
+    let mut response = Response::new(status, Bytes::new());
+    response.headers.push_version(etag, revision);
     response
 }

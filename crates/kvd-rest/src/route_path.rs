@@ -29,6 +29,7 @@ pub(super) enum PathParam<'a> {
 }
 
 impl Path {
+    #[inline]
     pub(super) fn read<'a>(&self, path: &'a str) -> Option<PathParam<'a>> {
         match self {
             Path::Exact(exact) => (path == *exact).then_some(PathParam::Nothing),
@@ -45,9 +46,15 @@ impl Path {
     }
 
     /// Returns whether `path` has this pattern, without decoding its parameter.
+    #[inline]
     pub(super) fn matches(&self, path: &str) -> bool {
+        // The first byte after `/v1/` rules out most patterns. Both prefixes of a key have the same one.
+        let initial = |text: &str| text.as_bytes().get("/v1/".len()).copied();
         match self {
-            Path::Key(plain, base64) => path.starts_with(plain) || path.starts_with(base64),
+            Path::Exact(exact) => path == *exact,
+            Path::Key(plain, base64) => {
+                initial(plain) == initial(path) && (path.starts_with(plain) || path.starts_with(base64))
+            }
             _ => self.read(path).is_some(),
         }
     }

@@ -1,11 +1,9 @@
 //! The response to `GET /v1/admin/settings`.
 
-use bytes::Bytes;
-use http::Response;
 use serde::Serialize;
 
 use super::body::Format;
-use super::response::ResponseBuilder;
+use super::response::{Response, ResponseBuilder};
 
 /// A server setting and its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -20,7 +18,7 @@ pub struct SettingEntry {
 
 impl ResponseBuilder {
     /// Builds the response to `GET /v1/admin/settings`.
-    pub fn settings(&self, settings: &[SettingEntry]) -> Response<Bytes> {
+    pub fn settings(&self, settings: &[SettingEntry]) -> Response {
         self.text(Format::Json.content_type(), serde_json::json!({ "settings": settings }).to_string().into())
     }
 }

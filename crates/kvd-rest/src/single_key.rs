@@ -1,17 +1,17 @@
 //! Parses the options of single-key requests: the TTL, the increment, and whether to return the previous or new value.
 
-use http::HeaderValue;
 use kvd_types::{Check, Command, Condition, ExpiryCondition, Key, Modify, Rule, Set, Transaction, Ttl};
 
 use super::code::{BAD_HEADER, BAD_QUERY};
+use super::headers::FieldValue;
 use super::problem::Problem;
 use super::query::Query;
 use super::response::Returning;
 use super::ttl;
 
 /// Returns the TTL from the `Kvd-TTL` header or the query, if either has one.
-pub(super) fn ttl(header: Option<&HeaderValue>, query: &mut Query<'_>) -> Result<Option<Ttl>, Problem> {
-    let read = |bytes: &[u8]| ttl::parse(&String::from_utf8_lossy(bytes));
+pub(super) fn ttl(header: Option<FieldValue<'_>>, query: &mut Query<'_>) -> Result<Option<Ttl>, Problem> {
+    let read = |bytes: &[u8]| ttl::parse(str::from_utf8(bytes).unwrap_or_default());
     match (header, query.take("ttl")) {
         (None, None) => Ok(None),
         (Some(value), None) => {
@@ -60,7 +60,11 @@ pub(super) fn with_read<'a>(write: Command<'a>, key: Key<'a>, returning: Option<
 }
 
 /// Builds the command for a set, including the read that `returning` requires.
+#[inline]
 pub(super) fn set_of(set: Set<'_>, returning: Option<Returning>) -> Command<'_> {
+    if returning.is_none() {
+        return Command::Set(set);
+    }
     let key = set.key.clone();
     with_read(Command::Set(set), key, returning)
 }
@@ -68,7 +72,7 @@ pub(super) fn set_of(set: Set<'_>, returning: Option<Returning>) -> Command<'_> 
 /// Builds the command that changes a key's expiry from the request's TTL.
 pub(super) fn expire<'a>(
     key: Key<'a>,
-    header: Option<&HeaderValue>,
+    header: Option<FieldValue<'_>>,
     query: &mut Query<'_>,
     condition: Condition,
 ) -> Result<Command<'a>, Problem> {
@@ -93,7 +97,7 @@ pub(super) fn with_expiry(key: Key<'_>, ttl: Ttl, condition: Condition) -> Comma
 /// A duration applies only to a new key or one that does not expire, so that later increments do not extend a time window.
 pub(super) fn increment<'a>(
     key: Key<'a>,
-    header: Option<&HeaderValue>,
+    header: Option<FieldValue<'_>>,
     query: &mut Query<'_>,
     condition: Condition,
 ) -> Result<Command<'a>, Problem> {

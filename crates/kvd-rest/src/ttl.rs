@@ -1,10 +1,6 @@
 //! Parses and formats TTLs such as `30s`, `keep` and `none`. Headers, queries and bodies use the same syntax.
 
-use http::{HeaderName, HeaderValue};
 use kvd_types::Ttl;
-
-/// The header that carries the requested TTL in a PUT, and the remaining TTL in a response.
-pub(crate) const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
 
 /// The maximum TTL in days (100 years), which keeps time arithmetic far from overflow.
 const DAYS_MAX: u64 = 36_500;
@@ -49,9 +45,4 @@ pub fn to_text(ttl: Ttl) -> Option<String> {
         Ttl::Keep => Some("keep".to_owned()),
         Ttl::Ms(ms) => Some(format!("{ms}ms")),
     }
-}
-
-/// Formats a remaining TTL for the `Kvd-TTL` header.
-pub(crate) fn remaining_header(ms: u64) -> HeaderValue {
-    HeaderValue::try_from(format!("{ms}ms")).expect("digits and letters are a valid header value")
 }

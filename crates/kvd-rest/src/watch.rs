@@ -16,6 +16,7 @@ use super::body::{EventWire, Format, Message, WatchEvent, WatchLagged, encode, e
 use super::caching::NO_STORE;
 use super::code::{BAD_HEADER, BAD_QUERY};
 use super::collections::{MemberEdit, Patch, ValueType};
+use super::headers::{Header, Headers};
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, digits, push_key};
@@ -161,7 +162,7 @@ impl<'a> Watch<'a> {
         url
     }
 
-    pub(super) fn read(database: Database, query: &mut Query<'a>, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
+    pub(super) fn read(database: Database, query: &mut Query<'a>, headers: &Headers<'_>) -> Result<Watch<'a>, Problem> {
         negotiate::check_accepts(headers, EVENT_STREAM)?;
         let key = query.take_key("key", "key_b64")?;
         let prefix = query.take_key("prefix", "prefix_b64")?;
@@ -193,7 +194,7 @@ impl<'a> Watch<'a> {
     }
 
     /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.
-    pub(super) fn resumed(self, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
+    pub(super) fn resumed(self, headers: &Headers<'_>) -> Result<Watch<'a>, Problem> {
         let Some(position) = last_event_id(headers)? else { return Ok(self) };
         let from = Revision(position.revision.0.saturating_add(1));
         Ok(Watch { from: Some(from), resumed_timeline: position.timeline, ..self })
@@ -210,11 +211,11 @@ fn database_of(effect: &Effect<'_>) -> Database {
     }
 }
 
-fn last_event_id(headers: &HeaderMap) -> Result<Option<WatchPosition>, Problem> {
-    let mut values = headers.get_all("last-event-id").iter();
+fn last_event_id(headers: &Headers<'_>) -> Result<Option<WatchPosition>, Problem> {
+    let mut values = headers.get_all(Header::LastEventId);
     let Some(value) = values.next() else { return Ok(None) };
     let is_repeated = values.next().is_some();
-    match value.to_str().ok().and_then(WatchPosition::parse) {
+    match value.to_str().and_then(WatchPosition::parse) {
         Some(position) if !is_repeated => Ok(Some(position)),
         _ => Err(Problem::new(
             BAD_HEADER,

@@ -38,7 +38,7 @@ fn hit(entry: Entry) -> Reply {
 
 fn answered(line: &str, reply: Reply) -> Response<Bytes> {
     let (command, response_builder) = run(line, &[]);
-    response_builder.respond(STORE, &command, reply).unwrap()
+    response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap()
 }
 
 #[test]
@@ -75,8 +75,10 @@ fn etag_contains_the_store_epoch() {
     for epoch in [0, 1, 0x0fed_cba9, u32::MAX] {
         let epoch = kvd_types::Epoch(epoch);
         let (command, response_builder) = run("GET /v1/keys/a", &[]);
-        let response =
-            response_builder.respond(StoreContext { epoch, ..STORE }, &command, hit(entry(b"", None, 7))).unwrap();
+        let response = response_builder
+            .respond(StoreContext { epoch, ..STORE }, &command, hit(entry(b"", None, 7)))
+            .map(http::Response::from)
+            .unwrap();
         let tag = kvd_types::Etag { epoch, revision: Revision(7) };
         assert_eq!(response.headers()["etag"], format!("\"{tag}\""));
     }
@@ -110,7 +112,7 @@ fn single_key_write_has_no_response_body() {
         with_request("PUT /v1/keys/a", &[], |request| {
             let Request { operation, response_builder, .. } = request.unwrap();
             let RequestKind::Put(put) = operation else { panic!() };
-            written(&response_builder.respond(STORE, &put.command(value), reply).unwrap())
+            written(&response_builder.respond(STORE, &put.command(value), reply).map(http::Response::from).unwrap())
         })
     };
 
@@ -146,7 +148,7 @@ kvd-revision: 9
 /// Returns the response to a batch request, given the store's reply.
 fn batched(line: &str, format: Format, body: &[u8], reply: Reply) -> Response<Bytes> {
     let (command, response_builder) = batch(line, format, body).unwrap();
-    response_builder.respond(STORE, &command, reply).unwrap()
+    response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap()
 }
 
 #[test]
@@ -229,7 +231,8 @@ fn response_uses_the_preferred_format() {
         with_request("POST /v1/mget", &lines, |request| {
             let command = Command::MultiGet { keys: vec![], require_all: false };
             let reply = Reply::MultiGot { revision: Revision(1), entries: vec![] };
-            let response = request.unwrap().response_builder.respond(STORE, &command, reply).unwrap();
+            let response =
+                request.unwrap().response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap();
             assert_eq!(response.headers()["content-type"], *expected, "{lines:?}");
         });
     }
@@ -263,6 +266,7 @@ fn report(line: &str, lines: &[(&str, &str)]) -> Response<Bytes> {
             other => panic!("{other:?}"),
         }
     })
+    .into()
 }
 
 fn stats() -> StatsAnswer {

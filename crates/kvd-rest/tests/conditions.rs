@@ -152,7 +152,7 @@ fn read_condition_is_evaluated_against_the_version_read() {
         };
         let reply = Reply::Got { entry: Some(entry), revision: Revision(42) };
 
-        match response_builder.respond(STORE, &command, reply) {
+        match response_builder.respond(STORE, &command, reply).map(http::Response::from) {
             Ok(response) => {
                 assert_eq!(response.status(), *status, "{lines:?}");
                 assert_eq!(response.headers()["etag"], ours);

@@ -113,7 +113,9 @@ fn old_version_is_returned_like_a_value() {
     };
     let respond = |lines: &[(&str, &str)]| {
         let (command, response_builder) = run("GET /v1/keys/a?rev=45", lines);
-        response_builder.respond(STORE, &command, Reply::Got { entry: Some(entry("hello")), revision: Revision(41) })
+        response_builder
+            .respond(STORE, &command, Reply::Got { entry: Some(entry("hello")), revision: Revision(41) })
+            .map(http::Response::from)
     };
 
     let whole = respond(&[]).unwrap();
@@ -145,6 +147,7 @@ fn history_is_returned_newest_first() {
     let (command, response_builder) = run("GET /v1/history/a", &[]);
     let response = response_builder
         .respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() })
+        .map(http::Response::from)
         .unwrap();
 
     let expected = concat!(
@@ -160,6 +163,7 @@ fn history_is_returned_newest_first() {
     let (command, response_builder) = run("GET /v1/history64/AP8", &[("Accept", "application/cbor")]);
     let response = response_builder
         .respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() })
+        .map(http::Response::from)
         .unwrap();
     assert_eq!(decode::<HistoryAnswer<'_>>(&response), HistoryAnswer { key: key(b"\x00\xff"), items: items() });
 
@@ -173,7 +177,10 @@ fn rollback_reads_target_revision_from_body() {
     let (command, response_builder) = rollback("POST /v1/rollback/a", &[], br#"{"to_revision":41}"#).unwrap();
     assert_eq!(command, expected(Condition::Always));
 
-    let response = response_builder.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
+    let response = response_builder
+        .respond(STORE, &command, Reply::RolledBack { revision: Revision(61) })
+        .map(http::Response::from)
+        .unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(response.body(), r#"{"key":"a","revision":61,"etag":"e1b2c3d4-61"}"#);
     assert_eq!(
@@ -186,7 +193,10 @@ fn rollback_reads_target_revision_from_body() {
     let body = encode_rollback(Revision(41), Format::Cbor);
     let (command, response_builder) = rollback("POST /v1/rollback64/YQ", &cbor, &body).unwrap();
     assert_eq!(command, expected(Condition::AnyOf(vec![etag(57)])));
-    let response = response_builder.respond(STORE, &command, Reply::RolledBack { revision: Revision(61) }).unwrap();
+    let response = response_builder
+        .respond(STORE, &command, Reply::RolledBack { revision: Revision(61) })
+        .map(http::Response::from)
+        .unwrap();
     assert_eq!(decode::<SetItem<'_>>(&response), SetItem { key: key("a"), etag: Some(etag(61)) });
 
     let json = encode_rollback(Revision(41), Format::Json);

@@ -2,7 +2,7 @@
 //! files test that the results are correct.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use kvd_rest::body::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, IncrementAnswer, InfoAnswer, ListAnswer, Message,
     MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, StatsAnswer, TransactionAnswer, TtlAnswer, encode_request,
@@ -10,6 +10,7 @@ use kvd_rest::body::{
 use kvd_rest::origin::HostAllowlist;
 use kvd_rest::path::{decode, decode_base64url};
 use kvd_rest::problem::Problem;
+use kvd_rest::request::RequestHead;
 use kvd_rest::request::{RequestKind, parse};
 use kvd_types::{Command, Entry, Limits, Reply, Revision};
 use proptest::collection::vec;
@@ -70,14 +71,14 @@ proptest! {
         }
 
         let method: Method = method.parse().unwrap();
-        let _ = HostAllowlist::new(["db.example"]).unwrap().check(Version::HTTP_11, &method, &uri, &headers);
+        let _ = HostAllowlist::new(["db.example"]).unwrap().check(&RequestHead::new(&method, &uri, &headers));
         if let Ok(request) = parse(&method, &uri, &headers, &Limits::DEFAULT)
             && let RequestKind::Run(command @ Command::Get { .. }) = request.operation
         {
             let value = Bytes::from_static(b"0123456789");
             let entry = Entry { value, collection: None, content_type: None, expiry: None, revision: Revision(3) };
             let reply = Reply::Got { entry: Some(entry), revision: Revision(3) };
-            if let Ok(response) = request.response_builder.respond(STORE, &command, reply) {
+            if let Ok(response) = request.response_builder.respond(STORE, &command, reply).map(http::Response::from) {
                 prop_assert!(response.body().len() <= 10);
             }
         }

@@ -109,7 +109,7 @@ fn cursor_round_trips() {
         let cursor = Cursor { epoch: Epoch(epoch), next_hash, is_keyed: epoch == 7 };
         let (command, response_builder) = run("GET /v1/keys", &[]);
         let page = Page { revision: Revision(5), items: vec![], cursor: Some(cursor) };
-        let response = response_builder.respond(STORE, &command, Reply::Page(page)).unwrap();
+        let response = response_builder.respond(STORE, &command, Reply::Page(page)).map(http::Response::from).unwrap();
         let text = decode::<ListAnswer>(&response).cursor.unwrap();
         let next = list(&for_list(b"p", None, Some(&text), ListValues::Meta));
         assert_eq!(next.cursor, Some(cursor));
@@ -143,7 +143,7 @@ fn page_has_the_requested_level_of_detail() {
         let items = vec![PageItem { key: key("a"), entry }];
         let (command, response_builder) = run(&format!("GET /v1/keys?{query}"), &[]);
         let page = Page { revision: Revision(60), items, cursor: None };
-        let response = response_builder.respond(STORE, &command, Reply::Page(page)).unwrap();
+        let response = response_builder.respond(STORE, &command, Reply::Page(page)).map(http::Response::from).unwrap();
         assert_eq!(response.headers()["kvd-revision"], "60");
         assert_eq!(response.body(), &format!(r#"{{"revision":60,"items":[{item}]}}"#), "{query}");
     }
@@ -202,7 +202,7 @@ fn sorted_list_query_is_parsed() {
 fn sorted_page_has_items_and_common_prefixes() {
     let answer_to = |target: &str, page: SortedPage| {
         let (command, response_builder) = run(&format!("GET {target}"), &[]);
-        response_builder.respond(STORE, &command, Reply::SortedPage(page))
+        response_builder.respond(STORE, &command, Reply::SortedPage(page)).map(http::Response::from)
     };
     let entry = Entry {
         value: "1".into(),
@@ -285,7 +285,9 @@ fn bulk_delete_requires_an_explicit_prefix_or_all() {
     assert_eq!(status_and_code(&expect_problem("DELETE /v1/keys?prefix=a", &[("if-match", "*")])), (400, "bad-header"));
 
     let (command, response_builder) = run("DELETE /v1/keys?all=true", &[]);
-    let response =
-        response_builder.respond(STORE, &command, Reply::Cleared { revision: Revision(9), deleted: 3 }).unwrap();
+    let response = response_builder
+        .respond(STORE, &command, Reply::Cleared { revision: Revision(9), deleted: 3 })
+        .map(http::Response::from)
+        .unwrap();
     assert_eq!(response.body(), r#"{"deleted":3,"revision":9}"#);
 }

@@ -92,7 +92,7 @@ fn get_reports_remaining_ttl() {
     {
         let (command, response_builder) = run("GET /v1/keys/a", &[]);
         let reply = Reply::Got { entry: Some(entry("1", expires_at_ms)), revision: Revision(57) };
-        let response = response_builder.respond(STORE, &command, reply).unwrap();
+        let response = response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap();
         let shown = response.headers().get("kvd-ttl").map(|value| value.to_str().unwrap());
         assert_eq!(shown, header);
     }
@@ -145,7 +145,7 @@ fn ttl_routes_read_and_change_expiry() {
         (None, r#"{"key":"a","ttl_ms":null,"expires_at_ms":null}"#),
     ] {
         let reply = Reply::Got { entry: Some(entry("1", expires_at_ms)), revision: Revision(57) };
-        let response = response_builder.respond(STORE, &command, reply).unwrap();
+        let response = response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap();
         assert_eq!((response.status().as_u16(), response.body()), (200, &Bytes::from(body)));
         let decoded = TtlAnswer::decode(Json, response.body()).unwrap();
         assert_eq!((decoded.ttl_ms, decoded.expires_at_ms), (expires_at_ms.map(|_| 5), expires_at_ms));
@@ -159,7 +159,10 @@ fn ttl_routes_read_and_change_expiry() {
     for line in ["PUT /v1/ttl/a?ttl=5ms", "DELETE /v1/ttl/a"] {
         let modified = |entry| Reply::Modified { revision: Revision(57), entry, changed: true };
         let (command, response_builder) = run(line, &[]);
-        let response = response_builder.respond(STORE, &command, modified(Some(entry("1", Some(1_000_005))))).unwrap();
+        let response = response_builder
+            .respond(STORE, &command, modified(Some(entry("1", Some(1_000_005)))))
+            .map(http::Response::from)
+            .unwrap();
         assert_eq!(
             (response.status().as_u16(), &response.headers()["etag"]),
             (204, &"\"e1b2c3d4-57\"".parse().unwrap())
@@ -170,7 +173,10 @@ fn ttl_routes_read_and_change_expiry() {
         );
 
         let (command, response_builder) = run(line, &[("prefer", "return=representation")]);
-        let response = response_builder.respond(STORE, &command, modified(Some(entry("1", Some(1_000_005))))).unwrap();
+        let response = response_builder
+            .respond(STORE, &command, modified(Some(entry("1", Some(1_000_005)))))
+            .map(http::Response::from)
+            .unwrap();
         assert_eq!(response.body(), r#"{"key":"a","ttl_ms":5,"expires_at_ms":1000005}"#);
         assert_eq!(response.headers()["preference-applied"], "return=representation");
     }
@@ -193,7 +199,7 @@ fn increment_returns_the_sum() {
         lines.extend(prefer.map(|prefer| ("prefer", prefer)));
         let (command, response_builder) = run("POST /v1/incr/n", &lines);
         let reply = Reply::Modified { revision: Revision(57), entry: Some(entry("42", None)), changed: true };
-        let response = response_builder.respond(STORE, &command, reply).unwrap();
+        let response = response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap();
 
         assert_eq!((response.status().as_u16(), &response.headers()["kvd-revision"]), (200, &57.into()));
         assert_eq!(response.headers().contains_key("preference-applied"), prefer.is_some());
@@ -237,7 +243,7 @@ fn write_can_return_the_previous_value() {
     };
 
     let reply = written(Some(entry("old", Some(1_000_005))), Reply::Set { revision, created: false });
-    let response = response_builder.respond(STORE, &command, reply).unwrap();
+    let response = response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap();
     assert_eq!((response.status().as_u16(), response.body()), (200, &Bytes::from("old")));
     let header = |name: &str| response.headers().get(name).map(|value| value.to_str().unwrap());
     // The ETag and revision describe the new version, for use in later conditions. The other headers describe the old
@@ -248,8 +254,10 @@ fn write_can_return_the_previous_value() {
     );
     assert_eq!((header("accept-ranges"), header("x-content-type-options")), (None, Some("nosniff")));
 
-    let response =
-        response_builder.respond(STORE, &command, written(None, Reply::Set { revision, created: true })).unwrap();
+    let response = response_builder
+        .respond(STORE, &command, written(None, Reply::Set { revision, created: true }))
+        .map(http::Response::from)
+        .unwrap();
     assert_eq!((response.status().as_u16(), &response.headers()["etag"]), (201, &"\"e1b2c3d4-60\"".parse().unwrap()));
 
     // The request named a single key, so the error must not expose the internal transaction.
@@ -267,11 +275,13 @@ fn write_can_return_the_previous_value() {
     let (command, response_builder) = run("DELETE /v1/keys/a?return=previous", &[]);
     assert_eq!(command, both(Command::Delete(Delete { key: key("a"), condition: Condition::Always })));
     let reply = written(Some(entry("old", None)), Reply::Deleted { revision, found: true });
-    let response = response_builder.respond(STORE, &command, reply).unwrap();
+    let response = response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap();
     assert_eq!((response.status().as_u16(), response.body()), (200, &Bytes::from("old")));
     assert_eq!((response.headers().get("etag"), &response.headers()["kvd-revision"]), (None, &60.into()));
-    let response =
-        response_builder.respond(STORE, &command, written(None, Reply::Deleted { revision, found: false })).unwrap();
+    let response = response_builder
+        .respond(STORE, &command, written(None, Reply::Deleted { revision, found: false }))
+        .map(http::Response::from)
+        .unwrap();
     assert_eq!(response.status().as_u16(), 204);
 }
 
@@ -290,7 +300,7 @@ fn write_can_return_the_new_value() {
             Ok(Reply::Got { entry: Some(entry("1", Some(1_000_005))), revision }),
         ];
         let reply = Reply::Transaction { revision, failed_checks: vec![], replies };
-        let response = response_builder.respond(STORE, &command, reply).unwrap();
+        let response = response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap();
         assert_eq!((response.status().as_u16(), response.body()), (status, &Bytes::from("1")));
         assert_eq!(response.headers()["preference-applied"], "return=representation");
         assert_eq!(

@@ -3,6 +3,7 @@
 
 use http::{Method, Uri, Version};
 use kvd_rest::origin::{Admission, HostAllowlist, is_origin};
+use kvd_rest::request::RequestHead;
 
 use crate::support::{headers, status_and_code};
 
@@ -14,7 +15,7 @@ fn check(access: &HostAllowlist, method: &str, target: &str, lines: &[(&str, &st
 fn check_version(version: Version, access: &HostAllowlist, method: &str, target: &str, lines: &[(&str, &str)]) -> u16 {
     let uri: Uri = target.parse().unwrap();
     let method: Method = method.parse().unwrap();
-    match access.check(version, &method, &uri, &headers(lines)) {
+    match access.check(&RequestHead::new(&method, &uri, &headers(lines)).with_version(version)) {
         Ok(_) => 0,
         Err(problem) => {
             let expected = [(400, "bad-header"), (421, "unknown-host"), (403, "cross-site")];
@@ -227,7 +228,8 @@ fn only_probes_are_served_under_an_unknown_name() {
     let access = access();
     let unknown = ("host", "other.example");
 
-    let admitted = |host| access.check(Version::HTTP_11, &Method::GET, &Uri::from_static("/readyz"), &headers(&[host]));
+    let admitted =
+        |host| access.check(&RequestHead::new(&Method::GET, &Uri::from_static("/readyz"), &headers(&[host])));
     assert_eq!([admitted(unknown), admitted(("host", "db.example"))], [Ok(Admission::ProbeOnly), Ok(Admission::Full)]);
 
     for target in ["/healthz/", "/healthz/../v1/keys/a", "/v1/health", "/metrics", "/openapi.json", "/"] {

@@ -3,12 +3,15 @@
 
 use bytes::Buf;
 use http::header::{CONTENT_LENGTH, DATE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use kvd_rest::caching;
+use kvd_rest::headers::Headers;
 use kvd_rest::origin::HostAllowlist;
 use kvd_rest::plain_get::{HeadWriter, Next, Reader, Value};
+use kvd_rest::request::RequestHead;
 use kvd_rest::request::{self, RequestKind};
 use kvd_rest::response::ResponseBuilder;
+use kvd_rest::small_request::Parsed;
 use kvd_types::output::Output;
 use kvd_types::{Command, Entry, Key, Limits, Reply, Revision};
 use proptest::collection::vec;
@@ -31,7 +34,7 @@ fn plain(text: &str) -> Option<Key<'_>> {
             assert_eq!(length, text.len());
             Some(key)
         }
-        Next::Incomplete | Next::Other => None,
+        Next::Other(_) => None,
     }
 }
 
@@ -41,7 +44,7 @@ fn authorization_header_is_returned() {
         .read(format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}{headers}\r\n").as_bytes(), &access())
     {
         Next::Get(_, _, authorization) => Some(authorization.map(<[u8]>::to_vec)),
-        Next::Incomplete | Next::Other => None,
+        Next::Other(_) => None,
     };
 
     assert_eq!(authorization(""), Some(None));
@@ -75,19 +78,22 @@ fn typical_client_requests_use_the_fast_path() {
 fn partial_request_is_incomplete() {
     let whole = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}\r\n");
     for length in 0..whole.len() {
-        assert!(matches!(Reader::default().read(&whole.as_bytes()[..length], &access()), Next::Incomplete), "{length}");
+        assert!(
+            matches!(Reader::default().read(&whole.as_bytes()[..length], &access()), Next::Other(Parsed::Incomplete)),
+            "{length}"
+        );
     }
 
     let endless = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}X: {}", "x".repeat(10_000));
     assert!(
-        matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other),
+        matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other(Parsed::Other)),
         "an overlong head leaves \
          the fast path"
     );
 }
 
 /// Generates requests that are plain GETs or differ from one only slightly.
-pub(crate) fn requests() -> impl Strategy<Value = String> {
+fn requests() -> impl Strategy<Value = String> {
     const TARGETS: &[&str] = &[
         "/v1/keys/a",
         "/v1/keys/a/b%2fc",
@@ -229,7 +235,7 @@ proptest! {
         }
         prop_assert!(headers.get_all("connection").iter().all(|value| value == "keep-alive"));
 
-        access().check(Version::HTTP_11, &method, &uri, &headers).unwrap();
+        access().check(&RequestHead::new(&method, &uri, &headers)).unwrap();
         let general = request::parse(&method, &uri, &headers, &Limits::DEFAULT).unwrap();
         let is_same_get = matches!(&general.operation, RequestKind::Run(Command::Get { key }) if *key == fast_key);
         prop_assert!(is_same_get, "{:?}", general);
@@ -262,8 +268,9 @@ proptest! {
             let httparse::Status::Complete(length) = head.parse(&bytes).unwrap() else { panic!("{bytes:?}") };
 
             let general = ResponseBuilder::default().respond(STORE, &Command::Get { key: Key::empty() }, reply);
-            let mut general = general.unwrap_or_else(|problem| problem.respond("id"));
-            caching::set_cache_control(&Method::GET, &HeaderMap::new(), general.headers_mut());
+            let mut general = general.unwrap_or_else(|problem| problem.to_response("id"));
+            caching::set_cache_control(&Method::GET, &Headers::of_map(&HeaderMap::new()), &mut general.headers);
+            let mut general = http::Response::from(general);
             // On the general path, hyper adds Content-Length and Date.
             let body_len = general.body().len();
             general.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(body_len));

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use http::{HeaderMap, Method, Uri};
 use kvd_rest::query::into_target;
-use kvd_rest::queue::{WAIT_MAX, requested_wait, shorten_wait};
+use kvd_rest::queue::{WAIT_MAX, shorten_wait};
+use kvd_rest::request::RequestHead;
 
 fn head(query: &str) -> (Uri, HeaderMap) {
     let (url, header) = into_target(format!("/v1/pop/jobs?{query}"));
@@ -15,7 +16,7 @@ fn head(query: &str) -> (Uri, HeaderMap) {
 fn a_wait_is_shortened_in_the_url_and_in_the_header() {
     for destination in ["active".to_owned(), "a".repeat(100_000)] {
         let (mut uri, mut headers) = head(&format!("%77ait=1h&to={destination}"));
-        assert_eq!(requested_wait(&Method::POST, &uri, &headers), Some(WAIT_MAX));
+        assert_eq!(RequestHead::new(&Method::POST, &uri, &headers).requested_wait(), Some(WAIT_MAX));
 
         shorten_wait(&mut uri, &mut headers, Duration::ZERO);
         assert_eq!((uri, headers), head(&format!("wait=1ms&to={destination}")));

@@ -20,10 +20,11 @@ fn entry(value: &'static [u8]) -> Reply {
 /// Returns the status, Content-Range header and body of the response.
 fn get(line: &str, lines: &[(&str, &str)], value: &'static [u8]) -> (u16, String, Bytes) {
     let (command, response_builder) = run(line, lines);
-    let response = response_builder.respond(STORE, &command, entry(value)).unwrap_or_else(|problem| {
-        assert_eq!(status_and_code(&problem), (416, "range-not-satisfiable"));
-        problem.respond("r").map(|_| Bytes::new())
-    });
+    let response =
+        response_builder.respond(STORE, &command, entry(value)).map(http::Response::from).unwrap_or_else(|problem| {
+            assert_eq!(status_and_code(&problem), (416, "range-not-satisfiable"));
+            problem.respond("r").map(|_| Bytes::new())
+        });
     let content_range = response.headers().get("content-range").map(|value| value.to_str().unwrap().to_owned());
     (response.status().as_u16(), content_range.unwrap_or_default(), response.into_body())
 }
@@ -103,6 +104,6 @@ fn range_shares_the_value_without_copying() {
     let (command, response_builder) = run("GET /v1/keys/a", &[("range", "bytes=10-19")]);
     let reply = Reply::Got { entry: Some(entry), revision: Revision(1) };
 
-    let body = response_builder.respond(STORE, &command, reply).unwrap().into_body();
+    let body = response_builder.respond(STORE, &command, reply).map(http::Response::from).unwrap().into_body();
     assert_eq!((body.len(), body.as_ptr()), (10, value[10..].as_ptr()));
 }

@@ -107,7 +107,7 @@ proptest! {
 
         let (decoded, response_builder) = batch("POST /v1/mget", format, &request.body).unwrap();
         let reply = Reply::MultiGot { revision: Revision(1), entries: vec![Some(entry.clone()); keys.len()] };
-        let response = response_builder.respond(STORE, &decoded, reply).unwrap();
+        let response = response_builder.respond(STORE, &decoded, reply).map(http::Response::from).unwrap();
 
         let answer: MultiGetAnswer<'_> = decode(&response);
         prop_assert_eq!(answer.items.len(), keys.len());
@@ -124,7 +124,7 @@ proptest! {
         let (command, response_builder) = run(&format!("GET {url}"), &lines);
         let items = vec![PageItem { key: key.clone(), entry: entry.clone() }];
         let page = Page { revision: Revision(1), items, cursor: None };
-        let response = response_builder.respond(STORE, &command, Reply::Page(page)).unwrap();
+        let response = response_builder.respond(STORE, &command, Reply::Page(page)).map(http::Response::from).unwrap();
 
         let answer: ListAnswer = decode(&response);
         prop_assert_eq!(&answer.items[0].key, &key);

@@ -225,7 +225,7 @@ fn options_asterisk_lists_the_supported_methods() {
     with_request("OPTIONS *", &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, RequestKind::Options));
-        let response = request.response_builder.options();
+        let response = http::Response::from(request.response_builder.options());
         assert_eq!((response.status().as_u16(), response.body().len()), (200, 0));
         assert_eq!(response.headers()["allow"], "GET, HEAD, PUT, POST, DELETE");
     });

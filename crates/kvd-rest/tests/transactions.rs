@@ -185,7 +185,7 @@ fn entry(value: &'static str, expires_at_ms: Option<u64>, revision: u64) -> Entr
 
 fn answered(body: &[u8], format: Format, reply: Reply) -> Result<http::Response<Bytes>, Problem> {
     let (command, response_builder) = batch("POST /v1/txn", format, body).unwrap();
-    response_builder.respond(STORE, &command, reply)
+    response_builder.respond(STORE, &command, reply).map(http::Response::from)
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn interactive_transaction_routes_are_parsed() {
 
         let id = ID.to_owned();
         let begun = BeginAnswer { id, mode: Mode::ReadOnly, revision: Revision(57), idle_timeout_ms: 30_000 };
-        let response = request.response_builder.begun(&begun);
+        let response = http::Response::from(request.response_builder.begun(&begun));
         assert_eq!(
             (response.status().as_u16(), &response.headers()["location"]),
             (201, &format!("/v1/tx/{ID}").parse().unwrap())
@@ -345,7 +345,7 @@ fn interactive_transaction_routes_are_parsed() {
     with_request(&format!("POST /v1/tx/{ID}/commit"), &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, RequestKind::Commit(id) if id.to_string() == ID));
-        let response = request.response_builder.committed(Revision(60));
+        let response = http::Response::from(request.response_builder.committed(Revision(60)));
         assert_eq!(response.body(), r#"{"revision":60}"#);
         assert_eq!(CommitAnswer::decode(Json, response.body()), Ok(CommitAnswer { revision: Revision(60) }));
     });
@@ -353,7 +353,7 @@ fn interactive_transaction_routes_are_parsed() {
     with_request(&format!("DELETE /v1/tx/{ID}"), &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, RequestKind::RollBack(id) if id.to_string() == ID));
-        assert_eq!(request.response_builder.done().status().as_u16(), 204);
+        assert_eq!(request.response_builder.done().status.as_u16(), 204);
     });
 
     for name in ["", "7", "x", &ID[1..], &ID.to_uppercase(), &format!("{ID}0"), &format!("+{}", &ID[1..]), "a/b"] {

@@ -21,6 +21,7 @@
 
 mod activity;
 mod backup;
+mod boxed;
 mod contention;
 mod lifecycle;
 mod memory_settings;

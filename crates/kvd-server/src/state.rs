@@ -9,6 +9,7 @@ use arc_swap::ArcSwapOption;
 use kvd_backup::Schedule;
 use kvd_cluster::Tokens as Agreed;
 use kvd_config::{Address, Config, MemoryPolicy, ReadsDefault};
+use kvd_rest::problem;
 use kvd_rest::reads::Reads;
 use kvd_rest::settings::SettingEntry;
 use kvd_store::{
@@ -318,8 +319,7 @@ impl WorkerState {
     /// Returns a unique ID for an error response, which also identifies the error in the server's log.
     pub(crate) fn next_problem_id(&self) -> String {
         self.problems.update(|number| number + 1);
-        let epoch = self.store().map_or_else(|| "loading".to_owned(), |store| store.epoch().to_string());
-        format!("{epoch}-{}-{}", self.index, self.problems.get())
+        problem::request_id(self.store().map(Store::epoch), self.index, self.problems.get())
     }
 }
 

@@ -55,12 +55,29 @@ impl FromStr for Etag {
     /// Parses an ETag in the exact format that [`Display`](fmt::Display) writes. A tag in any other format was not
     /// issued by kvd and never matches a key.
     fn from_str(text: &str) -> Result<Self, ()> {
-        let (epoch, revision) = text.split_once('-').ok_or(())?;
-        let tag = Etag {
-            epoch: Epoch(u32::from_str_radix(epoch, 16).map_err(drop)?),
-            revision: Revision(revision.parse().map_err(drop)?),
+        Etag::from_ascii(text.as_bytes()).ok_or(())
+    }
+}
+
+impl Etag {
+    /// Parses an ETag as [`FromStr`] does, from bytes that may not be text.
+    pub fn from_ascii(text: &[u8]) -> Option<Etag> {
+        let (epoch, [b'-', revision @ ..]) = text.split_first_chunk::<8>()? else { return None };
+        if matches!(revision, [] | [b'0', _, ..]) {
+            return None;
+        }
+
+        let add_hex_digit = |number: u32, digit: &u8| match digit {
+            b'0'..=b'9' => Some(number << 4 | u32::from(digit - b'0')),
+            b'a'..=b'f' => Some(number << 4 | u32::from(digit - b'a' + 10)),
+            _ => None,
         };
-        if tag.to_string() == text { Ok(tag) } else { Err(()) }
+        let add_digit =
+            |number: u64, digit: &u8| number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
+        Some(Etag {
+            epoch: Epoch(epoch.iter().try_fold(0, add_hex_digit)?),
+            revision: Revision(revision.iter().try_fold(0, add_digit)?),
+        })
     }
 }
 

@@ -99,7 +99,7 @@ struct Body {
 impl Body {
     #[inline]
     fn new() -> Body {
-        Body { bytes: Vec::with_capacity(128), is_refused: false }
+        Body { bytes: Vec::with_capacity(256), is_refused: false }
     }
 
     #[inline]

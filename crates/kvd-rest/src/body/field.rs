@@ -14,6 +14,7 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Format;
+use crate::etag::write_etag;
 use crate::ttl;
 
 /// Unencoded bytes: a string in JSON, or a byte string in CBOR, where text strings are also accepted.
@@ -192,7 +193,9 @@ pub(super) struct EtagText(pub(super) Etag);
 
 impl Serialize for EtagText {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&self.0)
+        let mut text = Vec::with_capacity(32);
+        write_etag(self.0, &mut text);
+        serializer.serialize_str(str::from_utf8(&text).expect("an entity tag is ASCII"))
     }
 }
 

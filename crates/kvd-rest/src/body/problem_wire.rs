@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Response, StatusCode};
+use http::header::RETRY_AFTER;
+use http::{HeaderValue, StatusCode};
 use kvd_types::Key;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +12,7 @@ use super::codec::{InvalidMessage, decode_untracked, encode};
 use super::field::{Base64, EtagText, Plain, pair, present, unpair};
 use super::{Format, Message};
 use crate::database::shown;
+use crate::header_lines::Response;
 use crate::problem::{ItemProblem, LimitHit, Parts, Problem};
 
 /// The prefix that turns an error code into a problem type URI.
@@ -66,7 +67,7 @@ fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> 
     encode(
         format,
         &ProblemWire {
-            r#type: format!("{TYPE_PREFIX}{}", problem.code),
+            r#type: [TYPE_PREFIX, &problem.code].concat(),
             title: Cow::Borrowed(&problem.title),
             status: problem.status.as_u16(),
             code: Cow::Borrowed(&problem.code),
@@ -85,18 +86,22 @@ fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> 
 
 impl Problem {
     /// Builds the HTTP response. It also works for HEAD, because the HTTP server drops the body and keeps its length.
-    pub fn respond(&self, request_id: &str) -> Response<Bytes> {
-        let parts = self.parts();
-        let mut response = Response::new(Bytes::from(encode_problem(parts, Format::Json, Some(request_id))));
-        *response.status_mut() = parts.status;
+    pub fn respond(&self, request_id: &str) -> http::Response<Bytes> {
+        self.to_response(request_id).into()
+    }
 
-        let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    /// Works like [`Problem::respond`], with the server's type for responses.
+    pub fn to_response(&self, request_id: &str) -> Response {
+        let parts = self.parts();
+        let mut response = Response::new(parts.status, encode_problem(parts, Format::Json, Some(request_id)).into());
+
+        response.headers.push_lines("content-type: application/problem+json\r\nx-content-type-options: nosniff\r\n");
         if parts.status == StatusCode::SERVICE_UNAVAILABLE {
-            headers.insert(RETRY_AFTER, RETRY_AFTER_S);
+            response.headers.append(&RETRY_AFTER, &RETRY_AFTER_S);
         }
-        headers.extend(parts.headers.iter().cloned());
+        for (name, value) in &parts.headers {
+            response.headers.append(name, value);
+        }
         response
     }
 }

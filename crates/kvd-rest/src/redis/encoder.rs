@@ -103,7 +103,7 @@ impl ReplyEncoder {
         ReplyEncoder {
             shape: request.shape,
             is_base64: request.is_base64,
-            json: Vec::new(),
+            json: Vec::with_capacity(128),
             bytes_max: limits.batch_bytes_max.max(limits.value_bytes_max.saturating_add(SHORT_RESULT_BYTES)),
             has_overflowed: false,
             overflow_error: TOO_LARGE,

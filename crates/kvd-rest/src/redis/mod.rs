@@ -8,15 +8,14 @@ mod encoder;
 mod subscription;
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderName, HeaderValue, Response};
+use http::{HeaderName, StatusCode};
 use kvd_types::Database;
 
 pub use self::client::{RedisReply, bytes_to_json, decode_replies, decode_reply, encode_command, encode_pipeline};
 pub use self::encoder::{Outcome, ReplyEncoder};
 pub use self::subscription::{CHANNELS_PATH, Delivery, PATTERNS_PATH, Subscription};
-use crate::body::Format;
 pub use crate::body::{Commands, InvalidCommand, Shape};
+use crate::header_lines::Response;
 
 /// The path of a single command. The other two routes are below it.
 pub const PATH: &str = "/v1/redis";
@@ -41,9 +40,8 @@ pub fn needs_error_field(path: &str) -> bool {
 }
 
 /// Builds the successful response around the JSON of a [`ReplyEncoder`].
-pub fn respond(json: Bytes) -> Response<Bytes> {
-    let mut response = Response::new(json);
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(Format::Json.content_type()));
-    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+pub fn respond(json: Bytes) -> Response {
+    let mut response = Response::new(StatusCode::OK, json);
+    response.headers.push_lines("content-type: application/json\r\nx-content-type-options: nosniff\r\n");
     response
 }

@@ -15,6 +15,10 @@ pub(crate) struct Endpoint {
     pub(crate) body: Body,
     /// Whether the request can run in an open transaction.
     pub(crate) is_in_transaction: bool,
+    /// Whether the request stands for one command of the store.
+    pub(crate) is_command: bool,
+    /// Whether the body of the request or of its response is a stream.
+    pub(crate) is_streamed: bool,
     /// Whether the request needs no authentication.
     pub(crate) is_open: bool,
     /// Whether the request concerns this server and is never forwarded.
@@ -93,6 +97,8 @@ pub(super) const fn endpoint(
         summary,
         body: Body::Nothing,
         is_in_transaction: false,
+        is_command: false,
+        is_streamed: false,
         is_open: false,
         is_local: false,
         is_read: false,
@@ -118,7 +124,17 @@ impl Endpoint {
 
     pub(super) const fn in_transaction(mut self) -> Endpoint {
         self.is_in_transaction = true;
+        self.command()
+    }
+
+    pub(super) const fn command(mut self) -> Endpoint {
+        self.is_command = true;
         self.db(DbField::Keys)
+    }
+
+    pub(super) const fn streamed(mut self) -> Endpoint {
+        self.is_streamed = true;
+        self
     }
 
     pub(super) const fn db(mut self, field: DbField) -> Endpoint {

@@ -25,6 +25,7 @@ pub struct Put<'a> {
 
 impl<'a> Put<'a> {
     /// Builds the command from the value in the request body.
+    #[inline]
     pub fn command(self, value: Bytes) -> Command<'a> {
         let Put { key, content_type, ttl, condition, returning } = self;
         single_key::set_of(Set { key, value, content_type, ttl, condition }, returning)
@@ -72,7 +73,7 @@ impl Batch {
     }
 
     /// Like [`command`](Batch::command), but for a command that is executed immediately. Short values may reference
-    /// `body`, which keeps all of it in memory. Only this method can build an executable increment of a member, because
+    /// `body`, which keeps all of it in memory. Unlike that method, it can build an executable increment of a member, because
     /// `increment` is the server's function that calls [`member_writes::increment`].
     pub fn command_in<'b>(
         &self,
@@ -83,7 +84,8 @@ impl Batch {
         self.command_with(body, Some(body), response_builder, increment)
     }
 
-    fn command_with<'b>(
+    /// Like [`command_in`](Batch::command_in), but copies the values unless `shared` holds the body.
+    pub fn command_with<'b>(
         &self,
         body: &'b [u8],
         shared: Option<&Bytes>,

@@ -11,7 +11,7 @@ use super::endpoint::{Body, Endpoint, ResponseContent, ResponseSpec, endpoint};
 use crate::database::DbField;
 use crate::request;
 use crate::response::SUPPORTED_METHODS;
-use crate::route_path::{Path, PathParam};
+use crate::route_path::Path;
 
 /// A path and the methods that it supports.
 pub(crate) struct Route {
@@ -20,15 +20,24 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Returns the route that matches `path`, and the path parameter.
-    pub(crate) fn find(path: &str) -> Option<(&'static Route, PathParam<'_>)> {
-        ROUTES.iter().find_map(|route| Some((route, route.path.read(path)?)))
+    /// Returns the route that matches `path`, and the number of endpoints in the routes before it.
+    #[inline]
+    pub(crate) fn find(path: &str) -> Option<(&'static Route, usize)> {
+        let mut earlier = 0;
+        for route in ROUTES {
+            if route.path.matches(path) {
+                return Some((route, earlier));
+            }
+            earlier += route.endpoints.len();
+        }
+        None
     }
 
-    /// Returns the entry for a method. HEAD uses the entry for GET.
-    pub(crate) fn endpoint(&self, method: &Method) -> Option<&'static Endpoint> {
-        let method = if *method == Method::HEAD { &Method::GET } else { method };
-        self.endpoints.iter().find(|endpoint| endpoint.method == *method)
+    /// Returns the entry for a method, with its position in this route. HEAD uses the entry for GET.
+    #[inline]
+    pub(crate) fn endpoint(&self, method: &Method) -> Option<(usize, &'static Endpoint)> {
+        let method = if matches!(*method, Method::HEAD) { &Method::GET } else { method };
+        self.endpoints.iter().enumerate().find(|(_, endpoint)| endpoint.method == *method)
     }
 
     /// Returns the methods that the route supports.
@@ -122,7 +131,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/txn"),
         endpoints: &[endpoint(Method::POST, "txn", "run a transaction in one request", request::transact)
-            .db(DbField::Keys)
+            .command()
             .with(Body::Message("Transaction"))
             .fields(&["Enc", "Ttl"])
             .success_responses(&[done("TransactionResult")], &[409, 412, 422, 507])],
@@ -218,6 +227,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/watch"),
         endpoints: &[endpoint(Method::GET, "watch", "stream new and recent commits", request::watch)
+            .streamed()
             .db(DbField::Keys)
             .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat", "WatchIds"])
             .success_responses(
@@ -228,6 +238,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/export"),
         endpoints: &[endpoint(Method::GET, "export", "export keys at one revision", request::export)
+            .streamed()
             .db(DbField::Export)
             .read()
             .fields(&["Prefix", "Sort"])
@@ -236,6 +247,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/import"),
         endpoints: &[endpoint(Method::POST, "import", "import keys from an export", request::import)
+            .streamed()
             .db(DbField::Import)
             .with(Body::File)
             .fields(&["Mode", "Skip"])

@@ -1,8 +1,7 @@
 //! Builds the responses of the routes for members, copy and rename, and the errors of string operations on collections.
 
-use bytes::Bytes;
-use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_TYPE, ETAG};
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderName, HeaderValue};
 use kvd_types::{Collection, Command, ContentType, Entry, Error, Etag, Key, Kind, Reply, Revision, Transferred};
 
 use super::{ResponseBuilder, StoreContext};
@@ -10,7 +9,7 @@ use crate::body::{Message, SetItem};
 use crate::code::{PRECONDITION_FAILED, WRONG_TYPE};
 use crate::collections::page::{self, PAGE_BYTES, PageQuery};
 use crate::collections::{MemberPage, MemberRequest, MembersChanged, ValueType};
-use crate::etag::quoted;
+use crate::header_lines::{HeaderLines, Response};
 use crate::problem::Problem;
 
 const KVD_TYPE: HeaderName = HeaderName::from_static("kvd-type");
@@ -55,7 +54,7 @@ impl ResponseBuilder {
         store: StoreContext,
         command: &Command<'_>,
         reply: Reply,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         match (self.members.as_deref(), command, reply) {
             (_, Command::GetAt { revision, .. }, Reply::Got { entry: None, .. }) => {
                 Err(Problem::missing_then(*revision))
@@ -79,13 +78,7 @@ impl ResponseBuilder {
         }
     }
 
-    fn page(
-        &self,
-        store: StoreContext,
-        query: &PageQuery,
-        entry: Entry,
-        now_ms: u64,
-    ) -> Result<Response<Bytes>, Problem> {
+    fn page(&self, store: StoreContext, query: &PageQuery, entry: Entry, now_ms: u64) -> Result<Response, Problem> {
         let Some(collection) = entry.collection.as_ref().filter(|collection| collection.kind() != Kind::PagedString)
         else {
             return Err(Problem::new(
@@ -116,7 +109,7 @@ impl ResponseBuilder {
     }
 
     /// Returns `None` if none of the replies is that of an operation in `member_writes`. The others concern the key's expiry.
-    fn changed(&self, store: StoreContext, revision: Revision, replies: &[Reply]) -> Option<Response<Bytes>> {
+    fn changed(&self, store: StoreContext, revision: Revision, replies: &[Reply]) -> Option<Response> {
         let answer = replies.iter().find_map(|reply| match reply {
             Reply::Answered { answer, .. } => Some(answer),
             _ => None,
@@ -136,7 +129,7 @@ impl ResponseBuilder {
         to: &Key<'_>,
         revision: Revision,
         outcome: Transferred,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         match outcome {
             Transferred::Done => {
                 let etag = store.etag(revision);
@@ -151,9 +144,9 @@ impl ResponseBuilder {
     }
 
     /// Builds a response with a message and an `ETag` header.
-    pub(crate) fn tagged(&self, revision: Revision, etag: Option<Etag>, message: &impl Message) -> Response<Bytes> {
+    pub(crate) fn tagged(&self, revision: Revision, etag: Option<Etag>, message: &impl Message) -> Response {
         let mut response = self.message(revision, message);
-        response.headers_mut().extend(etag.map(|etag| (ETAG, quoted(etag))));
+        response.headers.push_etag(etag);
         response
     }
 
@@ -165,12 +158,12 @@ impl ResponseBuilder {
     }
 
     /// Turns the headers of a value into those of a HEAD response for a collection.
-    pub(crate) fn describe(collection: &Collection, headers: &mut HeaderMap) {
+    pub(crate) fn describe(collection: &Collection, headers: &mut HeaderLines) {
         let value_type = ValueType::of(collection.kind());
         let content_type = HeaderValue::from_maybe_shared(value_type.content_type().as_bytes().clone());
-        headers.insert(CONTENT_TYPE, content_type.expect("a content type is a valid header value"));
-        headers.insert(CONTENT_LENGTH, collection.member_bytes().into());
-        headers.insert(KVD_TYPE, HeaderValue::from_static(value_type.name()));
-        headers.insert(ACCEPT_RANGES, HeaderValue::from_static("none"));
+        headers.insert(&CONTENT_TYPE, &content_type.expect("a content type is a valid header value"));
+        headers.insert(&CONTENT_LENGTH, &collection.member_bytes().into());
+        headers.insert(&KVD_TYPE, &HeaderValue::from_static(value_type.name()));
+        headers.insert(&ACCEPT_RANGES, &HeaderValue::from_static("none"));
     }
 }

@@ -2,17 +2,14 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use http::header::{ACCEPT_RANGES, CONTENT_RANGE, CONTENT_TYPE, ETAG};
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::header::{ACCEPT_RANGES, CONTENT_RANGE};
+use http::{HeaderValue, StatusCode};
 use kvd_types::{ContentType, Entry, Etag, Revision};
 
-use super::{Read, ResponseBuilder, VALUE_HEADERS, bodiless};
-use crate::etag::quoted;
+use super::{HeaderLines, RANGES_LINE, Read, Response, ResponseBuilder, SANDBOX_LINES, bodiless};
 use crate::problem::{ItemProblem, Problem};
 use crate::range::Part;
-use crate::store::{KVD_REVISION, StoreContext};
-use crate::ttl::{self, KVD_TTL};
+use crate::store::StoreContext;
 
 impl ResponseBuilder {
     /// Evaluates the conditions of a read against the version with this revision. Returns a 304 response if one applies.
@@ -20,7 +17,7 @@ impl ResponseBuilder {
         &self,
         store: StoreContext,
         revision: Revision,
-    ) -> Result<Option<Response<Bytes>>, Problem> {
+    ) -> Result<Option<Response>, Problem> {
         let etag = store.etag(revision);
         let Some(read) = &self.read else { return Ok(None) };
 
@@ -37,7 +34,7 @@ impl ResponseBuilder {
     }
 
     /// Builds the response to a GET or HEAD of a key. Only HEAD accepts a collection.
-    pub(super) fn value(&self, store: StoreContext, mut entry: Entry) -> Result<Response<Bytes>, Problem> {
+    pub(super) fn value(&self, store: StoreContext, mut entry: Entry) -> Result<Response, Problem> {
         entry.join_pages();
         if !self.head
             && let Some(collection) = &entry.collection
@@ -58,16 +55,14 @@ impl ResponseBuilder {
             Part::Unsatisfiable => return Err(Problem::range_not_satisfiable(len)),
         };
 
-        let mut response = Response::new(body);
-        *response.status_mut() = status;
-        *response.headers_mut() = value_headers(etag, entry.revision, ttl_ms, entry.content_type);
+        let mut headers = value_headers(etag, entry.revision, ttl_ms, entry.content_type);
         if let Part::Slice(range) = part {
-            response.headers_mut().insert(CONTENT_RANGE, content_range(range, len));
+            headers.append(&CONTENT_RANGE, &content_range(range, len));
         }
 
-        let mut response = self.finish(response);
+        let mut response = self.finish(Response { status, headers, body });
         if let Some(collection) = &entry.collection {
-            ResponseBuilder::describe(collection, response.headers_mut());
+            ResponseBuilder::describe(collection, &mut response.headers);
         }
         Ok(response)
     }
@@ -89,18 +84,15 @@ pub(super) fn written_value(
     etag: Option<Etag>,
     revision: Revision,
     mut entry: Entry,
-) -> Result<Response<Bytes>, Problem> {
+) -> Result<Response, Problem> {
     entry.join_pages();
     if let Some(collection) = &entry.collection {
         return Err(Problem::not_a_string(collection.kind()));
     }
 
     let mut headers = value_headers(etag, revision, store.ttl_ms(&entry), entry.content_type);
-    headers.remove(ACCEPT_RANGES);
-    let mut response = Response::new(entry.value);
-    *response.status_mut() = status;
-    *response.headers_mut() = headers;
-    Ok(response)
+    headers.remove(&ACCEPT_RANGES);
+    Ok(Response { status, headers, body: entry.value })
 }
 
 fn value_headers(
@@ -108,19 +100,16 @@ fn value_headers(
     revision: Revision,
     ttl_ms: Option<u64>,
     content_type: Option<ContentType>,
-) -> HeaderMap {
-    let mut headers = VALUE_HEADERS.clone();
-    if let Some(content_type) = content_type {
-        let value = HeaderValue::from_maybe_shared(content_type.as_bytes().clone());
-        headers.insert(CONTENT_TYPE, value.expect("stored content types are valid"));
-    }
-    match etag {
-        Some(etag) => headers.insert(ETAG, quoted(etag)),
-        None => headers.remove(ETAG),
-    };
-    headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
+) -> HeaderLines {
+    let content_type = content_type.as_ref().map_or(ContentType::DEFAULT.as_bytes(), |stored| stored.as_bytes());
+
+    let mut headers = HeaderLines::default();
+    headers.push(b"content-type", content_type);
+    headers.push_version(etag, revision);
+    headers.push_lines(RANGES_LINE);
+    headers.push_lines(SANDBOX_LINES);
     if let Some(ttl_ms) = ttl_ms {
-        headers.insert(KVD_TTL, ttl::remaining_header(ttl_ms));
+        headers.push_ttl(ttl_ms);
     }
     headers
 }

@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
-use http::{Method, Uri};
+use http::{HeaderMap, Method, Uri};
 use kvd_redis::{COMMANDS, CommandSpec};
-use kvd_rest::request;
+use kvd_rest::request::{self, RequestHead};
 
 /// The name of a request that matches no command or route.
 const UNKNOWN: &str = "unknown";
@@ -44,13 +44,13 @@ impl RequestLabel {
         RequestLabel(spec.map_or(COMMANDS.len(), |spec| spec.index.into()))
     }
 
-    pub(crate) fn of_route(method: &Method, uri: &Uri) -> RequestLabel {
-        RequestLabel(COMMANDS.len() + 1 + request::operation_index(method, uri).map_or(0, |index| index + 1))
+    pub(crate) fn of_route(head: &RequestHead<'_>) -> RequestLabel {
+        RequestLabel(COMMANDS.len() + 1 + head.operation_index().map_or(0, |index| index + 1))
     }
 
     /// Returns the operation of a REST request for a single key.
     pub(crate) fn of_key_route(method: &Method) -> RequestLabel {
-        RequestLabel::of_route(method, &Uri::from_static("/v1/keys/key"))
+        RequestLabel::of_route(&RequestHead::new(method, &Uri::from_static("/v1/keys/key"), &HeaderMap::new()))
     }
 
     pub(super) fn all() -> impl Iterator<Item = RequestLabel> {
@@ -88,7 +88,9 @@ mod tests {
 
     #[test]
     fn operations_have_the_names_of_their_commands_and_routes() {
-        let route = |method, path| RequestLabel::of_route(&method, &Uri::from_static(path));
+        let route = |method, path| {
+            RequestLabel::of_route(&RequestHead::new(&method, &Uri::from_static(path), &HeaderMap::new()))
+        };
         for (operation, protocol, name) in [
             (RequestLabel::of_command(Some(kvd_redis::GET)), Protocol::Resp, "get"),
             (RequestLabel::of_command(None), Protocol::Resp, UNKNOWN),

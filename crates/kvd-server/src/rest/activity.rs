@@ -7,15 +7,16 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HOST};
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvd_cluster::Purpose;
 use kvd_rest::activity::ActivityRequest;
 use kvd_rest::clients::ClientsAnswer;
+use kvd_rest::headers::{Header, Headers};
 use kvd_rest::problem::Problem;
-use kvd_rest::response::ResponseBuilder;
+use kvd_rest::response::{Response, ResponseBuilder};
 use kvd_store::{Account, Member, Principal};
 
 use super::service::Service;
@@ -32,7 +33,7 @@ const CLIENT_BYTES: usize = 1 << 10;
 
 /// The client on whose behalf a request is proxied. The other member checks the client's token itself.
 pub(super) struct Caller<'a> {
-    pub(super) headers: &'a HeaderMap,
+    pub(super) headers: &'a Headers<'a>,
     pub(super) info: &'a ConnectionInfo,
     pub(super) account: &'a Arc<Account>,
 }
@@ -45,7 +46,7 @@ pub(super) async fn serve(
     principal: &Principal,
     caller: Caller<'_>,
     builder: &ResponseBuilder,
-) -> Result<Response<Bytes>, Problem> {
+) -> Result<Response, Problem> {
     let Some(id) = member_id else { return serve_locally(service, request, principal, caller, builder).await };
     let member = service.server.member().ok_or_else(|| Problem::unknown_member(id))?;
     if id == member.cluster().id() {
@@ -78,7 +79,7 @@ async fn serve_locally(
     principal: &Principal,
     caller: Caller<'_>,
     builder: &ResponseBuilder,
-) -> Result<Response<Bytes>, Problem> {
+) -> Result<Response, Problem> {
     let server = &service.server;
     let activity = &server.activity;
     let redis_clients = &service.resp.shared.clients;
@@ -119,8 +120,8 @@ async fn proxy(
 ) -> anyhow::Result<Option<Bytes>> {
     let (method, uri) = request.method_and_uri();
     let mut request = Request::builder().method(method).uri(uri).header(HOST, address);
-    if let Some(authorization) = caller.headers.get(AUTHORIZATION) {
-        request = request.header(AUTHORIZATION, authorization);
+    if let Some(authorization) = caller.headers.get(Header::Authorization) {
+        request = request.header(AUTHORIZATION, authorization.as_bytes());
     }
     let request = request.body(Empty::<Bytes>::new())?;
 

@@ -3,14 +3,11 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use bytes::Bytes;
-use http::Response;
-use hyper::body::Incoming;
 use kvd_rest::access::parse as parse_access;
 use kvd_rest::activity::ActivityRequest;
 use kvd_rest::problem::Problem;
 use kvd_rest::request::RequestKind;
-use kvd_rest::response::ResponseBuilder;
+use kvd_rest::response::{Response, ResponseBuilder};
 use kvd_store::{
     Access, AuthenticatedUser, Backend, Principal, StoreError, create_tokens, list_tokens, locked, revoke_token,
 };
@@ -18,6 +15,7 @@ use kvd_types::{Grant, Limit};
 use tokio::sync::oneshot;
 
 use super::activity::{self, Caller};
+use super::body::RequestBody;
 use super::service::Service;
 use super::streams::with_revisions;
 use crate::net::timeouts::ConnectionTimer;
@@ -36,10 +34,10 @@ pub(super) async fn serve(
     service: &Service,
     operation: RequestKind<'_>,
     builder: &ResponseBuilder,
-    (body, timer): (&mut Incoming, &ConnectionTimer),
+    (body, timer): (&mut RequestBody, &ConnectionTimer),
     mut principal: Rc<Principal>,
     caller: Caller<'_>,
-) -> Result<Response<Bytes>, Problem> {
+) -> Result<Response, Problem> {
     let server = &*service.server;
     let access = match operation {
         RequestKind::OpenApi => return Ok(builder.openapi()),
@@ -140,7 +138,7 @@ pub(super) async fn serve(
         RequestKind::Snapshot { wait: false } => backend.request_snapshots().map(|_| builder.accepted())?,
         RequestKind::Snapshot { wait: true } => {
             let revision = backend.wait_for_snapshots(backend.request_snapshots()?).await?;
-            with_revisions(builder.snapshotted(revision.highest()), &revision)
+            with_revisions(builder.snapshotted(revision.highest()).into(), &revision).into()
         }
         RequestKind::Reload => {
             let (responder, result) = oneshot::channel();
@@ -151,7 +149,7 @@ pub(super) async fn serve(
     };
 
     if let Some(bytes_max) = report_bytes_max {
-        bytes_max.set(bytes_max.get().max(response.body().len()));
+        bytes_max.set(bytes_max.get().max(response.body.len()));
     }
     Ok(response)
 }
@@ -198,7 +196,7 @@ async fn readiness(
     principal: &Principal,
     builder: &ResponseBuilder,
     probe: Probe,
-) -> Result<Response<Bytes>, Problem> {
+) -> Result<Response, Problem> {
     let readiness = match server.state() {
         State::Ready => probe.check(server.backend()?).await.map_err(Problem::from),
         State::Loading => Err(server.loading().into()),

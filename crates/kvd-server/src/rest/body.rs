@@ -12,7 +12,7 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{RequestKind, takes_no_body};
+use kvd_rest::request::{RequestHead, RequestKind};
 use kvd_store::{Account, Charge, sizes};
 use kvd_types::{Limit, LimitExceeded, Limits};
 use tokio::time::timeout;
@@ -22,6 +22,40 @@ use crate::state::ServerState;
 
 /// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+/// The body of a request.
+pub(crate) enum RequestBody {
+    /// A small body that has arrived with its head. It is empty once it has been read.
+    Complete(Bytes),
+    Incoming(Incoming),
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        match &mut *self {
+            RequestBody::Complete(bytes) if bytes.is_empty() => Poll::Ready(None),
+            RequestBody::Complete(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            RequestBody::Incoming(incoming) => Pin::new(incoming).poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            RequestBody::Complete(bytes) => bytes.is_empty(),
+            RequestBody::Incoming(incoming) => incoming.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            RequestBody::Complete(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            RequestBody::Incoming(incoming) => incoming.size_hint(),
+        }
+    }
+}
 
 /// The state of a request's body before the request is routed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,15 +70,15 @@ pub(super) enum Inspected {
 
 impl Inspected {
     /// Returns whether nothing remains to be read from `body`.
-    pub(super) fn is_read(self, body: &Incoming) -> bool {
+    pub(super) fn is_read(self, body: &RequestBody) -> bool {
         self == Inspected::Empty || body.is_end_stream()
     }
 }
 
 /// Turns a request with an empty chunked body into one without a body, if its route takes none. Proxies that stream requests
 /// send such bodies, and only the first chunk shows that they are empty.
-pub(super) async fn inspect(request: &mut Request<Incoming>, limits: &Limits) -> Inspected {
-    if request.body().size_hint().exact().is_some() || !takes_no_body(request.method(), request.uri()) {
+pub(super) async fn inspect(request: &mut Request<RequestBody>, limits: &Limits) -> Inspected {
+    if request.body().size_hint().exact().is_some() || !RequestHead::of_request(request).takes_no_body() {
         return Inspected::Unread;
     }
     // The parser reports other transfer codings.
@@ -62,6 +96,26 @@ pub(super) async fn inspect(request: &mut Request<Incoming>, limits: &Limits) ->
     Inspected::Empty
 }
 
+fn bytes_max(limit: Limit, limits: &Limits) -> usize {
+    if limit == Limit::ValueBytes { limits.value_bytes_max } else { limits.batch_bytes_max }
+}
+
+fn too_large(limit: Limit, limits: &Limits, actual: Option<u64>) -> Problem {
+    LimitExceeded { limit, max: bytes_max(limit, limits) as u64, actual, item: None }.into()
+}
+
+/// Checks the announced length of a body.
+#[inline]
+pub(super) fn check_length(length: u64, limit: Limit, server: &ServerState) -> Result<(), Problem> {
+    if length > bytes_max(limit, &server.config.limits) as u64 {
+        return Err(too_large(limit, &server.config.limits, Some(length)));
+    }
+    if length > server.request_bytes_max() as u64 {
+        return Err(Problem::body_without_room(Some(length), server.request_bytes_max()));
+    }
+    Ok(())
+}
+
 /// Reads an entire request body, up to `limit`.
 ///
 /// The result has its own exactly sized allocation, so a stored value never keeps a socket buffer alive.
@@ -70,29 +124,30 @@ pub(super) async fn inspect(request: &mut Request<Incoming>, limits: &Limits) ->
 /// Returns 413 if the body exceeds the limit, and 507 if it does not fit in memory. A declared length is checked before
 /// reading. Returns 408 if the client stalls, and 400 if it disconnects.
 pub(crate) async fn read(
-    body: &mut Incoming,
+    body: &mut RequestBody,
     limit: Limit,
     server: &ServerState,
     timer: &ConnectionTimer,
 ) -> Result<(Bytes, Charge), Problem> {
-    let limits = &server.config.limits;
-    let memory_bytes_max = server.request_bytes_max();
-    let bytes_max = if limit == Limit::ValueBytes { limits.value_bytes_max } else { limits.batch_bytes_max };
-    let too_large = |actual| Problem::from(LimitExceeded { limit, max: bytes_max as u64, actual, item: None });
     let announced = body.size_hint().exact();
-    if announced.is_some_and(|length| length > bytes_max as u64) {
-        return Err(too_large(announced));
-    }
-    if announced.is_some_and(|length| length > memory_bytes_max as u64) {
-        return Err(Problem::body_without_room(announced, memory_bytes_max));
+    if let Some(length) = announced {
+        check_length(length, limit, server)?;
     }
 
     let mut charge = timer.account.charge();
+    if let RequestBody::Complete(bytes) = body {
+        charge.set(bytes.len());
+        return Ok((std::mem::take(bytes), charge));
+    }
+
+    let limits = &server.config.limits;
+    let memory_bytes_max = server.request_bytes_max();
+    let bytes_max = bytes_max(limit, limits);
     let mut read = Vec::new();
     while let Some(data) = next_data(body, limits, timer).await? {
         let length = read.len() + data.len();
         if length > bytes_max {
-            return Err(too_large(None));
+            return Err(too_large(limit, limits, None));
         }
         if length > memory_bytes_max {
             return Err(Problem::body_without_room(None, memory_bytes_max));
@@ -141,7 +196,7 @@ pub(super) async fn reserve_parsed(
 
 /// Waits for the next bytes of a body. Returns `None` at its end.
 pub(super) async fn next_data(
-    body: &mut Incoming,
+    body: &mut RequestBody,
     limits: &Limits,
     timer: &ConnectionTimer,
 ) -> Result<Option<Bytes>, Problem> {
@@ -165,7 +220,7 @@ pub(super) async fn next_data(
 
 /// Reads a body of at most `bytes_max` bytes, which is too small to count against the budget. A longer body fails
 /// with 400.
-pub(crate) async fn read_short(body: &mut Incoming, bytes_max: usize, limits: &Limits) -> Result<Bytes, Problem> {
+pub(crate) async fn read_short(body: &mut RequestBody, bytes_max: usize, limits: &Limits) -> Result<Bytes, Problem> {
     let whole = timeout(limits.body_idle_timeout, Limited::new(body, bytes_max).collect());
     match whole.await.map_err(|_| Problem::request_timeout())? {
         Ok(whole) => Ok(whole.to_bytes()),
@@ -176,7 +231,7 @@ pub(crate) async fn read_short(body: &mut Incoming, bytes_max: usize, limits: &L
 
 /// Drains the body of a rejected request, so that the client sees the response instead of a connection reset. Stops if
 /// the client stalls or sends more than the batch size limit.
-pub(crate) async fn discard(mut body: Incoming, limits: Limits) {
+pub(crate) async fn discard(mut body: RequestBody, limits: Limits) {
     let mut remaining = limits.batch_bytes_max;
     while let Ok(Some(Ok(frame))) = timeout(limits.body_idle_timeout, body.frame()).await {
         let length = frame.data_ref().map_or(0, Bytes::len);
@@ -190,6 +245,10 @@ pub(crate) async fn discard(mut body: Incoming, limits: Limits) {
 /// A response body: buffered bytes, or a stream. The stream is boxed because hyper moves this value often.
 pub(crate) type Outgoing = Either<ChunkedBody, Pin<Box<dyn Body<Data = Bytes, Error = Box<dyn Error + Send + Sync>>>>>;
 
+pub(crate) fn buffered(body: Bytes) -> Outgoing {
+    Either::Left(ChunkedBody { rest: body })
+}
+
 /// Wraps a streaming response body.
 pub(crate) fn streamed(body: impl Body<Data = Bytes, Error: Error + Send + Sync + 'static> + 'static) -> Outgoing {
     Either::Right(Box::pin(body.map_err(|error| Box::new(error) as _)))
@@ -201,8 +260,8 @@ pub(crate) struct ChunkedBody {
 }
 
 impl ChunkedBody {
-    pub(crate) fn new(whole: Bytes) -> ChunkedBody {
-        ChunkedBody { rest: whole }
+    pub(crate) fn into_bytes(self) -> Bytes {
+        self.rest
     }
 
     /// Charges the body to `account` until it has been sent, unless the store shares it.

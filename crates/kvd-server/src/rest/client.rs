@@ -4,9 +4,6 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 
-use bytes::Bytes;
-use http_body_util::{Either, Empty};
-use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use kvd_cluster::Peer;
 use kvd_rest::authorization;
@@ -16,6 +13,7 @@ use kvd_store::{AuthenticatedUser, Authenticator, Principal, constant_time_eq};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::body::RequestBody;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::timeouts::ConnectionTimer;
 
@@ -24,18 +22,15 @@ pub(crate) type LeaderConnection = (Peer, LeaderSender);
 
 /// The sending side of a connection to the leader.
 pub(crate) struct LeaderSender {
-    pub(super) requests: SendRequest<Sent>,
+    pub(super) requests: SendRequest<RequestBody>,
     /// Closes the write side, which makes the leader end a pop's wait and respond.
     pub(super) half_close: Rc<Notify>,
 }
 
-/// The body of a proxied request: the client's body, or an empty one.
-pub(crate) type Sent = Either<Incoming, Empty<Bytes>>;
-
 /// The client state of one HTTP connection.
 pub(crate) struct HttpClientState {
     pub(super) info: ConnectionInfo,
-    timer: Rc<ConnectionTimer>,
+    pub(super) timer: Rc<ConnectionTimer>,
     /// The principal used when authentication is off.
     pub(super) anyone: Rc<Principal>,
     /// The server's owner, who needs no token. Only set on the private socket.
@@ -47,7 +42,7 @@ pub(crate) struct HttpClientState {
     pub(crate) upstream: Cell<Option<LeaderConnection>>,
     /// Set if the current request has already timed out waiting for a leader.
     pub(super) is_late: Cell<bool>,
-    /// The start of the current request, if it has already waited for the leader on the fast path.
+    /// The start of the current request, if it has already waited for the leader before `dispatch`.
     pub(super) waiting_since: Cell<Option<std::time::Instant>>,
 }
 

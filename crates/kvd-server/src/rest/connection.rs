@@ -1,23 +1,27 @@
-//! The I/O loop of a REST connection. An idle connection has no buffers and no parser. The fast path in `gets` serves
-//! plain GETs and PUTs. Any other request passes the connection to hyper, which returns it before reading the next request.
+//! The I/O loop of a REST connection. An idle connection has no buffers and no parser. `direct` serves the small requests that
+//! have arrived completely. Any other request passes the connection to hyper, which returns it before reading the next request.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::FusedFuture;
 use http::{Request, StatusCode};
-use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use kvd_store::SMALL_BYTES;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::client::HttpClientState;
+use super::direct::{self, Remaining};
 use super::edge;
-use super::gets::Remaining;
 use super::service::Service;
 use super::socket::{Handoff, Socket};
 use crate::net::closings::Reason;
@@ -26,6 +30,9 @@ use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::State;
+
+/// Some clients, such as Python's, write a request's head and its body separately. hyper takes over after this time.
+const REST_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Serves a connection until either side closes it or the server stops. On shutdown, requests that were already read
 /// still get responses. Fails on invalid HTTP or an I/O error.
@@ -52,32 +59,50 @@ pub(crate) async fn serve(
 
     // Received bytes of requests that have not been handled yet.
     let mut read = Bytes::new();
+    let mut has_waited = false;
     loop {
         if read.is_empty() {
             if service.server.state() == State::Stopping {
                 return Ok(());
             }
             // Poll the socket before the shutdown signal.
-            tokio::select! {
-                biased;
-                ready = socket.readable() => ready?,
-                _ = &mut stop_signal => return Ok(()),
+            let has_input = poll_fn(|context| match pin!(socket.readable()).poll(context) {
+                Poll::Ready(ready) => Poll::Ready(ready.map(|()| true)),
+                Poll::Pending => stop_signal.as_mut().poll(context).map(|()| Ok(false)),
+            });
+            if !has_input.await? {
+                return Ok(());
             }
         }
 
-        read = match service.fast_path.serve(&socket, &client, &timer, read).await? {
-            Remaining::Nothing => Bytes::new(),
+        // The futures below are boxed, because most connections never need them.
+        let remaining = direct::serve(service, &socket, &client, &mut read).await?;
+        has_waited = match remaining {
+            Remaining::Nothing => false,
             Remaining::End => return Ok(()),
-            // Boxed, because most connections never need this large future.
-            Remaining::Other(read) => {
-                let others = Box::pin(serve_with_hyper(service, &socket, &client, &timer, read, stop_signal.as_mut()));
-                match others.await? {
-                    Some(read) => read,
-                    None => return Ok(()),
-                }
+            Remaining::Incomplete if !has_waited && read.len() <= SMALL_BYTES => {
+                read = Box::pin(read_rest(&socket, read)).await?;
+                true
+            }
+            Remaining::Incomplete | Remaining::Other => {
+                let others = Box::pin(serve_with_hyper(service, &socket, &client, read, stop_signal.as_mut()));
+                let Some(unserved) = others.await? else { return Ok(()) };
+                read = unserved;
+                false
             }
         };
     }
+}
+
+/// Waits briefly for more of a request, and appends it to `start`.
+async fn read_rest(socket: &Socket, start: Bytes) -> io::Result<Bytes> {
+    let Ok(readable) = timeout(REST_TIMEOUT, socket.readable()).await else { return Ok(start) };
+    readable?;
+
+    let mut input = Vec::with_capacity(start.len() + SMALL_BYTES);
+    input.extend_from_slice(&start);
+    socket.read(&mut input).await?;
+    Ok(input.into())
 }
 
 /// Lets hyper serve a connection, starting with the buffered input `read`, until it is about to read the next
@@ -86,24 +111,21 @@ async fn serve_with_hyper(
     service: &Service,
     socket: &Socket,
     client: &HttpClientState,
-    timer: &Rc<ConnectionTimer>,
     read: Bytes,
     mut stop_signal: Pin<&mut impl FusedFuture>,
 ) -> anyhow::Result<Option<Bytes>> {
+    let timer = &client.timer;
     let serve = |request: Request<Incoming>| {
         socket.request_begins();
         // Boxed, because hyper reserves space for this future for as long as it has the connection.
         Box::pin(async move {
             timer.request_begins();
-            let (mut response, is_read) = edge::serve(service, request, socket, client, timer).await;
+            let (response, is_read) = edge::serve(service, request, socket, client).await;
             if response.status() == StatusCode::REQUEST_TIMEOUT {
                 timer.note_closing(
                     Reason::Timeout,
                     "does not send the rest of its body within limits.body_idle_timeout",
                 );
-            }
-            if let Either::Left(body) = response.body_mut() {
-                body.track(&timer.account);
             }
             timer.request_ends();
             socket.request_ends(is_read);
@@ -128,7 +150,7 @@ async fn serve_with_hyper(
     }
     socket.send_rest().await?;
     Ok(match turn? {
-        Handoff::FastPath => Some(connection.into_parts().read_buf),
+        Handoff::Direct => Some(connection.into_parts().read_buf),
         Handoff::Closed => None,
     })
 }

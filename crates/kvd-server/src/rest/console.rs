@@ -1,14 +1,13 @@
 //! Serves the web console. `build.rs` compresses its files from `console/web` and embeds them in the binary.
 
 use bytes::Bytes;
-use http::header::{
-    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION, VARY,
-};
-use http::request::Parts;
-use http::{HeaderMap, HeaderName, Response, StatusCode};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, LOCATION, VARY};
+use http::{Response, StatusCode};
 use kvd_config::Config;
 use kvd_rest::console::{ConsoleRequest, REDIRECT_TARGET};
+use kvd_rest::headers::{FieldValue, Header, Headers};
 use kvd_rest::problem::Problem;
+use kvd_rest::request::RequestHead;
 
 struct File {
     name: &'static str,
@@ -37,7 +36,11 @@ const GZIP_HEADER_BYTES: usize = 10;
 const GZIP_TRAILER_BYTES: usize = 8;
 
 /// Responds with a file of the console, or with a redirect to its page.
-pub(super) fn serve(config: &Config, request: ConsoleRequest<'_>, head: &Parts) -> Result<Response<Bytes>, Problem> {
+pub(super) fn serve(
+    config: &Config,
+    request: ConsoleRequest<'_>,
+    head: &RequestHead<'_>,
+) -> Result<Response<Bytes>, Problem> {
     if !config.console {
         return Err(Problem::console_disabled());
     }
@@ -51,7 +54,7 @@ pub(super) fn serve(config: &Config, request: ConsoleRequest<'_>, head: &Parts) 
         ConsoleRequest::File(name) => {
             let file = FILES.iter().find(|file| file.name == name).ok_or_else(Problem::no_console_file)?;
             let builder = builder.header(ETAG, file.etag).header(VARY, "accept-encoding");
-            if list_items(&head.headers, IF_NONE_MATCH).any(|etag| etag == file.etag) {
+            if list_items(&head.headers, Header::IfNoneMatch).any(|etag| etag == file.etag) {
                 builder.status(StatusCode::NOT_MODIFIED).body(Bytes::new())
             } else {
                 let (builder, body) = if accepts_gzip(&head.headers) {
@@ -74,19 +77,14 @@ impl File {
 }
 
 /// Returns whether `Accept-Encoding` lists gzip with a weight above zero.
-fn accepts_gzip(headers: &HeaderMap) -> bool {
-    list_items(headers, ACCEPT_ENCODING).any(|item| {
+fn accepts_gzip(headers: &Headers<'_>) -> bool {
+    list_items(headers, Header::AcceptEncoding).any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
         coding.trim().eq_ignore_ascii_case("gzip") && weight.bytes().any(|byte| matches!(byte, b'1'..=b'9'))
     })
 }
 
 /// Returns the items of a comma-separated header.
-fn list_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    headers
-        .get_all(name)
-        .into_iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|list| list.split(','))
-        .map(str::trim)
+fn list_items<'a>(headers: &Headers<'a>, name: Header) -> impl Iterator<Item = &'a str> {
+    headers.get_all(name).filter_map(FieldValue::to_str).flat_map(|list| list.split(',')).map(str::trim)
 }

@@ -1,27 +1,25 @@
-//! The entry point of every REST request that no fast path serves. It authenticates the client, proxies the request if this
-//! member is a follower, parses the request, and passes it to the module for its operation.
+//! The entry point that accepts every REST request. It authenticates the client, proxies the request if this member is a
+//! follower, parses the request, and passes it to the module for its operation.
 
-use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use http::header::CONNECTION;
-use http::header::CONTENT_LENGTH;
-use http::request::Parts;
-use http::{HeaderValue, Request, Response, Version};
-use hyper::body::Incoming;
+use http::{HeaderValue, Version};
+use http_body_util::Either;
+use hyper::body::Body;
 use kvd_rest::caching;
 use kvd_rest::console::ConsoleRequest;
 use kvd_rest::import::ImportReader;
 use kvd_rest::problem::Problem;
-use kvd_rest::queue;
 use kvd_rest::redis::needs_error_field;
-use kvd_rest::request::{self, RequestKind};
+use kvd_rest::request::{self, RequestHead, RequestKind};
+use kvd_rest::response::Response;
 use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, SMALL_BYTES, Store};
 use kvd_types::Limit;
 
 use super::activity::Caller;
-use super::body::{self, Inspected, Outgoing, streamed};
+use super::body::{self, Inspected, Outgoing, RequestBody, buffered, streamed};
 use super::client::HttpClientState;
 use super::interruption::Interruption;
 use super::keys::{self, Connection, Origin};
@@ -32,42 +30,37 @@ use super::streams::{self, StreamRequest};
 use super::timing::Timing;
 use super::waiting::WaitingPop;
 use super::{admin, console, import, redis, subscription};
-use crate::net::timeouts::ConnectionTimer;
+use crate::boxed::boxed;
 
 /// Serves a client's request. Also returns whether its body was read to the end.
 pub(super) async fn serve(
     service: &Service,
-    request: Request<Incoming>,
+    head: &RequestHead<'_>,
+    mut body: RequestBody,
     inspected: Inspected,
     socket: &Socket,
     client: &HttpClientState,
-    timer: &Rc<ConnectionTimer>,
 ) -> (Response<Outgoing>, bool) {
-    let (head, mut body) = request.into_parts();
-    let timing = &Timing::begin(&service.worker.recorder, &head, client);
-    let has_error_field = needs_error_field(head.uri.path());
-    let respond = |problem: Problem| {
-        let problem = if has_error_field { problem.with_error_field() } else { problem };
-        problem.respond(&service.worker.next_problem_id())
-    };
-    let relayed = |response: Result<Response<Relayed>, Problem>| match response {
+    let timer = &client.timer;
+    let timing = &Timing::begin(&service.worker.recorder, head, client);
+    let relayed = |response: Result<http::Response<Relayed>, Problem>| match response {
         Ok(response) => {
             timing.discard();
-            response.map(streamed)
+            response.map(streamed).into()
         }
         Err(problem) => {
             timing.count_status(problem.status());
-            service.buffered(respond(problem))
+            error_response(service, head, client, problem).map(buffered)
         }
     };
 
-    let wait = queue::requested_wait(&head.method, &head.uri, &head.headers).map(|wait| PopWait {
+    let wait = head.requested_wait().map(|wait| PopWait {
         deadline: tokio::time::Instant::now() + wait,
         interruption: Interruption { server: &service.server, socket, is_proxied: client.info.is_forwarded },
     });
     let admission = match service.server.member() {
         // A pop that waits takes an admission for each attempt instead.
-        Some(member) if wait.is_none() && delays_transfer(service, &head) => Some(Box::pin(member.admit()).await),
+        Some(member) if wait.is_none() && delays_transfer(service, head) => Some(Box::pin(member.admit()).await),
         _ => None,
     };
     // A wait is never proxied twice, because the first follower drops its connection to a former leader.
@@ -76,16 +69,16 @@ pub(super) async fn serve(
     let route = if is_proxied_wait || inspected == Inspected::Unexpected {
         Ok(RequestRoute::Here { is_newest: false })
     } else {
-        proxy::route(service, &head, client, timer).await
+        proxy::route(service, head, client).await
     };
     let response = match route {
         Ok(RequestRoute::Here { is_newest }) => {
-            match answer(service, &head, &mut body, is_newest, Connection { socket, timer, timing }, client).await {
+            match answer(service, head, &mut body, is_newest, Connection { socket, timer, timing }, client).await {
                 // Leadership moved during the request, so proxy it to the new leader.
                 Err(problem)
                     if problem.is_no_leader()
                         && (head.method.is_safe() || wait.is_some())
-                        && proxy::may_retry(service, &head, client) =>
+                        && proxy::may_retry(service, head, client) =>
                 {
                     let response = Box::pin(proxy::proxy(service, head, None, None, wait, client, timer)).await;
                     return (relayed(response), inspected.is_read(&body));
@@ -105,56 +98,75 @@ pub(super) async fn serve(
 
     let is_read = inspected.is_read(&body);
     let mut response = response.unwrap_or_else(|problem| {
-        let is_no_leader = problem.is_no_leader();
-        let mut response = respond(problem);
-        if client.info.is_forwarded && is_no_leader {
-            response.headers_mut().insert(NO_LEADER_HEADER, HeaderValue::from_static("true"));
-        }
+        let mut response = error_response(service, head, client, problem);
         if !is_read {
             // Drain the body instead of closing, because closing with unread input could discard the response.
-            response.headers_mut().remove(CONNECTION);
+            response.headers.remove(&CONNECTION);
             tokio::task::spawn_local(body::discard(body, service.server.config.limits.clone()));
         }
-        service.buffered(response)
+        response.map(buffered)
     });
 
-    timing.count_status(response.status());
-    caching::set_cache_control(&head.method, &head.headers, response.headers_mut());
+    if let Either::Left(body) = &mut response.body {
+        body.track(&timer.account);
+    }
+    finish(head, timing, &mut response);
     (response, is_read)
+}
+
+pub(super) fn error_response(
+    service: &Service,
+    head: &RequestHead<'_>,
+    client: &HttpClientState,
+    problem: Problem,
+) -> Response {
+    let problem = if needs_error_field(head.path) { problem.with_error_field() } else { problem };
+    let mut response = problem.to_response(&service.worker.next_problem_id());
+    if client.info.is_forwarded && problem.is_no_leader() {
+        response.headers.append(&NO_LEADER_HEADER, &HeaderValue::from_static("true"));
+    }
+    response
+}
+
+/// Takes the last steps for a response that this server has produced.
+#[inline]
+pub(super) fn finish<B>(head: &RequestHead<'_>, timing: &Timing<'_>, response: &mut Response<B>) {
+    timing.count_status(response.status);
+    caching::set_cache_control(head.method, &head.headers, &mut response.headers);
 }
 
 /// Returns whether a leadership transfer must wait for a request. A read is repeated on the next leader instead, an import can
 /// run for too long, and each partition admits its own requests.
-fn delays_transfer(service: &Service, head: &Parts) -> bool {
+fn delays_transfer(service: &Service, head: &RequestHead<'_>) -> bool {
     service.worker.store().is_some_and(Store::has_keys)
         && !head.method.is_safe()
-        && request::is_about_keys(&head.method, &head.uri)
-        && head.uri.path() != "/v1/import"
+        && head.is_about_keys()
+        && head.path != "/v1/import"
 }
 
 /// Executes a request on this server. `is_newest` means that this follower has reached the read index.
 async fn answer(
     service: &Service,
-    head: &Parts,
-    incoming: &mut Incoming,
+    head: &RequestHead<'_>,
+    incoming: &mut RequestBody,
     is_newest: bool,
     connection: Connection<'_>,
     client: &HttpClientState,
 ) -> Result<Response<Outgoing>, Problem> {
     let limits = &service.server.config.limits;
     let store = service.worker.store();
-    let mut principal = service.identify(head, client, connection.timer)?;
-    if let Some(request) = ConsoleRequest::parse(&head.method, &head.uri, &head.headers) {
+    let mut principal = service.identify(head, client)?;
+    if let Some(request) = ConsoleRequest::parse(head) {
         connection.timing.discard();
-        return console::serve(&service.server.config, request, head).map(|response| service.buffered(response));
+        return console::serve(&service.server.config, request, head).map(|response| response.map(buffered).into());
     }
 
     // While the store is loading, it is not known whether cursors and event IDs have the format for partitions.
     let is_routed = store.is_none_or(|store| store.partitions().is_some());
-    let mut request = request::parse_for(&head.method, &head.uri, &head.headers, limits, is_routed)?;
+    let mut request = request::parse_for(head, limits, is_routed)?;
     if request.has_unused_body {
         request.check_unused_body(&body::read_short(incoming, request::UNUSED_BODY_BYTES_MAX, limits).await?)?;
-        principal = service.identify(head, client, connection.timer)?;
+        principal = service.identify(head, client)?;
     }
     if is_newest {
         request.response_builder.use_local_read();
@@ -169,7 +181,7 @@ async fn answer(
         let caller = Caller { headers: &head.headers, info: &client.info, account: &connection.timer.account };
         let body = (incoming, &**connection.timer);
         let response = admin::serve(service, request.operation, &request.response_builder, body, principal, caller);
-        return Ok(service.buffered(Box::pin(response).await?));
+        return Ok(Box::pin(response).await?.map(buffered));
     }
 
     let Some(store) = store.filter(|store| store.is_ready()) else {
@@ -180,22 +192,25 @@ async fn answer(
     let response = match request.operation {
         RequestKind::Watch(watch) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
-            return Box::pin(streams::watch(stream, watch, &request.response_builder, is_newest)).await;
+            return Box::pin(streams::watch(stream, watch, &request.response_builder, is_newest))
+                .await
+                .map(Response::from);
         }
         RequestKind::Subscribe(request) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
-            return Box::pin(subscription::serve(stream, request)).await;
+            return Box::pin(subscription::serve(stream, request)).await.map(Response::from);
         }
         RequestKind::Export(export) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
             let export = Box::pin(streams::export(stream, export, &request.response_builder));
             // A partition's export must be closed explicitly, so only a local one is dropped when the client disconnects.
             let may_probe = head.version == Version::HTTP_11;
-            return if store.has_keys() {
+            let response = if store.has_keys() {
                 connection.socket.while_connected(may_probe, export).await
             } else {
                 export.await
             };
+            return response.map(Response::from);
         }
         RequestKind::ListPop(pop) if pop.wait.is_some() => {
             let origin = Origin { worker: &service.worker, head, connection: Some(connection) };
@@ -219,14 +234,14 @@ async fn answer(
         RequestKind::Redis(commands) => {
             let (body, _charge) =
                 service.read_body(incoming, Limit::BatchBytes, connection.timer, &mut principal).await?;
-            Box::pin(redis::serve(service, (connection, client), &principal, commands, body)).await
+            boxed(|| redis::serve(service, (connection, client), &principal, commands, body)).await
         }
         _ => {
             let _arrival = request.transaction.and_then(|id| store.note_arrival(&principal, id));
 
             // This wait comes first, because the transactions that it waits for may need the memory of this request.
             if let (Some(id), RequestKind::Batch(_)) = (request.transaction, &request.operation) {
-                let body_bytes = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+                let body_bytes = incoming.size_hint().exact().and_then(|length| length.try_into().ok());
                 Box::pin(store.admit_batch(&principal, id, body_bytes.unwrap_or(0))).await;
             }
 
@@ -255,7 +270,7 @@ async fn answer(
             keys::serve(origin, store, &principal, request, body).await
         }
     };
-    response.map(|response| service.buffered(response))
+    response.map(|response| response.map(buffered))
 }
 
 /// Serves a request that another node has forwarded to `store`, which is one of this node's replicas.
@@ -265,16 +280,13 @@ pub(crate) async fn serve_forwarded(
     forwarded: &Forwarded,
 ) -> Option<ForwardedResponse> {
     let worker = &service.worker;
-    let mut head = Request::new(()).into_parts().0;
-    head.method = forwarded.method.clone();
-    head.uri = forwarded.uri.clone();
-    head.headers = forwarded.headers.0.clone();
+    let head = RequestHead::new(&forwarded.method, &forwarded.uri, &forwarded.headers.0);
 
     let serving = async {
         forwarded.sender.iter().try_for_each(|sender| sender.check(&worker.auth))?;
         let principal =
             forwarded.principal.as_ref().map_or(Principal::Anyone, |principal| principal.resolve(&worker.auth));
-        let request = request::parse(&head.method, &head.uri, &head.headers, &service.server.config.limits)?;
+        let request = request::parse_for(&head, &service.server.config.limits, false)?;
         let origin = Origin { worker, head: &head, connection: None };
         if let RequestKind::ListPop(pop) = &request.operation
             && pop.wait.is_some()

@@ -31,7 +31,7 @@ impl HeldGets {
         self.count += count;
     }
 
-    /// Makes the time so far count towards the client's next request, which the normal path is about to serve.
+    /// Makes the time so far count towards the client's next request, which `dispatch` is about to serve.
     pub(super) fn pass_on(&self, client: &HttpClientState) {
         client.waiting_since.set(self.started);
     }

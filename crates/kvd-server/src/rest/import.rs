@@ -1,16 +1,14 @@
 //! Streams an import into the store as it is uploaded, in batches. This module bounds memory use and tracks progress, and
 //! `kvd-rest` parses the records.
 
-use bytes::Bytes;
-use http::Response;
-use hyper::body::Incoming;
 use kvd_rest::body::ImportAnswer;
 use kvd_rest::import::{ImportChunk, ImportMode, ImportPart, ImportReader};
 use kvd_rest::problem::Problem;
-use kvd_rest::response::ResponseBuilder;
+use kvd_rest::response::{Response, ResponseBuilder};
 use kvd_store::{Charge, CommandRef, Context, Importing, Principal, Store, StoreRevision, blocking};
 use kvd_types::{Command, Delete, KEY_BYTES_CEILING, Key};
 
+use super::body::RequestBody;
 use super::body::next_data;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::WorkerState;
@@ -46,8 +44,8 @@ pub(super) async fn import(
     (principal, writer): (&Principal, Option<&str>),
     reader: ImportReader,
     builder: &ResponseBuilder,
-    body: &mut Incoming,
-) -> Result<Response<Bytes>, Problem> {
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let mut importer = Importer {
         worker,
         timer,
@@ -111,7 +109,7 @@ impl Pending {
 
 impl Importer<'_> {
     /// Imports the body until it ends or an error occurs.
-    async fn read_all(&mut self, body: &mut Incoming) -> Result<(), Problem> {
+    async fn read_all(&mut self, body: &mut RequestBody) -> Result<(), Problem> {
         let server = &self.worker.server;
         let account = &self.timer.account;
         let mut read = Pending { bytes: Vec::new(), charge: account.charge(), parsed: account.charge_for_data() };

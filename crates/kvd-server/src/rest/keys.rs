@@ -6,13 +6,12 @@ use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::request::Parts;
-use http::{Response, Version};
+use http::Version;
 use kvd_rest::body::{BeginAnswer, DeletePrefixAnswer};
 use kvd_rest::partitions::{CrossPartitionContext, ListCursor};
 use kvd_rest::problem::Problem;
-use kvd_rest::request::{Batch, Request, RequestKind};
-use kvd_rest::response::{ResponseBuilder, StoreContext};
+use kvd_rest::request::{Batch, Request, RequestHead, RequestKind};
+use kvd_rest::response::{Response, ResponseBuilder, StoreContext};
 use kvd_rest::transaction::TransactionId;
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::claims::{self, encoded_bytes};
@@ -20,7 +19,7 @@ use kvd_store::{
     Access, CLIENTS, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, SMALL_BYTES,
     Store, StoreError, StoreRevision,
 };
-use kvd_types::{Command, List, ListSorted, Reply, scratch};
+use kvd_types::{Command, Entry, Error, List, ListSorted, Reply, scratch};
 use tracing::error;
 
 use super::increment::increment_member;
@@ -34,7 +33,7 @@ use crate::state::WorkerState;
 #[derive(Clone, Copy)]
 pub(super) struct Origin<'a> {
     pub(super) worker: &'a WorkerState,
-    pub(super) head: &'a Parts,
+    pub(super) head: &'a RequestHead<'a>,
     /// `None` if another node has forwarded the request.
     pub(super) connection: Option<Connection<'a>>,
 }
@@ -54,7 +53,7 @@ const ITEM_BYTES: usize = 100;
 /// JSON can escape each byte of a value as six.
 const ENCODED_FACTOR_MAX: usize = 6;
 
-type Answer = Result<Response<Bytes>, Problem>;
+pub(super) type Answer = Result<Response, Problem>;
 
 /// Serves a request whose body has been read.
 pub(super) async fn serve(
@@ -213,12 +212,17 @@ pub(super) fn forwarded_response(worker: &WorkerState, replica: &Store, answer: 
     match answer {
         Ok(response) => Some(response.into()),
         Err(problem) if replica.has_moved(&problem.clone().into()) => None,
-        Err(problem) => Some(problem.respond(&worker.next_problem_id()).into()),
+        Err(problem) => Some(problem.to_response(&worker.next_problem_id()).into()),
     }
 }
 
 /// Executes a command, waits until its result may be sent, and encodes the response.
-async fn execute(store: &Store, cx: &Context<'_>, command: CommandRef<'_>, builder: &ResponseBuilder) -> Answer {
+pub(super) async fn execute(
+    store: &Store,
+    cx: &Context<'_>,
+    command: CommandRef<'_>,
+    builder: &ResponseBuilder,
+) -> Answer {
     let executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
     respond(store, command, executed, builder).await
 }
@@ -230,10 +234,7 @@ pub(super) async fn respond(
     executed: Executed,
     builder: &ResponseBuilder,
 ) -> Answer {
-    let bytes = match &executed.result {
-        Ok(reply) if builder.returns_members() => builder.member_bytes(reply),
-        result => result.as_ref().map_or(0, copied_bytes),
-    };
+    let bytes = result_bytes(&executed.result, builder);
     let access = Access::Commands(slice::from_ref(&command));
 
     // A read's result stays in memory while it waits.
@@ -246,12 +247,8 @@ pub(super) async fn respond(
     }
     store.barrier(executed.receipt).await?;
 
-    // Report a TTL that was just set exactly as given, without subtracting the time since the write.
-    let context = StoreContext {
-        epoch: store.epoch(),
-        now: if store.uses_ttl(&access) { store.command_time() } else { store.now() },
-    };
-    if bytes < LONG_WORK_BYTES.min(CLIENTS.turn_bytes()) && matches!(command, CommandRef::Brief(_)) {
+    let context = store_context(store, &command, executed.result.as_ref().ok());
+    if is_brief(bytes) && matches!(command, CommandRef::Brief(_)) {
         return encode(context, &command, executed, builder);
     }
 
@@ -273,6 +270,38 @@ pub(super) async fn respond(
         blocking::run(move |_| encode(context, &command, executed, &builder)).await?
     };
     Box::pin(encoding).await
+}
+
+/// Estimates how many bytes of a result are encoded into its response.
+#[inline]
+pub(super) fn result_bytes(result: &Result<Reply, Error>, builder: &ResponseBuilder) -> usize {
+    match result {
+        Ok(reply) if builder.returns_members() => builder.member_bytes(reply),
+        result => result.as_ref().map_or(0, copied_bytes),
+    }
+}
+
+/// Returns whether the worker thread may encode a result of this size, without a reservation.
+#[inline]
+pub(super) fn is_brief(result_bytes: usize) -> bool {
+    result_bytes < LONG_WORK_BYTES.min(CLIENTS.turn_bytes())
+}
+
+/// Returns the epoch and the time for a response.
+#[inline]
+pub(super) fn store_context(store: &Store, command: &Command<'_>, reply: Option<&Reply>) -> StoreContext {
+    let shows_no_expiry = matches!(
+        reply,
+        Some(
+            Reply::Set { .. }
+                | Reply::Deleted { .. }
+                | Reply::Got { entry: None | Some(Entry { expiry: None, collection: None, .. }), .. }
+        )
+    );
+
+    // Report a TTL that was just set exactly as given, without subtracting the time since the write.
+    let reads_clock = !shows_no_expiry && !store.uses_ttl(&Access::Commands(slice::from_ref(command)));
+    StoreContext { epoch: store.epoch(), now: if reads_clock { store.now() } else { store.command_time() } }
 }
 
 fn encode(
@@ -330,7 +359,7 @@ fn copied_bytes(reply: &Reply) -> usize {
 
 /// Lists one page of keys from several partitions.
 async fn list(
-    head: &Parts,
+    head: &RequestHead<'_>,
     store: &Store,
     cx: &Context<'_>,
     command: &Command<'_>,
@@ -338,7 +367,7 @@ async fn list(
 ) -> Answer {
     let partitions = store.partitions().ok_or_else(Problem::internal)?;
     let is_sorted = matches!(command, Command::ListSorted(_));
-    let cursor = ListCursor::of_request(&head.uri, &head.headers, partitions, is_sorted)?.unwrap_or_default();
+    let cursor = ListCursor::of_request(head.query_text()?, partitions, is_sorted)?.unwrap_or_default();
     let merged = store.list(cx, command, cursor).await.map_err(|error| problem(error, command, builder))?;
 
     if !claims::claim(encoded_bytes(merged.bytes)) {

@@ -2,10 +2,12 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `connection`, `socket` | The I/O loop, which switches between the fast path and hyper |
+//! | `connection`, `socket` | The I/O loop, which switches between `direct` and hyper |
+//! | `direct`, `turn`, `heads` | Small requests that have arrived completely, and their responses |
 //! | `gets` | The fast path for plain GETs |
-//! | `edge` | CORS and the encoding of queries, which the client's own server applies |
-//! | `dispatch` | The entry point of all other requests, from clients and from other nodes |
+//! | `command_group` | Consecutive commands that can start at once |
+//! | `edge` | The requests that hyper has parsed |
+//! | `dispatch` | The entry point that accepts every request, from clients and from other nodes |
 //! | `proxy`, `shared_stream` | Proxying from a follower to the leader |
 //! | `keys` | Commands and transactions |
 //! | `lists`, `waiting`, `interruption` | Job queues: moving and acknowledging elements, and waiting for them |
@@ -23,12 +25,15 @@ mod admin;
 mod body;
 mod channel_body;
 mod client;
+mod command_group;
 mod connection;
 mod console;
+mod direct;
 mod dispatch;
 mod edge;
 mod export;
 mod gets;
+mod heads;
 mod held_gets;
 mod import;
 mod increment;
@@ -37,7 +42,6 @@ mod keys;
 mod lists;
 mod merged_watch;
 mod proxy;
-mod puts;
 mod redis;
 mod service;
 mod shared_stream;
@@ -45,6 +49,7 @@ mod socket;
 mod streams;
 mod subscription;
 mod timing;
+mod turn;
 mod waiting;
 mod watch;
 

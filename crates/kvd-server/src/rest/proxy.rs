@@ -9,26 +9,24 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{
-    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, TE, TRANSFER_ENCODING, UPGRADE,
-};
-use http::request::Parts;
-use http::{HeaderMap, Request, Response, StatusCode, Version};
-use http_body_util::{Either, Empty};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HeaderName, TE, TRANSFER_ENCODING, UPGRADE};
+use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kvd_cluster::{Leader, Outgoing, Peer, Purpose};
+use kvd_rest::headers::Header;
 use kvd_rest::problem::Problem;
 use kvd_rest::queue;
 use kvd_rest::reads::{self, Reads};
-use kvd_rest::request::{is_about_keys, is_local};
+use kvd_rest::request::RequestHead;
 use kvd_store::{Charge, LEADER_TIMEOUT, Member, STOPPING, Store, StoreError};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::body::RequestBody;
 use super::client::{HttpClientState, LeaderConnection, LeaderSender};
 use super::interruption::Interruption;
 use super::service::Service;
@@ -98,9 +96,8 @@ const EVENT_END: [u8; 2] = *b"\n\n";
 /// Decides whether to execute a request locally or proxy it. Fails if there is no leader or the client is rejected.
 pub(crate) async fn route(
     service: &Service,
-    head: &Parts,
+    head: &RequestHead<'_>,
     client: &HttpClientState,
-    timer: &ConnectionTimer,
 ) -> Result<RequestRoute, Problem> {
     let Some(member) = service.server.member() else { return Ok(HERE) };
     let Some(store) = service.worker.store() else { return Ok(HERE) };
@@ -111,47 +108,45 @@ pub(crate) async fn route(
         return Ok(HERE);
     }
     // Boxed so that this future does not add to the size of every request.
-    Box::pin(route_on_follower(service, (store, member), head, is_late, client, timer)).await
+    Box::pin(route_on_follower(service, (store, member), head, is_late, client)).await
 }
 
 /// Returns whether a request that found no leader here may be proxied to the next one.
-pub(crate) fn may_retry(service: &Service, head: &Parts, client: &HttpClientState) -> bool {
+pub(crate) fn may_retry(service: &Service, head: &RequestHead<'_>, client: &HttpClientState) -> bool {
     client.may_be_proxied() && service.worker.store().is_some_and(|store| needs_leader(store, head))
 }
 
 /// Returns whether a request concerns the leader of the cluster or of the node group. A partitioned store routes requests for
 /// keys by itself.
-fn needs_leader(store: &Store, head: &Parts) -> bool {
-    !is_local(&head.method, &head.uri) && (store.has_keys() || !is_about_keys(&head.method, &head.uri))
+fn needs_leader(store: &Store, head: &RequestHead<'_>) -> bool {
+    !head.is_local() && (store.has_keys() || !head.is_about_keys())
 }
 
 /// Decides whether a follower executes a request locally or proxies it.
 async fn route_on_follower(
     service: &Service,
     (store, member): (&Store, &Arc<Member>),
-    head: &Parts,
+    head: &RequestHead<'_>,
     is_late: bool,
     client: &HttpClientState,
-    timer: &ConnectionTimer,
 ) -> Result<RequestRoute, Problem> {
     // An unauthenticated client must not cause work on other members. An unknown token is still forwarded, because
     // it may not be replicated here yet.
-    let reads = reads::requested_consistency(&head.method, &head.uri, &head.headers, service.server.reads);
-    match service.identify(head, client, timer) {
+    let reads = reads::requested_consistency(head, service.server.reads);
+    match service.identify(head, client) {
         Ok(_) if reads.is_some_and(Reads::is_local) => return Ok(HERE),
         Ok(_) if is_late => return Err(Problem::no_leader()),
         // Every member has the same commits, so a watch that is served here survives a change of leader.
-        Ok(_)
-            if reads::is_member_independent(&head.method, &head.uri, &head.headers)
-                || head.uri.path() == "/v1/watch" =>
-        {
+        Ok(_) if reads::is_member_independent(head) || head.path == "/v1/watch" => {
             match store.wait_read_index().await {
                 Ok(true) => return Ok(RequestRoute::Here { is_newest: true }),
                 Ok(false) => {}
                 Err(_) => return Err(Problem::no_leader()),
             }
         }
-        Err(problem) if problem.status() != StatusCode::UNAUTHORIZED || !head.headers.contains_key(AUTHORIZATION) => {
+        Err(problem)
+            if problem.status() != StatusCode::UNAUTHORIZED || !head.headers.contains(Header::Authorization) =>
+        {
             return Err(problem);
         }
         _ => {}
@@ -165,7 +160,7 @@ async fn route_on_follower(
     }
 
     // Without a leader, the member list can still be served locally.
-    let is_about_members = head.uri.path() == "/v1/cluster";
+    let is_about_members = head.path == "/v1/cluster";
     let purpose = Purpose::Rest(client.info.client());
     let connecting = member.connect(client.info.is_forwarded, &purpose);
     let connected = if is_about_members {
@@ -190,8 +185,8 @@ async fn route_on_follower(
 /// Fails if no leader is found in time. If the leader is lost during a write, the outcome is unknown.
 pub(super) async fn proxy(
     service: &Service,
-    mut head: Parts,
-    body: Option<Incoming>,
+    head: &RequestHead<'_>,
+    body: Option<RequestBody>,
     mut upstream: Option<LeaderConnection>,
     wait: Option<PopWait<'_>>,
     client: &HttpClientState,
@@ -201,16 +196,21 @@ pub(super) async fn proxy(
     let deadline = wait.map_or(Instant::now(), |wait| wait.deadline.max(Instant::now())) + LEADER_TIMEOUT;
     let may_wait = (head.method.is_safe() || wait.is_some()) && !client.info.is_forwarded;
 
-    head.version = Version::HTTP_11;
-    remove_hops(&mut head.headers);
-    head.headers.remove(EXPECT);
-    let without_body = || Request::from_parts(head.clone(), Either::Right(Empty::new()));
+    let with_body = |body| {
+        let mut request = Request::new(body);
+        let (uri, headers) = head.to_parts(|name| name != EXPECT && !HOP_BY_HOP_HEADERS.contains(name));
+        *request.method_mut() = head.method.clone();
+        *request.uri_mut() = uri;
+        *request.headers_mut() = headers;
+        request
+    };
+    let without_body = || with_body(RequestBody::Complete(Bytes::new()));
 
     // The leader may stop reading, and the body then fills this member's buffers.
     let mut charge = timer.account.charge();
     charge.insist(body.as_ref().map_or(0, |body| buffer_bytes(body, REQUEST_BUFFER_BYTES))).await;
     charge.end_growth();
-    let mut request = body.map_or_else(without_body, |body| Request::from_parts(head.clone(), Either::Left(body)));
+    let mut request = body.map_or_else(without_body, with_body);
 
     loop {
         let (peer, mut sender) = match upstream.take() {
@@ -345,7 +345,7 @@ fn relay(
 }
 
 /// Returns how much of a body the buffers can hold, which have `bytes_max` together.
-fn buffer_bytes(body: &Incoming, bytes_max: usize) -> usize {
+fn buffer_bytes(body: &impl Body, bytes_max: usize) -> usize {
     body.size_hint().exact().map_or(bytes_max, |length| length.min(bytes_max as u64) as usize)
 }
 

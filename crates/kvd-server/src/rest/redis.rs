@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Response;
 use kvd_resp::parse::Requests;
 use kvd_rest::problem::Problem;
 use kvd_rest::redis::{self, Commands, InvalidCommand, RedisRequest, Shape};
+use kvd_rest::response::Response;
 use kvd_store::blocking::{self, LONG_WORK_BYTES, MANY_ITEMS};
 use kvd_store::{Charge, Principal};
 use kvd_types::Limits;
@@ -29,7 +29,7 @@ pub(super) async fn serve(
     principal: &Principal,
     request: RedisRequest,
     body: Bytes,
-) -> Result<Response<Bytes>, Problem> {
+) -> Result<Response, Problem> {
     let auth_version = service.worker.auth.version();
     let limits = &service.server.config.limits;
 

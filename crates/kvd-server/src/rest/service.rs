@@ -5,31 +5,35 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
-use http::request::Parts;
-use http::{HeaderValue, Response};
-use http_body_util::Either;
-use hyper::body::Incoming;
+use http::Method;
 use hyper::server::conn::http1;
 use kvd_cluster::Leader;
 use kvd_rest::console::ConsoleRequest;
+use kvd_rest::cors;
+use kvd_rest::headers::{FieldValue, Header};
 use kvd_rest::origin::Admission;
 use kvd_rest::problem::Problem;
 use kvd_rest::reads::Reads;
-use kvd_rest::request::is_public;
+use kvd_rest::request::RequestHead;
+use kvd_rest::response::HeaderLines;
 use kvd_store::{Charge, Guards, Principal};
+use kvd_types::output::Output;
 use kvd_types::{KEY_HEAD_BYTES_MAX, Limit, Limits};
 use tokio::time::Instant;
 
-use super::body::{self, ChunkedBody, Outgoing};
+use super::body::{self, RequestBody};
 use super::client::HttpClientState;
-use super::gets::FastPath;
+use super::heads::CurrentHeads;
 use super::socket::Spare;
 use super::watch::Watches;
+use crate::activity::RequestLabel;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::timeouts::{ConnectionTimer, Streaming};
 use crate::resp;
 use crate::state::{ServerState, WorkerState};
+
+/// The input and the output of a connection.
+type Buffers = (Vec<u8>, Output);
 
 /// An export in progress.
 struct RunningExport {
@@ -52,7 +56,11 @@ pub(crate) struct Service {
     pub(super) http: http1::Builder,
     pub(super) watches: Watches,
     pub(super) guards: Guards,
-    pub(super) fast_path: FastPath,
+    /// The buffers of an active connection. The worker's connections share one reusable pair.
+    pub(super) buffers: Cell<Option<Box<Buffers>>>,
+    pub(super) heads: CurrentHeads,
+    /// The operation under which plain GETs are recorded.
+    pub(super) get_label: RequestLabel,
     pub(super) spare: Spare,
     /// The size of the largest response so far, for each kind of report that can be large.
     pub(super) report_bytes_max: [Cell<usize>; 5],
@@ -70,7 +78,9 @@ impl Service {
             http: http_settings(&worker.server.config.limits),
             watches: Watches::default(),
             guards: Guards::new(&worker.auth),
-            fast_path: FastPath::new(worker),
+            buffers: Cell::default(),
+            heads: CurrentHeads::default(),
+            get_label: RequestLabel::of_key_route(&Method::GET),
             spare: Spare::default(),
             report_bytes_max: Default::default(),
         }
@@ -121,32 +131,11 @@ impl Service {
 
     /// Authenticates a request. Probes and other open endpoints also accept unauthenticated clients. Fails for a
     /// cross-site request, an unknown host name, or a missing or unknown token.
-    pub(crate) fn identify(
-        &self,
-        head: &Parts,
-        client: &HttpClientState,
-        timer: &ConnectionTimer,
-    ) -> Result<Rc<Principal>, Problem> {
-        let Parts { version, method, uri, headers, .. } = head;
-        let identified = self.worker.auth.read(|authenticator| {
-            // Skip the host check for a forwarded request, because the forwarding member has checked it against its own
-            // names.
-            if !client.info.is_forwarded
-                && authenticator.hosts.check(*version, method, uri, headers)? == Admission::ProbeOnly
-            {
-                return Ok(None);
-            }
-            let authorization = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-            Ok::<_, Problem>(Some(client.identify(authenticator, authorization, timer.now())))
-        });
-
-        let Some(identified) = identified? else { return Ok(Rc::new(Principal::Unauthenticated)) };
+    pub(crate) fn identify(&self, head: &RequestHead<'_>, client: &HttpClientState) -> Result<Rc<Principal>, Problem> {
+        let Some(identified) = self.authenticate(head, client)? else { return Ok(Rc::new(Principal::Unauthenticated)) };
         match identified {
-            Ok(principal) => {
-                timer.set_authenticated();
-                Ok(principal)
-            }
-            Err(_) if is_public(method, uri) || ConsoleRequest::parse(method, uri, headers).is_some() => {
+            Ok(principal) => Ok(principal),
+            Err(_) if head.is_public() || ConsoleRequest::parse(head).is_some() => {
                 Ok(Rc::new(Principal::Unauthenticated))
             }
             Err(problem) => {
@@ -156,10 +145,37 @@ impl Service {
         }
     }
 
+    /// Works like [`Service::identify`], but leaves a failure for that method to count and report.
+    #[inline]
+    pub(super) fn try_identify(&self, head: &RequestHead<'_>, client: &HttpClientState) -> Option<Rc<Principal>> {
+        self.authenticate(head, client).ok()??.ok()
+    }
+
+    /// Checks the host and the origin, and returns the result of checking the token. Returns `None` for a probe under an unknown
+    /// host name.
+    #[inline]
+    fn authenticate(
+        &self,
+        head: &RequestHead<'_>,
+        client: &HttpClientState,
+    ) -> Result<Option<Result<Rc<Principal>, Problem>>, Problem> {
+        self.worker.auth.read(|authenticator| {
+            // Skip the host check for a forwarded request, because the forwarding member has checked it against its own
+            // names.
+            if !client.info.is_forwarded && authenticator.hosts.check(head)? == Admission::ProbeOnly {
+                return Ok(None);
+            }
+
+            let authorization = head.headers.get(Header::Authorization).map(FieldValue::as_bytes);
+            let identified = client.identify(authenticator, authorization, client.timer.now());
+            Ok(Some(identified.inspect(|_| client.timer.set_authenticated())))
+        })
+    }
+
     /// Reads a request body. This can take a long time, so `principal` is refreshed if the tokens have changed meanwhile.
     pub(super) async fn read_body(
         &self,
-        body: &mut Incoming,
+        body: &mut RequestBody,
         limit: Limit,
         timer: &ConnectionTimer,
         principal: &mut Rc<Principal>,
@@ -172,8 +188,21 @@ impl Service {
         Ok(read)
     }
 
-    pub(super) fn buffered(&self, response: Response<Bytes>) -> Response<Outgoing> {
-        response.map(|body| Either::Left(ChunkedBody::new(body)))
+    /// Lets a page from an origin in `http.allowed_origins` read the response. The client's own server decides that.
+    #[inline]
+    pub(super) fn add_cors_headers(
+        &self,
+        head: &RequestHead<'_>,
+        client: &HttpClientState,
+        response: &mut HeaderLines,
+    ) {
+        if head.headers.contains(Header::Origin)
+            && !client.info.is_forwarded
+            && let Some(origin) =
+                self.worker.auth.read(|authenticator| authenticator.hosts.listed_origin(&head.headers))
+        {
+            cors::add_headers(origin, response);
+        }
     }
 }
 

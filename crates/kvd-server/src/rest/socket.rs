@@ -1,10 +1,10 @@
-//! The socket of a REST connection, shared by the GET fast path and hyper. It also reports client activity to the
+//! The socket of a REST connection, shared by `direct` and hyper. It also reports client activity to the
 //! connection's timer.
 //!
 //! hyper writes each response separately, so this wrapper buffers small writes and sends them together at the end of
 //! the current poll. Once the OS stops accepting data, nothing more is buffered and hyper sees normal backpressure.
 //!
-//! When hyper tries to read the next request, the wrapper returns `Pending`, so that the fast path can take the
+//! When hyper tries to read the next request, the wrapper returns `Pending`, so that `direct` can take the
 //! connection back.
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -49,8 +49,8 @@ pub(crate) type Spare = Rc<Cell<Vec<u8>>>;
 
 /// The state of a connection when hyper is done with it.
 pub(crate) enum Handoff {
-    /// All requests have been served, and the fast path reads the next one.
-    FastPath,
+    /// All requests have been served, and `direct` reads the next one.
+    Direct,
     /// The connection has ended.
     Closed,
 }
@@ -139,6 +139,8 @@ impl Socket {
 
     /// Writes all of `output` to the socket. `input_bytes` is the size of the caller's other buffer.
     pub(crate) async fn send(&self, output: &mut Output, input_bytes: usize) -> io::Result<()> {
+        // A probe must not be written into a response.
+        self.borrow().is_blocked = true;
         while write_output::has_unsent(self.borrow().stream.inner(), output) {
             let written = write_output::write(self.borrow().stream.inner_mut(), output)?;
             if let Some(bytes) = written {
@@ -155,8 +157,25 @@ impl Socket {
             }
         }
 
-        self.borrow().output_charge.set(0);
+        let mut shared = self.borrow();
+        shared.is_blocked = false;
+        shared.output_charge.set(0);
         Ok(())
+    }
+
+    /// Closes the write side, after everything has been sent.
+    pub(crate) async fn shut_down(&self) -> io::Result<()> {
+        self.borrow().timer.reading_is_due();
+        poll_fn(|context| Pin::new(&mut self.borrow().stream).poll_shutdown(context)).await
+    }
+
+    /// Runs a request outside hyper, and fails once [`Socket::while_connected`] has found that the client is gone.
+    pub(crate) async fn unless_disconnected<T>(&self, mut request: impl Future<Output = T> + Unpin) -> io::Result<T> {
+        poll_fn(|context| match Pin::new(&mut request).poll(context) {
+            Poll::Pending if self.borrow().is_disconnected => Poll::Ready(Err(ErrorKind::ConnectionReset.into())),
+            polled => polled.map(Ok),
+        })
+        .await
     }
 
     /// Passes the connection to hyper, together with the input that was already received.
@@ -177,7 +196,7 @@ impl Socket {
                 checks.tick().await;
                 if poll_fn(|context| Poll::Ready(self.borrow().probe_disconnect(context, may_probe))).await {
                     self.borrow().is_disconnected = true;
-                    // `poll_turn` sees the flag and ends the connection after this poll.
+                    // `poll_turn` or `unless_disconnected` sees the flag, and ends the connection after this poll.
                     pending::<()>().await;
                 }
             }
@@ -214,6 +233,10 @@ impl Socket {
         let mut shared = self.borrow();
         shared.received_bytes = 0;
         shared.is_in_head = is_read;
+        if !is_read {
+            // A cache must not evict keys for a body that is only discarded.
+            shared.input_charge = InputCharge::Held(shared.timer.account.charge_for_data());
+        }
         shared.charge_input();
         if shared.stage != Stage::Kept {
             shared.stage = if is_read { Stage::Answered } else { Stage::Kept };
@@ -232,7 +255,7 @@ impl Socket {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error.into())),
             _ if shared.is_abandoned(context) => Poll::Ready(Ok(Handoff::Closed)),
             Poll::Ready(Ok(())) if ended.is_pending() && shared.stage == Stage::Through && !shared.is_blocked => {
-                Poll::Ready(Ok(Handoff::FastPath))
+                Poll::Ready(Ok(Handoff::Direct))
             }
             _ => ended.map_ok(|()| Handoff::Closed).map_err(anyhow::Error::from),
         }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::Response;
-use http::request::Parts;
 use kvd_rest::export::Export;
 use kvd_rest::partitions::EventId;
 use kvd_rest::problem::Problem;
+use kvd_rest::request::RequestHead;
 use kvd_rest::response::ResponseBuilder;
 use kvd_rest::watch::{self, Watch};
 use kvd_store::{Context, Exporting, MergedExport, Principal, Store, StoreError, StoreRevision, Watching};
 
-use super::body::{Outgoing, streamed};
+use super::body::{Outgoing, buffered, streamed};
 use super::service::Service;
 use super::watch::WatchOptions;
 use super::{channel_body, merged_watch};
@@ -24,7 +24,7 @@ pub(super) struct StreamRequest<'a> {
     pub(super) service: &'a Service,
     pub(super) store: &'a Store,
     pub(super) principal: &'a Rc<Principal>,
-    pub(super) head: &'a Parts,
+    pub(super) head: &'a RequestHead<'a>,
     pub(super) timer: &'a Rc<ConnectionTimer>,
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn watch(
     let epoch = store.epoch_of(&revision);
     let head = with_revisions(watch::head(epoch, revision.highest()), &revision);
     if builder.is_head() {
-        return Ok(service.buffered(head.map(|()| Bytes::new())));
+        return Ok(head.map(|()| buffered(Bytes::new())));
     }
 
     let guard = service.guards.add(principal);
@@ -122,7 +122,7 @@ pub(super) async fn export(
 
     Ok(match body {
         Some(body) => head.map(|()| body),
-        None => service.buffered(head.map(|()| Bytes::new())),
+        None => head.map(|()| buffered(Bytes::new())),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Times a REST request that no fast path serves, from its complete head until the head of its response is ready.
+//! Times a REST request other than a plain GET, from its complete head until the head of its response is ready.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::slice;
 use std::time::Instant;
 
 use http::StatusCode;
-use http::request::Parts;
+use kvd_rest::request::RequestHead;
 use kvd_store::Access;
 use kvd_types::Command;
 
@@ -26,14 +26,19 @@ pub(super) struct Timing<'a> {
 pub(super) struct TimedCommand<'a>(&'a Timing<'a>, &'a Command<'a>);
 
 impl<'a> Timing<'a> {
-    pub(super) fn begin(recorder: &'a Recorder, head: &Parts, client: &HttpClientState) -> Timing<'a> {
-        let started = Cell::new(Some(client.waiting_since.take().unwrap_or_else(Instant::now)));
-        Timing {
-            recorder,
-            operation: RequestLabel::of_route(&head.method, &head.uri),
-            client: client.info.address,
-            started,
-        }
+    pub(super) fn begin(recorder: &'a Recorder, head: &RequestHead<'_>, client: &HttpClientState) -> Timing<'a> {
+        Timing::since(client.waiting_since.take().unwrap_or_else(Instant::now), recorder, head, client)
+    }
+
+    #[inline]
+    pub(super) fn since(
+        started: Instant,
+        recorder: &'a Recorder,
+        head: &RequestHead<'_>,
+        client: &HttpClientState,
+    ) -> Timing<'a> {
+        let started = Cell::new(Some(started));
+        Timing { recorder, operation: RequestLabel::of_route(head), client: client.info.address, started }
     }
 
     /// Excludes the time since `start`, during which the server waited for the client.
@@ -63,7 +68,8 @@ impl<'a> Timing<'a> {
         }
     }
 
-    fn finish(&self, command: Option<&Command<'_>>) {
+    #[inline]
+    pub(super) fn finish(&self, command: Option<&Command<'_>>) {
         let Some(started) = self.started.take() else { return };
         let each_key = |_, see: SeeKey<'_>| {
             let commands = command.map_or(&[][..], slice::from_ref);

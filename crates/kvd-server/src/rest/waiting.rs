@@ -13,11 +13,12 @@ use std::task::Poll;
 use std::{iter, slice};
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Response};
+use http::{HeaderName, HeaderValue};
 use kvd_cluster::Leader;
+use kvd_rest::headers::Header;
 use kvd_rest::problem::Problem;
 use kvd_rest::queue::ListPop;
-use kvd_rest::response::ResponseBuilder;
+use kvd_rest::response::{Response, ResponseBuilder};
 use kvd_store::{
     Access, AttemptSite, CommandRef, Context, Forwarded, Group, Principal, Route, Store, Ticket, Turn, Waiter,
 };
@@ -46,7 +47,7 @@ pub(super) struct WaitingPop<'a> {
 
 /// The result of running the command once.
 struct Attempt {
-    response: Response<Bytes>,
+    response: Response,
     is_empty: bool,
 }
 
@@ -73,7 +74,7 @@ impl WaitingPop<'_> {
         connection: Connection<'_>,
         principal: &Principal,
         is_proxied: bool,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         let worker = self.origin.worker;
         let server = &*worker.server;
         let deadline = Instant::now() + self.pop.wait.unwrap_or_default();
@@ -117,9 +118,9 @@ impl WaitingPop<'_> {
     }
 
     /// Runs one attempt that another node has forwarded to this replica.
-    pub(super) async fn serve_forwarded(&self, principal: &Principal) -> Result<Response<Bytes>, Problem> {
-        let ticket = self.origin.head.headers.get(TICKET_HEADER);
-        let ticket = ticket.and_then(|ticket| ticket.to_str().ok()?.parse().ok()).ok_or_else(Problem::internal)?;
+    pub(super) async fn serve_forwarded(&self, principal: &Principal) -> Result<Response, Problem> {
+        let ticket = self.origin.head.headers.get(Header::KvdTicket);
+        let ticket = ticket.and_then(|ticket| ticket.to_str()?.parse().ok()).ok_or_else(Problem::internal)?;
         self.attempt_on_replica(self.store, &self.context(principal), &lists::pop_command(self.pop), ticket).await
     }
 
@@ -211,8 +212,8 @@ impl WaitingPop<'_> {
         };
 
         let mut response = Response::from(forwarded);
-        let is_empty = response.headers_mut().remove(EMPTY_HEADER).is_some();
-        if response.status().is_success() && !is_empty {
+        let is_empty = response.headers.remove(&EMPTY_HEADER);
+        if response.status.is_success() && !is_empty {
             ticket.mark_served();
         }
         Ok(Attempt { response, is_empty })
@@ -224,11 +225,11 @@ impl WaitingPop<'_> {
         cx: &Context<'_>,
         command: &Command<'_>,
         ticket: u64,
-    ) -> Result<Response<Bytes>, Problem> {
+    ) -> Result<Response, Problem> {
         let turn = Turn::of_ticket(replica, ticket);
         let Attempt { mut response, is_empty } = self.execute(replica, cx, command, &turn).await?;
         if is_empty {
-            response.headers_mut().insert(EMPTY_HEADER, HeaderValue::from_static("true"));
+            response.headers.append(&EMPTY_HEADER, &HeaderValue::from_static("true"));
         }
         Ok(response)
     }

@@ -28,6 +28,11 @@ impl Member {
         self.admission.read().await
     }
 
+    /// Works like [`Member::admit`], but returns `None` during a transfer.
+    pub fn try_admit(&self) -> Option<Admission<'_>> {
+        self.admission.try_read().ok()
+    }
+
     /// Transfers the leadership to member `to`, or to any member. Returns once this member is no longer the leader.
     pub(crate) async fn hand_over(&self, to: Option<u64>) -> Result<(), ClusterError> {
         // The lock is fair, so this future keeps new requests out even if it never completes.

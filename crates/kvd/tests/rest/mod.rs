@@ -3,6 +3,7 @@
 mod anomalies;
 mod atomic;
 mod bodies;
+mod both_paths;
 mod browsers;
 mod caches;
 mod collections;

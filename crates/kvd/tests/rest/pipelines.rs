@@ -1,9 +1,9 @@
 //! Tests HTTP pipelining: every request gets a complete response in order, even with invalid requests, half-closed
 //! connections and slow readers.
 
-use kvd_testkit::{RawConnection, Server};
+use kvd_testkit::{Faults, Nodes, RawConnection, Server};
 
-use crate::rest::support::{client, request};
+use crate::rest::support::{ask, client, code, json, request};
 
 #[test]
 fn responses_of_all_sizes_are_complete_and_in_order() {
@@ -78,7 +78,7 @@ fn requests_before_a_malformed_one_get_responses() {
     }
 }
 
-/// Plain GETs use a fast-path parser, and other requests use hyper. No input may be lost when the server switches
+/// Small requests are served directly, and others by hyper. No input may be lost when the server switches
 /// between the two, wherever the byte stream is split.
 #[test]
 #[ignore = "slow: make test-full"]
@@ -135,11 +135,11 @@ fn mixed_pipeline_works_when_split_at_any_byte() {
     }
 }
 
-/// A small PUT takes the fast path, unless a header such as `Prefer` sends it to hyper.
+/// A small PUT is served directly, unless a repeated header sends it to hyper.
 #[test]
 fn both_paths_answer_a_put_alike() {
     for fsync in ["always", "interval"] {
-        let [fast, slow] = ["Unknown: 1", "Prefer: respond-async"].map(|header| {
+        let [fast, slow] = ["Unknown: 1", "Prefer: respond-async\r\nPrefer: wait=1"].map(|header| {
             let server = Server::start_with(&["--fsync", fsync, "--set", "memory.max=2MiB"]);
             let mut connection = RawConnection::open(server.address());
             let mut put = |key: u32| {
@@ -161,5 +161,62 @@ fn both_paths_answer_a_put_alike() {
             [put(0), put(0), (1..1_000).map(put).find(|(status, ..)| *status != 201).unwrap()]
         });
         assert_eq!((fast.each_ref().map(|(status, ..)| *status), &fast), ([201, 204, 507], &slow));
+    }
+}
+
+fn increments(count: usize) -> Vec<u8> {
+    request("POST /v1/incr/n", b"").repeat(count)
+}
+
+#[test]
+fn pipelined_writes_share_an_fsync() {
+    let server = Server::start_with(&["--fsync", "always"]);
+    let fsyncs = || -> usize {
+        let metrics = ask(server.address(), "GET /metrics", b"");
+        let count = metrics.text().lines().find_map(|line| line.strip_prefix("kvd_fsync_duration_seconds_count "));
+        count.unwrap().parse().unwrap()
+    };
+
+    let before = fsyncs();
+    let mut connection = RawConnection::open(server.address());
+    connection.send(&[request("PUT /v1/keys/a?ttl=1h", b"v").repeat(64), increments(64)].concat());
+    for revision in 1..=128 {
+        assert_eq!(connection.read_response().header("kvd-revision"), Some(&*revision.to_string()));
+    }
+
+    // The journal's thread can start an fsync after each pass of the sequencer.
+    let count = fsyncs() - before;
+    assert!((1..=32).contains(&count), "{count} fsyncs");
+}
+
+#[test]
+fn a_failed_fsync_acknowledges_no_pipelined_write() {
+    let faults = Faults::build();
+    let server = Server::launched(faults.of_syncs(&["--fsync", "always"]));
+    faults.break_syncs();
+
+    let mut connection = RawConnection::open(server.address());
+    connection.send(&increments(5));
+    for _ in 0..5 {
+        assert_eq!(code(&connection.read_response()), "outcome-unknown");
+    }
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_and_reads_its_writes_on_every_node() {
+    let args = ["--set", "cluster.election_timeout=5s"];
+    for nodes in [Nodes::unpartitioned_with(2, &args), Nodes::start_with(2, 2, &args)] {
+        let mut sum = 0;
+        for server in nodes.iter() {
+            let mut connection = RawConnection::open(server.address());
+            connection.send(&[increments(3), request("GET /v1/keys/n", b"")].concat().repeat(5));
+            for _ in 0..5 {
+                for _ in 0..3 {
+                    sum += 1;
+                    assert_eq!(json(&connection.read_response())["value"], sum);
+                }
+                assert_eq!(connection.read_response().text(), sum.to_string());
+            }
+        }
     }
 }

@@ -6,10 +6,11 @@ use super::{Route, answer};
 use crate::body::Format;
 use crate::code::{BAD_HEADER, BAD_KEY, UNSUPPORTED_MEDIA_TYPE};
 use crate::database::DbField;
+use crate::headers::Header;
 use crate::negotiate::{body_format, check_accepts};
 use crate::path::unescape;
 use crate::problem::Problem;
-use crate::redis::{CHANNELS_PATH, PATH, PATTERNS_PATH, RedisRequest, Shape, Subscription, UPSTASH_ENCODING};
+use crate::redis::{CHANNELS_PATH, PATH, PATTERNS_PATH, RedisRequest, Shape, Subscription};
 use crate::request::endpoint::{Body, ResponseContent, ResponseSpec, endpoint};
 use crate::request::{Read, RequestKind, RouteInput};
 use crate::route_path::{Path, PathParam};
@@ -29,7 +30,7 @@ fn commands<'a>(input: &RouteInput<'a, '_>, shape: Shape) -> Read<'a> {
     }
     check_accepts(input.headers, Format::Json.content_type())?;
 
-    let encoding = input.headers.get(UPSTASH_ENCODING);
+    let encoding = input.headers.get(Header::UpstashEncoding);
     if encoding.is_some_and(|encoding| encoding != "base64") {
         return Err(Problem::new(BAD_HEADER, "Upstash-Encoding must be `base64`; omit the header to receive text"));
     }
@@ -133,6 +134,7 @@ pub(super) const TRANSACTION: Route = Route {
 pub(super) const SUBSCRIBE: Route = Route {
     path: Path::Names(CHANNELS_PATH),
     endpoints: &[endpoint(Method::POST, "subscribe", "stream the messages of channels", channels)
+        .streamed()
         .with(Body::EmptyObject)
         .fields(&["MessageEnc"])
         .success_responses(EVENTS, &[])],
@@ -141,6 +143,7 @@ pub(super) const SUBSCRIBE: Route = Route {
 pub(super) const PSUBSCRIBE: Route = Route {
     path: Path::Names(PATTERNS_PATH),
     endpoints: &[endpoint(Method::POST, "psubscribe", "stream the messages of channels that match patterns", patterns)
+        .streamed()
         .with(Body::EmptyObject)
         .fields(&["MessageEnc"])
         .success_responses(EVENTS, &[])],

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use kvd_rest::body::{Format, Message, encode_begin};
 use kvd_rest::problem::Problem;
+use kvd_rest::request::RequestHead;
+use kvd_rest::response::{HeaderLines, Response};
 use kvd_rest::transaction::{KVD_TX, Mode, PATH, TransactionId};
 use kvd_two_phase::LockSet;
 use kvd_two_phase::cbor::bytes as as_bytes;
@@ -66,8 +67,8 @@ pub(crate) enum AccessKind {
 pub struct ForwardedResponse {
     #[cbor(n(0), with = "status")]
     status: StatusCode,
-    #[n(1)]
-    headers: Headers,
+    #[cbor(n(1), with = "lines")]
+    headers: HeaderLines,
     #[cbor(n(2), with = "as_bytes")]
     body: Bytes,
 }
@@ -80,7 +81,7 @@ impl Forwarded {
     /// Wraps a client's request, keeping only the headers that affect its meaning. The client's token is not forwarded.
     /// `subtransaction` is the ID that the client's transaction has in the partition, if it has one.
     pub fn new(
-        head: &Parts,
+        head: &RequestHead<'_>,
         body: Bytes,
         cx: &Context<'_>,
         access: &Access<'_>,
@@ -92,8 +93,7 @@ impl Forwarded {
                 || name.starts_with("kvd-") && name != "kvd-tx"
         };
 
-        let headers = head.headers.iter().filter(|(name, _)| matters(name.as_str()));
-        let mut headers: HeaderMap = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let (uri, mut headers) = head.to_parts(|name| matters(name.as_str()));
         headers.extend(subtransaction.map(|id| {
             (HeaderName::from_static(KVD_TX), id.to_string().try_into().expect("an ID is a valid header value"))
         }));
@@ -117,7 +117,6 @@ impl Forwarded {
         }
 
         let method = head.method.clone();
-        let uri = head.uri.clone();
         Forwarded { principal, method, uri, headers: Headers(headers), body, kind, locks: Some(locks), sender }
     }
 
@@ -176,19 +175,15 @@ impl ForwardedResponse {
     }
 }
 
-impl From<Response<Bytes>> for ForwardedResponse {
-    fn from(response: Response<Bytes>) -> ForwardedResponse {
-        let (head, body) = response.into_parts();
-        ForwardedResponse { status: head.status, headers: Headers(head.headers), body }
+impl From<Response> for ForwardedResponse {
+    fn from(Response { status, headers, body }: Response) -> ForwardedResponse {
+        ForwardedResponse { status, headers, body }
     }
 }
 
-impl From<ForwardedResponse> for Response<Bytes> {
-    fn from(ForwardedResponse { status, headers, body }: ForwardedResponse) -> Response<Bytes> {
-        let mut response = Response::new(body);
-        *response.status_mut() = status;
-        *response.headers_mut() = headers.0;
-        response
+impl From<ForwardedResponse> for Response {
+    fn from(ForwardedResponse { status, headers, body }: ForwardedResponse) -> Response {
+        Response { status, headers, body }
     }
 }
 
@@ -218,7 +213,7 @@ impl Rpc for Forwarded {
     }
 
     fn failure(&self, error: &StoreError) -> Option<ForwardedResponse> {
-        Some(Problem::from(error.clone()).respond("forwarded").into())
+        Some(Problem::from(error.clone()).to_response("forwarded").into())
     }
 }
 
@@ -237,6 +232,26 @@ impl<C> Decode<'_, C> for Headers {
             Ok((name, HeaderValue::from_bytes(from.bytes()?).map_err(decode::Error::message)?))
         };
         (0..count).map(header).collect::<Result<_, _>>().map(Headers)
+    }
+}
+
+/// Header lines have the same encoding as [`Headers`].
+mod lines {
+    use minicbor::{decode as de, encode as en};
+
+    use super::{Decoder, Encoder, HeaderLines, Headers, Write};
+
+    pub(crate) fn encode<C, W: Write>(
+        lines: &HeaderLines,
+        to: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), en::Error<W::Error>> {
+        to.map(lines.iter().count() as u64)?;
+        lines.iter().try_for_each(|(name, value)| to.bytes(name)?.bytes(value).map(drop))
+    }
+
+    pub(crate) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<HeaderLines, de::Error> {
+        from.decode().map(|Headers(map)| HeaderLines::from(&map))
     }
 }
 
