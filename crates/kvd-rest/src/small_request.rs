@@ -34,6 +34,8 @@ pub struct SmallRequest<'a> {
     pub body: &'a [u8],
     /// The length of the head and the body.
     pub length: usize,
+    /// Whether the input continues after the request.
+    pub is_followed: bool,
     pub framing: Framing,
 }
 
@@ -82,7 +84,7 @@ pub fn parse(input: &[u8]) -> Parsed<'_> {
     let length = head_len + body_len;
     let Some(body) = input.get(head_len..length) else { return Parsed::Incomplete };
     let framing = Framing { is_head: matches!(*method, Method::HEAD), is_http_10, is_last };
-    Parsed::Complete(SmallRequest { head, body, length, framing })
+    Parsed::Complete(SmallRequest { head, body, length, is_followed: length < input.len(), framing })
 }
 
 /// Splits a target into its path and query. A query with a `+` is unusual, because it may have to be rewritten.

@@ -91,6 +91,7 @@ impl Problem {
     }
 
     /// Works like [`Problem::respond`], with the server's type for responses.
+    #[doc(hidden)]
     pub fn to_response(&self, request_id: &str) -> Response {
         let parts = self.parts();
         let mut response = Response::new(parts.status, encode_problem(parts, Format::Json, Some(request_id)).into());

@@ -61,9 +61,12 @@ impl<'a> CommandGroup<'a> {
             return None;
         }
         let admission = match store.member() {
-            Some(member) => Some(member.try_admit().filter(|_| member.leader() == Leader::Local)?),
-            None => None,
+            Some(member) if !first.head.method.is_safe() => Some(member.try_admit()?),
+            _ => None,
         };
+        if store.member().is_some_and(|member| member.leader() != Leader::Local) {
+            return None;
+        }
 
         Some(CommandGroup {
             turn,
@@ -84,7 +87,7 @@ impl<'a> CommandGroup<'a> {
     pub(super) fn execute(&mut self, input: &'a [u8]) -> bool {
         let Some(may_continue) = self.add(self.first) else { return false };
         self.receipt.reads = self.responses[0].builder.reads(self.turn.service.server.reads);
-        if may_continue && self.first.length < input.len() {
+        if may_continue && self.first.is_followed {
             self.add_pipelined(&input[self.first.length..]);
         }
 
@@ -148,8 +151,6 @@ impl<'a> CommandGroup<'a> {
         let returns_a_number = builder.is_increment() || matches!(operation, RequestKind::ChangeMembers(_));
         let command = match operation {
             RequestKind::Run(Command::List(_) | Command::ListSorted(_)) => return None,
-            // A read of an old version would not see the group's writes.
-            RequestKind::Run(Command::GetAt { .. }) if !self.commands.is_empty() => return None,
             RequestKind::Run(command) => command,
             RequestKind::Put(put) => put.command(Bytes::copy_from_slice(request.body)),
             RequestKind::Batch(batch) => batch.command_with(request.body, None, &mut builder, increment_member).ok()?,
@@ -158,6 +159,11 @@ impl<'a> CommandGroup<'a> {
             }
             _ => return None,
         };
+
+        // These reads must wait until the earlier writes are visible.
+        if matches!(command, Command::GetAt { .. } | Command::MultiGet { .. }) && !self.commands.is_empty() {
+            return None;
+        }
 
         let access = Access::Commands(slice::from_ref(&command));
         self.principal.check_permission(&access).ok()?;
@@ -246,6 +252,11 @@ impl<'a> CommandGroup<'a> {
             Ok((answer, _claims)) => answer.map(|response| response.map(|body| account.track(body))),
             Err(no_room) => Err(no_room.into()),
         });
+
+        // `dispatch` passes a read to the next leader.
+        if matches!(stage, Stage::Encoded(Err(problem)) if problem.is_no_leader()) {
+            self.responses.pop();
+        }
     }
 
     /// Writes the responses, and returns the length of their requests.

@@ -32,7 +32,7 @@ use crate::net::timeouts::ConnectionTimer;
 use crate::state::State;
 
 /// Some clients, such as Python's, write a request's head and its body separately. hyper takes over after this time.
-const REST_TIMEOUT: Duration = Duration::from_millis(10);
+const REMAINDER_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Serves a connection until either side closes it or the server stops. On shutdown, requests that were already read
 /// still get responses. Fails on invalid HTTP or an I/O error.
@@ -81,7 +81,7 @@ pub(crate) async fn serve(
             Remaining::Nothing => false,
             Remaining::End => return Ok(()),
             Remaining::Incomplete if !has_waited && read.len() <= SMALL_BYTES => {
-                read = Box::pin(read_rest(&socket, read)).await?;
+                read = Box::pin(read_remainder(&socket, read)).await?;
                 true
             }
             Remaining::Incomplete | Remaining::Other => {
@@ -95,8 +95,8 @@ pub(crate) async fn serve(
 }
 
 /// Waits briefly for more of a request, and appends it to `start`.
-async fn read_rest(socket: &Socket, start: Bytes) -> io::Result<Bytes> {
-    let Ok(readable) = timeout(REST_TIMEOUT, socket.readable()).await else { return Ok(start) };
+async fn read_remainder(socket: &Socket, start: Bytes) -> io::Result<Bytes> {
+    let Ok(readable) = timeout(REMAINDER_TIMEOUT, socket.readable()).await else { return Ok(start) };
     readable?;
 
     let mut input = Vec::with_capacity(start.len() + SMALL_BYTES);

@@ -125,6 +125,11 @@ async fn serve_input(turn: &Turn<'_>, input: &[u8], output: &mut Output) -> io::
     // Whether the next request is a plain GET that `gets` has refused.
     let mut is_refused = false;
     loop {
+        // In a cluster, the next request can wait for an election.
+        if served > 0 && (turn.store.confirms_reads() || output.len() >= CLIENTS.turn_bytes()) {
+            turn.send(output).await?;
+        }
+
         let rest = &input[served..];
         let mut next = if !is_refused && turn.store.has_keys() && plain_get::may_be_plain(rest) {
             gets::read(turn, rest)
@@ -147,7 +152,6 @@ async fn serve_input(turn: &Turn<'_>, input: &[u8], output: &mut Output) -> io::
             Next::Other(Parsed::Incomplete) => return Ok((served, Remaining::Incomplete)),
             Next::Other(Parsed::Other) => return Ok((served, Remaining::Other)),
         };
-        request.framing.is_last |= request.length == rest.len() && turn.service.server.state() == State::Stopping;
 
         let mut length = 0;
         if !std::mem::take(&mut is_refused)
@@ -175,9 +179,6 @@ async fn serve_input(turn: &Turn<'_>, input: &[u8], output: &mut Output) -> io::
             return Ok((served, Remaining::Nothing));
         }
 
-        if output.len() >= CLIENTS.turn_bytes() {
-            turn.send(output).await?;
-        }
         if time_slice::is_over(Instant::now()) {
             let _charge = turn.charge(output, 0);
             time_slice::end().await;
@@ -210,9 +211,10 @@ async fn dispatch(turn: &Turn<'_>, request: &SmallRequest<'_>, output: &mut Outp
 
     let length = relayed.size_hint().exact().ok_or_else(|| io::Error::other("the leader's response has no length"))?;
     turn.write_head(request, status, &mut headers, length, output);
+    let _charge = turn.charge(output, 0);
     while let Some(frame) = relayed.frame().await {
         output.share(frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
-        turn.send(output).await?;
+        socket.send(output, 0).await?;
     }
     Ok(())
 }

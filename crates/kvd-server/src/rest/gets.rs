@@ -56,13 +56,17 @@ pub(super) async fn serve<'a>(
     let mut first = Some(first);
     let mut answered = 0;
     let mut sent = 0;
-    let mut earlier_bytes = output.len();
+    debug_assert!(output.is_empty() || !store.confirms_reads());
 
     let receipt = store.receipt(service.server.reads);
     let mut is_newest = false;
     let is_confirmed = async |output: &Output| {
         let _charge = turn.charge(output, 0);
         store.barrier(receipt).await.is_ok()
+    };
+    let catch_up = async |output: &Output| {
+        let _charge = turn.charge(output, 0);
+        store.wait_read_index().await
     };
     let mut held = HeldGets::begin(store);
 
@@ -80,13 +84,12 @@ pub(super) async fn serve<'a>(
                 held.record(&service.worker, service.get_label, client, &input[sent..answered]);
                 turn.send(output).await?;
                 sent = answered;
-                earlier_bytes = 0;
                 held = HeldGets::begin(store);
             }
             // This member just lost leadership, and the responses that it buffered as leader still need
             // confirmation.
             NextInput::Late if answered > 0 => break NextInput::Other,
-            NextInput::Late => match store.wait_read_index().await {
+            NextInput::Late => match catch_up(output).await {
                 Ok(true) => is_newest = true,
                 failed => {
                     client.is_late.set(failed.is_err());
@@ -99,7 +102,7 @@ pub(super) async fn serve<'a>(
     };
 
     if answered > sent && !is_newest && store.confirms_reads() && !is_confirmed(output).await {
-        output.truncate(earlier_bytes);
+        output.truncate(0);
         held.pass_on(client);
         return Ok((sent, NextInput::Refused));
     }

@@ -12,6 +12,7 @@ use kvd_types::output::Output;
 use super::client::HttpClientState;
 use super::service::Service;
 use super::socket::Socket;
+use crate::state::State;
 
 pub(super) struct Turn<'a> {
     pub(super) service: &'a Service,
@@ -62,6 +63,7 @@ impl Turn<'_> {
         self.service.add_cors_headers(&request.head, self.client, headers);
 
         let mut framing = request.framing;
+        framing.is_last |= !request.is_followed && self.service.server.state() == State::Stopping;
         let has_body = self.service.heads.see(self.store, self.client.timer.now(), |heads| {
             framing.write_head(status, headers, body_len, heads.date_line(), output)
         });

@@ -6,7 +6,7 @@ use std::thread;
 use kvd_testkit::{RawConnection, Server};
 use rustix::process::Signal;
 
-use crate::rest::support::client;
+use crate::rest::support::{client, request};
 
 #[test]
 fn shutdown_finishes_requests_and_closes_idle_connections() {
@@ -23,6 +23,20 @@ fn shutdown_finishes_requests_and_closes_idle_connections() {
     upload.send(b"0123456789");
     assert_eq!(upload.read_response().status, 201);
     assert!(upload.is_closed());
+    assert!(server.wait().success());
+}
+
+#[test]
+fn a_small_request_in_flight_announces_the_end_of_its_connection() {
+    let mut server = Server::start_with(&["--set", "script.time_max=3s"]);
+    let mut connection = RawConnection::open(server.address());
+    connection
+        .send(&[request("GET /readyz", b""), request("POST /v1/redis", br#"["EVAL","while true do end",0]"#)].concat());
+    assert_eq!(connection.read_response().status, 200, "an earlier response does not wait for the script");
+
+    server.signal(Signal::TERM);
+    assert_eq!(connection.read_response().header("connection"), Some("close"));
+    assert!(connection.is_closed());
     assert!(server.wait().success());
 }
 
