@@ -289,7 +289,8 @@ impl Charge {
             return true;
         }
 
-        let has_room = budget.has_room(&budget.sizes_before(unused_bytes), unused_bytes);
+        let has_room =
+            budget.has_room(&budget.sizes_before(unused_bytes), unused_bytes, self.account.charged_bytes() + more);
         if has_room {
             self.move_to_budget(bytes);
         }
@@ -386,13 +387,18 @@ impl Charge {
 
             // From here on, the charge keeps further reservations out.
             self.move_to_budget(bytes);
-            if budget.has_room(&sizes, unused_bytes) || is_hopeless && budget.is_alone() {
+            if budget.has_room(&sizes, unused_bytes, needed_bytes) || is_hopeless && budget.is_alone() {
                 return Ok(());
             }
 
+            // An assured charge proceeds after its wait, so any other success must make it wait again.
+            let refusable_bytes = if is_assured { 0 } else { needed_bytes };
+
             // Earlier waits say nothing about the memory that this one's eviction frees.
             let is_evicting = !is_assured && sizes.evictable > 0 && started_at.elapsed() < SETTLE_TIMEOUT;
-            if budget.is_shortage_lasting(&sizes) && !is_evicting || started_at.elapsed() >= ROOM_TIMEOUT {
+            if budget.is_shortage_lasting(&sizes, refusable_bytes) && !is_evicting
+                || started_at.elapsed() >= ROOM_TIMEOUT
+            {
                 // A cache evicts for a buffer anyway, although the pages of the evicted keys can stay resident.
                 let displaces_keys = self.is_buffer && needed_bytes <= sizes.evictable;
                 return if is_assured || displaces_keys { Ok(()) } else { Err(no_room) };

@@ -208,7 +208,7 @@ impl Budget {
         self.change(|state| {
             state.sizes = sizes;
             if sizes.room() == 0 {
-                state.note_shortage(sizes.resident);
+                state.note_shortage(sizes.resident, 0);
             }
         });
     }
@@ -397,19 +397,19 @@ impl Budget {
     }
 
     /// Notes that the borrower lacks free memory, and returns whether the shortage has lasted too long to wait for its end.
-    fn is_shortage_lasting(&self, sizes: &Sizes) -> bool {
+    fn is_shortage_lasting(&self, sizes: &Sizes, needed_bytes: usize) -> bool {
         let is_alone = self.is_alone();
         let mut state = locked(&self.state);
         let is_calm = is_alone && state.waiters.is_empty() && sizes.room() > 0;
-        state.note_shortage(sizes.resident) >= if is_calm { SETTLE_TIMEOUT } else { ROOM_TIMEOUT }
+        state.note_shortage(sizes.resident, needed_bytes) >= if is_calm { SETTLE_TIMEOUT } else { ROOM_TIMEOUT }
     }
 
-    /// Returns whether the borrower's `bytes` fit in the process, which ends a shortage.
-    fn has_room(&self, sizes: &Sizes, bytes: usize) -> bool {
+    /// Returns whether the borrower's `bytes` fit in the process, which can end a shortage. It needs `needed_bytes` in total.
+    fn has_room(&self, sizes: &Sizes, bytes: usize, needed_bytes: usize) -> bool {
         // A result that grows in small steps has already allocated what it asks for, but must stop once no memory is free.
         let has_room = bytes.max(1) <= sizes.room();
-        if has_room {
-            locked(&self.state).shortage = None;
+        if has_room && let Some(shortage) = &mut locked(&self.state).shortage {
+            shortage.note_served(needed_bytes);
         }
         has_room
     }
@@ -545,8 +545,8 @@ impl State {
     }
 
     /// Returns the age of the shortage.
-    fn note_shortage(&mut self, resident: usize) -> Duration {
-        let shortage = Shortage::note(self.shortage.take(), resident);
+    fn note_shortage(&mut self, resident: usize, needed_bytes: usize) -> Duration {
+        let shortage = Shortage::note(self.shortage.take(), resident, needed_bytes);
         self.shortage.insert(shortage).age()
     }
 }

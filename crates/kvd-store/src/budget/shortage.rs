@@ -22,21 +22,32 @@ pub(super) struct Shortage {
     noted_at: Instant,
     /// The sizes that the process has had during the shortage.
     resident_range: Range<usize>,
+    /// The size of the largest request that has found free memory since the shortage was last noted.
+    served_bytes: usize,
 }
 
 impl Shortage {
-    /// Notes that memory is short at this resident size. `earlier` continues if it was noted recently.
-    pub(super) fn note(earlier: Option<Shortage>, resident: usize) -> Shortage {
+    /// Notes that memory is short at this resident size, for a request of `needed_bytes`. `earlier` continues if it was noted
+    /// recently, and only much smaller requests have been served since. The process can have memory for the body of each queued
+    /// request, and still lack the memory to run any of them.
+    pub(super) fn note(earlier: Option<Shortage>, resident: usize, needed_bytes: usize) -> Shortage {
         let now = Instant::now();
         let mut sizes = resident.saturating_sub(STEP_BYTES)..resident + STEP_BYTES;
 
-        if let Some(earlier) = earlier.filter(|earlier| now - earlier.noted_at < SETTLE_TIMEOUT) {
+        if let Some(earlier) = earlier
+            && now - earlier.noted_at < SETTLE_TIMEOUT
+            && earlier.served_bytes <= needed_bytes / 4 * 3
+        {
             if earlier.resident_range.contains(&resident) {
-                return Shortage { noted_at: now, ..earlier };
+                return Shortage { noted_at: now, served_bytes: 0, ..earlier };
             }
             sizes = sizes.start.min(earlier.resident_range.start)..sizes.end.max(earlier.resident_range.end);
         }
-        Shortage { changed_at: now, noted_at: now, resident_range: sizes }
+        Shortage { changed_at: now, noted_at: now, resident_range: sizes, served_bytes: 0 }
+    }
+
+    pub(super) fn note_served(&mut self, needed_bytes: usize) {
+        self.served_bytes = self.served_bytes.max(needed_bytes);
     }
 
     /// Returns for how long the shortage has become neither better nor worse.

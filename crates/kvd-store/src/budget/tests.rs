@@ -377,3 +377,20 @@ async fn work_that_cannot_fit_does_not_wait_forever() {
     timeout(ROOM_TIMEOUT + Duration::from_secs(1), charge.insist(100 * MIB)).await.expect("the wait is bounded");
     assert_eq!(charge.bytes(), 100 * MIB);
 }
+
+#[tokio::test(start_paused = true)]
+async fn requests_whose_bodies_fit_share_one_wait_for_their_refusal() {
+    let server = Server::full();
+    let start = Instant::now();
+
+    let request = async |_| {
+        let mut body = server.account().charge();
+        body.reserve(40 * MIB).await.unwrap();
+        server.set_resident(170 * MIB);
+        assert!(body.account().charge_for_data().reserve(30 * MIB).await.is_err());
+        server.set_resident(FULL.resident);
+    };
+    join_all((0..10).map(request)).await;
+
+    assert!((SETTLE_TIMEOUT..2 * ROOM_TIMEOUT).contains(&start.elapsed()), "{:?}", start.elapsed());
+}
