@@ -1,5 +1,6 @@
 //! A response whose headers are kept as the lines of HTTP/1.1. Building a header map would cost more than most requests.
 
+use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -20,14 +21,13 @@ pub struct Response<B = Bytes> {
 }
 
 /// Header lines such as `vary: accept\r\n`, with names in lower case.
-#[derive(Debug)]
 pub struct HeaderLines {
     text: Vec<u8>,
     pub(crate) noted: Noted,
 }
 
 /// The headers that later steps would otherwise have to search for.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Noted {
     pub(crate) has_cache_control: bool,
     pub(crate) has_date: bool,
@@ -177,6 +177,12 @@ impl HeaderLines {
             map.append(HeaderName::from_lowercase(name).expect(VALID), HeaderValue::from_bytes(value).expect(VALID));
         }
         map
+    }
+}
+
+impl fmt::Debug for HeaderLines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Headers").field(&self.to_map()).finish()
     }
 }
 

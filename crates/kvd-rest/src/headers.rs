@@ -10,14 +10,7 @@ macro_rules! known_headers {
             $($variant,)*
         }
 
-        impl Header {
-            // The compiler turns this chain into a jump by the length of the name.
-            #[inline]
-            fn parse(name: &str) -> Option<Header> {
-                $(if is_name(name.as_bytes(), $name) { return Some(Header::$variant); })*
-                None
-            }
-        }
+        const NAMES: &[(Header, &[u8])] = &[$((Header::$variant, $name),)*];
     };
 }
 
@@ -53,17 +46,51 @@ known_headers! {
     UpstashEncoding b"upstash-encoding"
 }
 
-/// Compares a valid header name with a name of lower-case letters and dashes. Setting the bit for lower case turns no other
-/// character of a valid name into one of those.
+/// Setting this bit turns a letter to lower case. It turns no other character of a valid name into a letter or a dash.
+const LOWER_CASE: u8 = 0x20;
+
+/// The known header for each result of [`slot`].
+const SLOTS: [Option<Header>; 256] = {
+    let mut slots = [None; 256];
+    let mut index = 0;
+    while index < NAMES.len() {
+        let (header, name) = NAMES[index];
+        assert!(slots[slot(name)].replace(header).is_none(), "two names have the same slot; change the factors");
+        index += 1;
+    }
+    slots
+};
+
+/// Hashes a name of at least four bytes, ignoring its case.
 #[inline(always)]
-fn is_name<const N: usize>(name: &[u8], known: &[u8; N]) -> bool {
-    // Compare four bytes at a time. The last word may overlap the previous one.
-    let word = |text: &[u8], at: usize| u32::from_ne_bytes([text[at], text[at + 1], text[at + 2], text[at + 3]]);
-    let mut starts = (0..N.div_ceil(4)).map(|index| (4 * index).min(N - 4));
-    name.len() == N && starts.all(|at| word(name, at) | 0x2020_2020 == word(known, at))
+const fn slot(name: &[u8]) -> usize {
+    let first = (name[0] | LOWER_CASE) as usize;
+    let third_last = (name[name.len() - 3] | LOWER_CASE) as usize;
+    (2 * name.len() + 7 * first + third_last) % 256
 }
 
 impl Header {
+    #[inline(always)]
+    fn parse(name: &[u8]) -> Option<Header> {
+        let last_word = name.last_chunk()?;
+        let header = SLOTS[slot(name)]?;
+        let (_, known) = NAMES[header as usize];
+
+        // Compare four bytes at a time. The last word may overlap the previous one.
+        let is_same = |word: &[u8; 4], known: &[u8; 4]| {
+            u32::from_ne_bytes(*word) | u32::from_ne_bytes([LOWER_CASE; 4]) == u32::from_ne_bytes(*known)
+        };
+        if name.len() != known.len() || !is_same(last_word, known.last_chunk()?) {
+            return None;
+        }
+        for (word, known) in name.as_chunks().0.iter().zip(known.as_chunks().0) {
+            if !is_same(word, known) {
+                return None;
+            }
+        }
+        Some(header)
+    }
+
     #[inline]
     fn bit(self) -> u64 {
         1 << self as u32
@@ -109,7 +136,7 @@ impl<'a> Headers<'a> {
     pub(crate) fn new(count: usize, lines: impl Iterator<Item = (&'a str, &'a [u8])>) -> Headers<'a> {
         let mut headers = Headers { fields: Vec::with_capacity(count), present: 0, repeated: 0 };
         for (name, value) in lines {
-            let Some(header) = Header::parse(name) else { continue };
+            let Some(header) = Header::parse(name.as_bytes()) else { continue };
             headers.repeated |= headers.present & header.bit();
             headers.present |= header.bit();
             headers.fields.push((header, FieldValue(value)));
@@ -157,5 +184,28 @@ impl<'a> Headers<'a> {
     #[inline]
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Header, FieldValue<'a>)> {
         self.fields.iter().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderName;
+
+    use super::*;
+
+    #[test]
+    fn a_name_matches_in_any_case_but_with_no_other_change() {
+        for (header, known) in NAMES {
+            assert_eq!(Header::parse(&known.to_ascii_uppercase()), Some(*header));
+            assert_eq!(Header::parse(&known[1..]), None);
+
+            for index in 0..known.len() {
+                for byte in (0..=u8::MAX).filter(|byte| HeaderName::from_bytes(&[*byte]).is_ok()) {
+                    let mut name = known.to_vec();
+                    name[index] = byte;
+                    assert_eq!(Header::parse(&name), name.eq_ignore_ascii_case(known).then_some(*header));
+                }
+            }
+        }
     }
 }

@@ -135,7 +135,9 @@ pub(crate) fn key_in_header(headers: &Headers<'_>) -> Option<Result<Key<'static>
 
 /// Percent-decodes once, rejecting the malformed escapes that `percent_decode` would pass through.
 pub(crate) fn unescape(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadKey> {
-    if memchr::memchr(b'%', raw).is_none() {
+    // A vector search takes too long to start for the names and values of a query.
+    let has_escape = if raw.len() < 8 { raw.contains(&b'%') } else { memchr::memchr(b'%', raw).is_some() };
+    if !has_escape {
         return Ok(Cow::Borrowed(raw));
     }
 

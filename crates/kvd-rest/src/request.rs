@@ -221,7 +221,6 @@ pub fn parse<'a>(
 
 /// Like [`parse`], but also for a store with partitions. If `is_routed` is set, `Last-Event-ID` and list cursors
 /// outside transactions are left for `partitions` to parse.
-#[inline(always)]
 pub fn parse_for<'a>(request: &RequestHead<'a>, limits: &Limits, is_routed: bool) -> Result<Request<'a>, Problem> {
     let RequestHead { method, path, ref headers, route, endpoint, .. } = *request;
     if endpoint.is_none() && !routes::is_known(method) {

@@ -42,7 +42,7 @@ impl RequestHead<'_> {
     /// Returns how long the request asks to wait. Returns `None` unless it is a pop with a valid `wait`.
     #[inline]
     pub fn requested_wait(&self) -> Option<Duration> {
-        self.endpoint.filter(|endpoint| endpoint.name == "popMembers")?;
+        self.query.and(self.endpoint).filter(|endpoint| endpoint.name == "popMembers")?;
         let mut query = self.query_text().and_then(Query::parse).ok()?;
         queue::take_wait(&mut query).ok()?
     }

@@ -65,12 +65,18 @@ pub(crate) async fn serve(
             if service.server.state() == State::Stopping {
                 return Ok(());
             }
-            // Poll the socket before the shutdown signal.
-            let has_input = poll_fn(|context| match pin!(socket.readable()).poll(context) {
-                Poll::Ready(ready) => Poll::Ready(ready.map(|()| true)),
-                Poll::Pending => stop_signal.as_mut().poll(context).map(|()| Ok(false)),
+            // Poll the socket before the shutdown signal. After a wake-up, the read finds out whether there is input.
+            let mut is_woken = false;
+            let may_have_input = poll_fn(|context| {
+                if std::mem::replace(&mut is_woken, true) {
+                    return Poll::Ready(Ok(true));
+                }
+                match pin!(socket.readable()).poll(context) {
+                    Poll::Ready(ready) => Poll::Ready(ready.map(|()| true)),
+                    Poll::Pending => stop_signal.as_mut().poll(context).map(|()| Ok(false)),
+                }
             });
-            if !has_input.await? {
+            if !may_have_input.await? {
                 return Ok(());
             }
         }
