@@ -207,7 +207,6 @@ PROGRAMS: dict[str, Conda | Debian | DebianFiles | Pip | Npm] = {
     "shellcheck": LINTERS,
     "cargo-deny": Conda("cargo-deny=0.19.0"),
     "valgrind": Debian("valgrind"),
-    "wrk": Debian("wrk"),
     # Releases and other platforms.
     "llvm-profdata": Conda("llvm-tools={llvm}"),
     "dh": Debian("debhelper"),

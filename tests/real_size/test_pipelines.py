@@ -48,16 +48,23 @@ def large_pairs(server: Server) -> list[Any]:
     return pairs(server, count=100, value_bytes=100_000)
 
 
-def waiting_commands(server: Server) -> list[Any]:
+def check_waiting_commands(server: Server) -> None:
+    """Valkey sometimes makes redis-py time out and resend this pipeline, so it cannot supply the results."""
     pipeline = client(server).pipeline(transaction=False)
     pipeline.incr("runs:waiting")
+    expected: list[Any] = [1]
     for number in range(1_000):
-        pipeline.rpush("queue", f"{number:10000}")
+        element = b"%10000d" % number
+        pipeline.rpush("queue", element)
         pipeline.blpop(["queue"], 1)
+        expected += [1, [b"queue", element]]
         if number % 100 == 50:
             pipeline.keys("runs:waiting")
             pipeline.blpop(["queue"], 0.01)
-    return pipeline.execute()
+            expected += [[b"runs:waiting"], None]
+
+    replies = [list(reply) if isinstance(reply, tuple) else reply for reply in pipeline.execute()]
+    expect_same("the waiting commands", replies, expected)
 
 
 def appends(server: Server) -> list[Any]:
@@ -89,7 +96,6 @@ JOBS: list[Callable[[Server], list[Any]]] = [
     gets,
     pairs,
     large_pairs,
-    waiting_commands,
     appends,
     ioredis_pipeline,
     stream_that_changes_its_type,
@@ -100,13 +106,14 @@ def expect_same(name: str, replies: list[Any], expected: list[Any]) -> None:
     """Reports only the first difference, because pytest would take minutes to compare the lists."""
     for index, (reply, expected_reply) in enumerate(zip(replies, expected, strict=True)):
         if reply != expected_reply:
-            pytest.fail(f"reply {index} of {name} is {reply!r:.200}, but Valkey returns {expected_reply!r:.200}")
+            pytest.fail(f"reply {index} of {name} is {reply!r:.200}, but should be {expected_reply!r:.200}")
 
 
 @pytest.mark.needs("test-packages")
 @stores(Fill.UNLIMITED, Fill.FULL, sample="standalone-full")
 def test_pipelines_give_the_results_of_valkey(store: Store, valkey: Server) -> None:
     store.fill()
+    check_waiting_commands(store.entry)
     for job in JOBS:
         expect_same(job.__name__, job(store.entry), job(valkey))
         store.expect_undisturbed()

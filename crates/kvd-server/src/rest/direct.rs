@@ -40,7 +40,7 @@ const SHORT_READ_BYTES: usize = 1 << 10;
 /// The largest capacity, in bytes, of a buffer that is kept for reuse.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// What follows the requests that have been served.
+/// The kind of input that remains after the small requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Remaining {
     Nothing,
