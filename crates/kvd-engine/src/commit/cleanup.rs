@@ -7,8 +7,8 @@ use crate::commit::WRITES_MAX;
 use crate::index::{Hashed, Index, ReadPoints, Target};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::version_gc;
-use crate::rehash;
 use crate::store::{EngineState, Worker};
+use crate::{rehash, request_thread};
 
 /// The number of other keys that each commit prunes, so that versions kept for transactions are freed incrementally.
 const PRUNED_PER_COMMIT: usize = 4;
@@ -69,5 +69,9 @@ pub(crate) fn after_commits(store: &EngineState, worker: &mut Worker, count: usi
     }
     version_gc::settle_own(store, worker, count * PRUNED_PER_COMMIT);
     version_gc::forget_due(store, worker);
-    rehash::move_some(store, worker, count * REHASHED_PER_COMMIT);
+
+    // A request thread migrates no buckets, because it must not wait for their locks.
+    if !request_thread::is_current() {
+        rehash::move_some(store, worker, count * REHASHED_PER_COMMIT);
+    }
 }

@@ -77,6 +77,7 @@ fn settle(store: &EngineState, worker: &mut Worker, keys: &[(Database, u64)]) ->
 }
 
 /// Frees cleared index roots that no reader needs.
+#[inline]
 pub(crate) fn prune_roots(store: &EngineState, worker: &mut Worker) {
     let guard = worker.reader.pin();
     for index in store.indexes().filter(|index| index.is_pruning_due(|| store.sequencer.oldest_read_point(), &guard)) {
