@@ -158,7 +158,7 @@ pub(crate) fn exceeded_items_max(error: &Error) -> Option<u64> {
 fn splitting_hint(error: &Error) -> Option<String> {
     let items_max = exceeded_items_max(error)?;
     Some(format!(
-        "split the input with `split -l {items_max}`, or with `xargs -0 -n {items_max}` for NUL-terminated keys"
+        r"split the input with `split -l {items_max}`; for NUL-terminated keys, GNU split also needs `-t '\0'`"
     ))
 }
 
@@ -199,8 +199,8 @@ fn hint(error: &Error) -> Option<&'static str> {
             Some("try again; if the error persists, check that the URL uses the REST port (7480 by default)")
         }
         _ if error.code() == Some("unauthenticated") => Some(
-            "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE; to create a token, run `kvd token create` \
-             on the server",
+            "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE; to create a token, run `kvd token create \
+             NAME --write` on the server",
         ),
         Error::BadUrl { reason, .. } if reason.ends_with("`plain`") => Some(
             "use `kvcli login URL --plain` to allow \

@@ -67,6 +67,24 @@ pub(crate) fn pairs(argument: &[u8]) -> Result<Vec<Pair>, SyntaxError> {
     Ok(pairs)
 }
 
+/// Returns the values of a list of pairs, without decoding their escapes.
+pub(crate) fn typed_values(argument: &[u8]) -> Result<Vec<&[u8]>, SyntaxError> {
+    let values = pieces(argument)?.into_iter().filter_map(|piece| Some(&piece[unescaped(piece, b'=')? + 1..]));
+    Ok(values.collect())
+}
+
+/// Returns whether the user typed a JSON document, and decoding its escapes has made it invalid.
+pub(crate) fn escapes_break_json(typed: &[u8], decoded: &[u8]) -> bool {
+    let is_json = |text: &[u8]| serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok();
+    if typed == decoded || is_json(decoded) {
+        return false;
+    }
+
+    // The escapes of separators are meant for kvcli, because JSON does not have them.
+    let intended = String::from_utf8_lossy(typed).replace(r"\,", ",").replace(r"\=", "=");
+    is_json(typed) || is_json(intended.as_bytes())
+}
+
 /// Rejects commas that probably belong to a value, as in a URL query, a sentence or JSON. Splitting there would create
 /// an unintended key, or overwrite an existing one.
 fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {

@@ -107,7 +107,7 @@ fn binary_input_is_stored_unchanged() {
     printed(&server, path, r"kvcli set a=plain; kvcli set '\xef\xbb\xbfa=marked'; kvcli list '\xef' > keys");
     assert_eq!(fs::read_to_string(path.join("keys")).unwrap(), "\\xef\\xbb\\xbfa\n");
     let (_, _, stderr) = shell(&server, path, "kvcli delete --keys-from keys");
-    assert_eq!(stderr, "deleted 0, missing 1\n");
+    assert!(stderr.starts_with("deleted 0, missing 1\nhint: ") && stderr.contains("--keys-from - -0"), "{stderr}");
 
     let exact = r"kvcli list -0 '\xef' | kvcli get --keys-from - -0; kvcli get '\xef\xbb\xbfa,a' > pairs; cat pairs";
     assert_eq!(printed(&server, path, exact), "marked\\xef\\xbb\\xbfa\tmarked\na\tplain\n");

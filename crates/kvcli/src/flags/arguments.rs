@@ -30,7 +30,7 @@ pub(crate) struct Keys {
     #[arg(long, value_name = "FILE")]
     pub(crate) keys_from: Option<PathBuf>,
 
-    /// Read NUL-terminated keys from --keys-from instead of lines, byte for byte
+    /// Read NUL-terminated keys from --keys-from instead of lines, as `list -0` prints them
     #[arg(short = '0', long = "null", requires = "keys_from")]
     pub(crate) null: bool,
 }
@@ -72,6 +72,10 @@ pub(crate) struct Delete {
     /// Delete all keys in the database
     #[arg(long, conflicts_with_all = ["prefix", "keys_from", "require", "KEYS", "key", "key-b64"])]
     pub(crate) all: bool,
+
+    /// Print the keys that would be deleted, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 
     /// Skip the confirmation prompt for --prefix and --all
     #[arg(long)]
@@ -318,6 +322,10 @@ pub(crate) struct Condition {
     /// Write only if every key is at this revision
     #[arg(long, value_name = "N", value_parser = revision)]
     pub(crate) if_revision: Option<u64>,
+
+    /// Write only if every key has exactly this value, which is taken without escapes
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
+    pub(crate) if_value: Option<OsString>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -99,7 +99,7 @@ Examples:
   kvcli get -k 'a,b=c' > value.bin
   kvcli get --prefix user/                   all keys with this prefix
   kvcli get config --rev 41                  the value at revision 41
-  kvcli list -0 | xargs -0 -n 1000 kvcli get -o ndjson --")]
+  kvcli list -0 user/ | kvcli get --keys-from - -0 -o ndjson")]
     Get(Get),
 
     /// Set one or more keys atomically
@@ -124,6 +124,7 @@ Examples:
   kvcli get a,b | kvcli set --from - --format tsv
   kvcli get a,b -o ndjson | kvcli set --from - --format ndjson
   kvcli set lock=me --if-absent --ttl 30s    acquire a lock that expires after 30 seconds
+  kvcli set state=done --if-value running    compare and swap
   kvcli set state=new --get                  also print the previous value"
     )]
     Set(Set),
@@ -134,7 +135,9 @@ Examples:
   kvcli delete key1,key2
   kvcli delete -k 'a,b'
   kvcli delete --require key1,key2       delete only if both keys exist
-  kvcli delete --prefix tmp/ --yes       delete all keys with this prefix, without a prompt")]
+  kvcli delete --prefix tmp/ --dry-run   print the keys with this prefix, and delete nothing
+  kvcli delete --prefix tmp/ --yes       delete all keys with this prefix, without a prompt
+  kvcli list -0 tmp/ | grep -z draft | kvcli delete --keys-from - -0")]
     Delete(Delete),
 
     #[command(visible_alias = "cp")]
@@ -211,6 +214,9 @@ Examples:
     ///
     /// Keys are unordered unless --sort or --delimiter is given. A key that exists throughout the listing appears
     /// exactly once, even with concurrent writes.
+    ///
+    /// To pass the keys to get, exists or delete, use -0 and `--keys-from - -0`. Do not pass them as arguments, as xargs
+    /// does: an argument is split at commas, so the command could read or delete other keys.
     #[command(
         visible_alias = "ls",
         alias = "keys",
@@ -219,7 +225,7 @@ Examples:
   kvcli list
   kvcli list user: --sort
   kvcli list photos/ --delimiter /           list keys like the entries of a directory
-  kvcli list -0 | xargs -0 -n 1 kvcli head -k"
+  kvcli list -0 | grep -z draft | kvcli get --keys-from - -0"
     )]
     List(List),
 

@@ -42,7 +42,12 @@ pub(crate) fn append(words: &[Word], files: &mut Files) -> Result<(Key<'static>,
                  standard input, pass - as VALUE",
         ));
     };
-    Ok((key, value(word, files)?))
+
+    let value = value(word, files)?;
+    if word.text.contains(&b'\\') && syntax::escapes_break_json(&word.text, &value) {
+        files.notes.push("note: backslash escapes made the value invalid JSON; use --value VALUE to keep them".into());
+    }
+    Ok((key, value))
 }
 
 /// Returns the bytes that a value argument stands for.

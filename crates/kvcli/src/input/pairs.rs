@@ -57,6 +57,7 @@ fn condition(flags: &flags::Condition) -> Condition {
         flags::Condition { if_absent: true, .. } => Condition::Absent,
         flags::Condition { if_exists: true, .. } => Condition::Exists,
         flags::Condition { if_revision: Some(revision), .. } => Condition::Revision(Revision(*revision)),
+        flags::Condition { if_value: Some(value), .. } => Condition::Value(value.as_bytes().to_vec().into()),
         _ => Condition::Always,
     }
 }
@@ -115,22 +116,36 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
             _ if syntax::is_key_alone(&word.text) && words.get(index + 1).is_some_and(is_value) => {
                 pending_key = Some(syntax::key(&word.text)?);
             }
-            _ => {
-                for (key, value) in syntax::pairs(&word.text)? {
-                    if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
-                        let value = name(&value);
-                        let path = shell_quote(path);
-                        files.notes.push(format!(
-                            "the value is the text `{value}`; to store the file's contents instead, use \
-                             --value-file {path}"
-                        ));
-                    }
-                    items.push(item(key, value)?);
-                }
-            }
+            _ => items.extend(of_list(&word.text, files)?),
         }
     }
     pending_key.map_or(Ok(items), |key| Err(no_value(&key)))
+}
+
+/// Parses a list such as `a=1,b=2`, and adds a note for each value that is probably not what the user means.
+fn of_list(argument: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
+    let pairs = syntax::pairs(argument)?;
+    let typed_values = syntax::typed_values(argument)?;
+
+    let mut items = Vec::new();
+    for ((key, value), typed) in pairs.into_iter().zip(typed_values) {
+        if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
+            let value = name(&value);
+            let path = shell_quote(path);
+            files.notes.push(format!(
+                "the value is the text `{value}`; to store the file's contents instead, use --value-file {path}"
+            ));
+        }
+        if syntax::escapes_break_json(typed, &value) {
+            files.notes.push(format!(
+                "note: backslash escapes made the value of `{}` invalid JSON; use -f KEY=VALUE, which keeps backslashes and \
+                 commas as they are",
+                escape(&key)
+            ));
+        }
+        items.push(item(key, value)?);
+    }
+    Ok(items)
 }
 
 /// Recognises `set KEY < FILE`, `set KEY @FILE` and `set KEY FILE`, and returns an error that suggests the working form.
@@ -274,7 +289,7 @@ mod tests {
         let flags = flags::Pairs {
             words: crate::words::PairWords(Vec::new()),
             ttl: Some(Ttl::Ms(5)),
-            condition: flags::Condition { if_absent: true, if_exists: false, if_revision: None },
+            condition: flags::Condition { if_absent: true, if_exists: false, if_revision: None, if_value: None },
             content_type: Some("text/plain".into()),
         };
         let item = |key, condition, ttl, content_type| Item {

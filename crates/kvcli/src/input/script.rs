@@ -161,6 +161,10 @@ impl Script {
                 return Err(bad("`remove` does not accept --once in a script")
                     .hint("without --once, `remove` removes every element that has the value"));
             }
+            Line::Expire(flags::Expire { many, .. }) if many.dry_run || many.prefix.is_some() => {
+                return Err(bad("`expire` does not accept --prefix or --dry-run in a script")
+                    .hint("run `kvcli expire` as a separate command"));
+            }
             Line::Add(add) => {
                 let (key, value_type, members) = new_members(&add, files)?;
                 self.txn = if add.front {

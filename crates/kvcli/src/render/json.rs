@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kvd_client::{Bytes, Found, GetItem, ItemMeta, Key, Revision};
 use kvd_rest::body::{Format, Message};
 use serde::Deserialize;
@@ -15,6 +17,14 @@ use serde_json::{Map, Value};
 struct Items<'a> {
     #[serde(borrow, alias = "results")]
     items: Option<Vec<&'a RawValue>>,
+}
+
+/// Encodes bytes as the REST API does: as text if they are UTF-8, and otherwise in base64 under a name that ends in `_b64`.
+pub(crate) fn json_field((name, bytes): (&str, &[u8])) -> (String, Value) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => (name.to_owned(), Value::from(text)),
+        Err(_) => (format!("{name}_b64"), Value::from(STANDARD.encode(bytes))),
+    }
 }
 
 /// Encodes an mget item without its value.

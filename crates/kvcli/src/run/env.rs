@@ -10,9 +10,8 @@ use kvd_rest::import::ImportReader;
 use kvd_types::Ttl;
 
 use super::Connection;
-use super::files::into_file;
+use super::files::{empty_export, into_file, report_file};
 use crate::dotenv::{self, WriteError};
-use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::Export;
 use crate::render::Output;
@@ -83,15 +82,17 @@ pub(super) fn export(
 
     super::warn_of_collections(output, reader.items() as usize - sets.len())?;
     if reader.items() == 0 && !prefix.is_empty() {
-        let error = anyhow::anyhow!("no key starts with `{}`, so nothing was written", escape(prefix));
-        return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
+        return Err(empty_export(prefix, arguments));
     }
 
     let stripped = if arguments.strip_prefix { prefix.len() } else { 0 };
     let text = format(sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))
         .map_err(|failure| adjust_hint(failure, arguments.strip_prefix))?;
     match &arguments.file {
-        Some(path) => into_file(path, |file| Ok(file.write_all(text.as_bytes())?))?,
+        Some(path) => {
+            into_file(path, |file| Ok(file.write_all(text.as_bytes())?))?;
+            report_file(output, path, prefix, reader.items() == 0)?;
+        }
         None => output.out.write_all(text.as_bytes())?,
     }
 

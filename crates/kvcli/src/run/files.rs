@@ -15,15 +15,18 @@ use kvd_rest::body::Format;
 use kvd_rest::database::Selection;
 use kvd_rest::import::{END_BYTES, items_at_end};
 
-use super::Connection;
-use crate::escape::escape;
+use super::{Connection, selection};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Export, ExportFormat, FileFormat};
-use crate::input::format_by_name;
+use crate::input::{format_by_name, shell_quote};
 use crate::render::{Output, View};
 
 const TO_REDIS: &str = "kvd does not write Redis's files. To load the keys into Redis, run \
     `kvcli export --format resp | redis-cli --pipe`";
+
+/// The extensions of compressed files, and the programs that write them.
+const COMPRESSORS: [(&str, &str); 6] =
+    [("gz", "gzip"), ("zst", "zstd"), ("xz", "xz"), ("bz2", "bzip2"), ("lz4", "lz4"), ("zip", "zip")];
 
 /// The redraw interval of progress bars.
 const TICK: Duration = Duration::from_millis(100);
@@ -76,8 +79,11 @@ pub(super) fn export(
     }
     progress.finish_and_clear();
 
-    if arguments.file.is_none() && !prefix.is_empty() && items_at_end(format, &last) == Some(0) {
-        return Err(no_key_with_prefix(&prefix));
+    let is_empty = items_at_end(format, &last) == Some(0);
+    match &arguments.file {
+        Some(path) => report_file(output, path, &prefix, is_empty)?,
+        None if is_empty && !prefix.is_empty() => return Err(empty_export(&prefix, arguments)),
+        None => {}
     }
 
     if output.view.is_human_readable() {
@@ -94,11 +100,29 @@ pub(super) fn export(
     Ok(Exit::Ok)
 }
 
-/// Returns the error for an empty export to standard output. A file name without -f is taken as a prefix, and the user must
+/// Returns the error for an export whose prefix matches no key. A file name without -f is taken as a prefix, and the user must
 /// not rely on the empty export as a backup.
-pub(super) fn no_key_with_prefix(prefix: &[u8]) -> Failure {
-    let error = anyhow::anyhow!("no key starts with `{}`: the export is empty", escape(prefix));
-    Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE")
+pub(super) fn empty_export(prefix: &[u8], arguments: &Export) -> Failure {
+    let error = anyhow::anyhow!("nothing was exported, because {}", selection::no_match(prefix));
+    let may_be_file = arguments.file.is_none() && selection::pattern_advice(prefix).is_none();
+    let hint = may_be_file.then(|| "to name the output file, use -f FILE".to_owned());
+    Failure { hint, ..Failure::new(Exit::Missing, error) }
+}
+
+/// Tells the user if an exported file has no keys, or is not compressed although its name says so.
+pub(super) fn report_file(output: &mut Output, path: &Path, prefix: &[u8], is_empty: bool) -> io::Result<()> {
+    let name = shell_quote(path.as_os_str().as_bytes());
+    if is_empty {
+        output.warn(format_args!("wrote an empty export to {name}, because {}", selection::no_match(prefix)))?;
+    }
+
+    let extension = path.extension().unwrap_or_default();
+    if let Some((_, program)) = COMPRESSORS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)) {
+        output.note(format_args!(
+            "note: {name} is not compressed; to compress it, omit -f and add `| {program} > {name}`"
+        ))?;
+    }
+    Ok(())
 }
 
 /// Warns if other databases have keys, because without a prefix or --db the user may assume that the export contains all

@@ -14,7 +14,7 @@ use kvd_rest::import::{END_BYTES, format_of, items_at_end};
 use super::export_lines::{KeyLines, Renamed};
 use super::files::{SPINNER, bar_template, styled};
 use super::upload::ImportError;
-use super::{Connect, count_of_keys, prefixes, upload};
+use super::{Connect, count_of_keys, selection, upload};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Import, ImportMode};
 use crate::input::{
@@ -134,7 +134,7 @@ fn dry_run(file: ImportFile, output: &mut Output) -> Result<Exit, Failure> {
     let left_out = file.read_lines(|lines| {
         while let Some(line) = lines.next()? {
             if line.is_first() {
-                prefixes::print_key(output, &line.key, None)?;
+                selection::print_key(output, &line.key, None)?;
                 count += 1;
             }
         }

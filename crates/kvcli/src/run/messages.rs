@@ -3,16 +3,14 @@
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use kvd_client::Delivery;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::{Connection, redis};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::Subscribe;
-use crate::render::{self, Output, View};
+use crate::render::{self, Output, View, json_field};
 
 /// Prints messages until the process is interrupted, standard output is closed, or the count is reached.
 pub(super) fn subscribe(connection: &Connection, output: &mut Output, arguments: &Subscribe) -> Result<Exit, Failure> {
@@ -69,14 +67,6 @@ fn print(output: &mut Output, channel: &[u8], pattern: Option<&[u8]>, message: &
         _ => writeln!(output.out, "{}\t{}", escape(channel), escape(message))?,
     }
     Ok(output.out.flush()?)
-}
-
-/// Encodes bytes as the REST API does: as text if they are UTF-8, and otherwise in base64 under a name that ends in `_b64`.
-pub(super) fn json_field((name, bytes): (&str, &[u8])) -> (String, Value) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (name.to_owned(), json!(text)),
-        Err(_) => (format!("{name}_b64"), json!(STANDARD.encode(bytes))),
-    }
 }
 
 pub(super) fn publish(

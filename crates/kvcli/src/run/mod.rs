@@ -12,8 +12,10 @@
 //! | `versions` | history, rollback |
 //! | `transact` | txn, tx |
 //! | `prefixes` | expire, persist and copy with --prefix |
+//! | `selection` | --dry-run, and the messages for keys and prefixes that match nothing |
 //! | `watch`, `watch_command` | watch |
-//! | `lock` | lock, whose command `program` starts |
+//! | `lock` | lock |
+//! | `job`, `program` | the command that lock or watch runs |
 //! | `messages` | subscribe, publish |
 //! | `files`, `import` | export, import |
 //! | `diff` | diff, with `export_lines` and `digest` |
@@ -47,6 +49,7 @@ mod export_lines;
 mod files;
 mod health;
 mod import;
+pub(crate) mod job;
 mod lock;
 mod login;
 mod messages;
@@ -58,6 +61,7 @@ mod program;
 mod read;
 mod redis;
 mod resp_export;
+mod selection;
 mod server;
 mod shell;
 mod sizes;
@@ -90,7 +94,7 @@ use self::edit::Editor;
 use crate::address::{self, ResolvedServer};
 use crate::credentials;
 use crate::endpoint::Endpoint;
-use crate::escape::{EscapeStyle, escape, escape_as, escape_key};
+use crate::escape::escape_key;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cli, ClientsAction, Command, ConfigAction, ExportFormat, Get, Global, RenameKey, Tx};
 use crate::input::{self, Files};
@@ -132,17 +136,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
                 _ => write::set(&connect()?, output, sets, arguments.from.as_deref())?,
             }
         }
-        Command::Delete(arguments) if arguments.all => write::delete_all(connect, output, arguments.yes)?,
-        Command::Delete(arguments) => match &arguments.prefix {
-            Some(prefix) => {
-                let prefix = input::prefix(Some(prefix))?;
-                write::delete_prefix(connect, output, &prefix, arguments.yes)?
-            }
-            None => {
-                let keys = input::keys(&arguments.keys, files)?;
-                write::delete(&connect()?, output, keys, arguments.require)?
-            }
-        },
+        Command::Delete(arguments) => write::delete(connect, output, files, arguments)?,
         Command::Copy(copy) if copy.prefix => {
             let prefixes = input::two_prefixes(&copy.arguments.words.0)?;
             prefixes::copy(&connect()?, output, &prefixes, copy)?
@@ -202,6 +196,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Append(arguments) => {
             let (key, value) = input::append(&arguments.words.0, files)?;
+            output.notes(files)?;
             modify::append(&connect()?, output, &key, value)?
         }
         Command::Ttl(arguments) => {
@@ -219,11 +214,11 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Expire(arguments) => {
             let (key, ms) = input::expiry(&arguments.words.0)?;
-            modify::expire(&connect()?, output, &key, ms)?
+            modify::expire(&connect()?, output, &key, ms, &arguments.many)?
         }
         Command::Persist(arguments) => {
             let key = input::one_key(&arguments.words.0)?;
-            modify::persist(&connect()?, output, &key)?
+            modify::persist(&connect()?, output, &key, &arguments.many)?
         }
         Command::List(arguments) => {
             let options = input::list(arguments)?;
@@ -257,6 +252,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             }
             let (prefix, command) = arguments.prefix_and_command();
             let prefix = input::prefix(prefix.map(AsRef::as_ref))?;
+            selection::note_pattern(output, &prefix)?;
             if command.is_empty() {
                 watch::watch(&connect()?, output, prefix, arguments.from)?
             } else {
@@ -433,39 +429,6 @@ impl Deref for Connection {
     fn deref(&self) -> &Client {
         &self.current
     }
-}
-
-/// Reports missing keys on standard error and returns the exit code. JSON output already marks missing keys, so it gets
-/// no message.
-fn report_missing(output: &mut Output, keys: &[&Key<'_>]) -> Result<Exit, Failure> {
-    if !output.view.is_json() {
-        for key in keys {
-            let name = if key.is_empty() { "the empty key".to_owned() } else { escape(key.as_bytes()) };
-            output.note(format_args!("missing: {name}"))?;
-        }
-    }
-    Ok(if keys.is_empty() { Exit::Ok } else { Exit::Missing })
-}
-
-/// Returns a hint about `--prefix` if one of these keys, which do not exist, looks like a glob pattern.
-fn pattern_hint<'k>(missing: impl IntoIterator<Item = &'k [u8]>, action: &str) -> Option<String> {
-    let pattern = missing.into_iter().find(|key| key.contains(&b'*'))?;
-    let advice = match pattern.strip_suffix(b"*") {
-        Some(prefix) if !prefix.is_empty() && !prefix.contains(&b'*') => {
-            format!("`{}`, replace the key with --prefix {}", escape(prefix), prefix_argument(prefix))
-        }
-        _ => "a prefix, use --prefix PREFIX".to_owned(),
-    };
-    Some(format!("* is not a wildcard. To {action} all keys that begin with {advice}"))
-}
-
-/// Returns a prefix as it must be typed in a shell.
-fn prefix_argument(prefix: &[u8]) -> String {
-    let argument = match escape_as(prefix, EscapeStyle::Argument) {
-        text if text.starts_with('-') => format!(r"\x2d{}", &text[1..]),
-        text => text,
-    };
-    input::shell_quote(argument.as_bytes())
 }
 
 /// Reports the keys that an output of strings omits.

@@ -1,12 +1,14 @@
 //! The `incr`, `append`, `ttl`, `expire` and `persist` commands.
 
+use std::slice;
 use std::time::Duration;
 
 use kvd_client::Key;
 use kvd_rest::body::{Format, Message};
 
-use super::{Connection, ScalarResult, pattern_hint, report_missing};
+use super::{Connection, ScalarResult, selection};
 use crate::exit::{Exit, Failure};
+use crate::flags::ManyKeys;
 use crate::render::{self, Output};
 
 pub(super) fn increment(client: &Connection, output: &mut Output, key: &Key<'_>, by: i64) -> Result<Exit, Failure> {
@@ -32,12 +34,31 @@ pub(super) fn ttl(client: &Connection, output: &mut Output, key: &Key<'_>) -> Re
     ScalarResult { key, title: "expires in", human, plain, document }.print(output)
 }
 
-pub(super) fn expire(client: &Connection, output: &mut Output, key: &Key<'_>, ms: u64) -> Result<Exit, Failure> {
+pub(super) fn expire(
+    client: &Connection,
+    output: &mut Output,
+    key: &Key<'_>,
+    ms: u64,
+    many: &ManyKeys,
+) -> Result<Exit, Failure> {
+    if many.dry_run {
+        return selection::dry_run_keys(client, output, slice::from_ref(key));
+    }
+
     let found = client.expire(key, Duration::from_millis(ms))?;
     done(output, key, found, &format!("ok: expires in {}", render::duration_ms(ms)))
 }
 
-pub(super) fn persist(client: &Connection, output: &mut Output, key: &Key<'_>) -> Result<Exit, Failure> {
+pub(super) fn persist(
+    client: &Connection,
+    output: &mut Output,
+    key: &Key<'_>,
+    many: &ManyKeys,
+) -> Result<Exit, Failure> {
+    if many.dry_run {
+        return selection::dry_run_keys(client, output, slice::from_ref(key));
+    }
+
     let found = client.persist(key)?;
     done(output, key, found, "ok: the key does not expire")
 }
@@ -45,11 +66,7 @@ pub(super) fn persist(client: &Connection, output: &mut Output, key: &Key<'_>) -
 /// Prints the outcome of a command whose only result is whether the key exists.
 fn done(output: &mut Output, key: &Key<'_>, found: bool, message: &str) -> Result<Exit, Failure> {
     if !found {
-        let exit = missing(output, key)?;
-        if let Some(hint) = pattern_hint([key.as_bytes()], "change") {
-            output.note(format_args!("hint: {hint}"))?;
-        }
-        return Ok(exit);
+        return missing(output, key);
     }
     if output.view.is_json() {
         output.json(&render::key_with(key, "found", true.into())?)?;
@@ -63,5 +80,5 @@ pub(super) fn missing(output: &mut Output, key: &Key<'_>) -> Result<Exit, Failur
     if output.view.is_json() {
         output.json(&render::key_with(key, "found", false.into())?)?;
     }
-    report_missing(output, &[key])
+    selection::report_missing(output, &[key])
 }

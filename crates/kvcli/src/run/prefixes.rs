@@ -1,19 +1,17 @@
 //! `expire`, `persist` and `copy` for all keys with a prefix.
 
-use std::io::{self, BufReader, Seek as _, Write as _};
+use std::io::{BufReader, Seek as _, Write as _};
 
 use anyhow::{Context as _, anyhow};
 use indicatif::ProgressBar;
-use kvd_client::blocking::Client;
-use kvd_client::{ExportOptions, Format, Import, ImportMode, Key, ListOptions, ListValues, RedisReply};
+use kvd_client::{ExportOptions, Format, Import, ImportMode, Key, RedisReply};
 use kvd_rest::body::Message as _;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::export_lines::Renamed;
 use super::files::{self, styled};
-use super::messages::json_field;
-use super::{Connection, count_of_keys, read, redis};
-use crate::escape::{escape, escape_key};
+use super::{Connection, count_of_keys, redis, selection};
+use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{CopyKey, ManyKeys};
 use crate::render::{self, Output};
@@ -28,7 +26,7 @@ pub(super) fn set_expiry(
 ) -> Result<Exit, Failure> {
     let client = connection.require_no_tx("--prefix")?;
     if arguments.dry_run {
-        return dry_run(client, output, prefix, None);
+        return selection::dry_run_prefix(client, output, prefix, None);
     }
     if prefix.is_empty() && !arguments.yes {
         return Err(Failure::usage("the prefix is empty, so this would change every key").hint("add --yes to confirm"));
@@ -41,7 +39,7 @@ pub(super) fn set_expiry(
     let mut listed = 0;
     let mut changed = 0;
 
-    for keys in pages(client, prefix, false) {
+    for keys in selection::pages(client, prefix, false) {
         let partly = |failure: Failure| {
             failure.hint(format!("{} were changed; fix the cause, and run the command again", count_of_keys(changed)))
         };
@@ -75,7 +73,7 @@ pub(super) fn set_expiry(
     } else if listed > 0 {
         output.note(format_args!("changed the expiry of {changed} of {}", count_of_keys(listed)))?;
     }
-    found(output, prefix, listed)
+    selection::report_matches(output, prefix, listed)
 }
 
 /// Copies the keys of one revision to another prefix, through a temporary file.
@@ -90,7 +88,7 @@ pub(super) fn copy(
     let from = from.as_bytes();
     let to = to.as_bytes();
     if arguments.dry_run {
-        return dry_run(client, output, from, Some(to));
+        return selection::dry_run_prefix(client, output, from, Some(to));
     }
 
     // Finishing the export first frees the server from keeping old versions, and shows that the export is complete.
@@ -134,43 +132,7 @@ pub(super) fn copy(
         );
         return Err(Failure::new(Exit::Conflict, error).hint("add --force to overwrite existing keys"));
     }
-    found(output, from, imported.items as usize)
-}
-
-/// Prints the keys with a prefix, each with its new name if there is a `new_prefix`.
-fn dry_run(client: &Client, output: &mut Output, prefix: &[u8], new_prefix: Option<&[u8]>) -> Result<Exit, Failure> {
-    let mut count = 0;
-    for keys in pages(client, prefix, true) {
-        for key in keys? {
-            let rest = key.as_bytes().strip_prefix(prefix).unwrap_or_default();
-            print_key(output, key.as_bytes(), new_prefix.map(|new_prefix| [new_prefix, rest].concat()).as_deref())?;
-            count += 1;
-        }
-    }
-
-    if count > 0 {
-        let skipping =
-            if new_prefix.is_some() { ". Without --force, a copy skips the new names that exist" } else { "" };
-        output.note(format_args!("selected {}, and changed nothing{skipping}", count_of_keys(count)))?;
-    }
-    found(output, prefix, count)
-}
-
-/// Prints one line of a dry run.
-pub(super) fn print_key(output: &mut Output, key: &[u8], new_key: Option<&[u8]>) -> io::Result<()> {
-    if output.view.is_json() {
-        let fields = [("key", key)].into_iter().chain(new_key.map(|key| ("to", key)));
-        return render::serialized(&mut output.out, &fields.map(json_field).collect::<Map<String, Value>>());
-    }
-    match new_key {
-        Some(new_key) => writeln!(output.out, "{}\t{}", escape_key(key), escape_key(new_key)),
-        None => writeln!(output.out, "{}", escape_key(key)),
-    }
-}
-
-fn pages(client: &Client, prefix: &[u8], sorted: bool) -> impl Iterator<Item = Result<Vec<Key<'static>>, Failure>> {
-    let options = ListOptions { values: ListValues::None, sorted, ..ListOptions::of_prefix(prefix) };
-    client.pages(options).map(|page| Ok(page?.items.into_iter().map(|item| item.key).collect()))
+    selection::report_matches(output, from, imported.items as usize)
 }
 
 /// Returns a progress indicator for an unknown number of things.
@@ -180,13 +142,4 @@ pub(super) fn counter(output: &Output, things: &str) -> ProgressBar {
     }
     let counter = ProgressBar::no_length().with_finish(indicatif::ProgressFinish::AndClear);
     styled(counter, &format!("{{spinner}} {{human_pos}} {things}, {{elapsed}}"))
-}
-
-/// Returns the exit code for a prefix with this many keys, and explains an empty result.
-fn found(output: &mut Output, prefix: &[u8], keys: usize) -> Result<Exit, Failure> {
-    if keys > 0 {
-        return Ok(Exit::Ok);
-    }
-    output.note(read::no_keys(&escape(prefix)))?;
-    Ok(Exit::Missing)
 }

@@ -7,10 +7,9 @@ use kvd_client::{
 };
 use kvd_rest::body::{Format, Message};
 
-use super::{Connection, nothing_to_do, pattern_hint, print_document, report_missing};
-use crate::escape::escape;
+use super::selection::{self, report_missing};
+use super::{Connection, nothing_to_do, print_document};
 use crate::exit::{Exit, Failure};
-use crate::input;
 use crate::render::{self, Output, View};
 
 pub(super) fn get(
@@ -24,7 +23,7 @@ pub(super) fn get(
         client.require_no_tx("reading an old version")?;
     }
 
-    let exit = match (keys, output.view) {
+    match (keys, output.view) {
         ([], _) => nothing_to_do(output),
         ([key], View::Human | View::Piped | View::Raw) => {
             let value = match rev {
@@ -43,15 +42,7 @@ pub(super) fn get(
             };
             print_many(output, &answer)
         }
-    }?;
-
-    if let [key] = keys
-        && exit == Exit::Missing
-        && let Some(hint) = pattern_hint([key.as_bytes()], "get")
-    {
-        output.note(format_args!("hint: {hint}"))?;
     }
-    Ok(exit)
 }
 
 /// Prints the keys that begin with `prefix` and their values, sorted by key. `strip` removes the prefix from the printed keys.
@@ -66,13 +57,13 @@ pub(super) fn get_prefix(
     let streams = matches!(output.view, View::Piped | View::Tsv | View::Raw | View::Ndjson);
     let mut first_revision = None;
     let mut items = Vec::new();
-    let mut is_empty = true;
+    let mut count = 0;
     let mut collections = 0;
 
     for listing in client.pages_with_types(options) {
         let Listing { page, types, .. } = listing?;
         first_revision.get_or_insert(page.revision);
-        is_empty &= page.items.is_empty();
+        count += page.items.len();
         for (ListItem { key, meta, value }, value_type) in page.items.into_iter().zip(types) {
             if value_type.is_some_and(|value_type| value_type != ValueType::String) {
                 collections += 1;
@@ -92,24 +83,12 @@ pub(super) fn get_prefix(
         }
     }
 
-    if !streams && (!is_empty || output.view.is_json()) {
+    if !streams && (count > 0 || output.view.is_json()) {
         print_many(output, &MultiGetAnswer { revision: first_revision.unwrap_or_default(), items })
             .map_err(|failure| super::env::adjust_hint(failure, strip))?;
     }
     super::warn_of_collections(output, collections)?;
-    if is_empty {
-        output.note(no_keys(&escape(prefix)))?;
-    }
-    Ok(if is_empty { Exit::Missing } else { Exit::Ok })
-}
-
-/// Explains an empty result for a prefix.
-pub(super) fn no_keys(prefix: &str) -> String {
-    let message =
-        if prefix.is_empty() { "there are no keys".to_owned() } else { format!("no key begins with `{prefix}`") };
-    // Users of other stores expect glob patterns.
-    let advice = if prefix.ends_with('*') { ": a prefix is not a pattern, so omit the *" } else { "" };
-    format!("{message}{advice}")
+    selection::report_matches(output, prefix, count)
 }
 
 /// Reads keys at a past revision with one request each. The result is consistent because old versions are immutable.
@@ -176,6 +155,9 @@ pub(super) fn exists(client: &Connection, output: &mut Output, keys: Vec<Key<'st
         (View::Tsv, _) | (_, 2..) => render::existence_tsv(&mut output.out, found)?,
         _ => {}
     }
+
+    let missing = entries.iter().filter(|(_, meta)| meta.is_none());
+    selection::explain_missing(output, missing.map(|(key, _)| key))?;
     Ok(if entries.iter().all(|(_, meta)| meta.is_some()) { Exit::Ok } else { Exit::Missing })
 }
 
@@ -199,7 +181,7 @@ pub(super) fn list(
 ) -> Result<Exit, Failure> {
     let keys_alone = null || matches!(output.view, View::Piped | View::Raw);
     let values = if keys_alone { ListValues::None } else { ListValues::Meta };
-    let prefix = escape(&options.prefix);
+    let no_match = selection::no_match(&options.prefix);
     let glob_hint = glob_hint(&options.prefix);
     let pages = client.pages_with_types(ListOptions { values, ..options });
     if output.view == View::Json {
@@ -227,7 +209,7 @@ pub(super) fn list(
     }
 
     if is_empty && output.view.is_human_readable() {
-        output.note(no_keys(&prefix))?;
+        output.note(no_match)?;
     }
     if is_empty && let Some(hint) = glob_hint {
         output.note(format_args!("hint: {hint}"))?;
@@ -237,12 +219,7 @@ pub(super) fn list(
 
 /// Returns the command that lists the keys, if a prefix looks like a glob pattern.
 fn glob_hint(prefix: &[u8]) -> Option<String> {
-    let first = prefix.iter().position(|byte| b"*?[".contains(byte))?;
-    let command = match &prefix[first..] {
-        b"*" if first == 0 => "kvcli list".to_owned(),
-        b"*" => format!("kvcli list {}", super::prefix_argument(&prefix[..first])),
-        _ => format!("kvcli redis keys {}", input::shell_quote(prefix)),
-    };
+    let command = selection::listing_command(prefix)?;
     Some(format!("`list` takes a prefix, not a pattern; use `{command}`"))
 }
 

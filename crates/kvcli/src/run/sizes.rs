@@ -10,8 +10,7 @@ use kvd_client::{ListItem, ListOptions, ListValues};
 use kvd_rest::database::Selection;
 use kvd_types::{Database, LIST_ITEMS_MAX};
 
-use super::{Connection, count_of_keys, files, read, select};
-use crate::escape::escape;
+use super::{Connection, count_of_keys, files, select, selection};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, SizeReport, SizeRow, Usage};
 
@@ -185,6 +184,9 @@ impl<'s> Scan<'s> {
         let rows = ranking.into_rows();
         SizeReport { rows: &rows, total, grouped_below, shows_database }.write(output)?;
         if !output.view.is_human_readable() {
+            if rows.is_empty() {
+                selection::note_pattern(output, self.prefix)?;
+            }
             return Ok(Exit::Ok);
         }
 
@@ -195,7 +197,7 @@ impl<'s> Scan<'s> {
         let summary =
             format!("{} with {} in {scope}", count_of_keys(total.keys as usize), render::bytes(total.bytes()));
         output.note(match grouped_below {
-            _ if rows.is_empty() => format!("{scope}: {}", read::no_keys(&escape(self.prefix))),
+            _ if rows.is_empty() => format!("{scope}: {}", selection::no_match(self.prefix)),
             Some(_) if count > rows.len() as u64 => {
                 format!("{summary}; the {} largest of {count} prefixes", rows.len())
             }

@@ -5,7 +5,8 @@ use std::io::Write as _;
 use kvd_client::{Key, Revision};
 use kvd_rest::body::{Format, Message};
 
-use super::{Connection, report_missing};
+use super::Connection;
+use super::selection::report_missing;
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output, View};
 

@@ -8,10 +8,11 @@ use kvd_client::{Command, Delete, DeletePrefixAnswer, Key, MultiGetAnswer, OpRes
 use kvd_rest::body::{self, Format, Message};
 
 use super::server::has_partitions;
-use super::{Connect, Connection, count_of_keys, nothing_to_do, pattern_hint, read};
+use super::{Connect, Connection, count_of_keys, nothing_to_do, read, selection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure, exceeded_items_max};
-use crate::input::shell_quote;
+use crate::flags;
+use crate::input::{self, Files, shell_quote};
 use crate::render::{self, Output, View};
 
 /// The time of a deletion comes from the client's clock, and a node has only some partitions.
@@ -108,7 +109,39 @@ pub(super) fn dry_run(output: &mut Output, sets: Vec<Set<'static>>) -> Result<Ex
     Ok(Exit::Ok)
 }
 
+/// Deletes the named keys, the keys with a prefix, or all keys. A dry run exits as the deletion would, so finding no key is an
+/// error only with `--require`.
 pub(super) fn delete(
+    connect: Connect<'_>,
+    output: &mut Output,
+    files: &mut Files,
+    arguments: &flags::Delete,
+) -> Result<Exit, Failure> {
+    if arguments.prefix.is_none() && !arguments.all {
+        let keys = input::keys(&arguments.keys, files)?;
+        let connection = connect()?;
+        if !arguments.dry_run {
+            return delete_keys(&connection, output, keys, arguments.require);
+        }
+
+        let exit = selection::dry_run_keys(&connection, output, &keys)?;
+        return Ok(if arguments.require { exit } else { Exit::Ok });
+    }
+
+    let prefix = input::prefix(arguments.prefix.as_deref())?;
+    let connection = connect()?;
+    connection.require_no_tx("deleting by prefix")?;
+    if arguments.dry_run {
+        selection::dry_run_prefix(&connection, output, &prefix, None)?;
+    } else if arguments.all {
+        delete_confirmed(&connection, output, &prefix, arguments.yes)?;
+    } else {
+        delete_prefix(&connection, output, &prefix, arguments.yes)?;
+    }
+    Ok(Exit::Ok)
+}
+
+fn delete_keys(
     client: &Connection,
     output: &mut Output,
     keys: Vec<Key<'static>>,
@@ -117,7 +150,9 @@ pub(super) fn delete(
     if keys.is_empty() {
         return nothing_to_do(output);
     }
-    let hint = pattern_hint(keys.iter().map(|key| key.as_bytes()), "delete");
+
+    // The response does not say which keys were missing.
+    let hint = keys.iter().find_map(selection::missing_hint);
     let answer = match client.delete_many(keys.into_iter().map(Delete::new).collect(), require) {
         Err(error) if Exit::of(&error) == Exit::Missing => return Err(Failure { hint, ..error.into() }),
         answer => answer?,
@@ -127,7 +162,7 @@ pub(super) fn delete(
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}, missing {}", answer.deleted, answer.missing))?,
     }
-    if answer.deleted == 0
+    if answer.missing > 0
         && let Some(hint) = hint
     {
         output.note(format_args!("hint: {hint}"))?;
@@ -135,29 +170,17 @@ pub(super) fn delete(
     Ok(Exit::Ok)
 }
 
-/// Deletes all keys of the database. Asks for confirmation unless `yes` is set.
-pub(super) fn delete_all(connect: Connect<'_>, output: &mut Output, yes: bool) -> Result<Exit, Failure> {
-    delete_confirmed(&connect()?, output, b"", yes)?;
-    Ok(Exit::Ok)
-}
-
 /// Deletes all keys with the prefix. An empty prefix often comes from an unset variable, so it gets a warning.
-pub(super) fn delete_prefix(
-    connect: Connect<'_>,
-    output: &mut Output,
-    prefix: &[u8],
-    yes: bool,
-) -> Result<Exit, Failure> {
-    let connection = connect()?;
+fn delete_prefix(connection: &Connection, output: &mut Output, prefix: &[u8], yes: bool) -> Result<(), Failure> {
     let started_at = SystemTime::now();
-    let Some(answer) = delete_confirmed(&connection, output, prefix, yes)? else { return Ok(Exit::Ok) };
+    let Some(answer) = delete_confirmed(connection, output, prefix, yes)? else { return Ok(()) };
 
     if prefix.is_empty() && answer.deleted > 0 {
         let database = connection.selected_database().unwrap_or_default();
-        let undo = undo_advice(&connection, answer.revision, started_at);
+        let undo = undo_advice(connection, answer.revision, started_at);
         output.warn(format_args!("the prefix was empty, so every key of database {database} was deleted. {undo}"))?;
     }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// Explains how to undo the deletion that began at `started_at`, and has `revision`.
@@ -194,14 +217,13 @@ fn delete_confirmed(
         return Ok(None);
     }
 
-    let client = connection.require_no_tx("deleting by prefix")?;
-    let answer = if prefix.is_empty() { client.delete_all()? } else { client.delete_prefix(prefix)? };
+    let answer = if prefix.is_empty() { connection.delete_all()? } else { connection.delete_prefix(prefix)? };
     match output.view {
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}", answer.deleted))?,
     }
-    if answer.deleted == 0 && prefix.contains(&b'*') {
-        output.note("hint: * is not a wildcard. Pass only the text that the keys begin with, without the *")?;
+    if answer.deleted == 0 {
+        selection::note_pattern(output, prefix)?;
     }
     Ok(Some(answer))
 }

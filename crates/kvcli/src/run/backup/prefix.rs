@@ -30,6 +30,7 @@ use crate::input;
 use crate::render::{self, BackupRow, Output};
 use crate::run::access::describe;
 use crate::run::count_of_keys;
+use crate::run::selection::pattern_advice;
 use crate::run::write::confirmed;
 
 /// The keys that a restore may change.
@@ -128,7 +129,8 @@ fn prepare(
     let elsewhere = (extract.keys_elsewhere > 0).then(|| format!("in the backup, {elsewhere}; --db selects them"));
     if extract.keys == 0 {
         let error = anyhow!("backup {} has {}", manifest.id, scope.describe(0));
-        let hint = elsewhere.unwrap_or_else(|| format!("check the prefix; {}", catalog::CHOOSE));
+        let advice = pattern_advice(&scope.prefix).unwrap_or("check the prefix");
+        let hint = elsewhere.unwrap_or_else(|| format!("{advice}; {}", catalog::CHOOSE));
         return Err(Failure::new(Exit::Missing, error).hint(hint));
     }
     if let Some(elsewhere) = elsewhere {

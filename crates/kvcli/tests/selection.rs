@@ -1,0 +1,208 @@
+//! How commands select keys: patterns, empty selections, key files, dry runs and conditions.
+
+use kvd_testkit::Server;
+
+use crate::user::User;
+
+fn start() -> (Server, User) {
+    let server = Server::start();
+    let user = User::at(server.url());
+    user.ok("kvcli set user:1=a,user:2=b,7=unrelated --ttl 1h");
+    (server, user)
+}
+
+/// Returns the last text in backticks.
+fn suggestion(message: &str) -> &str {
+    message.rsplit('`').nth(1).expect(message)
+}
+
+#[test]
+fn every_command_explains_a_pattern_in_place_of_a_prefix() {
+    let (_server, user) = start();
+    user.ok("kvcli backup create saved");
+
+    for (command, code) in [
+        ("get --prefix P", 1),
+        ("list P", 0),
+        ("delete --prefix P --yes", 0),
+        ("delete --prefix P --dry-run", 0),
+        ("expire --prefix P 1h", 1),
+        ("persist --prefix P", 1),
+        ("copy --prefix P new/", 1),
+        ("export P", 1),
+        ("export P -f out", 0),
+        ("export P --format env", 1),
+        ("export P --format resp", 1),
+        ("top --largest P", 0),
+        ("top --prefixes P --json", 0),
+        ("backup restore saved --prefix P", 1),
+    ] {
+        for pattern in ["'user:*'", "'user:?'", "'*:1'"] {
+            let line = format!("kvcli {}", command.replace('P', pattern));
+            let message = user.run(&line, code);
+            assert!(message.contains("not a pattern"), "{line}: {message}");
+        }
+    }
+}
+
+#[test]
+fn every_command_explains_a_pattern_in_place_of_a_key() {
+    let (_server, user) = start();
+
+    for command in
+        ["get K", "get 7 K", "exists K", "head K", "ttl K", "expire K 1h", "members K", "rename K b", "rm K --require"]
+    {
+        let message = user.run(&format!("kvcli {}", command.replace('K', "'user:*'")), 1);
+        assert!(message.contains("--prefix user:"), "{command}: {message}");
+        assert_eq!(user.ok(&format!("{} | sort", suggestion(&message))), "user:1\nuser:2\n");
+    }
+    assert_eq!(user.ok(suggestion(&user.ok("kvcli delete 7 '*:1'"))), "user:1\n");
+}
+
+#[test]
+fn wildcards_in_real_names_get_no_advice() {
+    let (_server, user) = start();
+    user.ok("kvcli set 'a*=1,a*b=2'");
+
+    assert_eq!(user.ok("kvcli export 'a*' -f out && kvcli get --prefix 'a*'"), "a*\t1\na*b\t2\n");
+    assert_eq!(user.ok("kvcli delete 'a*'"), "deleted 1, missing 0\n");
+    assert_eq!(user.run("kvcli get '/page?id'", 1), "missing: /page?id\n");
+}
+
+#[test]
+fn an_empty_export_is_reported_even_in_a_quiet_script() {
+    let (_server, user) = start();
+
+    for format in ["ndjson", "cbor", "resp"] {
+        let export = format!("kvcli export -q -f out --format {format}");
+        assert_eq!(user.ok(&format!("{export} user:")), "");
+        for (selection, cause) in [("users:", "no key begins with `users:`"), ("--db 1", "there are no keys")] {
+            let message = user.ok(&format!("{export} {selection}"));
+            assert_eq!(message, format!("warning: wrote an empty export to out, because {cause}\n"));
+        }
+    }
+
+    let message = user.run("echo A=1 > out; kvcli export users: -q -f out --format env", 1);
+    assert_eq!(message, "error: nothing was exported, because no key begins with `users:`\n");
+    assert_eq!(user.ok("cat out"), "A=1\n");
+}
+
+#[test]
+fn the_pipelines_in_the_help_pass_exact_keys() {
+    let (_server, user) = start();
+    user.ok(r"kvcli set 'tmp/draft\,7=x' 'tmp/draft\\n\n=x' 'user/51.5\,7=x'");
+
+    for (command, expected) in [("get", "user/51.5,7"), ("list", "tmp/draft,7\tx"), ("delete", "deleted 2, missing 0")]
+    {
+        let help = user.ok(&format!("kvcli help {command}"));
+        let pipeline = help.lines().find(|line| line.starts_with("  kvcli list -0")).expect(command);
+        assert!(user.ok(pipeline).contains(expected), "{pipeline}");
+    }
+    assert_eq!(user.ok("kvcli get 7"), "unrelated");
+}
+
+#[test]
+fn a_misread_listing_gets_the_pipeline_that_works() {
+    let (_server, user) = start();
+    user.ok(r"kvcli set 'user:\t3=c'");
+
+    for (line, code) in [
+        ("kvcli list | kvcli get --keys-from -", 1),
+        ("kvcli list | kvcli exists --keys-from -", 1),
+        ("kvcli list | kvcli get --keys-from - -0", 1),
+        ("kvcli list -0 user: | kvcli get --keys-from -", 1),
+        ("kvcli list | kvcli delete --keys-from - --require", 1),
+        ("kvcli list | kvcli delete --keys-from - --dry-run", 0),
+        ("kvcli list user: | kvcli delete --keys-from -", 0),
+    ] {
+        let message = user.run(line, code);
+        assert!(user.ok(suggestion(&message)).contains("user:\\t3\tc\n"), "{line}: {message}");
+    }
+}
+
+#[test]
+fn a_dry_run_changes_nothing_however_the_keys_are_selected() {
+    let (_server, user) = start();
+    user.ok("kvcli add -t list user:list a");
+    let before = user.ok("kvcli export");
+
+    for (command, code, keys) in [
+        ("delete --prefix user:", 0, "user:1\nuser:2\nuser:list\n"),
+        ("delete --prefix 7 --yes --json", 0, "{\"key\":\"7\"}\n"),
+        ("delete --prefix none", 0, ""),
+        ("delete --all --yes", 0, "7\nuser:1\nuser:2\nuser:list\n"),
+        ("delete --all --db 1", 0, ""),
+        ("delete geo:51.5,7 user:list", 0, "7\nuser:list\n"),
+        ("delete none,7 --require", 1, "7\n"),
+        ("persist 7", 0, "7\n"),
+        ("persist none", 1, ""),
+        ("expire 7 1s", 0, "7\n"),
+        ("expire -k 7 1s", 0, "7\n"),
+    ] {
+        assert_eq!(user.run(&format!("kvcli {command} --dry-run -q"), code), keys, "{command}");
+    }
+    for line in ["expire -k 7 1s", "persist 7", "delete 7"] {
+        assert!(user.run(&format!("echo '{line} --dry-run' | kvcli txn"), 8).contains("--dry-run"), "{line}");
+    }
+    assert_eq!(user.ok("kvcli export"), before);
+}
+
+#[test]
+fn the_tip_for_renaming_a_prefix_keeps_nested_keys() {
+    let (_server, user) = start();
+    user.ok("kvcli set app/name=outer,app/app/name=inner");
+
+    let tip = user.run("kvcli rename --prefix app/ ''", 2);
+    assert!(tip.contains("is empty or starts with the other") && tip.contains("temporary prefix"), "{tip}");
+    for (from, to) in [("app/", "moving/"), ("moving/", "''")] {
+        for command in tip.split('`').skip(1).step_by(2) {
+            user.ok(&command.replace("NEW_PREFIX", to).replace("PREFIX", from));
+        }
+    }
+    assert_eq!(user.ok("kvcli get name,app/name && kvcli list app/app/"), "name\touter\napp/name\tinner\n");
+}
+
+#[test]
+fn a_set_with_if_value_writes_only_if_every_key_has_that_value() {
+    let (_server, user) = start();
+    let before = user.ok("kvcli export");
+
+    for arguments in
+        ["user:1=x --if-value b", "user:1=x,user:2=x --if-value a", "none=x --if-value ''", "7=x --if-value a --get"]
+    {
+        user.run(&format!("kvcli set {arguments}"), 5);
+    }
+    user.run("echo 'set user:1=x --if-value b' | kvcli txn", 5);
+    user.run("kvcli set user:1=x --if-value a --if-absent", 2);
+    assert_eq!(user.ok("kvcli export"), before);
+
+    user.ok(r"kvcli set -f 'user:1=-a,\n' --if-value a && kvcli set user:1= --if-value '-a,\n'");
+    assert_eq!(user.ok("kvcli set user:1=last --if-value '' && kvcli get user:1"), "last");
+}
+
+#[test]
+fn escapes_that_make_json_invalid_get_a_note() {
+    let (_server, user) = start();
+
+    for arguments in [r#"set 'k={"a":"x\ny"}'"#, r#"set 'a=1,k=["\\d"\,1]'"#, r#"append k '{"a":"x\ty"}'"#] {
+        assert!(user.ok(&format!("kvcli {arguments}")).contains("invalid JSON"), "{arguments}");
+    }
+    for pair in [r#"'k={"a":"x\\ny"\,"b":1}'"#, r"'k=[info]\n'", r"'k={\n}'", r#"-f 'k={"a":"x\ny","b":1}'"#] {
+        assert_eq!(user.ok(&format!("kvcli set {pair}")), "", "{pair}");
+    }
+    assert_eq!(user.ok("kvcli get k"), r#"{"a":"x\ny","b":1}"#);
+}
+
+#[test]
+fn an_export_with_the_name_of_a_compressed_file_gets_a_note() {
+    let (_server, user) = start();
+    user.ok("kvcli set NAME=1");
+
+    for format in ["ndjson", "cbor", "resp", "env"] {
+        let export = format!("kvcli export NAME --format {format}");
+        let note = user.ok(&format!("{export} -f 'my keys.gz' && mv 'my keys.gz' plain"));
+        assert!(note.contains("is not compressed"), "{note}");
+        user.ok(&format!("{export} {} && gunzip < 'my keys.gz' | cmp - plain", suggestion(&note)));
+    }
+    assert!(user.ok("kvcli export -f keys.ndjson.ZST").contains("| zstd >"));
+}
