@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { indentJson } from "../web/keys/formats.js";
 import { applyEdits } from "../web/keys/json.js";
 import { matchItems } from "../web/lib/diff.js";
-import { button, editor, keyHash, sees } from "./support/browser.js";
+import { button, editor, go, keyHash, region, sees } from "./support/browser.js";
 import { review } from "./support/review.js";
 import { eventually, startServer } from "./support/server.js";
 import { inTab } from "./support/suite.js";
@@ -83,5 +83,38 @@ test("JSON is highlighted as text, and edited in its indented form", async (t) =
     await page.setViewportSize({ width: 360, height: 740 });
     await field.press("Enter");
     assert.deepEqual(await field.evaluate((area) => [area.scrollTop, area.scrollHeight - area.clientHeight]), [0, 0]);
+  });
+});
+
+test("JSON on one line is compared by its fields", async (t) => {
+  const server = await startServer(t, "--history", "5");
+  /** @type {[string, string, string[], string[]][]} */
+  const cases = [
+    ['{"a":1}', '{"a": 1}', ['{"a":1}'], ['{"a": 1}']],
+    ['{"a":1}', '{"a":2', ['{"a":1}'], ['{"a":2']],
+    ['{\n\t"a":1\n}', '{\n\t"a":2\n}', ['\t"a":1'], ['\t"a":2']],
+    ['{\n\t"a":1,"b":2\n}', '\ufeff{"a":1,"b":3}\r\n', ['  "b": 2'], ['  "b": 3']],
+    [
+      '{"id":12345678901234567890,"name":"a, b","tags":["x"]}',
+      '{"id":12345678901234567891,"name":"a, b","tags":["x","y"]}',
+      ['  "id": 12345678901234567890,'],
+      ['  "id": 12345678901234567891,', '    "y"'],
+    ],
+  ];
+  await inTab(server, {}, async (page) => {
+    for (const [index, [before, after, removed, added]] of cases.entries()) {
+      await server.set(`json${index}`, before);
+      await server.set(`json${index}`, after);
+      const revision = 2 * index + 1;
+      await go(page, `${keyHash(`json${index}`)}?compare=${revision}`);
+      await region(page, `Revision ${revision}`).waitFor();
+
+      await eventually(async () => {
+        assert.deepEqual(await page.locator("del").allTextContents(), removed);
+        assert.deepEqual(await page.locator("ins").allTextContents(), added);
+      });
+    }
+    await sees(page, "shown indented");
+    await review(page, "json-comparison");
   });
 });

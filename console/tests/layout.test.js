@@ -5,7 +5,7 @@ import { test } from "node:test";
 
 import { button, editor, go, keyHash, region, sees, signIn } from "./support/browser.js";
 import { review } from "./support/review.js";
-import { encode, startWithTokens } from "./support/server.js";
+import { encode, startServer, startWithTokens } from "./support/server.js";
 import { LABEL_KEY, fillShop, order } from "./support/shop.js";
 import { inTab } from "./support/suite.js";
 
@@ -72,5 +72,24 @@ test("every view is accessible in every layout", async (t) => {
     // This is the narrowest window in which the header has one row.
     await page.setViewportSize({ width: 701, height: 740 });
     assert.equal(await page.locator("header").evaluate((header) => header.scrollWidth - header.clientWidth), 0);
+  });
+});
+
+test("the key list shows long names if the window is wide enough", async (t) => {
+  const server = await startServer(t);
+  const key = "session-eu-central-1-3f2b8c1e-7a4d-4e9b-b6c5-0d1e2f3a4b5c-refresh-token";
+  await server.set(key, "value");
+  await server.set("short", "value");
+  await inTab(server, { hash: "#keys" }, async (page) => {
+    const name = page.locator(".rows .key").first();
+    const isTruncated = () => name.evaluate((element) => element.scrollWidth > element.clientWidth);
+    assert.equal(await isTruncated(), false);
+    await review(page, "long-names");
+
+    await name.click();
+    await editor(page).waitFor();
+    assert.equal(await isTruncated(), true, "the open value keeps its width");
+    await page.setViewportSize({ width: 1920, height: 1080 });
+    assert.equal(await isTruncated(), false);
   });
 });

@@ -1,7 +1,7 @@
 // The left side of the Keys view: search, the current path, its entries and the actions on the folder.
 
 import { requestJson } from "../lib/api.js";
-import { EMPTY, escapeKey, startsWith, toBase64Url } from "../lib/bytes.js";
+import { EMPTY, escapeKey, startsWith, toBase64Url, utf8 } from "../lib/bytes.js";
 import { setChosenDelimiter } from "../lib/delimiter.js";
 import { compact, count, plural } from "../lib/format.js";
 import { useRequest, useShortcuts } from "../lib/hooks.js";
@@ -69,7 +69,7 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
   const moreLabel = search ? "Search further" : "More";
   const onClose = () => setDialog("");
   return html`
-    <section class="list" aria-label="Keys">
+    <section class="list" aria-label="Keys" style=${{ "--name-length": longestNameLength(entries ?? [], folder) }}>
       <${PrefixField} route=${route} onLeave=${focusRows} />
       <${Filter} route=${route} />
       <div class="bar">
@@ -107,6 +107,16 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
           onDeleted=${onDeleted} onClose=${onClose} />`
       }
     </section>`;
+}
+
+/**
+ * Estimates the width of the longest name in characters. Counting bytes leaves enough space for wide characters.
+ * @param {Entry[]} entries
+ * @param {Bytes} folder
+ */
+function longestNameLength(entries, folder) {
+  const longest = entries.reduce((found, { key }) => (key.length > found.length ? key : found), folder);
+  return utf8(escapeKey(longest.subarray(folder.length))).length;
 }
 
 /**
