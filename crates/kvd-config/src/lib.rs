@@ -44,7 +44,7 @@ pub use advertised::Advertised;
 pub use available_memory::{AvailableMemory, resident_bytes_max};
 pub use check::{MEMORY_BYTES_MIN, SLOW_LOG_ENTRIES_MAX};
 pub use layer::{Layers, known_keys};
-pub use locate::in_memory_dir;
+pub use locate::{config_candidates, in_memory_dir};
 pub use nodes::member_address_error;
 pub use paths::{DataDir, data_dir};
 pub use settings::{

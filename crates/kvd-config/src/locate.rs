@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::ConfigError;
 
 /// Returns the default configuration file paths, in search order.
-pub(super) fn config_candidates() -> Vec<PathBuf> {
+pub fn config_candidates() -> Vec<PathBuf> {
     let user = base_dir("XDG_CONFIG_HOME", ".config").map(|dir| dir.join("kvd/kvd.toml"));
     [Some(PathBuf::from("kvd.toml")), user, Some(PathBuf::from("/etc/kvd/kvd.toml"))].into_iter().flatten().collect()
 }

@@ -50,11 +50,11 @@ const CLIENT_COMMANDS: [&str; 32] = [
 const HARMFUL: [&str; 4] = ["stop", "restart", "salvage", "serve"];
 
 const LOG: &str =
-    "`kvd start` logs to kvd.log in the data directory; find the directory with `kvd config show | grep storage.dir`";
+    "a background server logs to kvd.log in its data directory, and `kvd status --data-dir DIR` shows the path";
 const BACKUP: &str = "back up with `kvcli export --db all -f FILE`, and restore with `kvcli import FILE`";
 const RESTART: &str = "\
-    `kvd restart` reuses the previous flags; to change them, run `kvd stop`, then `kvd start` with the full set of \
-    flags";
+    `kvd restart` reuses the previous flags; to change them, run `kvd stop` with the server's --data-dir if it has \
+    one, then `kvd start` with the full set of flags";
 
 const PREFIX: &str = "attach the prefix with `=`: --read=PREFIX, --write=PREFIX";
 
@@ -92,6 +92,10 @@ fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error {
             };
             if guesses.iter().any(|guess| HARMFUL.contains(&&**guess)) {
                 error.remove(ContextKind::SuggestedSubcommand);
+            }
+            // After `--`, an unknown option would become a token's name or a path.
+            if error.get(ContextKind::Suggested).is_some_and(|tip| tip.to_string().contains("as a value")) {
+                error.remove(ContextKind::Suggested);
             }
             return error;
         }

@@ -5,7 +5,7 @@ mod authority;
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
+use std::path::{Path, absolute};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
@@ -20,6 +20,7 @@ use rustls::pki_types::DnsName;
 use self::authority::Authority;
 use crate::flags::CertCommand;
 use crate::service_group::{grant_read, service_group};
+use crate::settings_advice::{default_config_file, how_to_set};
 use crate::{note, print_line};
 
 /// The prefix of the line in `server.pem` that lists its hosts. Renewal reads the hosts from this line.
@@ -60,11 +61,10 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
     write(&cert, 0o644, &format!("{HOSTS}{}\n{}{ca}", hosts.join(" "), signed.cert))?;
 
     print_line(&format!("{} is valid until {}, for {}", cert.display(), signed.valid_until, hosts.join(", ")))?;
+    let settings = how_to_set(&default_config_file(), "tls", &[("cert", &absolute(cert)?), ("key", &absolute(key)?)]);
     note(&format!(
-        "add this to kvd.toml if it is not there yet:\n[tls]\ncert = {:?}\nkey = {:?}\nClients need {}",
-        shown(&cert)?,
-        shown(&key)?,
-        shown(&dir.join("ca.pem"))?
+        "unless they are there already, {settings}\nClients need {}",
+        absolute(dir.join("ca.pem"))?.display()
     ));
     Ok(ExitCode::SUCCESS)
 }
@@ -99,15 +99,9 @@ fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
     write(&cert, 0o644, &signed.cert)?;
 
     print_line(&format!("{} and {} are valid until {}", cert.display(), key.display(), signed.valid_until))?;
-    note(&format!(
-        "set tls.client_ca = {:?} to require client certificates; this client then authenticates as the token {name}",
-        shown(&dir.join("ca.pem"))?
-    ));
+    let settings = how_to_set(&default_config_file(), "tls", &[("client_ca", &absolute(dir.join("ca.pem"))?)]);
+    note(&format!("to require client certificates, {settings}\nThis client then authenticates as the token {name}"));
     Ok(ExitCode::SUCCESS)
-}
-
-fn shown(path: &Path) -> anyhow::Result<String> {
-    Ok(std::path::absolute(path)?.display().to_string())
 }
 
 /// Returns the hosts listed in an existing certificate file, for renewal.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use kvd_config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
-use kvd_files::{AtomicFile, make_dir};
+use kvd_files::{AtomicFile, make_dir, quoted};
 use rustix::process::geteuid;
 
 use crate::{print_line, print_warnings};
@@ -103,7 +103,8 @@ pub(crate) fn init(path: &Path) -> anyhow::Result<ExitCode> {
     }
 
     print_line(&format!(
-        "wrote the default configuration to {shown}; after editing it, run `kvd config check --config {shown}`"
+        "wrote the default configuration to {shown}; after editing it, run `kvd config check --config {}`",
+        quoted(path)
     ))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -116,6 +116,9 @@ Examples:
     ///
     /// Values set with the Redis command CONFIG SET stay in effect. The exception is maxmemory on a standalone server,
     /// which a reload replaces if you have edited memory.max.
+    ///
+    /// If you select no server, and none is running in the default data directory, this command reloads a server in ./data
+    /// that reads the same configuration file.
     #[command(after_help = "\
 Examples:
   kvd reload

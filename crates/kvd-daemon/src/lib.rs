@@ -15,6 +15,7 @@ mod reload;
 mod rewind;
 mod serve;
 mod service_group;
+mod settings_advice;
 mod tokens;
 mod tuning;
 
@@ -61,7 +62,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             daemon::restart(&kvd_config::load(&which.command_line())?.config, &which.which()?, &ending)
         }
         Command::Reload { pid, which } => {
-            daemon::reload(&kvd_config::load(&which.command_line())?.config, &which.which()?, pid)
+            daemon::reload(&kvd_config::load(&which.command_line())?, &which.which()?, pid)
         }
         Command::Status(which) => {
             let selector = which.which()?;

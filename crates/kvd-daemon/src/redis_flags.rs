@@ -31,7 +31,7 @@ const FLAGS: &[(&[&str], &str)] = &[
 ];
 
 const PASSWORDS: &str = "kvd has tokens instead of passwords: `kvd token create NAME --admin` creates one, and `kvd token \
-                         import FILE` keeps the passwords of a redis.conf";
+                         import --redis FILE` keeps the passwords of a redis.conf";
 
 /// Returns the advice for a flag of redis-server, which is given without its dashes.
 pub(crate) fn advice(flag: &str, value: Option<&str>) -> Option<String> {

@@ -41,7 +41,7 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
         std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     }
 
-    let sources = Sources::new(&loaded, &dir);
+    let sources = Sources::new(&loaded, &args.command_line(), &dir);
     let reload = Reload::new(read_again(args, dir), &loaded, logging, log.clone());
     Ok(match run(&loaded.config, &reload, number, launch, &sources, log.as_deref()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -3,6 +3,7 @@
 
 use std::env;
 use std::ffi::{OsStr, OsString};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail};
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use kvd_config::ConfigError;
 
 use super::Instance;
+use crate::is_directory;
 
 /// The environment variables, other than kvd's own, that affect default paths.
 const PATH_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"];
@@ -47,6 +49,21 @@ impl Launch {
             .args(command)
             .args(&self.args);
         Ok(process)
+    }
+
+    /// Fails if the working directory is gone. Another directory is no substitute, because it can have another kvd.toml.
+    pub(super) fn check_dir(&self, instance: &Instance) -> anyhow::Result<()> {
+        let dir = Path::new(&self.dir);
+        if !is_directory(dir)? {
+            bail!(
+                "kvd was started in the directory {}, which no longer exists; nothing was done. Restore the directory with \
+                 any configuration files that it had, and try again. Or run `kvd stop {flags}`, then `kvd start {flags}` \
+                 with the server's other flags",
+                dir.display(),
+                flags = instance.flags()
+            );
+        }
+        Ok(())
     }
 
     /// Runs `kvd config check` with these parameters, and returns its error if the configuration is invalid.

@@ -8,7 +8,8 @@ use std::time::SystemTime;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use kvd_config::{Address, Config, ConfigError};
+use kvd_config::{Address, ConfigError, Loaded};
+use kvd_store::CLUSTER;
 use serde::Deserialize;
 
 use super::admin_client::send_request;
@@ -26,7 +27,8 @@ struct ReloadResponse {
 }
 
 /// Reloads the selected server, and returns once all reloadable settings are in effect.
-pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) -> anyhow::Result<ExitCode> {
+pub(crate) fn reload(loaded: &Loaded, which: &ServerSelector, pid: Option<u32>) -> anyhow::Result<ExitCode> {
+    let config = &loaded.config;
     let instance = match pid {
         // Search all processes, because the configuration file may now name a different data directory.
         Some(pid) => {
@@ -36,7 +38,8 @@ pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) 
             instance
         }
         None => match which.find_one(config)? {
-            Some(instance) => instance,
+            Some(instance) if running::holder(&instance)?.is_some() => instance,
+            Some(instance) => which.find_local(loaded).unwrap_or(instance),
             None => bail!("{}", which.not_found(config)?),
         },
     };
@@ -96,7 +99,8 @@ fn check_certificate(instance: &Instance, needs_restart: &[String]) -> anyhow::R
 
 /// Reloads the selected servers after the token file `tokens` has changed. If no selected server is running but other
 /// servers may use that file, returns a message with the commands to reload them.
-pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &Path) -> anyhow::Result<Option<String>> {
+pub(crate) fn reload_running(loaded: &Loaded, which: &ServerSelector, tokens: &Path) -> anyhow::Result<Option<String>> {
+    let config = &loaded.config;
     let mut is_reloaded = false;
     for instance in which.find(config)? {
         if running::holder(&instance)?.is_some() {
@@ -117,8 +121,16 @@ pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &P
             .is_none_or(|sources| sources.tokens_file().is_some_and(|file| real(&file) == real(tokens)))
     };
 
-    let others = ready_servers().filter(|(_, ready)| may_use(ready));
-    let commands: String = others.map(|(instance, _)| format!("\n  kvd reload {}", instance.flags())).collect();
+    let mut others: Vec<_> = ready_servers().filter(|(_, ready)| may_use(ready)).collect();
+    // A reload does not change the tokens of a cluster.
+    if let Some(local) = which.find_local(loaded)
+        && Ready::read(&local)?.is_some_and(|ready| may_use(&ready) && ready.policy != CLUSTER)
+    {
+        request_reload(&local)?;
+        others.retain(|(instance, _)| *instance != local);
+    }
+
+    let commands: String = others.iter().map(|(instance, _)| format!("\n  kvd reload {}", instance.flags())).collect();
     let dir = config.data_dir.display();
     let tokens = tokens.display();
     Ok((!commands.is_empty())

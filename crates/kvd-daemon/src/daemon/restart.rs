@@ -1,12 +1,14 @@
 //! `kvd restart`: stops a server, if it is running, and starts it with its previous launch parameters. The old server
 //! keeps running if the new one could not start.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
 use kvd_config::Config;
 use kvd_files::quoted;
 use kvd_journal::{Disk, RealDisk};
+use kvd_store::has_data;
 
 use super::reload::print_file_warnings;
 use super::start::{launch, running};
@@ -26,11 +28,16 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
     let Some(pid) = running(&instance)? else {
         // A killed server leaves its launch parameters in the ready file.
         let Some(parameters) = instance.recorded_launch() else {
+            // A user who forgot `--data-dir ./data` must not be told to start an empty server.
+            if !which.is_dir_named && has_data(Path::new("data")) && !has_data(instance.dir()) {
+                bail!("{}\nnothing was done", instance.not_running_message());
+            }
             bail!(
                 "{}\nnothing was done; start a server with `kvd start --data-dir {dir}`",
                 instance.not_running_message()
             );
         };
+        parameters.check_dir(&instance)?;
         parameters.check()?;
         print_line("kvd was not running: starting it with its previous settings")?;
         return relaunch(&instance, &parameters);
@@ -57,6 +64,7 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
         );
     };
 
+    parameters.check_dir(&instance)?;
     parameters
         .check()
         .with_context(|| format!("kvd was not restarted (pid {pid}) because the configuration is invalid"))?;

@@ -1,10 +1,10 @@
 //! Selects the server that a command applies to, by data directory or listen address. If several in-memory servers in
 //! one directory match, the command fails and lists them.
 
-use std::iter;
+use std::{fs, iter};
 
 use anyhow::bail;
-use kvd_config::{Address, Config};
+use kvd_config::{Address, Config, Loaded};
 
 use super::admin_client::is_listened_on;
 use super::running::{holder, ready_servers};
@@ -74,6 +74,31 @@ impl ServerSelector {
     /// Returns the selected server, or `None` if no server uses the given address. Fails if several servers match.
     pub(super) fn find_one(&self, config: &Config) -> anyhow::Result<Option<Instance>> {
         one_of(self.find(config)?, config)
+    }
+
+    /// Returns the server that is running in `./data`, as after `make run`, if it reads the same configuration file as this
+    /// command, and neither a flag nor a setting selects a server.
+    pub(super) fn find_local(&self, loaded: &Loaded) -> Option<Instance> {
+        let is_dir_set = loaded.layers.settings().any(|(name, _)| name == "storage.dir");
+        if is_dir_set || self.is_in_memory_named || !self.listen.is_empty() {
+            return None;
+        }
+
+        // The directory is only a guess, so it is no error if it is missing or belongs to another user.
+        let instance = Instance::new(&fs::canonicalize("data").ok()?);
+        holder(&instance).ok()??;
+        let sources = Ready::read(&instance).ok()??.sources?;
+
+        let servers_file = sources.config_file().and_then(|file| fs::canonicalize(file).ok());
+        let commands_file = loaded.file.as_ref().and_then(|file| fs::canonicalize(file).ok());
+        (servers_file == commands_file).then_some(instance)
+    }
+
+    /// Returns the flags of the running server that `kvd reload` would select, for a hint.
+    pub(crate) fn flags_of_running(&self, loaded: &Loaded) -> Option<String> {
+        let selected = self.find_one(&loaded.config).ok().flatten();
+        let running = selected.filter(|instance| matches!(holder(instance), Ok(Some(_))));
+        Some(running.or_else(|| self.find_local(loaded))?.flags())
     }
 
     /// Like [`find_one`](ServerSelector::find_one), but also considers killed in-memory servers. The user may want to

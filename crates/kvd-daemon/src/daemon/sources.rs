@@ -16,6 +16,9 @@ pub(crate) struct Sources {
     dir: OsString,
     /// The configuration file, if it is a regular file.
     config_file: Option<OsString>,
+    /// The default locations of the configuration file, unless a file was named. Each reload searches them again.
+    #[serde(default)]
+    config_candidates: Vec<OsString>,
     /// The value of `security.tokens` at startup.
     tokens_file: Option<OsString>,
     /// Whether a flag or a variable set `security.tokens`, so that a reload cannot change it.
@@ -23,19 +26,25 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    pub(crate) fn new(loaded: &Loaded, dir: &Path) -> Sources {
+    pub(crate) fn new(loaded: &Loaded, line: &CommandLine<'_>, dir: &Path) -> Sources {
         let origin = loaded.layers.origin("security.tokens");
         let is_from_file = loaded.file.as_ref().is_some_and(|file| origin.starts_with(&format!("{}:", file.display())));
+        let is_file_named = line.file.is_some() || std::env::var_os("KVD_CONFIG").is_some();
+        let candidates = if is_file_named { Vec::new() } else { kvd_config::config_candidates() };
+
         Sources {
             dir: dir.into(),
             config_file: loaded.file.as_ref().map(|file| dir.join(file)).filter(|file| file.is_file()).map(Into::into),
+            config_candidates: candidates.iter().map(|file| dir.join(file).into()).collect(),
             tokens_file: loaded.config.tokens.clone().map(Into::into),
             is_tokens_file_fixed: loaded.config.tokens.is_some() && !is_from_file,
         }
     }
 
+    /// Returns the file that the server reads at a reload, which may have been created after the server started.
     pub(crate) fn config_file(&self) -> Option<&Path> {
-        self.config_file.as_deref().map(Path::new)
+        let found = self.config_candidates.iter().map(Path::new).find(|file| file.is_file());
+        found.or(self.config_file.as_deref().map(Path::new))
     }
 
     /// Returns the warnings about the units in the configuration file. The server reports an invalid file itself.

@@ -22,6 +22,7 @@ use super::import::{ADVICE, is_outdated, leftover_warnings, new_tokens, read_use
 use super::storage::{Access, Listing, TokenStorage, Usage, update_file};
 use crate::daemon::{ServerSelector, reload_running};
 use crate::flags::{NewToken, TokenCommand};
+use crate::settings_advice::how_to_set;
 use crate::{note, print_line};
 
 pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenCommand) -> anyhow::Result<ExitCode> {
@@ -105,7 +106,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
 
     match &storage {
         TokenStorage::File { path, usage: Usage::Unconfigured { config_file }, .. } => {
-            note(&how_to_enable(path, config_file.as_deref()));
+            note(&how_to_enable(path, config_file.as_deref(), which.flags_of_running(loaded)));
             Ok(ExitCode::SUCCESS)
         }
         TokenStorage::File { path, .. } => reload_server(loaded, which, command, path),
@@ -176,14 +177,16 @@ fn export(tokens: &[Token], file: Option<&Path>, config: &Config) -> anyhow::Res
 }
 
 /// Returns instructions for enabling a token file when `security.tokens` is not set yet.
-fn how_to_enable(path: &Path, config_file: Option<&Path>) -> String {
+fn how_to_enable(path: &Path, config_file: Option<&Path>, server_flags: Option<String>) -> String {
     let tokens = path.display().to_string();
     match config_file {
-        Some(file) => format!(
-            "to require tokens, add these lines to {}, then start the server or run `kvd \
-             reload`:\n[security]\ntokens = {tokens:?}",
-            file.display()
-        ),
+        Some(file) => {
+            let next_step = match server_flags {
+                Some(flags) => format!("run `kvd reload {flags}`"),
+                None => "start the server, or run `kvd reload --data-dir DIR` if it is running".to_owned(),
+            };
+            format!("to require tokens, {}\nThen {next_step}", how_to_set(file, "security", &[("tokens", path)]))
+        }
         None => format!(
             "the tokens are in {tokens}. The server requires them once it is started with:\n  --set security.tokens={}",
             quoted(path)
@@ -198,7 +201,7 @@ fn reload_server(
     command: &TokenCommand,
     path: &Path,
 ) -> anyhow::Result<ExitCode> {
-    let reloaded = reload_running(&loaded.config, which, path);
+    let reloaded = reload_running(loaded, which, path);
     match reloaded.context(
         "the token file was changed, but the running server uses the old tokens until `kvd reload` \
          succeeds",

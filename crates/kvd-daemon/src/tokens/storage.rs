@@ -12,10 +12,10 @@ use kvd_store::secret_file;
 use kvd_store::tokens::copy::stale_file_advice;
 use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text};
 use kvd_store::tokens::{ADMIN, Token};
-use rustix::process::geteuid;
 
 use super::file_access::save_tokens;
 use crate::daemon::{Instance, RunningServer, ServerSelector};
+use crate::settings_advice::new_config_file;
 
 /// The name of the token file when `security.tokens` is not set.
 const FILE: &str = "tokens.toml";
@@ -181,8 +181,7 @@ fn unconfigured(
         return Ok((path, Usage::Unconfigured { config_file: None }));
     }
 
-    let usual = if geteuid().is_root() { "/etc/kvd/kvd.toml" } else { "kvd.toml" };
-    let config_file = std::path::absolute(config_file.unwrap_or(Path::new(usual)))?;
+    let config_file = std::path::absolute(config_file.unwrap_or(new_config_file()))?;
     Ok((config_file.with_file_name(FILE), Usage::Unconfigured { config_file: Some(config_file) }))
 }
 

@@ -10,6 +10,7 @@ use kvd_testkit::{Launch, RawConnection, Server, on_terminal};
 use rustix::process::{Signal, getsid, kill_process};
 use serde_json::Value;
 
+mod advice;
 mod discovery;
 mod restart;
 mod sandbox;
