@@ -127,6 +127,47 @@ fn a_typo_gets_the_intended_command() {
 }
 
 #[test]
+fn no_redis_command_is_left_without_a_tip() {
+    let user = User::at(String::new());
+    let (_, table) = include_str!("../../../docs/reference/redis-commands.md").split_once("## All commands").unwrap();
+    let rows = table.lines().filter(|line| line.starts_with("| `")).filter_map(|line| line.split('|').nth(2));
+    let names: BTreeSet<_> =
+        rows.flat_map(|row| row.split(',')).filter_map(|name| name.split_whitespace().next()).collect();
+    assert!(names.len() > 200, "{names:?}");
+
+    for name in names {
+        let message = user.ok(&format!("kvcli {} --help || true", name.to_lowercase()));
+        let has_tip = !suggestions(&message).is_empty() || message.contains("exists: 'subscribe'");
+        assert!(has_tip || !message.starts_with("error:"), "{message}");
+    }
+    assert!(user.run("kvcli HLEN h", 2).contains("`kvcli redis "));
+    assert!(user.run("kvcli undo k", 2).contains("`kvcli rollback "));
+}
+
+#[test]
+fn an_unknown_option_is_not_suggested_as_a_value() {
+    let user = User::at(String::new());
+
+    for line in
+        ["kvcli get a --weird", "kvcli list -Z", "kvcli watch p/ --weird=1", "kvd token create --zzz", "kvd check -Z"]
+    {
+        let message = user.run(line, 2);
+        assert!(message.contains("unexpected argument") && !message.contains("as a value"), "{message}");
+    }
+    assert!(user.run("kvcli get -5", 2).contains("use '-- -5'"));
+}
+
+#[test]
+fn an_object_that_starts_like_a_response_of_etcd_can_be_imported() {
+    let server = Server::start();
+    let user = User::at(server.url());
+
+    let message = user.run(r#"echo '{"count":"3","title":"Cart"}' > a.json; kvcli import a.json"#, 8);
+    assert!(message.contains("use --format json"), "{message}");
+    user.ok("kvcli import a.json --format json && kvcli exists count,title");
+}
+
+#[test]
 fn a_pattern_gets_the_listing_that_finds_its_keys() {
     let server = Server::start();
     let user = User::at(server.url());
@@ -178,6 +219,15 @@ fn errors_about_files_name_the_cause() {
     for (name, content, cause) in [
         ("a.json", r#"{"a":"1",}"#, "invalid JSON: trailing comma"),
         ("a.json", r#"{"a":"cut \\ud83d"}"#, "the value of `a` has half of a surrogate pair"),
+        ("a.json", r#"// note\n{"a":"1"}"#, "remove the comment at line 1 column 1"),
+        ("a.json", r#"{"a":"1"}\n# note\n"#, "remove the comment at line 2 column 1"),
+        ("a.json", r#"/* note */\n{"a":"1"}"#, "remove the comment at line 1 column 1"),
+        ("a.json", r#"{\n"a":"http://b", // note\n"c":"1"}"#, "remove the comment at line 2 column 17"),
+        ("a.ndjson", r#"{"key":"a","value":"1"} // note"#, "a.ndjson:1:25: JSON does not allow comments"),
+        ("a.json", r#"{"a":"\\#1"}"#, "invalid JSON: invalid escape"),
+        ("a.json", r#"{"items":"3 items","title":"Cart"}"#, "the property name `items` is reserved"),
+        ("a.json", r#"{\n"title":"Cart",\n"Items":["a"]}"#, "the property name `Items` is reserved"),
+        ("a.json", r#"{"key":"Key","title":"Cart"}"#, "the property name `key` is reserved"),
         ("a.csv", r"key,value\na,1\000\n", "a.csv:2: this line ends with a NUL byte"),
     ] {
         for command in ["import", "set --from"] {

@@ -19,7 +19,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["rewind"], REWIND_TIP),
     ("", &["version"], "`kvcli --version` shows the client version, and `kvcli info` shows the server version"),
     ("", &["cas"], "get the revision with `kvcli head KEY`, then use `kvcli set KEY=VALUE --if-revision N`"),
-    ("", &["log", "logs"], "`kvd status` shows the location of the server log"),
+    ("", &["log", "logs"], "`kvd status --data-dir DIR` shows the location of the server log"),
     (
         "",
         &["start", "stop", "serve", "restart", "reload", "status", "check", "dump", "salvage"],
@@ -54,8 +54,9 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     (
         "rename",
         &["--prefix"],
-        "use `kvcli copy --prefix PREFIX NEW_PREFIX`. If that succeeds, and NEW_PREFIX does not start with PREFIX, delete the \
-         old keys with `kvcli delete --prefix PREFIX --yes`",
+        "use `kvcli copy --prefix PREFIX NEW_PREFIX`, and if that succeeds, `kvcli delete --prefix PREFIX --yes`. If one \
+         prefix is empty or starts with the other, keys can be lost that way: move them in two such \
+         steps, through a temporary prefix that occurs in no key",
     ),
     ("set", &["--prefix"], "to store the pairs of a file under a prefix, use `kvcli import FILE --prefix PREFIX`"),
     ("", &["bigkeys", "memkeys", "largest"], "`kvcli top --largest` lists the largest keys"),
@@ -85,11 +86,14 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("", &["hincrby"], "to increment a field, use `kvcli incr KEY 5 --field NAME`"),
     ("", &["zincrby"], "to increment a score, use `kvcli incr KEY 5 --member NAME`"),
     ("", &["zrevrange"], "to print the highest scores, use `kvcli members KEY --reverse --limit 3`"),
-    (
-        "",
-        &["eval", "flushall", "flushdb", "llen", "mget", "mset", "scan", "setex", "zscore"],
-        "to run a Redis command, use `kvcli redis COMMAND ARGUMENT`",
-    ),
+    // These Redis commands would be taken for typos. Any other unknown command gets the same tip.
+    ("", &["expireat", "hexists", "hexpire", "hkeys", "hpersist", "hpexpire", "httl", "lcs", "lset"], REDIS_TIP),
+    ("", &["mget", "mset", "pexpire", "pttl", "renamenx", "sdiff", "spublish", "xinfo", "zdiff"], REDIS_TIP),
+    // These Redis commands need a connection, so they cannot be sent over HTTP.
+    ("", &["select"], "pass the database to each command: `kvcli get KEY --db 0`"),
+    ("", &["auth"], "save a token with `kvcli login URL`, or set KVD_TOKEN_FILE"),
+    ("", &["multi", "exec", "discard", "unwatch"], "`kvcli txn --help` explains how to run a transaction"),
+    ("", &["undo", "revert"], UNDO_TIP),
     ("", &["type"], "`kvcli head KEY` shows the type of a key"),
     ("add", &["-i"], "put `--` before the key if a value starts with `-`: `kvcli add --type zset -- KEY VALUE -inf`"),
     ("", &["move"], "`kvcli rename KEY NEW_KEY` renames a key"),
@@ -113,11 +117,16 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("rollback", &["*"], "pass the revision with --to: `kvcli rollback KEY --to 3`"),
 ];
 
+const REDIS_TIP: &str = "to run a Redis command, use `kvcli redis COMMAND ARGUMENT`";
+
+const UNDO_TIP: &str = "if the server keeps history, `kvcli history KEY` lists a key's versions, and \
+                        `kvcli rollback KEY --to 3` restores one";
+
 const RESTORE_TIP: &str =
     "to restore a backup, use `kvcli backup restore LOCATION`; to load an export, use `kvcli import FILE`";
 
-const REWIND_TIP: &str = "on the server, `kvd rewind --to-time 10m -f FILE` exports the keys as they were ten minutes \
-                          ago; load that file with `kvcli import FILE`";
+const REWIND_TIP: &str = "on the server, `kvd rewind --data-dir DIR --to-time 10m -f FILE` exports the keys as they \
+                          were ten minutes ago; load that file with `kvcli import FILE`";
 
 const BACKUP_TIP: &str =
     "to write a backup, use `kvcli backup create LOCATION`; the other actions are list, verify, restore and prune";
@@ -186,6 +195,7 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
     let similar = || is_subcommand.then(|| similar_commands(&command, &lowercase)).flatten();
     let advice = advice.map(str::to_owned).or_else(in_capitals).or_else(similar);
     let advice = advice.or_else(|| action_tip(&command, words).map(str::to_owned));
+    let advice = advice.or_else(|| (is_subcommand && command.is_empty()).then(|| REDIS_TIP.to_owned()));
 
     let is_harmless = |guess: &str| {
         if is_subcommand || command.is_empty() {
@@ -194,10 +204,12 @@ pub(super) fn advise(mut error: clap::Error, words: &[OsString]) -> clap::Error 
         // A similarly spelled `--if-` flag may have the opposite meaning.
         READ_ONLY_COMMANDS.contains(&&*command) || !guess.starts_with("--if-")
     };
+    let is_option = word.trim_start_matches('-').starts_with(char::is_alphabetic);
     let is_guess_harmless = GUESSES.into_iter().all(|kind| match error.get(kind) {
         Some(ContextValue::String(guess)) => is_harmless(guess),
         Some(ContextValue::Strings(guesses)) => guesses.iter().all(|guess| is_harmless(guess)),
-        // clap suggests passing the unknown flag as a value, which would make it a key.
+        // clap suggests passing the unknown flag as a value, which would make it a key or a command.
+        Some(tip) if is_option && tip.to_string().contains("as a value") => false,
         Some(_) => READ_ONLY_COMMANDS.contains(&&*command) || word.contains('='),
         None => true,
     });
@@ -298,8 +310,8 @@ mod tests {
             ("set a=1 --if-not-exists", "use `--if-absent`"),
             ("set a=1 --if-abs", ""),
             ("set a=1 --ttll 5m", "a similar argument exists: '--ttl'"),
-            ("delete a --dry-run", ""),
-            ("get a --weird", "to pass '--weird' as a value, use '-- --weird'"),
+            ("incr a --dry-run", ""),
+            ("get a --weird", ""),
             ("put a=1 --ex=60", "use `--ttl 60s`; other units are ms, m, h and d"),
             ("list --prefix a", "pass the prefix without a flag: `kvcli list PREFIX`"),
             ("incr n --by 5", "put the number after the key: `kvcli incr KEY 5`"),
@@ -311,7 +323,7 @@ mod tests {
             ("set a --weird", ""),
             ("delet a", "a similar subcommand exists: 'delete'"),
             ("stat", "some similar subcommands exist: 'stats', 'status'"),
-            ("select 1", ""),
+            ("hlen h", REDIS_TIP),
             ("get a --jsno", "a similar argument exists: '--json'"),
         ] {
             assert_eq!(tips(line), advice, "{line}");

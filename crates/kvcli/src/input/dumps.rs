@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::detect::EXPORT_ETCD;
 use super::item::{Item, Items, bad};
+use super::json::check_syntax;
 use super::omitted::Partial;
 use super::{Files, key};
 use crate::exit::Failure;
@@ -45,6 +46,8 @@ impl Dump {
 
     /// Parses the document and returns its pairs.
     pub(super) fn items(self, file: &str, text: &[u8], partial: &Partial, files: &mut Files) -> Result<Items, Failure> {
+        check_syntax(file, text)?;
+
         let mut note = |count: usize, what: &str| {
             if count > 0 {
                 files.notes.push(format!("{file}: {what}: {count}"));
@@ -106,7 +109,9 @@ fn parse_etcd(
     partial: &Partial,
     note: &mut dyn FnMut(usize, &str),
 ) -> Result<Vec<Set<'static>>, Failure> {
-    let Etcd { kvs, more, count, .. } = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
+    let hint = "an object that starts with `header` or `count` is read as a response of etcd; to store each property as a \
+                key, use --format json";
+    let Etcd { kvs, more, count, .. } = serde_json::from_slice(text).map_err(|error| bad(file, error).hint(hint))?;
 
     let has_no_values = !kvs.is_empty() && kvs.iter().all(|pair| pair.value.is_empty());
     let mut advice = format!("to import all keys and values, {EXPORT_ETCD}");

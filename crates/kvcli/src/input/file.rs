@@ -13,12 +13,13 @@ use kvd_rest::problem::Problem;
 use kvd_rest::request::{self, RequestKind};
 use kvd_types::text::{self, lines};
 use kvd_types::{Command, Limits};
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::dumps::Dump;
 use super::item::{Item, Items, Text, bad, format_by_name, is_comment};
-use super::{Files, csv, detect, key, name, properties, rdb, shell_quote, tsv};
+use super::json::{check_syntax, one_value};
+use super::properties::Properties;
+use super::{Files, csv, detect, key, name, rdb, shell_quote, tsv};
 use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -79,8 +80,8 @@ pub(super) fn read(path: &[u8], files: &mut Files, options: FileOptions) -> Resu
     match format {
         FileFormat::Json | FileFormat::Ndjson => {
             text::decode_utf8(&text).map_err(|error| bad(&file, error))?;
-            match properties::items(&file, &text, files) {
-                Some(items) => items,
+            match object(&file, &text, format, files)? {
+                Some(items) => Ok(items),
                 None if format == FileFormat::Ndjson => ndjson(&file, 1, &text),
                 None => body(&file, &text, Format::Json),
             }
@@ -171,13 +172,25 @@ fn body(file: &str, bytes: &[u8], format: Format) -> Result<Vec<Item>, Failure> 
     Ok(sets.into_iter().map(|set| Item { set, location: Some(file.to_owned()) }).collect())
 }
 
-/// Rejects a document that is not JSON, whose fields would otherwise be reported first.
-pub(super) fn check_syntax(file: &str, bytes: &[u8]) -> Result<(), Failure> {
-    // Skipping a value would report a trailing comma as a missing key or value.
-    let checked = serde_json::from_slice::<IgnoredAny>(bytes);
-    let error =
-        checked.err().map(|skipped| serde_json::from_slice::<serde_json::Value>(bytes).err().unwrap_or(skipped));
-    error.map_or(Ok(()), |error| Err(bad(file, format!("invalid JSON: {error}"))))
+/// Reads an object as one key for each property. Returns `None` if the text is to be read as items instead.
+pub(super) fn object(
+    file: &str,
+    text: &[u8],
+    format: FileFormat,
+    files: &mut Files,
+) -> Result<Option<Vec<Item>>, Failure> {
+    let Some(properties) = Properties::parse(file, text)? else { return Ok(None) };
+    if properties.are_pairs() {
+        return properties.into_items(file, files).map(Some);
+    }
+
+    if let Some(name) = properties.misused_name() {
+        let items = if format == FileFormat::Ndjson { ndjson(file, 1, text) } else { body(file, text, Format::Json) };
+        let hint =
+            format!("the property name `{name}` is reserved; to store each property as a key, rename that property");
+        items.map_err(|failure| failure.hint(hint))?;
+    }
+    Ok(None)
 }
 
 /// Parses NDJSON by joining the lines into one mset body. `first` is the number of the first line.
@@ -235,15 +248,6 @@ fn item_to_set(line: &[u8]) -> Option<Cow<'_, [u8]>> {
 /// Returns the index of the item that an error refers to.
 fn index(error: &ItemProblem) -> Option<usize> {
     error.pointer.as_ref()?.strip_prefix("#/items/")?.split('/').next()?.parse().ok()
-}
-
-/// Checks that a line is exactly one JSON value. The error contains the column and the reason.
-fn one_value(line: &[u8]) -> Result<(), String> {
-    serde_json::from_slice::<IgnoredAny>(line).map(drop).map_err(|error| {
-        let position = format!(" at line {} column {}", error.line(), error.column());
-        let message = error.to_string();
-        format!("{}: invalid JSON: {}", error.column(), message.strip_suffix(&position).unwrap_or(&message))
-    })
 }
 
 /// Parses an mset request body.

@@ -10,10 +10,11 @@ use kvd_types::text::check_line_ends;
 use kvd_types::{Command, Database};
 
 use super::dumps::Dump;
-use super::file::{FileOptions, check_syntax, env, line_parser, ndjson};
+use super::file::{FileOptions, env, line_parser, ndjson, object};
 use super::item::{Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
+use super::json::check_syntax;
 use super::omitted::{Partial, SkippedCounts};
-use super::{Files, detect, properties, rdb, shell_quote};
+use super::{Files, detect, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
@@ -100,8 +101,8 @@ pub(crate) fn open_import(
     if format == FileFormat::Json || format == FileFormat::Ndjson && is_whole {
         // A longer document is truncated, so it is not a valid object.
         text.by_ref().take(OBJECT_BYTES_MAX).read_to_end(&mut head).map_err(read_error)?;
-        if let Some(items) = properties::items(file, &head, files) {
-            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items?.into_iter().map(Ok)))));
+        if let Some(items) = object(file, &head, format, files)? {
+            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items.into_iter().map(Ok)))));
         }
     }
 

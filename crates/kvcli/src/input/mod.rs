@@ -6,6 +6,7 @@ mod dumps;
 mod file;
 mod import;
 mod item;
+mod json;
 mod keys;
 mod members;
 mod modify;

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use kvd_client::Set;
+use kvd_types::text::lines;
 use serde_json::value::RawValue;
 
-use super::item::{Item, bad};
+use super::item::{Item, bad, is_comment};
+use super::json::check_syntax;
 use super::{Files, key};
 use crate::escape::escape;
 use crate::exit::Failure;
@@ -13,31 +15,70 @@ use crate::exit::Failure;
 /// The properties that identify an item, an mset body or an export instead.
 const RESERVED: [&str; 6] = ["items", "key", "key_b64", "value", "value_b64", "kvd_export"];
 
-/// Returns the pairs of an object, or `None` if the text is anything else. A value other than a string is stored as JSON.
-pub(super) fn items(file: &str, text: &[u8], files: &mut Files) -> Option<Result<Vec<Item>, Failure>> {
-    let properties: BTreeMap<String, &RawValue> = serde_json::from_slice(text).ok()?;
-    let is_reserved = |name: &String| RESERVED.iter().any(|reserved| name.eq_ignore_ascii_case(reserved));
-    if properties.is_empty() || properties.keys().any(is_reserved) || properties.values().any(|json| has_items(json)) {
-        return None;
-    }
-    files.notes.push(format!("{file}: each property of the object is stored as a key"));
+/// The properties of a JSON object, with their values as written.
+pub(super) struct Properties<'a>(BTreeMap<String, &'a RawValue>);
 
-    let item = |(name, json): (String, &RawValue)| {
-        let value = match serde_json::from_str::<String>(json.get()) {
-            Ok(text) => text,
-            // A string that has the syntax of JSON can fail only because of its escapes.
-            Err(_) if json.get().starts_with('"') => {
-                let cause =
-                    format!("the value of `{}` has half of a surrogate pair, such as \\ud83d", escape(name.as_bytes()));
-                return Err(bad(file, cause)
-                    .hint("the text was probably cut inside a character; complete or remove the escape"));
-            }
-            Err(_) => json.get().to_owned(),
+impl<'a> Properties<'a> {
+    /// Parses an object, or returns `None` if the text is anything else.
+    pub(super) fn parse(file: &str, text: &'a [u8]) -> Result<Option<Self>, Failure> {
+        if let Ok(properties) = serde_json::from_slice(text) {
+            return Ok(Some(Properties(properties)));
+        }
+
+        // An object on one line among comments looks like NDJSON, whose reader would blame the properties instead.
+        let mut data = lines(text).filter(|line| !line.trim_ascii().is_empty() && !is_comment(line));
+        if let Some(line) = data.next()
+            && data.next().is_none()
+            && serde_json::from_slice(line).is_ok_and(|properties| Properties(properties).are_pairs())
+        {
+            check_syntax(file, text)?;
+        }
+        Ok(None)
+    }
+
+    /// Returns whether each property stands for a key.
+    pub(super) fn are_pairs(&self) -> bool {
+        !self.0.is_empty() && self.reserved_name().is_none() && !self.0.values().any(|json| has_items(json))
+    }
+
+    /// Returns the reserved name in an object that has the shape of neither an item nor an mset body.
+    pub(super) fn misused_name(&self) -> Option<&str> {
+        let has = |name: &str| self.0.contains_key(name) || self.0.contains_key(&format!("{name}_b64"));
+        let is_item = has("key") && has("value");
+        let is_body = self.0.values().any(|json| has_items(json));
+        self.reserved_name().filter(|_| !is_item && !is_body)
+    }
+
+    fn reserved_name(&self) -> Option<&str> {
+        self.0
+            .keys()
+            .map(String::as_str)
+            .find(|name| RESERVED.iter().any(|reserved| name.eq_ignore_ascii_case(reserved)))
+    }
+
+    /// Returns one pair for each property. A value other than a string is stored as JSON.
+    pub(super) fn into_items(self, file: &str, files: &mut Files) -> Result<Vec<Item>, Failure> {
+        files.notes.push(format!("{file}: each property of the object is stored as a key"));
+
+        let item = |(name, json): (String, &RawValue)| {
+            let value = match serde_json::from_str::<String>(json.get()) {
+                Ok(text) => text,
+                // A string that has the syntax of JSON can fail only because of its escapes.
+                Err(_) if json.get().starts_with('"') => {
+                    let cause = format!(
+                        "the value of `{}` has half of a surrogate pair, such as \\ud83d",
+                        escape(name.as_bytes())
+                    );
+                    return Err(bad(file, cause)
+                        .hint("the text was probably cut inside a character; complete or remove the escape"));
+                }
+                Err(_) => json.get().to_owned(),
+            };
+            let name = key(name.into_bytes()).map_err(|failure| failure.at(file))?;
+            Ok(Item { set: Set::new(name, value.into_bytes()), location: Some(file.to_owned()) })
         };
-        let name = key(name.into_bytes()).map_err(|failure| failure.at(file))?;
-        Ok(Item { set: Set::new(name, value.into_bytes()), location: Some(file.to_owned()) })
-    };
-    Some(properties.into_iter().map(item).collect())
+        self.0.into_iter().map(item).collect()
+    }
 }
 
 /// Returns whether a value looks like the items of an mset body, whose property may be misspelled.

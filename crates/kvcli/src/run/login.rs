@@ -109,7 +109,7 @@ fn ask() -> Result<String, Failure> {
     read.context("cannot read the token").map_err(|error| Failure::new(Exit::Usage, error))?;
     match line.trim() {
         "" => Err(Failure::usage("no token given").hint(
-            "to create a token, run `kvd token create NAME` on the \
+            "to create a token, run `kvd token create NAME --write` on the \
              server",
         )),
         secret => Ok(secret.to_owned()),
