@@ -26,6 +26,10 @@ use input::Files;
 use run::{Connection, run};
 
 fn main() -> ExitCode {
+    if let Some(exit) = run::job::guard::run_if_requested() {
+        return exit;
+    }
+
     kvd_files::use_builtin_name_services();
 
     let cli = flags::Cli::parse_args();

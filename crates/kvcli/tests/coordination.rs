@@ -70,14 +70,17 @@ fn a_signal_stops_the_steps_of_a_script_before_the_lock_is_released() {
     user.run(&format!("{AWAIT}; kvcli lock job -- {script} & await pid; kill $!; wait $!"), 143);
 
     user.run("kvcli exists job", 1);
-    user.run("kill $(cat pid)", if kvd_platform::IS_LINUX { 1 } else { 0 });
+    user.run("kill $(cat pid)", 1);
 }
 
 #[test]
 fn a_lock_that_has_expired_during_a_pause_is_reported() {
     let (_server, user) = start();
-    let pause = "sh -c 'kill -STOP $PPID; while kvcli exists job; do sleep 0.1; done; echo 1 > ended'";
-    user.run(&format!("{AWAIT}; kvcli lock job --ttl 3s -- {pause} & await ended; kill -CONT $!; wait $!"), 5);
+    // The pipe closes when the command has been killed, which must happen while kvcli is still stopped.
+    let pause = "sh -c 'exec > pipe; kill -STOP $PPID; sleep 100; echo survived'";
+    let text =
+        user.run(&format!("mkfifo pipe; kvcli lock job --ttl 3s -- {pause} & cat pipe; kill -CONT $!; wait $!"), 5);
+    assert!(text.contains("lost the lock") && !text.contains("survived"), "{text}");
 }
 
 #[test]

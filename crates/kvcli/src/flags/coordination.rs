@@ -25,11 +25,15 @@ fn lock_ttl(text: &str) -> Result<Duration, &'static str> {
 /// revision than the one before, so another system can reject the writes of an earlier holder.
 ///
 /// If the lock is lost, or cannot be renewed for four fifths of its time to live, COMMAND gets SIGTERM, and SIGKILL before
-/// the lock can expire. The exit code is then 5. On Linux, kvcli also stops the processes that COMMAND has started, both
-/// in that case and after a signal.
+/// the lock can expire. The exit code is then 5.
 ///
-/// The lock does not cover processes that COMMAND leaves in the background. If kvcli gets SIGKILL, only COMMAND itself
-/// gets SIGTERM, so a script should pass that signal on.
+/// COMMAND runs in its own process group, and can use the terminal. kvcli passes SIGTERM, SIGHUP, SIGINT and SIGQUIT on
+/// to that group, and keeps the lock until all its processes have ended. Ctrl-Z suspends both COMMAND and the renewals.
+/// If the lock runs out meanwhile, COMMAND is killed instead of continued. On Linux, kvcli also suspends and stops the
+/// processes that have left the group.
+///
+/// If kvcli gets SIGKILL or SIGSTOP, the group is killed before the lock can expire. The lock does not cover processes
+/// that COMMAND leaves in the background when it ends normally.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "kvcli lock [OPTIONS] KEY -- COMMAND [ARGUMENT]...",
@@ -67,7 +71,11 @@ pub(crate) struct Lock {
 /// With COMMAND, kvcli runs it once for each burst of changes, and never twice at the same time. COMMAND reads the
 /// changed keys from its standard input, one per line as `kvcli list` prints them. KVD_WATCH_REVISION has the revision
 /// of the last change. KVD_WATCH_INCOMPLETE is 1 if further keys may have changed, because the database was cleared,
-/// the watch fell behind, or the keys exceeded 1 MiB. If COMMAND fails, kvcli warns and keeps watching.
+/// the server restarted, the watch fell behind, or the keys exceeded 1 MiB. If COMMAND fails, kvcli warns and
+/// keeps watching.
+///
+/// COMMAND runs in its own process group. If kvcli gets SIGTERM, SIGHUP, SIGINT or SIGQUIT, it passes the signal on to
+/// that group, waits for its processes, and ends.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -102,12 +110,10 @@ impl Watch {
     /// Returns a hint if the arguments are probably not what the user means.
     pub(crate) fn hint(&self) -> Option<&'static str> {
         let prefix = self.prefix_and_command().0?.as_encoded_bytes();
-        if self.prefix.is_none() && !prefix.starts_with(b"-") {
-            return Some(
-                "a single word after -- is the prefix; to run it after any change, use `kvcli watch '' -- COMMAND`",
-            );
-        }
-        prefix.ends_with(b"*").then_some("* is not a wildcard; pass only the text that the keys begin with")
+        let may_be_command = self.prefix.is_none() && !prefix.starts_with(b"-");
+        may_be_command.then_some(
+            "a single word after -- is the prefix; to run it after any change, use `kvcli watch '' -- COMMAND`",
+        )
     }
 
     /// Returns the prefix and the command. Without another prefix, a single word after `--` is the prefix, which may start with

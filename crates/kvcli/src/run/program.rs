@@ -1,4 +1,4 @@
-//! Starts the user's program for `lock` and `watch`.
+//! Builds the user's command for `lock` and `watch`, and describes a failure to start it.
 
 use std::ffi::OsString;
 use std::io;

@@ -11,6 +11,7 @@ use std::{io, thread};
 
 use kvd_client::{Error, Revision, TypedWatched, WatchEvent, WatchOptions};
 
+use super::job::{self, Job, POLL_PERIOD, Signals};
 use super::{Connection, program};
 use crate::escape::escape_key;
 use crate::exit::{Exit, Failure};
@@ -62,16 +63,23 @@ pub(super) fn watch(
     let collect = move || collector.collect(client.watch_all_types(options));
     thread::Builder::new().name("watch".into()).spawn(collect).map_err(Error::NoRuntime)?;
 
+    let mut signals = Signals::register().map_err(Error::NoRuntime)?;
     loop {
         let burst = shared.next_burst(arguments.debounce)?;
-        let status = run(command, &burst, arguments.null).map_err(|error| program::cannot_start(command, &error))?;
+        let outcome = run(command, &burst, arguments.null, &mut signals);
+        if let Some(signal) = signals.restore() {
+            job::die_of(signal);
+        }
+
+        let status = outcome.map_err(|error| program::cannot_start(command, &error))?;
         if !status.success() {
             output.warn(format_args!("the command has failed ({status}); it runs again after the next change"))?;
         }
     }
 }
 
-fn run(command: &[OsString], burst: &Burst, is_null: bool) -> io::Result<ExitStatus> {
+/// Runs the command once. If a signal interrupts it, kvcli waits for it and then dies of that signal.
+fn run(command: &[OsString], burst: &Burst, is_null: bool, signals: &mut Signals) -> io::Result<ExitStatus> {
     let mut input = Vec::new();
     for key in &burst.keys {
         if is_null {
@@ -81,16 +89,27 @@ fn run(command: &[OsString], burst: &Burst, is_null: bool) -> io::Result<ExitSta
         }
     }
 
-    let mut child = program::command(command)
+    let mut command = program::command(command);
+    command
         .env("KVD_WATCH_REVISION", burst.revision.to_string())
         .env("KVD_WATCH_INCOMPLETE", if burst.is_incomplete { "1" } else { "0" })
-        .stdin(Stdio::piped())
-        .spawn()?;
+        .stdin(Stdio::piped());
+    let mut job = Job::start(command, signals, None)?;
 
     // The program need not read its input, so writing it may block or fail.
-    let mut stdin = child.stdin.take().expect("standard input is a pipe");
+    let mut stdin = job.stdin.take().expect("standard input is a pipe");
     thread::Builder::new().name("keys".into()).spawn(move || drop(stdin.write_all(&input)))?;
-    child.wait()
+
+    let status = loop {
+        if let Some(status) = job.poll() {
+            break status;
+        }
+        thread::sleep(POLL_PERIOD);
+    };
+    if let Some(signal) = job.interrupted_by {
+        job::die_of(signal);
+    }
+    Ok(status)
 }
 
 impl Shared {
@@ -144,7 +163,7 @@ impl Burst {
         let typed = match event {
             TypedWatched::Commit(typed) => typed,
             TypedWatched::Lagged(lagged) => {
-                self.revision = lagged.oldest;
+                self.revision = Revision(lagged.oldest.0.saturating_sub(1));
                 return self.is_incomplete = true;
             }
             _ => return self.is_incomplete = true,

@@ -36,7 +36,10 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
 /// The files that may sleep, each with the reason why it cannot wait for an event instead.
 const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/backup/create.rs", "backs off while a cluster elects a leader"),
-    ("crates/kvcli/src/run/lock/child.rs", "polls for processes that are not its children"),
+    ("crates/kvcli/src/run/job/guard.rs", "gives a job the time to end after kvcli has died"),
+    ("crates/kvcli/src/run/job/mod.rs", "polls for processes that are not its children"),
+    ("crates/kvcli/src/run/watch_command.rs", "polls its job"),
+    ("crates/kvcli/src/run/lock/mod.rs", "polls its job"),
     ("crates/kvcli/src/run/lock/lease.rs", "paces renewals, and polls a lock and a clock that counts suspensions"),
     ("crates/kvd-server/src/rest/subscription.rs", "sends keep-alives"),
     ("crates/kvcli/src/run/mirror/mod.rs", "backs off while a store is unavailable"),

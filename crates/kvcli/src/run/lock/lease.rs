@@ -135,6 +135,11 @@ impl Lease {
         self.remaining().min(self.ttl / TTL_SHARE) / 4 * 3
     }
 
+    /// Returns the time since boot at which the command must be killed, unless the lock is renewed.
+    pub(super) fn deadline(&self) -> Duration {
+        self.valid_until.get().saturating_sub(self.ttl / TTL_SHARE / 4)
+    }
+
     /// Deletes the key if this client still owns it. Returns `false` if the lock had been lost.
     pub(super) async fn release(&self) -> Result<bool, Error> {
         let mut may_have_released = false;
@@ -177,7 +182,8 @@ impl Lease {
         self.valid_until.get().saturating_sub(time_since_boot())
     }
 
-    fn is_ending(&self) -> bool {
+    /// Returns whether the lock is so close to its expiry that the holder must give it up.
+    pub(super) fn is_ending(&self) -> bool {
         self.remaining() <= self.ttl / TTL_SHARE
     }
 }

@@ -1,18 +1,19 @@
-//! The `lock` command. `lease` keeps the lock's key, and `child` controls the command's processes.
+//! The `lock` command. `lease` keeps the lock's key, and `job` controls the command's processes.
 
-mod child;
 mod lease;
 
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use kvd_client::{Error, Key};
+use nix::sys::signal::Signal;
 
-use self::child::Child;
 use self::lease::{Lease, TAKEN};
+use super::job::{self, Job, POLL_PERIOD, Signals};
 use super::{Connection, program};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
@@ -21,6 +22,13 @@ use crate::render::Output;
 
 /// A request is abandoned for another member after a fifth of the lock's time to live, but not sooner than this.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// How kvcli ends after the command.
+enum Ending {
+    Status(i32),
+    /// kvcli dies of SIGINT. If it exited with 130 instead, bash would continue the calling script.
+    Interrupted,
+}
 
 /// Runs the command while it holds the lock. Unless that fails, the process exits with the command's status.
 pub(super) fn lock(
@@ -38,13 +46,19 @@ pub(super) fn lock(
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::NoRuntime)?;
     let lease = Lease::new(client, key, arguments.ttl)?;
-    let status = runtime.block_on(Box::pin(hold(&lease, output, arguments)))?;
+    let ending = runtime.block_on(Box::pin(hold(&lease, output, arguments)))?;
 
     output.out.flush()?;
-    std::process::exit(status.into())
+    match ending {
+        Ending::Status(status) => std::process::exit(status),
+        Ending::Interrupted => job::die_of(Signal::SIGINT),
+    }
 }
 
-async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<u8, Failure> {
+async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<Ending, Failure> {
+    let mut signals = Signals::register().map_err(Error::NoRuntime)?;
+    kvd_platform::adopt_orphans().map_err(Error::NoRuntime)?;
+
     let wait = if arguments.no_wait { Some(Duration::ZERO) } else { arguments.wait };
     let revision = lease.acquire(wait, output).await?;
 
@@ -54,15 +68,23 @@ async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<u8
     let key = lease.key.as_bytes();
     command.env("KVD_LOCK_KEY", std::ffi::OsStr::from_bytes(if key.contains(&0) { b"" } else { key }));
 
-    let outcome = match Child::spawn(command) {
-        Ok(child) => supervise(lease, child).await,
+    let started = match Job::start(command, &mut signals, Some(lease.deadline())) {
+        Ok(job) => Ok(supervise(lease, job).await),
+        Err(error) => Err(error),
+    };
+    let released = lease.release().await;
+    let late_signal = signals.restore();
+
+    let outcome = match started {
+        Ok(Ok(_)) if late_signal == Some(Signal::SIGINT) => Ok(Ending::Interrupted),
+        Ok(outcome) => outcome,
         Err(error) => {
             output.print_error(&program::cannot_start(&arguments.command, &error));
-            Ok(program::status_of_failed_start(&error))
+            Ok(Ending::Status(program::status_of_failed_start(&error).into()))
         }
     };
 
-    match lease.release().await {
+    match released {
         Ok(true) => outcome,
         Ok(false) if outcome.is_ok() => Err(lost(lease, "before the command ended", TAKEN)),
         Err(error) if outcome.is_ok() => {
@@ -74,15 +96,33 @@ async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<u8
 }
 
 /// Waits for the command's status, or stops the command if the lock is lost.
-async fn supervise(lease: &Lease, mut child: Child) -> Result<u8, Failure> {
+async fn supervise(lease: &Lease, mut job: Job<'_>) -> Result<Ending, Failure> {
     let cause = tokio::select! {
         biased;
-        status = child.wait(lease.grace()) => return Ok(status),
+        ending = wait(lease, &mut job) => return Ok(ending),
         cause = pin!(lease.keep()) => cause,
     };
+    let cause = if job.is_suspended() { "it was not renewed while kvcli was suspended" } else { &cause };
 
-    child.stop(lease.grace()).await;
-    Err(lost(lease, "and stopped the command", &cause))
+    job.terminate(lease.grace()).await;
+    Err(lost(lease, "and stopped the command", cause))
+}
+
+async fn wait(lease: &Lease, job: &mut Job<'_>) -> Ending {
+    let status = loop {
+        job.set_deadline(lease.deadline());
+        // Polling continues a suspended job, which must not happen without the lock.
+        if !lease.is_ending()
+            && let Some(status) = job.poll()
+        {
+            break status;
+        }
+        tokio::time::sleep(POLL_PERIOD).await;
+    };
+
+    let status = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
+    let is_interrupted = job.interrupted_by == Some(Signal::SIGINT) && status == job::shell_status(Signal::SIGINT);
+    if is_interrupted { Ending::Interrupted } else { Ending::Status(status) }
 }
 
 fn lost(lease: &Lease, circumstance: &str, cause: &str) -> Failure {

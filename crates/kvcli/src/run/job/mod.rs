@@ -1,0 +1,252 @@
+//! Runs the command of `lock` or `watch` as a job: a process group of its own, which kvcli controls as a shell does.
+//!
+//! A signal reaches either kvcli's group or the job's, and kvcli passes it on to the other group, so nobody gets it twice.
+//! `signals` records those of kvcli, and `guard` those of the job. `terminal` moves the foreground between the two groups.
+//!
+//! | State | Event | Action | Next state |
+//! |---|---|---|---|
+//! | Any | kvcli gets SIGTERM, SIGHUP, SIGINT or SIGQUIT | Signal the job | |
+//! | Any | The job gets Ctrl-C or the quit key | Signal kvcli's group, which may include a script | |
+//! | Running | One group needs the terminal, and the other has it | Move the foreground | |
+//! | Running | The job gets Ctrl-Z, or needs the terminal in the background | Signal kvcli's group | Suspending |
+//! | Running | The same happens to kvcli's group | | Suspending |
+//! | Suspending | The delay has passed | Send SIGSTOP to all processes, and last to kvcli | Suspended |
+//! | Suspending, Suspended | kvcli is continued | Restore the foreground, and continue the job | Running |
+//! | Running | The command ends | After a signal, wait for the other processes too | Ended |
+//! | Running, Suspending | The lock is lost | Send SIGTERM, and later SIGKILL | Ended |
+//! | Suspended | The lock is lost | Send SIGKILL, without continuing the job | Ended |
+//!
+//! A suspended job continues only in the next call of [`Job::poll`], so the caller can check its lock first.
+
+pub(crate) mod guard;
+mod processes;
+mod signals;
+mod terminal;
+
+use std::io;
+use std::process::{ChildStdin, Command, ExitStatus};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use nix::unistd::{Pid, getpgrp, getpid};
+
+use self::processes::Processes;
+use self::signals::{OWN_GROUP, TERMINATING, USER_DEFINED, signal_group, signal_process};
+pub(super) use self::signals::{Signals, die_of, shell_status};
+use self::terminal::Terminal;
+
+/// The pause between calls of [`Job::poll`].
+pub(super) const POLL_PERIOD: Duration = Duration::from_millis(20);
+
+/// How long a full-screen program has to restore the terminal after Ctrl-Z, before it gets SIGSTOP.
+const SUSPEND_DELAY: Duration = Duration::from_millis(100);
+
+/// How long kvcli waits for killed processes. Those of another user, or in an uninterruptible system call, can remain.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Running,
+    Suspending { at: Instant },
+    Suspended,
+}
+
+pub(super) struct Job<'a> {
+    signals: &'a mut Signals,
+    processes: Processes,
+    terminal: Terminal,
+    state: State,
+    /// The job's group that had the terminal when the job was suspended.
+    suspended_foreground: Option<Pid>,
+    /// The last signal that has asked kvcli to end.
+    pub(super) interrupted_by: Option<Signal>,
+    /// The command's standard input, if it is a pipe.
+    pub(super) stdin: Option<ChildStdin>,
+}
+
+impl<'a> Job<'a> {
+    /// Starts `command`, with a `deadline` as in [`Job::set_deadline`]. Signals do not end kvcli until [`Signals::restore`].
+    pub(super) fn start(command: Command, signals: &'a mut Signals, deadline: Option<Duration>) -> io::Result<Job<'a>> {
+        signals.intercept();
+        let mut processes = Processes::new()?;
+        if let Some(deadline) = deadline {
+            processes.guard.set_deadline(deadline);
+        }
+
+        let terminal = Terminal::open();
+        if terminal.is_interactive() {
+            terminal.move_foreground(&[getpgrp()], processes.group());
+        }
+
+        let mut job = Job {
+            signals,
+            processes,
+            terminal,
+            state: State::Running,
+            suspended_foreground: None,
+            interrupted_by: None,
+            stdin: None,
+        };
+        job.stdin = job.processes.spawn(command).inspect_err(|_| job.finish())?;
+        Ok(job)
+    }
+
+    /// Sets the time since boot at which the job is killed, even if kvcli itself cannot run.
+    pub(super) fn set_deadline(&mut self, deadline: Duration) {
+        self.processes.guard.set_deadline(deadline);
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.state == State::Suspended
+    }
+
+    /// Handles the events since the last call, and returns the command's status once the job has ended.
+    pub(super) fn poll(&mut self) -> Option<ExitStatus> {
+        while let Some(signal) = self.signals.take() {
+            self.on_own_signal(signal);
+        }
+        if self.is_suspended() {
+            self.resume();
+        }
+
+        match self.processes.reap() {
+            Some(signal @ (Signal::SIGTTIN | Signal::SIGTTOU)) => self.on_job_signal(signal),
+            // An editor reads Ctrl-Z as a character, and stops itself.
+            Some(_) => self.on_job_signal(Signal::SIGTSTP),
+            None => {}
+        }
+        while let Some(signal) = self.processes.guard.take_signal() {
+            self.on_job_signal(signal);
+        }
+
+        if matches!(self.state, State::Suspending { at } if Instant::now() >= at) {
+            self.suspend();
+            return None;
+        }
+        self.try_finish()
+    }
+
+    /// Asks all processes to end, and kills those that remain after `grace`. A suspended job does not run again.
+    pub(super) async fn terminate(&mut self, grace: Duration) {
+        let grace = if self.is_suspended() { Duration::ZERO } else { grace };
+        let kill_at = Instant::now() + grace;
+        if !grace.is_zero() {
+            self.processes.terminate_once();
+        }
+
+        while self.processes.any_remain() && Instant::now() < kill_at + KILL_TIMEOUT {
+            if Instant::now() >= kill_at {
+                self.take_terminal();
+                self.processes.signal_all(Signal::SIGKILL);
+            }
+            tokio::time::sleep(POLL_PERIOD).await;
+            self.processes.reap();
+        }
+        self.finish();
+    }
+
+    fn on_own_signal(&mut self, signal: Signal) {
+        if TERMINATING.contains(&signal) {
+            self.interrupted_by = Some(signal);
+            self.processes.interrupt(signal);
+            if !self.processes.can_signal_all() {
+                // The terminal may signal any user's processes, so the next Ctrl-C reaches them.
+                self.terminal.move_foreground(&[getpgrp()], self.processes.group());
+            }
+        } else if USER_DEFINED.contains(&signal) {
+            // These signals would kill the processes that do not expect them.
+            self.processes.signal_command(signal);
+        } else if signal == Signal::SIGWINCH {
+            signal_group(self.processes.group(), signal);
+        } else if self.state == State::Running {
+            if signal != Signal::SIGTSTP && self.take_terminal().is_some() {
+                // Another program in kvcli's pipeline needs the terminal.
+                signal_group(OWN_GROUP, Signal::SIGCONT);
+            } else {
+                self.state = State::Suspending { at: Instant::now() };
+            }
+        }
+    }
+
+    fn on_job_signal(&mut self, signal: Signal) {
+        let group = self.processes.group();
+        let has_terminal = self.terminal.foreground_among(&self.processes.main_groups()).is_some();
+
+        match signal {
+            Signal::SIGINT | Signal::SIGQUIT if has_terminal => {
+                self.interrupted_by = Some(signal);
+                self.processes.signal_moved_command(signal);
+                self.signals.send_to_peers(signal);
+            }
+            Signal::SIGTSTP if has_terminal => self.begin_suspension(signal),
+            Signal::SIGTTIN | Signal::SIGTTOU if self.state == State::Running => {
+                if has_terminal || self.terminal.move_foreground(&[getpgrp()], group).is_some() {
+                    signal_group(group, Signal::SIGCONT);
+                } else {
+                    self.begin_suspension(signal);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn begin_suspension(&mut self, signal: Signal) {
+        if self.state == State::Running {
+            self.state = State::Suspending { at: Instant::now() + SUSPEND_DELAY };
+            signal_group(OWN_GROUP, signal);
+        }
+    }
+
+    /// Stops the job and kvcli, and returns when kvcli is continued.
+    fn suspend(&mut self) {
+        self.processes.stop_all();
+        self.suspended_foreground = self.take_terminal();
+        self.state = State::Suspended;
+
+        if !self.processes.can_signal_all() {
+            // A part of the job may still run, so kvcli must keep renewing its lock.
+            signal_group(OWN_GROUP, Signal::SIGCONT);
+        } else if self.signals.should_stop() {
+            signal_process(getpid(), Signal::SIGSTOP);
+        }
+    }
+
+    fn resume(&mut self) {
+        if let Some(group) = self.suspended_foreground.take() {
+            self.terminal.move_foreground(&[getpgrp()], group);
+        }
+
+        self.processes.guard.flush();
+        self.processes.signal_all(Signal::SIGCONT);
+        self.state = State::Running;
+    }
+
+    fn try_finish(&mut self) -> Option<ExitStatus> {
+        let status = self.processes.status?;
+        // The guard may not yet have reported the Ctrl-C that has ended the command.
+        if self.processes.guard.is_flushing() {
+            return None;
+        }
+
+        // A script that dies of a signal leaves its current step running.
+        if self.interrupted_by.is_some() || status.code().is_none() {
+            self.processes.terminate_once();
+            if self.processes.any_remain() {
+                return None;
+            }
+        }
+
+        self.finish();
+        Some(status)
+    }
+
+    fn finish(&mut self) {
+        self.take_terminal();
+        self.processes.guard.dismiss();
+    }
+
+    /// Moves the foreground from the job to kvcli, and returns the group that had it.
+    fn take_terminal(&self) -> Option<Pid> {
+        self.terminal.move_foreground(&self.processes.all_groups(), getpgrp())
+    }
+}
