@@ -62,7 +62,7 @@ pub use member_write::{encode_add, encode_increment, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
 pub use patch::TypedCommit;
 pub use plain::commands::{Commands, InvalidCommand, Shape};
-pub use record::ImportAnswer;
+pub use record::{ImportAnswer, Record, decode_record};
 pub(crate) use report::{AddedStats, ServerStats};
 pub use report::{
     BackupStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits,
@@ -87,8 +87,7 @@ pub(super) use line::unpack_line;
 pub(super) use member::{pack_member, unpack_member};
 pub(super) use member_write::{decode_add, decode_increment, decode_remove};
 pub(super) use record::{
-    Record, decode_begin_record, decode_record, encode_begin_record, encode_end_record, encode_item, encode_set,
-    items_of_end,
+    decode_begin_record, encode_begin_record, encode_end_record, encode_item, encode_set, items_of_end,
 };
 pub(super) use request::decode_request;
 pub(super) use transaction::{CHECKS, ELSE, OPS, TransactionBody, decode_begin, decode_transaction};

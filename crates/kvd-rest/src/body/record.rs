@@ -99,10 +99,15 @@ pub(crate) fn encode_end_record(format: Format, items: u64) -> Vec<u8> {
     encode(format, &EndWire { end: True, items })
 }
 
-/// A record after the header.
-pub(crate) enum Record<'b> {
+/// A record of an export, other than the header.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Record<'b> {
+    /// A string.
     Item(Set<'b>),
+    /// A collection, or a part of a large collection.
     Line(Line),
+    /// A change record, as the transaction that applies it.
     Change(Command<'static>),
     /// The trailer, with the number of items in the file.
     End(u64),
@@ -134,8 +139,19 @@ pub(crate) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl,
 }
 
 /// Decodes the item at `index` in the file, or the trailer. An item without an expiry gets `ttl`.
-pub(crate) fn decode_record(format: Format, record: &[u8], index: u64, ttl: Ttl) -> Result<Record<'_>, Problem> {
+pub fn decode_record(format: Format, record: &[u8], index: u64, ttl: Ttl) -> Result<Record<'_>, Problem> {
     let position = ItemPosition { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
+    let with_ttl =
+        |line: Line| Record::Line(Line { ttl: if line.ttl == Ttl::Default { ttl } else { line.ttl }, ..line });
+
+    // An exported collection ends with an array. Trying it as a string first would cost more than decoding a small collection.
+    if format == Format::Json
+        && record.trim_ascii_end().ends_with(b"]}")
+        && let Ok(line) = decode_line(format, record, position)
+    {
+        return Ok(with_ttl(line));
+    }
+
     match decode::<Object<SetWire<'_>>>(format, record) {
         Ok(Object(mut item)) => {
             let database = database_of(item.db.take(), position)?;
@@ -147,8 +163,7 @@ pub(crate) fn decode_record(format: Format, record: &[u8], index: u64, ttl: Ttl)
             decode_change(format, record, position).map(Record::Change)
         }
         Err(InvalidMessage::Invalid { pointer, .. }) if LINE_FIELDS.contains(&&*pointer) => {
-            let line = decode_line(format, record, position)?;
-            Ok(Record::Line(Line { ttl: if line.ttl == Ttl::Default { ttl } else { line.ttl }, ..line }))
+            decode_line(format, record, position).map(with_ttl)
         }
         Err(why) => match decode_untracked::<Object<EndWire>>(format, record) {
             Ok(Object(EndWire { items, .. })) => Ok(Record::End(items)),
