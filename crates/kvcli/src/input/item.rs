@@ -1,10 +1,12 @@
 //! The types and helpers that the readers of all file formats share.
 
 use std::fmt::Display;
-use std::io::BufRead;
+use std::io::{self, BufRead};
 
 use kvd_client::Set;
+use kvd_rest::body::{self, Format};
 use kvd_rest::collections::Line;
+use kvd_types::{Command, Key, Ttl};
 
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -19,12 +21,54 @@ pub(super) struct Item {
 /// A stream of parsed pairs.
 pub(super) type Items = Box<dyn Iterator<Item = Result<Item, Failure>> + Send>;
 
-/// A record of an import.
+/// A record of an import or an export.
 #[derive(Debug)]
 pub(crate) enum Record {
     String(Set<'static>),
     /// A line of a collection.
     Line(Line),
+}
+
+impl Record {
+    /// Decodes a line of an NDJSON export as an import does. Returns `None` for the trailer.
+    pub(crate) fn decode(line: &[u8]) -> io::Result<Option<Record>> {
+        let record = body::decode_record(Format::Json, line, 0, Ttl::None)
+            .map_err(|problem| io::Error::other(problem.detail().to_owned()))?;
+        let no_value = || io::Error::other("expected the value of a key, found a change record");
+
+        match record {
+            body::Record::Item(set) => Ok(Some(Record::String(set.into_owned()))),
+            body::Record::Line(line) => Ok(Some(Record::Line(line))),
+            body::Record::End(_) => Ok(None),
+            body::Record::Change(Command::Transaction(change)) => match &change.commands[..] {
+                [Command::Set(set)] => Ok(Some(Record::String(set.clone()))),
+                _ => Err(no_value()),
+            },
+            _ => Err(no_value()),
+        }
+    }
+
+    pub(crate) fn key(&self) -> &Key<'static> {
+        match self {
+            Record::String(set) => &set.key,
+            Record::Line(line) => &line.key,
+        }
+    }
+
+    /// Returns the key's expiry in Unix milliseconds, if the record has an absolute expiry.
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        match self {
+            Record::String(Set { ttl: Ttl::At(at_ms), .. }) | Record::Line(Line { ttl: Ttl::At(at_ms), .. }) => {
+                Some(*at_ms)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether this is the last record of its key.
+    pub(crate) fn is_last(&self) -> bool {
+        !matches!(self, Record::Line(line) if line.has_more)
+    }
 }
 
 pub(crate) type Records = Box<dyn Iterator<Item = Result<Record, Failure>> + Send>;

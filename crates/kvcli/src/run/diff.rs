@@ -2,24 +2,25 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ffi::OsStr;
+use std::fs;
 use std::io::{self, BufRead, BufReader, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
 
 use kvd_client::blocking::Client;
 use kvd_client::{Error, ExportOptions, Format};
 use serde_json::{Map, Value};
 
-use super::digest::MemberDigest;
-use super::export_lines::{Download, KeyLines};
+use super::digest::{Scope, ValueDigest, hash_of};
+use super::export_lines::{Download, KeyLines, unreadable};
 use super::files;
 use super::import::ImportFile;
-use super::messages::json_field;
-use super::{Connect, count_of_keys, prefixes, read};
+use super::{Connect, count_of_keys, prefixes, selection};
 use crate::escape::{escape, escape_key};
 use crate::exit::{Exit, Failure};
 use crate::flags::Diff;
-use crate::input::{self, FileOptions, Files, Partial};
-use crate::render::{self, Output};
+use crate::input::{self, FileOptions, Files, Partial, Record};
+use crate::render::{self, Output, json_field};
 
 /// The most memory for the keys of a file, and what a key needs besides its name and its summary.
 const FILE_BYTES_MAX: usize = 1 << 30;
@@ -61,6 +62,7 @@ pub(super) fn diff(
 
     let progress = prefixes::counter(output, "keys compared");
     let mut first_keys = 0;
+    let mut second_keys = 0;
     let mut differences = 0;
     let mut left = first.next().transpose()?;
     let mut right = second.next().transpose()?;
@@ -74,6 +76,7 @@ pub(super) fn diff(
         let new = if order.is_ge() { std::mem::replace(&mut right, second.next().transpose()?) } else { None };
 
         first_keys += usize::from(old.is_some());
+        second_keys += usize::from(new.is_some());
         progress.inc(1);
         if old.as_ref().map(|(_, content)| content.digest) != new.as_ref().map(|(_, content)| content.digest) {
             differences += 1;
@@ -82,18 +85,52 @@ pub(super) fn diff(
     }
     progress.finish_and_clear();
 
+    if first_keys == 0 && second_keys == 0 {
+        reject_mistaken_prefixes(arguments)?;
+    }
     if first_keys == 0 {
-        output.note(read::no_keys(&escape(&prefix)))?;
-    } else if output.view.is_human_readable() {
+        output.note(selection::no_match(&prefix))?;
+    }
+    if second_keys == 0 && arguments.other_prefix.is_some() {
+        output.note(selection::no_match(&other_prefix))?;
+    }
+    if first_keys > 0 && output.view.is_human_readable() {
         output.note(format_args!("differences: {differences} of {}", count_of_keys(progress.position() as usize)))?;
     }
-    if let Some(other) = &arguments.other_prefix
-        && differences > 0
-        && std::path::Path::new(other).is_file()
-    {
+    if differences > 0 && arguments.other_prefix.as_deref().is_some_and(is_file) {
         output.note("hint: both arguments were taken as prefixes; to compare with a file, put -f before its name")?;
     }
     Ok(if differences == 0 { Exit::Ok } else { Exit::Missing })
+}
+
+/// Fails if a comparison has found no keys because its prefixes were meant as patterns or as files. Other empty prefixes are
+/// equal, and scripts rely on that. The arguments are checked as they were typed, so an escape marks one as a prefix.
+fn reject_mistaken_prefixes(arguments: &Diff) -> Result<(), Failure> {
+    let other_prefix = arguments.other_prefix.as_deref();
+    let are_both_files = is_file(&arguments.prefix) && other_prefix.is_some_and(is_file);
+
+    for argument in [arguments.prefix.as_os_str()].into_iter().chain(other_prefix) {
+        let no_match = selection::no_match(&input::prefix(Some(argument))?);
+        let failure = Failure::usage(format!("nothing was compared, because {no_match}"));
+
+        // The other wildcards are common in keys that contain URLs.
+        if argument.as_bytes().contains(&b'*') {
+            return Err(failure.hint(r"if the * is a part of the prefix, write it as \x2a"));
+        }
+        // A prefix such as `app` can be the name of a file by chance.
+        if are_both_files || argument.as_bytes().contains(&b'.') && is_file(argument) {
+            return Err(failure.hint(
+                "a file name was taken as a prefix; use `kvcli diff PREFIX -f FILE`. To compare two files, first load one \
+                 under an unused prefix with `kvcli import FILE --prefix PREFIX`",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether an argument names a file, or a pipe such as the shell's `<(COMMAND)`.
+fn is_file(argument: &OsStr) -> bool {
+    fs::metadata(argument).is_ok_and(|metadata| !metadata.is_dir())
 }
 
 fn print(output: &mut Output, old: Option<Item>, new: Option<Item>) -> io::Result<()> {
@@ -124,7 +161,7 @@ fn of_prefix(client: &Client, prefix: &[u8]) -> Result<Items<'static>, Failure> 
 
     let interrupted = |error: io::Error| match error.downcast::<Error>() {
         Ok(error) => files::export_interrupted(error),
-        Err(error) => Failure::new(Exit::Server, error),
+        Err(error) => unreadable(error.into()),
     };
     Ok(Box::new(std::iter::from_fn(move || {
         let item = next_item(&mut lines).map_err(interrupted).transpose()?;
@@ -177,21 +214,24 @@ fn of_file(file: ImportFile, prefix: &[u8], database: u8, output: &mut Output) -
 
 /// Reads all lines of the next key. Returns its database, its whole name and its content.
 fn next_item(lines: &mut KeyLines<impl BufRead>) -> io::Result<Option<(u8, Item)>> {
-    let mut members = MemberDigest::default();
+    let Some(mut record) = lines.next_record()? else { return Ok(None) };
+    let mut digest = ValueDigest::default();
+    digest.add(&record, Scope::Values);
 
-    while let Some(mut line) = lines.next()? {
-        let value_type = line.field::<String>("type").unwrap_or_else(|| "string".to_owned());
-        members.add(&value_type, &line.field::<Vec<Value>>("members").unwrap_or_default());
-        if line.field("more") == Some(true) {
-            continue;
-        }
-
-        let value = line.take_value();
-        let mut hasher = DefaultHasher::new();
-        (&value_type, &value, members.finish()).hash(&mut hasher);
-
-        let summary = value.map_or_else(|| format!("({value_type})"), |value| render::preview(&value));
-        return Ok(Some((line.field("db").unwrap_or(0), (line.key, Content { digest: hasher.finish(), summary }))));
+    while !record.is_last() {
+        let Some(next) = lines.next_record()?.filter(|next| next.key() == record.key()) else {
+            let key = escape(record.key().as_bytes());
+            return Err(io::Error::other(format!("the collection `{key}` lacks its last line, so it is incomplete")));
+        };
+        digest.add(&next, Scope::Values);
+        record = next;
     }
-    Ok(None)
+
+    let summary = match &record {
+        Record::String(set) => render::preview(&set.value),
+        Record::Line(line) => format!("({})", line.kind.name()),
+    };
+    let key = record.key();
+    let item = (key.as_bytes().to_vec(), Content { digest: hash_of(digest), summary });
+    Ok(Some((key.database().number(), item)))
 }

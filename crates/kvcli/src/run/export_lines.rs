@@ -10,7 +10,9 @@ use kvd_client::blocking::Exported;
 use kvd_rest::import::items_at_end;
 use serde_json::value::RawValue;
 
-use super::messages::json_field;
+use crate::exit::{Exit, Failure};
+use crate::input::Record;
+use crate::render::json_field;
 
 /// A line of an export that has a key. A large collection has several such lines.
 pub(super) struct KeyLine {
@@ -43,22 +45,13 @@ impl KeyLine {
     /// Returns `None` for a line without a valid key, such as the first and the last one.
     fn parse(line: &[u8]) -> Option<KeyLine> {
         let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(line).ok()?;
-        let key = take_bytes(&mut fields, "key")?;
+        let key = take_key(&mut fields)?;
         Some(KeyLine { key, fields })
-    }
-
-    /// Removes and returns the value of a string.
-    pub(super) fn take_value(&mut self) -> Option<Vec<u8>> {
-        take_bytes(&mut self.fields, "value")
-    }
-
-    pub(super) fn field<'f, T: serde::Deserialize<'f>>(&'f self, name: &str) -> Option<T> {
-        serde_json::from_str(self.fields.get(name)?.get()).ok()
     }
 
     /// Returns whether this is the first line of its key.
     pub(super) fn is_first(&self) -> bool {
-        self.field::<u64>("part").unwrap_or(0) == 0
+        self.fields.get("part").is_none_or(|part| part.get() == "0")
     }
 
     fn encode(mut self) -> io::Result<Vec<u8>> {
@@ -71,10 +64,10 @@ impl KeyLine {
     }
 }
 
-/// Removes a field that is either text, or base64 under a name that ends in `_b64`.
-fn take_bytes(fields: &mut BTreeMap<String, Box<RawValue>>, name: &str) -> Option<Vec<u8>> {
+/// Removes the key, which is either text or base64.
+fn take_key(fields: &mut BTreeMap<String, Box<RawValue>>) -> Option<Vec<u8>> {
     let mut take = |name: &str| serde_json::from_str::<String>(fields.remove(name)?.get()).ok();
-    take(name).map(String::into_bytes).or_else(|| STANDARD.decode(take(&format!("{name}_b64"))?).ok())
+    take("key").map(String::into_bytes).or_else(|| STANDARD.decode(take("key_b64")?).ok())
 }
 
 impl<R: BufRead> KeyLines<R> {
@@ -82,8 +75,18 @@ impl<R: BufRead> KeyLines<R> {
         KeyLines { export, number: 0, has_ended: false }
     }
 
-    /// Returns the next line, or `None` at the end. Fails if a line is invalid, or if the export is truncated.
+    /// Returns the next line without decoding its value, or `None` at the end.
     pub(super) fn next(&mut self) -> io::Result<Option<KeyLine>> {
+        self.next_with(|line| Ok(KeyLine::parse(line)))
+    }
+
+    /// Decodes the next line, or returns `None` at the end.
+    pub(super) fn next_record(&mut self) -> io::Result<Option<Record>> {
+        self.next_with(Record::decode)
+    }
+
+    /// Returns the next line in which `parse` finds a key. Fails if a line is invalid, or if the export is truncated.
+    fn next_with<T>(&mut self, parse: fn(&[u8]) -> io::Result<Option<T>>) -> io::Result<Option<T>> {
         let mut line = Vec::new();
         loop {
             line.clear();
@@ -93,15 +96,16 @@ impl<R: BufRead> KeyLines<R> {
                 return if self.has_ended { Ok(None) } else { Err(incomplete()) };
             }
 
-            match KeyLine::parse(&line) {
+            match parse(&line) {
                 _ if line.trim_ascii().is_empty() => {}
                 _ if self.has_ended => {
                     return Err(io::Error::other(format!("line {} follows the final record", self.number)));
                 }
-                Some(line) => return Ok(Some(line)),
-                None if self.number == 1 => {}
-                None if items_at_end(Format::Json, &line).is_some() => self.has_ended = true,
-                None => return Err(io::Error::other(format!("line {} is not an item of an export", self.number))),
+                Ok(Some(line)) => return Ok(Some(line)),
+                _ if self.number == 1 => {}
+                _ if items_at_end(Format::Json, &line).is_some() => self.has_ended = true,
+                Ok(None) => return Err(io::Error::other(format!("line {} is not an item of an export", self.number))),
+                Err(error) => return Err(io::Error::other(format!("line {}: {error}", self.number))),
             }
         }
     }
@@ -145,4 +149,10 @@ impl Read for Download {
         }
         self.piece.read(into)
     }
+}
+
+/// Returns the failure for a downloaded export that kvcli cannot decode.
+pub(super) fn unreadable(error: anyhow::Error) -> Failure {
+    Failure::new(Exit::Server, error.context("cannot read the server's export"))
+        .hint("run the command again, with a kvcli that is at least as new as the server")
 }

@@ -4,13 +4,11 @@
 //! target's position and the end of the comparison.
 
 use std::cmp::Ordering;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
 use kvd_client::{Client, ExportOptions, Format, Position, StatusCode};
-use serde_json::{Map, Value};
 
 use super::Stopped;
 use super::comparison::{Comparison, DifferenceKind, expire_together, is_expiring};
@@ -19,12 +17,14 @@ use super::records::{Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
 use super::target::{Claim, State, mirrors_another_store, read_state};
 use crate::exit::{Exit, Failure};
-use crate::run::digest::MemberDigest;
+use crate::input::Record;
+use crate::run::digest::{Scope, ValueDigest};
+use crate::run::export_lines::unreadable;
 
 /// A key, and a digest of its value.
 struct Item {
     name: Name,
-    digest: u64,
+    digest: ValueDigest,
     expires_at_ms: Option<u64>,
 }
 
@@ -81,9 +81,8 @@ async fn follow_changes(source: &Client, state: Option<&State>) -> Result<Option
 }
 
 pub(super) async fn compare(source: &Client, target: &Client, progress: &ProgressBar) -> Result<Comparison, Stopped> {
-    let options = || ExportOptions { format: Format::Json, sorted: true, ..ExportOptions::default() };
-    let mut target_records = RecordReader::new(target.all_databases().export(options()).await?);
-    let mut source_records = RecordReader::new(source.all_databases().export(options()).await?);
+    let mut target_records = sorted_records(target).await?;
+    let mut source_records = sorted_records(source).await?;
 
     let mut comparison = Comparison::default();
     let mut expected = next_item(&mut source_records).await?;
@@ -107,52 +106,36 @@ pub(super) async fn compare(source: &Client, target: &Client, progress: &Progres
     }
 }
 
+/// Starts a sorted export of all databases, and skips its header.
+async fn sorted_records(store: &Client) -> Result<RecordReader, Stopped> {
+    let options = ExportOptions { format: Format::Json, sorted: true, ..ExportOptions::default() };
+    let mut records = RecordReader::new(store.all_databases().export(options).await?);
+    records.next().await.map_err(interrupted)?;
+    Ok(records)
+}
+
 /// Reads all records of the next key, other than the mirror's own keys.
 async fn next_item(records: &mut RecordReader) -> Result<Option<Item>, Stopped> {
-    let unreadable =
-        |error: io::Error| Stopped::Temporarily(Failure::new(Exit::NotReachable, error).hint("repeat the command"));
-    let mut digest = Digest::default();
+    let mut digest = ValueDigest::default();
 
-    while let Some(record) = records.next().await.map_err(unreadable)? {
-        let head = Head::parse(&record)?;
-        let Some(name) = head.name()?.filter(|name| !name.is_state_key() && !name.is_staging_key()) else { continue };
+    while let Some(line) = records.next().await.map_err(interrupted)? {
+        let record = Record::decode(&line).map_err(|error| Stopped::Permanently(unreadable(error.into())))?;
+        let Some(record) = record else { break };
+        let name = Name { db: record.key().database().number(), key: record.key().as_bytes().to_vec() };
+        if name.is_state_key() || name.is_staging_key() {
+            continue;
+        }
 
-        digest.add(&record, head.part)?;
-        if !head.more {
-            return Ok(Some(Item { name, digest: digest.finish(), expires_at_ms: head.expires_at_ms }));
+        digest.add(&record, Scope::Everything);
+        if record.is_last() {
+            return Ok(Some(Item { name, digest, expires_at_ms: record.expires_at_ms() }));
         }
     }
     Ok(None)
 }
 
-/// A hash of a value that does not depend on how the value is divided into records.
-#[derive(Default)]
-struct Digest {
-    fields: DefaultHasher,
-    members: MemberDigest,
-}
-
-impl Digest {
-    fn add(&mut self, record: &[u8], part: u64) -> io::Result<()> {
-        let fields: Map<String, Value> = serde_json::from_slice(record)?;
-        let value_type = fields.get("type").and_then(Value::as_str).unwrap_or_default();
-
-        if part == 0 {
-            for name in ["type", "value", "value_b64", "content_type"] {
-                fields.get(name).hash(&mut self.fields);
-            }
-        }
-
-        for members in ["members", "state"].into_iter().filter_map(|name| fields.get(name)?.as_array()) {
-            self.members.add(value_type, members);
-        }
-        Ok(())
-    }
-
-    fn finish(mut self) -> u64 {
-        self.members.finish().hash(&mut self.fields);
-        self.fields.finish()
-    }
+fn interrupted(error: io::Error) -> Stopped {
+    Stopped::Temporarily(Failure::new(Exit::NotReachable, error).hint("repeat the command"))
 }
 
 impl Item {

@@ -19,13 +19,15 @@
 use std::env;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write};
 
-use kvd_rest::collections::StreamState;
+use kvd_client::Member;
+use kvd_rest::collections::{Line, StreamState};
+use kvd_types::Kind;
 use kvd_types::collections::stream::{Group, Header, Id};
 use tempfile::SpooledTempFile;
 
 use super::encode::CommandWriter;
-use super::records::{Entry, Field, Record, Value};
 use crate::exit::{Exit, Failure};
+use crate::input::Record;
 
 /// The size above which the deferred commands move from memory to a temporary file.
 const DEFERRED_MEMORY_BYTES_MAX: usize = 1 << 20;
@@ -65,39 +67,39 @@ impl<W: Write> Translator<W> {
     }
 
     pub(super) fn write(&mut self, record: &Record) -> Result<(), Failure> {
-        let key = &record.key[..];
+        let key = record.key().as_bytes();
         let commands = &mut self.commands;
 
-        commands.select(record.database)?;
-        if record.is_first && !matches!(record.value, Value::String { .. }) {
+        commands.select(record.key().database().number())?;
+        if let Record::Line(Line { part: 0, .. }) = record {
             commands.write(&[b"DEL", key])?;
         }
 
-        match &record.value {
-            Value::String { value, has_content_type } => {
-                self.content_types += u64::from(*has_content_type);
-                commands.write(&[b"SET", key, value])?;
+        match record {
+            Record::String(set) => {
+                self.content_types += u64::from(set.content_type.is_some());
+                commands.write(&[b"SET", key, &set.value])?;
             }
-            Value::Hash(fields) => write_fields(commands, key, fields)?,
-            Value::Set(members) => write_members(commands, b"SADD", key, members.iter().map(Vec::as_slice))?,
-            Value::List(elements) => write_members(commands, b"RPUSH", key, elements.iter().map(Vec::as_slice))?,
-            Value::SortedSet(members) => {
-                let pairs = members.iter().flat_map(|member| [member.score.as_bytes(), &member.value]);
-                write_members(commands, b"ZADD", key, pairs)?;
-            }
-            Value::Stream { entries, state } => return self.write_stream(record, entries, state),
+            Record::Line(line) => match line.kind {
+                Kind::Hash => write_fields(commands, key, &line.members)?,
+                Kind::Set => write_members(commands, b"SADD", key, &line.members)?,
+                Kind::List => write_members(commands, b"RPUSH", key, &line.members)?,
+                Kind::SortedSet => write_members(commands, b"ZADD", key, &line.members)?,
+                Kind::Stream => return self.write_stream(record, line),
+                Kind::PagedString => unreachable!("a string has no lines"),
+            },
         }
         Ok(write_expiry(commands, record)?)
     }
 
-    fn write_stream(&mut self, record: &Record, entries: &[Entry], state: &[StreamState]) -> Result<(), Failure> {
-        let key = &record.key[..];
-        if record.is_first {
+    fn write_stream(&mut self, record: &Record, line: &Line) -> Result<(), Failure> {
+        let key = line.key.as_bytes();
+        if line.part == 0 {
             self.commands.write(&[b"XGROUP", b"CREATE", key, TEMPORARY_GROUP, b"0", b"MKSTREAM"])?;
             self.commands.write(&[b"XGROUP", b"DESTROY", key, TEMPORARY_GROUP])?;
         }
 
-        for batch in state.chunk_by(is_next_pending_entry) {
+        for batch in line.state.chunk_by(is_next_pending_entry) {
             for item in batch {
                 self.write_state(key, item)?;
             }
@@ -107,11 +109,11 @@ impl<W: Write> Translator<W> {
             }
         }
 
-        let header = if record.is_last { self.header.take() } else { None };
-        if record.is_first && record.is_last {
-            Ok(write_messages(&mut self.commands, record, entries, header)?)
+        let header = if record.is_last() { self.header.take() } else { None };
+        if line.part == 0 && record.is_last() {
+            Ok(write_messages(&mut self.commands, record, &line.members, header)?)
         } else {
-            write_messages(&mut self.deferred, record, entries, header).map_err(spool_failed)
+            write_messages(&mut self.deferred, record, &line.members, header).map_err(spool_failed)
         }
     }
 
@@ -184,49 +186,66 @@ fn is_next_pending_entry(previous: &StreamState, next: &StreamState) -> bool {
     }
 }
 
-fn write_members<'a>(
-    commands: &mut Commands<impl Write>,
-    name: &'a [u8],
-    key: &'a [u8],
-    members: impl Iterator<Item = &'a [u8]>,
-) -> io::Result<()> {
+/// Writes one command that adds all of `members`.
+fn write_members(commands: &mut Commands<impl Write>, name: &[u8], key: &[u8], members: &[Member]) -> io::Result<()> {
+    let numbers: Vec<Option<String>> = members.iter().map(score_or_id).collect();
+
     let mut arguments = vec![name, key];
-    arguments.extend(members);
+    for (member, number) in members.iter().zip(&numbers) {
+        if let Some(number) = number {
+            arguments.push(number.as_bytes());
+        }
+        match member {
+            Member::Value(value) | Member::Scored { value, .. } => arguments.push(value),
+            Member::Field { field, value, .. } => arguments.extend([&field[..], value]),
+            Member::Entry { fields, .. } => {
+                arguments.extend(fields.iter().flat_map(|(field, value)| [&field[..], value]))
+            }
+            _ => unreachable!("a record has no other members"),
+        }
+    }
     commands.write(&arguments)
 }
 
-fn write_fields(commands: &mut Commands<impl Write>, key: &[u8], fields: &[Field]) -> io::Result<()> {
-    write_members(commands, b"HSET", key, names_and_values(fields))?;
+/// Returns the argument that precedes a member in ZADD or XADD. A score is spelled as in an NDJSON export.
+fn score_or_id(member: &Member) -> Option<String> {
+    match member {
+        Member::Scored { score, .. } => match serde_json::Number::from_f64(*score) {
+            Some(finite) => Some(finite.to_string()),
+            None => Some(score.to_string()),
+        },
+        Member::Entry { id, .. } => Some(id.map_or_else(|| "*".to_owned(), |id| id.to_string())),
+        _ => None,
+    }
+}
 
-    for field in fields {
-        if let Some(time_ms) = field.expires_at_ms {
-            commands.write(&[b"HPEXPIREAT", key, time_ms.to_string().as_bytes(), b"FIELDS", b"1", &field.name])?;
+fn write_fields(commands: &mut Commands<impl Write>, key: &[u8], members: &[Member]) -> io::Result<()> {
+    write_members(commands, b"HSET", key, members)?;
+
+    for member in members {
+        if let Member::Field { field, expires_at_ms: Some(time_ms), .. } = member {
+            commands.write(&[b"HPEXPIREAT", key, time_ms.to_string().as_bytes(), b"FIELDS", b"1", field])?;
         }
     }
     Ok(())
-}
-
-fn names_and_values(fields: &[Field]) -> impl Iterator<Item = &[u8]> {
-    fields.iter().flat_map(|field| [&field.name[..], &field.value])
 }
 
 /// Adds the messages of a stream's record. `header` is given with the last record.
 fn write_messages(
     commands: &mut Commands<impl Write>,
     record: &Record,
-    entries: &[Entry],
+    entries: &[Member],
     header: Option<Header>,
 ) -> io::Result<()> {
-    commands.select(record.database)?;
+    let key = record.key().as_bytes();
+    commands.select(record.key().database().number())?;
 
     for entry in entries {
-        let id = entry.id.to_string();
-        let arguments = [id.as_bytes()].into_iter().chain(names_and_values(&entry.fields));
-        write_members(commands, b"XADD", &record.key, arguments)?;
+        write_members(commands, b"XADD", key, std::slice::from_ref(entry))?;
     }
 
     if let Some(header) = header {
-        write_header(commands, &record.key, header)?;
+        write_header(commands, key, header)?;
     }
     write_expiry(commands, record)
 }
@@ -245,8 +264,10 @@ fn write_header(commands: &mut Commands<impl Write>, key: &[u8], header: Header)
 
 /// Sets the key's expiry, if the record is the key's last.
 fn write_expiry(commands: &mut Commands<impl Write>, record: &Record) -> io::Result<()> {
-    match record.expires_at_ms {
-        Some(time_ms) if record.is_last => commands.write(&[b"PEXPIREAT", &record.key, time_ms.to_string().as_bytes()]),
+    match record.expires_at_ms() {
+        Some(time_ms) if record.is_last() => {
+            commands.write(&[b"PEXPIREAT", record.key().as_bytes(), time_ms.to_string().as_bytes()])
+        }
         _ => Ok(()),
     }
 }

@@ -15,7 +15,8 @@ use kvd_rest::body::Format;
 use self::commands::Translator;
 use self::records::Decoder;
 use super::Connect;
-use super::files::{export_interrupted, into_file, no_key_with_prefix, spinner, warn_of_other_databases};
+use super::export_lines::unreadable;
+use super::files::{empty_export, export_interrupted, into_file, report_file, spinner, warn_of_other_databases};
 use crate::exit::{Exit, Failure};
 use crate::flags::Export;
 use crate::input::Records;
@@ -27,6 +28,7 @@ const FAILURE_COMMAND: [&[u8]; 2] = [b"KVCLI-EXPORT-FAILED", b"the data is incom
 
 /// The facts about a complete export that kvcli reports.
 struct Summary {
+    prefix: Vec<u8>,
     revision: Revision,
     keys: u64,
     /// The number of strings whose content type was dropped.
@@ -60,8 +62,11 @@ pub(super) fn export(
         None => write(&mut output.out),
     };
     progress.finish_and_clear();
-    let Summary { revision, keys, content_types, database, other_databases } = summary?;
+    let Summary { prefix, revision, keys, content_types, database, other_databases } = summary?;
 
+    if let Some(path) = &arguments.file {
+        report_file(output, path, &prefix, keys == 0)?;
+    }
     if output.view.is_human_readable() {
         output.note(format_args!("exported revision {revision}, keys: {keys}"))?;
     }
@@ -69,7 +74,7 @@ pub(super) fn export(
         output
             .warn(format_args!("keys written without their content type, which Redis cannot store: {content_types}"))?;
     }
-    if arguments.prefix.as_ref().is_none_or(|prefix| prefix.is_empty()) && !has_db_flag {
+    if prefix.is_empty() && !has_db_flag {
         warn_of_other_databases(output, database, &other_databases)?;
     }
     Ok(Exit::Ok)
@@ -98,8 +103,9 @@ fn write_commands(
     let mut translator = Translator::new(destination);
     for piece in pieces {
         let piece = piece.map_err(export_interrupted)?;
-        for fragment in piece.split_inclusive(|byte| *byte == b'\n') {
-            if let Some(record) = decoder.push(fragment).map_err(unreadable)? {
+        let mut rest = &piece[..];
+        while !rest.is_empty() {
+            if let Some(record) = decoder.read(&mut rest).map_err(unreadable)? {
                 translator.write(&record)?;
             }
         }
@@ -108,14 +114,14 @@ fn write_commands(
 
     let keys = decoder.finish().map_err(unreadable)?;
     if keys == 0 && !prefix.is_empty() && arguments.file.is_none() {
-        return Err(no_key_with_prefix(&prefix));
+        return Err(empty_export(&prefix, arguments));
     }
 
     let content_types = translator.content_types();
     translator.finish()?;
 
     let database = connection.selected_database().unwrap_or_default().number();
-    Ok(Summary { revision, keys, content_types, database, other_databases })
+    Ok(Summary { prefix, revision, keys, content_types, database, other_databases })
 }
 
 /// Returns the commands that replace a key with these records, in the Redis protocol.
@@ -123,13 +129,8 @@ pub(super) fn restoring_commands(records: Records) -> Result<Vec<u8>, Failure> {
     let mut commands = Vec::new();
     let mut translator = Translator::new(&mut commands);
     for record in records {
-        translator.write(&record?.into())?;
+        translator.write(&record?)?;
     }
     translator.finish()?;
     Ok(commands)
-}
-
-fn unreadable(error: anyhow::Error) -> Failure {
-    Failure::new(Exit::Server, error.context("cannot read the server's export"))
-        .hint("run the export again, with a kvcli that is at least as new as the server")
 }
