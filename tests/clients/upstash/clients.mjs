@@ -67,12 +67,20 @@ async function subscriptions(redis) {
   const ofPattern = redis.psubscribe("news/*");
   await new Promise((resolve) => ofPattern.on("psubscribe", resolve));
 
-  for (const message of [{ title: "Zürich", views: 1 }, "a, b", "one\ndata: message,forged,two"]) {
+  const article = { title: "Zürich", views: 1 };
+  const unchanged = [article, "a, b", "one\ndata: message,forged,two", "text\n", '{"a":1}\n{"a":2}\n', '{"a":"b\nc"}', "1\n2"];
+  const cases = [
+    ...unchanged.map((message) => [message, message]),
+    [`${JSON.stringify(article)}\n`, article],
+    [`${JSON.stringify([article, "a\nb"], null, 2)}\r\n`, [article, "a\nb"]],
+  ];
+
+  for (const [published, message] of cases) {
     const received = Promise.all([
       new Promise((resolve) => ofChannel.on("message", resolve)),
       new Promise((resolve) => ofPattern.on("pmessage", resolve)),
     ]);
-    assert.equal(await redis.publish("news/1", message), 2);
+    assert.equal(await redis.publish("news/1", published), 2);
     assert.deepEqual(await received, [
       { channel: "news/1", message },
       { pattern: "news/*", channel: "news/1", message },

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::Uri;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use serde::de::IgnoredAny;
 
 pub const CHANNELS_PATH: &str = "/v1/redis/subscribe/";
 pub const PATTERNS_PATH: &str = "/v1/redis/psubscribe/";
@@ -48,6 +49,9 @@ enum Encoding {
     Plain,
     /// A line break would end the `data` line, and could start a forged event. Upstash's clients decode JSON strings.
     JsonString,
+    /// A JSON message without its line breaks, which can only be whitespace. Upstash's clients decode a message once, so they
+    /// would return a quoted document as text.
+    JsonLine,
     Base64,
 }
 
@@ -63,7 +67,7 @@ impl Subscription {
     /// Returns the event that confirms the name at `index`.
     pub fn confirmation(&self, index: usize) -> Vec<u8> {
         let kind: &[u8] = if self.is_pattern { b"psubscribe" } else { b"subscribe" };
-        let name = self.field(&self.names[index]).flatten();
+        let name = self.field(&self.names[index], false).flatten();
 
         let mut event = [b"data: ", kind, b","].concat();
         event.extend(name);
@@ -74,13 +78,17 @@ impl Subscription {
     /// Returns the event for the words of a push message, in small pieces.
     pub fn event<'w>(&'w self, words: &'w [&[u8]]) -> impl Iterator<Item = Vec<u8>> + 'w {
         let start = [b"data: ", words[0]].concat();
-        let fields = words[1..].iter().flat_map(|word| std::iter::once(b",".to_vec()).chain(self.field(word)));
+        let fields = words.iter().enumerate().skip(1).flat_map(|(index, word)| {
+            let is_message = index == words.len() - 1;
+            std::iter::once(b",".to_vec()).chain(self.field(word, is_message))
+        });
         std::iter::once(start).chain(fields).chain([b"\n\n".to_vec()])
     }
 
-    fn field<'w>(&self, bytes: &'w [u8]) -> impl Iterator<Item = Vec<u8>> + use<'w> {
+    fn field<'w>(&self, bytes: &'w [u8], is_message: bool) -> impl Iterator<Item = Vec<u8>> + use<'w> {
         let encoding = match memchr::memchr2(b'\n', b'\r', bytes) {
             _ if self.is_base64 => Encoding::Base64,
+            Some(_) if is_message && serde_json::from_slice::<IgnoredAny>(bytes).is_ok() => Encoding::JsonLine,
             Some(_) => Encoding::JsonString,
             None => Encoding::Plain,
         };
@@ -96,6 +104,7 @@ impl Encoding {
         match self {
             Encoding::Plain => piece.to_vec(),
             Encoding::JsonString => escape(piece),
+            Encoding::JsonLine => piece.iter().copied().filter(|byte| !matches!(byte, b'\n' | b'\r')).collect(),
             Encoding::Base64 => STANDARD.encode(piece).into_bytes(),
         }
     }
