@@ -50,6 +50,8 @@ pub struct Watch<'a> {
     pub timelines: bool,
     /// The timeline of the revision before `from`, if the client has named it.
     pub resumed_timeline: Option<u32>,
+    /// Whether a start that is no longer retained produces a `lagged` event instead of an error.
+    pub reports_gaps: bool,
 }
 
 /// A position in the commits of one store or partition. Its text is `REVISION` or `REVISION.TIMELINE`.
@@ -133,6 +135,7 @@ impl<'a> Watch<'a> {
             as_import: false,
             timelines: false,
             resumed_timeline: None,
+            reports_gaps: false,
         }
     }
 
@@ -158,6 +161,9 @@ impl<'a> Watch<'a> {
         }
         if self.timelines {
             url.push_str("&ids=timeline");
+        }
+        if self.reports_gaps {
+            url.push_str("&gaps=report");
         }
         url
     }
@@ -189,8 +195,14 @@ impl<'a> Watch<'a> {
             Some(b"timeline") => true,
             Some(_) => return Err(Problem::new(BAD_QUERY, "`ids` must be `timeline`")),
         };
+        let reports_gaps = match query.take("gaps").as_deref() {
+            None => false,
+            Some(b"report") => true,
+            Some(_) => return Err(Problem::new(BAD_QUERY, "`gaps` must be `report`")),
+        };
+        let from = query.take_revision("from")?;
 
-        Ok(Watch { from: query.take_revision("from")?, base64, all_types, as_import, timelines, ..Watch::new(filter) })
+        Ok(Watch { from, base64, all_types, as_import, timelines, reports_gaps, ..Watch::new(filter) })
     }
 
     /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.

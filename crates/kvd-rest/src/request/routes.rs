@@ -229,7 +229,7 @@ pub(crate) static ROUTES: &[Route] = &[
         endpoints: &[endpoint(Method::GET, "watch", "stream new and recent commits", request::watch)
             .streamed()
             .db(DbField::Keys)
-            .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat", "WatchIds"])
+            .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat", "WatchIds", "WatchGaps"])
             .success_responses(
                 &[answer(200, "Events", ResponseContent::Other(&[("text/event-stream", "WatchEvent")], STREAM))],
                 &[410],

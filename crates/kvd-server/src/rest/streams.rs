@@ -40,13 +40,14 @@ pub(super) async fn watch(
     let Watch { base64, all_types, as_import, timelines, .. } = watch;
     let watching = match store.watch(principal, watch, |count| Ok(EventId::of_request(&head.headers, count)?)).await {
         // The leader may retain older commits than this follower. This error makes `dispatch` proxy the request.
-        Err(StoreError::CommitsNotKept(_)) if is_follower => return Err(Problem::no_leader()),
+        Err(StoreError::CommitsNotKept(_)) | Ok(Watching::Lagged(_)) if is_follower => return Err(Problem::no_leader()),
         watching => watching?,
     };
 
     let revision = match &watching {
         Watching::Local(watch) => StoreRevision::Whole(watch.position()),
         Watching::Merged(watch) => StoreRevision::Partitions(watch.revisions()),
+        Watching::Lagged(lagged) => StoreRevision::Whole(lagged.revision),
     };
     let epoch = store.epoch_of(&revision);
     let head = with_revisions(watch::head(epoch, revision.highest()), &revision);
@@ -65,6 +66,11 @@ pub(super) async fn watch(
             let (body, writer) = channel_body::channel(timer, streaming);
             tokio::task::spawn_local(merged_watch::run(Arc::clone(&service.server), watch, epoch, guard, writer));
             streamed(body)
+        }
+        Watching::Lagged(lagged) => {
+            let mut event = Vec::new();
+            watch::write_lagged(lagged, &mut event);
+            buffered(event.into())
         }
     }))
 }

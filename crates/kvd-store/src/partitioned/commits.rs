@@ -286,7 +286,7 @@ impl MergedWatch {
     /// Starts an authorized watch. `resumed` returns the position to resume from, given the number of partitions.
     pub async fn begin(
         store: &Rc<Partitioned>,
-        Watch { filter, from, base64, all_types, as_import, timelines, .. }: Watch<'_>,
+        Watch { filter, from, base64, all_types, as_import, timelines, reports_gaps, .. }: Watch<'_>,
         resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
     ) -> Result<MergedWatch, StoreError> {
         let (partitions, is_prefix, key) = match filter.into_owned() {
@@ -313,7 +313,8 @@ impl MergedWatch {
             timelines: timelines.then_some(true),
         };
         let start = |(index, partition)| {
-            start_of(store, Commits { partition, ..request.clone() }, seen.as_ref().map(|seen: &EventId| seen.0[index]))
+            let seen = seen.as_ref().map(|seen: &EventId| seen.0[index]);
+            start_of(store, Commits { partition, ..request.clone() }, seen, reports_gaps)
         };
         let event_id = EventId(try_join_all(partitions.clone().enumerate().map(start)).await?);
         Ok(MergedWatch { store: Rc::clone(store), request: Commits { waits: true, ..request }, partitions, event_id })
@@ -360,6 +361,7 @@ fn start_of(
     store: &Rc<Partitioned>,
     request: Commits,
     seen: Option<WatchPosition>,
+    reports_gaps: bool,
 ) -> LocalBoxFuture<'_, Result<WatchPosition, StoreError>> {
     Box::pin(async move {
         let partition = request.partition;
@@ -382,6 +384,8 @@ fn start_of(
             poll_replicas(store, &Commits { after: revision.0, timelines: Some(true), ..request.clone() }).await?;
         let timelines = match polled {
             Polled::Events(.., timelines) | Polled::Records(.., timelines) => Timelines(timelines.unwrap_or_default()),
+            // The watch's first poll finds the same gap, and reports it.
+            Polled::Gone(_) if reports_gaps => Timelines::default(),
             Polled::Gone(oldest) => return Err(gone(Revision(oldest))),
         };
         if seen_timeline.is_some_and(|id| timelines.has_forked(revision, id)) {

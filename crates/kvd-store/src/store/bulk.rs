@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use kvd_engine::Writer;
-use kvd_rest::body::ImportAnswer;
+use kvd_rest::body::{ImportAnswer, WatchLagged};
 use kvd_rest::export::Export;
 use kvd_rest::import::is_change;
 use kvd_rest::partitions::{EventId, ListCursor, Revisions};
@@ -41,6 +41,8 @@ pub enum Watching {
     /// The commits of one engine.
     Local(kvd_engine::Watch),
     Merged(MergedWatch),
+    /// The engine no longer retains the first commit, so this is the only event.
+    Lagged(WatchLagged),
 }
 
 /// An export that has started.
@@ -148,7 +150,14 @@ impl Store {
             return MergedWatch::begin(store, watch, resumed).await.map(Watching::Merged);
         }
 
-        let started = engine.watch(watch.from).map_err(|gone| StoreError::CommitsNotKept(gone.to_string()))?;
+        let started = match engine.watch(watch.from) {
+            Ok(started) => started,
+            Err(gone) if watch.reports_gaps && gone.wanted < gone.oldest => {
+                let revision = Revision(gone.wanted.0 - 1);
+                return Ok(Watching::Lagged(WatchLagged { revision, oldest: gone.oldest }));
+            }
+            Err(gone) => return Err(StoreError::CommitsNotKept(gone.to_string())),
+        };
         if let (Some(from), Some(id)) = (watch.from, watch.resumed_timeline) {
             let seen = Revision(from.0 - 1);
             if engine.timelines_from(seen).has_forked(seen, id) {

@@ -382,6 +382,8 @@ fn invalid_watch_requests_get_problem_responses() {
         ("GET /v1/watch?from=1", 410, "snapshot-too-old"),
         ("HEAD /v1/watch?from=1", 410, ""),
         ("GET /v1/watch?from=100", 410, "snapshot-too-old"),
+        ("GET /v1/watch?from=100&gaps=report", 410, "snapshot-too-old"),
+        ("GET /v1/watch?gaps=skip", 400, "bad-query"),
         ("GET /v1/watch?from=x", 400, "bad-query"),
         ("GET /v1/watch?prefix=a&key=b", 400, "bad-query"),
         ("GET /v1/watch\nLast-Event-ID: x\n", 400, "bad-header"),
