@@ -20,6 +20,7 @@ use kvd_rest::transaction::KVD_TX;
 use kvd_types::{Command, Delete, Key, KeyTooLong, Revision, Set};
 
 use crate::answer::{self, ResponseError};
+use crate::error::Cause;
 use crate::members::Members;
 use crate::request::{self, OneKey};
 use crate::scope::Scope;
@@ -355,7 +356,7 @@ impl Client {
     }
 
     /// Returns the error for a broken stream, and directs the next request to another server.
-    pub(crate) fn lost(&self, at: usize, reason: String) -> Error {
+    pub(crate) fn lost(&self, at: usize, reason: impl Into<Cause>) -> Error {
         self.members.leave(at);
         Error::ConnectionLost { address: self.members.address(at).to_string(), is_write: false, source: reason.into() }
     }

@@ -100,7 +100,16 @@
 //! - [`update`](Client::update) runs again after a conflict, because none of its writes were applied.
 //! - The commit of an interactive transaction is resent if the response is lost, because the server remembers the
 //!   result.
-//! - A [`watch`](Client::watch) resumes after a lost connection.
+//!
+//! # Streams
+//!
+//! [`watch`](Client::watch), [`changes`](Client::changes) and [`subscribe`](Client::subscribe) reconnect in the same way. If
+//! a connection breaks, or is silent for 30 seconds, the stream moves to the next server that is ready. It returns an error
+//! after 16 failed attempts, whose pauses add up to about 30 seconds, and the next call tries again. An error on the first
+//! connection is returned immediately.
+//!
+//! A stream never hides a gap. A watch reports [`Watched::Lagged`] and continues, a stream of changes ends, and a subscription
+//! reports [`Delivery::Subscribed`] again.
 
 #![warn(missing_docs)]
 
@@ -115,11 +124,13 @@ mod client;
 mod collections;
 mod command;
 mod connector;
+mod cursor;
 mod database;
 mod error;
 mod files;
 mod members;
 mod modify;
+mod position;
 mod probe;
 mod progress;
 mod queue;
@@ -128,6 +139,7 @@ mod request;
 mod retry;
 mod revisions;
 mod scope;
+mod stream;
 mod subscription;
 mod tls;
 mod tokens;
@@ -142,7 +154,7 @@ pub use access::AccessMode;
 pub use answer::{Deleted, Value, Written};
 pub use builder::Builder;
 pub use bytes::Bytes;
-pub use changes::{Changes, Position};
+pub use changes::Changes;
 pub use client::{Client, Pages};
 pub use collections::{ChangeOptions, MemberOptions};
 pub use command::Command;
@@ -170,6 +182,7 @@ pub use kvd_types::{
     Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues, Modify,
     Revision, Rule, Set, Ttl, UnknownDatabase,
 };
+pub use position::Position;
 pub use queue::PopOptions;
 pub use request::ListOptions;
 pub use revisions::RevisionLog;

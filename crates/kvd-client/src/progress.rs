@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
+use tokio::time::Instant;
 
 /// The number of periods into which a timeout is divided. A suspended process misses at most one period, so it reads what has
 /// arrived in the meantime before it times out.
@@ -27,14 +28,36 @@ impl Progress {
 
     /// Awaits `future`. Returns `None` once no tracked body has transferred data for `timeout`.
     pub(crate) async fn unless_idle<F: Future>(&self, timeout: Duration, future: F) -> Option<F::Output> {
+        self.idle_timer(timeout).unless_idle(future).await
+    }
+
+    pub(crate) fn idle_timer(&self, timeout: Duration) -> IdleTimer {
+        let period = timeout / PERIODS;
+        IdleTimer { progress: self.clone(), period, period_began: Instant::now(), idle_periods: 0 }
+    }
+}
+
+/// Measures for how long the bodies of a [`Progress`] have been idle, across any number of waits.
+pub(crate) struct IdleTimer {
+    progress: Progress,
+    period: Duration,
+    period_began: Instant,
+    idle_periods: u32,
+}
+
+impl IdleTimer {
+    /// Awaits `future`. Returns `None` once the timer has expired. Cancelling the call does not reset the timer.
+    pub(crate) async fn unless_idle<F: Future>(&mut self, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
-        let mut idle_periods = 0;
-        while idle_periods < PERIODS {
-            if let Ok(output) = tokio::time::timeout(timeout / PERIODS, &mut future).await {
+        while self.idle_periods < PERIODS {
+            let remaining = self.period.saturating_sub(self.period_began.elapsed());
+            if let Ok(output) = tokio::time::timeout(remaining, &mut future).await {
                 return Some(output);
             }
-            let has_advanced = self.0.swap(false, Ordering::Relaxed); // Relaxed: the flag guards no data
-            idle_periods = if has_advanced { 0 } else { idle_periods + 1 };
+
+            let has_advanced = self.progress.0.swap(false, Ordering::Relaxed); // Relaxed: the flag guards no data
+            self.idle_periods = if has_advanced { 0 } else { self.idle_periods + 1 };
+            self.period_began = Instant::now();
         }
         None
     }

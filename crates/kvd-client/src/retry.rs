@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 /// A retry limit and its backoff delays.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
@@ -32,18 +34,33 @@ pub(crate) struct Attempts {
     policy: Policy,
     /// The number of retries so far.
     retries: u32,
+    /// The time of the last scheduled attempt.
+    due: Option<Instant>,
 }
 
 impl Attempts {
     pub(crate) fn new(policy: Policy) -> Self {
-        Attempts { policy, retries: 0 }
+        Attempts { policy, retries: 0, due: None }
     }
 
     /// Sleeps until the next attempt is due. Returns `false` immediately if no retries are left.
     pub(crate) async fn again(&mut self) -> bool {
-        let Some(bound) = self.next_bound() else { return false };
-        tokio::time::sleep(bound.mul_f64(fastrand::f64())).await;
-        true
+        let is_scheduled = self.schedule();
+        self.wait().await;
+        is_scheduled
+    }
+
+    /// Chooses the time of the next attempt. Returns `false` if no retries are left.
+    pub(crate) fn schedule(&mut self) -> bool {
+        self.due = self.next_bound().map(|bound| Instant::now() + bound.mul_f64(fastrand::f64()));
+        self.due.is_some()
+    }
+
+    /// Sleeps until the scheduled attempt, if any, is due.
+    pub(crate) async fn wait(&self) {
+        if let Some(due) = self.due {
+            tokio::time::sleep(due.saturating_duration_since(Instant::now())).await;
+        }
     }
 
     fn next_bound(&mut self) -> Option<Duration> {

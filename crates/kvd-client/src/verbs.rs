@@ -10,12 +10,12 @@ use kvd_rest::export::Export;
 use kvd_rest::import::Import;
 use kvd_rest::path::{self, KeyForm};
 use kvd_rest::transaction::{self, Mode, TransactionId};
-use kvd_rest::watch::{Filter, Watch};
+use kvd_rest::watch::Watch;
 use kvd_rest::{condition, query, ttl};
 use kvd_types::{Command, Condition, ExpiryCondition, Key, Modify, Revision, Rule, Ttl};
 
 use crate::Error;
-use crate::request::{BATCH_FORMAT, OneKey, asking, bodiless, check_prefix, many, post};
+use crate::request::{BATCH_FORMAT, OneKey, asking, bodiless, many, post};
 use crate::transport::Outgoing;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -114,25 +114,8 @@ pub(crate) fn abandon(id: TransactionId) -> Outgoing {
 }
 
 /// Builds a watch request that resumes after `last_seen` if that is set, and otherwise starts at `from`.
-pub(crate) fn watch(
-    prefix: &[u8],
-    from: Option<Revision>,
-    last_seen: Option<&str>,
-    all_types: bool,
-    timelines: bool,
-) -> Result<Outgoing, Error> {
-    let from = if last_seen.is_none() { from } else { None };
-    let watch = Watch { from, all_types, timelines, ..Watch::new(Filter::Prefix(check_prefix(prefix)?)) };
-    Ok(resuming(&watch, last_seen))
-}
-
-/// Builds a watch of all databases, whose events are records for an import.
-pub(crate) fn changes(after: Option<&str>, timelines: bool) -> Outgoing {
-    resuming(&Watch { as_import: true, timelines, ..Watch::new(Filter::Prefix(Key::empty())) }, after)
-}
-
 /// `last_seen` must be a valid header value.
-fn resuming(watch: &Watch<'_>, last_seen: Option<&str>) -> Outgoing {
+pub(crate) fn watch(watch: &Watch<'_>, last_seen: Option<&str>) -> Outgoing {
     let mut request = asking(Method::GET, watch.url());
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
 

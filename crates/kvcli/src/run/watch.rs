@@ -22,8 +22,8 @@ pub(super) fn watch(
         let commit = match event? {
             TypedWatched::Commit(commit) => commit,
             TypedWatched::Lagged(lagged) => {
-                output.note(format_args!(
-                    "the watch fell behind: changes after revision {} and before {} were missed",
+                output.warn(format_args!(
+                    "the watch fell behind or the server restarted: any changes after revision {} and before {} were missed",
                     lagged.revision, lagged.oldest
                 ))?;
                 continue;

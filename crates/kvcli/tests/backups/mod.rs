@@ -11,7 +11,7 @@ mod incomplete;
 mod mirror;
 mod mock;
 mod prefix;
-mod relay;
+pub(crate) mod relay;
 mod rewind;
 mod s3;
 mod schedule;

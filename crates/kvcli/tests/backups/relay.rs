@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 /// A process, and the number of writing requests after which the relays kill it.
-pub(super) type Victim = Arc<Mutex<Option<(Child, usize)>>>;
+pub(crate) type Victim = Arc<Mutex<Option<(Child, usize)>>>;
 
-pub(super) struct Relay {
-    pub(super) url: String,
+pub(crate) struct Relay {
+    pub(crate) url: String,
     server: Arc<Mutex<SocketAddr>>,
 }
 
 impl Relay {
-    pub(super) fn to(server: SocketAddr, victim: &Victim) -> Relay {
+    pub(crate) fn to(server: SocketAddr, victim: &Victim) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let relay =
             Relay { url: format!("http://{}", listener.local_addr().unwrap()), server: Arc::new(server.into()) };
@@ -32,7 +32,7 @@ impl Relay {
         relay
     }
 
-    pub(super) fn redirect(&self, server: SocketAddr) {
+    pub(crate) fn redirect(&self, server: SocketAddr) {
         *self.server.lock().unwrap() = server;
     }
 }

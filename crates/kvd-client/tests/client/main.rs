@@ -4,6 +4,7 @@
 mod failures;
 mod members;
 mod requests;
+mod streams;
 mod support;
 mod transactions;
 mod watches;
