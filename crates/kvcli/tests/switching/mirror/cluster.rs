@@ -4,9 +4,12 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use kvd_testkit::{Flavor, RedisServer, Server};
+use rustix::process::Signal;
 
 use super::contents::assert_equal_to_all;
-use super::{Running, ask, cut_over, expect, is_primary, mirror, start_source, stores, wait_until};
+use super::{Running, ask, cut_over, expect, is_primary, mirror, run_all, start_source, stores, wait_until};
+
+const KEY_IN_SLOT_0: &str = "06S";
 
 pub(super) struct Cluster {
     flavor: Flavor,
@@ -31,6 +34,30 @@ impl Cluster {
         cluster
     }
 
+    /// Starts primaries without replicas, each with its configuration and its range of slots, which can be empty.
+    pub(super) fn of_primaries(primaries: &[(&str, &str)]) -> Cluster {
+        let flavor = Flavor::Valkey;
+        let mut servers: Vec<RedisServer> = Vec::new();
+        for (configuration, slots) in primaries {
+            let server = start_source(flavor, &format!("cluster-enabled yes\n{configuration}"));
+            let address = server.address();
+            run_all(address, &format!("CONFIG SET cluster-announce-ip {}", address.ip()));
+            run_all(address, &format!("CLUSTER SET-CONFIG-EPOCH {}", servers.len() + 1));
+            if !slots.is_empty() {
+                run_all(address, &format!("CLUSTER ADDSLOTSRANGE {slots}"));
+            }
+
+            for other in &servers {
+                run_all(other.address(), &format!("CLUSTER MEET {} {}", address.ip(), address.port()));
+            }
+            servers.push(server);
+        }
+
+        let cluster = Cluster { flavor, servers };
+        cluster.settle_with(primaries.len());
+        cluster
+    }
+
     fn manage(&self, arguments: &str) {
         let mut command = Command::new(self.flavor.client_program());
         expect(command.arg("--cluster").args(arguments.split(' ')).arg("--cluster-yes"), 0, "");
@@ -38,13 +65,17 @@ impl Cluster {
 
     /// Waits until all servers agree on the primaries and their slots, and the replicas have their data.
     pub(super) fn settle(&self) {
+        self.settle_with(3);
+    }
+
+    fn settle_with(&self, primaries: usize) {
         wait_until("the cluster has settled", || {
             let is_ready = |server: &RedisServer| {
                 ask(server.address(), "CLUSTER INFO").contains("cluster_state:ok")
                     && !ask(server.address(), "INFO replication").contains("master_link_status:down")
             };
             let first = primaries_known_to(&self.servers[0]);
-            first.len() == 3
+            first.len() == primaries
                 && self.servers.iter().all(|server| is_ready(server) && primaries_known_to(server) == first)
         });
     }
@@ -164,4 +195,66 @@ fn mirror_follows_both_kinds_of_slot_moves_and_repairs_a_cluster() {
     mirror(&format!("verify {}", stores(&to, &seed)), 5, "missing\t0\t");
     mirror(&format!("verify --repair {}", stores(&to, &seed)), 0, "differences 0");
     assert_equal_to_all(&primaries, target.resp_address());
+}
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn mirror_continues_after_an_empty_primary_has_left() {
+    let mut cluster = Cluster::of_primaries(&[("", "0 16383"), ("", "")]);
+    let target = Server::start();
+    let owner = cluster.servers[0].address();
+    let from = cluster.servers[0].url();
+    run_all(owner, "SET changed 1\nSET deleted 1");
+    drop(Running::following(&from, &target.url()));
+
+    cluster.manage(&format!("del-node {owner} {}", id_of(cluster.servers[1].address())));
+    cluster.servers[1].kill();
+    run_all(owner, "SET changed 2\nDEL deleted");
+
+    let _running = Running::following(&from, &target.url());
+    assert_equal_to_all(&[owner], target.resp_address());
+}
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn mirror_continues_after_its_seed_was_drained_and_removed() {
+    let cluster = Cluster::of_primaries(&[("", "10 16383"), ("cluster-allow-replica-migration no", "0 9")]);
+    let target = Server::start();
+    let [owner, seed] = [0, 1].map(|index| cluster.servers[index].address());
+    run_all(seed, &format!("SET {KEY_IN_SLOT_0} 1"));
+    let mut running = Running::following(&cluster.servers[1].url(), &target.url());
+
+    // The mirror never sees the seed as a member without slots.
+    running.signal(Signal::STOP);
+    cluster.manage(&format!(
+        "reshard {owner} --cluster-from {} --cluster-to {} --cluster-slots 10",
+        id_of(seed),
+        id_of(owner)
+    ));
+    cluster.manage(&format!("del-node {owner} {}", id_of(seed)));
+    run_all(owner, &format!("SET {KEY_IN_SLOT_0} 2"));
+    running.signal(Signal::CONT);
+
+    running.catch_up(&target.url());
+    assert_equal_to_all(&[owner], target.resp_address());
+}
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn primary_that_gets_keys_and_then_leaves_with_them_stops_the_mirror() {
+    let mut cluster = Cluster::of_primaries(&[("", "0 16383"), ("", "")]);
+    let target = Server::start();
+    let [owner, lost] = [0, 1].map(|index| cluster.servers[index].address());
+    let lost_id = id_of(lost);
+    run_all(owner, &format!("SET {KEY_IN_SLOT_0} 1\nSET other 1"));
+    let mut running = Running::following(&cluster.servers[0].url(), &target.url());
+
+    cluster
+        .manage(&format!("reshard {owner} --cluster-from {} --cluster-to {lost_id} --cluster-slots 1", id_of(owner)));
+    running.catch_up(&target.url());
+    cluster.servers[1].kill();
+    run_all(owner, &format!("CLUSTER FORGET {lost_id}\nCLUSTER ADDSLOTS 0"));
+
+    running.expect_exit(5, "would replace or delete keys of the target");
+    assert_eq!(ask(target.resp_address(), &format!("GET {KEY_IN_SLOT_0}")), "\"1\"");
 }

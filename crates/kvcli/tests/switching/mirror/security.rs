@@ -4,6 +4,7 @@ use std::fs;
 
 use kvd_testkit::{Flavor, Server, unique_peer_address};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tempfile::TempDir;
 
 use super::contents::assert_equal;
 use super::{Running, ask, expect, mirror, mirror_command, run_all, start_source, stores};
@@ -16,27 +17,51 @@ fn documented_permissions() -> &'static str {
     manual.lines().find_map(|line| line.strip_prefix("ACL SETUSER mirror on >PASSWORD ")).unwrap()
 }
 
+/// A certificate authority that saves its files in a temporary directory.
+pub(super) struct Authority {
+    issuer: CertifiedIssuer<'static, KeyPair>,
+    directory: TempDir,
+}
+
+impl Authority {
+    pub(super) fn new() -> Authority {
+        let mut parameters = CertificateParams::default();
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        parameters.distinguished_name.push(DnType::CommonName, "authority");
+
+        let issuer = CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap();
+        Authority { issuer, directory: tempfile::tempdir().unwrap() }
+    }
+
+    fn save(&self, name: &str, pem: &str) -> String {
+        let path = self.directory.path().join(name);
+        fs::write(&path, pem).unwrap();
+        path.display().to_string()
+    }
+
+    /// Returns the path of the authority's own certificate.
+    pub(super) fn certificate(&self) -> String {
+        self.save("ca.pem", &self.issuer.pem())
+    }
+
+    /// Returns the paths of a certificate for `host` and of its key.
+    pub(super) fn issue(&self, host: &str) -> [String; 2] {
+        let key_pair = KeyPair::generate().unwrap();
+        let certificate =
+            CertificateParams::new([host.to_owned()]).unwrap().signed_by(&key_pair, &self.issuer).unwrap();
+        [
+            self.save(&format!("{host}.pem"), &certificate.pem()),
+            self.save(&format!("{host}.key"), &key_pair.serialize_pem()),
+        ]
+    }
+}
+
 #[test]
 #[ignore = "needs Redis and Valkey: make test-switching"]
 fn documented_user_moves_the_data_over_tls() {
-    let directory = tempfile::tempdir().unwrap();
-    let save = |name: &str, pem: String| {
-        let path = directory.path().join(name);
-        fs::write(&path, pem).unwrap();
-        path.display().to_string()
-    };
-
-    let mut parameters = CertificateParams::default();
-    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    parameters.distinguished_name.push(DnType::CommonName, "authority");
-    let authority = CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap();
-    let key_pair = KeyPair::generate().unwrap();
-    let host = unique_peer_address().split(':').next().unwrap().to_owned();
-    let certificate = CertificateParams::new([host]).unwrap().signed_by(&key_pair, &authority).unwrap();
-
-    let authority = save("ca.pem", authority.pem());
-    let certificate = save("cert.pem", certificate.pem());
-    let key = save("key.pem", key_pair.serialize_pem());
+    let issuer = Authority::new();
+    let authority = issuer.certificate();
+    let [certificate, key] = issuer.issue(unique_peer_address().split(':').next().unwrap());
 
     for flavor in Flavor::ALL {
         let address = unique_peer_address();

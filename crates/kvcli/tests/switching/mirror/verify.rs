@@ -133,3 +133,29 @@ fn repair_in_the_wrong_direction_is_refused() {
     mirror(&format!("verify --repair {}", stores(&restarted.url(), &to)), 5, "add --accept-loss");
     assert_eq!(ask(target.resp_address(), "GET key"), "\"3\"");
 }
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn values_are_compared_as_kvd_stores_them() {
+    for configuration in ["", "rename-command PSYNC ''\nrename-command DUMP ''"] {
+        let source = start_source(Flavor::Valkey, configuration);
+        let target = Server::start();
+        let stores = stores(&source.url(), &target.url());
+        let elements: String = (0..5_000).map(|number| format!(" {number}")).collect();
+        run_all(source.address(), "SET string 1\nEXPIREAT string 1798761600000");
+        run_all(source.address(), "RPUSH list 1\nPEXPIREAT list 9223372036854775807");
+        run_all(source.address(), "HSET hash field 1\nHEXPIREAT hash 1798761600000 FIELDS 1 field");
+        run_all(
+            source.address(),
+            &format!("PFADD sparse a b c\nPFADD dense{elements}\nSET text HYLL-is-a-prefix-here"),
+        );
+
+        cut_over(&stores);
+        run_all(source.address(), "CONFIG SET min-replicas-to-write 0\nPFCOUNT sparse\nPFCOUNT dense");
+        assert_ne!(ask(source.address(), "GET sparse"), ask(target.resp_address(), "GET sparse"));
+        mirror(&format!("verify {stores}"), 0, "keys 6\ndifferences 0");
+
+        run_all(source.address(), "PFADD sparse d\nSETRANGE text 9 x\nPERSIST string\nEXPIRE list 9999");
+        mirror(&format!("verify {stores}"), 5, "differences 4");
+    }
+}

@@ -1,6 +1,6 @@
 //! The URL, credentials and TLS settings of a Redis server. No message quotes the URL, because it can contain a password.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::env;
 use std::fmt::{self, Display, Formatter};
 use std::os::unix::ffi::OsStringExt as _;
@@ -42,6 +42,15 @@ impl Display for Role {
     }
 }
 
+/// An address that a cluster lists for one of its members.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Endpoint {
+    pub(super) host: String,
+    pub(super) port: u16,
+    /// The host name that the member announces, which need not resolve.
+    pub(super) hostname: Option<String>,
+}
+
 /// Displays as a URL without the user name and the password.
 #[derive(Clone)]
 pub(in crate::run::mirror) struct Address {
@@ -52,8 +61,12 @@ pub(in crate::run::mirror) struct Address {
     pub(super) password: Option<Vec<u8>>,
     pub(super) tls: Option<Arc<ClientConfig>>,
     pub(super) role: Role,
-    /// The hosts and ports of the cluster's members, through which the mirror continues if this server fails.
-    members: Rc<RefCell<Vec<(String, u16)>>>,
+    /// The names for which the server's certificate is accepted. The last one is the host in the user's URL.
+    pub(super) tls_names: Vec<String>,
+    /// The index of the name with which the last handshake has succeeded.
+    pub(super) tls_name_index: Cell<usize>,
+    /// The cluster's members, through which the mirror continues if this server fails.
+    members: Rc<RefCell<Vec<Endpoint>>>,
 }
 
 impl Address {
@@ -113,13 +126,22 @@ impl Address {
             password: decode(password).or(variable.map(|password| password.into_vec())),
             tls: uses_tls.then(|| tls_config(files)).transpose()?,
             role,
+            tls_names: vec![host.to_owned()],
+            tls_name_index: Cell::new(0),
             members: Rc::default(),
         }))
     }
 
     /// Returns the address of another member of the cluster, with the same credentials.
     pub(super) fn at(&self, host: &str, port: u16) -> Address {
-        Address { host: host.to_owned(), port, ..self.clone() }
+        let members = self.members.borrow();
+        let member = members.iter().find(|member| member.host == host && member.port == port);
+
+        let mut tls_names = vec![host.to_owned()];
+        tls_names.extend(member.and_then(|member| member.hostname.clone()));
+        tls_names.extend(self.tls_names.last().cloned());
+        tls_names.dedup();
+        Address { host: host.to_owned(), port, tls_names, tls_name_index: Cell::new(0), ..self.clone() }
     }
 
     /// Works like [`Address::at`], for an address as it is displayed.
@@ -128,12 +150,24 @@ impl Address {
         Some(self.at(host, port))
     }
 
-    pub(super) fn remember_members(&self, members: Vec<(String, u16)>) {
-        self.members.replace(members);
+    /// Adds the current members in front of the former ones.
+    pub(super) fn remember_members(&self, current: Vec<Endpoint>) {
+        let mut members = self.members.borrow_mut();
+        members.retain(|member| !current.contains(member));
+        members.splice(..0, current);
     }
 
-    pub(super) fn known_members(&self) -> Vec<Address> {
-        self.members.borrow().iter().map(|(host, port)| self.at(host, *port)).collect()
+    pub(super) fn forget_members_except(&self, current: Vec<Endpoint>) {
+        self.members.replace(current);
+    }
+
+    pub(super) fn known_members_except(&self, excluded: &[Endpoint]) -> Vec<Address> {
+        let members = self.members.borrow();
+        members
+            .iter()
+            .filter(|member| !excluded.contains(member))
+            .map(|member| self.at(&member.host, member.port))
+            .collect()
     }
 }
 

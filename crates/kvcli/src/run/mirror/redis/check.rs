@@ -16,8 +16,9 @@ use super::compare::digests;
 use super::connection::{Connection, is_refusal};
 use super::info::{Info, part};
 use super::primaries::{Primaries, Request};
+use super::schedule::IDLE_PAUSE_MAX;
 use super::store::{Group, Kvd, Scan, Store, strings};
-use super::{fence, hidden_commands, replication};
+use super::{databases, fence, hidden_commands, replication};
 use crate::exit::{Exit, Failure};
 use crate::render::{self, Output};
 use crate::run::mirror::Stopped;
@@ -68,14 +69,22 @@ const REDIS_REQUEST_BYTES_MAX: u64 = 1 << 30;
 /// The time limit of the search for keys that exceed the target's limits.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// The expected cost of comparing all keys.
+#[derive(Clone, Copy)]
+struct Estimate {
+    keys: u64,
+    time: Duration,
+    commands: u64,
+}
+
 #[derive(Default)]
 struct Report {
     /// The source's product and version.
     server: String,
     keys: u64,
     data_bytes: u64,
-    /// The expected duration of a comparison of all keys, if the pause of a cut-over needs one.
-    pause: Option<Duration>,
+    /// The cost of a comparison of all keys, if the mirror has to scan the source.
+    comparison: Option<Estimate>,
     /// The sizes of the largest string and of the largest other key that the search has found.
     string_bytes: u64,
     other_key_bytes: u64,
@@ -92,15 +101,16 @@ pub(in crate::run::mirror) async fn check(
     target: &Target,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let Report { server, keys, data_bytes, pause, obstacles, problems, notes, .. } =
+    let Report { server, keys, data_bytes, comparison, obstacles, problems, notes, .. } =
         Report::gather(address, target, true).await?;
     let problems: Vec<String> = obstacles.iter().map(describe).chain(problems).collect();
 
     if output.view.is_json() {
         let mut document =
             json!({"server": server, "keys": keys, "data_bytes": data_bytes, "problems": problems, "notes": notes});
-        if let Some(pause) = pause {
-            document["pause_ms"] = json!(pause.as_millis() as u64);
+        if let Some(comparison) = comparison {
+            document["pause_ms"] = json!(comparison.time.as_millis() as u64);
+            document["comparison_commands"] = json!(comparison.commands);
         }
         render::serialized(&mut output.out, &document)?;
     } else {
@@ -152,15 +162,14 @@ impl Report {
         }
         let target_info = target.client().info().await?;
 
-        let keys = infos.iter().map(Info::keys).sum();
         let data_bytes = infos.iter().filter_map(|info| info.number("used_memory_dataset")).sum();
-        let mut report = Report { server: describe_server(&source), keys, data_bytes, ..Report::default() };
+        let mut report = Report { server: describe_server(&source), data_bytes, ..Report::default() };
 
         report.notes.extend(hidden_commands::note(&source.nodes[0], &commands, target.client()).await?);
         let target_reader = Kvd::open(target.client(), Role::Target).await?;
         report.add_obstacle(Store::Redis(&source).require_other_than(Store::Kvd(&target_reader)).await)?;
-        for info in &infos {
-            report.check_databases(info);
+        for node in &source.nodes {
+            report.check_databases(&databases::key_counts(node).await?);
         }
         Box::pin(report.check_source(&source, &commands)).await?;
         // A size of 0 means that the source does not report it.
@@ -173,7 +182,7 @@ impl Report {
             report.add_obstacle(target.require_empty().await)?;
         }
 
-        report.check_commands(&commands, &infos, target.client()).await?;
+        report.check_commands(&commands, &infos, source.is_cluster(), target.client()).await?;
         report.check_extensions(&infos[0]);
         report.check_memory(target.client(), &target_info).await?;
         report.check_limits(&infos, &target_info);
@@ -193,7 +202,7 @@ impl Report {
     /// Checks the source's role, and tries the commands that the mirror needs.
     async fn check_source(&mut self, source: &Primaries, commands: &CommandTable) -> Result<(), Stopped> {
         let first = &source.nodes[0];
-        self.add_obstacle(source.require_primary(&first.info))?;
+        self.add_obstacle(source.require_primary(first, &first.info).await)?;
 
         let store = Store::Redis(source);
         let probe = Group { names: vec![Name { db: 0, key: MIRROR_KEY.into() }], bytes: 0 };
@@ -208,7 +217,7 @@ impl Report {
             self.notes.push(format!("the source {cause}, so the mirror reads its keys with ordinary commands"));
         }
 
-        if first.info.text("run_id").is_empty() && first.info.text("master_replid").is_empty() {
+        if !first.info.shows_restarts() {
             let note =
                 "the source does not report its restarts, so a cut-over or a restarted mirror can need --accept-loss";
             self.notes.push(note.to_owned());
@@ -217,28 +226,50 @@ impl Report {
         let advice = "stop its writers before the cut-over, and add --source-stopped";
         let cause = match fence::settings(&mut Connection::open(&first.address).await?).await {
             Err(Stopped::Permanently(_)) => Some("refuses CONFIG"),
-            settings => settings.map(|_| first.info.is_older_than_redis_7().then_some("is older than Redis 7"))?,
+            settings => settings.map(|_| source.is_older_than_redis_7().then_some("is older than Redis 7"))?,
         };
         self.notes.extend(cause.map(|cause| format!("the source {cause}, so {advice}")));
 
-        if self.obstacles.is_empty() && !replication::is_offered(first, commands).await? {
-            let advised = self.advise_on_scanning(source, cause.is_none()).await;
+        if self.obstacles.is_empty() {
+            let advised = self.advise_on_scanning(source, commands, cause.is_none()).await;
             self.add_obstacle(advised)?;
         }
         Ok(())
     }
 
-    async fn advise_on_scanning(&mut self, source: &Primaries, can_be_fenced: bool) -> Result<(), Stopped> {
-        let pause = estimate_comparison(Store::Redis(source), self.keys).await?;
-        self.pause = Some(pause);
+    /// Describes the cost of scanning, if the mirror cannot replicate the source.
+    async fn advise_on_scanning(
+        &mut self,
+        source: &Primaries,
+        commands: &CommandTable,
+        can_be_fenced: bool,
+    ) -> Result<(), Stopped> {
+        let cause = if !replication::is_offered(source, commands).await? {
+            "refuses PSYNC"
+        } else if !replication::has_positions(source).await? {
+            "does not report its replication ID and offset"
+        } else {
+            return Ok(());
+        };
 
+        let estimate = estimate_comparison(source, self.keys).await?;
+        self.comparison = Some(estimate);
+        self.keys = estimate.keys;
+
+        let pause = estimate.time;
         let advised_s = (3 * pause).as_secs() + 2;
         let flag = (can_be_fenced && advised_s > 2).then(|| format!("; add --max-pause {advised_s}s to the cut-over"));
         self.notes.push(format!(
-            "the source refuses PSYNC, so the mirror scans its keys; writes must pause for about {:.1} s while the cut-over \
+            "the source {cause}, so the mirror scans its keys; writes must pause for about {:.1} s while the cut-over \
              compares all of them{}",
             pause.as_secs_f64(),
             flag.unwrap_or_default()
+        ));
+        self.notes.push(format!(
+            "each comparison sends about {} commands, which a hosted service may bill; the mirror compares up to once a \
+             second while keys differ, and otherwise slows down to once in {} minutes",
+            estimate.commands,
+            IDLE_PAUSE_MAX.as_secs() / 60
         ));
 
         let reply = source.nodes[0].try_call(&["CONFIG", "GET", "notify-keyspace-events"]).await?;
@@ -254,8 +285,9 @@ impl Report {
         Ok(())
     }
 
-    fn check_databases(&mut self, info: &Info) {
-        for (database, keys) in info.keys_by_database().range(16..) {
+    fn check_databases(&mut self, key_counts: &BTreeMap<u64, u64>) {
+        self.keys += key_counts.values().sum::<u64>();
+        for (database, keys) in key_counts.range(16..).filter(|(_, keys)| **keys > 0) {
             let error = anyhow!("the source has {keys} keys in database {database}, but kvd has only 0 to 15");
             self.obstacles.push(Failure::new(Exit::Conflict, error).hint("move them with MOVE or SWAPDB"));
         }
@@ -266,6 +298,7 @@ impl Report {
         &mut self,
         commands: &CommandTable,
         infos: &[Info],
+        is_cluster: bool,
         target: &Client,
     ) -> Result<(), Failure> {
         let mut supported = BTreeSet::new();
@@ -283,7 +316,12 @@ impl Report {
             *statistics.entry(name.to_ascii_lowercase()).or_default() += calls.unwrap_or(0);
         }
 
-        let is_cluster = infos[0].text("cluster_enabled") == "1";
+        if statistics.is_empty() {
+            let note = "the source has no command statistics, so compare your applications' commands with \
+                docs/reference/redis-commands.md";
+            self.notes.push(note.to_owned());
+        }
+
         for (name, calls) in statistics {
             let (parent, subcommand) = name.split_once('|').unwrap_or((&name, ""));
             let is_from_tool = commands.is_administrative(&name)
@@ -322,6 +360,10 @@ impl Report {
     /// Compares the source's data with `memory.max`. With partitions, it assumes that the keys are spread evenly.
     async fn check_memory(&mut self, target: &Client, target_info: &InfoAnswer) -> Result<(), Failure> {
         let Some(limit_bytes) = target_info.limits.memory_bytes_max else { return Ok(()) };
+        if self.data_bytes == 0 && self.keys > 0 {
+            self.notes
+                .push("the source does not report its size, so check that its data fits into memory.max".to_owned());
+        }
 
         let layout = target.partitions().await?;
         let partitions_on =
@@ -424,7 +466,7 @@ impl Report {
             ));
         }
 
-        let backlog_bytes = info.number("repl_backlog_size").filter(|_| self.pause.is_none());
+        let backlog_bytes = info.number("repl_backlog_size").filter(|_| self.comparison.is_none());
         if let Some(backlog_bytes) = backlog_bytes.filter(|bytes| *bytes < BACKLOG_BYTES_ADVISED) {
             self.notes.push(format!(
                 "the source's replication backlog has only {}, so a restarted mirror or a cut-over may have to copy all \
@@ -448,15 +490,20 @@ fn describe_server(source: &Primaries) -> String {
     let info = &source.nodes[0].info;
     let server = if info.is_valkey() {
         format!("Valkey {}", info.text("valkey_version"))
+    } else if info.text("redis_version").is_empty() {
+        "Redis".to_owned()
     } else {
         format!("Redis {}", info.text("redis_version"))
     };
     if source.is_cluster() { format!("a cluster of {server} ({} primaries)", source.nodes.len()) } else { server }
 }
 
-/// Estimates how long it takes to compare `keys` keys, by reading a sample of them.
-async fn estimate_comparison(source: Store<'_>, keys: u64) -> Result<Duration, Stopped> {
+/// Estimates the cost of a comparison by reading a sample of the keys.
+async fn estimate_comparison(primaries: &Primaries, reported_keys: u64) -> Result<Estimate, Stopped> {
+    let source = Store::Redis(primaries);
+    let sent_before_scan = primaries.sent_commands();
     let mut scan = Scan::start(source, None).await?;
+    let sent_before_sample = primaries.sent_commands();
     let started_at = Instant::now();
 
     let mut sampled = 0;
@@ -470,7 +517,15 @@ async fn estimate_comparison(source: Store<'_>, keys: u64) -> Result<Duration, S
             digests(source, &group).await?;
         }
     }
-    Ok(started_at.elapsed().mul_f64(COMPARISON_FACTOR * keys as f64 / sampled.max(1) as f64))
+
+    let keys = reported_keys.max(sampled as u64);
+    let sampled = sampled.max(1) as u64;
+    let time = started_at.elapsed().mul_f64(COMPARISON_FACTOR * keys as f64 / sampled as f64);
+
+    // A comparison also sends one EXISTS for each key of the target.
+    let reads = (primaries.sent_commands() - sent_before_sample).saturating_mul(keys) / sampled;
+    let commands = sent_before_sample - sent_before_scan + reads + keys;
+    Ok(Estimate { keys, time, commands })
 }
 
 /// Parses the name of a bucket, such as `512` or `64M`.

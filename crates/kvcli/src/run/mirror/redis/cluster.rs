@@ -1,11 +1,12 @@
-//! Parses the members of a Redis Cluster, as one of them lists them in CLUSTER NODES.
+//! Parses the members of a Redis Cluster, as one of them lists them in CLUSTER NODES and CLUSTER SLOTS.
 
 use std::ops::RangeInclusive;
 
 use kvd_client::RedisReply;
 use kvd_types::SLOTS;
 
-use super::connection::unexpected;
+use super::address::Endpoint;
+use super::connection::{accepted, is_refusal, unexpected};
 use super::node::Node;
 use crate::run::mirror::Stopped;
 
@@ -16,11 +17,56 @@ pub(super) struct Member {
     pub(super) ip: String,
     pub(super) hostname: Option<String>,
     pub(super) port: u16,
+    /// The host and port for clients, from CLUSTER SLOTS, which lists only the members that serve slots.
+    preferred: Option<(String, u16)>,
     pub(super) is_primary: bool,
     pub(super) is_myself: bool,
     pub(super) slots: Vec<RangeInclusive<u16>>,
     /// Whether a slot is moving to or from this member. Only the member itself reports that.
     pub(super) has_open_slot: bool,
+}
+
+impl Member {
+    /// Returns the member's addresses, in the order in which they are tried.
+    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
+        let announced = self.hostname.iter().chain([&self.ip]).map(|host| (host.clone(), self.port));
+        let others = announced.filter(|other| Some(other) != self.preferred.as_ref());
+        let all = self.preferred.clone().into_iter().chain(others);
+        all.map(|(host, port)| Endpoint { host, port, hostname: self.hostname.clone() }).collect()
+    }
+}
+
+/// Works like [`members`], and adds the endpoints from CLUSTER SLOTS unless the node refuses that command.
+pub(super) async fn members_with_endpoints(node: &Node) -> Result<Vec<Member>, Stopped> {
+    let mut members = members(node).await?;
+    let reply = node.try_call(&["CLUSTER", "SLOTS"]).await?;
+    if is_refusal(&reply) {
+        return Ok(members);
+    }
+
+    let ranges = accepted(node.address.role, "CLUSTER SLOTS", reply)?;
+    for member in &mut members {
+        // The servers of a range follow its first and last slot.
+        let mut servers = items(&ranges).iter().flat_map(|range| items(range).iter().skip(2));
+        member.preferred = servers.find_map(|server| endpoint_of(&member.id, server, &node.address.host));
+    }
+    Ok(members)
+}
+
+fn items(reply: &RedisReply) -> &[RedisReply] {
+    if let RedisReply::Array(items) = reply { items } else { &[] }
+}
+
+/// Returns the host and port of a server in CLUSTER SLOTS, if it is the member `id` and its host is known.
+fn endpoint_of(id: &str, server: &RedisReply, asked_host: &str) -> Option<(String, u16)> {
+    let [host, RedisReply::Integer(port), RedisReply::Bytes(listed_id), ..] = items(server) else { return None };
+    let host = match host {
+        RedisReply::Bytes(host) if !host.is_empty() => str::from_utf8(host).ok()?,
+        _ => asked_host,
+    };
+
+    let port = u16::try_from(*port).ok()?;
+    (listed_id == id && host != "?").then(|| (host.to_owned(), port))
 }
 
 /// Returns the members, ordered by ID.
@@ -53,6 +99,7 @@ fn parse(text: &str, asked_host: &str) -> Option<Vec<Member>> {
             ip: if ip.is_empty() { asked_host } else { ip }.to_owned(),
             hostname: hostname.map(str::to_owned),
             port: port.parse().ok()?,
+            preferred: None,
             is_primary: has_flag("master"),
             is_myself: has_flag("myself"),
             slots: ranges.into_iter().map(slot_range).collect::<Option<_>>()?,

@@ -1,12 +1,13 @@
 //! Finds the keys in which two stores differ, one page at a time.
 
+use std::collections::BTreeSet;
 use std::iter;
 
 use futures_util::future::try_join;
 
 use super::digest::{Digest, hash_of};
 use super::store::{Group, Scan, Store};
-use super::values;
+use super::{normalize, values};
 use crate::run::mirror::Stopped;
 use crate::run::mirror::comparison::DifferenceKind;
 use crate::run::mirror::records::Name;
@@ -34,9 +35,10 @@ impl Pair<'_> {
         for names in names.chunks(PIPELINE_KEYS_MAX) {
             let (source_sizes, target_sizes) = try_join(self.source.sizes(names), self.target.sizes(names)).await?;
             let sizes = iter::zip(source_sizes, target_sizes).map(|(source, target)| source.max(target));
-            let existing = iter::zip(names, sizes).filter_map(|(name, size)| Some((name.clone(), size?)));
+            // The copy skips a key that has no size, so the comparison must read such a key.
+            let keys = iter::zip(names.iter().cloned(), sizes.map(Option::unwrap_or_default));
 
-            for group in Group::divide(existing) {
+            for group in Group::divide(keys) {
                 let (expected, found) = try_join(digests(self.source, &group), digests(self.target, &group)).await?;
                 let pairs = iter::zip(group.names, iter::zip(expected, found));
                 differences.extend(pairs.filter_map(|(name, (expected, found))| difference(name, &expected, &found)));
@@ -48,7 +50,8 @@ impl Pair<'_> {
 
 pub(super) async fn digests(store: Store<'_>, group: &Group) -> Result<Vec<Digest>, Stopped> {
     let mut digests: Vec<Digest> = group.names.iter().map(|_| Digest::default()).collect();
-    Box::pin(values::visit(store, group, &mut |index, record| digests[index].add(&record))).await?;
+    Box::pin(values::visit(store, group, &mut |index, record| digests[index].add(&normalize::as_compared(record))))
+        .await?;
     Ok(digests)
 }
 
@@ -68,6 +71,8 @@ pub(super) struct Walk {
     target: Scan,
     /// The number of the source's keys so far.
     pub(super) source_keys: u64,
+    /// The sampled keys that the scan of the source has not listed yet.
+    sample: BTreeSet<Name>,
 }
 
 impl Walk {
@@ -75,17 +80,39 @@ impl Walk {
     pub(super) async fn start(stores: Pair<'_>, only_db: Option<u8>) -> Result<Walk, Stopped> {
         let source = Scan::start(stores.source, only_db).await?;
         let target = Scan::start(stores.target, only_db).await?;
-        Ok(Walk { source, target, source_keys: 0 })
+        Ok(Walk { source, target, source_keys: 0, sample: BTreeSet::new() })
+    }
+
+    /// Starts a walk through all databases, with a random sample of the source's keys for [`Walk::omitted`].
+    pub(super) async fn start_sampled(stores: Pair<'_>) -> Result<Walk, Stopped> {
+        let sample = stores.source.random_keys().await?;
+        Ok(Walk { sample, ..Walk::start(stores, None).await? })
+    }
+
+    /// Returns the sampled keys that still exist although the finished walk has not listed them. Unless a client has deleted and
+    /// recreated them, the source's SCAN is incomplete, as with a proxy that scans only one shard.
+    pub(super) async fn omitted(&self, stores: Pair<'_>) -> Result<Vec<Name>, Stopped> {
+        let names: Vec<Name> = self.sample.iter().cloned().collect();
+        let exist = stores.source.exist(&names).await?;
+        Ok(iter::zip(names, exist).filter(|(_, exists)| *exists).map(|(name, _)| name).collect())
     }
 
     /// Starts a walk through the keys that only the target has.
     pub(super) async fn start_surplus(stores: Pair<'_>, only_db: Option<u8>) -> Result<Walk, Stopped> {
-        Ok(Walk { source: Scan::default(), target: Scan::start(stores.target, only_db).await?, source_keys: 0 })
+        Ok(Walk {
+            source: Scan::default(),
+            target: Scan::start(stores.target, only_db).await?,
+            source_keys: 0,
+            sample: BTreeSet::new(),
+        })
     }
 
     pub(super) async fn next(&mut self, stores: Pair<'_>) -> Result<Option<Vec<Name>>, Stopped> {
         if let Some(names) = Box::pin(self.source.next(stores.source)).await? {
             self.source_keys += names.len() as u64;
+            for name in &names {
+                self.sample.remove(name);
+            }
             return Ok(Some(names));
         }
 

@@ -29,8 +29,8 @@ const WRITE_BYTES: usize = 256 << 10;
 /// The codes of the errors that can end without an operator's help.
 const TEMPORARY_ERRORS: [&str; 7] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "OOM", "CLUSTERDOWN"];
 
-/// The time between keep-alive commands doubles from the first duration to the second.
-const KEEP_ALIVE_PERIODS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// The time between the first two keep-alive commands.
+const KEEP_ALIVE_PERIOD_MIN: Duration = Duration::from_millis(10);
 
 const SET_PASSWORD: &str =
     "set REDISCLI_AUTH to the password, or name a user and a password as in redis://USER:PASSWORD@HOST";
@@ -78,9 +78,10 @@ impl Outgoing {
 pub(super) struct KeepAlive(JoinHandle<()>);
 
 impl KeepAlive {
-    pub(super) fn start(mut outgoing: Outgoing, command: &'static [&'static str]) -> KeepAlive {
+    /// Starts to send `command`, with a period that doubles up to `period_max`.
+    pub(super) fn start(mut outgoing: Outgoing, command: &'static [&'static str], period_max: Duration) -> KeepAlive {
         KeepAlive(tokio::task::spawn_local(async move {
-            let mut period = KEEP_ALIVE_PERIODS.0;
+            let mut period = KEEP_ALIVE_PERIOD_MIN;
             loop {
                 outgoing.push(command);
                 // The reader of the connection reports that it is broken.
@@ -89,7 +90,7 @@ impl KeepAlive {
                 }
 
                 tokio::time::sleep(period).await;
-                period = KEEP_ALIVE_PERIODS.1.min(2 * period);
+                period = period_max.min(2 * period);
             }
         }))
     }
@@ -163,18 +164,40 @@ impl Connection {
     }
 }
 
+/// Connects to `address`, and tries a TLS handshake with each of its names until one succeeds.
 async fn connect(address: &Address) -> io::Result<Connection> {
-    let stream = TcpStream::connect((&*address.host, address.port)).await?;
-    stream.set_nodelay(true)?;
-    let Some(config) = &address.tls else { return Ok(Connection::over(address.role, stream)) };
+    let names = address.tls_names.iter().enumerate().cycle().skip(address.tls_name_index.get());
 
-    let name = ServerName::try_from(address.host.clone()).map_err(io::Error::other)?;
-    Ok(Connection::over(address.role, TlsConnector::from(Arc::clone(config)).connect(name, stream).await?))
+    let mut errors = Vec::new();
+    for (index, name) in names.take(address.tls_names.len()) {
+        let stream = TcpStream::connect((&*address.host, address.port)).await?;
+        stream.set_nodelay(true)?;
+        let Some(config) = &address.tls else { return Ok(Connection::over(address.role, stream)) };
+
+        let handshake = async {
+            let name = ServerName::try_from(name.clone()).map_err(io::Error::other)?;
+            TlsConnector::from(Arc::clone(config)).connect(name, stream).await
+        };
+        match handshake.await {
+            Ok(stream) => {
+                address.tls_name_index.set(index);
+                return Ok(Connection::over(address.role, stream));
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+
+    // A rejected certificate stops the mirror, so it must not hide a temporary failure with another name.
+    Err(errors.into_iter().min_by_key(is_invalid_certificate).expect("an address has at least one name"))
+}
+
+fn is_invalid_certificate(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
 }
 
 fn unreachable_source(address: &Address, error: &io::Error) -> Stopped {
     let failure = Failure::new(Exit::NotReachable, anyhow!("cannot connect to {address}: {error}"));
-    if matches!(error.get_ref().and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_))) {
+    if is_invalid_certificate(error) {
         let advice = "name a private certificate authority with --source-cacert FILE, and use a host that the certificate \
             lists as a subject alternative name";
         return Stopped::Permanently(failure.hint(advice));

@@ -21,12 +21,11 @@ use crate::input::{Records, replicated_records};
 use crate::run::backup::is_memory_full;
 use crate::run::mirror::Stopped;
 use crate::run::mirror::records::Name;
+use crate::run::mirror::session::Changed;
 use crate::run::mirror::target::{Claim, History};
 
 /// The size of the values at which they are imported.
 const IMPORT_BYTES: u64 = 4 << 20;
-
-const UNVERIFIED_BYTES_MAX: usize = 128 << 20;
 
 const SNAPSHOT_BUFFER_BYTES: usize = 256 << 10;
 
@@ -36,8 +35,7 @@ pub(super) struct Copier {
     target_reader: Kvd,
     pub(super) large_keys: LargeKeys,
     /// The keys that were copied since they were last compared. Only a cut-over collects them.
-    pub(super) unverified: Option<BTreeSet<Name>>,
-    unverified_bytes: usize,
+    unverified: Changed,
 }
 
 impl Copier {
@@ -45,23 +43,35 @@ impl Copier {
     pub(super) async fn new(source: Primaries, mut target: Claim) -> Result<Copier, Stopped> {
         target.state.redis.get_or_insert_default().histories = history::read(&source).await?;
         let target_reader = Kvd::open(&target.reader, Role::Target).await?;
-        Ok(Copier {
-            source,
-            target,
-            target_reader,
-            large_keys: LargeKeys::default(),
-            unverified: None,
-            unverified_bytes: 0,
-        })
+        Ok(Copier { source, target, target_reader, large_keys: LargeKeys::default(), unverified: Changed::Unknown })
     }
 
     pub(super) fn stores(&self) -> Pair<'_> {
         Pair { source: Store::Redis(&self.source), target: Store::Kvd(&self.target_reader) }
     }
 
+    /// Makes [`Copier::take_unverified`] return every key that is copied from now on.
+    pub(super) fn collect_copies(&mut self) {
+        self.unverified = Changed::Keys(BTreeSet::new(), 0);
+    }
+
     pub(super) fn take_unverified(&mut self) -> Vec<Name> {
-        self.unverified_bytes = 0;
-        self.unverified.iter_mut().flat_map(std::mem::take).collect()
+        let Changed::Keys(names, _) = &mut self.unverified else { return Vec::new() };
+        let names = std::mem::take(names);
+        self.collect_copies();
+        Vec::from_iter(names)
+    }
+
+    /// Records which primaries of a cluster have slots. Fails if the cluster has other primaries than at the start.
+    pub(super) async fn track_owners(&mut self) -> Result<(), Stopped> {
+        let own_entries = self.source.read_slots().await?;
+        let histories = &mut self.target.state.redis.get_or_insert_default().histories;
+
+        for (history, member) in iter::zip(histories, self.source.primary_members()) {
+            let current = own_entries.iter().find(|entry| entry.id == member.id);
+            history.member_id = history::id_if_owner(current.unwrap_or(member));
+        }
+        Ok(())
     }
 
     /// Returns the ends of the primaries' histories. Fails if a primary has another history than at the start.
@@ -111,15 +121,11 @@ impl Copier {
 
     /// Gives the keys their current values, or deletes them. Returns the time that the large keys took.
     pub(super) async fn copy(&mut self, names: &[Name]) -> Result<Duration, Stopped> {
-        if let Some(unverified) = &mut self.unverified {
-            for name in names {
-                if !name.is_state_key() && unverified.insert(name.clone()) {
-                    self.unverified_bytes += 2 * size_of::<Name>() + name.key.len();
-                }
-            }
+        if !matches!(self.unverified, Changed::Unknown) {
+            self.unverified.extend(names);
 
             // The next attempt applies the changes before it starts to collect keys.
-            if self.unverified_bytes > UNVERIFIED_BYTES_MAX {
+            if matches!(self.unverified, Changed::Unknown) {
                 let error = anyhow!("the source has changed too many keys at once during the comparison");
                 return Err(Stopped::Temporarily(Failure::new(Exit::Limit, error)));
             }
@@ -206,7 +212,10 @@ impl Copier {
         }
 
         // This proves that the values are from the known histories, and stores how far they can reach.
-        self.target.state.redis.get_or_insert_default().histories = self.read_histories().await?;
+        let ends = self.read_histories().await?;
+        for (history, end) in iter::zip(&mut self.target.state.redis.get_or_insert_default().histories, ends) {
+            history.offset = end.offset;
+        }
 
         let writes = values.into_iter().flat_map(|(name, records)| -> Box<dyn Iterator<Item = _> + Send> {
             let Some(records) = records else { return Box::new(iter::once(Ok(Write::Delete(name)))) };

@@ -22,10 +22,12 @@ use tokio::time::timeout;
 
 use super::address::Address;
 use super::check::require_suitable;
+use super::compare::Walk;
 use super::connection::Connection;
 use super::primaries::Primaries;
 use super::session::Session;
 use super::{fence, history};
+use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::Cutover;
 use crate::render::Output;
@@ -197,8 +199,9 @@ impl Handover<'_> {
 
         for node in &source.nodes {
             let mut connection = Connection::open(&node.address).await?;
-            let settings =
-                fence::require_support(&mut connection).await.map_err(|stopped| advised(stopped, STOP_WRITERS))?;
+            let settings = fence::require_support(&source, &mut connection)
+                .await
+                .map_err(|stopped| advised(stopped, STOP_WRITERS))?;
             if fence::is_changed(settings) && fence::stored(&state, &source, &node.address).is_none() {
                 return Err(fenced_by_other().into());
             }
@@ -211,7 +214,7 @@ impl Handover<'_> {
             Box::pin(Session::start(self.address, target, Phase::Cutover, self.accepts_loss, output)).await?;
         self.accepts_loss = false;
         session.catch_up().await?;
-        session.collect_copies();
+        session.copier.collect_copies();
 
         output.note("comparing all keys")?;
         let progress = key_progress(output, "compared", session.copier.stores().source.count_keys().await?);
@@ -239,7 +242,7 @@ impl Handover<'_> {
         let draining = async {
             fence::raise(&session.copier.source).await?;
             if !session.sees_all_changes() {
-                sweep_without_moves(session, &ProgressBar::hidden()).await?;
+                sweep_completely(session, &ProgressBar::hidden()).await?;
             }
             prove_copies(session).await?;
 
@@ -294,7 +297,7 @@ async fn approach(session: &mut Session, pause_max: Duration, progress: &Progres
 /// Compares all keys of a source whose writers the operator has stopped, until one comparison finds no difference.
 async fn prove_stopped(session: &mut Session, progress: &ProgressBar) -> Result<(), Stopped> {
     for _ in 0..COPIES_MAX {
-        let differences = sweep_without_moves(session, progress).await?;
+        let differences = sweep_completely(session, progress).await?;
         prove_copies(session).await?;
         if differences == 0 || session.sees_all_changes() {
             return Ok(());
@@ -304,11 +307,21 @@ async fn prove_stopped(session: &mut Session, progress: &ProgressBar) -> Result<
 }
 
 /// Works like [`Session::sweep`], but fails if it may have missed a key that no change names either.
-async fn sweep_without_moves(session: &mut Session, progress: &ProgressBar) -> Result<usize, Stopped> {
+async fn sweep_completely(session: &mut Session, progress: &ProgressBar) -> Result<usize, Stopped> {
+    if session.sees_all_changes() {
+        return Box::pin(session.sweep(progress)).await;
+    }
+
     let slots = session.copier.source.read_slots().await?;
-    let differences = Box::pin(session.sweep(progress)).await?;
-    if !session.sees_all_changes() {
-        session.copier.source.require_unmoved(&slots).await?;
+    let mut walk = Walk::start_sampled(session.copier.stores()).await?;
+    let differences = Box::pin(session.sweep_along(&mut walk, progress)).await?;
+    session.copier.source.require_unmoved(&slots).await?;
+
+    if let Some(name) = walk.omitted(session.copier.stores()).await?.first() {
+        let message = format!("the source's SCAN omits keys, such as `{}` in database {}", escape(&name.key), name.db);
+        let advice = "check that nothing writes to the source; if --from names a proxy, name the server behind it, and \
+            start again with an empty target";
+        return Err(Stopped::conflict(&message, advice));
     }
     Ok(differences)
 }

@@ -49,7 +49,9 @@ pub(super) struct Changes {
 impl Feeds {
     /// Starts to queue the changes after the position in `state`, as far as the source still has them.
     pub(super) async fn start(source: &Primaries, state: &State) -> Result<(Feeds, Start), Stopped> {
-        if let Some(started) = Feeds::replicate(source, &Position::parse_all(state)).await? {
+        if replication::has_positions(source).await?
+            && let Some(started) = Feeds::replicate(source, &Position::parse_all(state)).await?
+        {
             return Ok(started);
         }
 

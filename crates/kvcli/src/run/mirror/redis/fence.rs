@@ -8,7 +8,6 @@ use kvd_client::RedisReply;
 
 use super::address::Address;
 use super::connection::{Connection, unexpected};
-use super::info::Info;
 use super::primaries::Primaries;
 use super::reader::number;
 use crate::exit::{Exit, Failure};
@@ -58,8 +57,8 @@ pub(super) async fn is_up(source: &Primaries) -> Result<bool, Stopped> {
 }
 
 /// Fails if the source cannot be fenced. Sets one setting to its current value, to test the permission.
-pub(super) async fn require_support(connection: &mut Connection) -> Result<MinReplicas, Stopped> {
-    if Info::read(connection, "server").await?.is_older_than_redis_7() {
+pub(super) async fn require_support(source: &Primaries, connection: &mut Connection) -> Result<MinReplicas, Stopped> {
+    if source.is_older_than_redis_7() {
         let error = anyhow!("the source is older than Redis 7, so the cut-over cannot keep its scripts from writing");
         return Err(Stopped::Permanently(Failure::new(Exit::Conflict, error)));
     }
@@ -72,7 +71,7 @@ pub(super) async fn require_support(connection: &mut Connection) -> Result<MinRe
 /// Returns the stored settings of a primary from before the fence.
 pub(super) fn stored(state: &RedisState, source: &Primaries, primary: &Address) -> Option<MinReplicas> {
     if source.is_cluster() {
-        state.previous_cluster_settings.get(&primary.to_string()).copied()
+        source.urls_of(primary).iter().find_map(|url| state.previous_cluster_settings.get(url)).copied()
     } else {
         state.previous_settings
     }
@@ -124,7 +123,8 @@ pub(super) async fn lift(address: &Address, state: &mut RedisState) -> Result<()
 
     // A failed member that a replica has replaced does not keep the cluster from accepting writes.
     for (url, stopped) in failures {
-        if Primaries::open(address).await?.nodes.iter().any(|node| node.address.to_string() == url) {
+        let source = Primaries::open(address).await?;
+        if source.nodes.iter().any(|node| source.urls_of(&node.address).contains(&url)) {
             return Err(stopped);
         }
     }

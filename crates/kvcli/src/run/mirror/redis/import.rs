@@ -12,6 +12,7 @@ use kvd_rest::collections::{Line, PAGE_BYTES};
 use kvd_types::{LIST_ITEMS_MAX, Ttl};
 use tokio::sync::{Mutex, mpsc};
 
+use super::normalize;
 use crate::exit::Failure;
 use crate::input::Record;
 use crate::run::mirror::Stopped;
@@ -127,8 +128,10 @@ impl Producer {
             match write {
                 Err(failure) => return self.sender.blocking_send(Piece::Failed(failure)).ok(),
                 Ok(Write::Delete(name)) => self.delete(&name),
-                Ok(Write::Put(Record::String(set))) => self.put_string(&name_of(&set.key), &set.value, set.ttl),
-                Ok(Write::Put(Record::Line(line))) => self.merge_line(line)?,
+                Ok(Write::Put(record)) => match normalize::as_stored(record) {
+                    Record::String(set) => self.put_string(&name_of(&set.key), &set.value, set.ttl),
+                    Record::Line(line) => self.merge_line(line)?,
+                },
             }
             if self.records.size_bytes() >= PIECE_BYTES {
                 self.flush()?;

@@ -37,24 +37,24 @@ impl Info {
         self.0.iter().filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?, &**value)))
     }
 
-    /// Returns the number of keys in each database that has any.
+    /// Returns the number of keys in each database that INFO lists with any.
     pub(super) fn keys_by_database(&self) -> BTreeMap<u64, u64> {
         let keys_in =
             |(database, value): (&str, &str)| Some((database.parse().ok()?, part(value, "keys")?.parse().ok()?));
         self.with_prefix("db").filter_map(keys_in).filter(|(_, keys)| *keys > 0).collect()
     }
 
-    pub(super) fn keys(&self) -> u64 {
-        self.keys_by_database().values().sum()
+    /// Returns whether the server reports an ID that changes when it restarts.
+    pub(super) fn shows_restarts(&self) -> bool {
+        !self.text("run_id").is_empty() || !self.text("master_replid").is_empty()
     }
 
     pub(super) fn is_valkey(&self) -> bool {
         !self.text("valkey_version").is_empty()
     }
 
-    pub(super) fn is_older_than_redis_7(&self) -> bool {
-        let major_version = self.text("redis_version").split('.').next().and_then(|digits| digits.parse::<u32>().ok());
-        major_version.is_some_and(|version| version < 7)
+    pub(super) fn major_version(&self) -> Option<u32> {
+        self.text("redis_version").split('.').next()?.parse().ok()
     }
 
     /// Returns whether the server has hashes in an encoding of Redis 8.10 that the RDB decoder lacks.

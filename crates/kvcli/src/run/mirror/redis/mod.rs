@@ -3,6 +3,8 @@
 //! The mirror never replays the source's commands. Each primary only supplies the names of changed keys, and the mirror copies
 //! the current value of each key. Copying a key twice is harmless, so the mirror can resume from any earlier position.
 //!
+//! Hosted services omit or invent fields of INFO, so a missing field never counts as evidence, for example of an empty database.
+//!
 //! | Module | Job |
 //! |---|---|
 //! | `check`, `hidden_commands` | Report what would not work or fit in the target |
@@ -12,9 +14,11 @@
 //! | `verify`, `repair` | Compare two stores while they change, and copy the differing keys |
 //! | `feeds`, `changes` | Collect the changed keys of all primaries |
 //! | `replication`, `snapshot`, `commands` | Receive a replication stream and its snapshot, and find the keys of each command |
-//! | `notifications` | Receives keyspace notifications instead, if the source refuses PSYNC |
+//! | `notifications`, `schedule` | Receive keyspace notifications and schedule comparisons instead, if the source refuses PSYNC |
 //! | `copier`, `import`, `large_keys` | Write keys to the target, and limit how often a large key is copied |
 //! | `compare`, `digest` | Find the keys in which two stores differ |
+//! | `normalize` | Converts a value to the form in which kvd stores or compares it |
+//! | `databases` | Finds the databases that have keys, and draws random keys from them |
 //! | `store`, `values`, `streams` | Read the keys of Redis or kvd, with DUMP or with ordinary commands |
 //! | `primaries`, `cluster`, `node` | Send each command to the primary of its key |
 //! | `address`, `connection`, `reader`, `info` | Parse the URL, send commands, and parse RESP and INFO |
@@ -28,6 +32,7 @@ mod compare;
 mod connection;
 mod copier;
 mod cutover;
+mod databases;
 mod digest;
 mod feeds;
 mod fence;
@@ -37,11 +42,13 @@ mod import;
 mod info;
 mod large_keys;
 mod node;
+mod normalize;
 mod notifications;
 mod primaries;
 mod reader;
 mod repair;
 mod replication;
+mod schedule;
 mod session;
 mod snapshot;
 mod store;

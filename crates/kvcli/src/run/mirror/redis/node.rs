@@ -1,6 +1,6 @@
 //! One process of a Redis or Valkey server. Its connection is opened again if the server has closed it while it was idle.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 
 use bytes::Bytes;
 use kvd_client::RedisReply;
@@ -9,12 +9,16 @@ use super::address::Address;
 use super::connection::{Connection, accepted, is_refusal};
 use super::disconnected;
 use super::info::Info;
+use crate::escape::escape;
 use crate::run::mirror::Stopped;
 
 pub(super) struct Node {
     pub(super) address: Address,
     /// The default sections of INFO, from the time of connecting.
     pub(super) info: Info,
+    /// The databases other than 0 that can be selected, once they have been tried.
+    pub(super) other_databases: OnceCell<Vec<u64>>,
+    pub(super) sent_commands: Cell<u64>,
     /// A request takes the link until it has read all replies, so a cancelled request leaves none.
     link: Cell<Option<Link>>,
 }
@@ -29,7 +33,13 @@ impl Node {
     pub(super) async fn open(address: &Address) -> Result<Node, Stopped> {
         let mut connection = Connection::open(address).await?;
         let info = Info::read(&mut connection, "default").await?;
-        Ok(Node { address: address.clone(), info, link: Cell::new(Some(Link { connection, db: 0 })) })
+        Ok(Node {
+            address: address.clone(),
+            info,
+            other_databases: OnceCell::new(),
+            sent_commands: Cell::new(0),
+            link: Cell::new(Some(Link { connection, db: 0 })),
+        })
     }
 
     /// Sends a command that needs no database, and returns its reply, which can be an error.
@@ -47,8 +57,36 @@ impl Node {
         Info::parse(&self.call(&["INFO", section]).await?)
     }
 
+    /// Returns the address of this server's primary if it is a replica. Asks ROLE if `info` does not have the role.
+    pub(super) async fn read_primary(&self, info: &Info) -> Result<Option<String>, Stopped> {
+        use RedisReply::{Array, Bytes, Integer};
+
+        if info.text("role").is_empty()
+            && let Array(fields) = self.try_call(&["ROLE"]).await?
+            && let [Bytes(role), Bytes(host), Integer(port), ..] = &fields[..]
+            && role == "slave"
+        {
+            return Ok(Some(format!("{}:{port}", escape(host))));
+        }
+        Ok((info.text("role") == "slave").then(|| format!("{}:{}", info.text("master_host"), info.text("master_port"))))
+    }
+
+    /// Returns whether the server is a member of a cluster. If INFO does not say, a command on two slots shows it.
+    pub(super) async fn is_in_cluster(&self) -> Result<bool, Stopped> {
+        if let Some(enabled) = self.info.number("cluster_enabled") {
+            return Ok(enabled == 1);
+        }
+
+        match self.try_call(&["EXISTS", "a", "b"]).await? {
+            RedisReply::Error(message) if message.starts_with("CROSSSLOT") => Ok(true),
+            reply => accepted(self.address.role, "EXISTS", reply).map(|_| false),
+        }
+    }
+
     /// Sends commands that may run twice, and returns their replies. All replies are null if the server lacks the database.
     pub(super) async fn pipeline(&self, db: Option<u8>, commands: &[&[Bytes]]) -> Result<Vec<RedisReply>, Stopped> {
+        self.sent_commands.set(self.sent_commands.get() + commands.len() as u64);
+
         if let Some(link) = self.link.take() {
             match self.exchange(link, db, commands).await {
                 Err(Stopped::Temporarily(_)) => {}
@@ -64,7 +102,10 @@ impl Node {
         let info = Info::read(&mut connection, "server").await?;
 
         let run_id = info.text("run_id");
-        if run_id.is_empty() || run_id != self.info.text("run_id") {
+        if run_id.is_empty() {
+            return Err(disconnected(self.address.role, "it has no run ID that would rule out a restart"));
+        }
+        if run_id != self.info.text("run_id") {
             return Err(disconnected(self.address.role, "it may have restarted"));
         }
         Ok(Link { connection, db: 0 })

@@ -8,7 +8,7 @@ use kvd_client::RedisReply;
 use super::address::Address;
 use super::changes::{CHANGES_BYTES, Change};
 use super::connection::{Connection, Incoming, KeepAlive, accepted, is_refusal};
-use super::reader::number;
+use super::reader::{TIMEOUT, number};
 use crate::run::mirror::Stopped;
 use crate::run::mirror::spool::Spool;
 
@@ -26,7 +26,8 @@ pub(super) async fn start<P: 'static>(address: &Address) -> Result<Option<Spool<
     accepted(address.role, "PSUBSCRIBE", reply)?;
 
     let Connection { mut incoming, outgoing } = connection;
-    let keep_alive = KeepAlive::start(outgoing, &["PING"]);
+    // The replies keep the reader from timing out while no key changes.
+    let keep_alive = KeepAlive::start(outgoing, &["PING"], TIMEOUT / 6);
     let changes = Spool::start_with(async move || {
         let _keep_alive = &keep_alive;
         Ok(Some((None, next_lines(&mut incoming).await?)))

@@ -9,7 +9,7 @@ use kvd_client::RedisReply;
 use kvd_rest::copies::MIRROR_KEY;
 use kvd_types::{SLOTS, slot};
 
-use super::address::Address;
+use super::address::{Address, Endpoint};
 use super::cluster::{self, Member, Redirection};
 use super::connection::is_refusal;
 use super::info::Info;
@@ -61,8 +61,31 @@ pub(in crate::run::mirror) struct Primaries {
 }
 
 impl Primaries {
+    /// Connects through `address`. If that server has failed or left its cluster, tries the members that were found earlier.
     pub(in crate::run::mirror) async fn open(address: &Address) -> Result<Primaries, Stopped> {
-        let seed = open_seed(address).await?;
+        let mut found = Box::pin(Primaries::discover(address, address)).await;
+        if matches!(found, Err(Stopped::Temporarily(_))) {
+            for member in address.known_members_except(&[]) {
+                if let Ok(primaries) = Box::pin(Primaries::discover(address, &member)).await {
+                    found = Ok(primaries);
+                    break;
+                }
+            }
+        }
+
+        let mut primaries = found?;
+        let mut nodes = Vec::new();
+        for member in primaries.primary_members() {
+            nodes.push(Box::pin(primaries.open_member(member)).await?);
+        }
+        primaries.nodes.extend(nodes);
+        primaries.features = primaries.try_features().await?;
+        Ok(primaries)
+    }
+
+    /// Asks the server at `seed` for the layout of the store. The result has no nodes yet if the store is a cluster.
+    async fn discover(address: &Address, seed: &Address) -> Result<Primaries, Stopped> {
+        let seed = Node::open(seed).await?;
         if [seed.info.text("redis_mode"), seed.info.text("server_mode")].contains(&"sentinel") {
             let advice =
                 format!("use the primary in {}; `SENTINEL GET-MASTER-ADDR-BY-NAME` names it", address.role.flag());
@@ -77,18 +100,17 @@ impl Primaries {
             features: Features::default(),
         };
 
-        if seed.info.text("cluster_enabled") == "1" {
-            primaries.open_cluster(&seed).await?;
+        if seed.is_in_cluster().await? {
+            primaries.read_members(&seed).await?;
         } else {
             primaries.nodes.push(seed);
         }
-        primaries.features = primaries.try_features().await?;
         Ok(primaries)
     }
 
-    async fn open_cluster(&mut self, seed: &Node) -> Result<(), Stopped> {
-        self.members = cluster::members(seed).await?;
-        self.address.remember_members(self.members.iter().map(|member| self.endpoint(member)).collect());
+    async fn read_members(&mut self, seed: &Node) -> Result<(), Stopped> {
+        self.members = cluster::members_with_endpoints(seed).await?;
+        self.address.remember_members(self.endpoints());
 
         let mut owners = vec![None; SLOTS.into()];
         for (index, member) in self.primary_members().enumerate() {
@@ -98,21 +120,45 @@ impl Primaries {
         }
         let owners = owners.into_iter().collect::<Option<_>>();
         self.owners.replace(owners.ok_or_else(|| self.unsettled("has slots without a working primary"))?);
-
-        let endpoints: Vec<_> = self.primary_members().map(|member| self.endpoint(member)).collect();
-        for (host, port) in endpoints {
-            let node = Node::open(&self.address.at(&host, port)).await.map_err(|stopped| match stopped {
-                Stopped::Temporarily(failure) => Stopped::Temporarily(failure.hint(CHECK_CLUSTER)),
-                stopped => stopped,
-            })?;
-            self.nodes.push(node);
-        }
         Ok(())
     }
 
-    /// A certificate usually lists the host name instead of the IP address.
-    fn endpoint(&self, member: &Member) -> (String, u16) {
-        (member.hostname.as_ref().unwrap_or(&member.ip).clone(), member.port)
+    /// Connects to the first endpoint at which the member responds. If there is none, returns the error of the first one.
+    async fn open_member(&self, member: &Member) -> Result<Node, Stopped> {
+        let mut failures = Vec::new();
+        for Endpoint { host, port, .. } in member.endpoints() {
+            match self.open_member_at(member, &self.address.at(&host, port)).await {
+                Ok(node) => return Ok(node),
+                Err(Stopped::Temporarily(failure)) => failures.push(Stopped::Temporarily(failure.hint(CHECK_CLUSTER))),
+                Err(stopped) => failures.push(stopped),
+            }
+        }
+        Err(failures.remove(0))
+    }
+
+    /// Fails if another member responds, as can happen behind a load balancer, because a scan would then miss this member's keys.
+    async fn open_member_at(&self, member: &Member, address: &Address) -> Result<Node, Stopped> {
+        let node = Node::open(address).await?;
+        if cluster::members(&node).await?.iter().any(|found| found.is_myself && found.id != member.id) {
+            return Err(self.unsettled(&format!("lists {address} for one member, but another member responds there")));
+        }
+        Ok(node)
+    }
+
+    /// Returns the endpoints of all members.
+    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
+        self.members.iter().flat_map(Member::endpoints).collect()
+    }
+
+    /// Returns the URL of a primary, followed by the other URLs under which an earlier run may have reached it.
+    pub(super) fn urls_of(&self, primary: &Address) -> Vec<String> {
+        let mut urls = vec![primary.to_string()];
+        for (node, member) in self.nodes.iter().zip(self.primary_members()) {
+            if node.address.to_string() == urls[0] {
+                urls.extend(member.endpoints().iter().map(|other| primary.at(&other.host, other.port).to_string()));
+            }
+        }
+        urls
     }
 
     async fn try_features(&self) -> Result<Features, Stopped> {
@@ -139,6 +185,25 @@ impl Primaries {
 
     pub(super) fn has_hash_templates(&self) -> bool {
         self.nodes.iter().any(|node| node.info.has_hash_templates())
+    }
+
+    /// Returns whether any primary is that old. If INFO has no version, the lack of PEXPIRETIME shows it.
+    pub(super) fn is_older_than_redis_7(&self) -> bool {
+        let mut versions = self.nodes.iter().map(|node| node.info.major_version());
+        versions.any(|version| version.map_or(!self.features.has_absolute_expiry, |version| version < 7))
+    }
+
+    pub(super) fn sent_commands(&self) -> u64 {
+        self.nodes.iter().map(|node| node.sent_commands.get()).sum()
+    }
+
+    /// Returns a number that usually changes with each write. It is only a hint, and stays 0 if INFO omits it.
+    pub(super) async fn read_write_count(&self) -> Result<u64, Stopped> {
+        let mut count = 0;
+        for node in &self.nodes {
+            count += node.read_info("default").await?.number("rdb_changes_since_last_save").unwrap_or(0);
+        }
+        Ok(count)
     }
 
     /// Returns the cluster's entry for each node.
@@ -208,7 +273,7 @@ impl Primaries {
     fn node_at(&self, redirection: &Redirection<'_>, sender: usize) -> Result<usize, Stopped> {
         let host = if redirection.host.is_empty() { &self.nodes[sender].address.host } else { redirection.host };
         let is_named = |member: &Member| {
-            member.port == redirection.port && (member.ip == host || member.hostname.as_deref() == Some(host))
+            member.endpoints().iter().any(|endpoint| endpoint.host == host && endpoint.port == redirection.port)
         };
         self.primary_members().position(is_named).ok_or_else(|| self.unsettled("has a new primary"))
     }
@@ -218,23 +283,20 @@ impl Primaries {
         let mut sections = Vec::new();
         for node in &self.nodes {
             let section = node.read_info("replication").await?;
-            self.require_primary(&section)?;
+            self.require_primary(node, &section).await?;
             sections.push(section);
         }
         Ok(sections)
     }
 
-    pub(super) fn require_primary(&self, info: &Info) -> Result<(), Stopped> {
-        if info.text("role") != "slave" {
-            return Ok(());
-        }
+    pub(super) async fn require_primary(&self, node: &Node, info: &Info) -> Result<(), Stopped> {
+        let Some(primary) = node.read_primary(info).await? else { return Ok(()) };
         if self.is_cluster() {
             return Err(self.unsettled("has a new primary"));
         }
 
         let role = self.address.role;
-        let advice =
-            format!("use its primary, {}:{}, in {}", info.text("master_host"), info.text("master_port"), role.flag());
+        let advice = format!("use its primary, {primary}, in {}", role.flag());
         Err(Stopped::conflict(&format!("{role} is a replica"), &advice))
     }
 
@@ -264,19 +326,4 @@ impl Primaries {
         let failure = Failure::new(Exit::NotReachable, anyhow!("the cluster of {} {state}", self.address.role));
         Stopped::Temporarily(failure.hint(CHECK_CLUSTER))
     }
-}
-
-/// Connects to `address`, or to another member of its cluster that an earlier connection has found.
-async fn open_seed(address: &Address) -> Result<Node, Stopped> {
-    let failure = match Node::open(address).await {
-        Err(Stopped::Temporarily(failure)) => failure,
-        opened => return opened,
-    };
-
-    for member in address.known_members() {
-        if let Ok(node) = Node::open(&member).await {
-            return Ok(node);
-        }
-    }
-    Err(Stopped::Temporarily(failure))
 }

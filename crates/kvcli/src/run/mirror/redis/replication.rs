@@ -23,7 +23,7 @@ use super::commands::{CommandTable, Effect};
 use super::connection::{Connection, Incoming, KeepAlive, Outgoing, accepted, is_refusal, unexpected};
 use super::disconnected;
 use super::info::Info;
-use super::node::Node;
+use super::primaries::Primaries;
 use super::snapshot::{self, SnapshotReader, SnapshotWriter};
 use crate::escape::escape;
 use crate::run::mirror::Stopped;
@@ -32,6 +32,8 @@ use crate::run::mirror::target::{State, database_numbers};
 
 /// The least time between two checks for a shutdown. WAIT asks for acknowledgements too, and can do so all the time.
 const SHUTDOWN_CHECK_PERIOD: Duration = Duration::from_millis(500);
+
+const ACK_PERIOD: Duration = Duration::from_secs(1);
 
 /// A position in the replication stream.
 #[derive(Clone)]
@@ -69,13 +71,21 @@ pub(super) struct Replication {
     pub(super) changes: Spool<Option<Position>>,
 }
 
+/// Returns whether all primaries report the ends of their streams. Otherwise a replica cannot know that it has caught up.
+pub(super) async fn has_positions(source: &Primaries) -> Result<bool, Stopped> {
+    let has_position =
+        |info: &Info| !info.text("master_replid").is_empty() && info.number("master_repl_offset").is_some();
+    Ok(source.read_replication().await?.iter().all(has_position))
+}
+
 /// Returns whether a primary probably allows replication, without making it take a snapshot.
-pub(super) async fn is_offered(node: &Node, commands: &CommandTable) -> Result<bool, Stopped> {
+pub(super) async fn is_offered(source: &Primaries, commands: &CommandTable) -> Result<bool, Stopped> {
+    let node = &source.nodes[0];
     if !commands.contains("psync") || is_refusal(&node.try_call(&["REPLCONF", "capa", "psync2"]).await?) {
         return Ok(false);
     }
     // Redis 6 would answer an invalid offset with a snapshot.
-    if node.info.is_older_than_redis_7() {
+    if source.is_older_than_redis_7() {
         return Ok(true);
     }
 
@@ -213,7 +223,7 @@ impl Receiver {
         // After a snapshot with an end mark, the source starts the stream at an acknowledgement. It ignores those that arrive
         // before it has noticed the end of the transfer.
         if let Some(outgoing) = self.outgoing.take() {
-            self.keep_alive = Some(KeepAlive::start(outgoing, &["REPLCONF", "ACK", "0"]));
+            self.keep_alive = Some(KeepAlive::start(outgoing, &["REPLCONF", "ACK", "0"], ACK_PERIOD));
         }
 
         let mut lines = String::new();

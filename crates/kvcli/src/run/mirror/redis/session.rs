@@ -3,7 +3,7 @@
 //! The stored state has a position and a set of uncertain keys. The target has all changes up to the position, except for those
 //! keys. Without PSYNC there is no such position, so the session compares all keys again and again.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
@@ -14,6 +14,7 @@ use super::compare::Walk;
 use super::copier::Copier;
 use super::feeds::{Feeds, Start};
 use super::primaries::Primaries;
+use super::schedule::Schedule;
 use super::snapshot::SnapshotReader;
 use super::store::Kvd;
 use super::{disconnected, history, replication};
@@ -35,10 +36,6 @@ const STEP_PERIOD: Duration = Duration::from_millis(20);
 /// How long a step waits for a change.
 const STEP_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The pause between two comparisons of a source without PSYNC: at least this time, and this multiple of one comparison.
-const SWEEP_PAUSE_MIN: Duration = Duration::from_secs(1);
-const SWEEP_PAUSE_FACTOR: u32 = 9;
-
 pub(super) struct Session {
     pub(super) copier: Copier,
     feeds: Feeds,
@@ -49,9 +46,9 @@ pub(super) struct Session {
     synced_at_ms: Option<u64>,
     /// The longest time to apply a batch since the last probe.
     batch_time: Duration,
-    /// The duration of the last comparison of all keys, and the time for the next one.
-    sweep_time: Duration,
-    next_sweep_at: Instant,
+    schedule: Schedule,
+    /// Whether the source has reported a changed key in this session.
+    is_notified: bool,
     pace: Interval,
     progress: ProgressBar,
 }
@@ -96,8 +93,8 @@ impl Session {
             probes: VecDeque::new(),
             probed_at: None,
             batch_time: Duration::ZERO,
-            sweep_time: Duration::ZERO,
-            next_sweep_at: Instant::now(),
+            schedule: Schedule::default(),
+            is_notified: false,
             pace,
             progress: ProgressBar::hidden(),
         };
@@ -105,6 +102,7 @@ impl Session {
         Box::pin(session.prepare(start, is_new, output)).await?;
         session.update_state();
         session.copier.target.save().await?;
+        address.forget_members_except(session.copier.source.endpoints());
         output.note("following the source's changes")?;
         Ok(session)
     }
@@ -185,7 +183,7 @@ impl Session {
 
     /// Applies the next changes if they arrive soon, and compares all keys if that is due.
     pub(super) async fn step(&mut self) -> Result<(), Stopped> {
-        if !self.sees_all_changes() && Instant::now() >= self.next_sweep_at {
+        if !self.sees_all_changes() && self.schedule.is_sweep_due() {
             self.sweep(&ProgressBar::hidden()).await?;
         }
 
@@ -203,7 +201,9 @@ impl Session {
         self.update_state();
 
         if self.is_probe_due() {
-            Box::pin(self.probe()).await?;
+            let polls_source = self.sees_all_changes() || self.schedule.is_poll_due(self.copier.source.is_cluster());
+            let bytes_behind = if polls_source { Box::pin(self.poll_source()).await? } else { 0 };
+            Box::pin(self.store_lag(bytes_behind)).await?;
         }
         Ok(has_more)
     }
@@ -219,8 +219,10 @@ impl Session {
         let deferred = self.copier.large_keys.take_deferred();
         self.copier.copy(&deferred).await?;
         self.update_state();
-        // The probe stores the state, which proves that the target has not lost earlier writes.
-        Box::pin(self.probe()).await
+
+        let bytes_behind = Box::pin(self.poll_source()).await?;
+        // Storing the state proves that the target has not lost earlier writes.
+        Box::pin(self.store_lag(bytes_behind)).await
     }
 
     /// Compares all keys, copies those that differ, and returns their number. Meanwhile it follows the source's changes.
@@ -228,8 +230,19 @@ impl Session {
         let started_at = Instant::now();
         let started_at_ms = now_ms();
 
-        let mut differences = 0;
         let mut walk = Walk::start(self.copier.stores(), None).await?;
+        let differences = Box::pin(self.sweep_along(&mut walk, progress)).await?;
+
+        self.schedule.record_sweep(started_at.elapsed(), differences);
+        if !self.sees_all_changes() {
+            self.synced_at_ms = Some(started_at_ms);
+        }
+        Ok(differences)
+    }
+
+    /// Compares the keys of `walk`, copies those that differ, and returns their number.
+    pub(super) async fn sweep_along(&mut self, walk: &mut Walk, progress: &ProgressBar) -> Result<usize, Stopped> {
+        let mut differences = 0;
         while let Some(names) = walk.next(self.copier.stores()).await? {
             differences += self.repair(&names).await?;
             progress.set_position(walk.source_keys);
@@ -239,18 +252,7 @@ impl Session {
                 self.verify_copies().await?;
             }
         }
-
-        self.sweep_time = started_at.elapsed();
-        self.next_sweep_at = Instant::now() + SWEEP_PAUSE_MIN.max(SWEEP_PAUSE_FACTOR * self.sweep_time);
-        if !self.sees_all_changes() {
-            self.synced_at_ms = Some(started_at_ms);
-        }
         Ok(differences)
-    }
-
-    /// Makes [`Session::verify_copies`] cover every key that is copied from now on.
-    pub(super) fn collect_copies(&mut self) {
-        self.copier.unverified = Some(BTreeSet::new());
     }
 
     /// Compares the keys that were copied since the last call. Copies those that differ, and returns their number.
@@ -285,6 +287,7 @@ impl Session {
             Err(stopped @ Stopped::Permanently(_)) => return Err(self.stop_without_position(stopped).await),
             changes => changes?,
         };
+        self.is_notified |= !changes.names.is_empty();
 
         let started_at = Instant::now();
         for db in changes.flushed.difference(&changes.replaced) {
@@ -318,18 +321,17 @@ impl Session {
         self.probed_at.is_none_or(|at| at.elapsed() >= PROBE_PERIOD)
     }
 
-    /// Measures the lag, and stores it with the position.
-    async fn probe(&mut self) -> Result<(), Stopped> {
+    /// Checks that the source has the same primaries, and measures the lag. Returns the bytes that have not been applied.
+    async fn poll_source(&mut self) -> Result<u64, Stopped> {
         let probed_at_ms = now_ms();
         let histories = self.copier.read_histories().await?;
-        self.copier.source.read_slots().await?;
-        match require_no_eviction(&self.copier.target.client).await {
-            Err(stopped @ Stopped::Permanently(_)) => {
-                self.copier.target.state.synced_at_ms = None;
-                return Err(self.stop_without_position(stopped).await);
-            }
-            checked => checked?,
+        self.copier.track_owners().await?;
+
+        // Without notifications, only a comparison brings a write to the target.
+        if !self.sees_all_changes() && !self.is_notified {
+            self.schedule.record_write_count(self.copier.source.read_write_count().await?);
         }
+        self.schedule.record_poll();
 
         let bytes_behind = self.feeds.bytes_behind(&histories);
         if self.sees_all_changes() && self.probes.len() < PROBES_MAX {
@@ -337,6 +339,18 @@ impl Session {
         }
         while let Some((at_ms, _)) = self.probes.pop_front_if(|(_, ends)| self.feeds.bytes_behind(ends) == 0) {
             self.synced_at_ms = Some(at_ms);
+        }
+        Ok(bytes_behind)
+    }
+
+    /// Stores the lag with the position.
+    async fn store_lag(&mut self, bytes_behind: u64) -> Result<(), Stopped> {
+        match require_no_eviction(&self.copier.target.client).await {
+            Err(stopped @ Stopped::Permanently(_)) => {
+                self.copier.target.state.synced_at_ms = None;
+                return Err(self.stop_without_position(stopped).await);
+            }
+            checked => checked?,
         }
 
         self.report_lag(bytes_behind);
@@ -354,7 +368,7 @@ impl Session {
         // A cut-over copies the last changes and compares them. Without PSYNC, it compares all keys.
         let cost = large_keys.cost();
         let copy_time = cost.total + std::mem::take(&mut self.batch_time);
-        let comparison_time = if self.feeds.are_complete() { copy_time } else { self.sweep_time };
+        let comparison_time = if self.feeds.are_complete() { copy_time } else { self.schedule.sweep_time };
 
         let figures = target.state.redis.get_or_insert_default();
         figures.bytes_behind = bytes_behind;
@@ -363,7 +377,7 @@ impl Session {
         self.progress.set_message(if self.feeds.are_complete() {
             format!("{bytes_behind} bytes behind")
         } else {
-            format!("a comparison of all keys takes {:.1} s", self.sweep_time.as_secs_f64())
+            format!("a comparison of all keys takes {:.1} s", self.schedule.sweep_time.as_secs_f64())
         });
     }
 }

@@ -1,5 +1,6 @@
 //! Reads the keys of either kind of store through Redis commands.
 
+use std::collections::BTreeSet;
 use std::iter;
 
 use bytes::Bytes;
@@ -8,8 +9,9 @@ use kvd_rest::copies::MIRROR_KEY;
 use kvd_types::Ttl;
 
 use super::address::Role;
-use super::changes::require_supported;
+use super::changes::{require_supported, supported};
 use super::connection::{accepted, unexpected};
+use super::databases::{count_keys, key_counts, random_keys};
 use super::info::Info;
 use super::primaries::{Features, Primaries, Request};
 use crate::exit::Failure;
@@ -28,6 +30,9 @@ const GROUP_BYTES_MAX: u64 = 1 << 20;
 
 /// The size that is assumed for each key of a store without MEMORY USAGE.
 const ASSUMED_BYTES: u64 = 16 << 10;
+
+/// The first RDB version in which Valkey's types differ from those of Redis.
+const VALKEY_RDB_VERSION_MIN: u16 = 80;
 
 /// A kvd store, which runs Redis commands over HTTP.
 pub(in crate::run::mirror) struct Kvd {
@@ -111,11 +116,22 @@ impl Store<'_> {
             Store::Redis(primaries) => {
                 let mut keys = 0;
                 for node in &primaries.nodes {
-                    keys += node.read_info("keyspace").await?.keys();
+                    keys += count_keys(node).await?;
                 }
                 Ok(keys)
             }
         }
+    }
+
+    /// Returns some keys of a Redis store that a complete scan must list.
+    pub(super) async fn random_keys(self) -> Result<BTreeSet<Name>, Stopped> {
+        let mut names = BTreeSet::new();
+        if let Store::Redis(primaries) = self {
+            for node in &primaries.nodes {
+                names.extend(random_keys(node).await?);
+            }
+        }
+        Ok(names)
     }
 
     /// Returns whether the store is the target of a mirror.
@@ -185,14 +201,19 @@ impl Store<'_> {
 
     /// Reads keys of one database with DUMP. Their records are decoded as they are iterated.
     pub(super) async fn dump(self, names: &[Name]) -> Result<Vec<Option<Value>>, Stopped> {
-        let is_valkey = matches!(self, Store::Redis(primaries) if primaries.nodes[0].info.is_valkey());
         let decode = |(name, dumped): (&Name, Option<(Bytes, Ttl)>)| {
             let (payload, ttl) = dumped?;
             let bytes = payload.len() as u64;
+            let is_valkey = has_valkey_format(&payload);
             Some(Value { records: dumped_records(name.db, name.key.clone(), payload, ttl, is_valkey), bytes })
         };
         Ok(iter::zip(names, self.read_with_expiry("DUMP", names).await?).map(decode).collect())
     }
+}
+
+/// Checks the RDB version of a DUMP payload, which ends with 2 bytes of version and 8 bytes of checksum.
+fn has_valkey_format(payload: &[u8]) -> bool {
+    payload.last_chunk::<10>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) >= VALKEY_RDB_VERSION_MIN)
 }
 
 /// The records of one key, and the number of bytes that were read for them.
@@ -261,8 +282,9 @@ impl Scan {
             }
             Store::Redis(primaries) => {
                 for (index, node) in primaries.nodes.iter().enumerate() {
-                    let keyspace = node.read_info("keyspace").await?;
-                    for db in keyspace.keys_by_database().into_keys().filter(|db| is_wanted(*db)) {
+                    let mut counts = key_counts(node).await?;
+                    counts.retain(|db, keys| is_wanted(*db) && (*keys > 0 || supported(*db).is_some()));
+                    for db in counts.into_keys() {
                         cursors.push(Cursor::Redis { db: require_supported(db)?, node: index, cursor: "0".into() });
                     }
                 }

@@ -32,7 +32,7 @@ pub(in crate::run::mirror) async fn compare(stores: Pair<'_>, progress: &Progres
     let mut verifier = Verifier { stores, comparison: Comparison::default(), may_have_mirror: true };
     let mut suspects = Vec::new();
     let mut suspects_bytes = 0;
-    let mut walk = Walk::start(stores, None).await?;
+    let mut walk = Walk::start_sampled(stores).await?;
     while let Some(mut names) = walk.next(stores).await? {
         names.retain(|name| !name.is_staging_key());
         for suspect in Box::pin(stores.differences(&names)).await? {
@@ -46,6 +46,9 @@ pub(in crate::run::mirror) async fn compare(stores: Pair<'_>, progress: &Progres
             suspects_bytes = 0;
         }
     }
+
+    let omitted = walk.omitted(stores).await?;
+    suspects.extend(Box::pin(stores.differences(&omitted)).await?);
     verifier.recheck(suspects).await?;
 
     for (primaries, slots) in clusters {
