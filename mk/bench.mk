@@ -54,7 +54,7 @@ bench-scaling: has-memcached $(RELEASE_BUILD) #: Compare 1, 2, 4 .. N workers wi
 bench-listing: $(RELEASE_BUILD) #: Measure listings among 1 and 10 million keys; takes 5 minutes and 8 GiB
 	$(call benchmark,listing) $(bench_peers) $(bench_rounds)
 
-bench-aims: $(RELEASE_BUILD) #: Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 8 minutes
+bench-aims: $(RELEASE_BUILD) #: Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 13 minutes
 	$(CARGO) build --release --locked -p kvd-bench
 	$(call benchmark,aims) $(bench_peers) $(bench_rounds) $(bench_only)
 
