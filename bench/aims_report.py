@@ -24,7 +24,8 @@ comes from the single-threaded generator of `kvd-bench load`. CPU time includes 
 threads and child processes of the server.
 
 The programs alternate for several rounds, and each value is the median of the rounds. A ratio is the median of the
-ratios between kvd and each round's best alternative, so it can differ from the ratio of the values.
+ratios between kvd and each round's best alternative, so it can differ from the ratio of the values. If the rounds
+disagree about the winner, the ratio is shown as a tie, with its range.
 """
 
 # The heading and description of each benchmark, in the order of the report.
@@ -185,11 +186,15 @@ def values(metrics: list[Metric], name: str, side: str) -> list[float]:
     return next((metric["values"] for metric in metrics if metric["name"] == name and metric["side"] == side), [])
 
 
-def ratios(metrics: list[Metric], name: str, side: str) -> list[float]:
+def ratio(metrics: list[Metric], name: str, side: str) -> driver.Ratio:
     """Divides a side's value in each round by the best value of the alternatives to kvd, unless that value is zero."""
+    # The scaling metric is already a ratio.
+    if name == JOURNAL_SCALING:
+        return driver.Ratio(values(metrics, name, side))
+
     better = max if name.endswith("/s") else min
     alternatives = [metric["values"] for metric in metrics if metric["name"] == name and not is_kvd(metric["side"])]
-    return driver.ratios(values(metrics, name, side), *alternatives, better=better)
+    return driver.ratio(values(metrics, name, side), *alternatives, better=better)
 
 
 def short(number: float) -> str:
@@ -199,7 +204,11 @@ def short(number: float) -> str:
     return f"{number:.1f}" if abs(number) >= 10 else f"{number:.2f}"
 
 
-def cell(rounds: list[float]) -> str:
+def cell(metrics: list[Metric], name: str, side: str) -> str:
+    if name == JOURNAL_SCALING:
+        return str(ratio(metrics, name, side))
+
+    rounds = values(metrics, name, side)
     return short(statistics.median(rounds)) if rounds else ""
 
 
@@ -219,17 +228,14 @@ def targets_table(benchmarks: dict[str, Results]) -> str:
     rows = []
     for target in TARGETS:
         metrics = benchmarks[target.benchmark]["metrics"] if target.benchmark in benchmarks else []
-        # The scaling metric is already a ratio.
-        rounds = (values if target.metric == JOURNAL_SCALING else ratios)(metrics, target.metric, target.side)
-        if not rounds:
+        result = ratio(metrics, target.metric, target.side)
+        if not result.rounds:
             continue
 
-        ratio = statistics.median(rounds)
-        is_met = ratio <= target.limit if target.bound == "at most" else ratio >= target.limit
-        spread = f"{short(min(rounds))} to {short(max(rounds))}"
-        rows.append([target.title, short(ratio), spread, f"{target.bound} {target.limit:.1f}", "met" if is_met else "missed"])
+        is_met = result.median <= target.limit if target.bound == "at most" else result.median >= target.limit
+        rows.append([target.title, result.with_range(), f"{target.bound} {target.limit:.1f}", "met" if is_met else "missed"])
 
-    return table(["Work", "Ratio", "Range of the rounds", "Target", "Result"], rows) if rows else ""
+    return table(["Work", "Ratio", "Target for the median", "Result"], rows) if rows else ""
 
 
 def metrics_table(metrics: list[Metric]) -> str:
@@ -240,8 +246,8 @@ def metrics_table(metrics: list[Metric]) -> str:
 
     rows = []
     for name in dict.fromkeys(metric["name"] for metric in metrics):
-        medians = [cell(values(metrics, name, side)) for side in sides]
-        rows.append([name, *medians, *(cell(ratios(metrics, name, side)) for side in compared_sides)])
+        medians = [cell(metrics, name, side) for side in sides]
+        rows.append([name, *medians, *(str(ratio(metrics, name, side)) for side in compared_sides)])
     return table(["Measurement", *sides, *(f"{side} / best other" for side in compared_sides)], rows)
 
 

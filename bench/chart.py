@@ -2,23 +2,20 @@
 
 import json
 import math
-import statistics
 from html import escape
 from pathlib import Path
 from typing import NamedTuple
 
 import aims_report
 import driver
-from workloads import catalog
+from workloads import report
+
+from harness.checks import expect
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 
-# Ratios in this range are within the noise of the measurements.
-TIE_MIN = 0.9
-TIE_MAX = 1.1
-
 # The axis is logarithmic, so half the cost and twice the cost have bars of the same length.
-TICKS = (0.5, 1, 2, 4)
+TICKS = (0.5, 1, 2)
 PIXELS_PER_DOUBLING = 100
 EQUAL_X = 550
 
@@ -52,7 +49,7 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 class Bar(NamedTuple):
     label: str
     # kvd's cost divided by the cost of the best alternative.
-    ratio: float
+    ratio: driver.Ratio
 
 
 class Group(NamedTuple):
@@ -62,14 +59,15 @@ class Group(NamedTuple):
     bars: list[Bar]
 
 
-def median_ratio(costs: dict[str, list[float]]) -> float:
+def peer_ratio(costs: dict[str, list[float]]) -> driver.Ratio:
     """Compares kvd with the better peer of each round. `costs` has each server's costs by round."""
-    return driver.median_ratio(costs["kvd"], *(rounds for server, rounds in costs.items() if server != "kvd"))
+    return driver.ratio(costs["kvd"], *(rounds for server, rounds in costs.items() if server != "kvd"))
 
 
 def rest_group() -> Group:
     benchmarks = aims_report.read(DOCS / "bench/aims.json")
     rows = [
+        ("GET, compared with fasthttp", "requests", "Plain GET, us", "kvd"),
         ("GET, compared with a bare epoll loop", "http", aims_report.HTTP_GET_CPU, "kvd"),
         ("GET, 16 pipelined, compared with a bare epoll loop", "http", "GET, 16 pipelined: server CPU per request, us", "kvd"),
         ("Get of 100 keys in JSON", "batches", "Get of 100 keys: server CPU per key, us", "kvd, JSON"),
@@ -81,8 +79,9 @@ def rest_group() -> Group:
     processors = set()
     for label, benchmark, metric, side in rows:
         results = benchmarks[benchmark]
-        ratios = aims_report.ratios(results["metrics"], metric, side)
-        bars.append(Bar(label, statistics.median(ratios)))
+        ratio = aims_report.ratio(results["metrics"], metric, side)
+        expect(ratio.rounds, f"found no rounds for `{label}`: install that server, and run `make bench-aims ONLY={benchmark}`")
+        bars.append(Bar(label, ratio))
         processors.add(results["machine"]["cpu"])
 
     return Group("REST", "make bench-aims", sorted(processors), bars)
@@ -101,36 +100,23 @@ def redis_group() -> Group:
         "Resident memory per key, 2 million keys",
     ]
 
-    bars = [Bar(label, median_ratio(results["rows"][label])) for label in labels]
+    bars = [Bar(label, peer_ratio(results["rows"][label])) for label in labels]
     return Group("Redis protocol", "make bench-redis", results["processor"], bars)
-
-
-def cpu_ratio(rounds: list[dict[str, dict[str, float]]]) -> float:
-    """Returns the ratio of CPU time for one case or mix of commands.json."""
-    return median_ratio({server: [samples[server]["cpu_us"] for samples in rounds] for server in rounds[0]})
 
 
 def commands_group() -> Group:
     results = json.loads((DOCS / "bench/commands.json").read_text())
 
-    reads: list[float] = []
-    writes: list[float] = []
-    large_copies = catalog.large_copies()
-    for title, rounds in results["commands"].items():
-        has_peers = len(rounds[0]) > 1
-        if not has_peers or title in large_copies:
-            continue
-
-        is_write = any(sample["disk_bytes"] > 0 for sample in rounds[0].values())
-        ratios = writes if is_write else reads
-        ratios.append(cpu_ratio(rounds))
+    cases = report.ordinary_cases(report.from_json(results["commands"]))
+    reads = [row for row in cases if not row.is_write()]
+    writes = [row for row in cases if row.is_write()]
 
     bars = [
-        Bar(f"Geometric mean of {len(reads)} read cases", statistics.geometric_mean(reads)),
-        Bar(f"Geometric mean of {len(writes)} write cases", statistics.geometric_mean(writes)),
+        Bar(f"Geometric mean of {len(reads)} read cases", report.mean_cpu_ratio(reads)),
+        Bar(f"Geometric mean of {len(writes)} write cases", report.mean_cpu_ratio(writes)),
     ]
-    for name, rounds in results["mixes"].items():
-        bars.append(Bar(f"Application mix: {name}", cpu_ratio(rounds)))
+    for name, row in report.from_json(results["mixes"]).items():
+        bars.append(Bar(f"Application mix: {name}", row.ratio("cpu_us")))
 
     return Group("All data commands, except copies of large values", "make bench-commands", results["processor"], bars)
 
@@ -139,12 +125,11 @@ def position(ratio: float) -> float:
     return EQUAL_X + PIXELS_PER_DOUBLING * math.log2(ratio)
 
 
-def verdict(ratio: float) -> str:
-    """Returns the CSS class of a bar. The colour follows the rounded value that the chart shows."""
-    shown = round(ratio, 2)
-    if shown < TIE_MIN:
-        return "win"
-    return "loss" if shown > TIE_MAX else "tie"
+def verdict(ratio: driver.Ratio) -> str:
+    """Returns the CSS class of a bar."""
+    if ratio.is_tie:
+        return "tie"
+    return "win" if ratio.median < 1 else "loss"
 
 
 def text(x: float, y: float, content: str, style: str = "label", anchor: str = "start") -> str:
@@ -152,19 +137,17 @@ def text(x: float, y: float, content: str, style: str = "label", anchor: str = "
 
 
 def draw_bar(bar: Bar, top: int) -> list[str]:
-    end = position(bar.ratio)
-    left = min(end, EQUAL_X)
-    width = abs(end - EQUAL_X)
+    ends = bar.ratio.rounds if bar.ratio.is_tie else [1, bar.ratio.median]
+    left = position(min(ends))
+    right = position(max(ends))
+    width = right - left
     bar_top = top + (ROW_HEIGHT - BAR_HEIGHT) // 2
     baseline = bar_top + BAR_HEIGHT - 1
-
-    # The value is on the empty side of the axis, where it cannot collide with the label or leave the chart.
-    value_x, anchor = (EQUAL_X + 6, "start") if bar.ratio < 1 else (EQUAL_X - 6, "end")
 
     return [
         text(2 * MARGIN, baseline, bar.label),
         f'<rect x="{left:.1f}" y="{bar_top}" width="{width:.1f}" height="{BAR_HEIGHT}" class="{verdict(bar.ratio)}"/>',
-        text(value_x, baseline, f"{bar.ratio:.2f}", anchor=anchor),
+        text(right + 6, baseline, str(bar.ratio)),
     ]
 
 
@@ -190,7 +173,7 @@ def draw(groups: list[Group]) -> str:
     title = "Server CPU time of kvd relative to the better of Valkey and Redis, unless a row says otherwise"
     elements = [
         text(MARGIN, 26, title, "heading"),
-        text(MARGIN, 44, f"Lower is better. Grey bars ({TIE_MIN} to {TIE_MAX}) are ties.", "note"),
+        text(MARGIN, 44, "Lower is better. Grey bars are ties, and span rounds that disagree about the winner.", "note"),
         text(EQUAL_X - 10, 62, "← kvd needs less", "note", "end"),
         text(EQUAL_X + 10, 62, "kvd needs more →", "note"),
     ]

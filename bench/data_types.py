@@ -216,8 +216,8 @@ def report_scaling(kvd: Program, rounds: int) -> None:
             expect_equal("fields", [server.call("HLEN", f"key{key}") for key in range(2)], [size] * 2)
             return 1 / took
 
-    ratio = driver.median_ratio(*driver.alternate(rounds, [2, 1], rate).values())
-    print(f"\nHSET on two hashes with two cores, relative to one core: {ratio:.2f}")
+    ratio = driver.ratio(*driver.alternate(rounds, [2, 1], rate).values())
+    print(f"\nHSET on two hashes with two cores, relative to one core: {ratio}")
 
 
 def main() -> None:

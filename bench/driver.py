@@ -42,6 +42,36 @@ class Program:
         return f"{self.name} {self.version}"
 
 
+@dataclass(frozen=True)
+class Ratio:
+    """One side's result divided by another's. It prints as its median, or as a tie with its range."""
+
+    rounds: Sequence[float]
+
+    @property
+    def median(self) -> float:
+        """The median of the rounds' ratios, which can differ from the ratio of the sides' medians."""
+        return statistics.median(self.rounds)
+
+    @property
+    def is_tie(self) -> bool:
+        """Whether the rounds disagree about the winner. A draw in a round counts as disagreement."""
+        return min(self.rounds) <= 1 <= max(self.rounds)
+
+    def with_range(self) -> str:
+        result = "tie" if self.is_tie else self._format(self.median)
+        return f"{result} ({self._format(min(self.rounds))} to {self._format(max(self.rounds))})"
+
+    def __str__(self) -> str:
+        if not self.rounds:
+            return ""
+        return self.with_range() if self.is_tie else self._format(self.median)
+
+    @staticmethod
+    def _format(number: float) -> str:
+        return f"{number:,.0f}" if number >= 100 else f"{number:.2f}"
+
+
 def run(main: Callable[[], None]) -> None:
     """Runs a benchmark, and reports a failure of a server, a client or a check without a traceback."""
     try:
@@ -177,16 +207,11 @@ def best_by_round(sides: Iterable[Sequence[float]], better: Callable[[Sequence[f
     return [better(results) for results in zip(*sides, strict=True)]
 
 
-def ratios(ours: Sequence[float], *others: Sequence[float], better: Callable[[Sequence[float]], float] = min) -> list[float]:
+def ratio(ours: Sequence[float], *others: Sequence[float], better: Callable[[Sequence[float]], float] = min) -> Ratio:
     """Divides each round's result by the best result of the other sides in that round, unless that result is zero."""
     if not ours or not others:
-        return []
-    return [result / best for result, best in zip(ours, best_by_round(others, better), strict=True) if best]
-
-
-def median_ratio(ours: Sequence[float], *others: Sequence[float]) -> float:
-    """Returns the median of `ratios`, which can differ from the ratio of the medians."""
-    return statistics.median(ratios(ours, *others))
+        return Ratio([])
+    return Ratio([result / best for result, best in zip(ours, best_by_round(others, better), strict=True) if best])
 
 
 def median_cell(results: Iterable[float], unit: str) -> str:
@@ -198,7 +223,7 @@ def median_cell(results: Iterable[float], unit: str) -> str:
 
 def comparison_cells(sides: Collection[Sequence[float]], unit: str) -> list[str]:
     """Returns the median of each side, and then the ratio of the first side to the best other side."""
-    return [*(median_cell(results, unit) for results in sides), f"{median_ratio(*sides):.2f}"]
+    return [*(median_cell(results, unit) for results in sides), str(ratio(*sides))]
 
 
 def table(header: Sequence[object], rows: Iterable[Sequence[object]] = (), text_columns: int = 1) -> str:

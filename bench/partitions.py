@@ -255,7 +255,7 @@ def compare_counts(lab: Lab, options: argparse.Namespace) -> dict[str, list[floa
 
     driver.print_header("Store", "SET at the leader", "Relative to one group")
     for name, runs in results.items():
-        driver.print_row(name, f"{statistics.median(runs):.0f} µs", f"{driver.median_ratio(runs, results[GROUP]):.1f}")
+        driver.print_row(name, f"{statistics.median(runs):.0f} µs", driver.ratio(runs, results[GROUP]))
     print(flush=True)
     return results
 
@@ -265,10 +265,10 @@ def compare(systems: list[System], case: Case, options: argparse.Namespace) -> d
     results = alternate(systems, case, options)
 
     limit, other = case.target
-    verdict = f"{driver.median_ratio(results[PARTITIONED], results[other]):.2f} x {other.removeprefix('kvd, ')} (target {limit})"
+    verdict = f"{driver.ratio(results[PARTITIONED], results[other])} x {other.removeprefix('kvd, ')} (target {limit})"
     if case.group_target:
-        ratio = driver.median_ratio(results[GROUP], results[VALKEY])
-        verdict += f"; one group: {ratio:.2f} x {VALKEY} (target {case.group_target})"
+        ratio = driver.ratio(results[GROUP], results[VALKEY])
+        verdict += f"; one group: {ratio} x {VALKEY} (target {case.group_target})"
 
     unit = "ms" if case.command == "MSET" else "µs"
     print_row(case.title, {name: driver.median_cell(runs, unit) for name, runs in results.items()}, verdict)

@@ -156,7 +156,7 @@ def compare_copies(kvd: Program, valkey: Program, keys: int, options: argparse.N
         f"{keys:,} values of {VALUE_BYTES:,} bytes",
         f"{statistics.median(mirror_seconds):.1f} s",
         f"{statistics.median(import_seconds):.1f} s",
-        f"{driver.median_ratio(mirror_seconds, import_seconds):.2f}",
+        driver.ratio(mirror_seconds, import_seconds),
         f"{statistics.median(megabytes):.0f} MB",
     )
 

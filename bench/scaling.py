@@ -186,7 +186,7 @@ def compare(programs: list[Program], case: Case, rounds: int, setup: Setup) -> N
         cells.append(cell(max((results[peer, count] for count in counts), key=throughput)) if peer in capable else "")
 
     many_workers, one_worker = ([result.cpu_us for result in results[kvd, count]] for count in (counts[-1], 1))
-    driver.print_row(case.title, *cells, f"{driver.median_ratio(many_workers, one_worker):.2f}")
+    driver.print_row(case.title, *cells, driver.ratio(many_workers, one_worker))
 
 
 def find_memcached(other_builds: Path | None) -> Program:

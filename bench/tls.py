@@ -78,7 +78,7 @@ def compare(title: str, unit: str, measure: Callable[[Side], float], sides: list
     plain, tls = driver.alternate(rounds, sides, measure).values()
     plain_median, tls_median = statistics.median(plain), statistics.median(tls)
     cells = [f"{number:.1f} {unit}" for number in (plain_median, tls_median, tls_median - plain_median)]
-    driver.print_row(title, *cells, f"{driver.median_ratio(tls, plain):.2f}")
+    driver.print_row(title, *cells, driver.ratio(tls, plain))
 
 
 def start_sides(lab: Lab) -> list[Side]:

@@ -103,5 +103,6 @@ bench-partitions: $(if $(bench_trial_parts),$(bench_trial_programs)) $(RELEASE_B
 # Its recipe is with the console's tests.
 bench-console: #: Check the console's times and CPU use among KEYS=10000000; takes 4 minutes
 
-bench-chart: #: Draw the README's chart from the results of bench-aims, bench-redis and bench-commands; measures nothing
+bench-chart: #: Update the README's chart and the manual's tables from the results of bench-aims, bench-redis and bench-commands; measures nothing
 	$(PYTHON) bench/chart.py
+	$(PYTHON) bench/publish.py

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Sequence
 from statistics import median
 
+import driver
+
 from .measure import Sample
 from .probe import Kind
 
@@ -44,21 +46,18 @@ def delay_cells(kvd: Sequence[Sample], valkey: Sequence[Sample], has_targets: bo
     absolute = ABSENT
     if kvd:
         allowed_s = max(EXTRA_DELAY_MAX_S, EXTRA_DELAY_JOB_SHARE * median(sample.job_s for sample in kvd))
-        absolute = verdict(1000 * extra_delay_s(kvd), 1000 * allowed_s, has_targets, decimals=1)
+        delay_ms = 1000 * extra_delay_s(kvd)
+        absolute = f"{delay_ms:,.1f}{verdict(delay_ms, 1000 * allowed_s, has_targets)}"
 
     relative = ABSENT
     if kvd and valkey and extra_delay_s(valkey) > VALKEY_STALL_S:
-        relative = verdict(extra_delay_s(kvd) / extra_delay_s(valkey), VALKEY_DELAY_SHARE, has_targets)
+        relative = ratio_cell(kvd, valkey, lambda sample: extra_delay_s([sample]), VALKEY_DELAY_SHARE, has_targets)
 
     return [*medians(KVD_COLUMNS, kvd), *medians(VALKEY_COLUMNS, valkey), absolute, relative]
 
 
 def cpu_cells(kvd: Sequence[Sample], valkey: Sequence[Sample], has_targets: bool) -> list[str]:
-    relative = ABSENT
-    if kvd and valkey:
-        ratio = median(sample.cpu_s for sample in kvd) / median(sample.cpu_s for sample in valkey)
-        relative = verdict(ratio, CPU_RATIO_MAX, has_targets)
-
+    relative = ratio_cell(kvd, valkey, COSTS["CPU"], CPU_RATIO_MAX, has_targets)
     return [*medians(COSTS, kvd), *medians(COSTS, valkey), relative]
 
 
@@ -72,8 +71,19 @@ def medians(columns: Columns, samples: Sequence[Sample]) -> list[str]:
     return [f"{1000 * median(map(seconds, samples)):,.1f}" if samples else ABSENT for seconds in columns.values()]
 
 
-def verdict(value: float, limit: float, has_targets: bool, decimals: int = 2) -> str:
-    number = f"{value:,.{decimals}f}"
+def ratio_cell(
+    kvd: Sequence[Sample], valkey: Sequence[Sample], cost: Callable[[Sample], float], limit: float, has_targets: bool
+) -> str:
+    # The rounds cannot be paired if one server failed a round, or does not support the job.
+    if len(kvd) != len(valkey):
+        return ABSENT
+
+    ratio = driver.ratio(list(map(cost, kvd)), list(map(cost, valkey)))
+    return f"{ratio}{verdict(ratio.median, limit, has_targets)}" if ratio.rounds else ABSENT
+
+
+def verdict(value: float, limit: float, has_targets: bool) -> str:
+    """Returns the suffix of a cell that has a target."""
     if not has_targets:
-        return number
-    return f"{number} met" if value <= limit else f"{number} MISSED (> {limit:,.{decimals}f})"
+        return ""
+    return " met" if value <= limit else f" MISSED (> {limit:,.1f})"

@@ -43,16 +43,34 @@ class Row:
     def better_peer(self, metric: str) -> list[float]:
         return driver.best_by_round(self.peers(metric))
 
-    def ratios(self, metric: str) -> list[float]:
-        return driver.ratios(self.values("kvd", metric), *self.peers(metric))
-
-    def ratio(self, metric: str) -> float:
-        return statistics.median(self.ratios(metric))
+    def ratio(self, metric: str) -> driver.Ratio:
+        return driver.ratio(self.values("kvd", metric), *self.peers(metric))
 
     def disk_share(self) -> float:
         """Returns kvd's disk bytes divided by the most that the target allows."""
         allowed = DISK_FACTOR_MAX * statistics.median(self.better_peer("disk_bytes")) + DISK_ALLOWANCE_BYTES
         return statistics.median(self.values("kvd", "disk_bytes")) / allowed
+
+
+def from_json(stored: dict[str, list[dict[str, dict[str, float]]]]) -> dict[str, Row]:
+    """Returns the rows of the cases or the mixes in commands.json."""
+    rows = {title: Row() for title in stored}
+    for title, rounds in stored.items():
+        for samples in rounds:
+            rows[title].rounds.append({server: Sample(**fields) for server, fields in samples.items()})
+    return rows
+
+
+def ordinary_cases(rows: dict[str, Row]) -> list[Row]:
+    """Returns the cases that a peer supports, except for the copies of large values."""
+    copy_titles = catalog.large_copies()
+    return [row for title, row in rows.items() if row.has_peers() and title not in copy_titles]
+
+
+def mean_cpu_ratio(rows: list[Row]) -> driver.Ratio:
+    """Returns the geometric mean of the cases in each round."""
+    rounds = zip(*(row.ratio("cpu_us").rounds for row in rows), strict=True)
+    return driver.Ratio([statistics.geometric_mean(ratios) for ratios in rounds])
 
 
 def median_cell(values: list[float]) -> str:
@@ -62,88 +80,101 @@ def median_cell(values: list[float]) -> str:
     return f"{median:,.0f}" if median >= 100 or median == 0 else f"{median:.2f}"
 
 
-def print_table(header: list[str], lines: list[list[str]]) -> None:
-    print(driver.table(header, lines), flush=True)
-
-
 def print_verdicts(targets: list[tuple[str, float, float]]) -> None:
     lines = [[title, f"{result:.2f}", f"{limit}", "met" if result <= limit else "**missed**"] for title, result, limit in targets]
-    print(driver.table(["Target", "Result", "At most", "Verdict"], lines), file=sys.stderr)
+    print(driver.table(["Target", "Median", "At most", "Verdict"], lines), file=sys.stderr)
 
 
 def worst_first(rows: dict[str, Row]) -> list[tuple[str, Row]]:
-    return sorted(rows.items(), key=lambda item: -item[1].ratio("cpu_us") if item[1].has_peers() else 0)
+    return sorted(rows.items(), key=lambda item: -item[1].ratio("cpu_us").median if item[1].has_peers() else 0)
 
 
-def print_case_table(title: str, rows: dict[str, Row], servers: list[str]) -> None:
+def case_table(title: str, rows: dict[str, Row], servers: list[str]) -> str:
     lines = []
     for name, row in worst_first(rows):
-        cpu = [row.ratios("cpu_us"), *(row.values(server, "cpu_us") for server in servers)]
-        disk = [row.ratios("disk_bytes"), row.values("kvd", "disk_bytes"), row.better_peer("disk_bytes")]
-        lines.append([name, *map(median_cell, cpu + disk)])
+        cpu = [median_cell(row.values(server, "cpu_us")) for server in servers]
+        disk = [median_cell(row.values("kvd", "disk_bytes")), median_cell(row.better_peer("disk_bytes"))]
+        lines.append([name, row.ratio("cpu_us"), *cpu, row.ratio("disk_bytes"), *disk])
 
     cpu_header = ["CPU / better peer", *(f"{server}, us" for server in servers)]
-    if lines:
-        print_table([title, *cpu_header, "Disk / better peer", "kvd, B", "Better peer, B"], lines)
+    return driver.table([title, *cpu_header, "Disk / better peer", "kvd, B", "Better peer, B"], lines) if lines else ""
 
 
-def print_cases(all_rows: dict[str, Row], servers: list[str]) -> None:
-    """Prints the cases and their summary. The copies of large values get their own table and mean, and have no target."""
+def summary_table(rows: dict[str, Row]) -> str:
+    ordinary = ordinary_cases(rows)
+    copy_titles = catalog.large_copies()
+    groups = {
+        "Reads": [row for row in ordinary if not row.is_write()],
+        "Writes, except large copies": [row for row in ordinary if row.is_write()],
+        "Large copies": [row for title, row in rows.items() if title in copy_titles and row.has_peers()],
+    }
+
+    lines = []
+    for title, group in groups.items():
+        if group:
+            slow = sum(row.ratio("cpu_us").median > WORST_MAX for row in group)
+            large = sum(row.disk_share() > 1 for row in group)
+            lines.append([title, len(group), mean_cpu_ratio(group).with_range(), slow, large])
+
+    limits = [f"Cases above {WORST_MAX}x CPU", f"Cases above {DISK_FACTOR_MAX}x disk + {DISK_ALLOWANCE_BYTES} B"]
+    return driver.table(["Commands", "Cases", "CPU, geometric mean", *limits], lines) if lines else ""
+
+
+def case_tables(all_rows: dict[str, Row], servers: list[str]) -> list[str]:
+    """Returns the cases and their summary. The copies of large values get their own table and mean."""
     copy_titles = catalog.large_copies()
     rows = {title: row for title, row in all_rows.items() if title not in copy_titles}
     copies = {title: row for title, row in all_rows.items() if title in copy_titles}
-    print_case_table("Work", rows, servers)
-    print_case_table("Copy of a large value or a database", copies, servers)
 
-    compared = [row for row in rows.values() if row.has_peers()]
-    groups = {
-        "Reads and writes": compared,
-        "Reads": [row for row in compared if not row.is_write()],
-        "Writes": [row for row in compared if row.is_write()],
-        "Copies of large values and databases, not counted above": [row for row in copies.values() if row.has_peers()],
-    }
-    lines = []
-    for title, group in groups.items():
-        if ratios := [row.ratio("cpu_us") for row in group]:
-            lines.append([title, str(len(ratios)), *map(median_cell, [[statistics.geometric_mean(ratios)], [max(ratios)]])])
+    tables = [
+        case_table("Work", rows, servers),
+        case_table("Copy of a large value or a database", copies, servers),
+        summary_table(all_rows),
+    ]
+    return [table for table in tables if table]
 
-    if lines:
-        print_table(["CPU / better peer", "Cases", "Geometric mean", "Worst case"], lines)
-    if compared:
-        print_verdicts(case_targets(compared))
+
+def print_cases(rows: dict[str, Row], servers: list[str]) -> None:
+    print(*case_tables(rows, servers), sep="\n", flush=True)
+    if ordinary := ordinary_cases(rows):
+        print_verdicts(case_targets(ordinary))
 
 
 def case_targets(rows: list[Row]) -> list[tuple[str, float, float]]:
     """Returns the title, the result and the limit of each target."""
-    ratios = [row.ratio("cpu_us") for row in rows]
+    ratios = [row.ratio("cpu_us").median for row in rows]
     shares = [row.disk_share() for row in rows]
     slow = sum(ratio > WORST_MAX for ratio in ratios)
     large = sum(share > 1 for share in shares)
     targets = [
-        (f"CPU, geometric mean of {len(ratios)} cases", statistics.geometric_mean(ratios), MEAN_MAX),
+        (f"CPU, geometric mean of {len(ratios)} cases", mean_cpu_ratio(rows).median, MEAN_MAX),
         (f"CPU, worst case ({slow} miss)", max(ratios), WORST_MAX),
         (f"Disk / ({DISK_FACTOR_MAX} x better peer + {DISK_ALLOWANCE_BYTES} B), worst case ({large} miss)", max(shares), 1.0),
     ]
 
-    if writes := [row.ratio("cpu_us") for row in rows if row.is_write()]:
-        targets.append((f"CPU, geometric mean of {len(writes)} writes", statistics.geometric_mean(writes), WRITES_MEAN_MAX))
-        targets.append(("CPU, worst write", max(writes), WORST_WRITE_MAX))
+    if writes := [row for row in rows if row.is_write()]:
+        targets.append((f"CPU, geometric mean of {len(writes)} writes", mean_cpu_ratio(writes).median, WRITES_MEAN_MAX))
+        targets.append(("CPU, worst write", max(row.ratio("cpu_us").median for row in writes), WORST_WRITE_MAX))
     return targets
 
 
-def print_mixes(rows: dict[str, Row], servers: list[str]) -> None:
+def mixes_table(rows: dict[str, Row], servers: list[str]) -> str:
     lines = []
-    targets = []
     for name, row in worst_first(rows):
         for metric, label in MIX_METRICS.items():
-            columns = [row.ratios(metric), *(row.values(server, metric) for server in servers)]
-            lines.append([f"{name}: {label}", *map(median_cell, columns)])
+            medians = [median_cell(row.values(server, metric)) for server in servers]
+            lines.append([f"{name}: {label}", row.ratio(metric), *medians])
+    return driver.table(["Mix", "kvd / better peer", *servers], lines)
 
+
+def print_mixes(rows: dict[str, Row], servers: list[str]) -> None:
+    targets = []
+    for name, row in worst_first(rows):
         if row.has_peers():
             limit = MIX_MAX[name]
-            targets.append((f"{name}: CPU", row.ratio("cpu_us"), limit))
-            targets.append((f"{name}: p99", row.ratio("p99_us"), limit))
+            targets.append((f"{name}: CPU", row.ratio("cpu_us").median, limit))
+            targets.append((f"{name}: p99", row.ratio("p99_us").median, limit))
 
-    print_table(["Mix", "kvd / better peer", *servers], lines)
+    print(mixes_table(rows, servers), flush=True)
     if targets:
         print_verdicts(targets)
