@@ -81,6 +81,7 @@ fn a_lock_that_has_expired_during_a_pause_is_reported() {
     let text =
         user.run(&format!("mkfifo pipe; kvcli lock job --ttl 3s -- {pause} & cat pipe; kill -CONT $!; wait $!"), 5);
     assert!(text.contains("lost the lock") && !text.contains("survived"), "{text}");
+    assert!(!text.contains("the store"), "{text}");
 }
 
 #[test]
@@ -107,6 +108,12 @@ fn a_watch_merges_a_burst_and_survives_a_failed_command() {
 
     assert!(text.contains("warning: the command has failed"), "{text}");
     assert_eq!(user.ok("cat run0 run1"), "4 0\nc/a\nc/new\\nline\n5 1\n");
+}
+
+#[test]
+fn a_watch_ends_if_its_command_cannot_be_started() {
+    let (_server, user) = start();
+    assert!(user.run("kvcli set c/a=1; kvcli watch c/ --from 1 -- ./missing", 2).contains("cannot run `./missing`"));
 }
 
 #[test]

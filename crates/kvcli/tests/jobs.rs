@@ -12,13 +12,19 @@ const PROMPT: &str = "prompt>";
 /// The two ways to run a command.
 const RUNNERS: [&str; 2] = ["kvcli lock job --", "kvcli watch c/ --from 1 --debounce 1ms --"];
 
-const SCRIPTS: [(&str, &str); 7] = [
+const SCRIPTS: [(&str, &str); 9] = [
     ("await", r#"for _ in $(seq 1200); do eval "$1" > /dev/null 2>&1 && exit; sleep 0.05; done; exit 99"#),
     // Prints the state of the process in the file `pid`: S for sleeping, T for stopped, and Z once it has ended.
     ("state", "cut -d ' ' -f 3 /proc/$(cat pid)/stat 2> /dev/null || echo Z"),
     ("work", "echo $PPID > parent; echo $$ > pid; echo working; exec sleep 100"),
     ("ask", "echo asking; read answer < /dev/tty; echo got $answer"),
     ("ask-and-work", "./ask; exec ./work"),
+    (
+        "give-up",
+        "trap 'exit 9' INT; echo $PPID > parent; echo $$ > pid; echo working; while [ -e pid ]; do sleep 0.05; done",
+    ),
+    // Handles SIGHUP, and has a worker that does not.
+    ("reload", "trap 'touch reloaded' HUP; ./linger & wait"),
     // Logs each signal, and keeps running until the file `done` exists.
     (
         "linger",
@@ -71,7 +77,14 @@ fn await_state(user: &User, state: char) {
 fn ctrl_c_ends_the_command_and_the_calling_script() {
     let (_server, user) = start();
     for runner in RUNNERS {
-        for command in ["./work", "timeout 100 ./work", "./work < /dev/null", "./ask-and-work < /dev/null"] {
+        for command in [
+            "./work",
+            "./give-up",
+            "./give-up < /dev/null",
+            "timeout 100 ./work",
+            "./work < /dev/null",
+            "./ask-and-work < /dev/null",
+        ] {
             let line = format!("{runner} {command}; touch next");
             for line in [format!("bash -c '{line}'"), format!("for _ in 1; do {line}; done")] {
                 let mut terminal = type_into_bash(&user, &line);
@@ -224,6 +237,74 @@ fn the_steps_of_a_killed_kvcli_end_before_its_lock() {
     let start = "kvcli lock job --ttl 4s -- sh -c './linger; true' & ./await 'test -s pid'";
     user.ok(&format!("{start}; kill -KILL $!; kvcli lock job -- ./state > seen; touch done"));
     assert_eq!(user.ok("cat seen"), "Z\n");
+}
+
+#[test]
+fn a_step_in_another_group_ends_before_the_lock_of_a_killed_or_stopped_kvcli() {
+    if !kvd_platform::IS_LINUX {
+        return;
+    }
+
+    for signal in ["KILL", "STOP"] {
+        let (_server, user) = start();
+        let start = "kvcli lock job --ttl 4s -- sh -c 'timeout 100 ./linger; true' & ./await 'test -s pid'";
+        // A lock that outlasts its time to live shows that kvcli has been running, and so has scanned for groups.
+        let scan = "kvcli lock job --wait 4s -- true";
+        let next = "kvcli lock job -- ./state > seen";
+        user.ok(&format!("{start}; {scan}; kill -{signal} $!; {next}; kill -CONT $!; wait; touch done"));
+        assert_eq!(user.ok("cat seen"), "Z\n", "{signal}");
+    }
+}
+
+#[test]
+fn a_command_that_handles_sigint_without_a_terminal_keeps_its_status() {
+    let (_server, user) = start();
+    user.run("(./await 'test -s pid'; kill -INT $(cat parent)) & setsid --wait kvcli lock job -- ./give-up", 9);
+}
+
+#[test]
+fn a_handled_sighup_reaches_only_the_command_and_does_not_change_its_end() {
+    let (_server, user) = start();
+    let start = "kvcli lock job -- ./reload & ./await 'test -s pid'";
+    user.ok(&format!("{start}; kill -HUP $!; ./await '! kvcli exists job'; touch done"));
+    assert_eq!(user.ok("cat reloaded log"), "finished\n");
+}
+
+#[test]
+fn an_unhandled_sighup_ends_the_job() {
+    for runner in RUNNERS {
+        let (_server, user) = start();
+        user.run(&format!("{runner} sh -c './work; true' & ./await 'test -s pid'; kill -HUP $!; wait $!"), 129);
+        assert_eq!(user.ok("./state"), "Z\n", "{runner}");
+    }
+}
+
+#[test]
+fn the_loss_of_the_terminal_ends_the_workers_too() {
+    let (_server, user) = start();
+    // When the session's leader exits, the system revokes the terminal and sends SIGHUP to kvcli's group.
+    let session = r#"exec setsid --ctty sh -c 'kvcli lock job -- ./reload & ./await "test -s pid"'"#;
+    let _terminal = user.on_terminal(session);
+
+    user.ok("./await 'test -e reloaded' && kvcli lock job -- true");
+    await_state(&user, 'Z');
+}
+
+#[test]
+fn the_orphan_of_a_crashed_command_is_killed_if_it_ignores_sigterm() {
+    let (_server, user) = start();
+    let command = r#"sh -c './linger & ./await "test -s pid"; kill -KILL $$'"#;
+    let release = "./await 'test -s pid && ! kvcli exists job'";
+    user.run(&format!("kvcli lock job -- {command} & {release}; touch done; wait $!"), 137);
+    assert_eq!(user.ok("cat log; ./state"), "TERM\nZ\n");
+}
+
+#[test]
+fn the_end_of_a_watch_leaves_the_daemons_of_earlier_runs_alone() {
+    let (_server, user) = start();
+    let start = "setsid kvcli watch c/ --from 1 -- sh -c './linger & false' 2> errors & ./await 'grep failed errors'";
+    user.ok(&format!("{start}; kill -TERM -$!; wait; touch done"));
+    assert_eq!(user.ok("cat log"), "finished\n");
 }
 
 #[test]

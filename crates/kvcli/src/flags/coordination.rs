@@ -27,12 +27,14 @@ fn lock_ttl(text: &str) -> Result<Duration, &'static str> {
 /// If the lock is lost, or cannot be renewed for four fifths of its time to live, COMMAND gets SIGTERM, and SIGKILL before
 /// the lock can expire. The exit code is then 5.
 ///
-/// COMMAND runs in its own process group, and can use the terminal. kvcli passes SIGTERM, SIGHUP, SIGINT and SIGQUIT on
-/// to that group, and keeps the lock until all its processes have ended. Ctrl-Z suspends both COMMAND and the renewals.
-/// If the lock runs out meanwhile, COMMAND is killed instead of continued. On Linux, kvcli also suspends and stops the
-/// processes that have left the group.
+/// COMMAND runs in its own process group, and can use the terminal. kvcli passes SIGTERM, SIGINT, SIGQUIT and a hang-up
+/// of the terminal on to that group, and keeps the lock until all its processes have ended. SIGUSR1, SIGUSR2 and any
+/// other SIGHUP reach only COMMAND. If COMMAND fails after Ctrl-C, kvcli dies of SIGINT, so that a calling script stops.
+/// Ctrl-Z suspends both COMMAND and the renewals. If the lock runs out meanwhile, COMMAND is killed instead of continued.
 ///
-/// If kvcli gets SIGKILL or SIGSTOP, the group is killed before the lock can expire. The lock does not cover processes
+/// If COMMAND crashes, its processes get SIGTERM and then SIGKILL. If kvcli gets SIGKILL or SIGSTOP, they are killed
+/// before the lock can expire. On Linux, kvcli also tracks processes that leave the group, as `timeout` does, but can
+/// miss those that leave it later than a second before kvcli is killed or stopped. The lock does not cover processes
 /// that COMMAND leaves in the background when it ends normally.
 #[derive(Debug, Args)]
 #[command(
@@ -72,10 +74,13 @@ pub(crate) struct Lock {
 /// changed keys from its standard input, one per line as `kvcli list` prints them. KVD_WATCH_REVISION has the revision
 /// of the last change. KVD_WATCH_INCOMPLETE is 1 if further keys may have changed, because the database was cleared,
 /// the server restarted, the watch fell behind, or the keys exceeded 1 MiB. If COMMAND fails, kvcli warns and
-/// keeps watching.
+/// keeps watching. If COMMAND cannot be started, kvcli exits with 2.
+///
+/// A server with --in-memory is a different store after a restart, which ends the watch with exit code 5.
 ///
 /// COMMAND runs in its own process group. If kvcli gets SIGTERM, SIGHUP, SIGINT or SIGQUIT, it passes the signal on to
-/// that group, waits for its processes, and ends.
+/// that group, waits for its processes, and ends. Processes that earlier runs have left in the background keep running,
+/// even after Ctrl-C.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

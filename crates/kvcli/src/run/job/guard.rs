@@ -7,6 +7,7 @@
 //! The guard's standard input is a socket. kvcli sends each `Request` as a line of JSON, and the guard sends each signal's number
 //! as a byte.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -17,7 +18,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use kvd_platform::time_since_boot;
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::wait::waitpid;
 use nix::unistd::{Pid, getpid};
 use serde::{Deserialize, Serialize};
@@ -38,8 +39,8 @@ const ORPHAN_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize, Serialize)]
 enum Request {
-    /// Names the command's process, which may create a group of its own.
-    Command(i32),
+    /// Names another group of the job, or a process that may create one.
+    Group(i32),
     /// Sets the time since boot at which the guard kills the job.
     Deadline(Duration),
     /// Asks for an acknowledgement after all signals so far.
@@ -75,8 +76,8 @@ impl Guard {
         Ok(Guard { pid, has_ended: false, socket, deadline: None, echoes: Echoes::default(), flushes_in_flight: 0 })
     }
 
-    pub(super) fn set_command(&mut self, pid: Pid) {
-        self.send(&Request::Command(pid.as_raw()));
+    pub(super) fn add_group(&mut self, pid: Pid) {
+        self.send(&Request::Group(pid.as_raw()));
     }
 
     pub(super) fn set_deadline(&mut self, deadline: Duration) {
@@ -162,12 +163,16 @@ fn run() -> io::Result<()> {
     socket.set_read_timeout(Some(POLL_PERIOD))?;
     socket.write_all(&[ACKNOWLEDGEMENT])?;
 
-    let mut guarded = Guarded { command: None, deadline: Duration::MAX };
+    let mut guarded = Guarded { groups: BTreeSet::new(), deadline: Duration::MAX };
     if guarded.serve(&socket, &pending).is_err() {
-        std::thread::sleep(guarded.deadline.saturating_sub(time_since_boot()).min(ORPHAN_GRACE));
+        let kill_at = guarded.deadline.min(time_since_boot() + ORPHAN_GRACE);
+        while let Some(remaining) = kill_at.checked_sub(time_since_boot()) {
+            std::thread::sleep(remaining.min(POLL_PERIOD));
+            guarded.forget_ended_groups();
+        }
     }
 
-    for group in guarded.command.into_iter().chain([getpid()]) {
+    for group in guarded.groups.into_iter().chain([getpid()]) {
         signal_group(group, Signal::SIGKILL);
     }
     Ok(())
@@ -175,11 +180,17 @@ fn run() -> io::Result<()> {
 
 /// What the guard knows about the job.
 struct Guarded {
-    command: Option<Pid>,
+    /// The job's groups, except for the guard's own.
+    groups: BTreeSet<Pid>,
     deadline: Duration,
 }
 
 impl Guarded {
+    /// Drops the IDs that have become free, before the system reuses them for unrelated processes.
+    fn forget_ended_groups(&mut self) {
+        self.groups.retain(|id| killpg(*id, None).is_ok() || kill(*id, None).is_ok());
+    }
+
     /// Serves kvcli until the deadline. Fails if kvcli has died.
     fn serve(&mut self, mut socket: &UnixStream, pending: &Pending) -> io::Result<()> {
         let mut reader = BufReader::new(socket);
@@ -196,8 +207,9 @@ impl Guarded {
                 socket.write_all(&[signal as u8])?;
             }
 
+            self.forget_ended_groups();
             match request {
-                Some(Request::Command(pid)) => self.command = Some(Pid::from_raw(pid)),
+                Some(Request::Group(id)) => self.groups.extend([Pid::from_raw(id)]),
                 Some(Request::Deadline(deadline)) => self.deadline = deadline,
                 Some(Request::Flush) => socket.write_all(&[ACKNOWLEDGEMENT])?,
                 None if time_since_boot() >= self.deadline => return Ok(()),

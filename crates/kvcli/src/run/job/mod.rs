@@ -6,6 +6,7 @@
 //! | State | Event | Action | Next state |
 //! |---|---|---|---|
 //! | Any | kvcli gets SIGTERM, SIGHUP, SIGINT or SIGQUIT | Signal the job | |
+//! | Any | Under a lock, SIGHUP arrives without a hang-up | Signal only the command, which may reload | |
 //! | Any | The job gets Ctrl-C or the quit key | Signal kvcli's group, which may include a script | |
 //! | Running | One group needs the terminal, and the other has it | Move the foreground | |
 //! | Running | The job gets Ctrl-Z, or needs the terminal in the background | Signal kvcli's group | Suspending |
@@ -13,7 +14,7 @@
 //! | Suspending | The delay has passed | Send SIGSTOP to all processes, and last to kvcli | Suspended |
 //! | Suspending, Suspended | kvcli is continued | Restore the foreground, and continue the job | Running |
 //! | Running | The command ends | After a signal, wait for the other processes too | Ended |
-//! | Running, Suspending | The lock is lost | Send SIGTERM, and later SIGKILL | Ended |
+//! | Running, Suspending | The lock is lost, or its command crashes | Send SIGTERM, and later SIGKILL | Ended |
 //! | Suspended | The lock is lost | Send SIGKILL, without continuing the job | Ended |
 //!
 //! A suspended job continues only in the next call of [`Job::poll`], so the caller can check its lock first.
@@ -51,11 +52,23 @@ enum State {
     Suspended,
 }
 
+/// The time limits of a job that runs under a lock.
+#[derive(Clone, Copy)]
+pub(super) struct LockLimits {
+    /// The first deadline, as in [`Job::set_deadline`].
+    pub(super) deadline: Duration,
+    /// How long the other processes may take to end after the command has crashed.
+    pub(super) grace: Duration,
+}
+
 pub(super) struct Job<'a> {
     signals: &'a mut Signals,
     processes: Processes,
     terminal: Terminal,
     state: State,
+    lock: Option<LockLimits>,
+    /// When the command died of a signal, if kvcli had not been asked to end.
+    crashed_at: Option<Instant>,
     /// The job's group that had the terminal when the job was suspended.
     suspended_foreground: Option<Pid>,
     /// The last signal that has asked kvcli to end.
@@ -65,12 +78,12 @@ pub(super) struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    /// Starts `command`, with a `deadline` as in [`Job::set_deadline`]. Signals do not end kvcli until [`Signals::restore`].
-    pub(super) fn start(command: Command, signals: &'a mut Signals, deadline: Option<Duration>) -> io::Result<Job<'a>> {
+    /// Starts `command`. Signals do not end kvcli until [`Signals::restore`].
+    pub(super) fn start(command: Command, signals: &'a mut Signals, lock: Option<LockLimits>) -> io::Result<Job<'a>> {
         signals.intercept();
         let mut processes = Processes::new()?;
-        if let Some(deadline) = deadline {
-            processes.guard.set_deadline(deadline);
+        if let Some(lock) = lock {
+            processes.guard.set_deadline(lock.deadline);
         }
 
         let terminal = Terminal::open();
@@ -83,6 +96,8 @@ impl<'a> Job<'a> {
             processes,
             terminal,
             state: State::Running,
+            lock,
+            crashed_at: None,
             suspended_foreground: None,
             interrupted_by: None,
             stdin: None,
@@ -98,6 +113,11 @@ impl<'a> Job<'a> {
 
     pub(super) fn is_suspended(&self) -> bool {
         self.state == State::Suspended
+    }
+
+    /// Returns whether kvcli's group has the terminal, as it does after a job that Ctrl-C could reach.
+    pub(super) fn is_caller_in_foreground(&self) -> bool {
+        self.terminal.foreground_among(&[getpgrp()]).is_some()
     }
 
     /// Handles the events since the last call, and returns the command's status once the job has ended.
@@ -119,6 +139,9 @@ impl<'a> Job<'a> {
             self.on_job_signal(signal);
         }
 
+        if self.lock.is_some() {
+            self.processes.report_groups();
+        }
         if matches!(self.state, State::Suspending { at } if Instant::now() >= at) {
             self.suspend();
             return None;
@@ -134,28 +157,39 @@ impl<'a> Job<'a> {
             self.processes.terminate_once();
         }
 
-        while self.processes.any_remain() && Instant::now() < kill_at + KILL_TIMEOUT {
-            if Instant::now() >= kill_at {
-                self.take_terminal();
-                self.processes.signal_all(Signal::SIGKILL);
-            }
+        while self.poll_remaining(kill_at) {
             tokio::time::sleep(POLL_PERIOD).await;
             self.processes.reap();
         }
         self.finish();
     }
 
+    /// Kills the remaining processes once `kill_at` has passed. Returns whether to keep waiting for them.
+    fn poll_remaining(&mut self, kill_at: Instant) -> bool {
+        if !self.processes.any_remain() {
+            return false;
+        }
+
+        let now = Instant::now();
+        if now >= kill_at {
+            self.take_terminal();
+            self.processes.signal_all(Signal::SIGKILL);
+        }
+        now < kill_at + KILL_TIMEOUT
+    }
+
     fn on_own_signal(&mut self, signal: Signal) {
-        if TERMINATING.contains(&signal) {
+        let is_reload = signal == Signal::SIGHUP && self.lock.is_some() && !self.terminal.has_hung_up();
+        if is_reload || USER_DEFINED.contains(&signal) {
+            // These signals would kill the processes that do not expect them.
+            self.processes.signal_command(signal);
+        } else if TERMINATING.contains(&signal) {
             self.interrupted_by = Some(signal);
             self.processes.interrupt(signal);
             if !self.processes.can_signal_all() {
                 // The terminal may signal any user's processes, so the next Ctrl-C reaches them.
                 self.terminal.move_foreground(&[getpgrp()], self.processes.group());
             }
-        } else if USER_DEFINED.contains(&signal) {
-            // These signals would kill the processes that do not expect them.
-            self.processes.signal_command(signal);
         } else if signal == Signal::SIGWINCH {
             signal_group(self.processes.group(), signal);
         } else if self.state == State::Running {
@@ -231,7 +265,16 @@ impl<'a> Job<'a> {
         // A script that dies of a signal leaves its current step running.
         if self.interrupted_by.is_some() || status.code().is_none() {
             self.processes.terminate_once();
-            if self.processes.any_remain() {
+            if self.interrupted_by.is_none() {
+                self.crashed_at.get_or_insert_with(Instant::now);
+            }
+
+            let should_wait = match (self.crashed_at, self.lock) {
+                (None, _) => self.processes.any_remain(),
+                (Some(crashed_at), Some(lock)) => self.poll_remaining(crashed_at + lock.grace),
+                (Some(_), None) => false,
+            };
+            if should_wait {
                 return None;
             }
         }

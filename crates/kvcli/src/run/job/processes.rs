@@ -3,9 +3,11 @@
 //! Programs such as `timeout` and `setsid` leave the job's process group. kvcli follows the command itself on every system, and
 //! finds the groups of the other descendants on Linux.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{ChildStdin, Command, ExitStatus};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
@@ -14,6 +16,11 @@ use rustix::process::{WaitOptions, wait};
 
 use super::guard::Guard;
 use super::signals::{signal_group, signal_process};
+
+/// A scan for groups reads all of the system's processes, so the pause after it is this many times as long as the scan.
+const SCAN_PAUSE_FACTOR: u32 = 200;
+const SCAN_PAUSE_MIN: Duration = Duration::from_millis(100);
+const SCAN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Processes {
     pub(super) guard: Guard,
@@ -24,6 +31,9 @@ pub(super) struct Processes {
     terminated: Vec<Pid>,
     /// Whether `terminate_once` has run. Groups that appear later belong to the job's cleanup.
     is_terminating: bool,
+    /// The groups that the last scan has found.
+    reported: BTreeSet<Pid>,
+    next_scan_at: Instant,
 }
 
 impl Processes {
@@ -31,7 +41,15 @@ impl Processes {
     pub(super) fn new() -> io::Result<Processes> {
         let guard = Guard::spawn()
             .map_err(|error| io::Error::other(format!("cannot start a second kvcli process to guard it: {error}")))?;
-        Ok(Processes { guard, command: None, status: None, terminated: Vec::new(), is_terminating: false })
+        Ok(Processes {
+            guard,
+            command: None,
+            status: None,
+            terminated: Vec::new(),
+            is_terminating: false,
+            reported: BTreeSet::new(),
+            next_scan_at: Instant::now() + SCAN_PAUSE_MIN,
+        })
     }
 
     pub(super) fn spawn(&mut self, mut command: Command) -> io::Result<Option<ChildStdin>> {
@@ -40,7 +58,7 @@ impl Processes {
 
         let pid = Pid::from_raw(child.id().cast_signed());
         self.command = Some(pid);
-        self.guard.set_command(pid);
+        self.guard.add_group(pid);
         Ok(child.stdin)
     }
 
@@ -61,6 +79,23 @@ impl Processes {
             }
         }
         groups
+    }
+
+    /// Sends the job's new groups to the guard, if a scan is due.
+    pub(super) fn report_groups(&mut self) {
+        let started_at = Instant::now();
+        if started_at < self.next_scan_at {
+            return;
+        }
+
+        let groups: BTreeSet<_> = self.descendant_groups().filter(|group| *group != self.group()).collect();
+        for group in groups.difference(&self.reported) {
+            self.guard.add_group(*group);
+        }
+        self.reported = groups;
+
+        let pause = started_at.elapsed() * SCAN_PAUSE_FACTOR;
+        self.next_scan_at = Instant::now() + pause.clamp(SCAN_PAUSE_MIN, SCAN_PAUSE_MAX);
     }
 
     fn descendant_groups(&self) -> impl Iterator<Item = Pid> {

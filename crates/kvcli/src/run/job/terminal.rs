@@ -23,6 +23,11 @@ impl Terminal {
         self.0.is_some() && stdin().is_terminal() && stdout().is_terminal()
     }
 
+    /// Returns whether kvcli has lost the terminal that it had.
+    pub(super) fn has_hung_up(&self) -> bool {
+        self.0.as_ref().is_some_and(|terminal| tcgetpgrp(terminal).is_err())
+    }
+
     pub(super) fn foreground_among(&self, groups: &[Pid]) -> Option<Pid> {
         tcgetpgrp(self.0.as_ref()?).ok().filter(|group| groups.contains(group))
     }

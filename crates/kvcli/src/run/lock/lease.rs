@@ -119,14 +119,19 @@ impl Lease {
             }
         };
         let ending = async {
+            let mut last_remaining = self.ttl;
             while !self.is_ending() {
+                last_remaining = self.remaining();
                 sleep(CHECK_PERIOD).await;
             }
+
+            let has_missed_checks = last_remaining > self.ttl / TTL_SHARE * 2;
+            if has_missed_checks { "kvcli or its machine was suspended".to_owned() } else { last_error.take() }
         };
 
         tokio::select! {
             cause = renewing => cause,
-            () = ending => format!("it could not be renewed in time: {}", last_error.borrow()),
+            cause = ending => format!("it could not be renewed in time: {cause}"),
         }
     }
 

@@ -13,7 +13,7 @@ use kvd_client::{Error, Key};
 use nix::sys::signal::Signal;
 
 use self::lease::{Lease, TAKEN};
-use super::job::{self, Job, POLL_PERIOD, Signals};
+use super::job::{self, Job, LockLimits, POLL_PERIOD, Signals};
 use super::{Connection, program};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
@@ -68,7 +68,8 @@ async fn hold(lease: &Lease, output: &mut Output, arguments: &Lock) -> Result<En
     let key = lease.key.as_bytes();
     command.env("KVD_LOCK_KEY", std::ffi::OsStr::from_bytes(if key.contains(&0) { b"" } else { key }));
 
-    let started = match Job::start(command, &mut signals, Some(lease.deadline())) {
+    let limits = LockLimits { deadline: lease.deadline(), grace: lease.grace() };
+    let started = match Job::start(command, &mut signals, Some(limits)) {
         Ok(job) => Ok(supervise(lease, job).await),
         Err(error) => Err(error),
     };
@@ -121,7 +122,9 @@ async fn wait(lease: &Lease, job: &mut Job<'_>) -> Ending {
     };
 
     let status = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
-    let is_interrupted = job.interrupted_by == Some(Signal::SIGINT) && status == job::shell_status(Signal::SIGINT);
+    // Any failure after Ctrl-C must stop the calling script. A supervisor that sends SIGINT gets the command's own status.
+    let has_given_up = status == job::shell_status(Signal::SIGINT) || (status != 0 && job.is_caller_in_foreground());
+    let is_interrupted = job.interrupted_by == Some(Signal::SIGINT) && has_given_up;
     if is_interrupted { Ending::Interrupted } else { Ending::Status(status) }
 }
 
