@@ -24,7 +24,7 @@ impl<'a> Proof<'a> {
         progress: &ProgressBar,
     ) -> Result<Proof<'a>, Stopped> {
         session.reach(&source.recent_position().await?).await?;
-        session.changed = Changed::Keys(BTreeSet::new(), 0);
+        session.changed = Changed::Keys { names: BTreeSet::new(), bytes: 0 };
         let comparison = exports::compare(source, &session.target.reader, progress).await?;
         session.reach(&source.exact_position().await?).await?;
 
@@ -67,8 +67,8 @@ impl<'a> Proof<'a> {
 
     /// Returns the changed keys that differ, and marks the others as unchanged.
     async fn differing(&self, session: &mut Session<'_>) -> Result<Vec<Name>, Stopped> {
-        let changed = std::mem::replace(&mut session.changed, Changed::Keys(BTreeSet::new(), 0));
-        if let (Changed::Keys(names, _), Some((source, target))) = (changed, &self.readers) {
+        let changed = std::mem::replace(&mut session.changed, Changed::Keys { names: BTreeSet::new(), bytes: 0 });
+        if let (Changed::Keys { names, .. }, Some((source, target))) = (changed, &self.readers) {
             let stores = Pair { source: Store::Kvd(source), target: Store::Kvd(target) };
             let differences = Box::pin(stores.differences(&Vec::from_iter(names))).await?;
             return Ok(differences.into_iter().map(|difference| difference.name).collect());

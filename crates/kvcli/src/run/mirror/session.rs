@@ -61,7 +61,7 @@ struct Plan {
 /// The keys that have changed since they were last compared.
 pub(super) enum Changed {
     /// These keys, and the memory that they need.
-    Keys(BTreeSet<Name>, usize),
+    Keys { names: BTreeSet<Name>, bytes: usize },
     /// Any key, because the session is not part of a cut-over or has seen too many.
     Unknown,
 }
@@ -69,13 +69,13 @@ pub(super) enum Changed {
 impl Changed {
     pub(super) fn may_have(&self, name: &Name) -> bool {
         match self {
-            Changed::Keys(names, _) => names.contains(name),
+            Changed::Keys { names, .. } => names.contains(name),
             Changed::Unknown => true,
         }
     }
 
     fn insert(&mut self, name: &Name) {
-        if let Changed::Keys(names, bytes) = self
+        if let Changed::Keys { names, bytes } = self
             && !name.is_state_key()
             && names.insert(name.clone())
         {

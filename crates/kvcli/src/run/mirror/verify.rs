@@ -93,8 +93,11 @@ async fn compare(source: &Location, target: &Location, output: &mut Output) -> R
     Ok(Box::pin(compare_once(source, target, output)).await?)
 }
 
-async fn compare_once(source: &Location, target: &Location, output: &Output) -> Result<Comparison, Stopped> {
+async fn compare_once(source: &Location, target: &Location, output: &mut Output) -> Result<Comparison, Stopped> {
     let opened_source = source.open(Role::Source).await?;
+    if let Some(warning) = opened_source.store().unexamined_warning().await? {
+        output.warn(warning)?;
+    }
     let progress = key_progress(output, "compared", opened_source.store().count_keys().await?);
 
     if let (Location::Kvd(source), Location::Kvd(target)) = (source, target) {

@@ -9,6 +9,7 @@ mod endpoints;
 mod faults;
 mod hosted;
 mod recipe;
+mod refusals;
 mod relay;
 mod reports;
 mod security;

@@ -7,7 +7,7 @@ use kvd_testkit::{Flavor, RedisServer, RespReply, Server};
 use serde_json::Value;
 
 use super::contents::{assert_equal, every_type};
-use super::relay::{replace, shorten_info, start_relay, start_service};
+use super::relay::{find, replace, shorten_info, start_relay, start_service};
 use super::{
     Running, ask, assert_info_has, cut_over, mirror, mirror_command, run_all, start_replica, start_source, stores,
 };
@@ -204,4 +204,35 @@ fn idle_source_gets_the_stated_commands_less_and_less_often() {
     assert!(sent.abs_diff(stated) <= 2, "stated {stated} commands, and sent {sent}");
     // A slow machine only lengthens the pause, which starts at one second and has doubled at least twice.
     assert!(later - earlier >= Duration::from_secs(4));
+}
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn write_count_is_still_polled_after_a_notification() {
+    let source = start_source(Flavor::Valkey, "rename-command PSYNC ''\nnotify-keyspace-events E$");
+    let target = Server::start();
+    let (sender, polls) = mpsc::channel();
+    let from = start_relay(source.address(), move |packet| {
+        if find(packet, "rdb_changes_since_last_save:2\r").is_some() {
+            // The receiver is gone once the test has ended.
+            let _ = sender.send(());
+        }
+    });
+    let mut running = Running::following(&from, &target.url());
+
+    run_all(source.address(), "SET notified 1");
+    running.catch_up(&target.url());
+    run_all(source.address(), "RPUSH unnotified 1");
+
+    polls.recv_timeout(Duration::from_secs(60)).expect("the mirror reads the new count");
+    running.catch_up(&target.url());
+    assert_equal(source.address(), target.resp_address());
+}
+
+#[test]
+#[ignore = "needs Redis and Valkey: make test-switching"]
+fn stated_pause_is_never_zero() {
+    let source = start_source(Flavor::Valkey, "rename-command PSYNC ''");
+    let target = Server::start();
+    mirror(&format!("check {}", stores(&source.url(), &target.url())), 0, "pause for about 0.1 s");
 }

@@ -56,6 +56,9 @@ const SAMPLE_KEYS: usize = 3_000;
 const SAMPLE_TIME_MAX: Duration = Duration::from_secs(2);
 const COMPARISON_FACTOR: f64 = 3.0;
 
+/// A shorter pause would be printed as 0.0 s.
+const STATED_PAUSE_MIN: Duration = Duration::from_millis(100);
+
 /// The modules that are part of the server. The command statistics show whether they are used.
 const BUILT_IN_MODULES: [&str; 2] = ["lua", "vectorset"];
 
@@ -102,7 +105,7 @@ pub(in crate::run::mirror) async fn check(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let Report { server, keys, data_bytes, comparison, obstacles, problems, notes, .. } =
-        Report::gather(address, target, true).await?;
+        Report::gather(address, target, true, output).await?;
     let problems: Vec<String> = obstacles.iter().map(describe).chain(problems).collect();
 
     if output.view.is_json() {
@@ -132,7 +135,7 @@ pub(in crate::run::mirror) async fn check(
 
 /// Prints the report on standard error, and fails only if the mirror cannot work.
 pub(super) async fn require_suitable(address: &Address, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let report = Report::gather(address, target, false).await?;
+    let report = Report::gather(address, target, false, output).await?;
     for problem in report.problems {
         output.warn(problem)?;
     }
@@ -153,7 +156,12 @@ fn describe(failure: &Failure) -> String {
 
 impl Report {
     /// Examines both stores. `searches_keys` adds the search for large keys, which can take several seconds.
-    async fn gather(address: &Address, target: &Target, searches_keys: bool) -> Result<Report, Failure> {
+    async fn gather(
+        address: &Address,
+        target: &Target,
+        searches_keys: bool,
+        output: &mut Output,
+    ) -> Result<Report, Failure> {
         let source = Primaries::open(address).await?;
         let commands = CommandTable::load(&mut Connection::open(&source.nodes[0].address).await?).await?;
         let mut infos = Vec::new();
@@ -170,6 +178,9 @@ impl Report {
         report.add_obstacle(Store::Redis(&source).require_other_than(Store::Kvd(&target_reader)).await)?;
         for node in &source.nodes {
             report.check_databases(&databases::key_counts(node).await?);
+        }
+        if let Some(warning) = Store::Redis(&source).unexamined_warning().await? {
+            output.warn(warning)?;
         }
         Box::pin(report.check_source(&source, &commands)).await?;
         // A size of 0 means that the source does not report it.
@@ -256,7 +267,7 @@ impl Report {
         self.comparison = Some(estimate);
         self.keys = estimate.keys;
 
-        let pause = estimate.time;
+        let pause = estimate.time.max(STATED_PAUSE_MIN);
         let advised_s = (3 * pause).as_secs() + 2;
         let flag = (can_be_fenced && advised_s > 2).then(|| format!("; add --max-pause {advised_s}s to the cut-over"));
         self.notes.push(format!(

@@ -220,6 +220,11 @@ pub(super) fn is_refusal(reply: &RedisReply) -> bool {
     matches!(reply, RedisReply::Error(message) if !is_temporary(message))
 }
 
+/// Returns whether the reply is an error with this code.
+pub(super) fn has_code(reply: &RedisReply, code: &str) -> bool {
+    matches!(reply, RedisReply::Error(message) if message.split(' ').next() == Some(code))
+}
+
 /// Fails if the reply to the command `name` is an error.
 pub(super) fn accepted(role: Role, name: &str, reply: RedisReply) -> Result<RedisReply, Stopped> {
     let RedisReply::Error(message) = reply else { return Ok(reply) };

@@ -52,11 +52,11 @@ impl Copier {
 
     /// Makes [`Copier::take_unverified`] return every key that is copied from now on.
     pub(super) fn collect_copies(&mut self) {
-        self.unverified = Changed::Keys(BTreeSet::new(), 0);
+        self.unverified = Changed::Keys { names: BTreeSet::new(), bytes: 0 };
     }
 
     pub(super) fn take_unverified(&mut self) -> Vec<Name> {
-        let Changed::Keys(names, _) = &mut self.unverified else { return Vec::new() };
+        let Changed::Keys { names, .. } = &mut self.unverified else { return Vec::new() };
         let names = std::mem::take(names);
         self.collect_copies();
         Vec::from_iter(names)

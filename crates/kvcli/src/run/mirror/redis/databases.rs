@@ -7,8 +7,9 @@ use bytes::Bytes;
 use kvd_client::RedisReply;
 
 use super::changes::supported;
-use super::connection::{accepted, is_refusal};
-use super::node::Node;
+use super::connection::{accepted, has_code, is_refusal};
+use super::node::{Node, means_no_database};
+use crate::escape::escape;
 use crate::run::mirror::Stopped;
 use crate::run::mirror::records::Name;
 
@@ -27,7 +28,7 @@ pub(super) async fn key_counts(node: &Node) -> Result<BTreeMap<u64, u64>, Stoppe
     let mut counts = node.read_info("keyspace").await?.keys_by_database();
     let empty_scan = RedisReply::Array(vec![RedisReply::Bytes("0".into()), RedisReply::Array(Vec::new())]);
 
-    for (database, replies) in run_in_each(node, selectable(node).await?, &["SCAN 0 COUNT 1", "DBSIZE"]).await? {
+    for (database, replies) in run_in_each(node, &["SCAN 0 COUNT 1", "DBSIZE"]).await? {
         let size = if let RedisReply::Integer(size) = replies[1] { size.unsigned_abs() } else { 0 };
         if replies[0] != empty_scan || size > 0 {
             let count = counts.entry(database).or_default();
@@ -49,7 +50,7 @@ pub(super) async fn count_keys(node: &Node) -> Result<u64, Stopped> {
 /// Returns some keys without using SCAN or INFO. The result is empty if the server refuses RANDOMKEY.
 pub(super) async fn random_keys(node: &Node) -> Result<BTreeSet<Name>, Stopped> {
     let mut names = BTreeSet::new();
-    for (database, replies) in run_in_each(node, selectable(node).await?, &["RANDOMKEY"; RANDOM_KEYS]).await? {
+    for (database, replies) in run_in_each(node, &["RANDOMKEY"; RANDOM_KEYS]).await? {
         let Some(db) = supported(database) else { continue };
         for reply in replies {
             if let RedisReply::Bytes(key) = reply {
@@ -62,26 +63,75 @@ pub(super) async fn random_keys(node: &Node) -> Result<BTreeSet<Name>, Stopped> 
     Ok(names)
 }
 
-/// Returns the databases other than 0 that the server lets the user select.
-async fn selectable(node: &Node) -> Result<&[u64], Stopped> {
-    if let Some(databases) = node.other_databases.get() {
-        return Ok(databases);
+/// Returns a warning if the server may have keys in a database that neither SELECT nor INFO reveals.
+pub(super) async fn unexamined_warning(node: &Node) -> Result<Option<String>, Stopped> {
+    if node.info.lists_all_databases() {
+        return Ok(None);
     }
 
-    let candidates: Vec<u64> = (1..=USUAL_DATABASES).chain([IMPOSSIBLE_DATABASE]).collect();
-    let mut found = run_in_each(node, &candidates, &[]).await?;
-    if found.contains_key(&IMPOSSIBLE_DATABASE) {
-        found.clear();
-    } else if found.contains_key(&USUAL_DATABASES) {
-        found = run_in_each(node, &Vec::from_iter(1..DATABASES_MAX), &[]).await?;
-    }
+    let replies = probe(node, 1..USUAL_DATABASES).await?;
+    let refusal = replies.values().find(|reply| is_refusal(reply) && !means_no_database(reply));
+    let Some(RedisReply::Error(message)) = refusal else { return Ok(None) };
 
-    found.remove(&0);
-    Ok(node.other_databases.get_or_init(|| found.into_keys().collect()))
+    let examined = if replies.values().all(is_refusal) { "database 0 was" } else { "some databases were" };
+    Ok(Some(format!(
+        "only {examined} examined, because {} has refused SELECT ({}) and its INFO may omit databases; keys in the other \
+         databases can be lost, so if there are any, grant the permissions that docs/migration.md lists",
+        node.address.role,
+        escape(message.as_bytes())
+    )))
 }
 
-/// Runs `lines` in database 0 and in `others`, in one pipeline. Returns the replies of each database that could be selected.
-async fn run_in_each(node: &Node, others: &[u64], lines: &[&str]) -> Result<BTreeMap<u64, Vec<RedisReply>>, Stopped> {
+/// Returns the databases other than 0 that the server lets the user select.
+async fn selectable(node: &Node) -> Result<Vec<u64>, Stopped> {
+    if let Some(databases) = node.other_databases.get() {
+        return Ok(databases.clone());
+    }
+
+    let mut replies = probe(node, (1..=USUAL_DATABASES).chain([IMPOSSIBLE_DATABASE])).await?;
+    if replies.remove(&IMPOSSIBLE_DATABASE).is_some_and(|reply| !is_refusal(&reply)) {
+        replies.clear();
+    } else if !is_refusal(&replies[&USUAL_DATABASES]) {
+        replies = probe(node, 1..DATABASES_MAX).await?;
+    }
+
+    // An unknown error can be a service's own wording for a missing database, but only if all higher databases get one too.
+    let is_unknown = |reply: &RedisReply| is_refusal(reply) && !means_no_database(reply) && !has_code(reply, "NOPERM");
+    if let Some(reply) = replies.values().rev().skip_while(|reply| is_unknown(reply)).find(|reply| is_unknown(reply)) {
+        accepted(node.address.role, "SELECT", reply.clone())?;
+    }
+
+    // Such an error can still be a rate limit, so the next call probes again.
+    let is_certain = !replies.values().any(is_unknown);
+    replies.retain(|_, reply| !is_refusal(reply));
+    let databases: Vec<u64> = replies.into_keys().collect();
+    if is_certain {
+        node.other_databases.get_or_init(|| databases.clone());
+    }
+    Ok(databases)
+}
+
+/// Returns the reply to SELECT for each candidate.
+async fn probe(node: &Node, candidates: impl Iterator<Item = u64>) -> Result<BTreeMap<u64, RedisReply>, Stopped> {
+    let mut found = try_in_each(node, &Vec::from_iter(candidates), &[]).await?;
+    found.remove(&0);
+    Ok(found.into_iter().map(|(database, mut replies)| (database, replies.remove(0))).collect())
+}
+
+/// Runs `lines` in every selectable database, and returns their replies. Fails if a database can no longer be selected.
+async fn run_in_each(node: &Node, lines: &[&str]) -> Result<BTreeMap<u64, Vec<RedisReply>>, Stopped> {
+    let mut found = try_in_each(node, &selectable(node).await?, lines).await?;
+    for (database, replies) in &mut found {
+        let selection = replies.remove(0);
+        if *database != 0 {
+            accepted(node.address.role, "SELECT", selection)?;
+        }
+    }
+    Ok(found)
+}
+
+/// Runs SELECT and `lines` for database 0 and for `others`, in one pipeline. Returns the replies, which can be refusals.
+async fn try_in_each(node: &Node, others: &[u64], lines: &[&str]) -> Result<BTreeMap<u64, Vec<RedisReply>>, Stopped> {
     let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect::<Vec<_>>();
 
     // Database 0 comes last, because the node expects it to stay selected.
@@ -99,11 +149,10 @@ async fn run_in_each(node: &Node, others: &[u64], lines: &[&str]) -> Result<BTre
         accepted(node.address.role, &String::from_utf8_lossy(&command[0]), reply.clone())?;
     }
 
-    let mut found = BTreeMap::new();
-    for (database, replies) in iter::zip(databases, replies.chunks(1 + lines.len())) {
-        if database == 0 || !is_refusal(&replies[0]) {
-            found.insert(database, replies[1..].to_vec());
-        }
+    let found: BTreeMap<_, _> = iter::zip(databases, replies.chunks(1 + lines.len()).map(<[_]>::to_vec)).collect();
+    let has_left_database_0 = others.iter().any(|database| !is_refusal(&found[database][0]));
+    if has_left_database_0 {
+        accepted(node.address.role, "SELECT", found[&0][0].clone())?;
     }
     Ok(found)
 }

@@ -49,6 +49,13 @@ impl Info {
         !self.text("run_id").is_empty() || !self.text("master_replid").is_empty()
     }
 
+    /// Returns whether the default sections show no sign of being shortened, so that an unlisted database counts as empty.
+    pub(super) fn lists_all_databases(&self) -> bool {
+        let has_usual_fields =
+            ["run_id", "master_replid", "cluster_enabled"].iter().all(|name| !self.text(name).is_empty());
+        has_usual_fields && !self.keys_by_database().is_empty()
+    }
+
     pub(super) fn is_valkey(&self) -> bool {
         !self.text("valkey_version").is_empty()
     }

@@ -1,16 +1,24 @@
 //! One process of a Redis or Valkey server. Its connection is opened again if the server has closed it while it was idle.
 
 use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kvd_client::RedisReply;
+use kvd_types::{SLOTS, slot};
 
 use super::address::Address;
-use super::connection::{Connection, accepted, is_refusal};
+use super::connection::{Connection, accepted, has_code, is_refusal};
 use super::disconnected;
 use super::info::Info;
 use crate::escape::escape;
 use crate::run::mirror::Stopped;
+
+/// Parts of the errors with which servers and hosted services refuse to select a database that they lack, in lower case.
+const NO_DATABASE_ERRORS: [&str; 4] = ["db index", "cluster mode", "unknown command", "supported"];
+
+/// The number of slots that are tried in one pipeline.
+const PIPELINE_SLOTS: usize = 1_024;
 
 pub(super) struct Node {
     pub(super) address: Address,
@@ -71,16 +79,41 @@ impl Node {
         Ok((info.text("role") == "slave").then(|| format!("{}:{}", info.text("master_host"), info.text("master_port"))))
     }
 
-    /// Returns whether the server is a member of a cluster. If INFO does not say, a command on two slots shows it.
+    /// Returns whether the server is a member of a cluster. If INFO does not say, other commands show it.
     pub(super) async fn is_in_cluster(&self) -> Result<bool, Stopped> {
         if let Some(enabled) = self.info.number("cluster_enabled") {
             return Ok(enabled == 1);
         }
 
-        match self.try_call(&["EXISTS", "a", "b"]).await? {
-            RedisReply::Error(message) if message.starts_with("CROSSSLOT") => Ok(true),
-            reply => accepted(self.address.role, "EXISTS", reply).map(|_| false),
+        let reply = self.try_call(&["EXISTS", "a", "b"]).await?;
+        if !has_code(&reply, "CROSSSLOT") {
+            return accepted(self.address.role, "EXISTS", reply).map(|_| false);
         }
+
+        // A sharding proxy also replies with CROSSSLOT, but it serves all keys itself.
+        let reply = self.try_call(&["CLUSTER", "NODES"]).await?;
+        if is_refusal(&reply) && !self.redirects_keys().await? {
+            return Ok(false);
+        }
+        accepted(self.address.role, "CLUSTER NODES", reply).map(|_| true)
+    }
+
+    /// Requests one key of each slot, and returns whether another server owns any of them.
+    async fn redirects_keys(&self) -> Result<bool, Stopped> {
+        let mut slots = BTreeSet::new();
+        let keys = (0_u32..).map(|number| number.to_string()).filter(|key| slots.insert(slot(key.as_bytes())));
+        let commands: Vec<[Bytes; 2]> = keys.take(SLOTS.into()).map(|key| ["EXISTS".into(), key.into()]).collect();
+        let commands: Vec<&[Bytes]> = commands.iter().map(|command| &command[..]).collect();
+
+        for commands in commands.chunks(PIPELINE_SLOTS) {
+            for reply in self.pipeline(None, commands).await? {
+                if has_code(&reply, "MOVED") {
+                    return Ok(true);
+                }
+                accepted(self.address.role, "EXISTS", reply)?;
+            }
+        }
+        Ok(false)
     }
 
     /// Sends commands that may run twice, and returns their replies. All replies are null if the server lacks the database.
@@ -140,10 +173,12 @@ impl Node {
         let Some(db) = db.filter(|db| *db != link.db) else { return Ok(true) };
         let reply = link.connection.try_call(&["SELECT", &db.to_string()]).await?;
 
-        // Clusters and hosted services each have their own error for a database that they lack.
-        if is_refusal(&reply) {
-            let keyspace = Info::read(&mut link.connection, "keyspace").await?;
-            if !keyspace.keys_by_database().contains_key(&db.into()) {
+        // The target loses its keys in a database that counts as absent, so an arbitrary error is not enough.
+        let is_known = db == 0 || self.other_databases.get().is_some_and(|others| others.contains(&db.into()));
+        if is_refusal(&reply) && !is_known {
+            let info = Info::read(&mut link.connection, "default").await?;
+            let is_listed = info.keys_by_database().contains_key(&db.into());
+            if !is_listed && (means_no_database(&reply) || info.lists_all_databases()) {
                 return Ok(false);
             }
         }
@@ -152,4 +187,11 @@ impl Node {
         link.db = db;
         Ok(true)
     }
+}
+
+/// Returns whether a reply to SELECT says that the server lacks the database, unlike a rate limit or a missing permission.
+pub(super) fn means_no_database(reply: &RedisReply) -> bool {
+    let RedisReply::Error(message) = reply else { return false };
+    let message = message.to_ascii_lowercase();
+    NO_DATABASE_ERRORS.iter().any(|part| message.contains(part))
 }

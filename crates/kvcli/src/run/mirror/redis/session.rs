@@ -47,8 +47,6 @@ pub(super) struct Session {
     /// The longest time to apply a batch since the last probe.
     batch_time: Duration,
     schedule: Schedule,
-    /// Whether the source has reported a changed key in this session.
-    is_notified: bool,
     pace: Interval,
     progress: ProgressBar,
 }
@@ -94,7 +92,6 @@ impl Session {
             probed_at: None,
             batch_time: Duration::ZERO,
             schedule: Schedule::default(),
-            is_notified: false,
             pace,
             progress: ProgressBar::hidden(),
         };
@@ -287,7 +284,6 @@ impl Session {
             Err(stopped @ Stopped::Permanently(_)) => return Err(self.stop_without_position(stopped).await),
             changes => changes?,
         };
-        self.is_notified |= !changes.names.is_empty();
 
         let started_at = Instant::now();
         for db in changes.flushed.difference(&changes.replaced) {
@@ -327,8 +323,8 @@ impl Session {
         let histories = self.copier.read_histories().await?;
         self.copier.track_owners().await?;
 
-        // Without notifications, only a comparison brings a write to the target.
-        if !self.sees_all_changes() && !self.is_notified {
+        // Notifications may cover only some writes, and the others reach the target with the next comparison.
+        if !self.sees_all_changes() {
             self.schedule.record_write_count(self.copier.source.read_write_count().await?);
         }
         self.schedule.record_poll();

@@ -11,7 +11,7 @@ use kvd_types::Ttl;
 use super::address::Role;
 use super::changes::{require_supported, supported};
 use super::connection::{accepted, unexpected};
-use super::databases::{count_keys, key_counts, random_keys};
+use super::databases::{count_keys, key_counts, random_keys, unexamined_warning};
 use super::info::Info;
 use super::primaries::{Features, Primaries, Request};
 use crate::exit::Failure;
@@ -120,6 +120,14 @@ impl Store<'_> {
                 }
                 Ok(keys)
             }
+        }
+    }
+
+    /// Returns a warning if a scan may miss whole databases.
+    pub(in crate::run::mirror) async fn unexamined_warning(self) -> Result<Option<String>, Stopped> {
+        match self {
+            Store::Kvd(_) => Ok(None),
+            Store::Redis(primaries) => unexamined_warning(&primaries.nodes[0]).await,
         }
     }
 
