@@ -103,9 +103,9 @@ fn empty_prefixes_are_equal() {
     let (_server, user) = start();
     user.ok("mkdir dev prod && touch app empty.env");
 
-    assert_eq!(user.ok("kvcli diff dev/ prod/"), "no key begins with `dev/`\nno key begins with `prod/`\n");
+    assert!(user.ok("kvcli diff dev/ prod/").ends_with("no key begins with `dev/`\nno key begins with `prod/`\n"));
     for arguments in ["app web", "v1.0 v1.1", "'/a?' '/b[1]'", "dev/ -f empty.env"] {
-        assert_eq!(user.ok(&format!("kvcli diff {arguments} -q")), "");
+        assert_eq!(user.ok(&format!("kvcli diff {arguments} -q")), "warning: nothing was compared\n");
     }
 }
 
@@ -129,7 +129,7 @@ fn file_names_that_match_nothing_are_not_equal() {
     let (_server, user) = start();
     user.ok("echo A=1 | tee a.env old && echo A=2 | tee b.env new");
 
-    for arguments in ["a.env b.env", "a.env typo.env", "app/ b.env", "old new"] {
+    for arguments in ["a.env b.env", "a.env typo.env", "absent.env ./absent.json", "app/ b.env", "old new"] {
         assert!(user.run(&format!("kvcli diff {arguments}"), 2).contains("kvcli diff PREFIX -f FILE"));
     }
     assert_eq!(user.run("kvcli import a.env --prefix new/ && kvcli diff new/ -f b.env", 1), "~\tA\n");

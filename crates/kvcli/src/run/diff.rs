@@ -87,6 +87,7 @@ pub(super) fn diff(
 
     if first_keys == 0 && second_keys == 0 {
         reject_mistaken_prefixes(arguments)?;
+        output.warn("nothing was compared")?;
     }
     if first_keys == 0 {
         output.note(selection::no_match(&prefix))?;
@@ -118,7 +119,9 @@ fn reject_mistaken_prefixes(arguments: &Diff) -> Result<(), Failure> {
             return Err(failure.hint(r"if the * is a part of the prefix, write it as \x2a"));
         }
         // A prefix such as `app` can be the name of a file by chance.
-        if are_both_files || argument.as_bytes().contains(&b'.') && is_file(argument) {
+        let is_file_with_extension = argument.as_bytes().contains(&b'.') && is_file(argument);
+        let names_a_format = input::format_by_name(argument.as_bytes()).is_some();
+        if are_both_files || is_file_with_extension || names_a_format {
             return Err(failure.hint(
                 "a file name was taken as a prefix; use `kvcli diff PREFIX -f FILE`. To compare two files, first load one \
                  under an unused prefix with `kvcli import FILE --prefix PREFIX`",

@@ -25,8 +25,8 @@ const TO_REDIS: &str = "kvd does not write Redis's files. To load the keys into 
     `kvcli export --format resp | redis-cli --pipe`";
 
 /// The extensions of compressed files, and the programs that write them.
-const COMPRESSORS: [(&str, &str); 6] =
-    [("gz", "gzip"), ("zst", "zstd"), ("xz", "xz"), ("bz2", "bzip2"), ("lz4", "lz4"), ("zip", "zip")];
+const COMPRESSORS: [(&str, &str); 7] =
+    [("gz", "gzip"), ("tgz", "gzip"), ("zst", "zstd"), ("xz", "xz"), ("bz2", "bzip2"), ("lz4", "lz4"), ("zip", "zip")];
 
 /// The redraw interval of progress bars.
 const TICK: Duration = Duration::from_millis(100);
