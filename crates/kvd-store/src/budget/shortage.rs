@@ -28,7 +28,7 @@ pub(super) struct Shortage {
 
 impl Shortage {
     /// Notes that memory is short at this resident size, for a request of `needed_bytes`. `earlier` continues if it was noted
-    /// recently, and only much smaller requests have been served since. The process can have memory for the body of each queued
+    /// recently, and only clearly smaller requests have been served since. The process can have memory for the body of each queued
     /// request, and still lack the memory to run any of them.
     pub(super) fn note(earlier: Option<Shortage>, resident: usize, needed_bytes: usize) -> Shortage {
         let now = Instant::now();
@@ -36,7 +36,7 @@ impl Shortage {
 
         if let Some(earlier) = earlier
             && now - earlier.noted_at < SETTLE_TIMEOUT
-            && earlier.served_bytes <= needed_bytes / 4 * 3
+            && earlier.served_bytes <= needed_bytes / 8 * 7
         {
             if earlier.resident_range.contains(&resident) {
                 return Shortage { noted_at: now, served_bytes: 0, ..earlier };

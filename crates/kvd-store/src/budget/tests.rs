@@ -385,9 +385,9 @@ async fn requests_whose_bodies_fit_share_one_wait_for_their_refusal() {
 
     let request = async |_| {
         let mut body = server.account().charge();
-        body.reserve(40 * MIB).await.unwrap();
-        server.set_resident(170 * MIB);
-        assert!(body.account().charge_for_data().reserve(30 * MIB).await.is_err());
+        body.reserve(50 * MIB).await.unwrap();
+        server.set_resident(180 * MIB);
+        assert!(body.account().charge_for_data().reserve(15 * MIB).await.is_err());
         server.set_resident(FULL.resident);
     };
     join_all((0..10).map(request)).await;
