@@ -146,7 +146,7 @@ impl Node {
             }
             show(&format!("loading: partition {partition} of {}", self.partitions.count()));
             directory::restore(&redo, partition, &path)
-                .and_then(|()| self.open_replica(partition, None))
+                .and_then(|()| self.open_replica(partition, self.config.workers, None))
                 .with_context(|| {
                     let advice = "If other nodes have a replica, move its directory away and it will be copied again";
                     format!("cannot start partition {partition}. {advice}")
@@ -157,18 +157,17 @@ impl Node {
         Ok(())
     }
 
-    pub(crate) fn open_replica(&self, partition: u16, pace: Option<Throttle>) -> anyhow::Result<()> {
+    pub(crate) fn open_replica(&self, partition: u16, threads: usize, pace: Option<Throttle>) -> anyhow::Result<()> {
         let has_ended = self.has_ended.read().unwrap_or_else(PoisonError::into_inner);
         if !*has_ended {
-            let replica = self.load_replica(partition, pace)?;
+            let replica = self.load_replica(partition, threads, pace)?;
             *locked(&self.replicas[usize::from(partition)]) = Some(Arc::new(replica));
         }
         Ok(())
     }
 
-    /// Loads a replica from disk, which takes time proportional to its size. A node that is already serving passes `pace` to
-    /// throttle the loading.
-    fn load_replica(&self, number: u16, pace: Option<Throttle>) -> anyhow::Result<Replica> {
+    /// Loads a replica from disk, which takes time proportional to its size. `pace` throttles the loading.
+    fn load_replica(&self, number: u16, threads: usize, pace: Option<Throttle>) -> anyhow::Result<Replica> {
         let config = &self.config;
         let partitions = self.partitions;
         let _span = span(number).entered();
@@ -186,7 +185,6 @@ impl Node {
 
         let disk = open_timed_disk(&path)?;
         let clock = Clock::start();
-        let threads = if pace.is_some() { 1 } else { config.workers };
         let pause = |_| {
             if let Some(pace) = &pace
                 && !self.is_stopping()

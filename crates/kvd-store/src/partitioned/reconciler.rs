@@ -112,6 +112,18 @@ async fn report(node: &Node, partition: u16) {
     }
 }
 
+/// Returns the throttle for copying or loading a replica. A partition that lacks a working replica gets none, because another
+/// failure would make it unavailable.
+fn throttle(node: &Node, partition: u16) -> Option<Throttle> {
+    let map = node.map.load_full();
+    let (_, lead) = map.leader_report(partition)?;
+    let other_voters = lead.members.iter().filter(|member| member.votes && member.address != node.address);
+    let working_replicas = other_voters.filter(|member| map.report(&member.address).is_some()).count();
+
+    let wanted_replicas = node.layout().placement[usize::from(partition)].len();
+    (working_replicas >= wanted_replicas).then(Throttle::begin)
+}
+
 impl ReplicaReconciler {
     async fn step(&mut self) -> anyhow::Result<()> {
         let span = replica::span(self.partition);
@@ -251,8 +263,14 @@ impl ReplicaReconciler {
             let disk = directory::create(&directory::path(&node.config, partition))?;
             let transport = Arc::new(PeerPool::new(node.links.clone(), Some(partition)));
             let members = [copying];
-            let pace = Throttle::begin();
-            let joining = kvd_cluster::join(transport, &members, &disk, options, wall_ms(), || pace.pause());
+            let pace = throttle(node, partition);
+            let pause = || {
+                if let Some(pace) = &pace {
+                    pace.pause();
+                }
+            };
+
+            let joining = kvd_cluster::join(transport, &members, &disk, options, wall_ms(), pause);
             node.runtime.block_on(async {
                 tokio::select! {
                     joined = joining => joined.map(drop).context("cannot copy the replica"),
@@ -311,7 +329,8 @@ impl ReplicaReconciler {
 
     async fn open(&self) -> anyhow::Result<()> {
         let partition = self.partition;
-        self.blocking(move |node| node.open_replica(partition, Some(Throttle::begin()))).await
+        // One thread leaves the other cores to the requests.
+        self.blocking(move |node| node.open_replica(partition, 1, throttle(node, partition))).await
     }
 
     async fn close(&self) -> anyhow::Result<()> {
