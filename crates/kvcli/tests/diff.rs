@@ -1,4 +1,4 @@
-//! What `diff` and `mirror verify` take as equal, and what `diff` reports if it finds no keys.
+//! Tests which values `diff` and `mirror verify` take as equal, and a `diff` that finds no keys.
 
 use kvd_testkit::Server;
 

@@ -56,7 +56,7 @@ fn export_and_import_round_trip_byte_for_byte() {
 
     assert_eq!(shell(&second, path, "kvcli export user/0999 | wc -l").1.trim(), "102");
     let (code, text) = shell(&second, path, "kvcli export copy > /dev/null");
-    assert!(code == 1 && text.contains("no key begins with `copy`") && text.contains("-f"), "{text}");
+    assert!(code == 1 && text.contains("no key starts with `copy`") && text.contains("-f"), "{text}");
 }
 
 #[test]

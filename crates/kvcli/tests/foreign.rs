@@ -127,7 +127,7 @@ fn options_without_the_expected_effect_are_explained() {
         (&["import", dump.as_str(), "--database", "1"][..], "--database is ignored"),
         (&["export", "-f", file.to_str().unwrap()][..], "written as NDJSON; to write a .env file, add --format env"),
         (&["export", "-o", "tsv"][..], "written as NDJSON; for a tab-separated table"),
-        (&["delete", "--prefix", "app/*", "--yes"][..], "a prefix is not a pattern, so omit the *"),
+        (&["delete", "--prefix", "app/*", "--yes"][..], "* is not a wildcard"),
     ] {
         let (_, stderr, code) = kvcli(&server, args);
         assert!(code == 0 && stderr.contains(note), "{args:?}: {stderr}");

@@ -83,7 +83,7 @@ fn an_empty_export_is_reported_even_in_a_quiet_script() {
     }
 
     let message = user.run("echo A=1 > out; kvcli export users: -q -f out --format env", 1);
-    assert_eq!(message, "error: nothing was exported, because no key begins with `users:`\n");
+    assert_eq!(message, "error: no key starts with `users:`, so nothing was written\n");
     assert_eq!(user.ok("cat out"), "A=1\n");
 }
 

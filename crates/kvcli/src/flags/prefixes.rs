@@ -73,7 +73,7 @@ pub(crate) struct ManyKeys {
 ///
 /// Each line has a sign and a name: - if only PREFIX has the key, + if only the other side has it, and ~ if the values
 /// differ. The exit code is 0 if there is no difference, and 1 otherwise. Two sides without keys are equal, unless a prefix
-/// looks like a mistake because it contains * or names a file, such as a.env. The exit code is then 2.
+/// contains * or names a file, such as a.env. The exit code is then 2.
 ///
 /// FILE can be anything that `kvcli import` reads, except a CBOR export. Its keys are taken as the names after the prefix,
 /// as in a .env file, unless they all start with PREFIX. If some do, and PREFIX ends in a separator such as / or :, the

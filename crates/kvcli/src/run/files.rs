@@ -16,6 +16,7 @@ use kvd_rest::database::Selection;
 use kvd_rest::import::{END_BYTES, items_at_end};
 
 use super::{Connection, selection};
+use crate::escape::escape;
 use crate::exit::{Exit, Failure};
 use crate::flags::{Export, ExportFormat, FileFormat};
 use crate::input::{format_by_name, shell_quote};
@@ -103,13 +104,16 @@ pub(super) fn export(
 /// Returns the error for an export whose prefix matches no key. A file name without -f is taken as a prefix, and the user must
 /// not rely on the empty export as a backup.
 pub(super) fn empty_export(prefix: &[u8], arguments: &Export) -> Failure {
-    let error = anyhow::anyhow!("nothing was exported, because {}", selection::no_match(prefix));
-    let may_be_file = arguments.file.is_none() && selection::pattern_advice(prefix).is_none();
-    let hint = may_be_file.then(|| "to name the output file, use -f FILE".to_owned());
+    let result =
+        if arguments.format == ExportFormat::Env { ", so nothing was written" } else { ": the export is empty" };
+    let error = anyhow::anyhow!("no key starts with `{}`{result}", escape(prefix));
+
+    let file_advice = arguments.file.is_none().then_some("to name the output file, use -f FILE");
+    let hint = selection::pattern_advice(prefix).or(file_advice).map(str::to_owned);
     Failure { hint, ..Failure::new(Exit::Missing, error) }
 }
 
-/// Tells the user if an exported file has no keys, or is not compressed although its name says so.
+/// Reports an exported file that has no keys, or is not compressed although its name says so.
 pub(super) fn report_file(output: &mut Output, path: &Path, prefix: &[u8], is_empty: bool) -> io::Result<()> {
     let name = shell_quote(path.as_os_str().as_bytes());
     if is_empty {

@@ -1,4 +1,4 @@
-//! What all commands share when they select keys by name or by prefix: dry runs, and the messages for a selection that
+//! The shared code of the commands that select keys by name or by prefix: dry runs, and the messages for a selection that
 //! matches nothing. [`crate::input`] parses the names, key files and prefixes.
 //!
 //! Names and prefixes can contain any byte, so one that looks like a glob pattern is never rejected. It only gets advice.
@@ -54,7 +54,9 @@ pub(super) fn pattern_advice(prefix: &[u8]) -> Option<&'static str> {
 
 /// Prints a hint if a prefix looks like a pattern. This is for commands that succeed without any matching key.
 pub(super) fn note_pattern(output: &mut Output, prefix: &[u8]) -> io::Result<()> {
-    pattern_advice(prefix).map_or(Ok(()), |advice| output.note(format_args!("hint: {advice}")))
+    let Some(advice) = pattern_advice(prefix) else { return Ok(()) };
+    let cause = if prefix.contains(&b'*') { "* is not a wildcard: " } else { "" };
+    output.note(format_args!("hint: {cause}{advice}"))
 }
 
 /// Returns the exit code for a prefix that has matched `count` keys, and explains an empty result.

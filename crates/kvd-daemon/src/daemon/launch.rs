@@ -51,7 +51,7 @@ impl Launch {
         Ok(process)
     }
 
-    /// Fails if the working directory is gone. Another directory is no substitute, because it can have another kvd.toml.
+    /// Fails if the working directory is gone. Another directory cannot replace it, because it can have another kvd.toml.
     pub(super) fn check_dir(&self, instance: &Instance) -> anyhow::Result<()> {
         let dir = Path::new(&self.dir);
         if !is_directory(dir)? {

@@ -28,7 +28,7 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
     let Some(pid) = running(&instance)? else {
         // A killed server leaves its launch parameters in the ready file.
         let Some(parameters) = instance.recorded_launch() else {
-            // A user who forgot `--data-dir ./data` must not be told to start an empty server.
+            // A user who forgot `--data-dir ./data` must not be advised to start an empty server.
             if !which.is_dir_named && has_data(Path::new("data")) && !has_data(instance.dir()) {
                 bail!("{}\nnothing was done", instance.not_running_message());
             }

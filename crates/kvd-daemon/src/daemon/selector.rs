@@ -84,7 +84,7 @@ impl ServerSelector {
             return None;
         }
 
-        // The directory is only a guess, so it is no error if it is missing or belongs to another user.
+        // The directory is only a guess, so it is not an error if it is missing or belongs to another user.
         let instance = Instance::new(&fs::canonicalize("data").ok()?);
         holder(&instance).ok()??;
         let sources = Ready::read(&instance).ok()??.sources?;

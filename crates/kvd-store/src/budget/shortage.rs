@@ -28,8 +28,8 @@ pub(super) struct Shortage {
 
 impl Shortage {
     /// Notes that memory is short at this resident size, for a request of `needed_bytes`. `earlier` continues if it was noted
-    /// recently, and only clearly smaller requests have been served since. The process can have memory for the body of each queued
-    /// request, and still lack the memory to run any of them.
+    /// recently, and only clearly smaller requests have been served since. The process can have memory for the body of each
+    /// queued request, and still lack the memory to run any of them.
     pub(super) fn note(earlier: Option<Shortage>, resident: usize, needed_bytes: usize) -> Shortage {
         let now = Instant::now();
         let mut sizes = resident.saturating_sub(STEP_BYTES)..resident + STEP_BYTES;

@@ -178,7 +178,7 @@ fn run() -> io::Result<()> {
     Ok(())
 }
 
-/// What the guard knows about the job.
+/// The guard's record of the job.
 struct Guarded {
     /// The job's groups, except for the guard's own.
     groups: BTreeSet<Pid>,
