@@ -92,10 +92,10 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 
         let rate = |results: &[Load]| median(results.iter().map(Load::rate).collect());
         let ratios = etcd_loads.iter().zip(&kvd_loads).map(|(etcd, kvd)| kvd.rate() / etcd.rate());
-        let ratio = median(ratios.collect());
+        let ratio = ratio_cell(ratios.collect());
         let p99_ms = |results: &[Load]| median(results.iter().map(|load| load.quantile_ms(0.99)).collect());
         anstream::println!(
-            "| {name} | {:.0} | {:.0} | {ratio:.2} | {target} | {:.1} ms | {:.1} ms |",
+            "| {name} | {:.0} | {:.0} | {ratio} | {target} | {:.1} ms | {:.1} ms |",
             rate(&etcd_loads),
             rate(&kvd_loads),
             p99_ms(&etcd_loads),
@@ -233,4 +233,13 @@ fn writes_during_follower_outage(group: &Group) -> Vec<(&'static str, Load)> {
             phase(&|| group.leave_and_join(follower, || Ok(())).expect("the member joins")),
         ),
     ]
+}
+
+/// Returns the median of the rounds' ratios, or their range if the rounds disagree about the winner.
+fn ratio_cell(mut ratios: Vec<f64>) -> String {
+    ratios.sort_by(f64::total_cmp);
+    match ratios[..] {
+        [lowest, .., highest] if (lowest..=highest).contains(&1.0) => format!("tie ({lowest:.2} to {highest:.2})"),
+        _ => format!("{:.2}", median(ratios)),
+    }
 }

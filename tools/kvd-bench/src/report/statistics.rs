@@ -62,6 +62,12 @@ impl EngineResults {
 
     /// Returns the median per-round ratio of the time of `above` to the time of `below`.
     pub(super) fn ratio(&self, above: (SideName, Workload), below: (SideName, Workload)) -> Option<f64> {
+        let ratios = self.ratios(above, below);
+        (!ratios.is_empty()).then(|| median(&ratios))
+    }
+
+    /// Returns each round's ratio of the time of `above` to the time of `below`.
+    pub(super) fn ratios(&self, above: (SideName, Workload), below: (SideName, Workload)) -> Vec<f64> {
         let mut ratios = Vec::new();
         for above in self.cells(above.0, above.1) {
             let same_group = self.cells(below.0, below.1).filter(|below| below.company == above.company);
@@ -69,7 +75,7 @@ impl EngineResults {
                 same_group.flat_map(|below| above.ns.iter().zip(&below.ns).map(|(above, below)| above / below)),
             );
         }
-        (!ratios.is_empty()).then(|| median(&ratios))
+        ratios
     }
 
     /// Returns the fastest map other than kvd and the baseline.

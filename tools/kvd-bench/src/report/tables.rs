@@ -130,14 +130,26 @@ fn costs(results: &EngineResults, workloads: &[Workload]) -> Option<String> {
         };
         let mut row = vec![statistics::name(&workload)];
         row.extend(sides.iter().map(|&side| cost(&results.ns(side, workload))));
-        row.extend(
-            peers.then(|| results.against_best_peer(workload, others).map_or(String::new(), |(ratio, _)| short(ratio))),
-        );
-        let against_floor = results.ratio((SideName::Kvd, workload), (SideName::Floor, others));
-        row.extend(floor.then(|| against_floor.map_or(String::new(), short)));
+
+        let kvd = (SideName::Kvd, workload);
+        let against_best = results.best_peer(others).map(|best| results.ratios((best, others), kvd));
+        row.extend(peers.then(|| ratio_cell(&against_best.unwrap_or_default())));
+        row.extend(floor.then(|| ratio_cell(&results.ratios(kvd, (SideName::Floor, others)))));
         row
     });
     table(&head, rows.collect())
+}
+
+/// Returns the median of the rounds' ratios, or their range if the rounds disagree about the winner.
+fn ratio_cell(ratios: &[f64]) -> String {
+    let Some(highest) = ratios.iter().copied().reduce(f64::max) else { return String::new() };
+    let lowest = min(ratios);
+
+    if (lowest..=highest).contains(&1.0) {
+        format!("tie ({} to {})", short(lowest), short(highest))
+    } else {
+        short(median(ratios))
+    }
 }
 
 fn scaling(results: &EngineResults) -> Option<String> {
@@ -254,6 +266,11 @@ mod tests {
              |---|---|---|---|---|---|\n\
              | gets, 1 M keys, Zipf, 1 thread | 100 (90.0) | 150 (135) | 80.0 (72.0) | 1.50 | 1.25 |\n"
         );
+    }
+
+    #[test]
+    fn rounds_that_disagree_are_a_tie() {
+        assert_eq!(ratio_cell(&[1.2, 0.9, 1.3]), "tie (0.90 to 1.30)");
     }
 
     #[test]
