@@ -1,11 +1,16 @@
 """Runs the programs and opens the data of earlier releases. compat/README.md describes the checks."""
 
+import shutil
 import sys
+import tarfile
 
 import pytest
 
+from harness.checks import wait_until
 from harness.commands import ROOT, output
-from harness.process import Lab
+from harness.process import Lab, spawn
+from harness.programs import program
+from harness.server import Server
 
 COMPAT = ROOT / "tests/compat"
 
@@ -27,3 +32,26 @@ def test_released_data_and_programs_work(lab: Lab, script: str) -> None:
 
 def test_a_released_user_of_the_client_library_works(lab: Lab) -> None:
     print(output("bash", COMPAT / "api.sh", ROOT, lab.bin_dir, timeout_s=TIMEOUT_S))
+
+
+def test_a_released_redis_mirror_resumes(lab: Lab) -> None:
+    fixture = COMPAT / "data/0.3.0/redis-mirror"
+    with tarfile.open(f"{fixture}.tar.xz") as archive:
+        archive.extractall(lab.directory)
+    target = Server(lab, fixture.name).start_and_wait()
+
+    # The snapshot has the replication ID that the mirror knows, and one element that the target lacks.
+    source = Server(lab, "source", {"repl-diskless-sync-delay": 0}, peer=program("valkey-server"))
+    shutil.copy(f"{fixture}.rdb", source.data_dir / "dump.rdb")
+    source.start_and_wait()
+    stores = ["--from", f"redis://{source.resp_address}", "--to", target.url]
+
+    mirror = spawn(lab, "mirror", lab.kvcli, "mirror", "run", *stores)
+    wait_until("the missed element", lambda: target.get_json("/v1/members/list?db=3")["length"] == 3)
+    source.call("DEL", "hash")
+    wait_until("the deletion", lambda: target.call("EXISTS", "hash") == 0)
+
+    output(lab.kvcli, "mirror", "cutover", *stores)
+    mirror.wait_for_success()
+    output(lab.kvcli, "mirror", "verify", *stores)
+    assert target.call("APPEND", "string", "b") == 2
