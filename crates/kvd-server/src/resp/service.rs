@@ -44,6 +44,8 @@ pub(super) struct IoBuffers {
     pub(super) output: Output,
     /// The most space that a read has reserved in `input`.
     read_bytes: usize,
+    /// The largest capacity that `input` has had. A split leaves only a part of it visible.
+    allocated_bytes: usize,
     /// The memory that the buffers had when they entered a pool.
     pooled_bytes: usize,
 }
@@ -55,15 +57,22 @@ impl IoBuffers {
         parser.take(&mut self.input, Arc::get_mut(&mut self.requests).expect("no request is being planned"));
     }
 
+    /// Frees the parsed requests. If they have made the input large, its short rest moves to a new allocation.
     #[inline]
     pub(super) fn clear_requests(&mut self) {
         Arc::get_mut(&mut self.requests).expect("no request is being planned").clear();
+
+        if self.allocated_bytes > REUSED_INPUT_BYTES_MAX && self.input.len() <= self.allocated_bytes / 4 {
+            self.input = BytesMut::from(&self.input[..]);
+            self.allocated_bytes = self.input.len();
+        }
     }
 
     #[inline]
     pub(super) fn prepare_read(&mut self, bytes: usize) {
         self.read_bytes = self.read_bytes.max(bytes);
         self.input.reserve(bytes);
+        self.allocated_bytes = self.allocated_bytes.max(self.input.capacity());
     }
 
     #[inline]
@@ -81,6 +90,9 @@ struct Pool {
 /// The buffer space for a socket read, and for that of a client that sends only short requests.
 pub(super) const READ_BYTES: usize = 16 << 10;
 pub(super) const SHORT_READ_BYTES: usize = 1 << 10;
+
+/// The largest input that is reused for the next request. The reads of a pipeline of short requests stay below it.
+const REUSED_INPUT_BYTES_MAX: usize = 256 << 10;
 
 /// The size of each pool of buffers, which suffices for the usual number of active connections on one thread.
 const POOL_BYTES_MAX: usize = 1 << 20;
@@ -110,9 +122,8 @@ impl Service {
     /// Returns empty buffers to a pool.
     #[inline]
     pub(super) fn release_buffers(&self, mut buffers: IoBuffers) {
-        // A split leaves only a part of the input's capacity visible.
         let is_long = buffers.read_bytes > SHORT_READ_BYTES;
-        let input_bytes = buffers.input_bytes().max(buffers.read_bytes);
+        let input_bytes = buffers.input_bytes().max(buffers.allocated_bytes);
         let output_bytes = buffers.output.held_bytes();
         buffers.pooled_bytes = size_of::<IoBuffers>() + input_bytes + output_bytes;
 
@@ -121,5 +132,30 @@ impl Service {
             pool.bytes += buffers.pooled_bytes;
             pool.buffers.push(buffers);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_types::Limits;
+
+    use super::*;
+
+    #[test]
+    fn the_input_after_a_large_request_does_not_keep_its_memory() {
+        let sent = ["*100000\r\n", &"$3\r\nkey\r\n".repeat(100_000), "*1"].concat();
+        let mut parser = Parser::new(&Limits::default());
+        let mut buffers = IoBuffers::default();
+
+        for read in sent.as_bytes().chunks(READ_BYTES) {
+            buffers.prepare_read(READ_BYTES);
+            buffers.input.extend_from_slice(read);
+            parser.parse(&buffers.input, 1).unwrap();
+            buffers.take_requests(&mut parser);
+            buffers.clear_requests();
+        }
+
+        assert_eq!(buffers.input, "*1");
+        assert!(!buffers.input.try_reclaim(READ_BYTES), "the input still has its large allocation");
     }
 }
