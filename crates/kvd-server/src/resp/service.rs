@@ -62,7 +62,7 @@ impl IoBuffers {
     pub(super) fn clear_requests(&mut self) {
         Arc::get_mut(&mut self.requests).expect("no request is being planned").clear();
 
-        if self.allocated_bytes > REUSED_INPUT_BYTES_MAX && self.input.len() <= self.allocated_bytes / 4 {
+        if self.allocated_bytes > KEPT_BYTES_MAX && self.input.len() <= self.allocated_bytes / 4 {
             self.input = BytesMut::from(&self.input[..]);
             self.allocated_bytes = self.input.len();
         }
@@ -90,9 +90,6 @@ struct Pool {
 /// The buffer space for a socket read, and for that of a client that sends only short requests.
 pub(super) const READ_BYTES: usize = 16 << 10;
 pub(super) const SHORT_READ_BYTES: usize = 1 << 10;
-
-/// The largest input that is reused for the next request. The reads of a pipeline of short requests stay below it.
-const REUSED_INPUT_BYTES_MAX: usize = 256 << 10;
 
 /// The size of each pool of buffers, which suffices for the usual number of active connections on one thread.
 const POOL_BYTES_MAX: usize = 1 << 20;
