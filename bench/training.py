@@ -11,7 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import driver
+from workloads import rest_requests
 from workloads.datasets import key_name
+from workloads.http_pipeline import HttpPipeline
 from workloads.store import VALUE
 from workloads.subject import Subject
 
@@ -78,6 +80,19 @@ def run_clients(resp_servers: list[Server], http_servers: list[Server]) -> None:
             client.result()
 
 
+def send_small_requests(server: Server) -> None:
+    """Sends each request in one write. `http.client` sends a body separately, which can divert its request to hyper."""
+    etag = rest_requests.prepare(server)
+    with contextlib.ExitStack() as stack:
+        connection = HttpPipeline(stack, server)
+
+        # The reads go first, because a write changes the entity tag.
+        for request in sorted(rest_requests.ROUTES + rest_requests.CLIENTS, key=lambda request: request.writes):
+            for _ in range(CLIENTS * ROUNDS):
+                connection.send([request.encode(etag)])
+                connection.receive(request.status)
+
+
 def export_and_import(server: Subject) -> None:
     url = f"{server.url}/v1"
     with urllib.request.urlopen(f"{url}/export", timeout=TIMEOUT_S) as export:
@@ -91,6 +106,7 @@ def train_standalone(lab: Lab) -> None:
     server = Subject(lab, driver.Program("kvd", "", lab.kvd), takes_snapshots=True)
     run_clients([server], [server])
     export_and_import(server)
+    send_small_requests(server)
 
     # A restart loads the snapshot and replays the journal.
     server.call("SAVE")
