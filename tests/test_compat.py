@@ -34,8 +34,9 @@ def test_a_released_user_of_the_client_library_works(lab: Lab) -> None:
     print(output("bash", COMPAT / "api.sh", ROOT, lab.bin_dir, timeout_s=TIMEOUT_S))
 
 
-def test_a_released_redis_mirror_resumes(lab: Lab) -> None:
-    fixture = COMPAT / "data/0.3.0/redis-mirror"
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_a_released_redis_mirror_resumes(lab: Lab, release: str) -> None:
+    fixture = COMPAT / f"data/{release}/redis-mirror"
     with tarfile.open(f"{fixture}.tar.xz") as archive:
         archive.extractall(lab.directory)
     target = Server(lab, fixture.name).start_and_wait()
