@@ -52,6 +52,20 @@ def test_many_keys_can_be_listed_and_given_an_expiry(store: Store, valkey: Serve
     store.expect_undisturbed()
 
 
+@pytest.mark.parametrize("memory_mib", [128])
+@stores(Fill.FULL, sample="standalone-full")
+def test_the_names_of_large_values_can_be_listed(store: Store) -> None:
+    keys = [f"key:{number:03}" for number in range(110)]
+    for key in keys:
+        store.leader.call("SET", key, "v" * 1_000_000)
+    store.fill()
+
+    for values in ("none", "meta"):
+        page = store.entry.get_json(f"/v1/keys?prefix=key:&sort=key&values={values}")
+        assert [item["key"] for item in page["items"]] == keys
+    store.expect_undisturbed()
+
+
 @stores(Fill.CACHE)
 def test_a_cache_evicts_for_a_large_delete(store: Store) -> None:
     keys = create_keys(store.leader, 80_000)

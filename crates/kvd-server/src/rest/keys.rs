@@ -19,7 +19,7 @@ use kvd_store::{
     Access, CLIENTS, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, SMALL_BYTES,
     Store, StoreError, StoreRevision,
 };
-use kvd_types::{Command, Entry, Error, List, ListSorted, Reply, scratch};
+use kvd_types::{Command, Entry, Error, List, ListSorted, ListValues, Reply, scratch};
 use tracing::error;
 
 use super::increment::increment_member;
@@ -234,7 +234,13 @@ pub(super) async fn respond(
     executed: Executed,
     builder: &ResponseBuilder,
 ) -> Answer {
-    let bytes = result_bytes(&executed.result, builder);
+    let bytes = match (&*command, &executed.result) {
+        // Such a page shares the large values with the store, and has already claimed its copies of the small ones.
+        (Command::ListSorted(list), Ok(Reply::SortedPage(page))) if list.values != ListValues::Full => {
+            page.items.iter().map(|item| ITEM_BYTES + item.key.len()).sum()
+        }
+        (_, result) => result_bytes(result, builder),
+    };
     let access = Access::Commands(slice::from_ref(&command));
 
     // A read's result stays in memory while it waits.
