@@ -49,9 +49,10 @@ impl<'s> Subscriber<'s> {
             }
         }
 
-        subscriptions.check(naming, &names).map_err(|error| Problem::command_failed(error.into_owned()))?;
+        let mut reservation =
+            subscriptions.reserve(naming, &names).map_err(|error| Problem::command_failed(error.into_owned()))?;
         for name in names {
-            subscriptions.add(naming, name);
+            subscriptions.add(naming, name, &mut reservation);
         }
         Ok(Subscriber { _subscriptions: subscriptions, _relay: relay })
     }

@@ -117,6 +117,23 @@ fn subscriptions_above_a_limit_are_rejected_entirely() {
 }
 
 #[test]
+fn concurrent_subscriptions_share_their_budget() {
+    // Each request needs most of the budget, and so long that the only worker serves the others meanwhile.
+    let server = Server::start_with(&["--set", "memory.max=128MiB", "--workers", "1"]);
+    let names = (0..30_000).map(|number| number.to_string());
+    let request: Vec<_> = ["SUBSCRIBE".to_owned()].into_iter().chain(names).collect();
+    let mut clients: Vec<_> = (0..4).map(|_| RespConnection::open(server.resp_address())).collect();
+
+    let replies: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = clients.iter_mut().map(|client| scope.spawn(|| client.command(&request))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap().to_string()).collect()
+    });
+
+    let refusals = replies.iter().filter(|reply| reply.contains("OOM the subscriptions"));
+    assert_eq!(refusals.count(), 3, "{replies:?}");
+}
+
+#[test]
 fn client_list_and_info_show_subscribers() {
     let server = Server::start();
     let mut listener = subscriber(&server, "c");

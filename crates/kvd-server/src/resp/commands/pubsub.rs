@@ -25,7 +25,7 @@ pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: 
 
 async fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
     names.iter().try_for_each(|name| session.authorize(&subscribing(naming, name)))?;
-    session.listen().subscriptions.check(naming, names)?;
+    let mut reservation = session.listen().subscriptions.reserve(naming, names)?;
     let service = session.service;
     let store = session.store()?;
 
@@ -38,7 +38,7 @@ async fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]
             session.listen().subscriptions.feed =
                 Some(Feed::join(&service.shared.feed, &service.worker.server.channels, engine));
         }
-        session.listen().subscriptions.add(naming, name);
+        session.listen().subscriptions.add(naming, name, &mut reservation);
         confirm(session, naming, ["subscribe", "psubscribe", "ssubscribe"][naming as usize], Some(name));
     }
     Ok(())

@@ -39,12 +39,16 @@ impl NameMemory {
         SUBSCRIPTION_BYTES + 2 * name.len()
     }
 
-    /// Fails if these names do not fit in the subscription budget.
-    pub(crate) fn check<'n>(channels: &Channels, names: impl IntoIterator<Item = &'n [u8]>) -> Result<(), RespError> {
+    /// Returns the memory of these names, or fails if it does not fit in the subscription budget.
+    pub(crate) fn check<'n>(
+        channels: &Channels,
+        names: impl IntoIterator<Item = &'n [u8]>,
+    ) -> Result<usize, RespError> {
+        let bytes = names.into_iter().map(NameMemory::of).sum();
         let used = channels.subscription_bytes.bytes() as usize;
         let max = channels.mailboxes.share_bytes();
-        if names.into_iter().map(NameMemory::of).sum::<usize>() <= max.saturating_sub(used) {
-            return Ok(());
+        if bytes <= max.saturating_sub(used) {
+            return Ok(bytes);
         }
         Err(format!("OOM the subscriptions of all clients would take more than {max} bytes; subscribe to fewer names")
             .into())
@@ -52,6 +56,10 @@ impl NameMemory {
 
     pub(crate) fn add(&mut self, name: &[u8]) {
         self.set(self.bytes + NameMemory::of(name));
+    }
+
+    fn remove(&mut self, name: &[u8]) {
+        self.set(self.bytes - NameMemory::of(name));
     }
 
     fn set(&mut self, bytes: usize) {
@@ -92,10 +100,11 @@ impl<'s> Subscriptions<'s> {
         self.names.iter().map(BTreeSet::len).sum()
     }
 
-    /// Subscribes to a name, unless the session already has that subscription.
-    pub(crate) fn add(&mut self, naming: Naming, name: &[u8]) {
+    /// Subscribes to one of the names in `reservation`, unless the session already has that subscription.
+    pub(crate) fn add(&mut self, naming: Naming, name: &[u8], reservation: &mut NameMemory) {
         if self.names[naming as usize].insert(name.into()) {
             self.memory.add(name);
+            reservation.remove(name);
             self.channels.add(naming, name, &self.receiver);
         }
     }
@@ -115,12 +124,13 @@ impl<'s> Subscriptions<'s> {
 
     pub(crate) fn forget(&mut self, naming: Naming, name: &[u8]) {
         if self.names[naming as usize].remove(name) {
-            self.memory.set(self.memory.bytes - NameMemory::of(name));
+            self.memory.remove(name);
         }
     }
 
-    /// Checks that these names fit within the limits.
-    pub(crate) fn check(&self, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
+    /// Checks that these names fit within the limits. Their memory is reserved, because other clients can subscribe before all
+    /// of them have been added.
+    pub(crate) fn reserve(&self, naming: Naming, names: &[&[u8]]) -> Result<NameMemory, RespError> {
         let new: BTreeSet<_> =
             names.iter().copied().filter(|name| !self.names[naming as usize].contains(*name)).collect();
         let (max, what) =
@@ -134,7 +144,10 @@ impl<'s> Subscriptions<'s> {
         if naming == Naming::Pattern {
             names.iter().try_for_each(|pattern| check_pattern(pattern))?;
         }
-        NameMemory::check(self.channels, new)
+
+        let mut reservation = NameMemory::new(self.channels);
+        reservation.set(NameMemory::check(self.channels, new)?);
+        Ok(reservation)
     }
 }
 
