@@ -1,6 +1,7 @@
 """Sends a case from many connections in one event loop. All clients share the same encoded requests."""
 
 import asyncio
+import gc
 import json
 import socket
 import struct
@@ -52,6 +53,11 @@ class Load:
         self._nodes = nodes
         self._cleanup = cleanup
         self._moved_bytes = 0
+
+        # The garbage collector would scan all partly parsed replies again and again. The clients would then pause for seconds,
+        # and the server would close their connections as stalled.
+        gc.disable()
+        cleanup.callback(gc.enable)
 
         requests = case.build()
         self._requests = b"".join(requests) * case.depth
