@@ -133,6 +133,7 @@ fn a_dry_run_changes_nothing_however_the_keys_are_selected() {
         ("delete --all --yes", 0, "7\nuser:1\nuser:2\nuser:list\n"),
         ("delete --all --db 1", 0, ""),
         ("delete geo:51.5,7 user:list", 0, "7\nuser:list\n"),
+        ("delete 7,7", 0, "7\n"),
         ("delete none,7 --require", 1, "7\n"),
         ("persist 7", 0, "7\n"),
         ("persist none", 1, ""),

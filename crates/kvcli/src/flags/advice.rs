@@ -117,7 +117,8 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     ("rollback", &["*"], "pass the revision with --to: `kvcli rollback KEY --to 3`"),
 ];
 
-const REDIS_TIP: &str = "to run a Redis command, use `kvcli redis COMMAND ARGUMENT`";
+const REDIS_TIP: &str = "to run a Redis command, use `kvcli redis COMMAND ARGUMENT`. It has no dry run, and it sends \
+                         options after COMMAND as arguments";
 
 const UNDO_TIP: &str = "if the server keeps history, `kvcli history KEY` lists a key's versions, and \
                         `kvcli rollback KEY --to 3` restores one";

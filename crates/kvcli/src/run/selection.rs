@@ -3,6 +3,7 @@
 //!
 //! Names and prefixes can contain any byte, so one that looks like a glob pattern is never rejected. It only gets advice.
 
+use std::collections::HashSet;
 use std::io::{self, Write as _};
 
 use kvd_client::blocking::Client;
@@ -171,15 +172,16 @@ pub(super) fn dry_run_prefix(
 
 /// Prints the named keys that exist, and reports the others as missing.
 pub(super) fn dry_run_keys(client: &Client, output: &mut Output, keys: &[Key<'_>]) -> Result<Exit, Failure> {
+    let mut distinct = HashSet::new();
     let mut missing = Vec::new();
-    for key in keys {
+    for key in keys.iter().filter(|key| distinct.insert(key.as_bytes())) {
         match client.head(key)? {
             Some(_) => print_key(output, key.as_bytes(), None)?,
             None => missing.push(key),
         }
     }
 
-    output.note(dry_run_summary(keys.len() - missing.len()))?;
+    output.note(dry_run_summary(distinct.len() - missing.len()))?;
     report_missing(output, &missing)
 }
 
