@@ -14,6 +14,13 @@ else
     KVD_CONFIG=/dev/null "$server" start --data-dir "$directory/data" --listen 127.0.0.1:0 --resp "127.0.0.1:$port"
 fi
 
+# RQ kills the process group of a job, even if the job has not left its parent's group yet. A process group reaches beyond the
+# namespace, so the tests get their own. Ctrl-C then ends them together with this script.
+trap 'exit 130' INT
+set -m
+"$@" &
+set +m
+
 # Test failures go in the report. The exit status shows whether the tests completed and the server survived.
-"$@" || [ $? = 1 ]
+wait $! || [ $? = 1 ]
 [ "$(redis-cli -p "$port" ping)" = PONG ]
