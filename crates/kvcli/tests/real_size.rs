@@ -9,7 +9,8 @@ use kvd_testkit::{Nodes, Server};
 
 use crate::user::User;
 
-const SHORT_TIMEOUTS: [&str; 2] = ["--set=limits.body_idle_timeout=2s", "--set=limits.keep_alive_timeout=2s"];
+const SHORT_BODY_TIMEOUT: &str = "--set=limits.body_idle_timeout=2s";
+const SHORT_KEEP_ALIVE_TIMEOUT: &str = "--set=limits.keep_alive_timeout=2s";
 
 /// The length of a pause, which exceeds the server's timeouts, and the position at which the data pauses.
 const PAUSE: Duration = Duration::from_secs(3);
@@ -24,7 +25,20 @@ const STORE_LIST: &str = r#"head -n 700 pairs.csv | kvcli import - && kvcli set 
 
 /// Returns a shell command that prints a file with a pause.
 fn with_pause(file: &str) -> String {
-    format!("(head -c {PAUSE_AT_BYTES} {file}; sleep {}; tail -c +{} {file})", PAUSE.as_secs(), PAUSE_AT_BYTES + 1)
+    interrupted_by(file, &format!("sleep {}", PAUSE.as_secs()))
+}
+
+/// Returns a shell command that prints a file, and runs `command` in the middle.
+fn interrupted_by(file: &str, command: &str) -> String {
+    format!("(head -c {PAUSE_AT_BYTES} {file}; {command}; tail -c +{} {file})", PAUSE_AT_BYTES + 1)
+}
+
+/// Returns a shell command that waits until the server has closed an idle connection, or exits after a minute.
+///
+/// A fixed pause could end just as the server closes the connection, and HTTP then loses the request.
+fn wait_for_idle_timeout(server: &Server) -> String {
+    let is_closing = format!("grep -q 'was idle for' '{}'", server.log_file().display());
+    format!("for _ in $(seq 600); do {is_closing} && break; sleep 0.1; done; {is_closing} || exit; sleep 1")
 }
 
 fn start(arguments: &[&str]) -> (Server, User) {
@@ -45,11 +59,12 @@ fn for_each_at_once<T: Sync>(cases: &[T], test: impl Fn(&T) + Sync) {
 
 #[test]
 fn an_import_counts_and_skips_across_a_pause() {
-    let nodes = Nodes::start_with(2, 1, &SHORT_TIMEOUTS);
+    let nodes = Nodes::start_with(2, 1, &[SHORT_BODY_TIMEOUT, SHORT_KEEP_ALIVE_TIMEOUT]);
     let user = User::at(nodes[0].url());
     user.ok(&format!("{WRITE_CSV}; kvcli set key2999=old"));
 
-    let answer = user.json(&format!("{} | kvcli import - --skip 1500", with_pause("pairs.csv")));
+    let input = interrupted_by("pairs.csv", &wait_for_idle_timeout(&nodes[0]));
+    let answer = user.json(&format!("{input} | kvcli import - --skip 1500"));
 
     let counts = ["items", "created", "replaced", "skipped"].map(|name| answer[name].as_u64().unwrap());
     assert_eq!(counts, [2_000, 499, 1, 1_500]);
@@ -59,7 +74,7 @@ fn an_import_counts_and_skips_across_a_pause() {
 #[test]
 fn an_import_can_pause_within_a_collection() {
     for_each_at_once(&["", "--format cbor"], |format| {
-        let (_server, user) = start(&SHORT_TIMEOUTS);
+        let (_server, user) = start(&[SHORT_BODY_TIMEOUT]);
         user.ok(&format!("{STORE_LIST} && kvcli export {format} > before && kvcli delete --all --yes"));
 
         let answer = user.json(&format!("{} | kvcli import - --mode insert", with_pause("before")));
@@ -87,7 +102,7 @@ fn a_large_collection_is_imported_with_and_without_a_temporary_directory() {
 fn errors_after_a_pause_have_their_positions_in_the_whole_input() {
     let edits = ["5G; 1900s/value/other/", "$s/2000/3/", "1900d", "$s/$/\\n{\"end\":true,\"items\":1}/"];
     for_each_at_once(&edits, |edit| {
-        let (_server, user) = start(&SHORT_TIMEOUTS);
+        let (_server, user) = start(&[SHORT_BODY_TIMEOUT]);
         user.ok(&format!("kvcli import pairs.csv && kvcli export | sed '{edit}' > damaged"));
         let expected = user.run("kvcli import damaged", 8).replace("damaged", "standard input");
 
@@ -121,7 +136,7 @@ fn pausing_proxy(server: &Server) -> String {
 fn a_mirror_outlasts_a_pause_of_its_source() {
     for_each_at_once(&["kvcli import pairs.csv", STORE_LIST], |store| {
         let (source, user) = start(&[]);
-        let target = Server::start_with(&SHORT_TIMEOUTS);
+        let target = Server::start_with(&[SHORT_BODY_TIMEOUT]);
         user.ok(store);
 
         let text = user.ok(&format!("kvcli mirror cutover --from {} --to {}", pausing_proxy(&source), target.url()));
@@ -133,10 +148,10 @@ fn a_mirror_outlasts_a_pause_of_its_source() {
 
 #[test]
 fn a_listing_continues_after_its_reader_pauses() {
-    let (_server, user) = start(&SHORT_TIMEOUTS);
+    let (server, user) = start(&[SHORT_BODY_TIMEOUT, SHORT_KEEP_ALIVE_TIMEOUT]);
     user.ok("kvcli import pairs.csv");
 
-    let lines = user.ok(&format!("kvcli get --prefix key | (sleep {}; wc -l)", PAUSE.as_secs()));
+    let lines = user.ok(&format!("kvcli get --prefix key | ({}; wc -l)", wait_for_idle_timeout(&server)));
 
     assert_eq!(lines.trim(), "2000");
 }

@@ -140,9 +140,13 @@ impl Server {
         data_dir(self.dir.path())
     }
 
+    pub fn log_file(&self) -> PathBuf {
+        log_file(self.dir.path())
+    }
+
     /// Returns the server's log, including the lines from before any restart.
     pub fn log(&self) -> String {
-        fs::read_to_string(log_file(self.dir.path())).expect("the server's log can be read")
+        fs::read_to_string(self.log_file()).expect("the server's log can be read")
     }
 
     /// Sends a signal. Waits for the server to react only if the signal is SIGSTOP.
