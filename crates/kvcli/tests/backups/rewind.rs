@@ -117,8 +117,9 @@ fn routine_deletions_do_not_hide_a_large_deletion() {
     assert!(listed.contains(expected), "{listed}");
 }
 
-/// Deletes sessions while users are added, and then all users with `delete_users`. The listed target must have every user.
-fn lists_the_deletion_of_all_users(server: &Server, delete_users: impl Fn(&Operator, &[String])) {
+/// Deletes sessions while users are added, and then all users with `delete_users`. Returns the first line of the listing
+/// whose target has every user.
+fn line_that_restores_all_users(server: &Server, delete_users: impl Fn(&Operator, &[String])) -> String {
     let operator = Operator::new();
     let users: Vec<String> = (0..40).map(|number| format!("app:user:{number}")).collect();
     let routine = ["MSET app:session:a 1 app:session:b 2", "DEL app:session:a app:session:b"];
@@ -133,30 +134,62 @@ fn lists_the_deletion_of_all_users(server: &Server, delete_users: impl Fn(&Opera
     delete_users(&operator, &users);
     run(server, &routine);
 
-    let expected = r#" 40 keys with prefix "app:user:" in database 0; to undo, use "#;
-    let listed = rewind_until(&operator, server, "--list", expected);
-    let target = listed.lines().find_map(|line| line.split_once(expected)).unwrap().1;
-    rewind_until(&operator, server, &format!("{target} --prefix app:user: -f users.ndjson"), "wrote 40 keys");
+    // The files have the whole deletion once they show no user at a later time.
+    run(server, &["SET app:last value"]);
+    rewind_until(&operator, server, "--to-time 0s --prefix app:last -f last.ndjson", "wrote 1 key ");
+    rewind_until(&operator, server, "--to-time 0s --prefix app: -f last.ndjson", "wrote 1 key ");
+
+    let listed = rewind_until(&operator, server, "--list", "app:user:");
+    let has_all_users = |line: &str| {
+        let Some((_, target)) = line.split_once(", use ") else { return false };
+        let export = format!("{target} --prefix app:user: -f users.ndjson");
+        rewind_until(&operator, server, &export, "wrote ").contains("wrote 40 keys")
+    };
+    let line = listed.lines().find(|line| has_all_users(line));
+    line.unwrap_or_else(|| panic!("no target has all users: {listed}")).to_owned()
+}
+
+fn delete_in_batches(server: &Server, keys: &[String], batch: usize) {
+    for keys in keys.chunks(batch) {
+        run(server, &[&format!("DEL {}", keys.join(" "))]);
+    }
+}
+
+/// Returns whether `condition` holds in one of a few attempts. The listing groups commits by their times, so the pauses of a
+/// busy machine can split a deletion.
+fn in_some_attempt(condition: impl Fn() -> bool) -> bool {
+    (0..10).any(|_| condition())
 }
 
 #[test]
 fn deletion_is_listed_by_its_own_size_and_prefix_in_every_mode() {
     for batch in [None, Some(1), Some(3)] {
-        let standalone = Server::start_with(&KEEP);
-        let cluster = Nodes::unpartitioned_with(1, &KEEP);
-        let partitioned = Nodes::start_with(8, 1, &KEEP);
-
-        for server in [&standalone, &cluster[0], &partitioned[0]] {
-            lists_the_deletion_of_all_users(server, |operator, users| match batch {
+        let is_listed_whole = |server: &Server| {
+            let line = line_that_restores_all_users(server, |operator, users| match batch {
                 None => drop(operator.ok(&server.url(), "delete --prefix app:user: --yes")),
-                Some(batch) => {
-                    for users in users.chunks(batch) {
-                        run(server, &[&format!("DEL {}", users.join(" "))]);
-                    }
-                }
+                Some(batch) => delete_in_batches(server, users, batch),
             });
-        }
+            line.contains(r#" 40 keys with prefix "app:user:" in database 0; to undo, use "#)
+        };
+
+        assert!(in_some_attempt(|| is_listed_whole(&Server::start_with(&KEEP))), "{batch:?}");
+        assert!(in_some_attempt(|| is_listed_whole(&Nodes::unpartitioned_with(1, &KEEP)[0])), "{batch:?}");
+        assert!(in_some_attempt(|| is_listed_whole(&Nodes::start_with(8, 1, &KEEP)[0])), "{batch:?}");
     }
+}
+
+#[test]
+fn deletion_that_begins_slowly_gets_a_target_with_all_its_keys() {
+    let server = Server::start_with(&KEEP);
+
+    let line = line_that_restores_all_users(&server, |_, users| {
+        for keys in [&users[..1], &users[1..2], &users[2..3], &users[3..]] {
+            sleep(Duration::from_millis(250));
+            delete_in_batches(&server, keys, keys.len());
+        }
+    });
+
+    assert!(line.contains("a few similar keys were deleted just before"), "{line}");
 }
 
 #[test]

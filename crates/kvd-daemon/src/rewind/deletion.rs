@@ -35,6 +35,8 @@ pub(super) struct Deletion {
     pub(super) has_unreachable_keys: bool,
     /// Whether this deletion directly precedes or follows a large one, and no target has the keys of both.
     pub(super) is_remainder: bool,
+    /// The start of a small deletion that precedes this one and may be its slow beginning. Without one, this is `start`.
+    pub(super) possible_start: u64,
     /// The number of pauses between the bursts of commits that form the deletion.
     pub(super) pauses: u64,
     pub(super) families: Vec<Family>,
@@ -77,6 +79,7 @@ impl Deletion {
                 created: created.min(position.saturating_sub(1)),
                 has_unreachable_keys: created >= position,
                 is_remainder: false,
+                possible_start: position,
                 pauses: 0,
                 families: vec![family],
                 database: Some(database),
@@ -95,6 +98,11 @@ impl Deletion {
         self.created < other.start && other.created < self.start
     }
 
+    /// Returns the start of the small deletion that precedes this one, if its target has the keys of both.
+    pub(super) fn earlier_start(&self) -> Option<u64> {
+        Some(self.possible_start).filter(|position| self.created < *position && *position < self.start)
+    }
+
     pub(super) fn absorb(&mut self, other: Deletion) {
         self.start = self.start.min(other.start);
         self.end = self.end.max(other.end);
@@ -103,6 +111,7 @@ impl Deletion {
         self.created = self.created.max(other.created);
         self.has_unreachable_keys |= other.has_unreachable_keys;
         self.is_remainder |= other.is_remainder;
+        self.possible_start = self.possible_start.min(other.possible_start);
         self.pauses += other.pauses;
         self.database = self.database.filter(|database| other.database == Some(*database));
 

@@ -132,6 +132,17 @@ fn group(mut deletions: Vec<Deletion>, is_end: bool) -> Vec<Deletion> {
         }
     }
 
+    // On a busy server, the first commits of a deletion can look like routine deletions, and be too few to be listed.
+    for link in &links {
+        let earlier = groups.root(link.earlier);
+        let later = groups.root(link.later);
+        let first = groups.get(earlier);
+        let second = groups.get(later);
+        if !first.is_large() && first.shares_target(second) {
+            groups.get_mut(later).possible_start = second.possible_start.min(first.start);
+        }
+    }
+
     groups.roots.into_iter().flatten().collect()
 }
 

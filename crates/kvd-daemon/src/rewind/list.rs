@@ -50,20 +50,26 @@ pub(super) fn print(stores: &Stores) -> anyhow::Result<()> {
     deletions.sort_by_key(|deletion| deletion.start);
 
     for deletion in deletions {
-        let before = deletion.start - 1;
-        let target = if stores.is_partitioned() {
-            format!("--to-time {}", time(before))
-        } else {
-            format!("--to-revision {before}")
-        };
+        let target = target_before(stores, deletion.start);
         print_line(&format!("deleted    {} {}; to undo, use {target}", time(deletion.start_ms), deletion.describe()))?;
+
         if deletion.has_unreachable_keys {
             note(
                 "kvd: warning: that target lacks the keys that were created in the same millisecond as they were deleted",
             );
         }
+        if let Some(start) = deletion.earlier_start().filter(|start| *start > position(stores, first)) {
+            let target = target_before(stores, start);
+            note(&format!("kvd: warning: a few similar keys were deleted just before; to include them, use {target}"));
+        }
     }
     Ok(())
+}
+
+/// Returns the flag that selects the last moment before `position`.
+fn target_before(stores: &Stores, position: u64) -> String {
+    let before = position - 1;
+    if stores.is_partitioned() { format!("--to-time {}", time(before)) } else { format!("--to-revision {before}") }
 }
 
 /// Returns the value by which a target names a moment.
