@@ -247,6 +247,23 @@ fn cluster_moves_to_a_server_although_the_mirror_is_killed_at_each_step() {
     move_with_kills(&Nodes::unpartitioned_with(2, &["--set=cluster.reads=local"])[1], &Server::start());
 }
 
+#[test]
+fn cutover_completes_over_a_slow_link_while_the_source_takes_writes() {
+    let operator = Operator::new();
+    let source = Server::start();
+    let target = Server::start();
+    // Each round of catching up needs two writes, so it takes longer than the cut-over allows at first.
+    let to = Relay::delaying(target.address(), &Victim::default(), Duration::from_millis(260));
+    let mut connection = RespConnection::open(source.resp_address());
+
+    let line = format!("cutover --from {} --to {}", source.url(), to.url);
+    let mut cutover = Running(operator.mirror_command(&line).spawn().unwrap());
+    wait_until("the source is read-only", || connection.run_line("INCR counter").contains("READONLY"));
+
+    assert!(wait_for_exit(&mut cutover.0).success());
+    operator.assert_equal(&source.url(), &target.url());
+}
+
 /// Runs the commands of the manual, in which `old:7480` and `new:7480` are the two stores.
 #[test]
 fn manual_moves_a_store_and_opens_a_standby() {

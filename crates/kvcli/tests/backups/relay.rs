@@ -1,10 +1,11 @@
-//! A TCP relay that gives a restarting server a stable address, and that can kill its client at a chosen request.
+//! A TCP relay that gives a restarting server a stable address, and that can delay requests or kill its client at a chosen one.
 
 use std::io::{Read as _, Write as _, copy};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Child;
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 /// A process, and the number of writing requests after which the relays kill it.
 pub(crate) type Victim = Arc<Mutex<Option<(Child, usize)>>>;
@@ -16,6 +17,11 @@ pub(crate) struct Relay {
 
 impl Relay {
     pub(crate) fn to(server: SocketAddr, victim: &Victim) -> Relay {
+        Relay::delaying(server, victim, Duration::ZERO)
+    }
+
+    /// Starts a relay that holds each writing request for `delay`.
+    pub(crate) fn delaying(server: SocketAddr, victim: &Victim, delay: Duration) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let relay =
             Relay { url: format!("http://{}", listener.local_addr().unwrap()), server: Arc::new(server.into()) };
@@ -26,7 +32,7 @@ impl Relay {
             for client in listener.incoming().flatten() {
                 let Ok(server) = TcpStream::connect(*server.lock().unwrap()) else { continue };
                 let victim = Arc::clone(&victim);
-                thread::spawn(move || forward(&client, &server, &victim));
+                thread::spawn(move || forward(&client, &server, &victim, delay));
             }
         });
         relay
@@ -38,7 +44,7 @@ impl Relay {
 }
 
 /// Either side may disappear at any time, so errors only end the connection.
-fn forward(mut client: &TcpStream, mut server: &TcpStream, victim: &Victim) {
+fn forward(mut client: &TcpStream, mut server: &TcpStream, victim: &Victim, delay: Duration) {
     let _ = client.set_nodelay(true);
     let _ = server.set_nodelay(true);
 
@@ -53,6 +59,10 @@ fn forward(mut client: &TcpStream, mut server: &TcpStream, victim: &Victim) {
             let is_write = [&b"PUT /"[..], b"POST /v1/import", b"DELETE /"]
                 .iter()
                 .any(|start| buffer[..length].starts_with(start));
+            if is_write {
+                thread::sleep(delay);
+            }
+
             // The client dies before the response, but the server still gets whatever the client has sent.
             if is_write && let Some((child, remaining)) = &mut *victim.lock().unwrap() {
                 *remaining = remaining.saturating_sub(1);

@@ -31,6 +31,11 @@ use crate::run::backup::{advised, tokens};
 /// The source is closed once the mirror catches up within this time.
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
 
+/// On a slow link, no round of catching up is that short. After the comparing rounds, each round may therefore take a step
+/// longer than the previous one, up to a final limit.
+const CATCH_UP_STEP: Duration = Duration::from_millis(100);
+const SLOW_CATCH_UP_MAX: Duration = Duration::from_secs(5);
+
 /// The rounds of catching up that also compare the changed keys. If the source writes faster than that, the pause gets longer.
 const COMPARING_ROUNDS_MAX: usize = 8;
 
@@ -142,15 +147,23 @@ async fn finish(
             drop(progress);
 
             let mut rounds = 0;
+            let mut round_max = CATCH_UP_MAX;
             while closed_at.is_none() {
+                if rounds == COMPARING_ROUNDS_MAX {
+                    output.note("waiting for the target to catch up; fewer writes to the source shorten the wait")?;
+                }
+
                 let position = source.recent_position().await?;
                 let started_at = Instant::now();
                 session.reach(&position).await?;
                 if rounds < COMPARING_ROUNDS_MAX {
                     Box::pin(proof.advance(&mut session)).await?;
+                } else {
+                    round_max = SLOW_CATCH_UP_MAX.min(round_max + CATCH_UP_STEP);
                 }
+
                 rounds += 1;
-                *closed_at = (started_at.elapsed() <= CATCH_UP_MAX).then(Instant::now);
+                *closed_at = (started_at.elapsed() <= round_max).then(Instant::now);
             }
 
             require_closable(source, reason).await?;
