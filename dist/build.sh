@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Builds kvd and kvcli for a release. The binaries contain no local paths or build times, so the same toolchain and profile produce
-# identical binaries on any machine. Usage: build.sh TARGET static|dynamic COMPILER_FLAG [CARGO_ARGUMENT..]
+# Builds kvd or kvcli for a release. The binaries contain no local paths or build times, so the same toolchain and profile produce
+# identical binaries on any machine. Usage: build.sh TARGET static|dynamic kvd|kvcli [COMPILER_FLAG..]
 set -euo pipefail
 cargo=${CARGO:-cargo}
 
 "$cargo" fetch --locked --target "$1"
 # Select the getrandom system call explicitly. Otherwise a static binary needs /dev/urandom. Both kinds share one profile, so they
 # need the same code.
-flags=('--cfg=getrandom_backend="linux_getrandom"' "--remap-path-prefix=$PWD=kvd" "$3")
+flags=('--cfg=getrandom_backend="linux_getrandom"' "--remap-path-prefix=$PWD=kvd" "${@:4}")
 if [ "$2" = static ]; then
     flags+=(-Ctarget-feature=+crt-static)
 fi
@@ -21,4 +21,5 @@ CARGO_ENCODED_RUSTFLAGS=$(printf '%s\x1f' "${flags[@]}" | head -c -1)
 export CARGO_ENCODED_RUSTFLAGS
 # Fix the time that C compilers see, in case a library embeds its build time.
 export SOURCE_DATE_EPOCH=0
-exec "$cargo" build --release --locked --target "$1" -p kvd -p kvcli "${@:4}"
+# The dependencies of kvd get the same features as in `make build`. Those of kvcli do not get the features that only kvd needs.
+exec "$cargo" build --release --locked --target "$1" -p "$3" -p kvcli --bin "$3"

@@ -34,6 +34,13 @@ for program in kvd kvcli; do
     [[ $needed == *'statically linked'* || $needed == *'not a dynamic executable'* ]] || fail "$program is not statically linked: $needed"
 done
 
+# `make budgets` checks the same sizes, but only for dynamically linked programs.
+for budget in kvd:34000000 kvcli:18000000; do
+    program=${budget%:*}
+    bytes=$(stat -c %s "$root/bin/$program")
+    [ "$bytes" -lt "${budget#*:}" ] || fail "$program takes $bytes bytes, but its budget is ${budget#*:}"
+done
+
 mkfifo "$root/names" "$root/ready"
 # Resolves every address query to 127.0.0.1.
 python3 - <<'PYTHON' >"$root/names" &

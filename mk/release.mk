@@ -10,7 +10,7 @@ DIST := $(TARGET_DIR)/dist
 PACKED := $(DIST)/kvd-$(VERSION)-$(shell uname -m)-linux
 
 # Releases use profile-guided optimization. No two training runs count the same, so each release includes its profile, and
-# PROFDATA names the profile of a release that is to be rebuilt.
+# PROFDATA names the profile of a release that is to be rebuilt. The profile describes only kvd, and would make kvcli larger.
 PGO := $(abspath $(TARGET_DIR)/pgo)
 PROFDATA ?= $(PGO)/kvd.profdata
 
@@ -20,7 +20,7 @@ LLVM_PROFDATA ?= $(or $(firstword $(wildcard $(shell rustc --print sysroot)/lib/
 # Records the profile with an instrumented kvd.
 profile:
 	$(LLVM_PROFDATA) --version >/dev/null
-	bash dist/build.sh $(TRIPLE) static -Cprofile-generate=$(PGO)/counts --bin kvd
+	bash dist/build.sh $(TRIPLE) static kvd -Cprofile-generate=$(PGO)/counts
 	rm -rf $(PGO)
 	$(PYTHON) bench/commands.py --kvd-only --rounds 1 --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data >/dev/null
 	$(PYTHON) bench/training.py --bin-dir $(TARGET_DIR)/$(TRIPLE)/release --work $(PGO)/data
@@ -29,7 +29,8 @@ profile:
 # Builds static binaries, and packs them with everything that `make install` installs.
 dist: $(if $(filter file,$(origin PROFDATA)),profile)
 	install -D -m 644 $(PROFDATA) $(PGO)/used.profdata
-	bash dist/build.sh $(TRIPLE) static -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) static kvd -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) static kvcli
 	rm -rf $(DIST)/kvd[-_]* $(DIST)/SHA256SUMS
 	install -D -m 644 $(PGO)/used.profdata $(PACKED).profdata
 	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) $(MAKE) install BIN=$(TARGET_DIR)/$(TRIPLE)/release PREFIX=/usr/local DESTDIR=$(PACKED).root
@@ -51,7 +52,8 @@ dist: $(if $(filter file,$(origin PROFDATA)),profile)
 	rm -r $(PACKED)
 
 deb: has-dh dist
-	bash dist/build.sh $(TRIPLE) dynamic -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) dynamic kvd -Cprofile-use=$(PGO)/used.profdata
+	bash dist/build.sh $(TRIPLE) dynamic kvcli
 	bash dist/deb.sh $(PACKED).tar.gz $(TARGET_DIR)/$(TRIPLE)/release
 
 image: has-podman dist
