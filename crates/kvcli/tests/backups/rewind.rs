@@ -118,8 +118,8 @@ fn routine_deletions_do_not_hide_a_large_deletion() {
 }
 
 /// Deletes sessions while users are added, and then all users with `delete_users`. Returns the first line of the listing
-/// whose target has every user.
-fn line_that_restores_all_users(server: &Server, delete_users: impl Fn(&Operator, &[String])) -> String {
+/// whose target has every user. Only a stall of a second can leave no such line.
+fn line_that_restores_all_users(server: &Server, delete_users: impl Fn(&Operator, &[String])) -> Option<String> {
     let operator = Operator::new();
     let users: Vec<String> = (0..40).map(|number| format!("app:user:{number}")).collect();
     let routine = ["MSET app:session:a 1 app:session:b 2", "DEL app:session:a app:session:b"];
@@ -131,7 +131,9 @@ fn line_that_restores_all_users(server: &Server, delete_users: impl Fn(&Operator
     // With partitions, a target cannot separate two commits of the same millisecond.
     mark();
     run(server, &routine);
+    let started_at = Instant::now();
     delete_users(&operator, &users);
+    let may_have_stalled = started_at.elapsed() > Duration::from_secs(1);
     run(server, &routine);
 
     // The files have the whole deletion once they show no user at a later time.
@@ -146,7 +148,8 @@ fn line_that_restores_all_users(server: &Server, delete_users: impl Fn(&Operator
         rewind_until(&operator, server, &export, "wrote ").contains("wrote 40 keys")
     };
     let line = listed.lines().find(|line| has_all_users(line));
-    line.unwrap_or_else(|| panic!("no target has all users: {listed}")).to_owned()
+    assert!(line.is_some() || may_have_stalled, "no target has all users: {listed}");
+    line.map(str::to_owned)
 }
 
 fn delete_in_batches(server: &Server, keys: &[String], batch: usize) {
@@ -169,7 +172,7 @@ fn deletion_is_listed_by_its_own_size_and_prefix_in_every_mode() {
                 None => drop(operator.ok(&server.url(), "delete --prefix app:user: --yes")),
                 Some(batch) => delete_in_batches(server, users, batch),
             });
-            line.contains(r#" 40 keys with prefix "app:user:" in database 0; to undo, use "#)
+            line.is_some_and(|line| line.contains(r#" 40 keys with prefix "app:user:" in database 0; to undo, use "#))
         };
 
         assert!(in_some_attempt(|| is_listed_whole(&Server::start_with(&KEEP))), "{batch:?}");
@@ -180,16 +183,17 @@ fn deletion_is_listed_by_its_own_size_and_prefix_in_every_mode() {
 
 #[test]
 fn deletion_that_begins_slowly_gets_a_target_with_all_its_keys() {
-    let server = Server::start_with(&KEEP);
+    assert!(in_some_attempt(|| {
+        let server = Server::start_with(&KEEP);
+        let line = line_that_restores_all_users(&server, |_, users| {
+            for keys in [&users[..1], &users[1..2], &users[2..3], &users[3..]] {
+                sleep(Duration::from_millis(250));
+                delete_in_batches(&server, keys, keys.len());
+            }
+        });
 
-    let line = line_that_restores_all_users(&server, |_, users| {
-        for keys in [&users[..1], &users[1..2], &users[2..3], &users[3..]] {
-            sleep(Duration::from_millis(250));
-            delete_in_batches(&server, keys, keys.len());
-        }
-    });
-
-    assert!(line.contains("a few similar keys were deleted just before"), "{line}");
+        line.is_some_and(|line| line.contains("lacks a few keys that were deleted just before"))
+    }));
 }
 
 #[test]

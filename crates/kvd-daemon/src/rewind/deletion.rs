@@ -98,9 +98,10 @@ impl Deletion {
         self.created < other.start && other.created < self.start
     }
 
-    /// Returns the start of the small deletion that precedes this one, if its target has the keys of both.
+    /// Returns a start whose target has all keys of this deletion, and also those of the small deletion that precedes it.
+    /// The target lacks the keys that were deleted before this deletion's newest key was created.
     pub(super) fn earlier_start(&self) -> Option<u64> {
-        Some(self.possible_start).filter(|position| self.created < *position && *position < self.start)
+        Some(self.possible_start.max(self.created + 1)).filter(|position| *position < self.start)
     }
 
     pub(super) fn absorb(&mut self, other: Deletion) {

@@ -138,7 +138,7 @@ fn group(mut deletions: Vec<Deletion>, is_end: bool) -> Vec<Deletion> {
         let later = groups.root(link.later);
         let first = groups.get(earlier);
         let second = groups.get(later);
-        if !first.is_large() && first.shares_target(second) {
+        if !first.is_large() && first.end > second.created {
             groups.get_mut(later).possible_start = second.possible_start.min(first.start);
         }
     }
@@ -272,6 +272,24 @@ mod tests {
             delete_slowly(&mut journal, 4..8);
             assert_eq!(journal.listed(), [("92 keys with prefix user:".to_owned(), target)], "{batch}");
         }
+    }
+
+    #[test]
+    fn slow_beginning_of_a_deletion_gets_an_earlier_target() {
+        let mut journal = Journal::new();
+        journal.set(&names("user:", 0..40));
+        journal.delete(&names("user:", 0..1), 1);
+        journal.set(&names("user:", 40..41));
+
+        let start = journal.revision + 1;
+        for numbers in [1..2, 2..3, 3..41] {
+            journal.time_ms += 250;
+            journal.delete(&names("user:", numbers), 100);
+        }
+
+        let mut reported = Vec::new();
+        journal.grouping.finish(&mut |deletion| reported.push((deletion.size(), deletion.earlier_start())));
+        assert_eq!(reported, [(38, Some(start))]);
     }
 
     #[test]

@@ -59,8 +59,10 @@ pub(super) fn print(stores: &Stores) -> anyhow::Result<()> {
             );
         }
         if let Some(start) = deletion.earlier_start().filter(|start| *start > position(stores, first)) {
-            let target = target_before(stores, start);
-            note(&format!("kvd: warning: a few similar keys were deleted just before; to include them, use {target}"));
+            let earlier = target_before(stores, start);
+            note(&format!(
+                "kvd: warning: {target} lacks a few keys that were deleted just before; to include them, use {earlier}"
+            ));
         }
     }
     Ok(())

@@ -28,12 +28,13 @@ use crate::run::Connection;
 use crate::run::access::describe;
 use crate::run::backup::{advised, tokens};
 
-/// The source is closed once the mirror catches up within this time.
+/// The source is closed once the mirror catches up within a time limit. This is its initial value.
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
 
-/// On a slow link, no round of catching up is that short. After the comparing rounds, each round may therefore take a step
-/// longer than the previous one, up to a final limit.
+/// After the comparing rounds, the time limit rises by this amount per round, so that a cut-over completes on a slow link.
 const CATCH_UP_STEP: Duration = Duration::from_millis(100);
+
+/// The highest value of the time limit.
 const SLOW_CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 /// The rounds of catching up that also compare the changed keys. If the source writes faster than that, the pause gets longer.
