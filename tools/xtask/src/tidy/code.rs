@@ -47,6 +47,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/mirror/redis/primaries.rs", "backs off while two nodes redirect to each other"),
     ("crates/kvcli/src/run/mirror/redis/verify.rs", "gives a change the time to reach the target"),
     ("crates/kvcli/tests/backups/mirror.rs", "paces a writer, and polls the mirror's status"),
+    ("crates/kvcli/tests/backups/relay.rs", "simulates a slow link"),
     ("crates/kvcli/tests/switching/mirror/mod.rs", "polls the mirror's status"),
     ("crates/kvcli/tests/switching/mirror/writer.rs", "paces a writer"),
     ("crates/kvcli/tests/switching/mirror/seeded.rs", "varies the time of each fault"),
