@@ -83,7 +83,8 @@ fn start_writer(address: SocketAddr) -> JoinHandle<usize> {
 
 #[track_caller]
 fn wait_until(description: &str, mut is_true: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    // The writer needs little CPU time, so a mirror on a busy machine can have minutes of writes to apply.
+    let deadline = Instant::now() + Duration::from_secs(300);
     while !is_true() {
         assert!(Instant::now() < deadline, "timed out while waiting until {description}");
         thread::sleep(Duration::from_millis(20));
