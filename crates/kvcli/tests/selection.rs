@@ -149,6 +149,18 @@ fn a_dry_run_changes_nothing_however_the_keys_are_selected() {
 }
 
 #[test]
+fn a_repeated_key_does_not_fail_a_deletion_that_requires_its_keys() {
+    let (_server, user) = start();
+
+    for option in ["--dry-run", ""] {
+        user.run(&format!("kvcli delete 7,none,7 --require {option}"), 1);
+        user.ok(&format!("kvcli delete 7,user:1,7 --require {option}"));
+    }
+
+    assert_eq!(user.ok("kvcli list"), "user:2\n");
+}
+
+#[test]
 fn the_tip_for_renaming_a_prefix_keeps_nested_keys() {
     let (_server, user) = start();
     user.ok("kvcli set app/name=outer,app/app/name=inner");

@@ -1,5 +1,6 @@
 //! The `set` and `delete` commands.
 
+use std::collections::HashSet;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::time::SystemTime;
@@ -144,11 +145,17 @@ pub(super) fn delete(
 fn delete_keys(
     client: &Connection,
     output: &mut Output,
-    keys: Vec<Key<'static>>,
+    mut keys: Vec<Key<'static>>,
     require: bool,
 ) -> Result<Exit, Failure> {
     if keys.is_empty() {
         return nothing_to_do(output);
+    }
+
+    // The server counts a repeated key as missing, and would refuse the deletion.
+    if require {
+        let mut distinct = HashSet::new();
+        keys.retain(|key| distinct.insert(key.as_bytes().to_vec()));
     }
 
     // The response does not say which keys were missing.
