@@ -21,6 +21,7 @@ pub(super) fn section(results: &EvictionResults) -> String {
             "servers",
             results.servers.iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join("; "),
         ),
+        ("version of kvd's engine", machine.versions.get("kvd-engine").cloned().unwrap_or_default()),
         ("memory of each cache", format!("{:.1} MiB", *memory_bytes as f64 / f64::from(1 << 20))),
         (
             "each kind of traffic",
