@@ -1,6 +1,6 @@
 //! Drives an incremental rehash of the index from commits, scans and maintenance.
 
-use kvd_types::{Database, Error};
+use kvd_types::{Database, Deferral, Error};
 
 use crate::index::{Horizon, Newest};
 use crate::request_thread;
@@ -28,7 +28,8 @@ pub(crate) fn try_move_all_at(
 ) -> Result<(), Error> {
     while move_some_at(store, worker, database, horizon, 256) {
         if request_thread::is_current() {
-            return Err(Error::TooLong);
+            // A retry on this thread would have to move the remaining keys too, so this is not a wait.
+            return Err(Error::Deferred(Deferral::Work));
         }
         worker.trash.submit_if_full();
     }

@@ -1,31 +1,24 @@
 //! Keeps the engine from blocking a *request thread*, which serves many clients.
 //!
 //! On such a thread, a command that would wait for a bucket, for memory, for the disk or for a last attempt *gives up*. It fails
-//! with [`Error::TooLong`] and has changed nothing, so its caller can repeat it later or on another thread. Cleanup that would
+//! with [`Deferral::Wait`] and has changed nothing, so its caller can repeat it later or on another thread. Cleanup that would
 //! wait is left for a later commit or for maintenance. Debug builds assert this at every blocking wait.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-use kvd_types::Error;
+use kvd_types::{Deferral, Error};
 
 /// The most bytes of a string that a command may copy on a request thread.
 const COPIED_BYTES_MAX: usize = 256 << 10;
 
 thread_local! {
     static IS_MARKED: Cell<bool> = const { Cell::new(false) };
-    static HAS_GIVEN_UP: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Makes the current thread a request thread.
 pub fn mark() {
     IS_MARKED.set(true);
-}
-
-/// Returns whether a command has given up since the previous call. If none has, [`Error::TooLong`] means too much work, and a
-/// retry on this thread is futile.
-pub fn take_given_up() -> bool {
-    HAS_GIVEN_UP.take()
 }
 
 pub(crate) fn is_current() -> bool {
@@ -34,8 +27,7 @@ pub(crate) fn is_current() -> bool {
 
 #[cold]
 pub(crate) fn give_up() -> Error {
-    HAS_GIVEN_UP.set(true);
-    Error::TooLong
+    Error::Deferred(Deferral::Wait)
 }
 
 /// Gives up unless this thread may block.
@@ -46,7 +38,7 @@ pub(crate) fn check_wait() -> Result<(), Error> {
 /// Fails if copying this many bytes takes too long for this thread.
 #[inline]
 pub(crate) fn check_copy(bytes: usize) -> Result<(), Error> {
-    if bytes > COPIED_BYTES_MAX && is_current() { Err(Error::TooLong) } else { Ok(()) }
+    if bytes > COPIED_BYTES_MAX && is_current() { Err(Error::Deferred(Deferral::Work)) } else { Ok(()) }
 }
 
 /// Marks a place at which the engine can block.

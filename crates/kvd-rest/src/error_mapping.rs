@@ -81,7 +81,7 @@ impl ResponseBuilder {
             Error::MemoryFull { .. } => Problem::new(MEMORY_FULL, detail),
             Error::NeverFits { .. } => Problem::never_fits(detail),
             Error::DiskFull { .. } => Problem::new(DISK_FULL, detail),
-            Error::Shortage | Error::TooLong => Problem::new(BUSY, detail),
+            Error::Shortage | Error::Deferred(_) => Problem::new(BUSY, detail),
             Error::OlderMember | Error::CollectionsUnsupported => Problem::new(UNSUPPORTED, detail),
             Error::WrongType => Problem::new(WRONG_TYPE, detail).with_errors(self.only(command)),
             Error::Invalid(_) => Problem::new(INVALID_OPERATION, detail),

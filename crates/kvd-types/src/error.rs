@@ -185,10 +185,9 @@ pub enum Error {
     /// An operation rejected its arguments. The message is that of Redis, and starts with a code such as `ERR`.
     #[error("{}", .0.strip_prefix("ERR ").unwrap_or(_0))]
     Invalid(Cow<'static, str>),
-    /// The command is too long for a thread that serves other clients. The server runs it again on another thread, so no client
-    /// receives this error.
+    /// The command cannot finish on this thread now. The server runs it again, so no client receives this error.
     #[error("the command must run on a separate thread; nothing was changed")]
-    TooLong,
+    Deferred(Deferral),
     /// The store's access mode does not admit the write. The text says why, and what to do.
     #[error("{0}")]
     ReadOnly(Box<str>),
@@ -198,6 +197,36 @@ pub enum Error {
     /// A scan was canceled because its client disconnected, so no client receives this error.
     #[error("the listing was canceled because the client disconnected")]
     Abandoned,
+}
+
+/// The reason why a command must run again. A deferred command has changed nothing.
+///
+/// A command starts on a *request thread*, which serves many clients. The server retries it as follows:
+///
+/// | Cause | A command is retried by | A job, such as a script, is retried by |
+/// |---|---|---|
+/// | `Work` | `Local::execute`, on a blocking thread | `Jobs::finish`, on a blocking thread |
+/// | `Wait` | `Local::retry`, in the wait queue | `Jobs::finish`, in the wait queue |
+/// | `Memory`, on a request thread | `Local::execute`, on a blocking thread | `Jobs::finish`, on a blocking thread |
+/// | `Memory`, on a blocking thread | `Account::bounded`, once memory is free | `Account::bounded`, once memory is free |
+/// | `UndeclaredKey` | `Engine::execute`, optimistically on a blocking thread | Nobody, because a job can read any key |
+///
+/// A request in the wait queue retries on its request thread, until it gets a blocking thread on which it may wait.
+///
+/// A pipeline stops at a deferred command. `Chunk::resume` (Redis protocol) or `dispatch` (REST) then passes that command to
+/// `Local::execute`. SCAN, RANDOMKEY and cross-partition commands move to a blocking thread by themselves, whatever the cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// A narrower payload would shrink the tag of `Error` to one byte, which changes how every result is copied.
+#[repr(usize)]
+pub enum Deferral {
+    /// The command needs more work than a request thread may do at once.
+    Work,
+    /// The command would block on a bucket lock, on the store's memory limit, on the disk or on a last attempt.
+    Wait,
+    /// The command needs more temporary memory than it has been granted. See [`scratch`](crate::scratch).
+    Memory,
+    /// The operation reads a key that it does not name, which only an optimistic transaction can do.
+    UndeclaredKey,
 }
 
 impl From<kvd_collections::Damaged> for Error {
@@ -247,7 +276,7 @@ impl Error {
             Error::TooManyTransactions { .. } => "too-many-transactions",
             Error::MemoryFull { .. } | Error::NeverFits { .. } => "memory-full",
             Error::DiskFull { .. } => "disk-full",
-            Error::Shortage | Error::TooLong => "busy",
+            Error::Shortage | Error::Deferred(_) => "busy",
             Error::OlderMember | Error::CollectionsUnsupported => "unsupported",
             Error::WrongType => "wrong-type",
             Error::ReadOnly(_) => "read-only",

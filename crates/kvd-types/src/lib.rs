@@ -45,7 +45,7 @@ pub use command::{
 pub use database::{Database, Databases, UnknownDatabase};
 pub use effect::{Effect, Reason};
 pub use entry::{Entry, ValueRef};
-pub use error::{Error, ItemFailure};
+pub use error::{Deferral, Error, ItemFailure};
 pub use grant::{Forbidden, Grant, Part};
 pub use key::{KEY_BYTES_CEILING, Key, KeyTooLong};
 pub use kvd_collections::{self as collections, Collection, Kind};

@@ -9,11 +9,11 @@
 //! | [`metered`], on a thread of the command's own | If a [`Meter`] grants it |
 //! | Neither, as in background work | Always |
 //!
-//! A command that fails with [`Error::TooLong`] has changed nothing, so its caller can run it again with more memory.
+//! A command that fails with [`Deferral::Memory`] has changed nothing, so its caller can run it again with more memory.
 
 use std::cell::{Cell, RefCell};
 
-use crate::Error;
+use crate::{Deferral, Error};
 
 /// Grants memory to the command that runs on the current thread.
 pub trait Meter {
@@ -62,7 +62,7 @@ pub fn metered<T>(meter: Box<dyn Meter>, work: impl FnOnce() -> T) -> T {
 /// Announces an allocation of about `bytes`. With 0, it only checks what the command has already allocated.
 ///
 /// # Errors
-/// [`Error::TooLong`] if the command must stop, and run again once it has more memory.
+/// [`Deferral::Memory`] if the command must stop, and run again once it has more memory.
 #[inline]
 pub fn reserve(bytes: usize) -> Result<(), Error> {
     if bytes < BYTES_MAX.get() { Ok(()) } else { ask(&|meter| meter.reserve(bytes)) }
@@ -99,12 +99,14 @@ fn ask(question: &dyn Fn(&dyn Meter) -> bool) -> Result<(), Error> {
         // Later reservations must fail too. A meter ensures that by itself.
         BYTES_MAX.set(BYTES_MAX.get().min(1));
     }
-    if is_granted { Ok(()) } else { Err(Error::TooLong) }
+    if is_granted { Ok(()) } else { Err(Error::Deferred(Deferral::Memory)) }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+
+    const REFUSED: Result<(), Error> = Err(Error::Deferred(Deferral::Memory));
 
     /// A meter that grants a total number of bytes.
     pub(crate) struct Total(pub(crate) Cell<usize>);
@@ -121,15 +123,12 @@ pub(crate) mod tests {
 
     #[test]
     fn the_caller_decides_and_only_for_its_own_work() {
-        assert_eq!(briefly(100, || [reserve(99), reserve(99), reserve(100)]), [Ok(()), Ok(()), Err(Error::TooLong)]);
+        assert_eq!(briefly(100, || [reserve(99), reserve(99), reserve(100)]), [Ok(()), Ok(()), REFUSED]);
 
         let results = metered(Box::new(Total(100.into())), || [reserve(60), admit_reply(41), reserve(60)]);
-        assert_eq!(results, [Ok(()), Err(Error::TooLong), Err(Error::TooLong)]);
+        assert_eq!(results, [Ok(()), REFUSED, REFUSED]);
 
         assert_eq!(reserve(1 << 30), Ok(()));
-        assert_eq!(
-            briefly(100, || [confirm(), reserve(100), confirm()]),
-            [Ok(()), Err(Error::TooLong), Err(Error::TooLong)]
-        );
+        assert_eq!(briefly(100, || [confirm(), reserve(100), confirm()]), [Ok(()), REFUSED, REFUSED]);
     }
 }

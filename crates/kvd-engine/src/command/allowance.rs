@@ -1,7 +1,7 @@
 //! Limits the work of a command on collections, and seeds its random choices.
 
 use kvd_types::collections::MemoryAccount;
-use kvd_types::{Collection, Environment, Error, Limits, Now, scratch};
+use kvd_types::{Collection, Deferral, Environment, Error, Limits, Now, scratch};
 
 /// The number of members that a command may visit on a thread that serves other clients. It takes about a millisecond.
 const BRIEF_MEMBERS_MAX: usize = 4_096;
@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Allowance {
-    /// Whether the command may take any amount of time. Otherwise a long command fails with [`Error::TooLong`].
+    /// Whether the command may take any amount of time. Otherwise a long command fails with [`Deferral::Work`].
     pub(crate) is_unlimited: bool,
     /// Whether the keys of earlier commands are still locked, so that the command must be shorter than usual.
     pub(crate) holds_other_locks: bool,
@@ -52,7 +52,11 @@ impl Allowance {
 
     /// Checks that the command may copy this many bytes.
     pub(crate) fn check_copy(&self, bytes: usize) -> Result<(), Error> {
-        if self.is_unlimited || bytes <= BRIEF_MEMBERS_MAX * BYTES_PER_MEMBER { Ok(()) } else { Err(Error::TooLong) }
+        if self.is_unlimited || bytes <= BRIEF_MEMBERS_MAX * BYTES_PER_MEMBER {
+            Ok(())
+        } else {
+            Err(Error::Deferred(Deferral::Work))
+        }
     }
 
     /// Returns the edits that build `collection` from nothing, for a rename, a copy or a rollback.

@@ -15,15 +15,15 @@ impl Engine {
     /// Executes one command. A command that fails has no effect.
     pub fn execute(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         match self.execute_brief(worker, command) {
-            Err(Error::TooLong) if !request_thread::is_current() => {
+            Err(Error::Deferred(_)) if !request_thread::is_current() => {
                 long::execute(self, worker, command, |worker| self.execute_brief(worker, command))
             }
             result => result,
         }
     }
 
-    /// Like [`execute`](Engine::execute), but fails with [`Error::TooLong`] instead of visiting many members of a collection. Use
-    /// it on a thread that serves other clients. There, that error also replaces every [wait](request_thread).
+    /// Like [`execute`](Engine::execute), but fails with [`Error::Deferred`] instead of visiting many members of a collection.
+    /// Use it on a thread that serves other clients. There, that error also replaces every [wait](request_thread).
     pub fn execute_brief(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let result = run_counted(self.store(worker), worker, command);
         worker.trash.submit_if_full();
@@ -54,7 +54,7 @@ impl Engine {
     /// is not visible, gets, peeks and multi-gets read the newest commit, so the client reads its own writes. Listings
     /// do not.
     ///
-    /// If a command's result is [`Error::TooLong`], the later commands are not executed and get no result.
+    /// If a command's result is [`Error::Deferred`], the later commands are not executed and get no result.
     pub fn execute_batch(
         &self,
         worker: &mut Worker,
@@ -102,9 +102,9 @@ impl Engine {
                 };
 
                 worker.trash.submit_if_large();
-                let is_too_long = matches!(result, Err(Error::TooLong));
+                let is_deferred = matches!(result, Err(Error::Deferred(_)));
                 answer(result, worker.position);
-                if is_too_long {
+                if is_deferred {
                     break 'all;
                 }
                 at += 1;
@@ -130,7 +130,7 @@ fn counted<T>(
 ) -> Result<T, Error> {
     worker.position = Position::NONE;
     let result = run(worker);
-    if result.as_ref().is_err_and(|error| *error != Error::TooLong) {
+    if result.as_ref().is_err_and(|error| !matches!(error, Error::Deferred(_))) {
         worker.counters.rejected(command);
     }
     result

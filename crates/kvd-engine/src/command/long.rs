@@ -30,7 +30,7 @@ pub(super) fn execute(
         match optimistically(engine, worker, command) {
             Ok(result) => return result,
             Err(Abort::Rejected(error)) => return Err(error),
-            Err(Abort::Conflict(_) | Abort::NotBrief) => worker.check_awaited()?,
+            Err(Abort::Conflict(_) | Abort::Deferred(_)) => worker.check_awaited()?,
         }
     }
 

@@ -413,7 +413,7 @@ fn collect<'g>(
     Some((revision, found))
 }
 
-/// Checks the number and the total size of the values in a reply. A thread that serves other clients gets [`Error::TooLong`]
+/// Checks the number and the total size of the values in a reply. A thread that serves other clients gets [`Error::Deferred`]
 /// instead of the limit's error, because its caller can retry with a [`ReplyEncoder`](kvd_types::ReplyEncoder).
 #[inline]
 pub(crate) fn check_values(store: &EngineState, count: usize, bytes: usize) -> Result<(), Error> {

@@ -193,7 +193,7 @@ impl<'s> Evaluator<'s> {
                 limits.check_answer(got_values + values, got_bytes + bytes)?;
                 (mutation, Ok(written))
             }
-            Err(error @ (Error::TooLong | Error::LimitExceeded(_))) => return Err(error),
+            Err(error @ (Error::Deferred(_) | Error::LimitExceeded(_))) => return Err(error),
             Err(error) => {
                 self.tally.rejected += 1;
                 (None, Err(error))

@@ -78,5 +78,5 @@ pub(crate) fn wait_unless_owner(store: &EngineState, worker: &Worker) -> Result<
 }
 
 fn check_wait(worker: &Worker) -> Result<(), Error> {
-    if worker.is_maintaining { Err(Error::TooLong) } else { request_thread::check_wait() }
+    if worker.is_maintaining { Err(request_thread::give_up()) } else { request_thread::check_wait() }
 }

@@ -11,8 +11,8 @@ use std::slice;
 use hashbrown::HashTable;
 use kvd_failpoints::failpoint;
 use kvd_types::{
-    Answer, Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction,
-    Transfer, scratch,
+    Answer, Check, Command, Deferral, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule,
+    Transaction, Transfer, scratch,
 };
 use siphasher::sip::SipHasher13;
 
@@ -58,7 +58,7 @@ pub(crate) fn transaction(
         && keys.len() > LOCKED_READS_MAX
         && !worker.allowance.is_unlimited
     {
-        return Err(Error::TooLong);
+        return Err(Error::Deferred(Deferral::Work));
     }
 
     let (revision, outcome) = run(store, worker, transaction)?;
@@ -206,7 +206,7 @@ pub(crate) fn execute_branch(
                 bytes += reply_bytes;
                 copied_bytes += copied_bytes_of(reply);
             }
-            Err(Error::TooLong) => return Err(Error::TooLong),
+            Err(Error::Deferred(deferral)) => return Err(Error::Deferred(*deferral)),
             // The later commands may rely on this one, and Redis would have run it.
             Err(error @ Error::LimitExceeded(_)) if *on_failure == OnFailure::Continue => return Err(error.clone()),
             Err(_) if *on_failure == OnFailure::Continue => keys.tally().rejected += stats::keys_written(command),

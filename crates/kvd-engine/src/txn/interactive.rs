@@ -164,7 +164,7 @@ impl Update {
         let store = self.point.store(engine, worker);
         worker.position = self.position();
         let result = self.run(store, worker, command);
-        if result.as_ref().is_err_and(|error| *error != Error::TooLong) {
+        if result.as_ref().is_err_and(|error| !matches!(error, Error::Deferred(_))) {
             worker.counters.rejected(command);
         }
         result
@@ -357,7 +357,7 @@ pub struct FinishedUpdate {
 }
 
 impl FinishedUpdate {
-    /// Works like [`Update::commit`]. Call it again only after [`Error::TooLong`].
+    /// Works like [`Update::commit`]. Call it again only after [`Error::Deferred`].
     pub fn commit(&self, engine: &Engine, worker: &mut Worker) -> Result<Revision, Error> {
         let store = engine.store(worker);
         let mut tally = self.tally;
@@ -372,7 +372,7 @@ impl FinishedUpdate {
 
         match committed {
             Ok(_) => worker.counters.tally(&tally),
-            Err(Error::TooLong) => {}
+            Err(Error::Deferred(_)) => {}
             Err(_) => worker.counters.rejected_keys(tally.sets + tally.deletes),
         }
         committed

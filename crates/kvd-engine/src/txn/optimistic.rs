@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kvd_failpoints::failpoint;
-use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule, scratch};
+use kvd_types::{
+    Check, Command, Database, Databases, Deferral, Entry, Error, Key, Modify, Now, Reply, Revision, Rule, scratch,
+};
 
 use self::keys::{Keys, TrackedKey};
 use self::supplied::{NOT_SUPPLIED, members_not_supplied};
@@ -32,7 +34,6 @@ use crate::commit::protocol::CommitAbort;
 use crate::index::{At, Newest};
 use crate::large_commit;
 use crate::memory::admit;
-use crate::request_thread;
 use crate::stats::{self, Tally};
 use crate::store::{Engine, EngineState, Worker};
 use crate::txn::batch_transaction;
@@ -66,8 +67,8 @@ pub enum Abort {
     /// Another commit changed this key or a database that was read in full, or the pinned revision was discarded. Retry
     /// the transaction.
     Conflict(Option<Key<'static>>),
-    /// The transaction must be retried with [`Scope::Long`].
-    NotBrief,
+    /// The transaction must run again. A brief one needs [`Scope::Long`], unless the cause is [`Deferral::Wait`].
+    Deferred(Deferral),
     /// The store rejected the transaction.
     Rejected(Error),
 }
@@ -76,7 +77,7 @@ impl From<Error> for Abort {
     fn from(error: Error) -> Abort {
         match error {
             Error::Conflict { keys } => Abort::Conflict(keys.into_iter().next()),
-            Error::TooLong => Abort::NotBrief,
+            Error::Deferred(deferral) => Abort::Deferred(deferral),
             Error::SnapshotTooOld { .. } => Abort::Conflict(None),
             error => Abort::Rejected(error),
         }
@@ -200,14 +201,14 @@ impl OptimisticTxn {
         self.now
     }
 
-    /// Fails with [`Abort::NotBrief`] if processing `bytes` bytes is too much for a brief transaction.
+    /// Fails with [`Deferral::Work`] if processing `bytes` bytes is too much for a brief transaction.
     pub fn check_work(&self, bytes: usize) -> Result<(), Abort> {
         if bytes > Scope::BRIEF_BYTES_MAX { self.check_long() } else { Ok(()) }
     }
 
-    /// Fails with [`Abort::NotBrief`] unless the transaction has long scope.
+    /// Fails with [`Deferral::Work`] unless the transaction has long scope.
     pub fn check_long(&self) -> Result<(), Abort> {
-        if self.pinned.is_some() { Ok(()) } else { Err(Abort::NotBrief) }
+        if self.pinned.is_some() { Ok(()) } else { Err(Abort::Deferred(Deferral::Work)) }
     }
 
     /// Executes a clear or a command on named keys. An inner error means that only the command failed, without effect.
@@ -230,7 +231,7 @@ impl OptimisticTxn {
         let result = checked.and_then(|()| overlay::execute(self, store, command));
         match result {
             Ok(_) => batch_transaction::note_reads(store, &mut self.worker, command),
-            Err(Error::TooLong) => return Err(Abort::NotBrief),
+            Err(Error::Deferred(deferral)) => return Err(Abort::Deferred(deferral)),
             Err(_) => self.tally.rejected += stats::keys_written(command),
         }
         self.abort.clone().map_or(Ok(result), Err)
@@ -329,12 +330,12 @@ impl OptimisticTxn {
                 })
             }),
         };
-        if committed.is_err() && !has_writes {
+        match committed {
+            Ok(_) => Ok(worker.position),
             // A long run needs no locks for its reads, so it need not wait.
-            request_thread::take_given_up();
+            Err(Error::Deferred(Deferral::Wait)) if !has_writes => Err(Abort::Deferred(Deferral::Work)),
+            Err(error) => Err(error.into()),
         }
-        committed?;
-        Ok(worker.position)
     }
 
     /// Returns the index of `key` in `keys`, reading it from the store on first use.
@@ -395,7 +396,7 @@ impl OptimisticTxn {
             // Only a long transaction may report a limit error, because only it sees a consistent state.
             let fits = self.keys.named() <= limits.batch_items_max.min(Scope::BRIEF_KEYS_MAX)
                 && bytes <= limits.batch_bytes_max.min(Scope::BRIEF_BYTES_MAX);
-            return if fits { Ok(()) } else { Err(Abort::NotBrief) };
+            return if fits { Ok(()) } else { Err(Abort::Deferred(Deferral::Work)) };
         }
 
         limits.check_batch_items(self.keys.named()).and(limits.check_batch_bytes(bytes)).map_err(Error::from)?;

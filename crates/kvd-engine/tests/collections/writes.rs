@@ -155,7 +155,10 @@ fn long_commands_leave_the_request_thread() {
 
     for long in [command("lrem q 0 9999"), command("sort q by weight:* limit 0 1"), rename("q", "r")] {
         let results = client.pipeline(&[command("llen q"), long.clone(), command("llen q")]);
-        assert!(matches!(results[..], [Ok(_), Err(Error::TooLong)]), "{long:?}: {results:?}");
+        assert!(
+            matches!(results[..], [Ok(_), Err(Error::Deferred(Deferral::Work | Deferral::UndeclaredKey))]),
+            "{long:?}: {results:?}"
+        );
         client.execute(&long).unwrap();
     }
     assert_eq!((client.run("llen q"), client.run("llen r")), ("0".into(), "9999".into()));

@@ -171,8 +171,7 @@ fn a_request_thread_reads_a_locked_key_and_gives_up_its_writes() {
             assert_eq!(engine.look(worker, &sets[0].key, false).unwrap().value, "v");
 
             for command in [Command::Set(sets[0].clone()), Command::MultiSet { sets }] {
-                assert_eq!(engine.execute(worker, &command), Err(Error::TooLong));
-                assert!(request_thread::take_given_up());
+                assert_eq!(engine.execute(worker, &command), Err(Error::Deferred(Deferral::Wait)));
             }
         });
         serving.join().unwrap();

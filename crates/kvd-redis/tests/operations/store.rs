@@ -127,7 +127,7 @@ impl Store {
         };
 
         let (answer, outcomes) = match attempt(BUDGET) {
-            Err(Error::TooLong) => {
+            Err(Error::Deferred(_)) => {
                 self.long_operations += 1;
                 attempt(usize::MAX)?
             }

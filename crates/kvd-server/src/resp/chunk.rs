@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::slice;
 
-use kvd_engine::{Position, request_thread};
+use kvd_engine::Position;
 use kvd_redis::Commands;
 use kvd_redis::reply::ReplyFormat;
 use kvd_resp::encode::Output;
@@ -14,7 +14,7 @@ use kvd_resp::error::WRONG_TYPE;
 use kvd_resp::parse::{LARGE_BYTES, Request};
 use kvd_store::Store;
 use kvd_store::blocking::LONG_WORK_BYTES;
-use kvd_types::{Collection, Command, Error, Key, Kind};
+use kvd_types::{Collection, Command, Deferral, Error, Key, Kind};
 
 use super::execute::{self, ReplyKind, Runnable, as_one, needs_lane, write_reply};
 use super::session::Session;
@@ -31,6 +31,14 @@ pub(crate) struct Chunk<'r> {
     capacity: usize,
     /// Whether the first command must wait or run on a blocking thread. See [`Chunk::resume`].
     pub(crate) is_stalled: bool,
+}
+
+/// The command at which an execution has stopped.
+#[derive(Clone, Copy)]
+struct Stall {
+    /// The number of commands before it, which have been answered.
+    answered: usize,
+    deferral: Deferral,
 }
 
 impl<'r> Chunk<'r> {
@@ -82,7 +90,7 @@ impl<'r> Chunk<'r> {
             && self.capacity == 1
         {
             let commands = slice::from_ref(&command);
-            if !needs_lane(session, commands) && run_commands(session, store, commands, &[kind]) == 1 {
+            if !needs_lane(session, commands) && run_commands(session, store, commands, &[kind]).is_ok() {
                 return true;
             }
             self.commands = vec![command];
@@ -121,16 +129,21 @@ impl<'r> Chunk<'r> {
 
         self.kinds.extend(self.gets.iter().map(|_| ReplyKind::One(ReplyFormat::Value)));
         self.commands.extend(self.gets.drain(..).map(|key| Command::Get { key }));
-        self.run_commands(session, store)
+        self.run_commands(session, store).is_ok()
     }
 
     #[inline]
-    fn run_commands(&mut self, session: &mut Session<'_>, store: &Store) -> bool {
-        let answered = run_commands(session, store, &self.commands, &self.kinds);
-        self.is_stalled = answered < self.commands.len();
+    fn run_commands(&mut self, session: &mut Session<'_>, store: &Store) -> Result<(), Stall> {
+        let result = run_commands(session, store, &self.commands, &self.kinds);
+        let answered = match result {
+            Ok(()) => self.commands.len(),
+            Err(stall) => stall.answered,
+        };
+
+        self.is_stalled = result.is_err();
         self.commands.drain(..answered);
         self.kinds.drain(..answered);
-        !self.is_stalled
+        result
     }
 
     /// Executes the commands of a stalled chunk. Returns `false` if it stopped because the output is full, and must be called
@@ -144,14 +157,17 @@ impl<'r> Chunk<'r> {
             // The whole chunk is one turn in the lanes.
             let turn = shared.server.contention.turn(&self.commands).await;
             session.refresh_auth();
-            if self.run_commands(session, store) || session.is_output_full() {
+            let Err(Stall { deferral, .. }) = self.run_commands(session, store) else { break };
+            if session.is_output_full() {
                 break;
             }
 
             drop(turn);
             let command = self.commands.remove(0);
-            let must_wait = request_thread::take_given_up();
-            let command = if must_wait { Runnable::Brief(command) } else { Runnable::Long(command.into_owned()) };
+            let command = match deferral {
+                Deferral::Wait => Runnable::Brief(command),
+                Deferral::Work | Deferral::Memory | Deferral::UndeclaredKey => Runnable::Long(command.into_owned()),
+            };
             execute::run(session, command, self.kinds.remove(0)).await;
 
             self.is_stalled = false;
@@ -203,15 +219,22 @@ fn write_collection(output: &mut Output, collection: &Collection) {
     if collection.kind() == Kind::PagedString { output.pages(collection) } else { output.error(WRONG_TYPE) }
 }
 
-/// Executes commands up to the first that is too long for this thread, and returns how many have been answered.
-fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_>], kinds: &[ReplyKind]) -> usize {
+/// Executes commands and writes their responses, up to the first command that is deferred.
+fn run_commands(
+    session: &mut Session<'_>,
+    store: &Store,
+    commands: &[Command<'_>],
+    kinds: &[ReplyKind],
+) -> Result<(), Stall> {
+    let mut deferred = None;
     let mut next_kind = kinds.iter();
     let mut first_time = None;
     let mut tracked = if session.tracking().is_some() { commands } else { &[] }.iter();
     let principal = Rc::clone(&session.login.principal);
 
     let executed = store.execute_each(&principal, commands, session.receipt.position, |result, position| {
-        if matches!(result, Err(Error::TooLong)) {
+        if let Err(Error::Deferred(deferral)) = result {
+            deferred = Some(deferral);
             return;
         }
         if let Some(command) = tracked.next()
@@ -230,15 +253,20 @@ fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_
     });
 
     match executed {
-        Ok(()) => kinds.len() - next_kind.len(),
+        Ok(()) => match deferred {
+            Some(deferral) => Err(Stall { answered: kinds.len() - next_kind.len(), deferral }),
+            None => Ok(()),
+        },
         // Authorize the commands one by one, because only some of them may be denied.
         Err(_) if commands.len() > 1 => {
-            let singles = commands.chunks(1).zip(kinds.chunks(1));
-            singles.take_while(|(command, kind)| run_commands(session, store, command, kind) == 1).count()
+            for (answered, (command, kind)) in commands.chunks(1).zip(kinds.chunks(1)).enumerate() {
+                run_commands(session, store, command, kind).map_err(|stall| Stall { answered, ..stall })?;
+            }
+            Ok(())
         }
         Err(denied) => {
             session.write_error(&session.error(denied));
-            1
+            Ok(())
         }
     }
 }

@@ -97,8 +97,8 @@ impl<'a> CommandGroup<'a> {
             let end = count + commands.len();
             let executed =
                 self.turn.store.execute_each(&self.principal, commands, self.receipt.position, |result, position| {
-                    // A command that would wait or take long has had no effect, and the later ones do not run.
-                    if !matches!(result, Err(Error::TooLong)) {
+                    // A deferred command has had no effect, and the later ones do not run.
+                    if !matches!(result, Err(Error::Deferred(_))) {
                         self.receipt.position = self.receipt.position.and(position);
                         self.responses[count].stage = Stage::Executed(result);
                         count += 1;

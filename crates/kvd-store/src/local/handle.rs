@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 use std::slice;
 use std::sync::Arc;
 
-use kvd_engine::{Engine, Position, Scope, Worker, Writer, request_thread};
-use kvd_types::{Command, Error, Key, Limits, Reply, Revision, scratch};
+use kvd_engine::{Engine, Position, Scope, Worker, Writer};
+use kvd_types::{Command, Deferral, Error, Key, Limits, Reply, Revision, scratch};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::optimistic::Optimistic;
@@ -102,7 +102,7 @@ impl Local {
             CommandRef::Brief(brief) => brief,
             CommandRef::Long(long) => {
                 let executed = Box::pin(self.execute_long(cx, call.clone(), Arc::clone(long), None)).await;
-                if !is_too_long(&executed) {
+                if deferral_of(&executed).is_none() {
                     return executed;
                 }
                 return Box::pin(self.execute_again(cx, call, command, None)).await;
@@ -113,14 +113,19 @@ impl Local {
             let executed = scratch::briefly(CLIENTS.turn_bytes(), || {
                 self.with_worker(|worker| execute(&self.storage, worker, &call, cx.limits, brief, Scope::Brief))
             });
-            if is_too_long(&executed) { None } else { Some(executed) }
+            match deferral_of(&executed) {
+                Some(deferral) => Err(deferral),
+                None => Ok(executed),
+            }
         };
-        if let Some(executed) = attempt() {
-            return executed;
-        }
+        let deferral = match attempt() {
+            Ok(executed) => return executed,
+            Err(deferral) => deferral,
+        };
 
-        Box::pin(async {
-            match self.retry(attempt).await {
+        let call = &call;
+        Box::pin(async move {
+            match self.retry(deferral, attempt).await {
                 ControlFlow::Break(executed) => executed,
                 ControlFlow::Continue(permit) => self.execute_again(cx, call.clone(), command, permit).await,
             }
@@ -128,22 +133,27 @@ impl Local {
         .await
     }
 
-    /// Continues a request whose `attempt` has just failed with [`Error::TooLong`]. Breaks with the result of a retry. Otherwise
-    /// the request must run on a blocking thread, with a permit if it is going to wait there.
-    async fn retry<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> ControlFlow<T, Option<OwnedSemaphorePermit>> {
+    /// Continues a request whose `attempt` has just been deferred. Breaks with the result of a retry. Otherwise the request
+    /// must run on a blocking thread, with a permit if it is going to wait there.
+    async fn retry<T>(
+        &self,
+        mut deferral: Deferral,
+        mut attempt: impl FnMut() -> Result<T, Deferral>,
+    ) -> ControlFlow<T, Option<OwnedSemaphorePermit>> {
         let mut queued = self.storage.wait_queue.join();
-        while request_thread::take_given_up() {
+        while deferral == Deferral::Wait {
             if let Some(permit) = queued.next_attempt().await {
                 return ControlFlow::Continue(Some(permit));
             }
-            if let Some(result) = attempt() {
-                return ControlFlow::Break(result);
-            }
+            deferral = match attempt() {
+                Ok(result) => return ControlFlow::Break(result),
+                Err(deferral) => deferral,
+            };
         }
         ControlFlow::Continue(None)
     }
 
-    /// Runs `work` on this thread, unless it `is_long` or fails with [`Error::TooLong`].
+    /// Runs `work` on this thread, unless it `is_long` or fails with [`Error::Deferred`].
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         is_long: bool,
@@ -152,13 +162,14 @@ impl Local {
         let mut permit = None;
         if !is_long {
             let mut attempt = || match self.with_worker(|worker| work(self.engine(), worker)) {
-                Err(Error::TooLong) => None,
-                result => Some(result),
+                Err(Error::Deferred(deferral)) => Err(deferral),
+                result => Ok(result),
             };
-            if let Some(result) = attempt() {
-                return Ok(result);
-            }
-            permit = match self.retry(attempt).await {
+            let deferral = match attempt() {
+                Ok(result) => return Ok(result),
+                Err(deferral) => deferral,
+            };
+            permit = match self.retry(deferral, attempt).await {
                 ControlFlow::Break(result) => return Ok(result),
                 ControlFlow::Continue(permit) => permit,
             };
@@ -172,7 +183,7 @@ impl Local {
         running.await
     }
 
-    /// Executes a command on a blocking thread, after it has failed with [`Error::TooLong`].
+    /// Executes a command on a blocking thread, after it has failed with [`Error::Deferred`].
     async fn execute_again(
         &self,
         cx: &Context<'_>,
@@ -213,7 +224,7 @@ impl Local {
     }
 
     /// Executes a client's pipelined commands in order, each as a separate operation. Passes each result to `each`, with the
-    /// position that must be visible before the result is sent. After [`Error::TooLong`], the remaining commands are not run.
+    /// position that must be visible before the result is sent. After [`Error::Deferred`], the remaining commands are not run.
     #[inline]
     pub fn execute_each(
         &self,
@@ -252,8 +263,11 @@ impl Local {
     }
 }
 
-fn is_too_long(executed: &Result<Executed, StoreError>) -> bool {
-    matches!(executed, Ok(Executed { result: Err(Error::TooLong), .. }))
+fn deferral_of(executed: &Result<Executed, StoreError>) -> Option<Deferral> {
+    match executed {
+        Ok(Executed { result: Err(Error::Deferred(deferral)), .. }) => Some(*deferral),
+        _ => None,
+    }
 }
 
 fn execute(

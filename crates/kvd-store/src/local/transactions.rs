@@ -475,7 +475,7 @@ impl Lease {
         for (index, command) in commands.iter().enumerate() {
             let reply = open.kind.execute(engine, worker, command);
             replies.push(Ok(reply.map_err(|error| match error {
-                Error::TooLong if index == 0 => error,
+                Error::Deferred(_) if index == 0 => error,
                 error => Error::OperationFailed { index, error: Box::new(error) },
             })?));
         }
@@ -483,7 +483,7 @@ impl Lease {
     }
 
     /// Returns a function that commits the transaction, and retains the outcome for a client that retries. The function fails
-    /// only with [`Error::TooLong`], and can then be called again.
+    /// only with [`Error::Deferred`], and can then be called again.
     pub fn into_commit(mut self) -> impl FnMut(&Engine, &mut Worker) -> Result<Arc<Outcome>, Error> + Send {
         let Open { kind, charge, .. } = self.open.take().expect("the lease is still active");
         let revision = kind.revision();
@@ -496,7 +496,7 @@ impl Lease {
             let _charge = &charge;
             let outcome = match update.as_ref().map(|update| update.commit(engine, worker)) {
                 None => Outcome { result: Ok(revision), position: Position::NONE },
-                Some(Err(Error::TooLong)) => return Err(Error::TooLong),
+                Some(Err(error @ Error::Deferred(_))) => return Err(error),
                 Some(result) => Outcome { result, position: worker.position() },
             };
             Ok(self.remember(outcome))

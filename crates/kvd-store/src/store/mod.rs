@@ -105,7 +105,7 @@ impl Store {
     /// Authorizes a client's pipelined commands together, and executes them in order without waiting. Reads see the client's
     /// writes up to `unacknowledged`. `each` receives each result and the position for its receipt.
     ///
-    /// Execution stops after a command that fails with [`Error::TooLong`]. The caller must pass that command to
+    /// Execution stops after a command that fails with [`Error::Deferred`]. The caller must pass that command to
     /// [`Store::execute`], and then submit the remaining commands again.
     #[inline]
     pub fn execute_each(

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 pub use self::operands::{CountMemo, Environment, Lookup, Operands, Outcome};
-use crate::{Answer, Error, Key, Kind, Limits, scratch};
+use crate::{Answer, Deferral, Error, Key, Kind, Limits, scratch};
 
 /// The size of the largest answer that is built on a thread that serves other clients.
 const BRIEF_ANSWER_BYTES_MAX: usize = 256 << 10;
@@ -101,12 +101,12 @@ impl Operation<'_> {
         }
 
         if answer.size() > bytes_max {
-            return Err(Error::TooLong);
+            return Err(Error::Deferred(Deferral::Work));
         }
         if answer.is_incomplete() {
             limits.check_reply_bytes(answer.size())?;
             // The answer has found no memory. Ask for its whole size, so that the next attempt succeeds.
-            return scratch::reserve(answer.size()).and(Err(Error::TooLong));
+            return scratch::reserve(answer.size()).and(Err(Error::Deferred(Deferral::Memory)));
         }
 
         // The function may have ignored a failed reservation, for example while it encoded a message.

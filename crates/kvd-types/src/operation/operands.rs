@@ -10,7 +10,7 @@ use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
 use smallvec::SmallVec;
 
 use super::OperationKey;
-use crate::{Entry, Error, Ttl, ValueRef, scratch};
+use crate::{Deferral, Entry, Error, Ttl, ValueRef, scratch};
 
 /// The number of bytes whose reading costs as much as visiting a member.
 const BYTES_PER_MEMBER: usize = 256;
@@ -181,12 +181,12 @@ impl<'v> Operands<'v> {
     /// Accounts for visiting `members` members. An operation calls it before any work that can exceed the size of its request.
     ///
     /// # Errors
-    /// [`Error::TooLong`] if the operation must run again on a thread of its own, or with more memory.
+    /// [`Error::Deferred`] if the operation must run again on a thread of its own, or with more memory.
     #[inline]
     pub fn charge(&self, members: usize) -> Result<(), Error> {
         match self.budget.get() {
             usize::MAX => scratch::reserve(0)?,
-            budget if budget < members => return Err(Error::TooLong),
+            budget if budget < members => return Err(Error::Deferred(Deferral::Work)),
             budget => self.budget.set(budget - members),
         }
         Ok(())
@@ -315,9 +315,9 @@ impl<'v> Operands<'v> {
     /// Reads a key that the operation does not name, as it was before the operation.
     ///
     /// # Errors
-    /// [`Error::TooLong`] if the operation must run again as an optimistic transaction, which can read any key.
+    /// [`Deferral::UndeclaredKey`] if the operation must run again as an optimistic transaction, which can read any key.
     pub fn look_up(&mut self, key: &[u8]) -> Result<Option<Entry>, Error> {
-        self.lookup.as_mut().ok_or(Error::TooLong)?(key)
+        self.lookup.as_mut().ok_or(Error::Deferred(Deferral::UndeclaredKey))?(key)
     }
 
     /// Returns the changed keys, each with its first position.

@@ -73,8 +73,8 @@ impl OptimisticTxn {
         let failed_checks = condition::failures(conditions, entries.iter().map(Option::as_ref), store.epoch);
 
         let replies = batch_transaction::execute_branch(self, store, transaction, &failed_checks);
-        if matches!(replies, Err(Error::TooLong)) {
-            return Err(Abort::NotBrief);
+        if let Err(Error::Deferred(deferral)) = replies {
+            return Err(Abort::Deferred(deferral));
         }
         let reply = replies.map(|replies| Reply::Transaction { revision: PENDING, failed_checks, replies });
         self.abort.clone().map_or(Ok(reply), Err)

@@ -1,7 +1,9 @@
 //! Database-wide operations in an optimistic transaction: list, count, clear and swap. Lists and counts are not
 //! validated at commit. Clears and swaps write every key, and conflict with any other commit to their databases.
 
-use kvd_types::{Cursor, Database, Databases, Error, Key, LIST_ITEMS_MAX, List, ListValues, Page, PageItem, Reply};
+use kvd_types::{
+    Cursor, Database, Databases, Deferral, Error, Key, LIST_ITEMS_MAX, List, ListValues, Page, PageItem, Reply,
+};
 
 use super::keys::TrackedKey;
 use super::{Abort, OptimisticTxn};
@@ -152,7 +154,7 @@ impl OptimisticTxn {
     }
 
     fn page_below(&mut self, list: &List<'_>) -> Result<Page, Error> {
-        let Some(pinned) = &self.pinned else { return Err(self.give_up(Abort::NotBrief)) };
+        let Some(pinned) = &self.pinned else { return Err(self.give_up(Abort::Deferred(Deferral::Work))) };
         unsorted::list_at(self.engine.parts(), &mut self.worker, list, pinned)
     }
 }

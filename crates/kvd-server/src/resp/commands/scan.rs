@@ -57,7 +57,7 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
                 None => output.null(),
             };
             let key = match store.with_worker(|worker| Pages::Visible(engine, worker).random(database, hash)) {
-                Err(Error::TooLong) => {
+                Err(Error::Deferred(_)) => {
                     let choose =
                         move |engine: &Engine, _| Pages::Visible(engine, &mut engine.worker()).random(database, hash);
                     return Ok(Some(in_background(session, engine, choose, write)));
@@ -114,7 +114,7 @@ fn scan_page<'s>(
                 write_scan(&mut session.output, next, &keys);
                 return Ok(None);
             }
-            Ok(_) | Err(Error::TooLong) => {}
+            Ok(_) | Err(Error::Deferred(_)) => {}
             Err(error) => return Err(refusal(&error)),
         }
     }

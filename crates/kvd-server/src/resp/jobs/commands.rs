@@ -20,7 +20,7 @@ use kvd_rest::body::StatsAnswer;
 use kvd_rest::reads::Reads;
 use kvd_script::{Halt, Host};
 use kvd_store::{Access, Backend, Optimistic, Principal, Published, RespBatch, SMALL_BYTES, StoreError};
-use kvd_types::{Command, Database, Error, Key, Reply};
+use kvd_types::{Command, Database, Deferral, Error, Key, Reply};
 use tracing::{debug, info, warn};
 
 use super::memory::LuaMemory;
@@ -212,7 +212,7 @@ impl Context {
     /// Returns the error text for a script that ran out of memory. If more memory is available, stops the run instead, so that
     /// it is repeated with that memory.
     pub(crate) fn out_of_memory(&self) -> Result<String, Stop> {
-        let Some(memory) = self.limit.lua_memory else { return Err(Abort::NotBrief.into()) };
+        let Some(memory) = self.limit.lua_memory else { return Err(Abort::Deferred(Deferral::Memory).into()) };
         if let Some(grown) = memory.grown() {
             return Err(Stop::Memory(grown));
         }

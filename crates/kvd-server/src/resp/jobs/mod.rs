@@ -16,13 +16,13 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvd_engine::{Abort, Scope, SuppliedKeys, request_thread};
+use kvd_engine::{Abort, Scope, SuppliedKeys};
 use kvd_resp::encode::Output;
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
 use kvd_script::{Digest, Failure, Script};
 use kvd_store::{Access, CLIENTS, Refusal, Store, claims};
-use kvd_types::{Check, Error};
+use kvd_types::{Check, Deferral, Error};
 use tokio::time::timeout;
 
 pub(crate) use self::commands::plan;
@@ -87,7 +87,8 @@ impl Jobs {
         self.busy.set(self.busy.get() + started.elapsed());
 
         result.map_err(|stop| match stop {
-            Stop::Abort(Abort::NotBrief) if !request_thread::take_given_up() => Scope::Long,
+            Stop::Abort(Abort::Deferred(Deferral::Wait)) => Scope::Brief,
+            Stop::Abort(Abort::Deferred(Deferral::Work | Deferral::Memory | Deferral::UndeclaredKey)) => Scope::Long,
             Stop::Time if shared.long_jobs.has_capacity() => Scope::Long,
             _ => Scope::Brief,
         })
@@ -183,7 +184,7 @@ impl Jobs {
                     }
                 }
                 Err(Stop::Contended(lanes)) => Box::pin(priority.raise(contention, lanes, duration, end)).await,
-                Err(Stop::Abort(Abort::NotBrief)) if scope == Scope::Brief && request_thread::take_given_up() => {
+                Err(Stop::Abort(Abort::Deferred(Deferral::Wait))) if scope == Scope::Brief => {
                     deadline = None;
                     let queued = queued.get_or_insert_with(|| store.wait_queue().join());
                     if shared.long_jobs.has_capacity() {
@@ -201,7 +202,7 @@ impl Jobs {
                         scope = Scope::Long;
                     }
                 }
-                Err(Stop::Abort(Abort::NotBrief)) => scope = Scope::Long,
+                Err(Stop::Abort(Abort::Deferred(_))) => scope = Scope::Long,
                 Err(Stop::Memory(grown)) => lua_memory = Some(grown),
                 Err(Stop::Time) => return Err(timeout_error(requests, time_max)),
                 Err(Stop::Abort(Abort::Rejected(Error::LimitExceeded(over)))) => {

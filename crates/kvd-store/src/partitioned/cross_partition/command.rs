@@ -104,7 +104,7 @@ impl Runnable {
         };
 
         let result = match run(Scope::Brief) {
-            Err(Abort::NotBrief) => blocking::run_metered(move |_| run(Scope::Long)).await,
+            Err(Abort::Deferred(_)) => blocking::run_metered(move |_| run(Scope::Long)).await,
             result => Ok(result),
         };
         match result {
