@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
+use std::pin::Pin;
 use std::slice;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -106,6 +107,13 @@ impl ContentionQueue {
     #[inline]
     pub(crate) fn must_wait(&self, commands: &[Command<'_>]) -> bool {
         self.any_taken() && !self.taken_lanes(commands).is_empty()
+    }
+
+    /// Returns a future that waits for the commands' turn, or `None` if they may start now. The future is boxed, so that it does
+    /// not add to the size of every request.
+    #[inline]
+    pub(crate) fn delay(&self, commands: &[Command<'_>]) -> Option<Pin<Box<impl Future<Output = ()>>>> {
+        self.must_wait(commands).then(|| Box::pin(async move { drop(self.turn(commands).await) }))
     }
 
     /// Waits for the taken lanes of the keys that the commands write, and holds them until the result is dropped.

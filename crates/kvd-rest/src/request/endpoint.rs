@@ -23,6 +23,12 @@ pub(crate) struct Endpoint {
     pub(crate) is_open: bool,
     /// Whether the request concerns this server and is never forwarded.
     pub(crate) is_local: bool,
+    /// Whether the request streams the store's commits, which are the same on every member.
+    pub(crate) is_watch: bool,
+    /// Whether the request can write for so long that a leadership transfer must not wait for it.
+    pub(crate) is_long_write: bool,
+    /// Whether a follower serves the request itself if it finds no leader.
+    pub(crate) is_leader_optional: bool,
     /// Whether the request accepts a read consistency level.
     pub(crate) is_read: bool,
     /// Whether the request stores a value, but cannot give it the expiry that a `Kvd-TTL` header asks for.
@@ -101,6 +107,9 @@ pub(super) const fn endpoint(
         is_streamed: false,
         is_open: false,
         is_local: false,
+        is_watch: false,
+        is_long_write: false,
+        is_leader_optional: false,
         is_read: false,
         refuses_ttl: false,
         db: None,
@@ -149,6 +158,21 @@ impl Endpoint {
 
     pub(super) const fn local(mut self) -> Endpoint {
         self.is_local = true;
+        self
+    }
+
+    pub(super) const fn watch(mut self) -> Endpoint {
+        self.is_watch = true;
+        self
+    }
+
+    pub(super) const fn long_write(mut self) -> Endpoint {
+        self.is_long_write = true;
+        self
+    }
+
+    pub(super) const fn leader_optional(mut self) -> Endpoint {
+        self.is_leader_optional = true;
         self
     }
 

@@ -227,6 +227,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/watch"),
         endpoints: &[endpoint(Method::GET, "watch", "stream new and recent commits", request::watch)
+            .watch()
             .streamed()
             .db(DbField::Keys)
             .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat", "WatchIds", "WatchGaps"])
@@ -247,6 +248,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/import"),
         endpoints: &[endpoint(Method::POST, "import", "import keys from an export", request::import)
+            .long_write()
             .streamed()
             .db(DbField::Import)
             .with(Body::File)
@@ -331,6 +333,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/cluster"),
         endpoints: &[endpoint(Method::GET, "cluster", "list the members and their roles", admin::cluster)
+            .leader_optional()
             .success_responses(&[done("Cluster")], &[])],
     },
     Route {

@@ -34,6 +34,24 @@ impl RequestHead<'_> {
         self.endpoint.is_some_and(|endpoint| endpoint.is_command)
     }
 
+    /// Returns whether the request streams the store's commits.
+    #[inline]
+    pub fn is_watch(&self) -> bool {
+        self.endpoint.is_some_and(|endpoint| endpoint.is_watch)
+    }
+
+    /// Returns whether the request can write for so long that a leadership transfer must not wait for it.
+    #[inline]
+    pub fn is_long_write(&self) -> bool {
+        self.endpoint.is_some_and(|endpoint| endpoint.is_long_write)
+    }
+
+    /// Returns whether a follower serves the request itself if it finds no leader.
+    #[inline]
+    pub fn is_leader_optional(&self) -> bool {
+        self.endpoint.is_some_and(|endpoint| endpoint.is_leader_optional)
+    }
+
     /// Returns whether the request has no use for a body, not even for an empty object.
     pub fn takes_no_body(&self) -> bool {
         self.endpoint.map_or(self.method == Method::OPTIONS, |endpoint| endpoint.body == Body::Nothing)

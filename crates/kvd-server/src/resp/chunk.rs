@@ -16,7 +16,7 @@ use kvd_store::Store;
 use kvd_store::blocking::LONG_WORK_BYTES;
 use kvd_types::{Collection, Command, Deferral, Error, Key, Kind};
 
-use super::execute::{self, ReplyKind, Runnable, as_one, needs_lane, write_reply};
+use super::execute::{self, ReplyKind, Runnable, as_one, write_reply};
 use super::session::Session;
 
 /// The maximum number of commands in a chunk.
@@ -90,7 +90,8 @@ impl<'r> Chunk<'r> {
             && self.capacity == 1
         {
             let commands = slice::from_ref(&command);
-            if !needs_lane(session, commands) && run_commands(session, store, commands, &[kind]).is_ok() {
+            if !session.server.contention.must_wait(commands) && run_commands(session, store, commands, &[kind]).is_ok()
+            {
                 return true;
             }
             self.commands = vec![command];
@@ -112,7 +113,7 @@ impl<'r> Chunk<'r> {
         if self.len() == 0 {
             return true;
         }
-        if needs_lane(session, &self.commands) {
+        if session.server.contention.must_wait(&self.commands) {
             self.is_stalled = true;
             return false;
         }

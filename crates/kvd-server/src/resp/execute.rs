@@ -30,12 +30,6 @@ pub(super) enum ReplyKind {
     Several(ReplyFormat),
 }
 
-/// Returns whether a command writes a key for which a job has priority.
-#[inline]
-pub(super) fn needs_lane(session: &Session<'_>, commands: &[Command<'_>]) -> bool {
-    session.server.contention.must_wait(commands)
-}
-
 /// Executes a request that cannot join a chunk, because it is long or its keys are in several partitions.
 pub(crate) async fn run_alone(session: &mut Session<'_>, commands: Commands<'_>, format: ReplyFormat) {
     let (command, kind) = as_one(commands, format);
@@ -168,8 +162,8 @@ async fn execute_within_budget(
     command: CommandRef<'_>,
     needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
-    if needs_lane(session, slice::from_ref(&command)) {
-        drop(Box::pin(session.server.contention.turn(slice::from_ref(&command))).await);
+    if let Some(delay) = session.server.contention.delay(slice::from_ref(&command)) {
+        delay.await;
     }
 
     let is_long = matches!(command, CommandRef::Long(_));

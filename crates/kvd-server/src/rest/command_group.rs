@@ -16,7 +16,7 @@ use kvd_rest::request::{self, Request, RequestKind};
 use kvd_rest::response::ResponseBuilder;
 use kvd_rest::small_request::{self, Parsed, SmallRequest};
 use kvd_store::blocking::LONG_WORK_BYTES;
-use kvd_store::{Access, Admission, CommandRef, Context, Executed, Principal, Receipt, StoreError, sizes};
+use kvd_store::{Admission, CommandRef, Context, Executed, Principal, Receipt, StoreError, sizes};
 use kvd_types::output::Output;
 use kvd_types::{Command, Error, Reply, Revision};
 
@@ -44,6 +44,17 @@ pub(super) struct CommandGroup<'a> {
 struct PendingResponse {
     builder: ResponseBuilder,
     stage: Stage,
+}
+
+/// The result of offering a request to a group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Addition {
+    /// The request has been added, and others may follow it.
+    Added,
+    /// The request has been added, and must be the last one.
+    AddedLast,
+    /// `dispatch` must serve the request.
+    Declined,
 }
 
 enum Stage {
@@ -85,9 +96,13 @@ impl<'a> CommandGroup<'a> {
     /// whether any has been executed.
     #[inline]
     pub(super) fn execute(&mut self, input: &'a [u8]) -> bool {
-        let Some(may_continue) = self.add(self.first) else { return false };
+        let addition = self.add(self.first);
+        if addition == Addition::Declined {
+            return false;
+        }
+
         self.receipt.reads = self.responses[0].builder.reads(self.turn.service.server.reads);
-        if may_continue && self.first.is_followed {
+        if addition == Addition::Added && self.first.is_followed {
             self.add_pipelined(&input[self.first.length..]);
         }
 
@@ -114,65 +129,71 @@ impl<'a> CommandGroup<'a> {
 
     fn add_pipelined(&mut self, mut input: &'a [u8]) {
         let Turn { service, client, .. } = self.turn;
-        let mut may_continue = true;
 
         // A group has one identity, but a proxy may send the requests of several clients on one connection.
-        while may_continue
-            && let Parsed::Complete(request) = small_request::parse(input)
+        while let Parsed::Complete(request) = small_request::parse(input)
             && is_candidate(&request)
             && service
                 .try_identify(&request.head, client)
                 .is_some_and(|principal| Rc::ptr_eq(&principal, &self.principal))
-            && let Some(is_open) = self.add(&request)
         {
-            may_continue = is_open;
+            let addition = self.add(&request);
+            if addition == Addition::Declined {
+                break;
+            }
+
             input = &input[request.length..];
             self.pipelined.push(request);
+            if addition == Addition::AddedLast {
+                break;
+            }
         }
     }
 
-    /// Adds the command of a request, and returns whether others may follow. Returns `None` if `dispatch` must serve the request.
-    fn add(&mut self, request: &SmallRequest<'a>) -> Option<bool> {
+    /// Adds the command of a request, if it can start now.
+    fn add(&mut self, request: &SmallRequest<'a>) -> Addition {
         let Turn { service, store, .. } = self.turn;
         let server = &service.server;
         let limits = &server.config.limits;
 
-        let Request { operation, response_builder: mut builder, has_unused_body, .. } =
-            request::parse_for(&request.head, limits, false).ok()?;
-        if has_unused_body
-            || matches!(builder.reads(server.reads), Reads::Local(revision) if revision > store.revision())
+        let Ok(Request { operation, response_builder: mut builder, has_unused_body: false, .. }) =
+            request::parse_for(&request.head, limits, false)
+        else {
+            return Addition::Declined;
+        };
+        if let Some(limit) = operation.body_limit()
+            && body::check_length(request.body.len() as u64, limit, server).is_err()
         {
-            return None;
-        }
-        if let Some(limit) = operation.body_limit() {
-            body::check_length(request.body.len() as u64, limit, server).ok()?;
+            return Addition::Declined;
         }
 
         let returns_a_number = builder.is_increment() || matches!(operation, RequestKind::ChangeMembers(_));
         let command = match operation {
-            RequestKind::Run(Command::List(_) | Command::ListSorted(_)) => return None,
+            RequestKind::Run(Command::List(_) | Command::ListSorted(_)) => return Addition::Declined,
             RequestKind::Run(command) => command,
             RequestKind::Put(put) => put.command(Bytes::copy_from_slice(request.body)),
-            RequestKind::Batch(batch) => batch.command_with(request.body, None, &mut builder, increment_member).ok()?,
+            RequestKind::Batch(batch) => match batch.command_with(request.body, None, &mut builder, increment_member) {
+                Ok(command) => command,
+                Err(_) => return Addition::Declined,
+            },
             RequestKind::ChangeMembers(change) if !change.may_be_long() => {
-                change.command(request.body, increment_member).ok()?
+                match change.command(request.body, increment_member) {
+                    Ok(command) => command,
+                    Err(_) => return Addition::Declined,
+                }
             }
-            _ => return None,
+            _ => return Addition::Declined,
         };
 
         // These reads must wait until the earlier writes are visible.
         if matches!(command, Command::GetAt { .. } | Command::MultiGet { .. }) && !self.commands.is_empty() {
-            return None;
+            return Addition::Declined;
         }
 
-        let access = Access::Commands(slice::from_ref(&command));
-        self.principal.check_permission(&access).ok()?;
-        if matches!(command, Command::Transaction(_)) {
-            limits.check(&command).ok()?;
-        }
-        if server.contention.must_wait(slice::from_ref(&command)) || store.is_clock_paused() && store.uses_ttl(&access)
+        if !store.can_start(&self.principal, limits, builder.reads(server.reads), &command)
+            || server.contention.must_wait(slice::from_ref(&command))
         {
-            return None;
+            return Addition::Declined;
         }
 
         // Only the last result may be large, because a read may have to wait for memory and run again.
@@ -183,7 +204,7 @@ impl<'a> CommandGroup<'a> {
             );
         self.commands.push(command);
         self.responses.push(PendingResponse { builder, stage: Stage::Empty });
-        Some(has_small_result && !request.framing.is_last)
+        if has_small_result && !request.framing.is_last { Addition::Added } else { Addition::AddedLast }
     }
 
     fn last_result_bytes(&self) -> usize {

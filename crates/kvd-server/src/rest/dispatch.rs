@@ -141,7 +141,7 @@ fn delays_transfer(service: &Service, head: &RequestHead<'_>) -> bool {
     service.worker.store().is_some_and(Store::has_keys)
         && !head.method.is_safe()
         && head.is_about_keys()
-        && head.path != "/v1/import"
+        && !head.is_long_write()
 }
 
 /// Executes a request on this server. `is_newest` means that this follower has reached the read index.

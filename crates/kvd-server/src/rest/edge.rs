@@ -48,7 +48,7 @@ pub(super) async fn serve(
 
     // A follower of an earlier version recognizes a watch only by the exact media type.
     let mut response = Response::from(response);
-    if !is_forwarded && head.path == "/v1/watch" {
+    if !is_forwarded && head.is_watch() {
         watch::declare_charset(response.headers_mut());
     }
     (response, is_read)

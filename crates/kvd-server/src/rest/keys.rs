@@ -125,8 +125,10 @@ pub(super) async fn serve(
     };
 
     let _timed = origin.connection.map(|connection| connection.timing.of_command(&command));
-    if transaction.is_none() && server.contention.must_wait(slice::from_ref(&command)) {
-        drop(Box::pin(server.contention.turn(slice::from_ref(&command))).await);
+    if transaction.is_none()
+        && let Some(delay) = server.contention.delay(slice::from_ref(&command))
+    {
+        delay.await;
     }
 
     let is_list = matches!(*command, Command::List(_) | Command::ListSorted(_));

@@ -54,8 +54,8 @@ pub(crate) enum RequestRoute {
 
 const HERE: RequestRoute = RequestRoute::Here { is_newest: false };
 
-/// How long a request for the member list waits for a leader before it is served locally.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request that needs no leader, such as one for the member list, waits for a leader before it is served locally.
+const OPTIONAL_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The response header that signals to a forwarding member that there is no leader and that nothing was done.
 pub(crate) const NO_LEADER_HEADER: HeaderName = HeaderName::from_static("kvd-nobody-leads");
@@ -137,13 +137,11 @@ async fn route_on_follower(
         Ok(_) if reads.is_some_and(Reads::is_local) => return Ok(HERE),
         Ok(_) if is_late => return Err(Problem::no_leader()),
         // Every member has the same commits, so a watch that is served here survives a change of leader.
-        Ok(_) if reads::is_member_independent(head) || head.path == "/v1/watch" => {
-            match store.wait_read_index().await {
-                Ok(true) => return Ok(RequestRoute::Here { is_newest: true }),
-                Ok(false) => {}
-                Err(_) => return Err(Problem::no_leader()),
-            }
-        }
+        Ok(_) if reads::is_member_independent(head) || head.is_watch() => match store.wait_read_index().await {
+            Ok(true) => return Ok(RequestRoute::Here { is_newest: true }),
+            Ok(false) => {}
+            Err(_) => return Err(Problem::no_leader()),
+        },
         Err(problem)
             if problem.status() != StatusCode::UNAUTHORIZED || !head.headers.contains(Header::Authorization) =>
         {
@@ -159,12 +157,10 @@ async fn route_on_follower(
         return Ok(RequestRoute::There((peer, sender)));
     }
 
-    // Without a leader, the member list can still be served locally.
-    let is_about_members = head.path == "/v1/cluster";
     let purpose = Purpose::Rest(client.info.client());
     let connecting = member.connect(client.info.is_forwarded, &purpose);
-    let connected = if is_about_members {
-        tokio::time::timeout(MEMBERS_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
+    let connected = if head.is_leader_optional() {
+        tokio::time::timeout(OPTIONAL_LEADER_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
     } else {
         connecting.await
     };
@@ -174,7 +170,7 @@ async fn route_on_follower(
             let sender = begin(member, stream, &peer).await?;
             Ok(RequestRoute::There((peer, sender)))
         }
-        Err(_) if is_about_members => Ok(HERE),
+        Err(_) if head.is_leader_optional() => Ok(HERE),
         Err(_) => Err(Problem::no_leader()),
     }
 }

@@ -156,9 +156,8 @@ impl WaitingPop<'_> {
         interruption: Interruption<'_>,
     ) -> Result<Attempt, Problem> {
         let worker = self.origin.worker;
-        let commands = slice::from_ref(command);
-        if worker.server.contention.must_wait(commands) {
-            drop(worker.server.contention.turn(commands).await);
+        if let Some(delay) = worker.server.contention.delay(slice::from_ref(command)) {
+            delay.await;
         }
         let _admission = match self.store.member() {
             Some(member) => Some(member.admit().await),

@@ -7,7 +7,7 @@ use std::slice;
 use std::sync::Arc;
 
 use kvd_engine::{Engine, Position, Scope, Worker, Writer};
-use kvd_types::{Command, Deferral, Error, Key, Limits, Reply, Revision, scratch};
+use kvd_types::{Command, Deferral, Error, Key, LimitExceeded, Limits, Reply, Revision, scratch};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::optimistic::Optimistic;
@@ -270,6 +270,13 @@ fn deferral_of(executed: &Result<Executed, StoreError>) -> Option<Deferral> {
     }
 }
 
+/// Checks the limits of a whole transaction. The REST parser only checks each of its arrays separately, and the engine enforces
+/// the higher limits of the Redis protocol.
+#[inline]
+pub(crate) fn check_transaction(limits: &Limits, command: &Command<'_>) -> Result<(), LimitExceeded> {
+    if matches!(command, Command::Transaction(_)) { limits.check(command) } else { Ok(()) }
+}
+
 fn execute(
     storage: &Storage,
     worker: &mut Worker,
@@ -278,11 +285,7 @@ fn execute(
     command: &Command<'_>,
     scope: Scope,
 ) -> Result<Executed, StoreError> {
-    // The REST parser only checks each array of a transaction separately, and the engine enforces the higher limits of the Redis
-    // protocol.
-    if matches!(command, Command::Transaction(_))
-        && let Err(exceeded) = limits.check(command)
-    {
+    if let Err(exceeded) = check_transaction(limits, command) {
         worker.count_rejected(command);
         return Err(exceeded.into());
     }

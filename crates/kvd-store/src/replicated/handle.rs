@@ -9,7 +9,7 @@ use futures_util::future::LocalBoxFuture;
 use kvd_cluster::ClusterError;
 use kvd_engine::Position;
 use kvd_rest::reads::Reads;
-use kvd_types::Revision;
+use kvd_types::{Command, Revision};
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::member::{LEADER_TIMEOUT, Member};
@@ -60,7 +60,7 @@ impl Replicated {
     ) -> LocalBoxFuture<'a, Result<Executed, StoreError>> {
         Box::pin(async move {
             self.wait_for_revision(cx.reads).await?;
-            if self.is_clock_paused() && uses_ttl(&command, self.local.storage.default_ttl_ms.is_some()) {
+            if self.must_wait_for_clock(&command) {
                 self.wait_for_clock().await;
             }
             self.local.execute(cx, command, self.member.leadership()).await
@@ -150,6 +150,12 @@ impl Replicated {
     #[inline]
     pub fn is_clock_paused(&self) -> bool {
         self.member.cluster().needs_time_grant()
+    }
+
+    /// Returns whether a command may set a TTL while the cluster's clock is paused.
+    #[inline]
+    pub(crate) fn must_wait_for_clock(&self, command: &Command<'_>) -> bool {
+        self.is_clock_paused() && uses_ttl(command, self.local.storage.default_ttl_ms.is_some())
     }
 
     /// Waits until the cluster's clock is running. Commands that set a TTL need this.

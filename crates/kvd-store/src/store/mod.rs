@@ -26,7 +26,7 @@ use bytes::Bytes;
 use kvd_engine::{Engine, Found, Position, Worker};
 use kvd_rest::body::StatsAnswer;
 use kvd_rest::reads::Reads;
-use kvd_types::{Command, Database, Epoch, Error, Key, Now, Reply, Revision};
+use kvd_types::{Command, Database, Epoch, Error, Key, Limits, Now, Reply, Revision};
 
 use crate::access::Access;
 use crate::auth::authenticate::AuthCache;
@@ -34,7 +34,7 @@ use crate::auth::authorize::{Denied, Principal};
 use crate::backend::Backend;
 use crate::context::{CommandRef, Context, Executed, Receipt};
 use crate::error::StoreError;
-use crate::local::handle::{Local, stored_bytes};
+use crate::local::handle::{Local, check_transaction, stored_bytes};
 use crate::local::wait_queue::WaitQueue;
 use crate::partitioned::gets::Gets;
 use crate::partitioned::router::Partitioned;
@@ -94,6 +94,18 @@ impl Store {
             Store::Replicated(replicated) => replicated.execute(cx, command).await,
             Store::Partitioned(partitioned) => partitioned.execute(cx, &command).await,
         }
+    }
+
+    /// Returns whether [`Store::execute`] would pass a command to the engine at once, without an error or a wait. The command may
+    /// then use [`Store::execute_each`], which checks only the permissions. A denial is not written to the audit log.
+    #[inline]
+    pub fn can_start(&self, principal: &Principal, limits: &Limits, reads: Reads, command: &Command<'_>) -> bool {
+        let is_behind = matches!(reads, Reads::Local(revision) if revision > self.revision());
+
+        !is_behind
+            && principal.check_permission(&Access::Commands(slice::from_ref(command))).is_ok()
+            && check_transaction(limits, command).is_ok()
+            && !self.replicated().is_some_and(|replicated| replicated.must_wait_for_clock(command))
     }
 
     /// Returns whether [`Store::execute_each`] and [`Store::get_many`] can be used, because the keys are on this server.
