@@ -156,8 +156,7 @@ impl<'r> Chunk<'r> {
         while self.is_stalled && !session.is_output_full() {
             session.settle();
             // The whole chunk is one turn in the lanes.
-            let turn = shared.server.contention.turn(&self.commands).await;
-            session.refresh_auth();
+            let turn = session.wait(async |_| shared.server.contention.turn(&self.commands).await).await;
             let Err(Stall { deferral, .. }) = self.run_commands(session, store) else { break };
             if session.is_output_full() {
                 break;

@@ -169,8 +169,7 @@ async fn execute_within_budget(
     let is_long = matches!(command, CommandRef::Long(_));
     let attempt = async |session: &mut Session<'_>| {
         if is_long {
-            long_run.prepare(&command).await;
-            session.refresh_auth();
+            session.wait(async |_| long_run.prepare(&command).await).await;
         } else {
             long_run.take_turn();
         }

@@ -1,7 +1,6 @@
 //! The GET fast path. Keys are looked up in chunks, and values are copied directly from the store to the output. Simple
 //! GETs also bypass the parser and the command table, unless the connection's state requires special handling.
 
-use std::rc::Rc;
 use std::time::Instant;
 
 use kvd_resp::plain_get;
@@ -58,7 +57,7 @@ pub(crate) fn answer_plain_gets(session: &mut Session<'_>, input: &[u8]) -> usiz
 
 /// Returns the store if the session's state allows GETs to use the fast path.
 fn store_for_plain_gets<'s>(session: &mut Session<'s>) -> Option<&'s Store> {
-    session.refresh_auth();
+    session.resume();
     session.refresh_store();
     let is_usual = !session.needs_slow_path
         && !session.should_close
@@ -104,12 +103,11 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
             charge.set(keys.len() * get_bytes);
         }
 
-        // The client's permissions may have changed while the previous GETs waited.
-        session.refresh_auth();
         let started = Instant::now();
-        let principal = Rc::clone(&session.login.principal);
-        let Some(values) = store.get_in_partitions(&principal, session.database, &keys, session.receipt.reads).await
-        else {
+        let get = async |session: &mut Session<'_>| {
+            store.get_in_partitions(&session.login.principal, session.database, &keys, session.receipt.reads).await
+        };
+        let Some(values) = session.wait(get).await else {
             session.gets_started = Some(started);
             session.gets_to_skip = SKIPS;
             break;

@@ -193,8 +193,6 @@ impl<'s> Execution<'s, '_> {
     /// Executes the pipeline's remaining commands, unless it has to stop before them.
     async fn run_pipeline(&mut self) -> Result<(), Problem> {
         loop {
-            // The client's permissions may have changed during a pause.
-            self.session.refresh_auth();
             let pause = self.pipeline.run(&mut self.session).await;
             self.flush().await?;
 

@@ -20,6 +20,7 @@ use super::route::{self, Next};
 use super::session::Session;
 use super::session::blocked::Blocked;
 use super::stopwatch::Stopwatch;
+use crate::boxed::boxed;
 use crate::time_slice;
 
 /// Requests that are being executed.
@@ -51,11 +52,16 @@ pub(crate) enum Pause<'s> {
     Proxy { is_late: bool },
 }
 
-/// The asynchronous work that remains for a request after `step`.
+/// What remains to be done for a request after `step`.
 enum Rest<'r> {
     Nothing,
     /// The chunk has stalled. The request has either joined it, or is the next request again.
     Stalled,
+    Work(Work<'r>),
+}
+
+/// The part of a request that may wait.
+enum Work<'r> {
     Commands(Box<Commands<'r>>, ReplyFormat),
     Action(Action<'r>),
     /// The request is too large to be planned on this thread.
@@ -89,6 +95,8 @@ impl<'r> Pipeline<'r> {
 
     /// Executes the remaining requests, until they are done or the caller must act.
     pub(crate) async fn run<'s>(&mut self, session: &mut Session<'s>) -> Pause<'s> {
+        session.resume();
+
         'stalled: loop {
             if self.chunk.is_stalled {
                 let is_done = Box::pin(self.chunk.resume(session)).await;
@@ -145,18 +153,11 @@ impl<'r> Pipeline<'r> {
                     Rest::Nothing if self.stopwatch.lap_len(self.rest.start - self.chunk.len()) < CHUNK => continue,
                     Rest::Nothing => {}
                     Rest::Stalled => continue 'stalled,
-                    Rest::Commands(commands, format) => Box::pin(execute::run_alone(session, *commands, format)).await,
-                    Rest::Action(action) => match Box::pin(actions::act(session, action, request)).await {
-                        Some(blocked) => return Pause::Blocked(blocked),
-                        None => session.refresh_auth(),
-                    },
-                    Rest::Large(spec, requests) => {
-                        if let Some(action) = Box::pin(self.run_large(session, spec, requests)).await
-                            && let Some(blocked) = Box::pin(actions::act(session, action, request)).await
-                        {
+                    Rest::Work(work) => {
+                        let finish = async |session: &mut Session<'s>| self.finish(session, work, request).await;
+                        if let Some(blocked) = boxed(|| session.wait(finish)).await {
                             return Pause::Blocked(blocked);
                         }
-                        session.refresh_auth();
                     }
                 }
                 self.lap(session);
@@ -229,7 +230,7 @@ impl<'r> Pipeline<'r> {
         } else if planning::is_large(spec, &request, self.requests.large_bytes())
             && let Some(requests) = self.shared
         {
-            return if self.chunk.run(session) { Rest::Large(spec, requests) } else { self.postpone() };
+            return if self.chunk.run(session) { Rest::Work(Work::Large(spec, requests)) } else { self.postpone() };
         } else {
             spec.plan(&request.in_database(session.database))
         };
@@ -253,17 +254,35 @@ impl<'r> Pipeline<'r> {
             other => {
                 self.stopwatch.lap(session, index);
                 match other {
-                    Ok(Plan::Data(commands, format)) => return Rest::Commands(Box::new(commands), format),
+                    Ok(Plan::Data(commands, format)) => return Rest::Work(Work::Commands(Box::new(commands), format)),
                     Ok(Plan::Action(action)) if procedure::try_run_at_once(session, &action, request) => {
                         self.lap(session)
                     }
-                    Ok(Plan::Action(action)) => return Rest::Action(action),
+                    Ok(Plan::Action(action)) => return Rest::Work(Work::Action(action)),
                     Ok(Plan::Get(_)) => unreachable!("handled above"),
                     Err(error) => session.write_error(&error),
                 }
             }
         }
         Rest::Nothing
+    }
+
+    /// Performs the asynchronous part of the current request.
+    async fn finish<'s>(
+        &mut self,
+        session: &mut Session<'s>,
+        work: Work<'r>,
+        request: Request<'r>,
+    ) -> Option<Blocked<'s>> {
+        let action = match work {
+            Work::Commands(commands, format) => {
+                Box::pin(execute::run_alone(session, *commands, format)).await;
+                return None;
+            }
+            Work::Action(action) => action,
+            Work::Large(spec, requests) => Box::pin(self.run_large(session, spec, requests)).await?,
+        };
+        actions::act(session, action, request).await
     }
 
     /// Plans and executes the current request on blocking threads. An action is only returned.
@@ -296,10 +315,9 @@ impl<'r> Pipeline<'r> {
     async fn end_time_slice(&mut self, session: &mut Session<'_>) {
         let start = Instant::now();
         session.settle();
-        time_slice::end().await;
+        session.wait(async |_| time_slice::end().await).await;
 
         self.stopwatch.exclude_since(start);
-        session.refresh_auth();
     }
 
     /// Makes the current request the next one again, because the commands before it have not finished.
@@ -316,16 +334,14 @@ impl<'r> Pipeline<'r> {
         let is_shared =
             session.queue.is_some() || is_local && spec.is_some_and(|spec| spec.flags.has(Flags::SHARES_VALUES));
         let may_commit = !session.is_follower && spec.is_some_and(|spec| spec.flags.has(Flags::WRITE));
-        let Some(memory) = session.memory.as_mut().filter(|_| !is_shared) else { return Some(true) };
+        let Some(memory) = session.memory.as_ref().filter(|_| !is_shared) else { return Some(true) };
 
         let large_bytes = request.bytes() - request.short_bytes();
         let bytes = memory.values.bytes() + large_bytes;
         let held_bytes = bytes + memory.buffers.bytes();
         let commit_bytes = if may_commit { sizes::redis_commit_bytes(large_bytes, held_bytes) } else { 0 };
 
-        let reserved = memory.values.reserve(bytes + commit_bytes).await;
-        session.refresh_auth();
-        let Err(no_room) = reserved else { return Some(true) };
+        let Err(no_room) = session.reserve_values(bytes + commit_bytes).await else { return Some(true) };
 
         if !self.pending.drain(session).await {
             return None;

@@ -117,13 +117,10 @@ pub(crate) async fn route<'s, 'r>(
         }
         (_, Some((spec, Plan::Action(action)))) if session.store.is_some_and(|store| !store.has_keys()) => {
             stopwatch.lap(session, index);
-            return match forward::act(session, spec, &request, &action).await {
+            return match session.wait(async |session| forward::act(session, spec, &request, &action).await).await {
                 forward::Acted::NotHere => Next::Execute(Some(Plan::Action(action))),
                 forward::Acted::Proxy => Next::Proxy { is_late: false },
-                forward::Acted::Done(blocked) => {
-                    session.refresh_auth();
-                    Next::Handled(blocked)
-                }
+                forward::Acted::Done(blocked) => Next::Handled(blocked),
             };
         }
         // Waiting may have changed the client's permissions, and the request loop checks them only if it parses the request.
@@ -170,12 +167,11 @@ async fn needs_leader(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan
     let mut is_late = false;
     let is_blocking = matches!(plan, Plan::Action(Action::Blocking(_)));
     if session.is_follower && !is_blocking && access_of(plan, session.database).is_key_read() {
-        let caught_up = session.store?.wait_read_index().await;
+        let store = session.store?;
+        let caught_up = session.wait(async |_| store.wait_read_index().await).await;
         session.has_read_index = matches!(caught_up, Ok(true));
         is_late = caught_up.is_err();
         if session.has_read_index {
-            // Catching up may have changed the client's permissions.
-            session.refresh_auth();
             return None;
         }
         session.refresh_store();

@@ -235,11 +235,12 @@ async fn reserve_queues(session: &mut Session<'_>, blocking: &BlockingCommand<'_
     let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
     let charged_keys = operation.keys.iter().skip(UNCHARGED_KEYS);
     let bytes: usize = charged_keys.map(|operand| QUEUED_KEY_BYTES + QUEUED_KEY_COPIES * operand.key.len()).sum();
-    let Some(memory) = session.memory.as_mut().filter(|_| bytes > SMALL_BYTES) else { return Ok(()) };
+    let Some(memory) = session.memory.as_ref().filter(|_| bytes > SMALL_BYTES) else { return Ok(()) };
 
-    let reserved = memory.values.reserve(memory.values.bytes().max(bytes)).await;
-    memory.values.end_growth();
-    session.refresh_auth();
+    let reserved = session.reserve_values(memory.values.bytes().max(bytes)).await;
+    if let Some(memory) = &mut session.memory {
+        memory.values.end_growth();
+    }
     reserved.map_err(|no_room| session.error(no_room))
 }
 
@@ -322,16 +323,12 @@ fn queue_up<'s>(
 
     Blocked::idle(waiting, async move |session, (end, waiter, timeout)| {
         match end {
-            WaitEnd::Turn => {
-                // The client's permissions may have changed while it waited.
-                session.refresh_auth();
-                match executor.attempt(session, &waiter, &command).await {
-                    Ok(Some(_)) => return Some(queue_up(waiter, executor, command, timeout)),
-                    Ok(None) => {}
-                    Err(error) if error.starts_with("READONLY") => session.write_error(NOW_READ_ONLY),
-                    Err(error) => session.write_error(&error),
-                }
-            }
+            WaitEnd::Turn => match executor.attempt(session, &waiter, &command).await {
+                Ok(Some(_)) => return Some(queue_up(waiter, executor, command, timeout)),
+                Ok(None) => {}
+                Err(error) if error.starts_with("READONLY") => session.write_error(NOW_READ_ONLY),
+                Err(error) => session.write_error(&error),
+            },
             WaitEnd::Passed => return Some(queue_up(waiter, executor, command, timeout)),
             WaitEnd::GiveUp(reply) => give_up(session, reply),
             WaitEnd::Failed(error) => session.write_error(&error.to_resp("")),

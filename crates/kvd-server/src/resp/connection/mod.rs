@@ -284,7 +284,7 @@ impl<'s> Connection<'s> {
                 self.note_move();
                 self.session.refresh_store();
             }
-            self.session.refresh_auth();
+            self.session.resume();
 
             // Parse one request at a time before authentication, because AUTH changes the limits for the requests pipelined
             // after it.
@@ -364,8 +364,6 @@ impl<'s> Connection<'s> {
                 if let Some(error) = self.socket.overflow() {
                     self.unanswered += pipeline.cancel(error);
                 }
-                // The client's permissions may have changed during the pause.
-                self.session.refresh_auth();
             };
 
             drop(pipeline);

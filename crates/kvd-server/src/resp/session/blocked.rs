@@ -64,7 +64,12 @@ impl<'s> Blocked<'s> {
         future: impl Future<Output = T> + 's,
         resume: impl AsyncFnOnce(&mut Session<'s>, T) -> Option<Blocked<'s>> + 's,
     ) -> Blocked<'s> {
-        let waiting = future.map(|output| -> Resume<'s> { Box::new(move |session| Box::pin(resume(session, output))) });
+        let waiting = future.map(|output| -> Resume<'s> {
+            Box::new(move |session| {
+                session.resume();
+                Box::pin(resume(session, output))
+            })
+        });
         Blocked { waiting: Box::pin(waiting), is_idle: true, movable: None }
     }
 

@@ -90,7 +90,7 @@ pub(crate) fn client_credentials(Credentials { user, password }: Credentials<'_>
 impl Session<'_> {
     /// Refreshes the client's identity if tokens have changed or it has expired.
     #[inline]
-    pub(crate) fn refresh_auth(&mut self) {
+    pub(super) fn refresh_auth(&mut self) {
         if self.service.worker.auth.version() != self.login.version || self.now() >= self.login.until {
             self.renew();
         }

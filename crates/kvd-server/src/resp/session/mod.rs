@@ -286,6 +286,21 @@ impl<'s> Session<'s> {
         self.settle();
     }
 
+    /// Awaits `work`, and then refreshes the client's identity, because its token may have been revoked meanwhile. Every wait
+    /// after which the session authorizes a command must use this method.
+    #[inline]
+    pub(crate) async fn wait<T>(&mut self, work: impl AsyncFnOnce(&mut Self) -> T) -> T {
+        let output = work(self).await;
+        self.refresh_auth();
+        output
+    }
+
+    /// Does the same after a wait of the session's owner, such as a connection that has waited for its socket.
+    #[inline]
+    pub(crate) fn resume(&mut self) {
+        self.refresh_auth();
+    }
+
     /// Refreshes the session's view of the store: whether it has loaded, whether this member leads, and what responses must
     /// wait for.
     #[inline]
@@ -378,6 +393,15 @@ impl Session<'_> {
             memory.input_bytes = input_bytes;
         }
         self.settle();
+    }
+
+    /// Raises the charge for large arguments to `bytes`, and waits if the budget is exhausted.
+    pub(crate) async fn reserve_values(&mut self, bytes: usize) -> Result<(), NoRoom> {
+        self.wait(async |session| match &mut session.memory {
+            Some(memory) => memory.values.reserve(bytes).await,
+            None => Ok(()),
+        })
+        .await
     }
 
     /// Charges a queue that EXEC has taken from the session. Its values are about to become stored data.
