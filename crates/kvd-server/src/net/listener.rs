@@ -6,7 +6,8 @@ use std::io::{self, ErrorKind};
 use std::iter::repeat;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -36,12 +37,28 @@ const OUT_OF_FILES_PAUSE: Duration = Duration::from_millis(100);
 /// Only the server's user and root may open the private socket.
 const PRIVATE_MODE: u32 = 0o600;
 
-/// Each acceptor that has reached its limit on connections holds a clone of this value.
-static FULL_ACCEPTORS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+/// The number of acceptors that have reached their limit on connections.
+static FULL_ACCEPTORS: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns whether new clients must wait until a connection closes.
 pub(crate) fn are_connections_short() -> bool {
-    Arc::strong_count(&FULL_ACCEPTORS) > 1
+    FULL_ACCEPTORS.load(Ordering::Relaxed) > 0 // Relaxed: only a count
+}
+
+/// A guard that counts an acceptor as full.
+struct FullAcceptor;
+
+impl FullAcceptor {
+    fn new() -> FullAcceptor {
+        FULL_ACCEPTORS.fetch_add(1, Ordering::Relaxed); // Relaxed: only a count
+        FullAcceptor
+    }
+}
+
+impl Drop for FullAcceptor {
+    fn drop(&mut self) {
+        FULL_ACCEPTORS.fetch_sub(1, Ordering::Relaxed); // Relaxed: only a count
+    }
 }
 
 /// The error context for a failed bind, which identifies the listen address.
@@ -142,7 +159,7 @@ impl Listeners {
         let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
         loop {
             // Take one permit for all listeners, so that an idle listener does not withhold a permit from the others.
-            let full = (permits.available_permits() == 0).then(|| Arc::clone(&FULL_ACCEPTORS));
+            let full = (permits.available_permits() == 0).then(FullAcceptor::new);
             let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
             drop(full);
 

@@ -68,6 +68,15 @@ enum Work<'r> {
     Large(&'static CommandSpec, &'r Arc<Requests>),
 }
 
+/// The outcome of reserving the memory for a request's large arguments.
+enum LargeRequest {
+    Admitted,
+    /// The request has been answered with an error.
+    Rejected,
+    /// The output must be sent before the request tries again.
+    OutputFull,
+}
+
 impl<'r> Pipeline<'r> {
     /// Creates the pipeline of a client. Its requests are timed from `start`.
     pub(crate) fn new(requests: &'r Arc<Requests>, start: Instant) -> Pipeline<'r> {
@@ -116,12 +125,12 @@ impl<'r> Pipeline<'r> {
                         continue 'stalled;
                     }
                     match Box::pin(self.admit_large(session, &request)).await {
-                        Some(true) => self.admitted = Some(self.rest.start),
-                        Some(false) => {
+                        LargeRequest::Admitted => self.admitted = Some(self.rest.start),
+                        LargeRequest::Rejected => {
                             self.rest.start += 1;
                             continue;
                         }
-                        None => return Pause::Full,
+                        LargeRequest::OutputFull => return Pause::Full,
                     }
                 }
 
@@ -326,27 +335,26 @@ impl<'r> Pipeline<'r> {
         Rest::Stalled
     }
 
-    /// Waits for the memory to copy a request's large arguments, unless the store will only share them. Returns whether the
-    /// request may run, or `None` if the output must be sent first. Otherwise it has written the error.
-    async fn admit_large(&mut self, session: &mut Session<'_>, request: &Request<'_>) -> Option<bool> {
+    /// Waits for the memory to copy a request's large arguments, unless the store will only share them.
+    async fn admit_large(&mut self, session: &mut Session<'_>, request: &Request<'_>) -> LargeRequest {
         let is_local = session.store.is_some_and(Store::has_keys) && !session.is_follower;
         let spec = kvd_redis::find(request).ok();
         let is_shared =
             session.queue.is_some() || is_local && spec.is_some_and(|spec| spec.flags.has(Flags::SHARES_VALUES));
         let may_commit = !session.is_follower && spec.is_some_and(|spec| spec.flags.has(Flags::WRITE));
-        let Some(memory) = session.memory.as_ref().filter(|_| !is_shared) else { return Some(true) };
+        let Some(memory) = session.memory.as_ref().filter(|_| !is_shared) else { return LargeRequest::Admitted };
 
         let large_bytes = request.bytes() - request.short_bytes();
         let bytes = memory.values.bytes() + large_bytes;
         let held_bytes = bytes + memory.buffers.bytes();
         let commit_bytes = if may_commit { sizes::redis_commit_bytes(large_bytes, held_bytes) } else { 0 };
 
-        let Err(no_room) = session.reserve_values(bytes + commit_bytes).await else { return Some(true) };
+        let Err(no_room) = session.reserve_values(bytes + commit_bytes).await else { return LargeRequest::Admitted };
 
         if !self.pending.drain(session).await {
-            return None;
+            return LargeRequest::OutputFull;
         }
         transaction::reject(session, request, &session.error(no_room));
-        Some(false)
+        LargeRequest::Rejected
     }
 }

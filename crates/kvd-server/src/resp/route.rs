@@ -33,6 +33,15 @@ pub(crate) enum Next<'s, 'r> {
     },
 }
 
+/// The member of a cluster that executes a request.
+enum Executor {
+    Here,
+    /// `is_late` means that the wait for a leader has already timed out.
+    Leader {
+        is_late: bool,
+    },
+}
+
 /// Routes the request at `index` of its pipeline. `chunk` and `pending` hold earlier requests that have not run yet.
 pub(crate) async fn route<'s, 'r>(
     session: &mut Session<'s>,
@@ -64,7 +73,7 @@ pub(crate) async fn route<'s, 'r>(
             if !chunk.run(session) {
                 return Next::Stalled;
             }
-            if let Some(is_late) = needs_leader(session, spec, plan).await {
+            if let Executor::Leader { is_late } = choose_executor(session, spec, plan).await {
                 return Next::Proxy { is_late };
             }
         }
@@ -161,18 +170,16 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
 
 /// Handles a request that this member cannot serve yet. On a follower, a read waits for the read index. On the leader, the
 /// session switches to linearizable reads.
-///
-/// Returns `Some` if the request must go to the leader, with whether the wait for a leader has timed out.
-async fn needs_leader(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> Option<bool> {
+async fn choose_executor(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> Executor {
     let mut is_late = false;
     let is_blocking = matches!(plan, Plan::Action(Action::Blocking(_)));
     if session.is_follower && !is_blocking && access_of(plan, session.database).is_key_read() {
-        let store = session.store?;
+        let Some(store) = session.store else { return Executor::Here };
         let caught_up = session.wait(async |_| store.wait_read_index().await).await;
         session.has_read_index = matches!(caught_up, Ok(true));
         is_late = caught_up.is_err();
         if session.has_read_index {
-            return None;
+            return Executor::Here;
         }
         session.refresh_store();
     }
@@ -181,5 +188,6 @@ async fn needs_leader(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan
         session.read_from_now_on(Reads::Linearizable).await;
     }
     // Leadership may have moved during the wait.
-    (session.is_follower && !can_serve_locally(session, spec, plan)).then_some(is_late)
+    let needs_leader = session.is_follower && !can_serve_locally(session, spec, plan);
+    if needs_leader { Executor::Leader { is_late } } else { Executor::Here }
 }

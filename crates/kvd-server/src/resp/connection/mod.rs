@@ -18,12 +18,12 @@ mod waiting;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
 use kvd_redis::ReplyMode;
-use kvd_resp::parse::Parser;
+use kvd_resp::parse::{Parser, ProtocolError};
 use kvd_store::Admission;
 use kvd_store::blocking::{self, MANY_ITEMS};
 use tokio::io::AsyncReadExt as _;
@@ -39,6 +39,7 @@ use super::service::{IoBuffers, SHORT_READ_BYTES, Service};
 use super::session::login::Login;
 use super::session::{Origin, Session};
 use super::socket::Socket;
+use super::stopwatch::Stopwatch;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
@@ -48,6 +49,9 @@ use crate::time_slice;
 
 /// The maximum number of requests in a batch. It limits how long one client can delay the others.
 const REQUESTS_MAX: usize = 1_024;
+
+/// The number of responses that a follower collects before it sends them.
+const FOLLOWER_RESPONSES_MAX: u32 = 16;
 
 /// The transaction state, in bytes, that a client may keep while idle. A client with more is subject to the timeout for
 /// incomplete requests.
@@ -68,6 +72,28 @@ struct Connection<'s> {
     admission: Option<Admission<'s>>,
     /// The number of parsed requests that an overflow of the socket has left without a reply.
     unanswered: usize,
+}
+
+/// What ends a connection's wait for input.
+enum Event {
+    /// This many bytes have been read, or 0 if the client has closed its side.
+    Input(usize),
+    /// A push message is in the client's mailbox.
+    Message,
+    /// The server is stopping, or the connection must be handed back.
+    EndSignal,
+}
+
+/// The state of a connection that has stopped reading and answering requests.
+enum TurnEnd {
+    /// The buffers are empty, and the connection waits for the next request.
+    Idle,
+    /// The connection must send its remaining responses, and then close or move.
+    Ending,
+    /// The socket's backlog has overflowed, and the client's further requests get this error.
+    Overflow(&'static str),
+    /// Nothing more can be sent.
+    Closed,
 }
 
 /// Serves a connection until either side closes it or the server stops.
@@ -108,28 +134,12 @@ async fn serve_requests(
     stopping: watch::Receiver<bool>,
     mobility: &Mobility,
 ) -> io::Result<()> {
-    let server = &*service.worker.server;
-    let now = timer.now();
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let member_id = server.member().map_or(0, |member| member.cluster().id());
-    let client = service
-        .shared
-        .clients
-        .register(Client::new(Some((info, &timer.account)), now, timer.abort_handle(), waker), member_id);
-
-    let login = service.worker.auth.read(|authenticator| Login::new(authenticator, Some(info), now));
-    client.info().user = login.principal.name().to_owned();
-    if !login.is_unauthenticated() {
-        timer.set_authenticated();
-    }
-
-    let origin = Origin { info, account: &timer.account, is_http: false };
-    let session = Session::new(service, Some(origin), login, client);
     let mut connection = Connection {
         socket,
         timer,
         stopping: &stopping,
-        session,
+        session: new_session(service, info, timer, waker),
         short_reads_left: 0,
         is_bulk: false,
         mobility,
@@ -139,7 +149,7 @@ async fn serve_requests(
     timer.address.set(info.address);
     timer.rests();
 
-    let mut parser = Parser::new(&server.config.limits);
+    let mut parser = Parser::new(&service.worker.server.config.limits);
     let mut server_stops = pin!(stop_requested(&stopping));
     let mut end_signal = poll_fn(|context| {
         if info.is_forwarded && mobility.must_move() { Poll::Ready(()) } else { server_stops.as_mut().poll(context) }
@@ -156,103 +166,11 @@ async fn serve_requests(
 
         connection.session.refresh_turn();
         let mut buffers = connection.session.acquire_buffers(connection.read_bytes());
-        let mut is_amid_request = false;
-        // Keep the buffers as long as they hold an incomplete request.
-        loop {
-            if connection.keeps_input(is_amid_request) && (is_amid_request || !connection.session.client.has_messages())
-            {
-                tokio::select! {
-                    biased;
-                    reserved = Box::pin(connection.reserve_input(&mut parser, &buffers)) => reserved?,
-                    () = &mut end_signal => return connection.end(&mut parser, &buffers.input).await,
-                }
-            }
-
-            let read_bytes = connection.read_bytes();
-            let read = async {
-                match parser.large() {
-                    Some(mut rest) => connection.socket.read_buf(&mut rest).await,
-                    None => {
-                        buffers.prepare_read(read_bytes);
-                        connection.socket.read_buf(&mut buffers.input).await
-                    }
-                }
-            };
-            let bytes = tokio::select! {
-                biased;
-                read = read => Some(read?),
-                () = &mut end_signal => return connection.end(&mut parser, &buffers.input).await,
-                () = connection.session.client.wait_for_message(), if !is_amid_request => None,
-            };
-
-            // Deliver pushes first, so that a PONG follows every message published before its PING.
-            if connection.session.client.has_messages() {
-                connection.deliver().await?;
-                if connection.session.should_close {
-                    return Ok(());
-                }
-            }
-
-            let Some(bytes) = bytes else { break };
-            if bytes == 0 {
-                return Ok(());
-            }
-            connection.note_read(bytes);
-            timer.request_begins();
-
-            let session = &mut connection.session;
-            let takes_fast_path = !is_amid_request && !session.is_frugal();
-            if !is_amid_request {
-                session.set_input_bytes(buffers.input_bytes());
-            }
-            let answered = match takes_fast_path.then(|| answer_plain_gets(session, &buffers.input)) {
-                Some(0) if let Some(store) = store_for_partitioned_gets(session, &buffers.input) => {
-                    Box::pin(answer_partitioned_gets(session, store, &buffers.input)).await
-                }
-                answered => answered.unwrap_or(0),
-            };
-            if answered > 0 && answered == buffers.input.len() {
-                buffers.input.clear();
-                connection.send(Meanwhile::Continue).await?;
-            } else {
-                buffers.input.advance(answered);
-                while let Some(handover) = connection.serve_input(&mut parser, &mut buffers).await? {
-                    // Boxed so that this future does not add to the size of every connection.
-                    let Some(input) = Box::pin(connection.go_to_leader(*handover, &mut parser, &mut buffers)).await?
-                    else {
-                        return Ok(());
-                    };
-                    buffers.input = input;
-                }
-                connection.release_admission();
-            }
-
-            if let Some(error) = connection.socket.overflow().filter(|_| !connection.session.should_close) {
-                connection.admission = None;
-                connection.session.end_transaction();
-                connection.session.settle();
-
-                let Connection { socket, unanswered, .. } = &mut connection;
-                return Box::pin(overflow::refuse_rest(socket, timer, &mut parser, &mut buffers, *unanswered, error))
-                    .await;
-            }
-            if connection.session.should_close
-                || server.state() == State::Stopping
-                || connection.must_hand_back(&parser)
-            {
-                return connection.end(&mut parser, &buffers.input).await;
-            }
-
-            // Only after a long read can the next one succeed without a wait.
-            if bytes >= SHORT_READ_BYTES && time_slice::is_over(Instant::now()) {
-                connection.session.settle();
-                time_slice::end().await;
-            }
-            is_amid_request = parser.is_amid_request(&buffers.input);
-            if !is_amid_request {
-                break;
-            }
-            timer.rest_is_due();
+        match connection.serve_turn(&mut parser, &mut buffers, &mut end_signal).await? {
+            TurnEnd::Idle => {}
+            TurnEnd::Ending => return connection.end(&mut parser, &buffers.input).await,
+            TurnEnd::Overflow(error) => return connection.refuse_rest(&mut parser, &mut buffers, error).await,
+            TurnEnd::Closed => return Ok(()),
         }
 
         parser.shrink();
@@ -261,7 +179,166 @@ async fn serve_requests(
     }
 }
 
+/// Registers a new client, and returns its session. `waker` wakes the connection's task.
+fn new_session<'s>(
+    service: &'s Service,
+    info: &'s ConnectionInfo,
+    timer: &'s ConnectionTimer,
+    waker: Waker,
+) -> Session<'s> {
+    let now = timer.now();
+    let member_id = service.worker.server.member().map_or(0, |member| member.cluster().id());
+    let client = Client::new(Some((info, &timer.account)), now, timer.abort_handle(), waker);
+    let client = service.shared.clients.register(client, member_id);
+
+    let login = service.worker.auth.read(|authenticator| Login::new(authenticator, Some(info), now));
+    client.info().user = login.principal.name().to_owned();
+    if !login.is_unauthenticated() {
+        timer.set_authenticated();
+    }
+
+    let origin = Origin { info, account: &timer.account, is_http: false };
+    Session::new(service, Some(origin), login, client)
+}
+
 impl<'s> Connection<'s> {
+    /// Reads and answers requests until the buffers hold no incomplete request.
+    async fn serve_turn(
+        &mut self,
+        parser: &mut Parser,
+        buffers: &mut IoBuffers,
+        end_signal: &mut (impl Future<Output = ()> + Unpin),
+    ) -> io::Result<TurnEnd> {
+        let mut is_amid_request = false;
+        loop {
+            let bytes = match self.receive(parser, buffers, is_amid_request, end_signal).await? {
+                Event::Input(bytes) => Some(bytes),
+                Event::Message => None,
+                Event::EndSignal => return Ok(TurnEnd::Ending),
+            };
+
+            // Deliver pushes first, so that a PONG follows every message published before its PING.
+            if self.session.client.has_messages() {
+                self.deliver().await?;
+                if self.session.should_close {
+                    return Ok(TurnEnd::Closed);
+                }
+            }
+
+            let Some(bytes) = bytes else { return Ok(TurnEnd::Idle) };
+            if bytes == 0 {
+                return Ok(TurnEnd::Closed);
+            }
+            self.note_read(bytes);
+            self.timer.request_begins();
+
+            let answered = if is_amid_request { 0 } else { self.answer_gets(buffers).await };
+            if answered > 0 && answered == buffers.input.len() {
+                buffers.input.clear();
+                self.send(Meanwhile::Continue).await?;
+            } else {
+                buffers.input.advance(answered);
+                while let Some(handover) = self.serve_input(parser, buffers).await? {
+                    // Boxed so that this future does not add to the size of every connection.
+                    match Box::pin(self.go_to_leader(*handover, parser, buffers)).await? {
+                        Some(input) => buffers.input = input,
+                        None => return Ok(TurnEnd::Closed),
+                    }
+                }
+                self.release_admission();
+            }
+            if let Some(end) = self.reason_to_end(parser) {
+                return Ok(end);
+            }
+
+            // Only after a long read can the next one succeed without a wait.
+            if bytes >= SHORT_READ_BYTES && time_slice::is_over(Instant::now()) {
+                self.session.settle();
+                time_slice::end().await;
+            }
+            is_amid_request = parser.is_amid_request(&buffers.input);
+            if !is_amid_request {
+                return Ok(TurnEnd::Idle);
+            }
+            self.timer.rest_is_due();
+        }
+    }
+
+    /// Reserves the memory for the next read if necessary, and reads. A push message ends the wait only between two requests.
+    #[inline]
+    async fn receive(
+        &mut self,
+        parser: &mut Parser,
+        buffers: &mut IoBuffers,
+        is_amid_request: bool,
+        end_signal: &mut (impl Future<Output = ()> + Unpin),
+    ) -> io::Result<Event> {
+        if self.keeps_input(is_amid_request) && (is_amid_request || !self.session.client.has_messages()) {
+            tokio::select! {
+                biased;
+                reserved = Box::pin(self.reserve_input(parser, buffers)) => reserved?,
+                () = &mut *end_signal => return Ok(Event::EndSignal),
+            }
+        }
+
+        let read_bytes = self.read_bytes();
+        let read = async {
+            match parser.large() {
+                Some(mut rest) => self.socket.read_buf(&mut rest).await,
+                None => {
+                    buffers.prepare_read(read_bytes);
+                    self.socket.read_buf(&mut buffers.input).await
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            bytes = read => bytes.map(Event::Input),
+            () = end_signal => Ok(Event::EndSignal),
+            () = self.session.client.wait_for_message(), if !is_amid_request => Ok(Event::Message),
+        }
+    }
+
+    /// Answers the plain GETs at the start of the input on a fast path, and returns their length.
+    #[inline]
+    async fn answer_gets(&mut self, buffers: &IoBuffers) -> usize {
+        let session = &mut self.session;
+        session.set_input_bytes(buffers.input_bytes());
+        if session.is_frugal() {
+            return 0;
+        }
+
+        match answer_plain_gets(session, &buffers.input) {
+            0 if let Some(store) = store_for_partitioned_gets(session, &buffers.input) => {
+                Box::pin(answer_partitioned_gets(session, store, &buffers.input)).await
+            }
+            answered => answered,
+        }
+    }
+
+    /// Returns why the connection must not read further requests, if there is a reason.
+    #[inline]
+    fn reason_to_end(&self, parser: &Parser) -> Option<TurnEnd> {
+        if self.session.should_close {
+            return Some(TurnEnd::Ending);
+        }
+        if let Some(error) = self.socket.overflow() {
+            return Some(TurnEnd::Overflow(error));
+        }
+
+        let is_ending = self.session.server.state() == State::Stopping || self.must_hand_back(parser);
+        is_ending.then_some(TurnEnd::Ending)
+    }
+
+    /// Answers the rest of an overflowing pipeline with `error`, and ends the connection.
+    async fn refuse_rest(&mut self, parser: &mut Parser, buffers: &mut IoBuffers, error: &str) -> io::Result<()> {
+        self.admission = None;
+        self.session.end_transaction();
+        self.session.settle();
+
+        Box::pin(overflow::refuse_rest(&mut self.socket, self.timer, parser, buffers, self.unanswered, error)).await
+    }
+
     /// Records that the server waits for the next request. A large transaction must continue in time.
     #[inline]
     fn rest(&self) {
@@ -275,7 +352,6 @@ impl<'s> Connection<'s> {
 
     /// Executes all complete requests in the input buffer. Returns the requests that must go to the leader, if any.
     async fn serve_input(&mut self, parser: &mut Parser, buffers: &mut IoBuffers) -> io::Result<Option<Box<Handover>>> {
-        let limits = &self.session.server.config.limits;
         self.session.has_read_index = false;
         for number in 1_u32.. {
             self.session.refresh_store();
@@ -286,87 +362,11 @@ impl<'s> Connection<'s> {
             }
             self.session.resume();
 
-            // Parse one request at a time before authentication, because AUTH changes the limits for the requests pipelined
-            // after it.
             let was_unauthenticated = self.session.login.is_unauthenticated();
-            let requests_max = if was_unauthenticated {
-                parser.distrust();
-                1
-            } else {
-                parser.trust(limits);
-                // A follower parses one request at a time, so that the remaining input can be proxied unchanged.
-                if self.session.is_follower || self.session.is_frugal() { 1 } else { REQUESTS_MAX }
-            };
-
-            let parsed = parser.parse(&buffers.input, requests_max);
-            buffers.take_requests(parser);
+            let parsed = self.parse(parser, buffers);
             let has_requests = !buffers.requests.is_empty();
-            if has_requests {
-                self.charge_requests(buffers);
-            }
-            self.session.service.traffic.requests.add(buffers.requests.len());
+            let handover = self.execute(parser, buffers).await?;
 
-            let started = self.session.gets_started.take().unwrap_or_else(Instant::now);
-            let mut pipeline = Pipeline::new(&buffers.requests, started);
-            let handover = loop {
-                let pause = pipeline.run(&mut self.session).await;
-                let mut waited = Duration::ZERO;
-                if self.session.must_wait() {
-                    let start = Instant::now();
-                    self.wait_for_commits().await;
-                    waited = start.elapsed();
-                }
-                pipeline.stopwatch.record(&self.session, &buffers.requests, waited);
-                match pause {
-                    Pause::Done => break None,
-                    Pause::Proxy { is_late } => {
-                        break Some(Handover::new(None, &buffers.requests, pipeline.rest.clone(), is_late));
-                    }
-                    Pause::Full => {
-                        // The requests that wait in the chunk have already used up CLIENT REPLY SKIP, and so cannot move.
-                        let meanwhile = if self.session.has_plain_replies() {
-                            Meanwhile::ContinueOrMove
-                        } else {
-                            Meanwhile::Continue
-                        };
-                        let start = Instant::now();
-                        self.send(meanwhile).await?;
-                        pipeline.stopwatch.exclude_since(start);
-
-                        if self.session.should_close {
-                            break None;
-                        }
-                        if Box::pin(self.has_moved_during_send()).await {
-                            break Some(Handover::new(None, &buffers.requests, pipeline.unexecuted(), false));
-                        }
-                    }
-                    Pause::Blocked(blocked) => {
-                        let needed = pipeline.rest.start - 1..pipeline.rest.end;
-                        if self.should_compact_input(buffers, needed.clone()) {
-                            drop(pipeline);
-                            self.compact_input(parser, buffers, needed);
-                            pipeline = Pipeline::new(&buffers.requests, Instant::now());
-                            pipeline.rest.start = 1;
-                        }
-
-                        let result = Box::pin(self.wait(blocked, &mut pipeline.stopwatch)).await;
-                        pipeline.lap(&self.session);
-                        // Record the request even if its client has given up.
-                        let moved = result.inspect_err(|_| {
-                            pipeline.stopwatch.record(&self.session, &buffers.requests, Duration::ZERO)
-                        })?;
-                        if moved.is_some() {
-                            break Some(Handover::new(moved, &buffers.requests, pipeline.rest.clone(), false));
-                        }
-                    }
-                }
-
-                if let Some(error) = self.socket.overflow() {
-                    self.unanswered += pipeline.cancel(error);
-                }
-            };
-
-            drop(pipeline);
             if buffers.requests.arguments() > 8 * MANY_ITEMS {
                 Box::pin(blocking::free(std::mem::take(&mut buffers.requests))).await;
             } else {
@@ -375,6 +375,7 @@ impl<'s> Connection<'s> {
             if has_requests && handover.is_none() {
                 self.release_requests(parser, buffers);
             }
+
             if was_unauthenticated && !self.session.login.is_unauthenticated() {
                 self.timer.set_authenticated();
             }
@@ -395,8 +396,8 @@ impl<'s> Connection<'s> {
             }
 
             // A follower parses requests one at a time, but still batches their responses.
-            let is_ending = self.session.should_close || self.socket.overflow().is_some();
-            if self.session.is_follower && parsed == Ok(false) && number % 16 != 0 && !is_ending {
+            let may_send_later = self.session.is_follower && number % FOLLOWER_RESPONSES_MAX != 0;
+            if may_send_later && parsed == Ok(false) && !self.must_stop_executing() {
                 continue;
             }
             if self.session.listener.is_some() {
@@ -405,7 +406,7 @@ impl<'s> Connection<'s> {
                 self.send(Meanwhile::ContinueOrMove).await?;
             }
 
-            if self.session.should_close || parsed == Ok(true) || self.socket.overflow().is_some() {
+            if parsed == Ok(true) || self.must_stop_executing() {
                 break;
             }
             // Let other connections run.
@@ -413,5 +414,100 @@ impl<'s> Connection<'s> {
             tokio::task::yield_now().await;
         }
         Ok(None)
+    }
+
+    #[inline]
+    fn must_stop_executing(&self) -> bool {
+        self.session.should_close || self.socket.overflow().is_some()
+    }
+
+    /// Moves the next batch of complete requests out of the input, and returns the result of [`Parser::parse`].
+    #[inline]
+    fn parse(&mut self, parser: &mut Parser, buffers: &mut IoBuffers) -> Result<bool, ProtocolError> {
+        let session = &self.session;
+        let requests_max = if session.login.is_unauthenticated() {
+            // AUTH changes the limits for the requests that are pipelined after it.
+            parser.distrust();
+            1
+        } else {
+            parser.trust(&session.server.config.limits);
+            // A follower parses one request at a time, so that the remaining input can be proxied unchanged.
+            if session.is_follower || session.is_frugal() { 1 } else { REQUESTS_MAX }
+        };
+
+        let parsed = parser.parse(&buffers.input, requests_max);
+        buffers.take_requests(parser);
+
+        if !buffers.requests.is_empty() {
+            self.charge_requests(buffers);
+        }
+        self.session.service.traffic.requests.add(buffers.requests.len());
+        parsed
+    }
+
+    /// Runs the parsed requests, and handles the pauses of their pipeline. Returns those that must go to the leader, if any.
+    async fn execute(&mut self, parser: &mut Parser, buffers: &mut IoBuffers) -> io::Result<Option<Box<Handover>>> {
+        let started = self.session.gets_started.take().unwrap_or_else(Instant::now);
+        let mut pipeline = Pipeline::new(&buffers.requests, started);
+        loop {
+            let pause = pipeline.run(&mut self.session).await;
+
+            let mut waited = Duration::ZERO;
+            if self.session.must_wait() {
+                let start = Instant::now();
+                self.wait_for_commits().await;
+                waited = start.elapsed();
+            }
+            pipeline.stopwatch.record(&self.session, &buffers.requests, waited);
+
+            match pause {
+                Pause::Done => return Ok(None),
+                Pause::Proxy { is_late } => {
+                    return Ok(Some(Handover::new(None, &buffers.requests, pipeline.rest.clone(), is_late)));
+                }
+                Pause::Full => {
+                    Box::pin(self.send_amid_pipeline(&mut pipeline.stopwatch)).await?;
+                    if self.session.should_close {
+                        return Ok(None);
+                    }
+                    if Box::pin(self.has_moved_during_send()).await {
+                        return Ok(Some(Handover::new(None, &buffers.requests, pipeline.unexecuted(), false)));
+                    }
+                }
+                Pause::Blocked(blocked) => {
+                    let needed = pipeline.rest.start - 1..pipeline.rest.end;
+                    if self.should_compact_input(buffers, needed.clone()) {
+                        drop(pipeline);
+                        self.compact_input(parser, buffers, needed);
+                        pipeline = Pipeline::new(&buffers.requests, Instant::now());
+                        pipeline.rest.start = 1;
+                    }
+
+                    let result = Box::pin(self.wait(blocked, &mut pipeline.stopwatch)).await;
+                    pipeline.lap(&self.session);
+                    // Record the request even if its client has given up.
+                    let moved = result
+                        .inspect_err(|_| pipeline.stopwatch.record(&self.session, &buffers.requests, Duration::ZERO))?;
+                    if moved.is_some() {
+                        return Ok(Some(Handover::new(moved, &buffers.requests, pipeline.rest.clone(), false)));
+                    }
+                }
+            }
+
+            if let Some(error) = self.socket.overflow() {
+                self.unanswered += pipeline.cancel(error);
+            }
+        }
+    }
+
+    /// Sends the full output of a pipeline that has further requests.
+    async fn send_amid_pipeline(&mut self, stopwatch: &mut Stopwatch) -> io::Result<()> {
+        // The requests that wait in the chunk have already used up CLIENT REPLY SKIP, and so cannot move.
+        let meanwhile = if self.session.has_plain_replies() { Meanwhile::ContinueOrMove } else { Meanwhile::Continue };
+
+        let start = Instant::now();
+        self.send(meanwhile).await?;
+        stopwatch.exclude_since(start);
+        Ok(())
     }
 }
